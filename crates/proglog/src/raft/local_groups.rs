@@ -68,7 +68,12 @@ impl<S: State> LocalGroup for GroupService<S> {
             Ok(match kind {
                 HEARTBEAT => {
                     let request = wire::decode_append(body)?;
-                    self.append(stream::iter([request]).boxed()).next().await.map(|result| result.encode())
+                    let before = request.prev_log_id;
+                    if !request.entries.is_empty() {
+                        return Err(Malformed);
+                    }
+                    let response = self.raft.append_entries(request).await.ok();
+                    response.map(|response| response.into_stream_result(before, before).encode())
                 }
                 VOTE | PRE_VOTE => {
                     let request = Message::decode(body)?;

@@ -174,8 +174,13 @@ impl RaftNetworkV2<Types> for Peer {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let (network, to) = (self.network.clone(), (self.target, self.lane));
+        // openraft makes a stream of each heartbeat. The other side needs none for it.
+        let (first, rest) = match self.lane {
+            Lane::Entries => (APPEND_ANEW, APPEND),
+            Lane::Votes => (HEARTBEAT, HEARTBEAT),
+        };
+        let kinds = std::iter::once(first).chain(std::iter::repeat(rest));
         // One after the other is sent, and several answers are waited for.
-        let kinds = std::iter::once(APPEND_ANEW).chain(std::iter::repeat(APPEND));
         let asked = requests.zip(stream::iter(kinds)).then(move |(request, kind)| {
             let network = network.clone();
             async move { ask(network, to, kind, wire::encode_append(&request)).await }
