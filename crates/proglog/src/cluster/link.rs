@@ -155,6 +155,8 @@ struct Waiting(Mutex<Option<Numbered>>);
 struct Numbered {
     next: u32,
     answers: BTreeMap<u32, oneshot::Sender<Option<Bytes>>>,
+    /// When a question was last asked while no other one waited.
+    busy_since: Option<Instant>,
 }
 
 impl Waiting {
@@ -167,8 +169,18 @@ impl Waiting {
         let mut numbered = self.numbered();
         let numbered = numbered.as_mut()?;
         numbered.next = numbered.next.wrapping_add(1);
+        if numbered.answers.is_empty() {
+            numbered.busy_since = Some(Instant::now());
+        }
         numbered.answers.insert(numbered.next, answer);
         Some(numbered.next)
+    }
+
+    /// How long answers have been waited for without a break.
+    fn busy_time(&self) -> Duration {
+        let numbered = self.numbered();
+        let busy = numbered.as_ref().filter(|numbered| !numbered.answers.is_empty());
+        busy.and_then(|numbered| numbered.busy_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
@@ -288,15 +300,15 @@ async fn read_answers(mut reader: impl AsyncRead + Unpin, waiting: &Waiting) -> 
     loop {
         let frame = {
             let mut reading = pin!(Frame::read(&mut reader, BODY_BYTES_MAX));
+            let mut patience = SILENCE_MAX;
             loop {
-                match timeout(SILENCE_MAX, reading.as_mut()).await {
-                    Ok(frame) => break frame?,
-                    Err(_)
-                        if waiting
-                            .numbered()
-                            .as_ref()
-                            .is_some_and(|numbered| numbered.answers.is_empty()) => {}
-                    Err(silent) => return Err(silent.into()),
+                if let Ok(frame) = timeout(patience, reading.as_mut()).await {
+                    break frame?;
+                }
+                // Silence counts only while something is asked.
+                patience = SILENCE_MAX.saturating_sub(waiting.busy_time());
+                if patience.is_zero() {
+                    return Err(io::ErrorKind::TimedOut.into());
                 }
             }
         };

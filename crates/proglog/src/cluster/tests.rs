@@ -7,20 +7,22 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::frame::Frame;
 use super::memory::Memory;
 use super::{Answers, BoxStream, Contact, Hello, Lane, Net, Peers, Reply, serve};
 use crate::parts::Parts;
 
-/// Says back what it hears, but for `nothing`.
+/// Says back what it hears, but for `nothing`. A number comes back after as many seconds.
 struct Echo;
 
 impl Answers for Echo {
     fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
         let body = question.into_body();
-        if body != "nothing" {
+        if let Some(seconds) = str::from_utf8(&body).ok().and_then(|text| text.parse().ok()) {
+            tokio::spawn(sleep(Duration::from_secs(seconds)).map(|()| reply.send(body)));
+        } else if body != "nothing" {
             reply.send(body);
         }
         std::future::ready(()).boxed()
@@ -82,7 +84,7 @@ async fn who_cannot_be_reached_is_tried_again_a_little_later() {
         serve(stream, ("c", 2), |_| Ok(Box::new(Echo))).await
     });
     while ask(&peers, 2, "a").await.is_err() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        sleep(Duration::from_millis(5)).await;
     }
 }
 
@@ -140,4 +142,14 @@ async fn a_stranger_has_little_to_say() {
     // It is not read to its end.
     let _broken = stream.write_all(&question(1 << 20)).await;
     assert_eq!(stream.read(&mut [0; 1]).await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silence_counts_from_the_question_on() {
+    let (_, peers) = two_nodes("c");
+    for idle_ms in [0, 4_900, 9_900] {
+        sleep(Duration::from_millis(idle_ms)).await;
+        assert_eq!(ask(&peers, 2, "4").await.unwrap(), "4");
+    }
+    assert!(ask(&peers, 2, "6").await.is_err());
 }
