@@ -48,6 +48,18 @@ pub const HEARTBEAT_MS: u32 = 50;
 /// With more partitions, the heartbeat of a new topic is longer: by 3 ms for each two.
 const QUICK_PARTITIONS: u32 = 20;
 
+/// The heartbeat that a cluster with this many partitions can afford.
+fn heartbeat_ms_among(partitions: u32) -> u32 {
+    HEARTBEAT_MS + partitions.saturating_sub(QUICK_PARTITIONS) * 3 / 2
+}
+
+impl Topic {
+    /// The heartbeat of a partition. A topic that grows from one partition to a thousand cannot keep the quick one for all.
+    pub fn heartbeat_ms_of(&self, partition: u32) -> u32 {
+        self.heartbeat_ms.max(heartbeat_ms_among(partition + 1))
+    }
+}
+
 /// A consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerGroup {
@@ -394,7 +406,7 @@ impl MetaState {
         let id = self.next_topic_id;
         self.next_topic_id += 1;
         let all = self.topics.values().map(|topic| topic.partitions).sum::<u32>() + partitions;
-        let heartbeat_ms = HEARTBEAT_MS + all.saturating_sub(QUICK_PARTITIONS) * 3 / 2;
+        let heartbeat_ms = heartbeat_ms_among(all);
         self.topics.insert(name, Topic { id, partitions, settings, heartbeat_ms, ..Topic::default() });
         self.note_change();
         Ok(id)
@@ -594,6 +606,17 @@ mod tests {
         assert_eq!(MetaState::decode(&state.encode()).as_ref(), Ok(&*state));
         assert!(answer.is_ok() || *state == before, "what is refused changes nothing");
         answer
+    }
+
+    #[test]
+    fn partitions_that_are_added_have_slower_heartbeats() {
+        let (mut state, name) = (MetaState::default(), "t".to_string());
+        state.create_topic(name.clone(), 1, &[]).unwrap();
+        state.apply(MetaCommand::AddPartitions { name, partitions: 1000 }).unwrap();
+        assert_eq!(
+            [0, 19, 999].map(|number| state.topic("t").unwrap().heartbeat_ms_of(number)),
+            [50, 50, 1520]
+        );
     }
 
     #[test]

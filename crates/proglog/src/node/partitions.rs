@@ -179,7 +179,7 @@ impl Partitions {
                 group: group_of((topic.id, number)),
                 begins_with: if begins { nodes } else { Vec::new() },
                 has_others,
-                heartbeat_ms: topic.heartbeat_ms.into(),
+                heartbeat_ms: topic.heartbeat_ms_of(number).into(),
                 peers: Arc::clone(peers),
                 local_groups: Arc::clone(local_groups),
             }
