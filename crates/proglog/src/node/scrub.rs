@@ -16,7 +16,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Where reading goes on.
 #[derive(Default)]
 pub(super) struct Scrubber {
-    /// The partition, and the next entry.
+    /// The partition, and the next entry. `None` before the first turn.
     at: Option<((u32, u32), u64)>,
 }
 
@@ -27,7 +27,8 @@ impl Scrubber {
         let stored = partitions.iter().map(|(_, partition)| partition.stored_bytes().unwrap_or_default());
         let turns = (DAY * days).as_secs() / every.as_secs().max(1);
         let mut left = (stored.sum::<u64>() / turns.max(1)).max(TURN_BYTES_MIN);
-        let (from, mut index) = self.at.take().unwrap_or_default();
+        let (from, index) =
+            self.at.replace(Default::default()).unwrap_or_else(|| anywhere(node, &partitions));
         for (place, partition) in partitions.into_iter().filter(|(place, _)| *place >= from) {
             let begin = if place == from { index } else { 0 };
             let log = partition.group().log().clone();
@@ -35,12 +36,22 @@ impl Scrubber {
             left = left.saturating_sub(bytes);
             mend(&partition).await;
             if let Some(next) = next {
-                index = next;
-                self.at = Some((place, index));
+                self.at = Some((place, next));
                 return;
             }
         }
     }
+}
+
+/// Where the first turn begins. A node that is restarted every few days would else read the same beginning for ever.
+fn anywhere(node: &Node, partitions: &[((u32, u32), Arc<Partition>)]) -> ((u32, u32), u64) {
+    let below = |count: u64| node.env.runtime.random() % count.max(1);
+    let chosen = partitions.get(below(partitions.len() as u64) as usize);
+    chosen.map_or_else(Default::default, |(place, partition)| {
+        let log = partition.group().log();
+        let first = log.first_index().ok().flatten().unwrap_or_default();
+        (*place, first + below(log.next_index().unwrap_or_default().saturating_sub(first)))
+    })
 }
 
 /// Reads entries until they have this many bytes. Returns the next one, if there are more.
