@@ -265,8 +265,9 @@ impl<S: State> Group<S> {
 }
 
 pub(super) async fn confirm_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteError> {
-    // A lease is enough. If it has run out, the others are asked.
-    let linearizer = raft.get_read_linearizer(LinearizerOption::new(None, true)).await;
+    // The others are asked each time. A lease is not enough: a follower forgets it when it is restarted.
+    let asking = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(HEARD_WITHIN);
+    let linearizer = raft.get_read_linearizer(asking).await;
     let linearizer = linearizer.map_err(|error| match error {
         RaftError::Fatal(fatal) => WriteError::stopped(&fatal),
         RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {

@@ -1,7 +1,8 @@
 //! openraft's network on top of the links between nodes.
 
-use std::future::Future;
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::future::{Future, ready};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -61,6 +62,27 @@ pub(super) struct Peer {
     lane: Lane,
 }
 
+/// How many entries each request of a stream has that waits for its answer.
+///
+/// openraft matches answers with requests by their last entry. A request without entries ends where the one before it does, so the
+/// answer to that one would count for both. A leader that stood still would take an old answer for a new one, and believe that it still
+/// leads. So only the later answer is passed on: it says the same.
+#[derive(Clone, Default)]
+struct Unanswered(Arc<Mutex<VecDeque<usize>>>);
+
+impl Unanswered {
+    fn push(&self, entries: usize) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push_back(entries);
+    }
+
+    /// Notes the next answer, and returns whether it counts for its own request alone.
+    fn pop(&self) -> bool {
+        let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        requests.pop_front();
+        requests.front() != Some(&0)
+    }
+}
+
 fn unreachable(reason: impl ToString) -> Unreachable<Types> {
     Unreachable::from_string(reason.to_string())
 }
@@ -118,9 +140,7 @@ impl Peer {
     async fn call<A: Message>(&self, lane: Lane, kind: u8, body: Parts) -> Result<A, RPCError<Types>> {
         answer(ask(self.network.clone(), (self.target, lane), kind, body).await).await
     }
-}
 
-impl Peer {
     async fn send_snapshot(
         &self,
         vote: VoteOf<Types>,
@@ -181,12 +201,16 @@ impl RaftNetworkV2<Types> for Peer {
         };
         let kinds = std::iter::once(first).chain(std::iter::repeat(rest));
         // One after the other is sent, and several answers are waited for.
+        let unanswered = Unanswered::default();
+        let sent = unanswered.clone();
+        let requests = requests.inspect(move |request| sent.push(request.entries.len()));
         let asked = requests.zip(stream::iter(kinds)).then(move |(request, kind)| {
             let network = network.clone();
             async move { ask(network, to, kind, wire::encode_append(&request)).await }
         });
-        let answered = asked.map(answer).buffered(ON_THEIR_WAY).boxed();
-        std::future::ready(Ok(answered)).boxed()
+        let answered = asked.map(answer).buffered(ON_THEIR_WAY);
+        let answered = answered.filter(move |answer| ready(unanswered.pop() || !matches!(answer, Ok(Ok(_)))));
+        ready(Ok(answered.boxed())).boxed()
     }
 
     async fn vote(
@@ -225,5 +249,50 @@ impl RaftNetworkV2<Types> for Peer {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         self.call(Lane::Votes, TRANSFER, request.encode().into()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::Vote;
+
+    use super::*;
+    use crate::cluster::memory::Memory;
+    use crate::cluster::{Answers, Contact, Frame, Reply, serve};
+
+    /// Says yes to the first request of a stream, and has another leader then.
+    struct Follower;
+
+    impl Answers for Follower {
+        fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
+            if question.kind == APPEND_ANEW {
+                reply.send(StreamAppendResult::<Types>::Ok(None).encode());
+            }
+            ready(()).boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn an_answer_does_not_count_for_a_later_request() {
+        let net = Memory::default();
+        let mut accepted = net.listen("two");
+        tokio::spawn(async move {
+            serve(accepted.recv().await?, ("c", 2), |_| Ok(Box::new(Follower))).await.ok()
+        });
+        let peers = Arc::new(Peers::new(Arc::new(net), "c", 1, 1));
+        peers.learn(2, Contact { nodes: "two".to_string(), ..Contact::default() });
+        let mut peer = Network { peers: Some(peers), group: 1 }.new_client(2, &EmptyNode::new()).await;
+        for (count, expected) in [(1, [true]), (2, [false])] {
+            let vote = Vote::new_committed(1, 1);
+            let request = move |_| AppendEntriesRequest {
+                vote,
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+            let option = RPCOption::new(std::time::Duration::from_secs(60));
+            let answers = peer.stream_append(stream::iter(0..count).map(request), option).await.unwrap();
+            assert_eq!(answers.map(|answer| answer.is_ok()).collect::<Vec<_>>().await, expected);
+        }
     }
 }
