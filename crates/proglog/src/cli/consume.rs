@@ -303,6 +303,7 @@ async fn print_records(
         if !args.follow && has_partitions {
             if !ends.keys().eq(consumer.positions().keys()) {
                 ends = consumer.ends().await?;
+                consumer.stop_at(ends.clone());
             }
             if ends.is_empty() {
                 tracing::warn!("other members of the group have all partitions");

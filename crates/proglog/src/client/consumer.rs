@@ -67,6 +67,8 @@ pub struct Consumer {
     failing: BTreeSet<i32>,
     /// Whether partitions that are new are read, too.
     reads_all: bool,
+    /// A partition is not asked for more once it is read up to here.
+    stops_at: BTreeMap<i32, i64>,
 }
 
 /// The way to one node.
@@ -223,6 +225,7 @@ impl Consumer {
             looked_at: Instant::now(),
             failing: BTreeSet::new(),
             reads_all: true,
+            stops_at: BTreeMap::new(),
         }
     }
 
@@ -256,6 +259,15 @@ impl Consumer {
     pub fn seek(&mut self, partition: i32, offset: i64) {
         self.positions.insert(partition, offset);
         self.forget_questions();
+    }
+
+    /// Asks for no more records of a partition once it is read up to its offset here. The last fetch may bring some later ones.
+    pub fn stop_at(&mut self, ends: BTreeMap<i32, i64>) {
+        self.stops_at = ends;
+    }
+
+    fn wants_more(&self, (partition, position): (&i32, &i64)) -> bool {
+        self.stops_at.get(partition).is_none_or(|end| position < end)
     }
 
     /// Asks anew: positions have changed. Nobody waits for the answers that are on their way.
@@ -341,8 +353,8 @@ impl Consumer {
             }
             self.begin_assigned().await?;
         }
-        if self.positions.is_empty() {
-            // Others have all partitions.
+        if !self.positions.iter().any(|at| self.wants_more(at)) {
+            // Others have all partitions, or all are read.
             tokio::time::sleep(Duration::from_millis(WAIT_MS as u64)).await;
             return Ok(Fetched::default());
         }
@@ -420,7 +432,7 @@ impl Consumer {
             ..FetchPartition::default()
         };
         let in_turn = positions.range(first..).chain(positions.range(..first));
-        let in_turn = in_turn.filter(|(partition, _)| self.leader_of(**partition) == leader);
+        let in_turn = in_turn.filter(|at| self.leader_of(*at.0) == leader && self.wants_more(*at));
         let topic = FetchTopic {
             topic: self.topic.clone(),
             topic_id: self.topic_id,
@@ -447,8 +459,12 @@ impl Consumer {
 
     /// Asks each node that was not asked yet.
     async fn ask_all(&mut self) -> Result<(), ClientError> {
-        let leaders: BTreeSet<i32> =
-            self.positions.keys().map(|partition| self.leader_of(*partition)).collect();
+        let leaders: BTreeSet<i32> = self
+            .positions
+            .iter()
+            .filter(|at| self.wants_more(*at))
+            .map(|(partition, _)| self.leader_of(*partition))
+            .collect();
         self.lanes.retain(|leader, _| leaders.contains(leader));
         let mut failed = None;
         for leader in leaders {

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 pub use consumer::{Consumer, Fetched, FetchedRecord, Start};
@@ -170,8 +170,8 @@ struct Shared {
 /// What the nodes have said of each other.
 #[derive(Default)]
 struct Known {
-    /// Their addresses, by id.
-    nodes: BTreeMap<i32, String>,
+    /// Their addresses, by id. Clients of the same cluster share them: the member of a group never asks for them itself.
+    nodes: watch::Sender<BTreeMap<i32, String>>,
     /// The one that has answered last.
     present: Option<String>,
     /// The one that coordinates the client's group.
@@ -210,8 +210,9 @@ impl Client {
 
     /// The same cluster, by connections of its own: answers come in the order of requests, and a group lets its members wait.
     fn separate(&self) -> Client {
-        let known = self.known();
-        Client::new(self.shared.bootstrap.iter().chain(known.nodes.values()).cloned().collect())
+        let separate = Client::new(self.shared.bootstrap.clone());
+        separate.known().nodes = self.known().nodes.clone();
+        separate
     }
 
     /// A connection to the node that has answered last, or to any other if that one is gone.
@@ -219,7 +220,8 @@ impl Client {
         let mut addresses = Vec::new();
         {
             let known = self.known();
-            let all = known.present.iter().chain(&self.shared.bootstrap).chain(known.nodes.values());
+            let nodes = known.nodes.borrow();
+            let all = known.present.iter().chain(&self.shared.bootstrap).chain(nodes.values());
             all.for_each(|address| {
                 if !addresses.contains(address) {
                     addresses.push(address.clone());
@@ -273,7 +275,7 @@ impl Client {
 
     /// Where a node is. Partitions without a leader are said to be on node -1.
     fn address_of(&self, node: i32) -> Result<String, ClientError> {
-        let address = self.known().nodes.get(&node).cloned();
+        let address = self.known().nodes.borrow().get(&node).cloned();
         address.ok_or_else(|| ClientError::refused("the partition", ErrorCode::LEADER_NOT_AVAILABLE.0, None))
     }
 
@@ -371,7 +373,7 @@ impl Client {
             })
             .await?;
         let nodes = response.brokers.into_iter().map(|node| (node.node_id, address(&node.host, node.port)));
-        self.known().nodes = nodes.collect();
+        self.known().nodes.send_replace(nodes.collect());
         let id = response.topics.first().map_or(0, |topic| topic.topic_id);
         let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
         Ok((id, partitions.map(|partition| (partition.partition_index, partition.leader_id)).collect()))
@@ -471,5 +473,18 @@ async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
             }
             result => return result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_member_of_a_group_hears_of_new_nodes() {
+        let client = Client::new(vec!["old:8400".to_string()]);
+        let member = client.separate();
+        client.known().nodes.send_replace([(4, "new:8400".to_string())].into());
+        assert_eq!(member.address_of(4).unwrap(), "new:8400");
     }
 }
