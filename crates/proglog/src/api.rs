@@ -284,6 +284,13 @@ pub struct RemoveNode {
     pub node: String,
 }
 
+/// What `POST /v1/cluster/rebalance` has led to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rebalanced {
+    /// Copies that move to other nodes.
+    pub copies: u32,
+}
+
 /// `POST /v1/cluster/transfer`
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

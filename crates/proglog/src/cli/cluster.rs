@@ -19,11 +19,11 @@ use super::http::{Answer, Unavailable, call, get, in_path};
 use super::runtime;
 use super::topic::{Out, in_line, table};
 use crate::api::{
-    Cluster, ClusterPartitions, Explained, NodeInfo, PartitionNodes, RecordPlace, RemoveNode, Replica,
-    Transfer,
+    Cluster, ClusterPartitions, Explained, NodeInfo, PartitionNodes, Rebalanced, RecordPlace, RemoveNode,
+    Replica, Transfer,
 };
 use crate::meta::MetaCommand;
-use crate::node::{files_of, leave_old_cluster};
+use crate::node::{META_VOTERS, files_of, leave_old_cluster};
 use crate::partition::last_batch;
 use crate::raft::LAG_MAX;
 
@@ -70,6 +70,16 @@ Examples:
     Remove {
         /// Its name or number
         node: String,
+        #[command(flatten)]
+        out: Out,
+    },
+    /// Move copies of partitions from nodes that have many to nodes that have few
+    ///
+    /// A copy is given up when the new one is complete. Each call moves one copy of a partition at most.
+    #[command(after_long_help = "\
+Examples:
+  proglog cluster rebalance")]
+    Rebalance {
         #[command(flatten)]
         out: Out,
     },
@@ -145,6 +155,14 @@ pub(super) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
                     how_to_join(&there.map(|node| node.nodes_address).collect::<Vec<_>>())
                 })
             }
+            ClusterCommand::Rebalance { out } => {
+                let answer =
+                    call(&out.server.server, Method::POST, "/v1/cluster/rebalance", None::<&()>).await?;
+                out.print(&answer, || {
+                    let Rebalanced { copies } = answer.read()?;
+                    Ok(format!("copies that move to other nodes: {copies}\n"))
+                })
+            }
             ClusterCommand::Remove { node, out } => remove(node, out).await,
             ClusterCommand::Transfer { partition: PartitionArg { topic, number }, node, out } => {
                 let transfer = Transfer { topic: topic.clone(), partition: *number, node: node.clone() };
@@ -164,10 +182,14 @@ async fn look(server: &str) -> anyhow::Result<(Cluster, ClusterPartitions)> {
     Ok((get(server, "/v1/cluster").await?, get(server, "/v1/cluster/partitions").await?))
 }
 
-/// Whether a node has all of its copy, but for what is on its way.
-fn is_complete(replica: &Replica) -> bool {
-    let has_all = replica.lag.is_some_and(|lag| lag <= LAG_MAX);
-    has_all && replica.fault.is_none() && matches!(replica.role.as_str(), "leader" | "voter")
+/// Whether all nodes have their copies, but for what is on its way.
+fn is_complete(partition: &PartitionNodes) -> bool {
+    let replicas = &partition.replicas;
+    let has_all =
+        |replica: &Replica| replica.lag.is_some_and(|lag| lag <= LAG_MAX) && replica.fault.is_none();
+    let voters = replicas.iter().filter(|replica| matches!(replica.role.as_str(), "leader" | "voter"));
+    let wanted = if partition.topic.is_empty() { replicas.len().min(META_VOTERS) } else { replicas.len() };
+    replicas.iter().all(has_all) && voters.count() >= wanted
 }
 
 /// Prints what the cluster looks like, once all partitions have leaders, and all copies are complete if somebody waits for that.
@@ -182,7 +204,7 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
             Ok((cluster, seen)) => {
                 let is_ready = cluster.nodes.len() >= nodes
                     && cluster.nodes.iter().all(|node| node.is_alive && node.is_ready)
-                    && seen.partitions.iter().flat_map(|partition| &partition.replicas).all(is_complete);
+                    && seen.partitions.iter().all(is_complete);
                 let missing = if seen.partitions.iter().any(|partition| partition.leader.is_none()) {
                     Some("start the nodes that are away")
                 } else {
@@ -243,14 +265,14 @@ fn how_to_join(addresses: &[String]) -> anyhow::Result<String> {
         [] => return Err(NotThere("the server is in no cluster now".to_string()).into()),
         all if all.iter().any(is_here) => format!(
             "Only this machine reaches the cluster; elsewhere, start its nodes with --bind-addr HOST. Another node here:\n  \
-             proglog serve {join} --data-dir DIR --rpc-port 0 --bind-addr 127.0.0.1:0\n"
+             proglog serve {join} --data-dir DIR --node-name NAME --rpc-port 0 --bind-addr 127.0.0.1:0\n"
         ),
         _ => format!(
             "On the new machine, with its own address:\n  proglog serve {join} --bind-addr HOST:8401 --insecure\n"
         ),
     };
     Ok(start
-        + "It gets copies of new topics, and of partitions that have too few. The others stay where they are.\n")
+        + "It gets copies of new topics, and of partitions that have too few. For its share of the others: proglog cluster rebalance\n")
 }
 
 /// What `cluster status --json` prints.
@@ -472,4 +494,24 @@ fn rescue_log(env: &Env, dir: &Path, node: Option<u64>, next: Option<Vec<u8>>) -
     }
     log.stop()?;
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sixth_node_only_follows_the_log_of_the_cluster() {
+        let of = |topic: &str, voters: usize| {
+            let roles = std::iter::repeat_n("voter", voters).chain(["learner"]);
+            let replicas =
+                roles.map(|role| Replica { role: role.to_string(), lag: Some(0), ..Replica::default() });
+            PartitionNodes {
+                topic: topic.to_string(),
+                replicas: replicas.collect(),
+                ..PartitionNodes::default()
+            }
+        };
+        assert_eq!([of("", 5), of("", 2), of("orders", 5)].map(|it| is_complete(&it)), [true, false, false]);
+    }
 }

@@ -148,7 +148,7 @@ pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()>
     let text = format!(
         "Three nodes are up, their data in {}\n\n  records   {all}, for any Kafka or gRPC client\n\nIn another terminal:\n  \
          kcat -b {all} -L\n  {command} cluster status --server {all}\n  kill -9 {}   # the others go on\n  {command} {}   # it comes back\n\n\
-         Ctrl-C stops all. What was acknowledged stays.\n",
+         Ctrl-C stops all but those that you have started again. What was acknowledged stays.\n",
         args.data_dir.display(),
         nodes[0].process.id(),
         nodes[0].arguments.join(" "),
@@ -156,7 +156,7 @@ pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()>
     output::print(text.as_bytes())?;
     while !stop.wait(Duration::from_secs(1))? {
         if nodes.iter_mut().all(|node| matches!(node.process.try_wait(), Ok(Some(_)))) {
-            bail!("all nodes have ended");
+            bail!("all nodes have ended that were started here");
         }
     }
     // All at once: each hands over to the others what it leads.

@@ -93,6 +93,9 @@ pub struct ServeArgs {
     /// Read all records once in so many days, to find damage while other nodes have what is lost; 0 for never [default: 7]
     #[arg(long, env = "PROGLOG_SCRUB_DAYS", value_name = "DAYS")]
     scrub_days: Option<u32>,
+    /// Remove a node that is away for this long, if three others are there; 0 for never. Set it on all nodes [default: 0]
+    #[arg(long, env = "PROGLOG_REMOVE_AFTER_MINUTES", value_name = "MINUTES")]
+    remove_after_minutes: Option<u32>,
 }
 
 impl ServeArgs {
@@ -114,6 +117,7 @@ impl ServeArgs {
             },
             rack: self.rack.or(file.rack),
             scrub_days: self.scrub_days.or(file.scrub_days),
+            remove_after_minutes: self.remove_after_minutes.or(file.remove_after_minutes),
         }
     }
 }
@@ -171,7 +175,7 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
     let node = runtime.block_on(async {
         tokio::select! {
             node = opening => Some(node),
-                        // It may wait for a cluster to join.
+            // It may wait for a cluster to join.
             _asked = stopped(&stop) => None,
             () = put_off(&listener) => None,
         }
@@ -418,6 +422,10 @@ fn cluster_options(
             since_ms: 0,
         },
         join: args.start_join_addrs.clone(),
+        remove_after: args
+            .remove_after_minutes
+            .filter(|minutes| *minutes > 0)
+            .map(|minutes| Duration::from_secs(60) * minutes),
     })
 }
 

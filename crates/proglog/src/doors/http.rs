@@ -16,8 +16,8 @@ use super::kafka::Context;
 use super::listener::ToldAddress;
 use crate::api::{
     ApiError, Cluster, ClusterPartitions, Explained, GroupChange, GroupInfo, GroupOffset, GroupSummary,
-    Groups, MemberInfo, NewTopic, PartitionInfo, RemoveNode, TopicChange, TopicInfo, TopicSummary, Topics,
-    Transfer, Trim, Trimmed,
+    Groups, MemberInfo, NewTopic, PartitionInfo, Rebalanced, RemoveNode, TopicChange, TopicInfo,
+    TopicSummary, Topics, Transfer, Trim, Trimmed,
 };
 use crate::meta::{CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaState, Refused, Topic};
 use crate::node::{PartitionFault, TopicFault, info};
@@ -32,6 +32,7 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
     Router::new()
         .route("/v1/cluster", get(cluster))
         .route("/v1/cluster/partitions", get(cluster_partitions))
+        .route("/v1/cluster/rebalance", post(rebalance))
         .route("/v1/cluster/remove", post(remove_node))
         .route("/v1/cluster/transfer", post(transfer))
         .route("/v1/topics", get(topics).post(create_topic))
@@ -83,7 +84,9 @@ impl From<TopicFault> for Failed {
         let status = match fault {
             TopicFault::Meta(error) => return error.into(),
             TopicFault::OutOfRange { .. } | TopicFault::TooMany { .. } => StatusCode::BAD_REQUEST,
-            TopicFault::Needed { .. } | TopicFault::NoMajority { .. } => StatusCode::CONFLICT,
+            TopicFault::Needed { .. } | TopicFault::Back { .. } | TopicFault::NoMajority { .. } => {
+                StatusCode::CONFLICT
+            }
             TopicFault::DiskFull { .. } => StatusCode::INSUFFICIENT_STORAGE,
             TopicFault::Partition(PartitionFault::NoTopic(_) | PartitionFault::NoPartition { .. }) => {
                 StatusCode::NOT_FOUND
@@ -162,6 +165,10 @@ async fn remove_node(
     let Json(RemoveNode { node }) = node?;
     let has_left = context.node.remove_node(&node).await?;
     Ok(if has_left { StatusCode::OK } else { StatusCode::ACCEPTED })
+}
+
+async fn rebalance(State(context): Shared) -> Answer<Rebalanced> {
+    Ok(Json(Rebalanced { copies: context.node.rebalance().await? }))
 }
 
 async fn transfer(
@@ -263,6 +270,8 @@ async fn change_topic(
 ) -> Answer<TopicInfo> {
     let Json(TopicChange { partitions, settings }) = change?;
     let settings: Vec<_> = settings.into_iter().collect();
+    let has = context.node.meta().read(|state| state.topic(&name).map(|topic| topic.partitions));
+    let partitions = partitions.filter(|partitions| Some(*partitions) != has || settings.is_empty());
     // If one of them is refused, nothing is changed.
     if let Some(partitions) = partitions {
         context.node.add_partitions(&name, partitions, true).await?;

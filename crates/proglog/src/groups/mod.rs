@@ -11,7 +11,7 @@ mod group;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ pub(crate) struct Coordinator {
 struct InUse {
     /// The term of the meta log in which this node coordinates them. 0 if it does not.
     term: u64,
-    groups: HashMap<String, Group>,
+    groups: BTreeMap<String, Group>,
     /// What they take at most: it grows with each join, and is counted anew when it is too much.
     bytes: usize,
     /// When the timer looks for what is due.
@@ -259,7 +259,7 @@ impl Coordinator {
     /// All groups, by name.
     pub(crate) fn look_at_all(&self) -> Vec<(String, ConsumerGroup, &'static str)> {
         let in_use = self.in_use().ok();
-        let none = HashMap::new();
+        let none = BTreeMap::new();
         let in_use = in_use.as_ref().map_or(&none, |in_use| &in_use.groups);
         let mut groups: BTreeMap<String, Option<ConsumerGroup>> =
             in_use.keys().map(|id| (id.clone(), None)).collect();

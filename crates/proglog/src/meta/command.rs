@@ -19,6 +19,7 @@ const REMOVE_NODE: u32 = 12;
 const SET_LEADER: u32 = 13;
 const NOTE_BEGUN: u32 = 14;
 const SKIP_NUMBERS: u32 = 15;
+const REBALANCE: u32 = 16;
 
 /// What an entry of the meta log says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +116,8 @@ pub enum MetaCommand {
         /// One of its nodes.
         node: u64,
     },
+    /// Moves copies from nodes that have many to nodes that have few.
+    Rebalance,
     /// Takes a node out of the cluster. Its number is never used again.
     RemoveNode {
         /// Its number.
@@ -306,6 +309,7 @@ impl MetaCommand {
             | MetaCommand::AddPartitions { .. }
             | MetaCommand::TakeProducerIds
             | MetaCommand::SkipNumbers
+            | MetaCommand::Rebalance
             | MetaCommand::DeleteOffsets { .. }
             | MetaCommand::DeleteGroup { .. }
             | MetaCommand::SetNode { .. }
@@ -348,6 +352,7 @@ impl MetaCommand {
             }
             MetaCommand::TakeProducerIds => out.put_u32(TAKE_PRODUCER_IDS),
             MetaCommand::SkipNumbers => out.put_u32(SKIP_NUMBERS),
+            MetaCommand::Rebalance => out.put_u32(REBALANCE),
             MetaCommand::SetGeneration { group, generation } => {
                 out.put_u32(SET_GENERATION);
                 put_text(&mut out, group);
@@ -437,6 +442,7 @@ impl MetaCommand {
             },
             TAKE_PRODUCER_IDS => MetaCommand::TakeProducerIds,
             SKIP_NUMBERS => MetaCommand::SkipNumbers,
+            REBALANCE => MetaCommand::Rebalance,
             SET_GENERATION => MetaCommand::SetGeneration {
                 group: fields.string("group")?,
                 generation: Generation::decode(fields)?,

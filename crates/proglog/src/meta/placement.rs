@@ -60,6 +60,35 @@ pub(super) fn place(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<St
     }
 }
 
+/// Moves copies from nodes that have many to nodes that have few, and returns how many. A partition gives up one copy at most, so most of its
+/// nodes stay, and it never lies in fewer racks afterwards.
+pub(super) fn rebalance(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<String, Topic>) -> u32 {
+    let there = nodes.iter().filter(|(_, node)| !node.is_leaving && !node.is_away);
+    let mut loads: BTreeMap<u64, Load> = there.map(|(id, _)| (*id, Load::default())).collect();
+    for node in topics.values().flat_map(|topic| &topic.replicas).flatten() {
+        loads.entry(*node).and_modify(|load| load.replicas += 1);
+    }
+    let mut moved = 0;
+    for topic in topics.values_mut() {
+        for (number, replicas) in (0..).zip(&mut topic.replicas) {
+            if !topic.begun.contains(&number) || !replicas.iter().all(|node| loads.contains_key(node)) {
+                continue;
+            }
+            let moves = (0..replicas.len()).filter_map(|at| {
+                let to = best(nodes, &loads, &[&replicas[..at], &replicas[at + 1..]].concat())?;
+                Some((loads[&replicas[at]].replicas.checked_sub(loads[&to].replicas)?, at, to))
+            });
+            if let Some((2.., at, to)) = moves.max() {
+                loads.entry(replicas[at]).and_modify(|load| load.replicas -= 1);
+                loads.entry(to).and_modify(|load| load.replicas += 1);
+                replicas[at] = to;
+                moved += 1;
+            }
+        }
+    }
+    moved
+}
+
 /// The node that gets the next replica: in another rack than the others if there is one, and with the fewest replicas. One that is away gets
 /// none, unless all are.
 fn best(nodes: &BTreeMap<u64, ClusterNode>, loads: &BTreeMap<u64, Load>, has_it: &[u64]) -> Option<u64> {
@@ -135,6 +164,20 @@ mod tests {
         assert!(topics["t"].replicas.iter().all(|replicas| !replicas.contains(&1)));
         assert!(topics["t"].replicas.iter().all(|replicas| is_spread(replicas, &nodes)));
     }
+
+    #[test]
+    fn a_new_node_gets_its_share_but_no_rack_is_given_up() {
+        for (racks, shares) in [([""; 4], [6, 6, 6, 6]), (["a", "b", "c", "c"], [8, 8, 4, 4])] {
+            let mut topics = topics(8);
+            place(&cluster(&racks[..3]), &mut topics);
+            assert_eq!(rebalance(&cluster(&racks), &mut topics), shares[3]);
+            let share =
+                |node| topics["t"].replicas.iter().filter(|nodes| nodes.contains(&node)).count() as u32;
+            assert_eq!([1, 2, 3, 4].map(share), shares);
+            assert_eq!(rebalance(&cluster(&racks), &mut topics), 0);
+        }
+    }
+
     #[test]
     fn nodes_that_are_away_get_nothing_new() {
         let mut nodes = cluster(&["", "", ""]);

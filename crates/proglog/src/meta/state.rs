@@ -6,7 +6,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use serde::{Deserialize, Serialize};
 
 use super::command::{ClusterNode, CommittedOffset, Generation, MetaCommand, put_list, take_list};
-use super::placement::{FIRST_NODE, place};
+use super::placement::{FIRST_NODE, place, rebalance};
 use super::settings::TopicSettings;
 
 /// The newest formats that this version understands.
@@ -82,6 +82,8 @@ pub enum MetaAnswer {
     ProducerIds(i64),
     /// The node that was added has this number.
     Node(u64),
+    /// This many copies move to other nodes.
+    Moved(u32),
 }
 
 /// Why a command has changed nothing.
@@ -113,7 +115,7 @@ pub enum Refused {
     Setting(String),
     /// Another node has this name.
     #[error(
-        "node {id} is called {name:?}: choose another name, or remove that node first if it is gone for good"
+        "node {id} is called {name:?}: if its directory is lost for good, run `proglog cluster remove {id}` first; else choose another name"
     )]
     NodeName {
         /// The name.
@@ -125,7 +127,9 @@ pub enum Refused {
     #[error("there is no node {0}")]
     NoNode(String),
     /// The partition is on other nodes.
-    #[error("node {node} does not have {topic}/{partition}")]
+    #[error(
+        "node {node} does not have {topic}/{partition}; `proglog cluster rebalance` gives copies to new nodes"
+    )]
     NotThere {
         /// The node.
         node: u64,
@@ -346,6 +350,11 @@ impl MetaState {
                     _ => return Err(Refused::NotThere { node, topic: name, partition }),
                 }
                 self.changes += 1;
+            }
+            MetaCommand::Rebalance => {
+                let moved = rebalance(&self.nodes, &mut self.topics);
+                self.note_change();
+                return Ok(MetaAnswer::Moved(moved));
             }
             MetaCommand::RemoveNode { id } => {
                 if !self.nodes.contains_key(&id) {

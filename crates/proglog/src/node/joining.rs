@@ -28,7 +28,6 @@ pub(super) struct Joining {
     pub(super) name: String,
     /// Whether somebody wants exactly this name.
     pub(super) is_named: bool,
-
     pub(super) contact: Contact,
 }
 
@@ -95,7 +94,6 @@ pub(super) async fn join(
         key: asking.key().unwrap_or_default(),
         name: asking.name.clone(),
         is_named,
-
         contact: options.contact.clone(),
     };
     let others = options.join.iter().filter(|address| **address != options.contact.nodes);

@@ -16,7 +16,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// While they change, the next step follows after this time.
 const STEP_EVERY: Duration = Duration::from_millis(50);
 /// So many nodes vote in the meta log. The others follow it.
-const META_VOTERS: usize = 5;
+pub const META_VOTERS: usize = 5;
 /// Logs that are handed over in one turn to nodes that should lead them.
 const HAND_OVERS: usize = 16;
 

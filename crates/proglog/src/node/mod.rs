@@ -7,6 +7,7 @@
 //! is in the meta log removes files. Nothing is appended when the disk is nearly full, so there is room for what gives
 //! space back.
 
+mod alarms;
 mod files;
 mod identity;
 mod joining;
@@ -34,6 +35,7 @@ use tokio::time::Instant;
 
 pub use files::{NodeFiles, files_of, is_node};
 pub use identity::{Identity, leave_old_cluster};
+pub use leading::META_VOTERS;
 pub(crate) use reader::Reader;
 pub(crate) use remote::info;
 pub use topics::TopicFault;
@@ -95,6 +97,8 @@ pub struct ClusterOptions {
     pub contact: Contact,
     /// Where some nodes of the cluster may be. A new node asks them to take it in.
     pub join: Vec<String>,
+    /// A node that is away for this long is removed, if three others are there and nothing is lost.
+    pub remove_after: Option<Duration>,
 }
 
 /// Settings of a node.
@@ -165,6 +169,9 @@ pub enum PartitionFault {
         /// How many there are.
         partitions: u32,
     },
+    /// The node has just started, and others may know of it.
+    #[error("this node has not heard yet which topics there are")]
+    NotKnownYet,
     /// It is being opened.
     #[error("the partition is being opened")]
     Opening,
@@ -368,7 +375,8 @@ impl Node {
         node.room.hold(partitions);
         let mut tasks = node.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.spawn(retain(Arc::downgrade(&node), scrub_days));
-        if let Some(ClusterOptions { accepted, join, .. }) = cluster {
+        if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
+            tasks.spawn(alarms::look_out(Arc::downgrade(&node), remove_after));
             tasks.spawn(take_connections(Arc::downgrade(&node), local_groups, accepted));
             tasks.spawn(keep_greeting(Arc::downgrade(&node), join));
             tasks.spawn(leading::follow(Arc::downgrade(&node)));
@@ -466,6 +474,10 @@ impl Node {
         look: impl FnOnce(&Topic) -> T,
     ) -> Result<(T, u32), PartitionFault> {
         self.meta.read(|state| {
+            let is_there = state.topic(topic).is_some_and(|found| partition < found.partitions as i32);
+            if !is_there && !self.has_caught_up(state) {
+                return Err(PartitionFault::NotKnownYet);
+            }
             let found = state.topic(topic).ok_or_else(|| PartitionFault::NoTopic(topic.to_string()))?;
             match u32::try_from(partition) {
                 Ok(number) if number < found.partitions => Ok((look(found), number)),
@@ -584,9 +596,12 @@ impl Node {
 
     /// Opens the partitions that topics have, and removes those of deleted ones.
     fn open_partitions(&self) {
-        let at_start = self.changes_at_start.load(Ordering::Relaxed);
-        let is_present = self.meta.read(MetaState::changes) >= at_start;
-        self.partitions.follow(is_present, || self.topics());
+        self.partitions.follow(self.meta.read(|state| self.has_caught_up(state)), || self.topics());
+    }
+
+    /// Whether the state has all that the cluster knew when this node started.
+    pub(crate) fn has_caught_up(&self, state: &MetaState) -> bool {
+        state.changes() >= self.changes_at_start.load(Ordering::Relaxed)
     }
 
     /// Returns when the default partition is open, or at once if it is not here.
@@ -595,7 +610,10 @@ impl Node {
     /// See [`PartitionFault`].
     pub async fn wait_until_ready(&self) -> Result<(), PartitionFault> {
         match self.partition(DEFAULT_TOPIC, 0).await {
-            Ok(_) | Err(PartitionFault::NoTopic(_) | PartitionFault::Elsewhere) => Ok(()),
+            Ok(_)
+            | Err(PartitionFault::NoTopic(_) | PartitionFault::NotKnownYet | PartitionFault::Elsewhere) => {
+                Ok(())
+            }
             Err(fault) => Err(fault),
         }
     }

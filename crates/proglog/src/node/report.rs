@@ -12,7 +12,7 @@ use super::partitions::{group_of, partition_of};
 use super::requests::{EXPLAIN, REPORT};
 use super::{META_GROUP, Node, PartitionFault, TopicFault};
 use crate::api::{ClusterPartitions, Explained, PartitionNodes, RecordPlace, Replica};
-use crate::meta::{MetaCommand, MetaError, Refused, Topic};
+use crate::meta::{MetaAnswer, MetaCommand, MetaError, Refused, Topic};
 use crate::raft::{GroupStatus, LAG_MAX};
 
 /// The others have new leaders within this time, if they can.
@@ -136,6 +136,12 @@ impl Node {
             self.meta.write(&MetaCommand::SetNode { id, node: leaving }).await?;
             return Ok(false);
         }
+        self.remove_away(id).await.map(|()| true)
+    }
+
+    /// Removes a node that is away, if the others can do without it.
+    pub(super) async fn remove_away(&self, id: u64) -> Result<(), TopicFault> {
+        let node = self.name_of(id);
         let alone = |partition: &PartitionNodes| {
             let mut replicas = partition.replicas.iter();
             // If none is there, nobody knows who has been a member.
@@ -150,14 +156,28 @@ impl Node {
                 tokio::time::sleep(LOOK_AGAIN_AFTER).await;
                 continue;
             }
-            let (node, PartitionNodes { topic, partition, .. }) = (node.to_string(), needed);
+            let PartitionNodes { topic, partition, .. } = needed;
             return Err(match topic.is_empty() {
                 true => TopicFault::NoMajority { node },
                 false => TopicFault::Needed { node, partition: format!("{topic}/{partition}") },
             });
         }
+        if self.is_alive(id) {
+            return Err(TopicFault::Back { node });
+        }
         self.meta.write(&MetaCommand::RemoveNode { id }).await?;
-        Ok(true)
+        Ok(())
+    }
+
+    /// Moves copies from nodes that have many to nodes that have few, and returns how many are on their way.
+    ///
+    /// # Errors
+    /// If the meta log does not take it.
+    pub async fn rebalance(&self) -> Result<u32, MetaError> {
+        match self.meta.write(&MetaCommand::Rebalance).await? {
+            MetaAnswer::Moved(copies) => Ok(copies),
+            _ => Ok(0),
+        }
     }
 
     /// Lets a node lead a partition that it has.

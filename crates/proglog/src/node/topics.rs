@@ -58,6 +58,12 @@ pub enum TopicFault {
         /// What it has.
         partition: String,
     },
+    /// A node that was away has come back while it was being removed.
+    #[error("{node} has just come back; if it should leave all the same, say so again")]
+    Back {
+        /// The node.
+        node: String,
+    },
     /// There is no such offset.
     #[error("offset {offset} is not in the partition, which holds {start} to {next} (exclusive)")]
     OutOfRange {

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::checkpoint::Checkpoint;
 use super::entry::{Command, Sequencer, Types};
-use super::local_groups::{GroupService, LocalGroups};
+use super::local_groups::{DamagedLog, GroupService, LocalGroups};
 use super::machine::{Applied, Machine, Shared, State, read_snapshot};
 use super::membership::{is_heard, put_members};
 use super::network::{Network, write_at};
@@ -283,6 +283,13 @@ fn read_files<S: State + Default>(dir: &Path, options: &GroupOptions) -> Result<
     Ok(Opened { log, snapshots, checkpoint, applied, has_lost_end })
 }
 
+/// Whether the checkpoint in `dir` knows of entries that its log does not have.
+#[cfg(test)]
+pub(crate) fn is_checkpoint_ahead<S: State + Default>(dir: &Path, env: Env) -> bool {
+    let options = GroupOptions { env, node_id: 0, stream: StreamOptions::default() };
+    read_files::<S>(dir, &options).is_ok_and(|opened| opened.has_lost_end)
+}
+
 /// Gives up this node's place in the group, and everything that it has of it. The leader takes it in again as a new member.
 async fn begin_anew<S: State + Default>(
     dir: &Path,
@@ -298,6 +305,24 @@ async fn begin_anew<S: State + Default>(
     let log = opened.log.clone();
     blocking(move || begin_copy(&log, last)).await?;
     Ok(opened)
+}
+
+/// Puts back what a log has lost before it runs, and helps others meanwhile that wait for the same.
+async fn exchange_lost(log: &RaftLog, replication: &Replication) -> Result<u64, RepairError> {
+    const TRIES: usize = 10;
+    const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+    let Replication { group, peers, local_groups, has_others, .. } = replication;
+    local_groups.add(*group, Arc::new(DamagedLog(log.clone())));
+    let mut restored = restore(log, *group, peers).await;
+    for _ in 0..TRIES {
+        if *has_others && matches!(restored, Err(RepairError::Missing { .. })) {
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            restored = restore(log, *group, peers).await;
+        }
+    }
+    local_groups.remove(*group);
+    restored
 }
 
 /// Opens a log, and brings it in order before openraft sees it: with fewer entries than it had, this node could elect a leader that lacks
@@ -341,7 +366,7 @@ async fn open_in_order<S: State + Default>(
     let is_marked = is_doubtful(log)? || opened.has_lost_end;
     let restored = match is_empty || is_marked && replication.has_others {
         true => None,
-        false => Some(restore(log, replication.group, &replication.peers).await),
+        false => Some(exchange_lost(log, replication).await),
     };
     let is_whole = match restored {
         None => false,
@@ -437,7 +462,7 @@ impl<S: State + Default> Group<S> {
             Err(error) => {
                 // openraft has read the log, and may have met damage that nobody knew of.
                 let restored = match &replication {
-                    Some(Replication { group, peers, .. }) => restore(&log, *group, peers).await,
+                    Some(replication) => exchange_lost(&log, replication).await,
                     None => Ok(0),
                 };
                 checkpoint.close()?;

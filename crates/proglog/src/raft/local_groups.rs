@@ -185,6 +185,30 @@ impl<S: State> GroupService<S> {
     }
 }
 
+/// A log that cannot run before it has its lost entries. It gives others theirs meanwhile: each copy may be damaged in another place.
+pub(super) struct DamagedLog(pub(super) RaftLog);
+
+impl LocalGroup for DamagedLog {
+    fn append(&self, _: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
+        stream::empty().boxed()
+    }
+
+    fn answer(
+        self: Arc<Self>,
+        kind: u8,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, Malformed>> {
+        async move {
+            if kind != ENTRIES {
+                return Ok(None);
+            }
+            let lost = LostEntries::decode(body)?;
+            Ok(blocking(move || copy_entries(&self.0, &lost, 0)).await.ok())
+        }
+        .boxed()
+    }
+}
+
 /// All logs of a node that take part in a cluster, by their numbers.
 #[derive(Default)]
 pub struct LocalGroups(Mutex<BTreeMap<u64, Arc<dyn LocalGroup>>>);

@@ -11,7 +11,6 @@ mod entry;
 mod group;
 mod local_groups;
 mod machine;
-
 mod membership;
 mod network;
 mod repair;
@@ -23,6 +22,8 @@ mod upkeep;
 mod wire;
 
 pub use entry::Sequencer;
+#[cfg(test)]
+pub(crate) use group::is_checkpoint_ahead;
 pub use group::{Group, GroupError, GroupOptions, Replication, STOPPED, WriteError, Writing};
 pub use local_groups::LocalGroups;
 pub(crate) use local_groups::{CHANGE_TIME, Session};

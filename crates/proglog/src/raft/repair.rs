@@ -41,7 +41,7 @@ pub enum RepairError {
     },
     /// The log may be lost, so the node has to begin anew, and no leader agrees now.
     #[error(
-        "this node has lost a log, and needs the log's leader to take it in again: start the other nodes; it tries again"
+        "this node has lost a log, and needs the log's leader to take it in again: start the other nodes, or see `proglog cluster rescue --help` if most of them are damaged"
     )]
     NotReadmitted,
     /// They were never committed: the others have written something else there.

@@ -1,19 +1,27 @@
 //! What clients do, and what they know.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use tokio::time::{Instant, sleep};
+use bytes::{Bytes, BytesMut};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::machine::{Shared, ask};
 use super::{PARTITIONS, TOPIC};
 use crate::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
-use crate::groups::Caller;
+use crate::groups::{Caller, Joining};
 use crate::meta::CommittedOffset;
-use crate::partition::FetchError;
+use crate::node::AppendFault;
+use crate::partition::{FetchError, ProduceError};
+use crate::raft::WriteError;
+
+/// The number of the producer that has no id.
+const PLAIN: usize = 99;
+/// An impatient client tries another node after this time. So records are written while a former leader is cut off.
+const IMPATIENT_AFTER: Duration = Duration::from_millis(100);
 
 /// Acknowledged records by partition and offset, and all that was ever read.
 #[derive(Default)]
@@ -67,8 +75,14 @@ impl Known {
             assert_eq!(self.read.get(place), Some(value), "an acknowledged record is gone");
         }
         let mut last: BTreeMap<(i32, &str), i64> = BTreeMap::new();
+        let mut values = BTreeSet::new();
         for ((partition, offset), value) in &self.read {
+            assert!(values.insert(value), "{value} is there twice");
             let (producer, number) = value.split_once(':').unwrap();
+            if producer.parse() == Ok(PLAIN) {
+                // What it has given up may be missing, or come late.
+                continue;
+            }
             let number: i64 = number.parse().unwrap();
             let before = last.insert((*partition, producer), number).unwrap_or(-1);
             assert_eq!(number, before + 1, "{value} at {partition}/{offset} follows {producer}:{before}");
@@ -80,6 +94,33 @@ impl Known {
 
 fn values(producer: usize, sequence: i32, count: i32) -> impl Iterator<Item = String> {
     (sequence..sequence + count).map(move |number| format!("{producer}:{number}"))
+}
+
+fn batch_of(values: impl Iterator<Item = String>, producer: Producer) -> BytesMut {
+    let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+    for value in values {
+        let record = NewRecord { timestamp: 1, value: Some(value.as_bytes()), ..NewRecord::default() };
+        builder.push(&record).unwrap();
+    }
+    BytesMut::from(&builder.finish(producer).unwrap()[..])
+}
+
+/// Appends records without a producer's id. It sends one again only if a node says that it was not written.
+pub(super) async fn produce_plainly(world: Shared, known: SharedKnown, until: Instant) {
+    let mut sequence = 0;
+    while Instant::now() < until {
+        sleep(Duration::from_millis(20)).await;
+        let batch = batch_of(values(PLAIN, sequence, 1), Producer::NONE);
+        match ask(&world, None, async move |node| node.append_at_leader(TOPIC, 0, batch).await).await {
+            Some(Ok(offset)) => known.borrow_mut().acknowledge((0, offset), &format!("{PLAIN}:{sequence}")),
+            Some(Err(
+                AppendFault::Partition(_)
+                | AppendFault::Produce(ProduceError::Write(WriteError::NotLeader { .. })),
+            )) => continue,
+            _ => {}
+        }
+        sequence += 1;
+    }
 }
 
 /// Appends batches, each until it is acknowledged.
@@ -94,17 +135,14 @@ pub(super) async fn produce(world: Shared, known: SharedKnown, number: usize, un
     let mut sequence = 0;
     while Instant::now() < until {
         let count = 1 + world.borrow_mut().choices.below(3) as i32;
-        let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
-        for value in values(number, sequence, count) {
-            let record = NewRecord { timestamp: 1, value: Some(value.as_bytes()), ..NewRecord::default() };
-            builder.push(&record).unwrap();
-        }
-        let batch = builder.finish(Producer { id, epoch: 0, base_sequence: sequence }).unwrap().to_vec();
+        let batch =
+            batch_of(values(number, sequence, count), Producer { id, epoch: 0, base_sequence: sequence });
         let offset = loop {
-            let batch = BytesMut::from(&batch[..]);
+            let batch = batch.clone();
             let appending =
                 ask(&world, None, async move |node| node.append_at_leader(TOPIC, partition, batch).await);
-            match appending.await {
+            let patience = if number < PARTITIONS as usize { IMPATIENT_AFTER } else { Duration::MAX };
+            match timeout(patience, appending).await.ok().flatten() {
                 Some(Ok(offset)) => break offset,
                 Some(Err(fault)) => tracing::debug!(%fault, "not appended"),
                 None => {}
@@ -120,19 +158,29 @@ pub(super) async fn produce(world: Shared, known: SharedKnown, number: usize, un
     }
 }
 
-/// Reads wherever it likes: what is read once stays, and the end is never older than what was acknowledged before it was asked for.
+/// Asks any node for the end, without waiting for earlier answers. It is never older than what was acknowledged before the question.
+pub(super) async fn ask_for_ends(world: Shared, known: SharedKnown, until: Instant) {
+    while Instant::now() < until {
+        let partition = world.borrow_mut().choices.below(PARTITIONS as u64) as i32;
+        let (world, last) = (Rc::clone(&world), known.borrow().last(partition));
+        spawn_local(async move {
+            let end = ask(&world, None, async move |node| {
+                let topic = node.meta().read(|state| state.topic(TOPIC).cloned())?;
+                node.describe(&topic, partition as u32).await.ok().map(|info| info.next_offset)
+            });
+            if let (Some(Some(end)), Some(last)) = (end.await, last) {
+                assert!(end > last, "the end is {end}, and {last} was acknowledged");
+            }
+        });
+        sleep(Duration::from_millis(15)).await;
+    }
+}
+
+/// Reads wherever it likes: what is read once stays.
 pub(super) async fn consume(world: Shared, known: SharedKnown, until: Instant) {
     let mut next = [0; PARTITIONS as usize];
     while Instant::now() < until {
         let partition = world.borrow_mut().choices.below(PARTITIONS as u64) as i32;
-        let last = known.borrow().last(partition);
-        let end = ask(&world, None, async move |node| {
-            let topic = node.meta().read(|state| state.topic(TOPIC).cloned())?;
-            node.describe(&topic, partition as u32).await.ok().map(|info| info.next_offset)
-        });
-        if let (Some(Some(end)), Some(last)) = (end.await, last) {
-            assert!(end > last, "the end is {end}, and {last} was acknowledged");
-        }
         let from = &mut next[partition as usize];
         let (offset, asks_leader) = (*from, world.borrow_mut().choices.below(2) == 0);
         let fetched = ask(&world, None, async move |node| {
@@ -201,5 +249,43 @@ pub(super) async fn commit(world: Shared, until: Instant) {
             None => (group, next) = (group + 1, 0),
         }
         sleep(Duration::from_millis(30)).await;
+    }
+}
+
+/// Joins a group again and again, and commits as its present self and as former ones. Those are refused, whichever node coordinates.
+pub(super) async fn rejoin(world: Shared, until: Instant) {
+    const GROUP: &str = "members";
+    let mut selves: Vec<(String, i32)> = Vec::new();
+    for round in 0u32.. {
+        if Instant::now() >= until {
+            return;
+        }
+        sleep(Duration::from_millis(40)).await;
+        let joining = Joining {
+            member_id: selves.last().filter(|_| round % 4 != 0).cloned().unwrap_or_default().0,
+            session_timeout: Duration::from_secs(1),
+            rebalance_timeout: Duration::from_millis(100),
+            protocols: vec![("range".to_string(), Bytes::new())],
+            protocol_type: "consumer".to_string(),
+            ..Joining::default()
+        };
+        let joined = ask(&world, None, async move |node| {
+            let joined = node.groups().join(GROUP, joining, false).await.ok()?;
+            let member =
+                Caller { member_id: &joined.member_id, instance_id: None, generation: joined.generation };
+            node.groups().sync(GROUP, &member, Vec::new()).await.ok()?;
+            Some((joined.member_id, joined.generation))
+        });
+        selves.extend(joined.await.flatten());
+        let Some(newest) = selves.iter().map(|(_, generation)| *generation).max() else { continue };
+        let back = 1 + world.borrow_mut().choices.below(3) as usize;
+        let (id, generation) = selves[selves.len().saturating_sub(back)].clone();
+        let committed = ask(&world, None, async move |node| {
+            let member = Caller { member_id: &id, instance_id: None, generation };
+            node.groups().commit(GROUP, &member, Vec::new()).await
+        });
+        if committed.await == Some(Ok(())) {
+            assert_eq!(generation, newest, "an older generation has committed");
+        }
     }
 }

@@ -15,10 +15,14 @@ use tokio::time::{Instant, advance, sleep, sleep_until, timeout};
 use super::net::SimNet;
 use crate::cluster::Contact;
 use crate::node::{ClusterOptions, Node, NodeError, NodeOptions};
+use crate::partition::PartitionState;
+use crate::raft::is_checkpoint_ahead;
 use crate::threads::Threads;
 
 /// How far all clocks go at once.
 pub(super) const STEP: Duration = Duration::from_millis(1);
+/// The directory of a partition on each machine.
+pub(super) const FIRST_PARTITION: &str = "/node/topics/t-1/0";
 /// How long a client waits for an answer.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 
@@ -56,6 +60,8 @@ pub(super) struct World {
     pub(super) choices: Choices,
     /// Whether a machine has lost something that does not come back. Another one must not, then.
     pub(super) has_lost: bool,
+    /// Nodes that start remove others that are away for this long.
+    pub(super) remove_after: Option<Duration>,
     /// Lives that are over. Their tasks are dropped between two steps.
     ended: Vec<Rc<Running>>,
 }
@@ -143,7 +149,7 @@ impl Running {
 impl World {
     pub(super) fn new(net: SimNet, machines: u64, mut choices: Choices) -> World {
         let machines = (1..=machines).map(|number| Machine::new(number, choices.next())).collect();
-        World { net, machines, choices, has_lost: false, ended: Vec::new() }
+        World { net, machines, choices, has_lost: false, remove_after: None, ended: Vec::new() }
     }
 
     pub(super) fn machine(&mut self, number: u64) -> &mut Machine {
@@ -190,7 +196,7 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
             net: Arc::new(net),
             accepted,
             contact: Contact { nodes: address(number), ..Contact::default() },
-
+            remove_after: world.remove_after,
             join: if number == 1 { Vec::new() } else { join.collect() },
         };
         let env = Env { disk: Arc::new(machine.disk.clone()), runtime: Arc::new(work.clone()) };
@@ -238,6 +244,13 @@ pub(super) fn stop(world: &Shared, number: u64) {
     world.net.end((number, machine.life));
     machine.disk = match CrashStyle::ALL.get(style) {
         Some(style) => {
+            if !world.has_lost {
+                // The others would mend it, so no client notices unless it happens to most nodes at once.
+                let disk = Arc::new(machine.disk.power_fail(*style, seed));
+                let env = Env { disk, runtime: Arc::new(SimRuntime::new(seed)) };
+                let is_ahead = is_checkpoint_ahead::<PartitionState>(FIRST_PARTITION.as_ref(), env);
+                assert!(!is_ahead, "a checkpoint of node {number} is ahead of its log");
+            }
             let image = machine.disk.power_fail(*style, seed);
             let _ended = machine.disk.restart();
             image

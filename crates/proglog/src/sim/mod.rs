@@ -13,8 +13,10 @@ mod net;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::process::Command;
 use std::rc::Rc;
 use std::sync::Once;
+use std::thread;
 use std::time::Duration;
 
 use lsfs::io::{Disk, DiskFault, FaultKind, SimDisk};
@@ -23,8 +25,8 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::raft::simulate;
-use clients::{Known, SharedKnown, commit, consume, produce, trim};
-use machine::{STEP, Shared, World, ask, runtime, start, step, stop};
+use clients::{Known, SharedKnown, ask_for_ends, commit, consume, produce, produce_plainly, rejoin, trim};
+use machine::{FIRST_PARTITION, STEP, Shared, World, ask, runtime, start, step, stop};
 use net::SimNet;
 
 /// As many are members. One more may take the place of another.
@@ -68,7 +70,7 @@ async fn trouble(world: &Shared, until: Instant) {
             let (choices, count) = (&mut world.choices, world.machines.len() as u64);
             // Often one thing follows the other.
             let most = if choices.below(3) == 0 { 50 } else { 1000 };
-            (choices.below(most), choices.below(15), 1 + choices.below(count), 1 + choices.below(count))
+            (choices.below(most), choices.below(17), 1 + choices.below(count), 1 + choices.below(count))
         };
         sleep(Duration::from_millis(pause)).await;
         let is_up = world.borrow_mut().machine(number).node().is_some();
@@ -87,7 +89,7 @@ async fn trouble(world: &Shared, until: Instant) {
                     world.net.set_cut(other, number, true);
                 }
             }
-            6 | 7 => world.borrow().net.heal(),
+            6 | 7 | 16 => world.borrow().net.heal(),
             8 if is_up => {
                 let world = &mut *world.borrow_mut();
                 let nth = world.choices.below(20);
@@ -108,10 +110,12 @@ async fn trouble(world: &Shared, until: Instant) {
                 stop(world, number);
                 let disk = world.borrow_mut().machine(number).disk.clone();
                 if world.borrow_mut().choices.below(2) == 0 {
-                    let _never_there = disk.remove_dir_all("/node/topics/t-1/0".as_ref());
+                    let _never_there = disk.remove_dir_all(FIRST_PARTITION.as_ref());
                 }
-                for path in
-                    disk.paths().into_iter().filter(|path| path.starts_with("/node/topics/t-1/0/state"))
+                for path in disk
+                    .paths()
+                    .into_iter()
+                    .filter(|path| path.starts_with(format!("{FIRST_PARTITION}/state")))
                 {
                     disk.put(&path, b"damaged").unwrap();
                 }
@@ -143,6 +147,14 @@ async fn trouble(world: &Shared, until: Instant) {
                 let time = Duration::from_secs(world.choices.below(3600));
                 world.machine(number).leap(time);
             }
+            15 => {
+                // Only clients reach it.
+                let world = world.borrow();
+                for other in &world.machines {
+                    world.net.set_cut(number, other.number, true);
+                    world.net.set_cut(other.number, number, true);
+                }
+            }
             _ => {}
         }
     }
@@ -172,6 +184,11 @@ async fn replace(world: Shared) {
     start(&world, NODES + 1).await;
     // What the old one has is needed until others have it.
     world.borrow_mut().has_lost = true;
+    if pause % 2 == 0 {
+        sleep(Duration::from_secs(2)).await;
+        let _maybe = ask(&world, None, async |node| node.rebalance().await).await;
+        sleep(Duration::from_millis(pause % 1000)).await;
+    }
     loop {
         let left = ask(&world, Some(NODES + 1), async move |node| {
             let (new, old) = ((NODES + 1).to_string(), number.to_string());
@@ -200,6 +217,11 @@ thread_local! {
 
 /// Runs a cluster, and returns a number that says all that has happened.
 fn run(seed: u64) -> u64 {
+    run_with(seed, NODES + u64::from(seed.is_multiple_of(3)), live)
+}
+
+/// Lets something happen in a world with this many machines.
+fn run_with<F: Future + 'static>(seed: u64, machines: u64, live: impl FnOnce(Shared) -> F) -> F::Output {
     static NOTE_PANICS: Once = Once::new();
     NOTE_PANICS.call_once(|| {
         // Else a task that panics is only one that has ended.
@@ -211,8 +233,7 @@ fn run(seed: u64) -> u64 {
     });
     simulate(seed);
     let (clients, local) = (runtime(seed), LocalSet::new());
-    let mut choices = Choices::new(seed);
-    let machines = NODES + u64::from(choices.below(3) == 0);
+    let choices = Choices::new(seed);
     let net = SimNet::new(seed, clients.handle().clone());
     let world: Shared = Rc::new(RefCell::new(World::new(net, machines, choices)));
     let (living, mut now) =
@@ -241,6 +262,9 @@ async fn live(world: Shared) -> u64 {
     let mut clients: Vec<_> = producers.collect();
     clients.extend((0..2).map(|_| spawn_local(consume(Rc::clone(&world), Rc::clone(&known), end))));
     clients.push(spawn_local(trim(Rc::clone(&world), Rc::clone(&known), end)));
+    clients.push(spawn_local(produce_plainly(Rc::clone(&world), Rc::clone(&known), end)));
+    clients.push(spawn_local(ask_for_ends(Rc::clone(&world), Rc::clone(&known), end)));
+    clients.push(spawn_local(rejoin(Rc::clone(&world), end)));
     clients.push(spawn_local(commit(Rc::clone(&world), end)));
     if world.borrow().machines.len() as u64 > NODES {
         clients.push(spawn_local(replace(Rc::clone(&world))));
@@ -336,25 +360,74 @@ async fn agree(world: &Shared, known: &RefCell<Known>) -> bool {
     true
 }
 
+/// Runs a seed in a process of its own, and returns the number of the run. Tokio counts its tasks for the whole process, so a second run
+/// in the same one would be another.
+fn run_apart(seed: u64) -> String {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["sim::clusters_keep_what_they_have_acknowledged", "--nocapture"]);
+    let output =
+        command.env("PROGLOG_SIM_SEEDS", "1").env("PROGLOG_SIM_SEED", seed.to_string()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    let number = said.lines().find_map(|line| line.strip_prefix("run ")).filter(|_| output.status.success());
+    number
+        .unwrap_or_else(|| panic!("{said}\nPROGLOG_SIM_SEEDS=1 PROGLOG_SIM_SEED={seed} does so again"))
+        .to_string()
+}
+
 #[test]
 fn clusters_keep_what_they_have_acknowledged() {
-    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 20), budget("PROGLOG_SIM_SEED", 1));
-    if let Ok(filter) = std::env::var("PROGLOG_SIM_LOG") {
-        lsfs_terminal::log::install(Some(&filter), None);
-    }
-    for seed in first..first + seeds {
-        // A panic says which one it was.
-        struct Told(u64);
-        impl Drop for Told {
-            fn drop(&mut self) {
-                if std::thread::panicking() {
-                    eprintln!("PROGLOG_SIM_SEED={} does so again", self.0);
-                }
-            }
+    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 40), budget("PROGLOG_SIM_SEED", 1));
+    if seeds == 1 {
+        if let Ok(filter) = std::env::var("PROGLOG_SIM_LOG") {
+            lsfs_terminal::log::install(Some(&filter), None);
         }
-        let _told = Told(seed);
-        run(seed);
+        return eprintln!("run {:x}", run(first));
     }
+    let processors = thread::available_parallelism().map_or(1, usize::from);
+    thread::scope(|scope| {
+        for processor in 0..processors {
+            let seeds = (first..first + seeds).skip(processor).step_by(processors);
+            scope.spawn(|| seeds.for_each(|seed| drop(run_apart(seed))));
+        }
+    });
+}
+
+#[test]
+fn a_node_that_stays_away_is_removed_if_that_is_wanted_and_three_are_left() {
+    let limit = Some(Duration::from_secs(10));
+    for (machines, remove_after, expected) in [(4, limit, 3), (4, None, 4), (3, limit, 3)] {
+        run_with(1, machines, async move |world| {
+            world.borrow_mut().remove_after = remove_after;
+            for number in 1..=machines {
+                start(&world, number).await;
+            }
+            sleep(Duration::from_secs(5)).await;
+            stop(&world, 1);
+            for expected in [machines, expected] {
+                sleep(Duration::from_secs(9)).await;
+                let nodes = ask(&world, Some(2), async |node| node.nodes("").len() as u64);
+                assert_eq!(nodes.await, Some(expected), "of {machines}, with {remove_after:?}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_node_that_comes_back_while_it_is_being_removed_stays() {
+    run_with(1, 5, async |world| {
+        world.borrow_mut().remove_after = Some(Duration::from_secs(5));
+        for number in 1..=5 {
+            start(&world, number).await;
+            sleep(Duration::from_secs(3)).await;
+        }
+        // The first topic needs one of them, so neither can be removed.
+        stop(&world, 1);
+        stop(&world, 2);
+        sleep(Duration::from_secs(9)).await;
+        tokio::join!(start(&world, 1), start(&world, 2));
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(ask(&world, Some(3), async |node| node.nodes("").len()).await, Some(5));
+    });
 }
 
 /// `RUSTFLAGS='--cfg tokio_unstable' cargo test --target-dir target/sim -p proglog --lib sim::`
@@ -362,5 +435,5 @@ fn clusters_keep_what_they_have_acknowledged() {
 #[test]
 fn a_seed_decides_everything() {
     let seed = budget("PROGLOG_SIM_SEED", 1);
-    assert_eq!(run(seed), run(seed));
+    assert_eq!(run_apart(seed), run_apart(seed));
 }

@@ -156,6 +156,26 @@ async fn a_fourth_node_serves_what_the_others_have_and_takes_the_place_of_one_th
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_node_gets_its_share_when_somebody_asks_for_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = start(dir.path(), 3).await;
+    nodes[0].node.create_topic("orders", 3, Vec::new(), false).await.unwrap();
+    append(&nodes[0].client().await, "orders", (0..30).map(|at| at.to_string())).await;
+    nodes.push(Running::join(&dir.path().join("4"), "n4", &[&nodes[0].nodes_address]).await);
+    until("it has three of twelve copies, and nobody else has these", async || {
+        nodes[1].node.rebalance().await.unwrap();
+        let seen = &nodes[1].node.cluster_partitions().await.partitions[1..];
+        let copies: Vec<_> = seen.iter().flat_map(|partition| &partition.replicas).collect();
+        copies.len() == 12 && copies.iter().filter(|copy| copy.node == 4 && copy.lag == Some(0)).count() == 3
+    })
+    .await;
+    assert_eq!(texts(&nodes[3].client().await, "orders").await.len(), 30);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_are_used_once_and_who_asks_again_gets_the_same_number() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(dir.path(), 2).await;
@@ -287,12 +307,17 @@ async fn a_node_in_the_wrong_cluster_says_so() {
 
 /// Changes bytes in the middle of the largest file below a directory.
 fn damage(dir: &Path) {
+    damage_at(dir, 50);
+}
+
+/// The same, after this many percent of its bytes.
+fn damage_at(dir: &Path, percent: usize) {
     let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.is_file());
     let largest = files.into_iter().max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     let mut bytes = std::fs::read(&largest).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    bytes[used / 2..used / 2 + 64].iter_mut().for_each(|byte| *byte ^= 0x55);
+    bytes[used * percent / 100..][..64].iter_mut().for_each(|byte| *byte ^= 0x55);
     std::fs::write(largest, bytes).unwrap();
 }
 
@@ -509,4 +534,45 @@ async fn what_strangers_say_stops_no_node() {
     for node in nodes {
         node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_that_are_all_damaged_in_different_places_repair_each_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = start(dir.path(), 3).await;
+    let written: Vec<String> = (0..200).map(|at| format!("{at} ").repeat(500)).collect();
+    append(&nodes[0].client().await, "orders", written.clone()).await;
+    for (number, node) in (1..).zip(nodes) {
+        node.stop().await;
+        let log = dir.path().join(format!("{number}/topics/orders-1/0"));
+        damage_at(&log.join("entries"), 20 * number);
+        // As after a kill, the entries are read at the start.
+        std::fs::remove_dir_all(log.join("checkpoint")).unwrap();
+    }
+    let first = Running::join(&dir.path().join("1"), "n1", &[]).await;
+    // It cannot know what the others have made meanwhile.
+    let client = first.client().await.with_patience(Duration::ZERO);
+    assert!(!client.consumer("later", Start::Beginning).await.err().unwrap().is_not_found());
+    let second = Running::join(&dir.path().join("2"), "n2", &[&first.nodes_address]).await;
+    let third = Running::join(&dir.path().join("3"), "n3", &[&first.nodes_address]).await;
+    let nodes = [first, second, third];
+    ready(&nodes).await;
+    assert_eq!(texts(&nodes[0].client().await, "orders").await, written);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_that_is_read_to_its_end_does_not_hold_up_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    running.node.create_topic("orders", 2, Vec::new(), false).await.unwrap();
+    let client = running.client().await;
+    append(&client, "orders", (0..4).map(|at| at.to_string())).await;
+    let mut consumer = client.consumer("orders", Start::Beginning).await.unwrap();
+    consumer.stop_at([(0, 0)].into());
+    let records = consumer.fetch().await.unwrap().records().unwrap();
+    assert_eq!(records.iter().map(|record| record.partition).collect::<Vec<_>>(), [1, 1]);
+    running.stop().await;
 }

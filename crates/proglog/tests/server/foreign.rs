@@ -6,7 +6,7 @@
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use proglog::client::Start;
@@ -62,13 +62,54 @@ fn python() -> Option<PathBuf> {
     Some(python)
 }
 
+/// Whether kcat is there. If not, the test says so.
+pub(crate) fn has_kcat() -> bool {
+    static IS_THERE: OnceLock<bool> = OnceLock::new();
+    let install = || Command::new("apt-get").args(["install", "-y", "-qq", "kcat"]).output().is_ok();
+    let is_there = *IS_THERE.get_or_init(|| has("kcat") || install() && has("kcat"));
+    if !is_there {
+        skip("kcat is not there, and could not be installed: apt-get install kcat");
+    }
+    is_there
+}
+
+/// Lets partitions change hands all the time, until some work is done.
+async fn while_leaders_change<T: Send + 'static>(
+    nodes: &[Running],
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let working = tokio::task::spawn_blocking(work);
+    while !working.is_finished() {
+        for node in nodes {
+            super::cluster::hand_partitions_over(node).await;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+    }
+    working.await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kcat_goes_on_while_leaders_change() {
+    if !has_kcat() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = super::cluster::start(dir.path(), 3).await;
+    let kcat = format!("kcat -b {} -t lines", nodes[0].address());
+    let slowly = "for line in $(seq 200); do seq -f \"$line %g\" 1000; sleep 0.01; done";
+    let script = format!("{slowly} | {kcat} -P -X enable.idempotence=true && {kcat} -C -e -q");
+    let read = while_leaders_change(&nodes, move || run(Command::new("sh").args(["-c", &script]))).await;
+    let written = (1..=200).flat_map(|line| (1..=1000).map(move |part| format!("{line} {part}")));
+    assert!(read.lines().eq(written), "{} lines", read.lines().count());
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kcat_produces_and_consumes_with_each_compression() {
-    if !has("kcat") {
-        let _tried = Command::new("apt-get").args(["install", "-y", "-qq", "kcat"]).output();
-    }
-    if !has("kcat") {
-        return skip("kcat is not there, and could not be installed: apt-get install kcat");
+    if !has_kcat() {
+        return;
     }
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;
@@ -125,17 +166,8 @@ async fn python_clients_go_on_while_leaders_change() {
     for (script, node) in ["grpc_stubs.py", "kafka_python.py", "confluent.py"].into_iter().zip(&nodes) {
         let mut command = Command::new(&python);
         command.arg(sources().join(script)).arg(node.address()).env("PYTHONPATH", &stubs);
-        let mut working = tokio::task::spawn_blocking(move || run(&mut command));
-        let said = loop {
-            // Partitions change hands all the time. Groups do so once: a new coordinator waits for silent members anew.
-            for other in &nodes {
-                super::cluster::hand_partitions_over(other).await;
-                tokio::time::sleep(Duration::from_millis(300)).await;
-            }
-            if working.is_finished() {
-                break (&mut working).await.unwrap();
-            }
-        };
+        let said = while_leaders_change(&nodes, move || run(&mut command)).await;
+        // Groups change hands once: a new coordinator waits for silent members anew.
         node.node.hand_over().await;
         assert!(said.ends_with("done\n"), "{script}: {said}");
     }

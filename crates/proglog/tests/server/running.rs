@@ -61,7 +61,7 @@ impl Running {
             net: Arc::new(Tcp),
             accepted: accept(nodes),
             contact,
-
+            remove_after: None,
             join: join.iter().map(ToString::to_string).collect(),
         };
         let name = Some(name.to_string());

@@ -22,7 +22,7 @@ const WAITING_MAX: usize = 4096;
 const BATCH_BYTES: usize = 1 << 20;
 /// Records wait this long for a leader.
 const LEADER_TIME: Duration = Duration::from_secs(30);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+pub(super) const ASK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 /// With more records, a writer takes another id.
 const SEQUENCE_MAX: i32 = 1 << 30;
 /// What a record takes beside its value, at most.

@@ -24,7 +24,7 @@ use crate::api::NodeInfo;
 use crate::node::{AppendFault, DEFAULT_TOPIC, PartitionFault, Reader};
 use crate::partition::{FetchError, ProduceError};
 use crate::raft::WriteError;
-use combine::Combiner;
+use combine::{ASK_AGAIN_AFTER, Combiner};
 use messages::Held;
 use service::log_server::{Log, LogServer};
 use service::{
@@ -111,7 +111,9 @@ async fn default_partition(context: &Context) -> Result<Reader, Status> {
     loop {
         match context.node.reader(DEFAULT_TOPIC, 0).await {
             // The caller waits as long as its deadline says.
-            Err(PartitionFault::Opening) => {}
+            Err(PartitionFault::Opening | PartitionFault::NotKnownYet) => {
+                tokio::time::sleep(ASK_AGAIN_AFTER).await
+            }
             // It was deleted: it is a topic like others, and is made when it is used.
             Err(PartitionFault::NoTopic(_)) if context.creates_topics => {
                 let made = context.node.use_topic(DEFAULT_TOPIC).await;

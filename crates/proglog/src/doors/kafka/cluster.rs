@@ -134,6 +134,7 @@ pub(super) async fn metadata(context: &Context, asked: &Asked, request: Metadata
 
 async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool) -> MetadataResponseTopic {
     let MetadataRequestTopic { topic_id, name } = wanted;
+    let knows_all = context.node.meta().read(|state| context.node.has_caught_up(state));
     let found = context.node.meta().read(|state| match &name {
         Some(name) => state.topic(name).map(|topic| (name.clone(), topic.clone())),
         None => state
@@ -143,6 +144,7 @@ async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool)
     });
     let found = match (found, name.clone()) {
         (Some(found), _) => Ok(found),
+        (None, _) if !knows_all => Err(ErrorCode::LEADER_NOT_AVAILABLE),
         (None, Some(name)) if may_create && context.creates_topics => {
             let made = context.node.use_topic(&name).await;
             made.map(|topic| (name, topic)).map_err(|fault| ErrorCode::from(&fault))

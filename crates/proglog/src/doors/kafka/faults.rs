@@ -15,6 +15,7 @@ impl From<&PartitionFault> for ErrorCode {
                 ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
             }
             PartitionFault::Opening
+            | PartitionFault::NotKnownYet
             | PartitionFault::Stopping
             | PartitionFault::Elsewhere
             | PartitionFault::NoLeader => ErrorCode::NOT_LEADER_OR_FOLLOWER,
@@ -108,7 +109,9 @@ impl From<&TopicFault> for ErrorCode {
             TopicFault::Partition(fault) => fault.into(),
             TopicFault::Write(error) => error.into(),
             TopicFault::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
-            TopicFault::Needed { .. } | TopicFault::NoMajority { .. } => ErrorCode::INVALID_REQUEST,
+            TopicFault::Needed { .. } | TopicFault::Back { .. } | TopicFault::NoMajority { .. } => {
+                ErrorCode::INVALID_REQUEST
+            }
             TopicFault::TooMany { .. } => ErrorCode::INVALID_PARTITIONS,
             TopicFault::DiskFull { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         }

@@ -1,0 +1,67 @@
+//! What the leader of the meta log looks out for: nodes that stay away, and copies that differ.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Node;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the log says what is wrong.
+const REPORT_EVERY: Duration = Duration::from_secs(60);
+/// A node is removed without a command only if this many others are there. With fewer, its return is worth more.
+const NODES_LEFT_MIN: usize = 3;
+
+/// Reports what is wrong as long as the node is open, and removes nodes that are away for longer than `remove_after`.
+pub(super) async fn look_out(node: Weak<Node>, remove_after: Option<Duration>) {
+    let (mut away_since, mut reported_at) = (BTreeMap::new(), Instant::now());
+    loop {
+        sleep(LOOK_EVERY).await;
+        let Some(node) = node.upgrade() else { return };
+        if node.meta.leading_term().is_none() || !node.meta.group().is_heard() {
+            // This one may be the node that is away.
+            away_since.clear();
+            continue;
+        }
+        let all: Vec<u64> = node.meta.read(|state| state.nodes().keys().copied().collect());
+        let (there, away): (Vec<u64>, Vec<u64>) = all.into_iter().partition(|id| node.is_alive(*id));
+        away_since.retain(|id, _| away.contains(id));
+        let is_due = reported_at.elapsed() >= REPORT_EVERY;
+        for id in away {
+            let time = away_since.entry(id).or_insert_with(Instant::now).elapsed();
+            let (name, minutes) = (node.name_of(id), time.as_secs() / 60);
+            if there.len() >= NODES_LEFT_MIN
+                && remove_after.is_some_and(|limit| time >= limit)
+                && node.remove_away(id).await.is_ok()
+            {
+                tracing::warn!(node = name, minutes, "a node was away for too long, and is removed");
+            } else if is_due && minutes > 0 {
+                tracing::warn!(
+                    node = name,
+                    minutes,
+                    "a node is away: start it, or use `proglog cluster remove`"
+                );
+            }
+        }
+        if is_due && there.len() > 1 {
+            reported_at = Instant::now();
+            compare_copies(&node).await;
+        }
+    }
+}
+
+async fn compare_copies(node: &Node) {
+    for seen in node.cluster_partitions().await.partitions {
+        for replica in seen.replicas.iter().filter(|replica| replica.differs) {
+            let (topic, partition, node) = (&seen.topic, seen.partition, node.name_of(replica.node));
+            tracing::error!(
+                topic,
+                partition,
+                node,
+                "a copy differs from the leader's: keep both, and report it"
+            );
+        }
+    }
+}
