@@ -4,17 +4,21 @@
 //! last is durable. All servers use the same disk, one after the other in each round, and sync each record before they answer.
 //! Beside them stands the disk: one thread that writes and syncs a record of each producer at once, again and again. Figures are medians of the rounds.
 
+mod admin;
 mod disk;
+mod failover;
 mod gathered;
+mod large;
 mod producers;
 mod reading;
 mod servers;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
-use clap::Parser;
+use anyhow::{Result, ensure};
+use clap::{Parser, Subcommand};
 
 use servers::{Kind, Running};
 
@@ -23,6 +27,11 @@ const WARM_UP: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Parser)]
 struct Args {
+    #[command(subcommand)]
+    case: Option<Case>,
+    /// The program proglog, to measure another version than the one built in
+    #[arg(long)]
+    proglog: Option<PathBuf>,
     /// The program nats-server, 2.14 or later
     #[arg(long)]
     nats: Option<PathBuf>,
@@ -44,6 +53,12 @@ struct Args {
     /// Nodes of each server. All of them have all records
     #[arg(long, default_value_t = 1)]
     nodes: usize,
+    /// Spread the producers over so many topics or streams. proglog is written with Kafka's protocol then, and nothing is read back
+    #[arg(long, conflicts_with_all = ["etcd", "follower_down"])]
+    logs: Option<NonZeroUsize>,
+    /// Kill a follower before anything is written. Nothing is read back
+    #[arg(long)]
+    follower_down: bool,
     /// Also measure NATS as it is by default: it answers before anything is synced
     #[arg(long)]
     unsynced: bool,
@@ -55,6 +70,25 @@ struct Args {
     sizes: Vec<usize>,
 }
 
+/// What is measured instead of records a second, always on three nodes.
+#[derive(Debug, Subcommand)]
+enum Case {
+    /// The longest time without an acknowledgement when the leader is killed, once in each round
+    Failover,
+    /// A node of proglog catches up with a large log, and is restarted with it
+    CatchUp {
+        /// The size of the log. The disk needs three times as much
+        #[arg(default_value_t = 10.0)]
+        gigabytes: f64,
+    },
+    /// proglog with many partitions: making them, rest, failover, and a start of all nodes
+    Partitions {
+        /// How many
+        #[arg(default_value_t = 1000)]
+        count: u32,
+    },
+}
+
 /// What one server did in one round.
 #[derive(Clone, Copy, Debug, Default)]
 struct Measured {
@@ -63,6 +97,7 @@ struct Measured {
     p99_us: f64,
     flushes_per_record: f64,
     stored_per_payload: f64,
+    processor_us_per_record: f64,
     read_bytes_per_second: f64,
 }
 
@@ -85,15 +120,25 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 }
 
 async fn run(args: &Args) -> Result<()> {
-    let mut kinds = vec![Kind::Proglog];
+    ensure!(!args.follower_down || args.nodes >= 3, "--follower-down needs --nodes 3");
+    let mut kinds = vec![Kind::Proglog(args.proglog.clone().map_or_else(std::env::current_exe, Ok)?)];
     kinds.extend(args.nats.clone().map(|program| Kind::Nats(program, true)));
     kinds.extend(args.nats.clone().filter(|_| args.unsynced).map(|program| Kind::Nats(program, false)));
     kinds.extend(args.etcd.clone().map(Kind::Etcd));
+    match args.case {
+        None => rates(args, &kinds).await,
+        Some(Case::Failover) => failover::run(&kinds, &args.dir, args.rounds).await,
+        Some(Case::CatchUp { gigabytes }) => large::catch_up(&kinds[0], &args.dir, gigabytes).await,
+        Some(Case::Partitions { count }) => large::partitions(&kinds[0], &args.dir, count).await,
+    }
+}
+
+async fn rates(args: &Args, kinds: &[Kind]) -> Result<()> {
     println!("server    ready after  idle memory");
-    for kind in &kinds {
+    for kind in kinds {
         let dir = tempfile::tempdir_in(&args.dir)?;
         let begun = Instant::now();
-        let server = Running::start(kind, dir.path(), args.nodes).await?;
+        let mut server = Running::start(kind, dir.path(), args.nodes).await?;
         let ready = begun.elapsed();
         tokio::time::sleep(Duration::from_secs(2)).await;
         println!(
@@ -105,7 +150,7 @@ async fn run(args: &Args) -> Result<()> {
         server.stop().await?;
     }
     println!(
-        "\nproducers  bytes  server      records/s  to proglog   median      p99  flushes  stored   read back"
+        "\nproducers  bytes  server      records/s  to proglog   median      p99  flushes  stored  processor  read back"
     );
     for &producers in &args.producers {
         for &size in &args.sizes {
@@ -120,21 +165,23 @@ async fn run(args: &Args) -> Result<()> {
             }
             for (at, (kind, measured)) in kinds.iter().zip(&rounds).enumerate() {
                 let of = |field: fn(&Measured) -> f64| median(measured.iter().map(field));
+                let read = of(|it| it.read_bytes_per_second);
                 // Within a round, since the machine is not the same all the time.
                 let ratios = measured
                     .iter()
                     .zip(&rounds[0])
                     .map(|(it, ours)| ours.records_per_second / it.records_per_second);
                 println!(
-                    "{producers:>9}  {size:>5}  {:<8} {:>12.0}  {:>9}  {:>6.0} us  {:>4.0} us  {:>7.3}  {:>6.2}  {:>4.0} MB/s",
+                    "{producers:>9}  {size:>5}  {:<8} {:>12.0}  {:>9}  {:>6.0} us  {:>4.0} us  {:>7.3}  {:>6.2}  {:>6.0} us  {:>9}",
                     kind.name(),
                     of(|it| it.records_per_second),
-                    if at == 0 { String::new() } else { format!("{:.1}x", median(ratios)) },
+                    if at == 0 { String::new() } else { format!("{:.2}x", median(ratios)) },
                     of(|it| it.median_us),
                     of(|it| it.p99_us),
                     of(|it| it.flushes_per_record),
                     of(|it| it.stored_per_payload),
-                    of(|it| it.read_bytes_per_second) / 1e6,
+                    of(|it| it.processor_us_per_record),
+                    if read.is_nan() { String::new() } else { format!("{:.0} MB/s", read / 1e6) },
                 );
             }
             println!("{producers:>9}  {size:>5}  {:<8} {:>12.0}", "disk", median(disk.into_iter()));
@@ -145,20 +192,33 @@ async fn run(args: &Args) -> Result<()> {
 
 async fn measure(args: &Args, kind: &Kind, producers: usize, size: usize) -> Result<Measured> {
     let dir = tempfile::tempdir_in(&args.dir)?;
-    let server = Running::start(kind, dir.path(), args.nodes).await?;
-    let clients = server.clients(args.connections.min(producers)).await?;
-    producers::run(&clients, producers, size, WARM_UP).await?;
-    let (stored, flushes) = (disk::bytes_below(dir.path())?, disk::flushes(&args.dir)?);
+    let mut server = Running::start(kind, dir.path(), args.nodes).await?;
+    let connections = args.connections.min(producers);
+    let clients = match args.logs {
+        Some(logs) => server.clients_of_logs(logs.get(), connections).await?,
+        None => server.clients(connections).await?,
+    };
+    if args.follower_down {
+        server.end_node(server.follower(), "KILL").await?;
+    }
+    let warm_up_records = producers::run(&clients, producers, size, WARM_UP).await?.len();
+    let flushes = disk::flushes(&args.dir)?;
+    let processor = server.processor_seconds()?.iter().sum::<f64>();
     let time = Duration::from_secs_f64(args.seconds);
     let begun = Instant::now();
     let mut times = producers::run(&clients, producers, size, time).await?;
     let seconds = begun.elapsed().as_secs_f64();
     let flushes = disk::flushes(&args.dir)? - flushes;
+    let processor = server.processor_seconds()?.iter().sum::<f64>() - processor;
     drop(clients);
     let begun = Instant::now();
-    let read_bytes_per_second = server.read_all().await? as f64 / begun.elapsed().as_secs_f64();
+    let read_bytes_per_second = match args.logs.is_some() || args.follower_down {
+        true => f64::NAN,
+        false => server.read_all().await? as f64 / begun.elapsed().as_secs_f64(),
+    };
     server.stop().await?;
-    let stored = disk::bytes_below(dir.path())?.saturating_sub(stored);
+    // All of it: a server that runs has prepared space, which would falsify a difference.
+    let stored = disk::bytes_below(dir.path())?;
     times.sort_unstable();
     let records = times.len();
     let at =
@@ -168,7 +228,8 @@ async fn measure(args: &Args, kind: &Kind, producers: usize, size: usize) -> Res
         median_us: at(0.5),
         p99_us: at(0.99),
         flushes_per_record: flushes as f64 / records as f64,
-        stored_per_payload: stored as f64 / (records * size) as f64,
+        stored_per_payload: stored as f64 / ((warm_up_records + records) * size) as f64,
+        processor_us_per_record: processor * 1e6 / records as f64,
         read_bytes_per_second,
     })
 }

@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use async_nats::jetstream;
+use async_nats::{Subject, jetstream};
 use bytes::Bytes;
+use proglog::batch::NewRecord;
+use proglog::client::ProducerOptions;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -20,7 +22,9 @@ use crate::servers::NAME;
 #[derive(Clone)]
 pub(crate) enum Client {
     Proglog(Channel),
-    Nats(jetstream::Context),
+    /// proglog and a topic, with Kafka's protocol: `log.v1` has only one log.
+    Kafka(proglog::client::Client, String),
+    Nats(jetstream::Context, Subject),
     Etcd(Channel),
 }
 
@@ -33,14 +37,14 @@ struct Record {
 
 /// `log.v1.ProduceRequest`
 #[derive(Clone, PartialEq, Message)]
-struct ProduceRequest {
+pub(crate) struct ProduceRequest {
     #[prost(message, optional, tag = "1")]
     record: Option<Record>,
 }
 
 /// `log.v1.ProduceResponse`
 #[derive(Clone, PartialEq, Message)]
-struct ProduceResponse {
+pub(crate) struct ProduceResponse {
     #[prost(uint64, tag = "1")]
     offset: u64,
 }
@@ -106,15 +110,19 @@ impl Client {
 
     pub(crate) async fn nats(address: &str, nodes: usize) -> Result<Client> {
         let context = jetstream::new(async_nats::connect(address).await?);
-        nats_stream(&context, nodes).await?;
-        Ok(Client::Nats(context))
+        nats_stream(&context, NAME, nodes).await?;
+        Ok(Client::Nats(context, NAME.into()))
     }
 }
 
-async fn nats_stream(context: &jetstream::Context, nodes: usize) -> Result<jetstream::stream::Stream> {
+async fn nats_stream(
+    context: &jetstream::Context,
+    name: &str,
+    nodes: usize,
+) -> Result<jetstream::stream::Stream> {
     let config = jetstream::stream::Config {
-        name: NAME.to_string(),
-        subjects: vec![NAME.to_string()],
+        name: name.to_string(),
+        subjects: vec![name.to_string()],
         storage: jetstream::stream::StorageType::File,
         num_replicas: nodes,
         ..Default::default()
@@ -122,13 +130,15 @@ async fn nats_stream(context: &jetstream::Context, nodes: usize) -> Result<jetst
     Ok(context.get_or_create_stream(config).await?)
 }
 
-/// The number of the node that leads the stream. Nodes are called after theirs.
-pub(crate) async fn nats_leader(address: &str, nodes: usize) -> Result<usize> {
+/// The number of the node that leads a stream, which is made if there is none. Nodes are called after theirs.
+pub(crate) async fn nats_leader(address: &str, name: &str, nodes: usize) -> Result<usize> {
+    let context = jetstream::new(async_nats::connect(address).await?);
+    // What is asked before the nodes have a leader is never answered.
+    let mut stream =
+        tokio::time::timeout(Duration::from_millis(500), nats_stream(&context, name, nodes)).await??;
     if nodes == 1 {
         return Ok(0);
     }
-    let context = jetstream::new(async_nats::connect(address).await?);
-    let mut stream = nats_stream(&context, nodes).await?;
     let cluster = stream.info().await?.cluster.clone().context("no cluster")?;
     if cluster.replicas.iter().filter(|replica| replica.current).count() + 1 < nodes {
         return Err(anyhow!("some nodes are not there yet"));
@@ -167,16 +177,23 @@ async fn put(grpc: &mut Grpc<Channel>, key: &str, value: Bytes) -> Result<()> {
     Ok(())
 }
 
+/// A record of this moment.
+pub(crate) fn record(value: &[u8]) -> NewRecord<'_> {
+    let timestamp = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+    NewRecord { timestamp, value: Some(value), ..NewRecord::default() }
+}
+
 /// One producer.
-enum Producer {
+pub(crate) enum Producer {
     Proglog(mpsc::Sender<ProduceRequest>, Box<Streaming<ProduceResponse>>),
-    Nats(jetstream::Context),
+    Kafka(Box<proglog::client::Producer>),
+    Nats(jetstream::Context, Subject),
     /// With the next key: each record is one of its own, as in a log.
     Etcd(Grpc<Channel>, usize, u64),
 }
 
 impl Producer {
-    async fn new(client: &Client, number: usize) -> Result<Producer> {
+    pub(crate) async fn new(client: &Client, number: usize) -> Result<Producer> {
         Ok(match client {
             Client::Proglog(channel) => {
                 let (sender, requests) = mpsc::channel(1);
@@ -188,12 +205,15 @@ impl Producer {
                 let responses = grpc.streaming(requests, path, codec).await?.into_inner();
                 Producer::Proglog(sender, Box::new(responses))
             }
-            Client::Nats(context) => Producer::Nats(context.clone()),
+            Client::Kafka(client, topic) => {
+                Producer::Kafka(Box::new(client.producer(topic, ProducerOptions::default()).await?))
+            }
+            Client::Nats(context, subject) => Producer::Nats(context.clone(), subject.clone()),
             Client::Etcd(channel) => Producer::Etcd(Grpc::new(channel.clone()), number, 0),
         })
     }
 
-    async fn append(&mut self, value: Bytes) -> Result<()> {
+    pub(crate) async fn append(&mut self, value: Bytes) -> Result<()> {
         match self {
             Producer::Proglog(requests, responses) => {
                 requests
@@ -202,8 +222,11 @@ impl Producer {
                     .map_err(|_| anyhow!("closed"))?;
                 responses.next().await.context("the stream has ended")??;
             }
-            Producer::Nats(context) => {
-                context.publish(NAME, value).await?.await?;
+            Producer::Kafka(producer) => {
+                producer.append(&record(&value)).await?;
+            }
+            Producer::Nats(context, subject) => {
+                context.publish(subject.clone(), value).await?.await?;
             }
             Producer::Etcd(grpc, number, next) => {
                 *next += 1;

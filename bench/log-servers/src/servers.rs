@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::gathered::Gathered;
 use crate::producers::{self, Client};
-use crate::reading;
+use crate::{admin, reading};
 
 /// The subject, stream or key that is written.
 pub(crate) const NAME: &str = "bench";
@@ -20,8 +20,8 @@ pub(crate) const NAME: &str = "bench";
 /// A server that can be measured.
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
-    /// This program.
-    Proglog,
+    /// proglog.
+    Proglog(PathBuf),
     /// NATS with JetStream, and whether it syncs before it answers.
     Nats(PathBuf, bool),
     /// etcd.
@@ -31,7 +31,7 @@ pub(crate) enum Kind {
 impl Kind {
     pub(crate) fn name(&self) -> &'static str {
         match self {
-            Kind::Proglog => "proglog",
+            Kind::Proglog(_) => "proglog",
             Kind::Nats(_, true) => "NATS",
             Kind::Nats(_, false) => "unsynced",
             Kind::Etcd(_) => "etcd",
@@ -43,9 +43,10 @@ impl Kind {
 pub(crate) struct Running {
     kind: Kind,
     ports: Vec<u16>,
+    commands: Vec<Command>,
     processes: Vec<Child>,
     /// The node that leads what is written. Clients connect there: none of the servers passes anything on.
-    leader: usize,
+    pub(crate) leader: usize,
 }
 
 /// The ports of one node.
@@ -68,8 +69,8 @@ fn command(kind: &Kind, dir: &Path, number: usize, all: &[Ports]) -> Result<Comm
         others.map(|(_, ports)| format!("{from}127.0.0.1:{}", ports.nodes)).collect::<Vec<_>>()
     };
     Ok(match kind {
-        Kind::Proglog => {
-            let mut command = Command::new(std::env::current_exe()?);
+        Kind::Proglog(program) => {
+            let mut command = Command::new(program);
             command.arg("serve").arg("--data-dir").arg(data);
             command.args(["--node-name", &format!("n{number}"), "--rpc-port", &clients.to_string()]);
             command.args(["--bind-addr", &format!("127.0.0.1:{nodes}")]);
@@ -117,14 +118,15 @@ impl Running {
     pub(crate) async fn start(kind: &Kind, dir: &Path, nodes: usize) -> Result<Running> {
         let ports = (0..nodes).map(|_| Ok(Ports { clients: free_port()?, nodes: free_port()? }));
         let ports = ports.collect::<Result<Vec<_>>>()?;
-        let mut processes = Vec::new();
+        let (mut commands, mut processes) = (Vec::new(), Vec::new());
         for number in 0..nodes {
             let mut command = command(kind, dir, number, &ports)?;
             let process = command.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn();
             processes.push(process.with_context(|| format!("could not start {}", kind.name()))?);
+            commands.push(command);
         }
         let ports = ports.into_iter().map(|ports| ports.clients).collect();
-        let mut server = Running { kind: kind.clone(), ports, processes, leader: 0 };
+        let mut server = Running { kind: kind.clone(), ports, commands, processes, leader: 0 };
         for _ in 0..10_000 {
             if let Ok(leader) = server.find_leader().await {
                 server.leader = leader;
@@ -141,11 +143,11 @@ impl Running {
     async fn find_leader(&self) -> Result<usize> {
         let nodes = self.ports.len();
         match &self.kind {
-            Kind::Proglog => {
+            Kind::Proglog(_) => {
                 let port = producers::proglog_leader(self.channel().await?, nodes).await?;
                 self.ports.iter().position(|known| *known == port).context("an unknown leader")
             }
-            Kind::Nats(..) => producers::nats_leader(&self.address(), nodes).await,
+            Kind::Nats(..) => producers::nats_leader(&self.address(), NAME, nodes).await,
             Kind::Etcd(_) => {
                 for node in 0..nodes {
                     if producers::leads_etcd(self.channel_to(node).await?).await? {
@@ -157,8 +159,17 @@ impl Running {
         }
     }
 
-    fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.ports[self.leader])
+    /// A node that does not lead, if there are several.
+    pub(crate) fn follower(&self) -> usize {
+        (self.leader + 1) % self.ports.len()
+    }
+
+    pub(crate) fn address(&self) -> String {
+        self.address_of(self.leader)
+    }
+
+    pub(crate) fn address_of(&self, node: usize) -> String {
+        format!("127.0.0.1:{}", self.ports[node])
     }
 
     async fn channel(&self) -> Result<Channel> {
@@ -180,11 +191,51 @@ impl Running {
     pub(crate) async fn clients(&self, connections: usize) -> Result<Vec<Client>> {
         let mut clients = Vec::new();
         for _ in 0..connections {
-            clients.push(match &self.kind {
-                Kind::Proglog => Client::proglog(self.channel().await?).await?,
-                Kind::Etcd(_) => Client::etcd(self.channel().await?).await?,
-                Kind::Nats(..) => Client::nats(&self.address(), self.ports.len()).await?,
-            });
+            clients.push(self.client_of(self.leader).await?);
+        }
+        Ok(clients)
+    }
+
+    /// Connects to one node.
+    pub(crate) async fn client_of(&self, node: usize) -> Result<Client> {
+        match &self.kind {
+            Kind::Proglog(_) => Client::proglog(self.channel_to(node).await?).await,
+            Kind::Etcd(_) => Client::etcd(self.channel_to(node).await?).await,
+            Kind::Nats(..) => Client::nats(&self.address_of(node), self.ports.len()).await,
+        }
+    }
+
+    /// Makes topics or streams, and a client for each that talks to its leader. They share so many connections to each node.
+    pub(crate) async fn clients_of_logs(&self, logs: usize, connections: usize) -> Result<Vec<Client>> {
+        let (address, nodes) = (self.address(), self.ports.len());
+        let names = (0..logs).map(|log| (format!("{NAME}-{log}"), log % connections));
+        let mut clients = Vec::new();
+        match &self.kind {
+            Kind::Proglog(_) => {
+                let mut shared = Vec::new();
+                for _ in 0..connections {
+                    shared.push(proglog::client::Client::connect(&address).await?);
+                }
+                for (name, connection) in names {
+                    admin::create_topic(&address, &name, 1).await?;
+                    clients.push(Client::Kafka(shared[connection].clone(), name));
+                }
+                admin::wait_for_all(&address, admin::is_whole).await?;
+            }
+            Kind::Nats(..) => {
+                let mut shared = Vec::new();
+                for number in 0..connections * nodes {
+                    shared.push(async_nats::jetstream::new(
+                        async_nats::connect(self.address_of(number % nodes)).await?,
+                    ));
+                }
+                for (name, connection) in names {
+                    let leader =
+                        admin::retry(async || producers::nats_leader(&address, &name, nodes).await).await?;
+                    clients.push(Client::Nats(shared[connection * nodes + leader].clone(), name.into()));
+                }
+            }
+            Kind::Etcd(_) => bail!("etcd has only one log"),
         }
         Ok(clients)
     }
@@ -193,7 +244,7 @@ impl Running {
     pub(crate) async fn read_all(&self) -> Result<u64> {
         let address = self.address();
         match &self.kind {
-            Kind::Proglog => reading::proglog(&address).await,
+            Kind::Proglog(_) => reading::proglog(&address).await,
             Kind::Nats(..) => reading::nats(&address).await,
             Kind::Etcd(_) => reading::etcd(self.channel().await?).await,
         }
@@ -211,8 +262,36 @@ impl Running {
         Ok(kib << 10)
     }
 
+    /// The processor time that each node has taken so far, in seconds.
+    pub(crate) fn processor_seconds(&self) -> Result<Vec<f64>> {
+        const USER_TIME: usize = 11;
+        const TICKS_PER_SECOND: f64 = 100.0;
+
+        let of = |id: u32| {
+            let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
+            let fields = stat.rsplit_once(')').context("no name")?.1.split_whitespace();
+            let ticks = fields.skip(USER_TIME).take(2).map(str::parse::<f64>);
+            Ok(ticks.sum::<Result<f64, _>>()? / TICKS_PER_SECOND)
+        };
+        self.processes.iter().filter_map(Child::id).map(of).collect()
+    }
+
+    /// Ends one node with a signal, such as `KILL`.
+    pub(crate) async fn end_node(&mut self, node: usize, signal: &str) -> Result<()> {
+        let id = self.processes[node].id().context("the server has ended")?;
+        Command::new("kill").args(["-s", signal, &id.to_string()]).status().await?;
+        self.processes[node].wait().await?;
+        Ok(())
+    }
+
+    /// Starts a node that has ended, and does not wait for it.
+    pub(crate) fn start_node(&mut self, node: usize) -> Result<()> {
+        self.processes[node] = self.commands[node].spawn()?;
+        Ok(())
+    }
+
     /// Ends it in good order.
-    pub(crate) async fn stop(mut self) -> Result<()> {
+    pub(crate) async fn stop(&mut self) -> Result<()> {
         let ids: Vec<String> =
             self.processes.iter().filter_map(|process| Some(process.id()?.to_string())).collect();
         Command::new("kill").args(ids).status().await?;
