@@ -59,6 +59,10 @@ impl Node {
                 let Ok(partition) = self.partitions.opened(topic.id, number) else { continue };
                 let group = partition.group();
                 if group.leading_term().is_err() {
+                    // One of them, so that the votes are not split.
+                    let stands = nodes.iter().find(|node| self.is_alive(**node)) == Some(&self.identity.id);
+                    let _busy =
+                        timeout(STEP_EVERY, group.give_up_leader(|node| self.is_alive(node), stands)).await;
                     continue;
                 }
                 let wanted = nodes.iter().copied().collect();
@@ -70,7 +74,8 @@ impl Node {
                         let ready: BTreeSet<u64> = ready.collect();
                         if !ready.is_empty() {
                             hand_overs += 1;
-                            group.hand_over(Some(&ready)).await;
+                            // More may wait for their turn.
+                            is_done &= !group.hand_over(Some(&ready)).await;
                         }
                     }
                     Ok(step) => is_done &= step,

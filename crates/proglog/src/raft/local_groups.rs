@@ -84,7 +84,15 @@ impl<S: State> LocalGroup for GroupService<S> {
                         true => self.raft.pre_vote(request).await,
                         false => self.raft.vote(request).await,
                     };
-                    response.ok().map(|response| response.encode())
+                    let response = response.ok();
+                    if let Some(granted) =
+                        response.as_ref().filter(|response| kind == VOTE && response.vote_granted)
+                    {
+                        let is_saved =
+                            || self.log.term().ok().is_none_or(|saved| saved >= granted.vote.leader_id.term);
+                        debug_assert!(is_saved(), "a vote is granted before it is durable");
+                    }
+                    response.map(|response| response.encode())
                 }
                 TRANSFER => {
                     let handled = self.raft.handle_transfer_leader(Message::decode(body)?).await;

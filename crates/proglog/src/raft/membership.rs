@@ -8,6 +8,7 @@ use lsfs_raft::{EntryKind, NewEntry, RaftLog};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::impls::EmptyNode;
+use openraft::raft::TransferLeaderRequest;
 use openraft::{ChangeMembers, Instant, LinearizerOption, Membership};
 
 use serde::{Deserialize, Serialize};
@@ -253,6 +254,30 @@ impl<S: State> Group<S> {
         }
         // It takes no writes any more, nor sends heartbeats. So another one leads soon.
         false
+    }
+
+    /// Stops waiting for a leader that is known to be gone: with slow heartbeats that would take many seconds. If this node `stands`, it
+    /// asks whether the others would elect it. They agree only if they have given up that leader, too.
+    pub async fn give_up_leader(&self, is_alive: impl Fn(u64) -> bool, stands: bool) {
+        let (vote, is_follower) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.vote, metrics.state.is_follower())
+        };
+        let chosen = vote.leader_id.voted_for;
+        // A follower that has voted for itself has led before it was restarted.
+        let is_other = chosen != *self.raft.node_id();
+        if !is_follower || is_other && is_alive(chosen) || !may_vote(self.log()) {
+            return;
+        }
+        if is_other {
+            // A hand-over to nobody new ends the lease, and does nothing else.
+            let _stopped =
+                self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, chosen, None)).await;
+        }
+        if stands || !is_other {
+            let _stopped = self.raft.trigger().elect(true).await;
+        }
     }
 
     /// Makes sure that this node leads the log at this moment, and has applied everything that was acknowledged before.

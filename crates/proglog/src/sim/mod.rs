@@ -19,11 +19,13 @@ use std::sync::Once;
 use std::thread;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use lsfs::io::{Disk, DiskFault, FaultKind, SimDisk};
 use lsfs_proof::{Choices, budget};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::meta::MetaCommand;
 use crate::raft::simulate;
 use clients::{Known, SharedKnown, ask_for_ends, commit, consume, produce, produce_plainly, rejoin, trim};
 use machine::{FIRST_PARTITION, STEP, Shared, World, ask, runtime, start, step, stop};
@@ -70,7 +72,7 @@ async fn trouble(world: &Shared, until: Instant) {
             let (choices, count) = (&mut world.choices, world.machines.len() as u64);
             // Often one thing follows the other.
             let most = if choices.below(3) == 0 { 50 } else { 1000 };
-            (choices.below(most), choices.below(17), 1 + choices.below(count), 1 + choices.below(count))
+            (choices.below(most), choices.below(18), 1 + choices.below(count), 1 + choices.below(count))
         };
         sleep(Duration::from_millis(pause)).await;
         let is_up = world.borrow_mut().machine(number).node().is_some();
@@ -146,6 +148,13 @@ async fn trouble(world: &Shared, until: Instant) {
                 let world = &mut *world.borrow_mut();
                 let time = Duration::from_secs(world.choices.below(3600));
                 world.machine(number).leap(time);
+            }
+            17 if is_up => {
+                // The others commit what its disk has not got, and then its power fails.
+                let late = Duration::from_millis(world.borrow_mut().choices.below(1500));
+                world.borrow_mut().machine(number).hold_disk(late * 2);
+                sleep(late).await;
+                restart(world, number);
             }
             15 => {
                 // Only clients reach it.
@@ -427,6 +436,37 @@ fn a_node_that_comes_back_while_it_is_being_removed_stays() {
         tokio::join!(start(&world, 1), start(&world, 2));
         sleep(Duration::from_secs(10)).await;
         assert_eq!(ask(&world, Some(3), async |node| node.nodes("").len()).await, Some(5));
+    });
+}
+
+#[test]
+fn partitions_with_slow_heartbeats_do_not_wait_for_a_node_that_is_gone() {
+    run_with(1, NODES, async |world| {
+        for number in 1..=NODES {
+            start(&world, number).await;
+        }
+        sleep(Duration::from_secs(5)).await;
+        let made = ask(&world, Some(1), async |node| {
+            // The heartbeat is one for a thousand partitions. Those are gone before any node looks.
+            let create = |name: &str, partitions| MetaCommand::CreateTopic {
+                name: name.to_string(),
+                partitions,
+                settings: Vec::new(),
+            };
+            let commands = [
+                create("many", 1000),
+                create(TOPIC, 6),
+                MetaCommand::DeleteTopic { name: "many".to_string() },
+            ];
+            try_join_all(commands.iter().map(|command| node.meta().write(command))).await
+        });
+        made.await.unwrap().unwrap();
+        sleep(Duration::from_secs(10)).await;
+        stop(&world, 1);
+        sleep(Duration::from_millis(2500)).await;
+        let seen =
+            ask(&world, Some(2), async |node| node.cluster_partitions().await.partitions).await.unwrap();
+        assert!(seen.iter().all(|partition| partition.leader.is_some()), "{seen:?}");
     });
 }
 
