@@ -251,6 +251,9 @@ pub struct PartitionNodes {
     /// How many of its nodes can fail now.
     #[serde(default)]
     pub may_fail: u32,
+    /// Whether its voters are changing. Most of the former ones are needed then, and most of the new ones.
+    #[serde(default)]
+    pub is_changing: bool,
     /// All nodes that have it, or should have it.
     pub replicas: Vec<Replica>,
 }

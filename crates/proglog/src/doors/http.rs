@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 
 use super::kafka::Context;
 use super::listener::ToldAddress;
@@ -20,7 +21,7 @@ use crate::api::{
     TopicSummary, Topics, Transfer, Trim, Trimmed,
 };
 use crate::meta::{CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaState, Refused, Topic};
-use crate::node::{PartitionFault, TopicFault, info};
+use crate::node::{ENDS_AT_ONCE, PartitionFault, TopicFault, info};
 use crate::protocol::groups::{ConsumerProtocolAssignment, decode_said};
 
 /// The largest change that is read.
@@ -206,10 +207,9 @@ async fn ready(State(context): Shared) -> Result<&'static str, Failed> {
 
 /// The partitions of a topic, also those that cannot be used.
 async fn partitions(context: &Context, name: &str, topic: &Topic) -> Vec<PartitionInfo> {
-    let mut partitions = Vec::with_capacity(topic.partitions as usize);
-    for (number, nodes) in (0..topic.partitions).zip(&topic.replicas) {
-        let nodes = nodes.iter().map(|node| context.node.name_of(*node)).collect();
-        partitions.push(match context.node.describe(topic, number).await {
+    let partitions = stream::iter(0..topic.partitions).map(|number| async move {
+        let nodes = topic.replicas[number as usize].iter().map(|node| context.node.name_of(*node)).collect();
+        match context.node.describe(topic, number).await {
             Ok(info) => PartitionInfo { nodes, ..info },
             // Without a leader, what is here is better than nothing.
             Err(fault) => {
@@ -223,9 +223,9 @@ async fn partitions(context: &Context, name: &str, topic: &Topic) -> Vec<Partiti
                     ..known
                 }
             }
-        });
-    }
-    partitions
+        }
+    });
+    partitions.buffered(ENDS_AT_ONCE).collect().await
 }
 
 async fn topics(State(context): Shared) -> Json<Topics> {

@@ -60,8 +60,8 @@ pub(super) fn place(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<St
     }
 }
 
-/// Moves copies from nodes that have many to nodes that have few, and returns how many. A partition gives up one copy at most, so most of its
-/// nodes stay, and it never lies in fewer racks afterwards.
+/// Moves copies from nodes that have many to nodes that have few, and returns how many. A partition gives up one copy at most, and
+/// never lies in fewer racks afterwards.
 pub(super) fn rebalance(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<String, Topic>) -> u32 {
     let there = nodes.iter().filter(|(_, node)| !node.is_leaving && !node.is_away);
     let mut loads: BTreeMap<u64, Load> = there.map(|(id, _)| (*id, Load::default())).collect();

@@ -45,7 +45,7 @@ pub(super) async fn look_out(node: Weak<Node>, remove_after: Option<Duration>) {
                 );
             }
         }
-        if is_due && there.len() > 1 {
+        if is_due {
             reported_at = Instant::now();
             compare_copies(&node).await;
         }

@@ -61,8 +61,11 @@ impl Node {
                 if group.leading_term().is_err() {
                     // One of them, so that the votes are not split.
                     let stands = nodes.iter().find(|node| self.is_alive(**node)) == Some(&self.identity.id);
-                    let _busy =
-                        timeout(STEP_EVERY, group.give_up_leader(|node| self.is_alive(node), stands)).await;
+                    let _busy = timeout(
+                        STEP_EVERY,
+                        group.give_up_leader(|node| self.peer_states.is_gone(node), stands),
+                    )
+                    .await;
                     continue;
                 }
                 let wanted = nodes.iter().copied().collect();

@@ -37,7 +37,7 @@ pub use files::{NodeFiles, files_of, is_node};
 pub use identity::{Identity, leave_old_cluster};
 pub use leading::META_VOTERS;
 pub(crate) use reader::Reader;
-pub(crate) use remote::info;
+pub(crate) use remote::{ENDS_AT_ONCE, info};
 pub use topics::TopicFault;
 
 use crate::batch::{BatchFault, BatchHeader};

@@ -125,6 +125,11 @@ impl PeerStates {
         self.is(node, |_| true)
     }
 
+    /// Whether a node has called this process, and is not there any more. One that has not called yet may well be there.
+    pub(super) fn is_gone(&self, node: u64) -> bool {
+        self.heard().get(&node).is_some_and(|heard| heard.called_at.is_some() && !heard.is_alive())
+    }
+
     /// Whether a living node says that it leads this log in this term, and knows at least so many changes.
     fn has_said(&self, (node, term): (u64, u64), group: u64, changes: u64) -> bool {
         self.is(node, |heard| heard.said.leads.get(&group) == Some(&term) && heard.said.changes >= changes)
@@ -354,12 +359,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_one_process_is_a_node() {
         let others = Arc::<PeerStates>::default();
+        assert!(!others.is_gone(2), "nothing is known of it yet");
         let first = others.connected(2, 7).unwrap();
         let again = others.connected(2, 7).unwrap();
         assert!(others.connected(2, 8).err().unwrap().contains("two processes are node 2"));
         drop(first);
         assert!(others.connected(2, 8).is_err(), "it has another connection");
         drop(again);
+        assert!(others.is_gone(2));
         let restarted = others.connected(2, 8).unwrap();
         // Its machine has lost its power, and its connection does not know that yet.
         tokio::time::advance(AWAY_AFTER).await;

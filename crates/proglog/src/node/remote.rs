@@ -16,6 +16,8 @@ use crate::meta::{MetaState, Topic};
 use crate::partition::{Control, Partition, ProduceError};
 use crate::raft::{WriteError, write_at};
 
+/// Partitions that are asked for their ends at the same time. Each answer takes a round of heartbeats.
+pub(crate) const ENDS_AT_ONCE: usize = 64;
 /// A new topic has leaders within this time, if its nodes are there.
 const LEADER_TIME: Duration = Duration::from_secs(5);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);

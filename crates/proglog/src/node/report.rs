@@ -142,13 +142,7 @@ impl Node {
     /// Removes a node that is away, if the others can do without it.
     pub(super) async fn remove_away(&self, id: u64) -> Result<(), TopicFault> {
         let node = self.name_of(id);
-        let alone = |partition: &PartitionNodes| {
-            let mut replicas = partition.replicas.iter();
-            // If none is there, nobody knows who has been a member.
-            partition.leader.is_none()
-                && (replicas.clone().any(|replica| replica.node == id)
-                    || replicas.all(|replica| replica.role == "missing"))
-        };
+        let alone = |partition: &PartitionNodes| needs(partition, id);
         let begun = Instant::now();
         while let Some(needed) = self.partitions_without(Some(id)).await.partitions.into_iter().find(alone) {
             // It may have led a moment ago.
@@ -231,6 +225,15 @@ impl Node {
     }
 }
 
+/// Whether a log may be unable to go on without a node that is away.
+fn needs(partition: &PartitionNodes, node: u64) -> bool {
+    let mut replicas = partition.replicas.iter();
+    // If none is there, nobody knows who has been a member.
+    (partition.leader.is_none() || partition.is_changing)
+        && (replicas.clone().any(|replica| replica.node == node)
+            || replicas.all(|replica| replica.role == "missing"))
+}
+
 /// What the nodes of a log say comes to.
 fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> PartitionNodes {
     // The leader of the latest term knows most.
@@ -282,7 +285,14 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> Partition
     // Without most of them it can write nothing, whatever it thinks.
     let leader = (there.count() >= needed).then_some(*leader);
     let may_fail = if led.status.is_changing { 0 } else { sound.saturating_sub(needed) as u32 };
-    PartitionNodes { leader, term: *term, may_fail, replicas, ..PartitionNodes::default() }
+    PartitionNodes {
+        leader,
+        term: *term,
+        may_fail,
+        is_changing: led.status.is_changing,
+        replicas,
+        ..PartitionNodes::default()
+    }
 }
 
 #[cfg(test)]
@@ -318,6 +328,7 @@ mod tests {
         changing.status.is_changing = true;
         let seen = assess(&wanted, &BTreeMap::from([(1, &changing), (2, &same), (3, &same)]));
         assert_eq!(seen.may_fail, 0, "most of the former ones are needed, too");
+        assert!(needs(&seen, 2) && !needs(&seen, 4));
         let follower = report(2, 5);
         let seen = assess(&BTreeSet::from([1, 4]), &BTreeMap::from([(1, &follower)]));
         assert_eq!(seen.replicas.len(), 4, "nodes 2 and 3 may have what the others lack");

@@ -23,6 +23,8 @@ pub const LAG_MAX: u64 = 256;
 /// A member that was not heard of for this long, or so many heartbeats, is no successor.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 const HEARTBEATS: u32 = 3;
+/// With a quicker heartbeat, the timeout finds a lost leader before the node does.
+const SLOW_HEARTBEAT_MS: u64 = 250;
 /// A hand-over is given up after this time. It takes some milliseconds.
 const HAND_OVER_TIME: Duration = Duration::from_millis(300);
 
@@ -258,7 +260,10 @@ impl<S: State> Group<S> {
 
     /// Stops waiting for a leader that is known to be gone: with slow heartbeats that would take many seconds. If this node `stands`, it
     /// asks whether the others would elect it. They agree only if they have given up that leader, too.
-    pub async fn give_up_leader(&self, is_alive: impl Fn(u64) -> bool, stands: bool) {
+    pub async fn give_up_leader(&self, is_gone: impl Fn(u64) -> bool, stands: bool) {
+        if self.raft.config().heartbeat_interval < SLOW_HEARTBEAT_MS {
+            return;
+        }
         let (vote, is_follower) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -267,11 +272,11 @@ impl<S: State> Group<S> {
         let chosen = vote.leader_id.voted_for;
         // A follower that has voted for itself has led before it was restarted.
         let is_other = chosen != *self.raft.node_id();
-        if !is_follower || is_other && is_alive(chosen) || !may_vote(self.log()) {
+        if !is_follower || is_other && !is_gone(chosen) || !may_vote(self.log()) {
             return;
         }
         if is_other {
-            // A hand-over to nobody new ends the lease, and does nothing else.
+            // A hand-over to nobody new ends the lease for this term. If the leader lives after all, this node is only less patient.
             let _stopped =
                 self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, chosen, None)).await;
         }

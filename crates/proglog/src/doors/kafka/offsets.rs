@@ -1,8 +1,10 @@
 //! Looking for offsets: by time, at the ends, and where the epochs of leaders end.
 
+use futures_util::{StreamExt, stream};
+
 use super::faults::code_of;
 use super::{Asked, Context};
-use crate::node::PartitionFault;
+use crate::node::{ENDS_AT_ONCE, PartitionFault};
 use crate::partition::{FoundRecord, ReadError};
 use crate::protocol::ErrorCode;
 use crate::protocol::records::{
@@ -40,21 +42,16 @@ impl From<&LookFault> for ErrorCode {
 pub(super) async fn list(context: &Context, _: &Asked, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for asked in topic.partitions {
-            let found = find(context, &topic.name, asked.partition_index, asked.timestamp).await;
+        let name = &topic.name;
+        let partitions = stream::iter(topic.partitions).map(|asked| async move {
+            let found = find(context, name, asked.partition_index, asked.timestamp).await;
             let error_code = code_of(&found);
             let nothing = FoundRecord { offset: -1, timestamp: -1, leader_epoch: -1 };
             let FoundRecord { offset, timestamp, leader_epoch } = found.ok().flatten().unwrap_or(nothing);
             let partition_index = asked.partition_index;
-            partitions.push(ListOffsetsPartitionResponse {
-                partition_index,
-                error_code,
-                timestamp,
-                offset,
-                leader_epoch,
-            });
-        }
+            ListOffsetsPartitionResponse { partition_index, error_code, timestamp, offset, leader_epoch }
+        });
+        let partitions = partitions.buffered(ENDS_AT_ONCE).collect().await;
         topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });
     }
     ListOffsetsResponse { throttle_time_ms: 0, topics }
@@ -89,18 +86,14 @@ pub(super) async fn ends_of_epochs(
 ) -> OffsetForLeaderEpochResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for asked in topic.partitions {
-            let end = end_of(context, &topic.topic, asked.partition, asked.leader_epoch).await;
+        let name = &topic.topic;
+        let partitions = stream::iter(topic.partitions).map(|asked| async move {
+            let end = end_of(context, name, asked.partition, asked.leader_epoch).await;
             let error_code = code_of(&end);
             let (leader_epoch, end_offset) = end.ok().flatten().unwrap_or((-1, -1));
-            partitions.push(EpochEndOffset {
-                error_code,
-                partition: asked.partition,
-                leader_epoch,
-                end_offset,
-            });
-        }
+            EpochEndOffset { error_code, partition: asked.partition, leader_epoch, end_offset }
+        });
+        let partitions = partitions.buffered(ENDS_AT_ONCE).collect().await;
         topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions });
     }
     OffsetForLeaderEpochResponse { throttle_time_ms: 0, topics }
