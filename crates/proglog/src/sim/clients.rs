@@ -102,7 +102,7 @@ fn batch_of(values: impl Iterator<Item = String>, producer: Producer) -> BytesMu
         let record = NewRecord { timestamp: 1, value: Some(value.as_bytes()), ..NewRecord::default() };
         builder.push(&record).unwrap();
     }
-    BytesMut::from(&builder.finish(producer).unwrap()[..])
+    BytesMut::from(builder.finish(producer).unwrap())
 }
 
 /// Appends records without a producer's id. It sends one again only if a node says that it was not written.
@@ -133,7 +133,8 @@ pub(super) async fn produce(world: Shared, known: SharedKnown, number: usize, un
         sleep(Duration::from_millis(20)).await;
     };
     let mut sequence = 0;
-    while Instant::now() < until {
+    // Some runs have no majority until their trouble ends. Then the records are written after it.
+    while Instant::now() < until || sequence < 5 {
         let count = 1 + world.borrow_mut().choices.below(3) as i32;
         let batch =
             batch_of(values(number, sequence, count), Producer { id, epoch: 0, base_sequence: sequence });

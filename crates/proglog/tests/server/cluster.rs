@@ -264,7 +264,7 @@ async fn a_node_that_has_lost_everything_begins_no_second_cluster() {
     let joins = [nodes[0].nodes_address.as_str()];
     let refused =
         Running::join_at(&at, &own, "n1", &joins).await.err().expect("two have one name").to_string();
-    assert!(refused.contains("remove that node first"), "{refused}");
+    assert!(refused.contains("run `proglog cluster remove 1` first"), "{refused}");
     until("nobody needs it", async || nodes[0].node.remove_node("1").await.is_ok_and(|has_left| has_left))
         .await;
     nodes.push(Running::join_at(&at, &own, "n1", &joins).await.unwrap());
