@@ -267,7 +267,8 @@ impl<S: State> Group<S> {
         let (vote, is_follower) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            (metrics.vote, metrics.state.is_follower())
+            // A new log has had no leader, and all its nodes would stand at once.
+            (metrics.vote, metrics.state.is_follower() && metrics.current_term > 0)
         };
         let chosen = vote.leader_id.voted_for;
         // A follower that has voted for itself has led before it was restarted.
