@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lsfs_raft::openraft::Stored;
 use lsfs_raft::{EntryKind, NewEntry, RaftLog};
+use openraft::alias::InstantOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::impls::EmptyNode;
@@ -194,7 +195,10 @@ impl<S: State> Group<S> {
             if !next.contains(&here) && self.hand_over(Some(&next)).await {
                 return Ok(false);
             }
-            self.change(ChangeMembers::ReplaceAllVoters(next)).await?;
+            // One that was heard a moment ago may have lost its log since. It comes back only with the help of a leader.
+            if now.is_changing || next.is_superset(&now.voters) || self.most_answer_now(&next).await {
+                self.change(ChangeMembers::ReplaceAllVoters(next)).await?;
+            }
             return Ok(false);
         }
         let gone: BTreeSet<u64> = now.learners.difference(&wanted).copied().collect();
@@ -207,6 +211,19 @@ impl<S: State> Group<S> {
         }
         // For one that is away nothing can be done.
         Ok(voters.iter().all(|node| now.voters.contains(node) || !heard.contains(node)))
+    }
+
+    /// Whether most of these members answer a new heartbeat.
+    async fn most_answer_now(&self, members: &BTreeSet<u64>) -> bool {
+        let (here, asked_at) = (*self.raft.node_id(), InstantOf::<Types>::now());
+        let have_answered = |metrics: &openraft::RaftMetrics<Types>| {
+            let heartbeats = metrics.heartbeat.iter().flatten().filter(|(node, _)| members.contains(node));
+            let fresh =
+                heartbeats.filter(|(node, at)| **node != here && at.is_some_and(|at| *at >= asked_at));
+            fresh.count() + usize::from(members.contains(&here)) > members.len() / 2
+        };
+        self.raft.trigger().heartbeat().await.is_ok()
+            && self.raft.wait(Some(HEARD_WITHIN)).metrics(have_answered, "most answer").await.is_ok()
     }
 
     /// Changes the members. Voters that are left out still follow.

@@ -440,6 +440,24 @@ fn a_node_that_comes_back_while_it_is_being_removed_stays() {
 }
 
 #[test]
+fn a_log_does_not_come_to_depend_on_a_node_that_has_just_failed() {
+    run_with(1, NODES, async |world| {
+        for number in 1..=NODES {
+            start(&world, number).await;
+        }
+        sleep(Duration::from_secs(5)).await;
+        stop(&world, 2);
+        let status = ask(&world, Some(1), async |node| {
+            let (group, voters) = (node.meta().group(), BTreeSet::from([1, 2]));
+            assert_eq!(group.status().leader, Some(1));
+            let _late = timeout(Duration::from_secs(2), group.step_to(&voters, &BTreeSet::new())).await;
+            group.status()
+        });
+        assert!(!status.await.unwrap().is_changing, "nothing can be written without node 2");
+    });
+}
+
+#[test]
 fn partitions_with_slow_heartbeats_do_not_wait_for_a_node_that_is_gone() {
     run_with(1, NODES, async |world| {
         for number in 1..=NODES {
