@@ -339,3 +339,89 @@ pub struct RecordPlace {
     /// Where the entry begins in it.
     pub position: u64,
 }
+
+/// `GET /v1/users`
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Users {
+    /// All users, by name.
+    pub users: Vec<UserInfo>,
+}
+
+/// A user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserInfo {
+    /// Its name.
+    pub name: String,
+    /// What it can log in with, the oldest first.
+    pub secrets: Vec<SecretInfo>,
+}
+
+/// What anybody can be told of a secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretInfo {
+    /// `password` or `token`.
+    pub kind: String,
+    /// When it expires, in milliseconds since 1970.
+    pub expires_ms: Option<i64>,
+}
+
+/// `POST /v1/users`
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewSecret {
+    /// The user. It is made if it is new.
+    pub name: String,
+    /// Its password from now on. Without one, it gets one more token.
+    pub password: Option<String>,
+    /// The secret expires after this time.
+    pub valid_for_ms: Option<u64>,
+    /// Whether all its other secrets go.
+    #[serde(default)]
+    pub replace: bool,
+}
+
+/// The answer to [`NewSecret`].
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AddedSecret {
+    /// The user.
+    pub name: String,
+    /// The new token. It is never shown again.
+    pub token: Option<String>,
+    /// When the secret expires, in milliseconds since 1970.
+    pub expires_ms: Option<i64>,
+}
+
+/// `GET /v1/acls`
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acls {
+    /// All rules, by principal.
+    pub rules: Vec<RuleInfo>,
+}
+
+/// A rule, in the words of a policy file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RuleInfo {
+    /// Whom it is about.
+    pub principal: String,
+    /// What it is about, such as `topic:orders-*`.
+    pub resource: String,
+    /// What is allowed or denied.
+    pub action: String,
+    /// Whether it denies.
+    #[serde(default)]
+    pub deny: bool,
+    /// Whether a policy file has said it. It means nothing in a change.
+    #[serde(default)]
+    pub is_of_file: bool,
+}
+
+/// `PATCH /v1/acls`: all of it is done, or nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AclChange {
+    /// New rules.
+    pub add: Vec<RuleInfo>,
+    /// Rules that go.
+    pub remove: Vec<RuleInfo>,
+}

@@ -8,12 +8,15 @@
 //! - [`node`] is what a server holds open: the [`partition`]s of its topics and the [`meta`] log, each a replicated log
 //!   ([`raft`]). [`doors`] are the ways in: Kafka's protocol, gRPC and HTTP, all on one port.
 //! - [`cluster`] is how nodes talk to each other: connections, frames, questions and answers.
+//! - [`tls`] and [`access`] say who calls, and what it may do.
 //! - [`cli`] is the command `proglog`.
 //!
 //! The design and its reasons are in `docs/design/0014-proglog.md` and `0016-cluster.md`, the bytes on disk in `docs/format.md`.
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "server")]
+pub mod access;
 #[cfg(feature = "server")]
 pub mod api;
 pub mod batch;
@@ -40,7 +43,11 @@ mod parts;
 mod protocol;
 #[cfg(feature = "server")]
 pub mod raft;
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "a client needs only some of it"))]
+mod scram;
 #[cfg(all(test, feature = "server"))]
 mod sim;
+pub mod socket;
 #[cfg(feature = "server")]
 pub mod threads;
+pub mod tls;

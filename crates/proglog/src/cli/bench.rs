@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{ServerArg, runtime};
 use crate::batch::NewRecord;
-use crate::client::{Client, ProducerOptions, Start};
+use crate::client::{ProducerOptions, Start};
 
 /// Measure how many records a server takes and gives back
 ///
@@ -94,7 +94,7 @@ pub(super) fn run(args: &BenchArgs) -> anyhow::Result<()> {
 }
 
 async fn measure(args: &BenchArgs) -> anyhow::Result<Measured> {
-    let client = Client::connect(&args.server.server).await?;
+    let client = args.server.client().await?;
     // Makes the topic, so that nobody measures that.
     drop(client.producer(&args.topic, ProducerOptions::default()).await?);
     let reader = client.consumer(&args.topic, Start::End).await?;
@@ -102,7 +102,7 @@ async fn measure(args: &BenchArgs) -> anyhow::Result<Measured> {
     let begun = Instant::now();
     let end = begun + Duration::from_secs(args.seconds);
     let producers = (0..args.producers).map(|_| {
-        let (server, topic) = (args.server.server.clone(), args.topic.clone());
+        let (server, topic) = (args.server.clone(), args.topic.clone());
         tokio::spawn(produce(server, topic, vec![b'x'; args.size.0 as usize], end, args.batched))
     });
     let (mut records, mut latencies) = (0, Vec::new());
@@ -143,13 +143,13 @@ async fn measure(args: &BenchArgs) -> anyhow::Result<Measured> {
 
 /// One producer. Returns its records, and how long each took in microseconds.
 async fn produce(
-    server: String,
+    server: ServerArg,
     topic: String,
     value: Vec<u8>,
     end: Instant,
     batched: bool,
 ) -> anyhow::Result<(u64, Vec<u64>)> {
-    let client = Client::connect(&server).await?;
+    let client = server.client().await?;
     let mut producer = client.producer(&topic, ProducerOptions::default()).await?;
     let mut times = Vec::new();
     while Instant::now() < end {

@@ -17,6 +17,7 @@ use serde::Serialize;
 use super::exit::{NotThere, WrongUsage};
 use super::http::{Answer, Unavailable, call, get, in_path};
 use super::runtime;
+use super::server_arg::ServerArg;
 use super::topic::{Out, in_line, table};
 use crate::api::{
     Cluster, ClusterPartitions, Explained, NodeInfo, PartitionNodes, Rebalanced, RecordPlace, RemoveNode,
@@ -147,7 +148,7 @@ pub(super) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
                 show(wait.map(Duration::from_secs), *nodes, out).await
             }
             ClusterCommand::Add { out } => {
-                let answer = call(&out.server.server, Method::GET, "/v1/cluster", None::<&()>).await?;
+                let answer = call(&out.server, Method::GET, "/v1/cluster", None::<&()>).await?;
                 out.print(&answer, || {
                     let Cluster { nodes, .. } = answer.read()?;
                     let there =
@@ -156,8 +157,7 @@ pub(super) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
                 })
             }
             ClusterCommand::Rebalance { out } => {
-                let answer =
-                    call(&out.server.server, Method::POST, "/v1/cluster/rebalance", None::<&()>).await?;
+                let answer = call(&out.server, Method::POST, "/v1/cluster/rebalance", None::<&()>).await?;
                 out.print(&answer, || {
                     let Rebalanced { copies } = answer.read()?;
                     Ok(format!("copies that move to other nodes: {copies}\n"))
@@ -166,7 +166,7 @@ pub(super) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
             ClusterCommand::Remove { node, out } => remove(node, out).await,
             ClusterCommand::Transfer { partition: PartitionArg { topic, number }, node, out } => {
                 let transfer = Transfer { topic: topic.clone(), partition: *number, node: node.clone() };
-                let server = &out.server.server;
+                let server = &out.server;
                 let answer = call(server, Method::POST, "/v1/cluster/transfer", Some(&transfer)).await?;
                 out.print(&answer, || {
                     let node = in_line(node);
@@ -178,7 +178,7 @@ pub(super) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
     })
 }
 
-async fn look(server: &str) -> anyhow::Result<(Cluster, ClusterPartitions)> {
+async fn look(server: &ServerArg) -> anyhow::Result<(Cluster, ClusterPartitions)> {
     Ok((get(server, "/v1/cluster").await?, get(server, "/v1/cluster/partitions").await?))
 }
 
@@ -197,7 +197,7 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
     let begun = Instant::now();
     let is_late = || begun.elapsed() > wait.unwrap_or(ELECTION_TIME);
     let (cluster, seen, missing) = loop {
-        match look(&out.server.server).await {
+        match look(&out.server).await {
             // The server may be starting.
             Err(error) if wait.is_none() || is_late() => return Err(error),
             Err(_) => {}
@@ -224,7 +224,7 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
 
 /// Takes a node out, and waits until it has left.
 async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
-    let server = &out.server.server;
+    let server = &out.server;
     let answer =
         call(server, Method::POST, "/v1/cluster/remove", Some(&RemoveNode { node: node.to_string() }))
             .await?;
@@ -400,7 +400,7 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<()> {
     let ExplainArgs { partition: PartitionArg { topic, number }, offset, out } = args;
     let path = format!("/v1/topics/{}/explain?partition={number}&offset={offset}", in_path(topic));
     runtime()?.block_on(async {
-        let answer = call(&out.server.server, Method::GET, &path, None::<&()>).await?;
+        let answer = call(&out.server, Method::GET, &path, None::<&()>).await?;
         out.print(&answer, || {
             let Explained { nodes, silent } = answer.read()?;
             let silent: Vec<String> =

@@ -220,7 +220,7 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
     let runtime = runtime()?;
     let mut output = output::open()?;
     runtime.block_on(unless_stopped(&stop, async {
-        let mut client = Client::connect(&args.server.server).await?;
+        let mut client = args.server.client().await?;
         if args.follow {
             client = client.with_patience(Duration::MAX);
         }

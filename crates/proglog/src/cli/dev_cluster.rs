@@ -11,6 +11,7 @@ use lsfs_terminal::output;
 use lsfs_terminal::stop::StopRequest;
 
 use super::serve::{ADDRESS_FILE, ENDS_WITH_PARENT, RPC_PORT};
+use super::server_arg::ServerArg;
 use super::{Program, http};
 use crate::api::{Cluster, ClusterPartitions};
 use crate::node::is_node;
@@ -101,8 +102,9 @@ fn address_in(dir: &Path) -> Option<SocketAddr> {
 pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()> {
     let stop = StopRequest::install()?;
     let runtime = super::runtime()?;
-    let cluster =
-        |address: SocketAddr| runtime.block_on(http::get::<Cluster>(&address.to_string(), "/v1/cluster"));
+    let cluster = |address: SocketAddr| {
+        runtime.block_on(http::get::<Cluster>(&ServerArg::plain(address), "/v1/cluster"))
+    };
     for number in 1..=NODES {
         let dir = args.data_dir.join(number.to_string());
         // One may have been started again by hand.
@@ -128,7 +130,7 @@ pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()>
     }
     // Each node knows the others, and one may fail.
     let partitions = |address: &String| {
-        runtime.block_on(http::get::<ClusterPartitions>(address, "/v1/cluster/partitions"))
+        runtime.block_on(http::get::<ClusterPartitions>(&ServerArg::plain(address), "/v1/cluster/partitions"))
     };
     for address in &addresses {
         let is_in_order = || -> anyhow::Result<bool> {

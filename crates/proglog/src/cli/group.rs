@@ -8,7 +8,6 @@ use super::start::StartArg;
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
 use crate::api::{GroupChange, GroupInfo, GroupOffset, Groups};
-use crate::client::Client;
 
 /// Show, move and delete consumer groups
 #[derive(Debug, clap::Args)]
@@ -76,19 +75,19 @@ pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
     runtime()?.block_on(async {
         match &args.command {
             GroupCommand::List { out } => {
-                let answer = call(&out.server.server, Method::GET, "/v1/groups", None::<&()>).await?;
+                let answer = call(&out.server, Method::GET, "/v1/groups", None::<&()>).await?;
                 out.print(&answer, || Ok(list(&answer.read()?)))
             }
             GroupCommand::Describe { name, out } => {
                 let path = format!("/v1/groups/{}", in_path(name));
-                let answer = call(&out.server.server, Method::GET, &path, None::<&()>).await?;
+                let answer = call(&out.server, Method::GET, &path, None::<&()>).await?;
                 out.print(&answer, || Ok(describe(&answer.read()?)))
             }
             GroupCommand::Reset { name, topic, to, out } => {
                 let path = format!("/v1/groups/{}", in_path(name));
                 // A group that was never there is more likely a wrong name.
-                let _known: GroupInfo = get(&out.server.server, &path).await?;
-                let client = Client::connect(&out.server.server).await?;
+                let _known: GroupInfo = get(&out.server, &path).await?;
+                let client = out.server.client().await?;
                 let consumer = client.consumer(topic, to.0).await?;
                 let offsets = consumer.positions().iter().map(|(partition, offset)| GroupOffset {
                     topic: topic.clone(),
@@ -103,12 +102,12 @@ pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
                 if change.offsets.iter().any(|offset| offset.offset < 0) {
                     return Err(WrongUsage("an offset cannot be negative".to_string()).into());
                 }
-                let answer = call(&out.server.server, Method::PATCH, &path, Some(&change)).await?;
+                let answer = call(&out.server, Method::PATCH, &path, Some(&change)).await?;
                 out.print(&answer, || Ok(describe(&answer.read()?)))
             }
             GroupCommand::Delete { name, server } => {
                 let path = format!("/v1/groups/{}", in_path(name));
-                call(&server.server, Method::DELETE, &path, None::<&()>).await.map(drop)
+                call(server, Method::DELETE, &path, None::<&()>).await.map(drop)
             }
         }
     })

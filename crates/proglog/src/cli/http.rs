@@ -1,19 +1,24 @@
 //! Calls of a server's HTTP interface.
 
+use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::exit::{NotThere, WrongUsage};
+use super::server_arg::ServerArg;
 use crate::api::ApiError;
+use crate::client::Credentials;
+use crate::socket::BoxStream;
+use crate::tls::explain;
 
 /// A server that does not answer within this time is gone.
 const ANSWER_TIME: Duration = Duration::from_secs(60);
@@ -39,33 +44,66 @@ impl Answer {
 
 /// Calls a method on a path, with a body if there is one.
 pub(super) async fn call(
-    server: &str,
+    server: &ServerArg,
     method: Method,
     path: &str,
     body: Option<&(impl Serialize + Sync)>,
 ) -> anyhow::Result<Answer> {
     let answer =
         timeout(ANSWER_TIME, send(server, method, path, body.map(serde_json::to_vec).transpose()?)).await;
-    answer.map_err(|_| anyhow!("{server} does not answer"))?
+    answer.map_err(|_| anyhow!("{} does not answer", server.server))?
 }
 
 /// Gets a path.
-pub(super) async fn get<T: DeserializeOwned>(server: &str, path: &str) -> anyhow::Result<T> {
+pub(super) async fn get<T: DeserializeOwned>(server: &ServerArg, path: &str) -> anyhow::Result<T> {
     call(server, Method::GET, path, None::<&()>).await?.read()
 }
 
+/// Makes sure that nobody on the way can read a password.
+pub(super) fn check_private(servers: &ServerArg) -> anyhow::Result<()> {
+    let mut addresses = servers.server.split(',').flat_map(str::to_socket_addrs).flatten();
+    if servers.security()?.tls.is_none() && addresses.any(|address| !address.ip().is_loopback()) {
+        bail!(WrongUsage(
+            "a password goes to another machine only by TLS: add --tls-ca-file, or use a token".to_string()
+        ));
+    }
+    Ok(())
+}
+
 /// Asks a server, or the first of several that can be reached and serves.
-async fn send(servers: &str, method: Method, path: &str, body: Option<Vec<u8>>) -> anyhow::Result<Answer> {
+async fn send(
+    servers: &ServerArg,
+    method: Method,
+    path: &str,
+    body: Option<Vec<u8>>,
+) -> anyhow::Result<Answer> {
+    let security = servers.security()?;
+    let request = Request::builder().method(method).uri(path).header("Content-Type", "application/json");
+    let request = match &security.credentials {
+        Some(Credentials::Token(token)) => request.header("Authorization", format!("Bearer {token}")),
+        Some(Credentials::Password { user, password }) => {
+            check_private(servers)?;
+            request.header(
+                "Authorization",
+                format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))),
+            )
+        }
+        None => request,
+    };
+    let request = request
+        .body(Full::new(Bytes::from(body.unwrap_or_default())))
+        .context("a token is one line of text")?;
     let mut failed = None;
-    for server in servers.split(',') {
-        let connected = timeout(CONNECT_TIME, TcpStream::connect(server)).await;
+    for server in servers.server.split(',') {
+        let connected = timeout(CONNECT_TIME, security.connect(server)).await;
         match connected.unwrap_or_else(|late| Err(late.into())) {
-            Ok(stream) => match send_to(server, stream, method.clone(), path, body.clone()).await {
+            Ok(stream) => match send_to(server, stream, request.clone()).await {
                 Err(error) if error.is::<Unavailable>() => failed = Some(error),
                 answered => return answered,
             },
             Err(error) => {
-                failed = Some(anyhow!("could not connect to {server}: {error}; is the server running?"));
+                let unreached = anyhow!("could not connect to {server}: {error}; is the server running?");
+                failed = Some(insecure(server, &error.into()).unwrap_or(unreached));
             }
         }
     }
@@ -77,22 +115,30 @@ async fn send(servers: &str, method: Method, path: &str, body: Option<Vec<u8>>) 
 #[error("{0}")]
 pub(super) struct Unavailable(String);
 
+/// The same error in other words, if it is one of TLS.
+fn insecure(server: &str, error: &anyhow::Error) -> Option<anyhow::Error> {
+    let reason = error.chain().find_map(|cause| explain(cause.downcast_ref()?))?;
+    Some(anyhow!("no secure connection to {server}: {reason}"))
+}
+
 async fn send_to(
     server: &str,
-    stream: TcpStream,
-    method: Method,
-    path: &str,
-    body: Option<Vec<u8>>,
+    stream: BoxStream,
+    mut request: Request<Full<Bytes>>,
 ) -> anyhow::Result<Answer> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let connection = tokio::spawn(connection);
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header("Host", server)
-        .header("Content-Type", "application/json")
-        .body(Full::new(Bytes::from(body.unwrap_or_default())))?;
-    let response = sender.send_request(request).await.with_context(|| format!("{server} speaks no HTTP"))?;
+    request.headers_mut().insert("Host", server.parse()?);
+    let response = match sender.send_request(request).await {
+        Ok(response) => response,
+        Err(error) => {
+            // If the connection has failed before the request was sent, it knows more.
+            drop(sender);
+            let error =
+                anyhow::Error::from(connection.await?.err().filter(|_| error.is_canceled()).unwrap_or(error));
+            return Err(insecure(server, &error).unwrap_or(error.context(format!("{server} speaks no HTTP"))));
+        }
+    };
     let status = response.status();
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
     let body = body.map_err(|error| anyhow!("the answer of {server} was cut short: {error}"))?.to_bytes();
@@ -106,6 +152,7 @@ async fn send_to(
         StatusCode::NOT_FOUND => Err(NotThere(said).into()),
         StatusCode::SERVICE_UNAVAILABLE => Err(Unavailable(said).into()),
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => Err(WrongUsage(said).into()),
+        StatusCode::UNAUTHORIZED => bail!("{said}: see --tls-cert-file, --token-file and --user"),
         _ => bail!(said),
     }
 }

@@ -9,7 +9,7 @@ use lsfs_terminal::summary::{Stopwatch, SummaryArgs};
 use super::produce::Summary;
 use super::{ServerArg, runtime};
 use crate::batch::{NewRecord, RecordHeader};
-use crate::client::{Client, ProducerOptions};
+use crate::client::ProducerOptions;
 use crate::node::DEFAULT_TOPIC;
 
 /// Append the records of a log on this machine to a topic
@@ -39,7 +39,7 @@ pub(super) fn run(args: &ImportArgs) -> anyhow::Result<()> {
     let mut records: Box<dyn LogRecords> = log.iter(..)?;
     let mut bytes = 0;
     let produced = runtime()?.block_on(async {
-        let client = Client::connect(&args.server.server).await?;
+        let client = args.server.client().await?;
         let mut producer = client.producer(&args.topic, ProducerOptions::default()).await?;
         while let Some(record) = records.next_record()? {
             let type_text = record.type_code.to_string();

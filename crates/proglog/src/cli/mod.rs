@@ -4,7 +4,9 @@
 //! `produce`, `consume` and `bench` use the [client](crate::client), the others the HTTP interface (`http`). The command
 //! `lsfs` has some of them, too: hence [`Program`].
 
+mod acl;
 mod bench;
+mod cert;
 mod cluster;
 mod completions;
 mod config;
@@ -17,10 +19,13 @@ mod http;
 mod import;
 mod port_owner;
 mod produce;
+mod security;
 mod serve;
+mod server_arg;
 mod servers;
 mod start;
 mod topic;
+mod user;
 
 use std::ffi::OsString;
 use std::io;
@@ -38,6 +43,7 @@ use tokio::net::unix::pipe;
 pub use consume::ConsumeArgs;
 pub use produce::ProduceArgs;
 pub use serve::ServeArgs;
+use server_arg::ServerArg;
 
 /// The program that runs a subcommand, as it calls itself.
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +81,7 @@ struct Cli {
 /// What the command can do.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "each has its help text")]
+#[allow(clippy::large_enum_variant, reason = "there is one in a process")]
 pub enum Command {
     Serve(ServeArgs),
     Produce(ProduceArgs),
@@ -85,37 +92,13 @@ pub enum Command {
     Cluster(cluster::ClusterArgs),
     Explain(cluster::ExplainArgs),
     DevCluster(dev_cluster::DevClusterArgs),
+    Cert(cert::CertArgs),
+    User(user::UserArgs),
+    Acl(acl::AclArgs),
     Fsck(fsck::FsckArgs),
     Bench(bench::BenchArgs),
     Import(import::ImportArgs),
     Completions(completions::CompletionsArgs),
-}
-
-/// Where the server is.
-#[derive(Clone, Debug, clap::Args)]
-pub struct ServerArg {
-    /// The server, as host and port, or several nodes of a cluster with commas between them
-    #[arg(long, env = "PROGLOG_SERVER", value_name = "HOST:PORT", default_value = "127.0.0.1:8400", value_parser = servers)]
-    server: String,
-}
-
-fn servers(text: &str) -> Result<String, String> {
-    let addresses: Result<Vec<String>, String> =
-        text.split(',').map(|address| server(address.trim())).collect();
-    Ok(addresses?.join(","))
-}
-
-/// An address as people write it: without the usual port, or as a URL.
-fn server(text: &str) -> Result<String, String> {
-    let address = text.trim_start_matches("http://").trim_end_matches('/');
-    match address.rsplit_once(':') {
-        _ if address.is_empty() => Err("expected HOST:PORT".to_string()),
-        Some((_, port)) if port.parse::<u16>().is_ok() => Ok(address.to_string()),
-        Some(_) if !address.ends_with(']') => {
-            Err("expected HOST:PORT, with a port from 1 to 65535".to_string())
-        }
-        _ => Ok(format!("{address}:8400")),
-    }
 }
 
 /// Runs the command with these arguments, of which the first is its name.
@@ -141,6 +124,9 @@ pub fn run_as(program: Program, command: Command) -> ExitCode {
         Command::Cluster(args) => cluster::run(&args),
         Command::Explain(args) => cluster::explain(&args),
         Command::DevCluster(args) => dev_cluster::run(program, &args),
+        Command::Cert(args) => cert::run(&args),
+        Command::User(args) => user::run(&args),
+        Command::Acl(args) => acl::run(&args),
         Command::Fsck(args) => fsck::run(&args),
         Command::Bench(args) => bench::run(&args),
         Command::Import(args) => import::run(&args),

@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 
 use super::{ServerArg, runtime, unless_stopped};
 use crate::batch::{Compression, NewRecord};
-use crate::client::{Client, Producer, ProducerOptions};
+use crate::client::{Producer, ProducerOptions};
 use crate::node::DEFAULT_TOPIC;
 
 /// The longest line. A server may allow less.
@@ -98,7 +98,7 @@ pub(super) fn run(args: &ProduceArgs) -> anyhow::Result<()> {
         options.patience = Duration::MAX;
     }
     let producer = runtime.block_on(unless_stopped(&stop, async {
-        let client = Client::connect(&args.server.server).await?.with_patience(options.patience);
+        let client = args.server.client().await?.with_patience(options.patience);
         Ok(client.producer(&args.topic, options).await?)
     }))?;
     let mut appending =

@@ -21,7 +21,8 @@ use tokio::time::timeout;
 
 use super::exit::{InUse, WrongUsage};
 use super::port_owner::port_owner;
-use super::{Program, config, http, stopped};
+use super::security::{Secured, SecurityArgs};
+use super::{Program, ServerArg, config, http, stopped};
 use crate::api::Cluster;
 use crate::cluster::{Contact, Tcp, accept};
 use crate::doors::{Server, ServerOptions};
@@ -52,6 +53,7 @@ const YES: &str = "true|false";
 Examples:
   proglog serve
   proglog serve --data-dir /var/lib/proglog --rpc-port 9092
+  proglog serve --server-tls-cert-file n.pem --server-tls-key-file n-key.pem
   proglog serve --bind-addr 0.0.0.0 --insecure
   proglog serve --start-join-addrs node-1:8401 --bind-addr 10.0.0.2 --insecure")]
 pub struct ServeArgs {
@@ -96,6 +98,9 @@ pub struct ServeArgs {
     /// Remove a node that is away for this long, if three others are there; 0 for never. Set it on all nodes [default: 0]
     #[arg(long, env = "PROGLOG_REMOVE_AFTER_MINUTES", value_name = "MINUTES")]
     remove_after_minutes: Option<u32>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    security: SecurityArgs,
 }
 
 impl ServeArgs {
@@ -118,6 +123,7 @@ impl ServeArgs {
             rack: self.rack.or(file.rack),
             scrub_days: self.scrub_days.or(file.scrub_days),
             remove_after_minutes: self.remove_after_minutes.or(file.remove_after_minutes),
+            security: self.security.or(file.security),
         }
     }
 }
@@ -147,7 +153,9 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
     let threads = Threads::start()?;
     let runtime = threads.next().clone();
     let data_dir = args.data_dir.clone().unwrap_or_else(|| program.data_dir.into());
-    let address = client_address(&args)?;
+    let secured = args.security.read()?;
+    let has_tls = secured.clients.is_some();
+    let address = client_address(&args, has_tls)?;
     let advertised =
         args.advertise_addr.as_deref().map(|text| host_and_port(text, address.port())).transpose()?;
     // First the port: its owner is not disturbed, and no data is made in vain.
@@ -160,7 +168,7 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
             };
         }
     };
-    let cluster = cluster_options(&runtime, &args, listener.local_addr()?, advertised.as_ref())?;
+    let cluster = cluster_options(&runtime, &args, &secured, listener.local_addr()?, advertised.as_ref())?;
     let nodes_address = cluster.contact.nodes.clone();
     let was_there = is_node(&Env::default(), &data_dir)?;
     let was_running = data_dir.join(ADDRESS_FILE).exists();
@@ -177,7 +185,7 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
             node = opening => Some(node),
             // It may wait for a cluster to join.
             _asked = stopped(&stop) => None,
-            () = put_off(&listener) => None,
+            () = put_off(&listener, has_tls) => None,
         }
     });
     let Some(node) = node else { return Ok(()) };
@@ -199,9 +207,11 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
     let options = ServerOptions {
         routes: (program.routes)(&data_dir)?,
         advertised,
+        tls: secured.clients.clone(),
         memory_bytes,
         creates_topics: args.auto_create_topics.unwrap_or(true),
     };
+    secured.follow(&runtime, &node);
     let server = runtime.block_on(Server::start(node.clone(), listener, options))?;
     let address_file = data_dir.join(ADDRESS_FILE);
     std::fs::write(&address_file, format!("{}\n", server.address()))
@@ -215,8 +225,14 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
     };
     let is_asked = args.bind_addr.is_some() || !args.start_join_addrs.is_empty();
     let nodes = Some(nodes_address.as_str()).filter(|_| is_asked);
-    let up = Up { program, data_dir: &data_dir, state, address: server.address(), nodes, is_here: true };
+    let up =
+        Up { program, data_dir: &data_dir, state, address: server.address(), nodes, has_tls, is_here: true };
     output::print(up.to_string().as_bytes())?;
+    if has_tls && secured.nodes.is_none() {
+        tracing::warn!(
+            "the port for nodes, {nodes_address}, has no TLS: whoever reaches it may do all. See --peer-tls-cert-file"
+        );
+    }
     tracing::info!(address = %server.address(), dir = %data_dir.display(), "the server is up");
     let fault = watch(&node, &stop, memory_bytes as u64)?;
     tracing::info!("the server stops");
@@ -261,11 +277,15 @@ fn watch(node: &Node, stop: &StopRequest, memory_bytes: u64) -> anyhow::Result<O
 }
 
 /// Tells everybody that the node does not serve yet, until nobody listens to that any more.
-async fn put_off(listener: &TcpListener) {
+async fn put_off(listener: &TcpListener, has_tls: bool) {
     const NOT_YET: &str =
         "{\"error\":\"the node is not ready: it opens its logs, or waits for a cluster to join\"}";
     loop {
         let Ok((mut stream, _)) = listener.accept().await else { continue };
+        if has_tls {
+            // Clients try again after a closed connection, and not after a wrong handshake.
+            continue;
+        }
         tokio::spawn(timeout(PUT_OFF_TIME, async move {
             // An answer before the question would be lost with it.
             let _asked = stream.read(&mut [0; 4096]).await;
@@ -307,6 +327,7 @@ struct Up<'a> {
     address: SocketAddr,
     /// Where other nodes reach it, if somebody has asked for that.
     nodes: Option<&'a str>,
+    has_tls: bool,
     /// Whether this process is the server.
     is_here: bool,
 }
@@ -322,19 +343,24 @@ impl fmt::Display for Up<'_> {
         let dot = if data_dir.components().count() == 1 && data_dir.is_relative() { "./" } else { "" };
         writeln!(f, "{name} {version} is up, its data in {dot}{}{state}\n", data_dir.display())?;
         let address = from_here(*address);
-        writeln!(f, "  records   {address}, for any Kafka or gRPC client")?;
-        if !self.address.ip().is_loopback() {
+        writeln!(
+            f,
+            "  records   {address}, for any Kafka or gRPC client{}",
+            if self.has_tls { ", with TLS" } else { "" }
+        )?;
+        if !self.has_tls && !self.address.ip().is_loopback() {
             let port = address.port();
             writeln!(f, "            open to all machines that reach port {port} here, without TLS")?;
         }
         if let Some(nodes) = self.nodes {
             writeln!(f, "  nodes     {nodes}, for other nodes of a cluster")?;
         }
-        writeln!(f, "  state     http://{address}/v1/topics\n")?;
+        let (scheme, trust) = if self.has_tls { ("https", " --tls-ca-file CA") } else { ("http", "") };
+        writeln!(f, "  state     {scheme}://{address}/v1/topics\n")?;
         let server = if address.port() == RPC_PORT { String::new() } else { format!(" --server {address}") };
         writeln!(f, "In another terminal:")?;
-        writeln!(f, "  echo '{{\"hello\": \"world\"}}' | {command} produce{server} greetings")?;
-        writeln!(f, "  {command} consume{server} greetings --follow\n")?;
+        writeln!(f, "  echo '{{\"hello\": \"world\"}}' | {command} produce{server}{trust} greetings")?;
+        writeln!(f, "  {command} consume{server}{trust} greetings --follow\n")?;
         match self.is_here {
             true => writeln!(f, "Ctrl-C stops it. What was acknowledged stays."),
             false => Ok(()),
@@ -351,7 +377,7 @@ struct Running {
 fn running_server(runtime: &Handle, data_dir: &Path) -> Option<Running> {
     let address: SocketAddr =
         std::fs::read_to_string(data_dir.join(ADDRESS_FILE)).ok()?.trim().parse().ok()?;
-    let reached = from_here(address).to_string();
+    let reached = ServerArg::plain(from_here(address));
     let cluster = runtime.block_on(http::get::<Cluster>(&reached, "/v1/cluster")).ok()?;
     let identity = files_of(&Env::default(), data_dir).ok()?.identity?;
     (cluster.cluster_id == identity.cluster_id).then_some(Running { address })
@@ -370,7 +396,9 @@ impl Running {
         }
         let state = " (it was already)".to_string();
         output::print(
-            Up { program, data_dir, state, address, nodes: None, is_here: false }.to_string().as_bytes(),
+            Up { program, data_dir, state, address, nodes: None, has_tls: false, is_here: false }
+                .to_string()
+                .as_bytes(),
         )
     }
 }
@@ -389,10 +417,25 @@ fn bind_address(args: &ServeArgs) -> anyhow::Result<SocketAddr> {
 fn cluster_options(
     runtime: &Handle,
     args: &ServeArgs,
+    secured: &Secured,
     clients: SocketAddr,
     advertised: Option<&(String, u16)>,
 ) -> anyhow::Result<ClusterOptions> {
-    let wanted = bind_address(args)?;
+    let mut wanted = bind_address(args)?;
+    let host = match advertised {
+        Some((host, _)) => host.clone(),
+        None if wanted.ip().is_unspecified() => own_address(wanted.ip()).to_string(),
+        None => wanted.ip().to_string(),
+    };
+    // Whoever reaches this port can join, and needs no rule.
+    let stays_here = !wanted.ip().is_loopback() && secured.nodes.is_none() && args.insecure != Some(true);
+    if stays_here && !args.start_join_addrs.is_empty() {
+        let reason = "nodes on several machines need --peer-tls-cert-file, --peer-tls-key-file and --peer-tls-ca-file, or --insecure";
+        return Err(WrongUsage(reason.to_string()).into());
+    }
+    if stays_here {
+        wanted.set_ip([127, 0, 0, 1].into());
+    }
     let bound = match runtime.block_on(TcpListener::bind(wanted)) {
         // Nobody asked for this port. The others are told which one it is.
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && args.bind_addr.is_none() => {
@@ -401,21 +444,16 @@ fn cluster_options(
         bound => bound,
     };
     let listener = bound.map_err(|error| anyhow!("could not listen for other nodes on {wanted}: {error}"))?;
-    let port = listener.local_addr()?.port();
-    let host = match advertised {
-        Some((host, _)) => host.clone(),
-        None if wanted.ip().is_unspecified() => own_address(wanted.ip()).to_string(),
-        None => wanted.ip().to_string(),
-    };
+    let bound = listener.local_addr()?;
     let at =
         |port: u16| if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let clients = advertised.map_or(clients.port(), |(_, port)| *port);
     let _runtime = runtime.enter();
     Ok(ClusterOptions {
-        net: Arc::new(Tcp),
-        accepted: accept(listener),
+        net: Arc::new(Tcp(secured.nodes.clone())),
+        accepted: accept(listener, secured.nodes.clone()),
         contact: Contact {
-            nodes: at(port),
+            nodes: if stays_here { bound.to_string() } else { at(bound.port()) },
             clients: at(clients),
             rack: args.rack.clone().unwrap_or_default(),
             level: LEVEL,
@@ -441,12 +479,12 @@ fn own_address(any: IpAddr) -> IpAddr {
 }
 
 /// Where clients are served: the host of the bind address, and the port for clients.
-fn client_address(args: &ServeArgs) -> anyhow::Result<SocketAddr> {
+fn client_address(args: &ServeArgs, has_tls: bool) -> anyhow::Result<SocketAddr> {
     let host = bind_address(args)?.ip();
-    if !host.is_loopback() && args.insecure != Some(true) {
+    if !host.is_loopback() && !has_tls && args.insecure != Some(true) {
         let reason = format!(
             "{host} can be reached by other machines, and this server has no TLS: everybody there could read and write. \
-             If that is meant, add --insecure"
+             Add --server-tls-cert-file and --server-tls-key-file (`proglog cert` makes them), or --insecure if that is meant"
         );
         return Err(WrongUsage(reason).into());
     }

@@ -21,7 +21,7 @@ pub struct ServersArgs {
 pub(super) fn run(args: &ServersArgs) -> anyhow::Result<()> {
     let out = &args.out;
     runtime()?.block_on(async {
-        let answer = call(&out.server.server, Method::GET, "/v1/cluster", None::<&()>).await?;
+        let answer = call(&out.server, Method::GET, "/v1/cluster", None::<&()>).await?;
         out.print(&answer, || {
             let cluster: Cluster = answer.read()?;
             let rows: Vec<Vec<String>> = cluster

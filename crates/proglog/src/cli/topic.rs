@@ -12,7 +12,7 @@ use super::http::{Answer, call, in_path};
 use super::start::StartArg;
 use super::{ServerArg, runtime};
 use crate::api::{NewTopic, TopicChange, TopicInfo, Topics, Trim, Trimmed};
-use crate::client::{Client, Start};
+use crate::client::Start;
 
 /// Make, show, change and delete topics
 #[derive(Debug, clap::Args)]
@@ -170,19 +170,19 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
                 let settings: BTreeMap<_, _> = settings.iter().cloned().collect();
                 let new =
                     NewTopic { name: name.clone(), partitions: *partitions, settings: settings.clone() };
-                let answer = call(&out.server.server, Method::POST, "/v1/topics", Some(&new)).await?;
+                let answer = call(&out.server, Method::POST, "/v1/topics", Some(&new)).await?;
                 if settings.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
                     tracing::warn!("nothing is compacted yet: {name} keeps all records");
                 }
                 out.print(&answer, || Ok(describe(&answer.read()?)))
             }
             TopicCommand::List { out } => {
-                let answer = call(&out.server.server, Method::GET, "/v1/topics", None::<&()>).await?;
+                let answer = call(&out.server, Method::GET, "/v1/topics", None::<&()>).await?;
                 out.print(&answer, || Ok(list(&answer.read()?)))
             }
             TopicCommand::Describe { name, out } => {
                 let path = format!("/v1/topics/{}", in_path(name));
-                let answer = call(&out.server.server, Method::GET, &path, None::<&()>).await?;
+                let answer = call(&out.server, Method::GET, &path, None::<&()>).await?;
                 out.print(&answer, || Ok(describe(&answer.read()?)))
             }
             TopicCommand::Alter { name, partitions, settings, unset, out } => {
@@ -190,12 +190,12 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
                 let settings = set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
                 let change = TopicChange { partitions: *partitions, settings };
                 let path = format!("/v1/topics/{}", in_path(name));
-                let answer = call(&out.server.server, Method::PATCH, &path, Some(&change)).await?;
+                let answer = call(&out.server, Method::PATCH, &path, Some(&change)).await?;
                 out.print(&answer, || Ok(describe(&answer.read()?)))
             }
             TopicCommand::Delete { name, server } => {
                 let path = format!("/v1/topics/{}", in_path(name));
-                call(&server.server, Method::DELETE, &path, None::<&()>).await.map(drop)
+                call(server, Method::DELETE, &path, None::<&()>).await.map(drop)
             }
             TopicCommand::Trim { name, partition, before, all: _, out } => {
                 let is_later = |time| time > jiff::Timestamp::now().as_millisecond();
@@ -204,7 +204,7 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
                     let reason = "this time is still to come; --all deletes all records".to_string();
                     return Err(WrongUsage(reason).into());
                 }
-                let client = Client::connect(&out.server.server).await?;
+                let client = out.server.client().await?;
                 let start = before.map_or(Start::End, |StartArg(start)| start);
                 let consumer = client.consumer(name, start).await?;
                 let path = format!("/v1/topics/{}/trim", in_path(name));
@@ -225,7 +225,7 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
                 }
                 for (number, before) in consumer.positions().iter().filter(|(number, _)| is_wanted(number)) {
                     let trim = Trim { partition: *number as u32, before: Some(*before) };
-                    let answer = call(&out.server.server, Method::POST, &path, Some(&trim)).await?;
+                    let answer = call(&out.server, Method::POST, &path, Some(&trim)).await?;
                     out.print(&answer, || {
                         let Trimmed { start_offset, .. } = answer.read()?;
                         Ok(format!("{name} partition {number} begins with offset {start_offset}\n"))

@@ -8,16 +8,18 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use super::{CLIENT_ID, ClientError};
+use super::{CLIENT_ID, ClientError, Credentials, Security, accept};
+use crate::protocol::access::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use crate::protocol::cluster::ApiVersionsRequest;
 use crate::protocol::{REQUEST_BYTES_MAX, Request, decode_response, encode_request};
+use crate::scram::{First, Hash, nonce};
+use crate::socket::BoxStream;
+use crate::tls::{ALERT, ClientTls, explain};
 
 /// A server that does not take a connection within this time is not there.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
@@ -25,18 +27,22 @@ const CONNECT_TIME: Duration = Duration::from_secs(5);
 const ANSWER_TIME: Duration = Duration::from_secs(120);
 /// After this time without an answer, the client looks whether the server is still there.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
+/// What a server said before it closed a connection is read within this time.
+const LAST_WORD_TIME: Duration = Duration::from_millis(500);
 
 type Answer = oneshot::Sender<Bytes>;
 
 /// A connection to one node.
 pub(super) struct Connection {
     address: String,
-    writer: Mutex<(OwnedWriteHalf, mpsc::UnboundedSender<Answer>)>,
+    tls: Option<ClientTls>,
+    writer: Mutex<(WriteHalf<BoxStream>, mpsc::UnboundedSender<Answer>)>,
     next_id: AtomicI32,
     is_broken: Arc<AtomicBool>,
     /// The versions of requests that the server understands.
     versions: HashMap<i16, (i16, i16)>,
-    reader: JoinHandle<()>,
+    /// It returns the error of TLS that has ended the connection, if one has.
+    reader: JoinHandle<Option<String>>,
 }
 
 impl Drop for Connection {
@@ -46,21 +52,22 @@ impl Drop for Connection {
 }
 
 impl Connection {
-    /// Connects to an address, and asks which versions are spoken there.
-    pub(super) async fn open(address: &str) -> Result<Connection, ClientError> {
-        let failed = |source: io::Error| ClientError::Connect {
-            address: address.to_string(),
-            source: Arc::new(source),
+    /// Connects to an address, asks which versions are spoken there, and logs in.
+    pub(super) async fn open(address: &str, security: &Security) -> Result<Connection, ClientError> {
+        let insecure = |reason| ClientError::Insecure { address: address.to_string(), reason };
+        let failed = |source: io::Error| match explain(&source) {
+            Some(reason) => insecure(reason),
+            None => ClientError::Connect { address: address.to_string(), source: Arc::new(source) },
         };
-        let stream = timeout(CONNECT_TIME, TcpStream::connect(address)).await;
+        let stream = timeout(CONNECT_TIME, security.connect(address)).await;
         let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
-        let (read_half, write_half) = stream.into_split();
+        let (read_half, write_half) = tokio::io::split(stream);
         let (sender, answers) = mpsc::unbounded_channel();
         let is_broken = Arc::new(AtomicBool::new(false));
         let reader = tokio::spawn(read_answers(read_half, answers, Arc::clone(&is_broken)));
         let mut connection = Connection {
             address: address.to_string(),
+            tls: security.tls.clone(),
             writer: Mutex::new((write_half, sender)),
             next_id: AtomicI32::new(0),
             is_broken,
@@ -72,17 +79,60 @@ impl Connection {
             client_software_version: env!("CARGO_PKG_VERSION").to_string(),
         };
         // Every server understands the first version.
-        let mut asked = connection.ask_in(&request, 0).await?;
-        let answer = timeout(CONNECT_TIME, &mut asked.answer).await;
-        let answer = answer
-            .map_err(|_| connection.broken("who listens there does not speak Kafka's protocol, or hangs"))?;
-        let response = connection.read(&asked, answer.ok())?;
+        let response = match connection.call_soon(&request, 0).await {
+            Ok(response) => response,
+            // A server refuses a certificate only when the client thinks that the handshake is over.
+            Err(broken) => match timeout(LAST_WORD_TIME, &mut connection.reader).await {
+                Ok(Ok(Some(reason))) => return Err(insecure(reason)),
+                _ => return Err(broken),
+            },
+        };
         connection.versions = response
             .api_keys
             .into_iter()
             .map(|api| (api.api_key, (api.min_version, api.max_version)))
             .collect();
+        if let Some(credentials) = &security.credentials {
+            connection.log_in(credentials).await?;
+        }
         Ok(connection)
+    }
+
+    /// Sends a request that every server answers at once.
+    async fn call_soon<R: Request>(&self, request: &R, version: i16) -> Result<R::Response, ClientError> {
+        let mut asked = self.ask_in(request, version).await?;
+        let answer = timeout(CONNECT_TIME, &mut asked.answer).await;
+        let answer =
+            answer.map_err(|_| self.broken("who listens there does not speak Kafka's protocol, or hangs"))?;
+        self.read(&asked, answer.ok())
+    }
+
+    async fn log_in(&self, credentials: &Credentials) -> Result<(), ClientError> {
+        let mechanism =
+            if matches!(credentials, Credentials::Token(_)) { "OAUTHBEARER" } else { "SCRAM-SHA-256" };
+        let chosen = self.call_soon(&SaslHandshakeRequest { mechanism: mechanism.to_string() }, 1).await?;
+        accept(mechanism, chosen, |chosen| (chosen.error_code, None))?;
+        let (first, password) = match credentials {
+            Credentials::Token(token) => {
+                return self.say(format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}")).await.map(drop);
+            }
+            Credentials::Password { user, password } => (First::new(user, nonce()), password),
+        };
+        let challenge = self.say(first.message()).await?;
+        if let Some((proof, expected)) = first.prove(Hash::Sha256, password, &challenge)
+            && self.say(proof).await? == expected
+        {
+            return Ok(());
+        }
+        let reason = "the server does not prove that it knows the password".to_string();
+        Err(ClientError::Insecure { address: self.address.clone(), reason })
+    }
+
+    /// Sends a message of SASL, and returns the answer.
+    async fn say(&self, message: String) -> Result<String, ClientError> {
+        let said = self.call_soon(&SaslAuthenticateRequest { auth_bytes: message.into() }, 0).await?;
+        let said = accept("could not log in", said, |said| (said.error_code, said.error_message.clone()))?;
+        Ok(String::from_utf8_lossy(&said.auth_bytes).into_owned())
     }
 
     /// Whether it can still be used.
@@ -122,8 +172,13 @@ impl Connection {
         let (sender, answer) = oneshot::channel();
         let mut writer = self.writer.lock().await;
         writer.1.send(sender).map_err(|_| self.broken("the server has closed it"))?;
-        let unfinished = Unfinished(&self.is_broken);
-        let sent = timeout(ANSWER_TIME, writer.0.write_all_buf(&mut frame)).await;
+        // If the caller gives up before the end, the next request would be taken for the rest of this one.
+        let unfinished = BreaksOnDrop(&self.is_broken);
+        let sending = async {
+            writer.0.write_all_buf(&mut frame).await?;
+            writer.0.flush().await
+        };
+        let sent = timeout(ANSWER_TIME, sending).await;
         std::mem::forget(unfinished);
         sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| self.broken(error))?;
         Ok(Asked { answer, id, version, _request: PhantomData })
@@ -151,7 +206,8 @@ impl Connection {
 
     /// Whether the server answers on another connection.
     async fn is_there(&self) -> bool {
-        timeout(SILENT_AFTER, Box::pin(Connection::open(&self.address)))
+        let nameless = Security { tls: self.tls.clone(), credentials: None };
+        timeout(SILENT_AFTER, Box::pin(Connection::open(&self.address, &nameless)))
             .await
             .is_ok_and(|opened| opened.is_ok())
     }
@@ -169,10 +225,10 @@ impl Connection {
     }
 }
 
-/// A request that is being written. If its caller gives up before the end, the next one would be taken for its rest.
-struct Unfinished<'a>(&'a AtomicBool);
+/// Marks a connection as broken when it is dropped.
+struct BreaksOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Unfinished<'_> {
+impl Drop for BreaksOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -188,26 +244,25 @@ pub(super) struct Asked<R> {
 
 /// Hands the answers over until the connection ends.
 async fn read_answers(
-    mut reader: OwnedReadHalf,
+    mut reader: ReadHalf<BoxStream>,
     mut answers: mpsc::UnboundedReceiver<Answer>,
     is_broken: Arc<AtomicBool>,
-) {
-    while let Ok(length) = reader.read_u32().await {
-        let length = length as usize;
-        if length > REQUEST_BYTES_MAX {
-            break;
-        }
+) -> Option<String> {
+    let _at_the_end = BreaksOnDrop(&is_broken);
+    loop {
+        let length = match reader.read_u32().await {
+            Ok(length) if ALERT.starts_with(&length.to_be_bytes()) => {
+                return Some("it speaks only TLS, so the client needs its CA file".to_string());
+            }
+            Ok(length) => Some(length as usize).filter(|length| *length <= REQUEST_BYTES_MAX)?,
+            Err(error) => return explain(&error),
+        };
         let mut frame = BytesMut::with_capacity(length);
         while frame.len() < length {
             let mut rest = (&mut reader).take((length - frame.len()) as u64);
-            if !matches!(rest.read_buf(&mut frame).await, Ok(1..)) {
-                is_broken.store(true, Ordering::Relaxed);
-                return;
-            }
+            rest.read_buf(&mut frame).await.ok().filter(|count| *count > 0)?;
         }
-        let Ok(answer) = answers.try_recv() else { break };
         // Whoever asked may have given up.
-        let _gone = answer.send(frame.freeze());
+        let _gone = answers.try_recv().ok()?.send(frame.freeze());
     }
-    is_broken.store(true, Ordering::Relaxed);
 }

@@ -27,6 +27,7 @@ mod connection;
 mod consumer;
 mod member;
 mod producer;
+mod security;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -40,6 +41,7 @@ use tokio::time::timeout;
 
 pub use consumer::{Consumer, Fetched, FetchedRecord, Start};
 pub use producer::{Place, Producer, ProducerOptions};
+pub use security::{Credentials, Security};
 
 use crate::batch::{BatchFault, BatchFull};
 use crate::protocol::cluster::{FindCoordinatorRequest, MetadataRequest, MetadataRequestTopic};
@@ -74,6 +76,14 @@ pub enum ClientError {
     /// The connection broke. What was asked may have happened or not.
     #[error("the connection to {address} broke: {reason}")]
     Broken {
+        /// Host and port.
+        address: String,
+        /// Why.
+        reason: String,
+    },
+    /// One side does not trust the other, or only one speaks TLS.
+    #[error("no secure connection to {address}: {reason}")]
+    Insecure {
         /// Host and port.
         address: String,
         /// Why.
@@ -115,6 +125,12 @@ fn explain(code: i16) -> String {
         }
         ErrorCode::MESSAGE_TOO_LARGE => "a record is larger than the topic allows".to_string(),
         ErrorCode::CORRUPT_MESSAGE => "the batch is damaged".to_string(),
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED => {
+            format!(
+                "not allowed ({}): log in, or ask for a rule; the server's log says what is missing",
+                code.name()
+            )
+        }
         other => format!("the server answers {}", other.name()),
     }
 }
@@ -162,6 +178,7 @@ type Opened = Arc<Mutex<Option<Arc<Connection>>>>;
 struct Shared {
     /// Where the cluster was found.
     bootstrap: Vec<String>,
+    security: Security,
     /// By address. A node that does not answer holds up only those who want it.
     connections: std::sync::Mutex<HashMap<String, Opened>>,
     known: std::sync::Mutex<Known>,
@@ -184,14 +201,23 @@ impl Client {
     /// # Errors
     /// If nobody there speaks Kafka's protocol.
     pub async fn connect(addresses: &str) -> Result<Client, ClientError> {
-        let client = Client::new(addresses.split(',').map(str::to_string).collect());
+        Client::connect_with(addresses, Security::default()).await
+    }
+
+    /// The same with TLS, or as a user.
+    ///
+    /// # Errors
+    /// Also if one side does not trust the other.
+    pub async fn connect_with(addresses: &str, security: Security) -> Result<Client, ClientError> {
+        let client = Client::new(addresses.split(',').map(str::to_string).collect(), security);
         client.anyone().await?;
         Ok(client)
     }
 
-    fn new(bootstrap: Vec<String>) -> Client {
+    fn new(bootstrap: Vec<String>, security: Security) -> Client {
         let shared = Shared {
             bootstrap,
+            security,
             connections: std::sync::Mutex::default(),
             known: std::sync::Mutex::default(),
         };
@@ -210,7 +236,7 @@ impl Client {
 
     /// The same cluster, by connections of its own: answers come in the order of requests, and a group lets its members wait.
     fn separate(&self) -> Client {
-        let separate = Client::new(self.shared.bootstrap.clone());
+        let separate = Client::new(self.shared.bootstrap.clone(), self.shared.security.clone());
         separate.known().nodes = self.known().nodes.clone();
         separate
     }
@@ -263,14 +289,14 @@ impl Client {
         if let Some(connection) = known.as_ref().filter(|connection| connection.is_whole()) {
             return Ok(Arc::clone(connection));
         }
-        let connection = Arc::new(Connection::open(address).await?);
+        let connection = Arc::new(Connection::open(address, &self.shared.security).await?);
         *known = Some(Arc::clone(&connection));
         Ok(connection)
     }
 
     /// A connection of its own to a node: one that waits for records must not hold up other calls.
     async fn own_connection(&self, node: i32) -> Result<Connection, ClientError> {
-        Connection::open(&self.address_of(node)?).await
+        Connection::open(&self.address_of(node)?, &self.shared.security).await
     }
 
     /// Where a node is. Partitions without a leader are said to be on node -1.
@@ -482,7 +508,7 @@ mod tests {
 
     #[test]
     fn the_member_of_a_group_hears_of_new_nodes() {
-        let client = Client::new(vec!["old:8400".to_string()]);
+        let client = Client::new(vec!["old:8400".to_string()], Security::default());
         let member = client.separate();
         client.known().nodes.send_replace([(4, "new:8400".to_string())].into());
         assert_eq!(member.address_of(4).unwrap(), "new:8400");

@@ -7,6 +7,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::parts::Parts;
+use crate::tls::ALERT;
 
 /// The largest batch has 100 MiB.
 pub(super) const BODY_BYTES_MAX: usize = 101 << 20;
@@ -59,6 +60,9 @@ impl Frame {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             length => length? as usize,
         };
+        if (length as u32).to_le_bytes()[..2] == ALERT[..2] && length > HEAD_BYTES + most {
+            return Err(invalid("it speaks TLS, and this node does not: see --peer-tls-cert-file"));
+        }
         if !(HEAD_BYTES..=HEAD_BYTES + most).contains(&length) {
             return Err(invalid(format!(
                 "a frame of {length} bytes, where {} are allowed",

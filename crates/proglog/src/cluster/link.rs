@@ -13,8 +13,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::frame::{BODY_BYTES_MAX, FRAME_BYTES, Frame};
-use super::net::{BoxStream, Net};
+use super::net::Net;
 use crate::parts::Parts;
+use crate::socket::BoxStream;
 
 /// Nodes with another version do not understand each other.
 const VERSION: u16 = 1;
@@ -279,6 +280,7 @@ pub(super) async fn say_hello(stream: &mut BoxStream, hello: &Hello) -> io::Resu
     let mut greeting = Parts::default();
     Frame { kind: HELLO, body: hello.encode().into(), ..Frame::default() }.put(&mut greeting);
     stream.write_all_buf(&mut greeting).await?;
+    stream.flush().await?;
     timeout(HELLO_TIME, Frame::read(stream, STRANGER_BYTES)).await?
 }
 
@@ -339,7 +341,7 @@ async fn write_frames(
             // A reader that takes nothing for so long never will.
             timeout(SILENCE_MAX, writer.write_buf(&mut out)).await??;
         }
-        writer.flush().await?;
+        timeout(SILENCE_MAX, writer.flush()).await??;
         written(bytes);
     }
     Ok(())
@@ -423,7 +425,8 @@ async fn answer_hello(stream: &mut BoxStream, refused: Option<(u8, &str)>) -> io
     let body = Bytes::copy_from_slice(reason.as_bytes()).into();
     let mut answer = Parts::default();
     Frame { kind, body, ..Frame::default() }.put(&mut answer);
-    stream.write_all_buf(&mut answer).await
+    stream.write_all_buf(&mut answer).await?;
+    stream.flush().await
 }
 
 /// Refuses the node on a new connection, and returns what it said of itself.

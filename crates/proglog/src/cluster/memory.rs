@@ -8,7 +8,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use super::net::{BoxStream, Net};
+use super::net::Net;
+use crate::socket::BoxStream;
 
 /// What a connection holds that nobody has read.
 const WINDOW_BYTES: usize = 64 << 10;

@@ -17,5 +17,5 @@ mod tests;
 
 pub(crate) use frame::Frame;
 pub(crate) use link::{Answer, Answers, Hello, Lane, Link, LinkError, Reply, refuse, serve};
-pub use net::{BoxStream, Net, Stream, Tcp, accept};
+pub use net::{Net, Tcp, accept};
 pub use peers::{Contact, Peers};

@@ -11,8 +11,9 @@ use tokio::time::{sleep, timeout};
 
 use super::frame::Frame;
 use super::memory::Memory;
-use super::{Answers, BoxStream, Contact, Hello, Lane, Net, Peers, Reply, serve};
+use super::{Answers, Contact, Hello, Lane, Net, Peers, Reply, serve};
 use crate::parts::Parts;
+use crate::socket::BoxStream;
 
 /// Says back what it hears, but for `nothing`. A number comes back after as many seconds.
 struct Echo;

@@ -3,30 +3,38 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{Request, StatusCode, header};
+use axum::http::{Request, StatusCode};
+use axum::middleware;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::guard::{Admitted, guard, refusal};
 use super::kafka::{Context, connection};
 use super::{Budget, grpc, http};
+use crate::access::{Caller, Proof};
 use crate::node::Node;
+use crate::socket::BoxStream;
+use crate::tls::{ALERT, ServerTls, certified_name};
 
 /// A connection that never says anything is closed after this time: it may keep others out.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// The head of an HTTP request must arrive within this time.
 const HEAD_TIME: Duration = Duration::from_secs(30);
+/// The longest head of an HTTP request.
+const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Clients of HTTP/2 are asked this often whether they are still there, and must answer within this time.
 const PING_EVERY: Duration = Duration::from_secs(60);
 const PING_TIME: Duration = Duration::from_secs(20);
@@ -51,8 +59,10 @@ pub struct ServerOptions {
     pub memory_bytes: usize,
     /// Whether topics are made when they are first used.
     pub creates_topics: bool,
-    /// Routes of another part of the same program.
+    /// Routes of another part of the same program. Those for files need `consume` on their namespace, and others `admin`.
     pub routes: Router,
+    /// With it, all doors are inside TLS.
+    pub tls: Option<Arc<ServerTls>>,
 }
 
 impl Default for ServerOptions {
@@ -62,6 +72,7 @@ impl Default for ServerOptions {
             memory_bytes: 128 << 20,
             creates_topics: true,
             routes: Router::new(),
+            tls: None,
         }
     }
 }
@@ -81,11 +92,14 @@ impl Server {
     pub async fn start(node: Arc<Node>, listener: TcpListener, options: ServerOptions) -> io::Result<Server> {
         let address = listener.local_addr()?;
         let (stop, stopping) = watch::channel(false);
+        if options.tls.is_some() {
+            node.want_audit();
+        }
         let context = Context {
             node,
             budget: Budget::new(options.memory_bytes),
             address: options.advertised.clone().unwrap_or_else(|| (address.ip().to_string(), address.port())),
-            peer: address,
+            caller: Arc::new(Caller { proof: Proof::Missing, ..Caller::anonymous(address) }),
             creates_topics: options.creates_topics,
             stop: stopping.clone(),
         };
@@ -96,7 +110,10 @@ impl Server {
             let grpc = grpc::routes(Arc::clone(&shared), thread).await;
             let own = http::routes(Arc::clone(&shared)).merge(grpc);
             let routes = own.merge(options.routes.clone()).fallback(unknown);
-            threads.push((thread.clone(), Doors { context: context.clone(), routes, tells_own_address }));
+            let routes = routes.layer(middleware::from_fn_with_state(Arc::clone(&context.node), guard));
+            let doors =
+                Doors { context: context.clone(), routes, tells_own_address, tls: options.tls.clone() };
+            threads.push((thread.clone(), doors));
         }
         let accepting = tokio::spawn(accept(listener, threads, stopping));
         Ok(Server { address, stop, accepting })
@@ -125,6 +142,7 @@ struct Doors {
     context: Context,
     routes: Router,
     tells_own_address: bool,
+    tls: Option<Arc<ServerTls>>,
 }
 
 async fn accept(listener: TcpListener, threads: Vec<(Handle, Doors)>, mut stop: watch::Receiver<bool>) {
@@ -161,30 +179,71 @@ async fn accept(listener: TcpListener, threads: Vec<(Handle, Doors)>, mut stop: 
     }
 }
 
-async fn serve(doors: Doors, stream: TcpStream, peer: SocketAddr, mut stop: watch::Receiver<bool>) {
+/// A connection that has said something, inside TLS if the port has that.
+struct Opened {
+    stream: BoxStream,
+    first: u8,
+    caller: Caller,
+    /// Where the client has reached this server. There it reaches it again.
+    reached: (String, u16),
+}
+
+async fn open(tls: Option<&ServerTls>, socket: TcpStream, peer: SocketAddr) -> Option<Opened> {
     // Answers are written whole, so waiting for more only delays them.
-    let _slower = stream.set_nodelay(true);
+    let _slower = socket.set_nodelay(true);
     let mut first = [0];
-    let peeked = tokio::select! {
-        peeked = timeout(SILENT_MAX, stream.peek(&mut first)) => peeked,
+    socket.peek(&mut first).await.ok().filter(|count| *count == 1)?;
+    let ([first], local) = (first, socket.local_addr().ok()?);
+    let (mut caller, mut reached) =
+        (Caller::anonymous(peer), (local.ip().to_canonical().to_string(), local.port()));
+    let tls = match (tls, first == TLS) {
+        (None, false) => return Some(Opened { stream: Box::new(socket), first, caller, reached }),
+        (Some(tls), true) => tls,
+        (tls, _) => {
+            tls.inspect(|tls| tls.note_failure(peer, "the client speaks plain text"));
+            let _gone = turn_away(socket, first).await;
+            return None;
+        }
+    };
+    let mut stream = Box::pin(tls.accept(socket)).await?;
+    let (_, session) = stream.get_ref();
+    caller.has_tls = true;
+    match session.peer_certificates().and_then(|chain| certified_name(chain.first()?)) {
+        Some((name, expires_ms)) => caller = caller.named(&name, Proof::Certificate { expires_ms }),
+        None if tls.has_ca() => caller.proof = Proof::Missing,
+        None => {}
+    }
+    // The certificate may have this name, and not the address.
+    reached.0 = session.server_name().map_or(reached.0, str::to_string);
+    let first = *stream.fill_buf().await.ok()?.first()?;
+    Some(Opened { stream, first, caller, reached })
+}
+
+/// Tells a client that one side speaks TLS, and the other does not.
+async fn turn_away(mut socket: TcpStream, first: u8) -> io::Result<()> {
+    const USE_TLS: &[u8] =
+        b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n\
+        {\"error\":\"this port speaks only TLS: use https, or --tls-ca-file\"}\n";
+    // A socket that is closed with unread bytes is reset, and its answer lost.
+    let _asked = socket.read_buf(&mut Vec::with_capacity(HEAD_BYTES_MAX)).await?;
+    socket.write_all(if first.is_ascii_alphabetic() { USE_TLS } else { &ALERT }).await
+}
+
+async fn serve(doors: Doors, socket: TcpStream, peer: SocketAddr, mut stop: watch::Receiver<bool>) {
+    let opened = tokio::select! {
+        opened = timeout(SILENT_MAX, open(doors.tls.as_deref(), socket, peer)) => opened,
         () = stopping(&mut stop) => return,
     };
-    let Ok(Ok(1)) = peeked else { return };
-    // Where a client has reached it, it reaches it again.
-    let address = match stream.local_addr() {
-        Ok(local) if doors.tells_own_address => (local.ip().to_canonical().to_string(), local.port()),
-        _ => doors.context.address.clone(),
-    };
-    match first[0] {
-        TLS => tracing::debug!(%peer, "a client wants TLS, which this server does not have"),
-        first if first.is_ascii_alphabetic() => {
-            serve_http(doors.routes, ToldAddress::of(&address), stream, peer, stop).await;
-        }
-        _ => {
-            let context = Context { peer, address, ..doors.context };
-            if let Err(ended) = connection::serve(context, stream).await {
-                tracing::debug!(%peer, %ended, "a connection was ended");
-            }
+    let Ok(Some(Opened { stream, first, caller, reached })) = opened else { return };
+    let address = if doors.tells_own_address { reached } else { doors.context.address.clone() };
+    let caller = Arc::new(caller);
+    // In boxes, so that a connection has the memory of its own door only.
+    if first.is_ascii_alphabetic() {
+        Box::pin(serve_http(doors.routes, ToldAddress::of(&address), stream, caller, stop)).await;
+    } else if doors.context.node.knows_rules(&caller).await {
+        let context = Context { caller, address, ..doors.context };
+        if let Err(ended) = Box::pin(connection::serve(context, stream)).await {
+            tracing::debug!(%peer, %ended, "a connection was ended");
         }
     }
 }
@@ -204,19 +263,20 @@ impl ToldAddress {
 async fn serve_http(
     routes: Router,
     address: ToldAddress,
-    stream: TcpStream,
-    peer: SocketAddr,
+    stream: BoxStream,
+    caller: Arc<Caller>,
     mut stop: watch::Receiver<bool>,
 ) {
     let routes = TowerToHyperService::new(routes);
-    let has_asked = AtomicBool::new(false);
+    let admitted = Admitted::default();
     let service = service_fn(|mut request: Request<Incoming>| {
-        has_asked.store(true, Ordering::Relaxed);
+        request.extensions_mut().insert(admitted.clone());
+        request.extensions_mut().insert(Arc::clone(&caller));
         request.extensions_mut().insert(address.clone());
         routes.call(request)
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME).max_buf_size(HEAD_BYTES_MAX);
     let mut http2 = builder.http2();
     http2.timer(TokioTimer::new()).keep_alive_interval(PING_EVERY).keep_alive_timeout(PING_TIME);
     http2.max_send_buf_size(STREAM_BYTES);
@@ -225,10 +285,10 @@ async fn serve_http(
     http2.initial_connection_window_size(STREAMS_MAX * WINDOW_BYTES);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    // Who never asks anything may keep others out.
+    // Who never asks anything that it may ask could keep others out.
     let silent = async {
         tokio::time::sleep(SILENT_MAX).await;
-        if has_asked.load(Ordering::Relaxed) {
+        if admitted.0.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
     };
@@ -241,22 +301,12 @@ async fn serve_http(
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%peer, %error, "a connection was ended");
+        tracing::debug!(peer = %caller.address, %error, "a connection was ended");
     }
 }
 
 /// The answer to a path that does not exist, in the caller's protocol.
 async fn unknown(request: Request<axum::body::Body>) -> axum::response::Response {
-    use axum::response::IntoResponse;
-
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    let is_grpc =
-        content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"));
-    match is_grpc {
-        true => grpc::unknown_method(),
-        false => {
-            let error = format!("there is no {}", request.uri().path());
-            (StatusCode::NOT_FOUND, axum::Json(crate::api::ApiError { error })).into_response()
-        }
-    }
+    let error = format!("there is no {}", request.uri().path());
+    refusal(request.headers(), (StatusCode::NOT_FOUND, tonic::Code::Unimplemented), error)
 }

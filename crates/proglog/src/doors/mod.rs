@@ -8,6 +8,7 @@
 
 mod budget;
 pub(crate) mod grpc;
+mod guard;
 mod http;
 mod kafka;
 mod listener;

@@ -2,6 +2,8 @@
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
+use super::access::AccessChange;
+use super::lists::{put_list, put_text, take_list};
 use crate::cluster::Contact;
 
 const CREATE_TOPIC: u32 = 1;
@@ -20,6 +22,9 @@ const SET_LEADER: u32 = 13;
 const NOTE_BEGUN: u32 = 14;
 const SKIP_NUMBERS: u32 = 15;
 const REBALANCE: u32 = 16;
+const ACCESS: u32 = 17;
+const AUDITED: u32 = 18;
+const NOTE_COPIED: u32 = 19;
 
 /// What an entry of the meta log says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,6 +128,20 @@ pub enum MetaCommand {
         /// Its number.
         id: u64,
     },
+    /// Changes users or rules.
+    Access(AccessChange),
+    /// Keeps an event for the topic `_audit`, unless its command is refused. The first one makes that topic.
+    Audited {
+        /// The event, as JSON.
+        event: String,
+        /// What it is about. `None` if that is no command of this log.
+        command: Option<Box<MetaCommand>>,
+    },
+    /// Forgets the events that the topic has.
+    NoteCopied {
+        /// The number after theirs.
+        next: u64,
+    },
 }
 
 /// A node of a cluster.
@@ -185,27 +204,6 @@ pub struct GroupMember {
     pub metadata: Vec<u8>,
     /// The partitions that it got, in the words of the group's protocol.
     pub assignment: Vec<u8>,
-}
-
-/// Bytes of an element of a list, at least.
-const ELEMENT_BYTES: usize = 4;
-
-fn put_text(out: &mut FieldWriter, text: &str) {
-    out.put_bytes(text.as_bytes());
-}
-
-/// Appends a count and each element.
-pub(super) fn put_list<T>(out: &mut FieldWriter, list: &[T], mut put: impl FnMut(&mut FieldWriter, &T)) {
-    out.put_u32(list.len() as u32);
-    list.iter().for_each(|element| put(out, element));
-}
-
-pub(super) fn take_list<T>(
-    fields: &mut FieldReader<'_>,
-    name: &'static str,
-    mut take: impl FnMut(&mut FieldReader<'_>) -> Result<T, StateFault>,
-) -> Result<Vec<T>, StateFault> {
-    (0..fields.count(ELEMENT_BYTES, name)?).map(|_| take(fields)).collect()
 }
 
 impl CommittedOffset {
@@ -315,7 +313,13 @@ impl MetaCommand {
             | MetaCommand::SetNode { .. }
             | MetaCommand::SetLeader { .. }
             | MetaCommand::NoteBegun { .. }
+            | MetaCommand::NoteCopied { .. }
             | MetaCommand::RemoveNode { .. } => false,
+            // It has limits of its own, and whoever has filled the log must not keep its rights by that.
+            MetaCommand::Access(_) => false,
+            MetaCommand::Audited { command, .. } => {
+                command.as_deref().is_some_and(MetaCommand::adds_to_state)
+            }
         }
     }
 
@@ -403,6 +407,19 @@ impl MetaCommand {
                 out.put_u32(*partition);
                 out.put_u64(*node);
             }
+            MetaCommand::Access(change) => {
+                out.put_u32(ACCESS);
+                change.encode(&mut out);
+            }
+            MetaCommand::Audited { event, command } => {
+                out.put_u32(AUDITED);
+                put_text(&mut out, event);
+                out.put_bytes(&command.as_deref().map(MetaCommand::encode).unwrap_or_default());
+            }
+            MetaCommand::NoteCopied { next } => {
+                out.put_u32(NOTE_COPIED);
+                out.put_u64(*next);
+            }
             MetaCommand::RemoveNode { id } => {
                 out.put_u32(REMOVE_NODE);
                 out.put_u64(*id);
@@ -485,6 +502,18 @@ impl MetaCommand {
                 node: fields.u64("node id")?,
             },
             REMOVE_NODE => MetaCommand::RemoveNode { id: fields.u64("node id")? },
+            ACCESS => MetaCommand::Access(AccessChange::decode(fields)?),
+            AUDITED => MetaCommand::Audited {
+                event: fields.string("event")?,
+                command: match fields.bytes("command of an event")? {
+                    [] => None,
+                    inner if inner.starts_with(&AUDITED.to_le_bytes()) => {
+                        return Err(StateFault::Value { field: "command of an event", found: AUDITED });
+                    }
+                    inner => Some(Box::new(MetaCommand::decode(inner)?)),
+                },
+            },
+            NOTE_COPIED => MetaCommand::NoteCopied { next: fields.u64("number of an event")? },
             found => return Err(StateFault::Value { field: "meta command", found }),
         };
         fields.end()?;

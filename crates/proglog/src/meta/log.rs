@@ -2,14 +2,16 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use tokio::time::Instant;
 
+use super::audit::{event_of, sign};
 use super::command::MetaCommand;
-use super::state::{MetaAnswer, MetaState, Refused};
+use super::state::{ACCESS_LEVEL, MetaAnswer, MetaState, Refused};
 use crate::raft::{Group, GroupError, GroupOptions, Replication, State, WriteError};
 
 /// The log begins anew after this many bytes, or as many as the state has if that is more.
@@ -26,6 +28,10 @@ const TRY_AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// The meta log of a node, and what it leads to.
 pub struct MetaLog {
     group: Group<Replayed>,
+    env: lsfs::Env,
+    node_id: u64,
+    /// Changes have events, though there are no users or rules yet.
+    pub(crate) wants_events: AtomicBool,
 }
 
 /// Why a command was not carried out.
@@ -109,6 +115,11 @@ impl State for Replayed {
         self.next_index = index + 1;
     }
 
+    /// After a crash, the node must know that there are rules before a leader tells it what is committed.
+    fn landmarks(&self) -> u64 {
+        self.state.events().have_begun().into()
+    }
+
     fn base_index(&self) -> u64 {
         self.base_index
     }
@@ -146,7 +157,9 @@ impl MetaLog {
         options: GroupOptions,
         replication: Option<Replication>,
     ) -> Result<MetaLog, GroupError> {
-        Ok(MetaLog { group: Group::open(dir, options, replication).await? })
+        let (env, node_id) = (options.env.clone(), options.node_id);
+        let group = Group::open(dir, options, replication).await?;
+        Ok(MetaLog { group, env, node_id, wants_events: AtomicBool::new(false) })
     }
 
     /// The replicated log.
@@ -193,8 +206,34 @@ impl MetaLog {
         })?)
     }
 
+    /// Whether changes are written with their events.
+    pub(crate) fn has_events(&self) -> bool {
+        let is_wanted = self.wants_events.load(Ordering::Relaxed);
+        self.read(|state| state.events().have_begun() || is_wanted && state.level() >= ACCESS_LEVEL)
+    }
+
+    /// Writes the event of a change that is no command of this log, if changes have events.
+    pub(crate) async fn write_event(&self, event: serde_json::Value) -> Result<(), MetaError> {
+        if self.has_events() {
+            self.write(&self.audited(event, None)).await?;
+        }
+        Ok(())
+    }
+
+    fn audited(&self, event: serde_json::Value, command: Option<&MetaCommand>) -> MetaCommand {
+        let event = sign(event, self.node_id, self.env.runtime.wall_clock_ms());
+        MetaCommand::Audited { event, command: command.cloned().map(Box::new) }
+    }
+
     fn encode(&self, command: &MetaCommand) -> Result<Bytes, MetaError> {
-        let bytes = command.encode();
+        let (is_access, level) = (matches!(command, MetaCommand::Access(_)), self.read(MetaState::level));
+        if is_access && level < ACCESS_LEVEL {
+            return Err(Refused::Level(level).into());
+        }
+        let bytes = match self.read(|state| event_of(command, state.access())) {
+            Some(event) if is_access || self.has_events() => self.audited(event, Some(command)).encode(),
+            _ => command.encode(),
+        };
         let state_bytes = self.group.with_state(|replayed| replayed.base.len());
         match bytes.len() > COMMAND_BYTES_MAX || state_bytes > STATE_BYTES_MAX && command.adds_to_state() {
             true => Err(MetaError::Full),

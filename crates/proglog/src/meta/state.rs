@@ -5,14 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use serde::{Deserialize, Serialize};
 
-use super::command::{ClusterNode, CommittedOffset, Generation, MetaCommand, put_list, take_list};
+use super::access::{Access, AccessRefused};
+use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS};
+use super::command::{ClusterNode, CommittedOffset, Generation, MetaCommand};
+use super::lists::{put_list, take_list};
 use super::placement::{FIRST_NODE, place, rebalance};
 use super::settings::TopicSettings;
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 1;
+pub const LEVEL: u32 = 2;
+/// From this level on there are users, rules and events.
+pub(super) const ACCESS_LEVEL: u32 = 2;
 /// The layout of an encoded state.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
+/// It is written until there are users, rules or events: older nodes read it.
+const VERSION_WITHOUT_ACCESS: u32 = 2;
 /// It had no nodes: all topics were at the first one.
 const VERSION_WITHOUT_NODES: u32 = 1;
 /// Producer ids are given out in blocks, so that a new producer seldom costs an entry.
@@ -141,6 +148,12 @@ pub enum Refused {
     /// The cluster has no other node.
     #[error("node {0} is the last one")]
     LastNode(u64),
+    /// Users and rules cannot be as was asked.
+    #[error(transparent)]
+    Access(#[from] AccessRefused),
+    /// A node would not understand the log.
+    #[error("users and rules need level {ACCESS_LEVEL}, and a node has level {0}: upgrade all nodes first")]
+    Level(u32),
     /// There is no such group.
     #[error("there is no group {0}")]
     NoGroup(String),
@@ -163,6 +176,8 @@ pub enum Refused {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaState {
     topics: BTreeMap<String, Topic>,
+    /// The names of topics by their ids: fetches have ids, and rules have names.
+    names: BTreeMap<u32, String>,
     groups: BTreeMap<String, ConsumerGroup>,
     nodes: BTreeMap<u64, ClusterNode>,
     next_node_id: u64,
@@ -171,6 +186,8 @@ pub struct MetaState {
     skipped: Vec<(u32, u32)>,
     next_producer_id: i64,
     changes: u64,
+    access: Access,
+    events: Events,
 }
 
 fn is_topic_name(name: &str) -> bool {
@@ -195,6 +212,11 @@ impl MetaState {
         self.topics.get(name)
     }
 
+    /// The name of the topic with this id.
+    pub fn name_of(&self, topic: u32) -> Option<&str> {
+        self.names.get(&topic).map(String::as_str)
+    }
+
     /// All consumer groups, by id.
     pub fn groups(&self) -> impl Iterator<Item = (&str, &ConsumerGroup)> {
         self.groups.iter().map(|(id, group)| (id.as_str(), group))
@@ -213,8 +235,18 @@ impl MetaState {
     /// Whether a topic had this id, and was deleted. One of an entry that was lost may still have it.
     pub fn has_deleted(&self, topic: u32) -> bool {
         topic < self.next_topic_id
-            && self.topics.values().all(|known| known.id != topic)
+            && !self.names.contains_key(&topic)
             && self.skipped.iter().all(|(first, next)| !(*first..*next).contains(&topic))
+    }
+
+    /// Users and rules.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Events that wait for the topic `_audit`.
+    pub fn events(&self) -> &Events {
+        &self.events
     }
 
     /// All nodes, by number.
@@ -232,7 +264,7 @@ impl MetaState {
         (FIRST_NODE..self.next_node_id).contains(&node) && !self.nodes.contains_key(&node)
     }
 
-    /// How often a topic or a node was added, changed or removed.
+    /// How often a topic, a node, a user or a rule was added, changed or removed.
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -257,6 +289,13 @@ impl MetaState {
                 return self.create_topic(name, partitions, &settings).map(MetaAnswer::Topic);
             }
             MetaCommand::SetTopic { name, settings } => {
+                // Other settings could keep events out, and with them that of this change.
+                let is_harmless = |key: &str| key.starts_with("retention.") || key == "replication.factor";
+                if name == AUDIT_TOPIC && !settings.iter().all(|(key, _)| is_harmless(key)) {
+                    return Err(Refused::Setting(format!(
+                        "only the retention and the copies of {name} can be changed"
+                    )));
+                }
                 let topic = self.topic_mut(&name)?;
                 let mut changed = topic.settings.clone();
                 for (name, value) in &settings {
@@ -271,6 +310,7 @@ impl MetaState {
             }
             MetaCommand::DeleteTopic { name } => {
                 let topic = self.topics.remove(&name).ok_or(Refused::NoTopic(name))?;
+                self.names.remove(&topic.id);
                 for group in self.groups.values_mut() {
                     group.offsets.retain(|(id, _), _| *id != topic.id);
                 }
@@ -351,6 +391,18 @@ impl MetaState {
                 }
                 self.changes += 1;
             }
+            MetaCommand::Access(change) => {
+                self.access.apply(change)?;
+                self.changes += 1;
+            }
+            MetaCommand::Audited { event, command } => {
+                let answer = command.map_or(Ok(MetaAnswer::Done), |command| self.apply(*command))?;
+                let retention = ("retention.ms".to_string(), RETENTION_MS.to_string());
+                let _exists = self.create_topic(AUDIT_TOPIC.to_string(), 1, &[retention]);
+                self.events.push(event);
+                return Ok(answer);
+            }
+            MetaCommand::NoteCopied { next } => self.events.forget_before(next),
             MetaCommand::Rebalance => {
                 let moved = rebalance(&self.nodes, &mut self.topics);
                 self.note_change();
@@ -378,6 +430,9 @@ impl MetaState {
     fn add_node(&mut self, is_named: bool, mut node: ClusterNode) -> Result<u64, Refused> {
         if let Some((id, _)) = self.nodes.iter().find(|(_, known)| known.key == node.key) {
             return Ok(*id);
+        }
+        if self.events.have_begun() && node.contact.level < ACCESS_LEVEL {
+            return Err(Refused::Level(node.contact.level));
         }
         let id = self.next_node_id.max(FIRST_NODE + 1);
         if let Some((other, _)) = self.nodes.iter().find(|(_, known)| known.name == node.name) {
@@ -416,6 +471,7 @@ impl MetaState {
         self.next_topic_id += 1;
         let all = self.topics.values().map(|topic| topic.partitions).sum::<u32>() + partitions;
         let heartbeat_ms = heartbeat_ms_among(all);
+        self.names.insert(id, name.clone());
         self.topics.insert(name, Topic { id, partitions, settings, heartbeat_ms, ..Topic::default() });
         self.note_change();
         Ok(id)
@@ -442,9 +498,8 @@ impl MetaState {
         }
         let group = self.groups.entry(id).or_default();
         group.last_commit_ms = group.last_commit_ms.max(time_ms);
-        let topics = &self.topics;
         // The topic may have been deleted while the commit was on its way.
-        let known = offsets.into_iter().filter(|(id, ..)| topics.values().any(|topic| topic.id == *id));
+        let known = offsets.into_iter().filter(|(id, ..)| self.names.contains_key(id));
         group.offsets.extend(known.map(|(topic, partition, offset)| ((topic, partition), offset)));
         self.forget_old_groups();
         Ok(())
@@ -464,7 +519,8 @@ impl MetaState {
     /// The state's bytes, for checkpoints and snapshots.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
-        out.put_u32(VERSION);
+        let has_access = self.events.have_begun() || self.access != Access::default();
+        out.put_u32(if has_access { VERSION } else { VERSION_WITHOUT_ACCESS });
         out.put_u32(self.next_topic_id);
         out.put_u64(self.next_producer_id as u64);
         out.put_u64(self.changes);
@@ -505,6 +561,10 @@ impl MetaState {
                 offset.encode(out);
             });
         });
+        if has_access {
+            self.access.encode(&mut out);
+            self.events.encode(&mut out);
+        }
         out.into_bytes()
     }
 
@@ -515,9 +575,10 @@ impl MetaState {
     pub fn decode(bytes: &[u8]) -> Result<MetaState, StateFault> {
         let mut fields = FieldReader::new(bytes);
         let fields = &mut fields;
-        let has_nodes = match fields.u32("version of the meta state")? {
-            VERSION => true,
-            VERSION_WITHOUT_NODES => false,
+        let (has_nodes, has_access) = match fields.u32("version of the meta state")? {
+            VERSION => (true, true),
+            VERSION_WITHOUT_ACCESS => (true, false),
+            VERSION_WITHOUT_NODES => (false, false),
             found => return Err(StateFault::Value { field: "version of the meta state", found }),
         };
         let (next_topic_id, next_producer_id) =
@@ -566,8 +627,11 @@ impl MetaState {
             })?;
             Ok((id, ConsumerGroup { generation, offsets: offsets.into_iter().collect(), last_commit_ms }))
         })?;
+        let (access, events) =
+            if has_access { (Access::decode(fields)?, Events::decode(fields)?) } else { Default::default() };
         fields.end()?;
         let mut state = MetaState {
+            names: topics.iter().map(|(name, topic)| (topic.id, name.clone())).collect(),
             topics: topics.into_iter().collect(),
             groups: groups.into_iter().collect(),
             nodes: nodes.into_iter().collect(),
@@ -576,6 +640,8 @@ impl MetaState {
             skipped,
             next_producer_id,
             changes,
+            access,
+            events,
         };
         if !has_nodes {
             place(&state.nodes, &mut state.topics);

@@ -11,8 +11,9 @@ use tokio::time::timeout;
 
 use super::requests::JOIN;
 use super::{ClusterOptions, Identity, NodeError};
-use crate::cluster::{BoxStream, Contact, Hello, Lane, Link, LinkError, refuse};
+use crate::cluster::{Contact, Hello, Lane, Link, LinkError, refuse};
 use crate::meta::{ClusterNode, MetaError, Refused};
+use crate::socket::BoxStream;
 
 /// Nodes that do not answer are asked again after this time.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
@@ -134,7 +135,9 @@ async fn ask(link: &Link, joining: &Joining) -> Result<Result<Joined, String>, L
 /// What a node is told that cannot join. `None` if it can ask again.
 pub(super) fn refusal(error: &MetaError) -> Option<String> {
     match error {
-        MetaError::Refused(Refused::NodeName { .. }) | MetaError::Full => Some(error.to_string()),
+        MetaError::Refused(Refused::NodeName { .. } | Refused::Level(_)) | MetaError::Full => {
+            Some(error.to_string())
+        }
         MetaError::Refused(_) | MetaError::NoLeader | MetaError::Write(_) => None,
     }
 }

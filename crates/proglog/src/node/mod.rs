@@ -7,7 +7,9 @@
 //! is in the meta log removes files. Nothing is appended when the disk is nearly full, so there is room for what gives
 //! space back.
 
+mod access;
 mod alarms;
+mod audit;
 mod files;
 mod identity;
 mod joining;
@@ -41,7 +43,7 @@ pub(crate) use remote::{ENDS_AT_ONCE, info};
 pub use topics::TopicFault;
 
 use crate::batch::{BatchFault, BatchHeader};
-use crate::cluster::{BoxStream, Contact, Net, Peers};
+use crate::cluster::{Contact, Net, Peers};
 use crate::groups::Coordinator;
 use crate::meta::{
     ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaAnswer, MetaCommand, MetaError, MetaLog, MetaState,
@@ -49,6 +51,7 @@ use crate::meta::{
 };
 use crate::partition::{Partition, ProduceError, Producing};
 use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication, WriteError};
+use crate::socket::BoxStream;
 use crate::threads::{Threads, blocking};
 use identity::IdentityFile;
 use requests::take_connections;
@@ -260,6 +263,13 @@ pub struct Node {
     /// [`MetaState::changes`] of the leader when this node started; `MAX` until it has heard that. Before it knows them, it makes no logs:
     /// they may have been begun, and lost here.
     changes_at_start: AtomicU64,
+    /// Its meta log did not name it when it started, so what it has heard since may be of long ago.
+    is_new_member: bool,
+    /// It has a policy file that is not in force yet.
+    lacks_policy: AtomicBool,
+    /// Passwords are checked one after the other: guesses must not take all processors.
+    hashing: Arc<tokio::sync::Mutex<()>>,
+    denials: audit::Denials,
     /// It is not in the cluster any more.
     has_left: AtomicBool,
     /// It has begun its cluster in this process.
@@ -345,6 +355,10 @@ impl Node {
         let groups = Coordinator::new(Arc::clone(&meta), Arc::clone(&env.runtime));
         let is_alone = meta.group().is_alone();
         let node = Arc::new(Node {
+            is_new_member: meta.read(|state| !state.nodes().contains_key(&identity.id)),
+            lacks_policy: AtomicBool::new(false),
+            hashing: Arc::default(),
+            denials: audit::Denials::default(),
             room,
             env,
             dir,
@@ -375,6 +389,7 @@ impl Node {
         node.room.hold(partitions);
         let mut tasks = node.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.spawn(retain(Arc::downgrade(&node), scrub_days));
+        tasks.spawn(audit::keep_audit(Arc::downgrade(&node)));
         if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
             tasks.spawn(alarms::look_out(Arc::downgrade(&node), remove_after));
             tasks.spawn(take_connections(Arc::downgrade(&node), local_groups, accepted));
@@ -630,6 +645,7 @@ impl Node {
     /// The first thing that could not be written.
     pub async fn stop(&self) -> Result<(), NodeError> {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.report_denials(Duration::ZERO).await;
         // Each writes down where it is.
         self.room.need();
         let partitions = self.partitions.stop().await;

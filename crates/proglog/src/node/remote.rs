@@ -42,8 +42,8 @@ impl Node {
     pub(super) fn should_have(&self, topic: u32, number: u32) -> bool {
         let has = |nodes: &Vec<u64>| nodes.contains(&self.identity.id);
         self.meta.read(|state| {
-            let found = state.topics().find(|(_, known)| known.id == topic);
-            found.is_some_and(|(_, topic)| topic.replicas.get(number as usize).is_some_and(has))
+            let found = state.name_of(topic).and_then(|name| state.topic(name));
+            found.is_some_and(|topic| topic.replicas.get(number as usize).is_some_and(has))
         })
     }
 

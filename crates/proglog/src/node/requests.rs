@@ -15,10 +15,11 @@ use super::joining::{Joined, Joining, missed_by, refusal};
 use super::partitions::partition_of;
 use super::peer_states::ConnectionGuard;
 use super::{AppendFault, Node, PartitionFault};
-use crate::cluster::{Answers, BoxStream, Frame, Hello, Reply, serve};
-use crate::meta::{MetaAnswer, MetaCommand, Topic};
+use crate::cluster::{Answers, Frame, Hello, Reply, serve};
+use crate::meta::{MetaAnswer, MetaCommand};
 use crate::partition::ProduceError;
 use crate::raft::{LocalGroups, Session, WriteError};
+use crate::socket::BoxStream;
 
 /// What is asked. Smaller numbers are questions about logs.
 pub(super) const JOIN: u8 = 32;
@@ -175,8 +176,7 @@ impl Node {
             PRODUCE => {
                 let (id, number) = partition_of(group)?;
                 let appended = async {
-                    let name = |(name, topic): (&str, &Topic)| (topic.id == id).then(|| name.to_string());
-                    let name = self.meta.read(|state| state.topics().find_map(name));
+                    let name = self.meta.read(|state| state.name_of(id).map(str::to_string));
                     let name = name.ok_or(PartitionFault::Opening)?;
                     let appended = self.append(&name, number as i32, BytesMut::from(body)).await?;
                     appended.offset().await.map_err(Into::into)

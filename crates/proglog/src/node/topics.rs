@@ -198,6 +198,10 @@ impl Node {
             return Err(TopicFault::OutOfRange { offset, start, next });
         }
         self.room.need();
+        // First, so that no crash hides it.
+        let event =
+            serde_json::json!({"event": "topic.trim", "topic": topic, "partition": number, "before": offset});
+        self.meta.write_event(event).await?;
         match self.leader_of(found.id, number) {
             Some((leader, _)) if leader != self.identity.id => {
                 self.trim_at(leader, &found, number, offset).await?;

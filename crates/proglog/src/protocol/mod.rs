@@ -1,11 +1,12 @@
 //! Kafka's requests and responses: bytes to values and back, as pure functions.
 //!
 //! [`wire`] has the types that all messages are made of. The messages have Kafka's names and fields, so that its own
-//! documents explain them: [`records`], [`topics`], [`groups`] and [`cluster`]. [`Api`] lists what a server answers.
+//! documents explain them: [`records`], [`topics`], [`groups`], [`access`] and [`cluster`]. [`Api`] lists what a server answers.
 //!
 //! **Invariants.** No input makes a reader panic or take more memory than [`wire::DECODED_BYTES_MAX`] and its own length.
 //! A writer leaves out the fields that a version does not have.
 
+pub(crate) mod access;
 pub(crate) mod cluster;
 mod error_code;
 pub(crate) mod groups;
@@ -89,15 +90,20 @@ apis!(
     groups::SyncGroupRequest,
     groups::DescribeGroupsRequest,
     groups::ListGroupsRequest,
+    access::SaslHandshakeRequest,
     cluster::ApiVersionsRequest,
     topics::CreateTopicsRequest,
     topics::DeleteTopicsRequest,
     topics::DeleteRecordsRequest,
     records::InitProducerIdRequest,
     records::OffsetForLeaderEpochRequest,
+    access::DescribeAclsRequest,
+    access::CreateAclsRequest,
+    access::DeleteAclsRequest,
     topics::DescribeConfigsRequest,
     topics::AlterConfigsRequest,
     cluster::DescribeLogDirsRequest,
+    access::SaslAuthenticateRequest,
     topics::CreatePartitionsRequest,
     groups::DeleteGroupsRequest,
     topics::IncrementalAlterConfigsRequest,

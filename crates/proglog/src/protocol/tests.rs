@@ -88,6 +88,11 @@ macro_rules! compare_all {
 }
 
 compare_all! {
+    access::SaslHandshakeRequest, SaslHandshakeResponse;
+    access::SaslAuthenticateRequest, SaslAuthenticateResponse;
+    access::DescribeAclsRequest, DescribeAclsResponse;
+    access::CreateAclsRequest, CreateAclsResponse;
+    access::DeleteAclsRequest, DeleteAclsResponse;
     records::ProduceRequest, ProduceResponse;
     records::FetchRequest, FetchResponse;
     records::ListOffsetsRequest, ListOffsetsResponse;

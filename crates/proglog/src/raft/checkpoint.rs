@@ -26,8 +26,8 @@ pub(super) struct Checkpoint {
     files: FinalData,
     /// Bytes of the log up to it.
     log_bytes: u64,
-    /// The last change of members up to it.
-    members_at: u64,
+    /// [`Applied::landmarks`] up to it.
+    landmarks: u64,
 }
 
 impl Checkpoint {
@@ -55,8 +55,8 @@ impl Checkpoint {
                 .ok()
         });
         let log_bytes = saved.as_ref().map_or(0, |saved| saved.state.log_bytes());
-        let members_at = saved.as_ref().map_or(0, Applied::members_at);
-        Ok((Checkpoint { files, log_bytes, members_at }, saved))
+        let landmarks = saved.as_ref().map_or(0, Applied::landmarks);
+        Ok((Checkpoint { files, log_bytes, landmarks }, saved))
     }
 
     /// Bytes of the log since the checkpoint.
@@ -64,17 +64,17 @@ impl Checkpoint {
         shared.applied().state.log_bytes().saturating_sub(self.log_bytes)
     }
 
-    /// Whether members have changed since. If the end of the log is lost with that change, the node must not believe the rest: it could take
+    /// Whether members have changed since, or the state wants a checkpoint. If the end of the log is lost with that change, the node must not believe the rest: it could take
     /// itself for the only member.
-    pub(super) fn lacks_members<S: State>(&self, shared: &Shared<S>) -> bool {
-        shared.applied().members_at() > self.members_at
+    pub(super) fn lacks_landmarks<S: State>(&self, shared: &Shared<S>) -> bool {
+        shared.applied().landmarks() > self.landmarks
     }
 
     /// Saves the present state.
     pub(super) fn save<S: State>(&mut self, log: &RaftLog, shared: &Shared<S>) -> Result<(), GroupError> {
-        let (bytes, log_bytes, members_at) = {
+        let (bytes, log_bytes, landmarks) = {
             let applied = shared.applied();
-            (encode(&applied), applied.state.log_bytes(), applied.members_at())
+            (encode(&applied), applied.state.log_bytes(), applied.landmarks())
         };
         // Also if it fails: the next one is due after as much again, not with the next entry.
         self.log_bytes = log_bytes;
@@ -82,7 +82,7 @@ impl Checkpoint {
         // purged.
         log.sync()?;
         self.files.set(&bytes)?;
-        self.members_at = members_at;
+        self.landmarks = landmarks;
         Ok(())
     }
 

@@ -31,6 +31,11 @@ pub trait State: Sized + Send + 'static {
     /// Passes over an entry of Raft's own.
     fn skip(&mut self, index: u64);
 
+    /// Counts the changes that a checkpoint must follow at once.
+    fn landmarks(&self) -> u64 {
+        0
+    }
+
     /// Index of the first entry that the state needs of its log. What lies before it is in a snapshot.
     fn base_index(&self) -> u64;
 
@@ -88,9 +93,9 @@ impl<S: State> Applied<S> {
         self.last.map_or(0, |last| last.index + 1)
     }
 
-    /// The entry with the last change of members.
-    pub(super) fn members_at(&self) -> u64 {
-        self.membership().log_id().as_ref().map_or(0, |log_id| log_id.index)
+    /// It grows with each change of members, and each of [`State::landmarks`].
+    pub(super) fn landmarks(&self) -> u64 {
+        self.membership().log_id().as_ref().map_or(0, |log_id| log_id.index) + self.state.landmarks()
     }
 
     fn membership(&self) -> StoredMembershipOf<Types> {

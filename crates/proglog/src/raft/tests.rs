@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout};
 
 use super::{Group, GroupOptions, LocalGroups, Replication, State, WriteError};
 use crate::cluster::memory::Memory;
-use crate::cluster::{BoxStream, Contact, Net, Peers, Tcp, serve};
+use crate::cluster::{Contact, Net, Peers, Tcp, serve};
+use crate::socket::BoxStream;
 
 /// Nothing here takes longer, unless it hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -105,7 +106,7 @@ impl Place {
     fn net(&self) -> Arc<dyn Net> {
         match self {
             Place::Memory(net) => Arc::new(net.clone()),
-            Place::Tcp(_) => Arc::new(Tcp),
+            Place::Tcp(_) => Arc::new(Tcp(None)),
         }
     }
 

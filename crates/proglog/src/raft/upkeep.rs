@@ -52,7 +52,7 @@ impl<S: State> Upkeep<S> {
             }
             let due_bytes = if is_idle { IDLE_CHECKPOINT_BYTES } else { CHECKPOINT_BYTES };
             if self.checkpoint.age_bytes(&self.shared) >= due_bytes
-                || self.checkpoint.lacks_members(&self.shared)
+                || self.checkpoint.lacks_landmarks(&self.shared)
             {
                 self = self.save_checkpoint().await;
             }

@@ -12,7 +12,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{BoxStream, Net};
+use crate::cluster::Net;
+use crate::socket::BoxStream;
 
 /// What a connection holds that nobody has read.
 const WINDOW_BYTES: usize = 256 << 10;

@@ -55,11 +55,12 @@ impl Running {
         let contact = Contact {
             nodes: nodes.local_addr().unwrap().to_string(),
             clients: clients.local_addr().unwrap().to_string(),
+            level: proglog::meta::LEVEL,
             ..Contact::default()
         };
         let cluster = ClusterOptions {
-            net: Arc::new(Tcp),
-            accepted: accept(nodes),
+            net: Arc::new(Tcp(None)),
+            accepted: accept(nodes, None),
             contact,
             remove_after: None,
             join: join.iter().map(ToString::to_string).collect(),

@@ -198,7 +198,7 @@ mod tests {
             node: Arc::clone(&node),
             budget: Budget::new(1 << 20),
             address: ("localhost".to_string(), 1),
-            peer: "127.0.0.1:1".parse().unwrap(),
+            caller: Arc::new(crate::access::Caller::anonymous("127.0.0.1:1".parse().unwrap())),
             creates_topics: true,
             stop: watch::channel(false).1,
         };

@@ -2,6 +2,7 @@
 
 mod combine;
 mod messages;
+mod permit;
 mod subscriber;
 
 use std::pin::Pin;
@@ -20,12 +21,14 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::budget::Budget;
 use super::kafka::Context;
 use super::listener::{ToldAddress, stopping};
+use crate::access::{Action, Caller};
 use crate::api::NodeInfo;
 use crate::node::{AppendFault, DEFAULT_TOPIC, PartitionFault, Reader};
 use crate::partition::{FetchError, ProduceError};
 use crate::raft::WriteError;
 use combine::{ASK_AGAIN_AFTER, Combiner};
 use messages::Held;
+use permit::while_permitted;
 use service::log_server::{Log, LogServer};
 use service::{
     ConsumeRequest, ConsumeResponse, GetServersRequest, GetServersResponse, ProduceRequest, ProduceResponse,
@@ -96,14 +99,21 @@ fn held_by<T>(request: &Request<T>) -> Held {
     request.extensions().get::<Held>().cloned().unwrap_or_default()
 }
 
-/// The answer to a method that does not exist.
-pub(super) fn unknown_method() -> axum::response::Response {
-    Status::unimplemented("there is no such method").into_http()
+/// Whom the guard has let in.
+fn caller_of<T>(request: &Request<T>) -> Result<Arc<Caller>, Status> {
+    request.extensions().get().cloned().ok_or_else(|| Status::internal("the request has no caller"))
 }
 
 struct LogDoor {
     context: Arc<Context>,
     combiner: Combiner,
+}
+
+impl LogDoor {
+    /// A message may come long after the guard has seen the head of its call.
+    fn check_again<T>(&self, request: &Request<T>, action: Action) -> Result<(), Status> {
+        permit::check(&self.context.node, &*caller_of(request)?, action)
+    }
 }
 
 /// The partition that this service reads and writes, when it can be used.
@@ -191,12 +201,14 @@ type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl Log for LogDoor {
     async fn produce(&self, request: Request<ProduceRequest>) -> Result<Response<ProduceResponse>, Status> {
+        self.check_again(&request, Action::Produce)?;
         let taken = held_by(&request).take();
         let offset = self.combiner.append(request.into_inner(), taken).await?;
         Ok(Response::new(ProduceResponse { offset: offset.wait().await? }))
     }
 
     async fn consume(&self, request: Request<ConsumeRequest>) -> Result<Response<ConsumeResponse>, Status> {
+        self.check_again(&request, Action::Consume)?;
         let offset = i64::try_from(request.into_inner().offset).unwrap_or(i64::MAX);
         let partition = default_partition(&self.context).await?;
         // What was acknowledged anywhere is read everywhere.
@@ -217,11 +229,12 @@ impl Log for LogDoor {
         &self,
         request: Request<ConsumeRequest>,
     ) -> Result<Response<Self::ConsumeStreamStream>, Status> {
+        let (node, caller) = (Arc::clone(&self.context.node), caller_of(&request)?);
         let offset = i64::try_from(request.into_inner().offset).unwrap_or(i64::MAX);
         let partition = default_partition(&self.context).await?;
         let records =
             subscriber::subscribe(self.context.budget.clone(), self.context.stop.clone(), partition, offset);
-        Ok(Response::new(Box::pin(records)))
+        Ok(Response::new(Box::pin(while_permitted(node, caller, Action::Consume, records))))
     }
 
     type ProduceStreamStream = Responses<ProduceResponse>;
@@ -230,11 +243,12 @@ impl Log for LogDoor {
         &self,
         request: Request<Streaming<ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStreamStream>, Status> {
+        let (node, caller) = (Arc::clone(&self.context.node), caller_of(&request)?);
         let (combiner, held) = (self.combiner.clone(), held_by(&request));
         let mut stop = self.context.stop.clone();
         // What came before is answered when the server stops.
         let requests = request.into_inner().take_until(async move { stopping(&mut stop).await });
-        let appended = requests.then(move |request| {
+        let appended = while_permitted(node, caller, Action::Produce, requests).then(move |request| {
             let (combiner, taken) = (combiner.clone(), held.take());
             async move { combiner.append(request?, taken).await }
         });

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Asked, Context, once};
-use crate::meta::Topic;
+use crate::access::{Action, Resource};
+use crate::meta::{AUDIT_TOPIC, Topic};
 use crate::parts::Parts;
 use crate::protocol::cluster::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, Coordinator, DescribeClusterBroker,
@@ -77,6 +78,7 @@ impl Context {
         };
         MetadataResponseTopic {
             topic_id: self.topic_uuid(topic.id),
+            is_internal: name == AUDIT_TOPIC,
             name: Some(name),
             partitions: (0..topic.partitions).map(partition).collect(),
             ..MetadataResponseTopic::default()
@@ -92,7 +94,8 @@ impl Context {
             let host = host.trim_matches(['[', ']']).to_string();
             Some(MetadataResponseBroker { node_id: id as i32, host, port: port.parse().ok()?, rack: None })
         });
-        std::iter::once(here).chain(others).collect()
+        let is_known = self.node.verify(&self.caller).is_ok();
+        std::iter::once(here).chain(others.filter(|_| is_known)).collect()
     }
 
     /// The node that leads the meta log, or this one: all take changes.
@@ -105,7 +108,8 @@ impl Context {
 pub(super) async fn metadata(context: &Context, asked: &Asked, request: MetadataRequest) -> MetadataResponse {
     let wants_all = request.topics.as_ref().is_none_or(|topics| topics.is_empty() && asked.version == 0);
     let topics = if wants_all {
-        context.node.topics().into_iter().map(|(name, topic)| context.topic(name, &topic)).collect()
+        let seen = context.node.topics().into_iter().filter(|(name, _)| context.sees(Resource::topic(name)));
+        seen.map(|(name, topic)| context.topic(name, &topic)).collect()
     } else {
         let wanted = request.topics.unwrap_or_default();
         let mut topics = Vec::new();
@@ -142,10 +146,19 @@ async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool)
             .find(|(_, topic)| context.topic_uuid(topic.id) == topic_id)
             .map(|(name, topic)| (name.to_string(), topic.clone())),
     });
+    // Whether it is there or not, the answer is the same.
+    let meant = name.as_ref().or(found.as_ref().map(|(name, _)| name));
+    let is_denied = |action, name: &str| context.may(action, Resource::topic(name)).is_err();
+    let is_hidden = meant.is_some_and(|name| is_denied(Action::Describe, name));
+    let makes = may_create && context.creates_topics;
     let found = match (found, name.clone()) {
+        _ if is_hidden => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
         (Some(found), _) => Ok(found),
         (None, _) if !knows_all => Err(ErrorCode::LEADER_NOT_AVAILABLE),
-        (None, Some(name)) if may_create && context.creates_topics => {
+        (None, Some(name)) if makes && is_denied(Action::Create, &name) => {
+            Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+        }
+        (None, Some(name)) if makes => {
             let made = context.node.use_topic(&name).await;
             made.map(|topic| (name, topic)).map_err(|fault| ErrorCode::from(&fault))
         }
@@ -226,6 +239,9 @@ pub(super) async fn log_dirs(
     _: &Asked,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
+    if let Err(code) = context.may(Action::Describe, Resource::CLUSTER) {
+        return DescribeLogDirsResponse { error_code: code.0, ..DescribeLogDirsResponse::default() };
+    }
     let is_wanted = |name: &str, partition: u32| {
         request.topics.as_ref().is_none_or(|topics| {
             topics

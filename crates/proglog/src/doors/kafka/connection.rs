@@ -1,25 +1,30 @@
 //! One connection: requests are begun and answered in their order, and several may be on their way.
 
+use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use super::login::Login;
 use super::{Answer, Context, Response, begin};
 use crate::doors::budget::{Budget, Taken};
 use crate::doors::listener::stopping;
-use crate::doors::receive::{NotReceived, receive};
+use crate::doors::receive::{FREE_BYTES, NotReceived, receive};
 use crate::protocol::{PLAIN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, Request, records::ProduceRequest};
+use crate::socket::BoxStream;
 
 /// Requests of one connection that wait for their answers.
 const ON_THEIR_WAY_MAX: usize = 64;
 /// A connection without requests is closed after this time, as in Kafka.
 const IDLE_MAX: Duration = Duration::from_secs(600);
+/// A client has this long to say who it is, if it must.
+const LOGIN_TIME: Duration = Duration::from_secs(30);
 /// If others need the memory of its answer, a client must take some of it within this time.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// What was begun is answered within this time after the client has closed its side.
@@ -43,8 +48,8 @@ pub(in crate::doors) enum Ended {
 }
 
 /// Serves a connection until the client ends it, or the server stops. What was begun is answered then.
-pub(in crate::doors) async fn serve(context: Context, stream: TcpStream) -> Result<(), Ended> {
-    let (reader, writer) = stream.into_split();
+pub(in crate::doors) async fn serve(context: Context, stream: BoxStream) -> Result<(), Ended> {
+    let (reader, writer) = tokio::io::split(stream);
     let (begun, answers) = mpsc::channel(ON_THEIR_WAY_MAX);
     let budget = context.budget.clone();
     let requests = Requests { reader, inbox: BytesMut::new() };
@@ -61,29 +66,45 @@ pub(in crate::doors) async fn serve(context: Context, stream: TcpStream) -> Resu
 
 /// Reads requests, and begins each before the next one is read.
 async fn read_requests(
-    context: Context,
+    mut context: Context,
     mut requests: Requests,
     begun: mpsc::Sender<(Response, Option<Taken>)>,
 ) -> Result<(), Ended> {
     let mut stop = context.stop.clone();
-    loop {
+    let (mut login, connected_at) = (Login::default(), Instant::now());
+    let mut is_known = false;
+    while !login.has_failed {
+        is_known = is_known || context.node.verify(&context.caller).is_ok();
+        // A stranger gets no memory of the budget, and little time.
+        let (bytes_max, time) = match is_known {
+            true => (REQUEST_BYTES_MAX, IDLE_MAX),
+            false => (FREE_BYTES, LOGIN_TIME.saturating_sub(connected_at.elapsed())),
+        };
+        if time.is_zero() {
+            break;
+        }
         // One that was sent in part when the server stops was not begun.
         let next = tokio::select! {
-            next = requests.next(&context.budget) => next?,
+            next = requests.next(&context.budget, bytes_max, time) => next?,
             () = stopping(&mut stop) => None,
         };
         let Some((request, taken)) = next else { return Ok(()) };
         let mut taken = Some(taken);
-        let response = begin(&context, request, &mut taken).await?;
+        let response: Response = match login.take(&mut context, &request).await? {
+            Some(frame) => Box::pin(async { Ok(Some(frame.into())) }),
+            // Its state is large, and an idle connection should not have room for it.
+            None => Box::pin(begin(&context, request, &mut taken)).await?,
+        };
         if begun.send((response, taken)).await.is_err() {
-            return Ok(());
+            break;
         }
     }
+    Ok(())
 }
 
 /// Writes answers in the order of their requests.
 async fn write_answers(
-    mut writer: OwnedWriteHalf,
+    mut writer: WriteHalf<BoxStream>,
     mut answers: mpsc::Receiver<(Response, Option<Taken>)>,
     budget: &Budget,
 ) -> Result<(), Ended> {
@@ -108,13 +129,17 @@ async fn next_answer(
     Ok(None)
 }
 
-async fn write(writer: &mut OwnedWriteHalf, mut answer: Answer, budget: &Budget) -> Result<(), Ended> {
+async fn write(writer: &mut WriteHalf<BoxStream>, mut answer: Answer, budget: &Budget) -> Result<(), Ended> {
     let (frame, mut paused) = (&mut answer.frame, Duration::ZERO);
-    while frame.has_remaining() {
-        match timeout(PAUSE_MAX, writer.write_buf(frame))
-            .await
-            .map_or(Ok(None), |written| written.map(Some))?
-        {
+    loop {
+        let written = match frame.has_remaining() {
+            true => timeout(PAUSE_MAX, writer.write_buf(frame)).await,
+            false => match timeout(PAUSE_MAX, writer.flush()).await {
+                Ok(flushed) => return Ok(flushed?),
+                Err(late) => Err(late),
+            },
+        };
+        match written.ok().transpose()? {
             Some(0) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
             Some(_) => paused = Duration::ZERO,
             None => paused += PAUSE_MAX,
@@ -125,20 +150,25 @@ async fn write(writer: &mut OwnedWriteHalf, mut answer: Answer, budget: &Budget)
             return Err(Ended::Slow);
         }
     }
-    Ok(())
 }
 
 /// The requests of a connection, each after its length.
 struct Requests {
-    reader: OwnedReadHalf,
+    reader: ReadHalf<BoxStream>,
     /// What was read and is not part of an earlier request. Without any, it has no memory.
     inbox: BytesMut,
 }
 
 impl Requests {
     /// The next request. `None` if the client has closed its side, or is silent for so long that it is gone.
-    async fn next(&mut self, budget: &Budget) -> Result<Option<(Bytes, Taken)>, Ended> {
-        match timeout(IDLE_MAX, self.next_length()).await.unwrap_or(Ok(None)) {
+    async fn next(
+        &mut self,
+        budget: &Budget,
+        bytes_max: usize,
+        time: Duration,
+    ) -> Result<Option<(Bytes, Taken)>, Ended> {
+        match timeout(time, self.next_length()).await.unwrap_or(Ok(None)) {
+            Ok(Some(length)) if length > bytes_max => Err(Ended::TooLarge(length)),
             Ok(Some(length)) => self.body(length, budget).await.map(Some),
             Ok(None) | Err(Ended::Io(_)) => Ok(None),
             Err(ended) => Err(ended),
@@ -152,10 +182,15 @@ impl Requests {
             if self.inbox.is_empty() {
                 // While it is silent, a connection takes no buffer.
                 self.inbox = BytesMut::new();
-                self.reader.readable().await?;
             }
-            self.inbox.reserve(INBOX_BYTES);
-            if self.reader.read_buf(&mut self.inbox).await? == 0 {
+            let reading = poll_fn(|context| {
+                let mut bytes = [MaybeUninit::uninit(); INBOX_BYTES];
+                let mut read = ReadBuf::uninit(&mut bytes);
+                let polled = Pin::new(&mut self.reader).poll_read(context, &mut read);
+                self.inbox.extend_from_slice(read.filled());
+                polled.map_ok(|()| read.filled().len())
+            });
+            if reading.await? == 0 {
                 return match self.inbox.is_empty() {
                     true => Ok(None),
                     false => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),

@@ -95,6 +95,8 @@ impl From<&MetaError> for ErrorCode {
             Refused::GroupInUse(_) => ErrorCode::NON_EMPTY_GROUP,
             Refused::Generation { .. } => ErrorCode::ILLEGAL_GENERATION,
             Refused::NodeName { .. }
+            | Refused::Access(_)
+            | Refused::Level(_)
             | Refused::NoNode(_)
             | Refused::LastNode(_)
             | Refused::NotThere { .. } => ErrorCode::INVALID_REQUEST,

@@ -8,6 +8,7 @@ use futures_util::future::select_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Answer, Asked, Context};
+use crate::access::{Action, Resource};
 use crate::batch::Batches;
 use crate::doors::listener::stopping;
 use crate::partition::{FetchError, Partition};
@@ -55,12 +56,24 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
     let mut topics = Vec::with_capacity(request.topics.len());
     for FetchTopic { topic: name, topic_id: id, partitions: wanted } in request.topics {
         let mut partitions = Vec::with_capacity(wanted.len());
+        let name = if by_id { name_of(context, id) } else { Ok(name) };
+        let allowed = name
+            .as_ref()
+            .map_err(|code| *code)
+            .and_then(|name| context.may(Action::Consume, Resource::topic(name)));
+        let name = name.unwrap_or_default();
         for asked in wanted {
-            let partition = match by_id {
-                true => find_by_id(context, id, asked.partition),
+            let partition = allowed.and_then(|()| {
                 // The others are not held up by one that is being opened: the client asks for it again.
-                false => context.node.partition_now(&name, asked.partition).map_err(|fault| (&fault).into()),
-            };
+                let by_name = context
+                    .node
+                    .partition_now(&name, asked.partition)
+                    .map_err(|fault| ErrorCode::from(&fault))?;
+                // One of the same name that was made later has another id.
+                let by_id =
+                    context.topic_id(id).map(|id| context.node.partition_of(id, asked.partition as u32));
+                by_id.map_or(Ok(by_name), |found| found.map_err(|_| ErrorCode::UNKNOWN_TOPIC_ID))
+            });
             partitions.push(Wanted { partition, asked, log_bytes: 0, next_offset: 0 });
         }
         topics.push(WantedTopic { name, id, partitions });
@@ -99,20 +112,23 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
             _late = timeout_at(deadline, wait_for_bytes(&topics, missing)) => {}
             () = stopping(&mut stop) => deadline = Instant::now(),
         }
+        // The client may have lost its right while it waited.
+        let is_denied =
+            |name: &str| !context.node.permits(&context.caller, Action::Consume, Resource::topic(name));
+        for wanted in
+            topics.iter_mut().filter(|topic| is_denied(&topic.name)).flat_map(|topic| &mut topic.partitions)
+        {
+            // It asks again then, and hears why.
+            wanted.partition = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
     }
 }
 
-/// A partition of the topic that has this id. One of the same name that was made later has another.
-fn find_by_id(context: &Context, topic: u128, partition: i32) -> Result<Arc<Partition>, ErrorCode> {
+/// The name of the topic that has this id.
+fn name_of(context: &Context, topic: u128) -> Result<String, ErrorCode> {
     let id = context.topic_id(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
-    context.node.partition_of(id, partition as u32).or_else(|_| {
-        let name = context
-            .node
-            .meta()
-            .read(|state| state.topics().find(|(_, topic)| topic.id == id).map(|(name, _)| name.to_string()));
-        let found = context.node.partition_now(&name.ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?, partition);
-        found.map_err(|fault| (&fault).into())
-    })
+    let name = context.node.meta().read(|state| state.name_of(id).map(str::to_string));
+    name.ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
 }
 
 /// Reads each partition, as long as there is room. Also returns how many bytes that are, and whether something went wrong:

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::faults::code_of;
 use super::{Asked, Context, once};
+use crate::access::{Action, Resource};
 use crate::doors::listener::stopping;
 use crate::groups::{Assigned, Caller, GroupFault, Joined, Joining};
 use crate::meta::{CommittedOffset, ConsumerGroup, MetaCommand, MetaState};
@@ -62,6 +63,9 @@ pub(super) async fn join(context: &Context, asked: &Asked, request: JoinGroupReq
         protocol_name: Some(String::new()),
         ..JoinGroupResponse::default()
     };
+    if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
+        return refused(code, String::new());
+    }
     let is_too_long = |text: &str| text.len() > ID_BYTES_MAX;
     if !is_group_id(&request.group_id) || request.group_instance_id.as_deref().is_some_and(is_too_long) {
         return refused(ErrorCode::INVALID_GROUP_ID, String::new());
@@ -78,7 +82,7 @@ pub(super) async fn join(context: &Context, asked: &Asked, request: JoinGroupReq
         member_id: request.member_id.clone(),
         instance_id: request.group_instance_id,
         client_id: asked.client_id.clone(),
-        host: format!("/{}", context.peer.ip()),
+        host: format!("/{}", context.caller.address.ip()),
         session_timeout,
         // The first version has one time for both.
         rebalance_timeout: u64::try_from(request.rebalance_timeout_ms)
@@ -119,6 +123,9 @@ pub(super) async fn join(context: &Context, asked: &Asked, request: JoinGroupReq
 
 /// Brings the partitions of all members from the leader, or asks for one's own.
 pub(super) async fn sync(context: &Context, _: &Asked, request: SyncGroupRequest) -> SyncGroupResponse {
+    if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
+        return SyncGroupResponse { error_code: code.0, ..SyncGroupResponse::default() };
+    }
     let caller = Caller {
         member_id: &request.member_id,
         instance_id: request.group_instance_id.as_deref(),
@@ -142,6 +149,9 @@ pub(super) async fn sync(context: &Context, _: &Asked, request: SyncGroupRequest
 
 /// Notes that a member lives.
 pub(super) async fn heartbeat(context: &Context, _: &Asked, request: HeartbeatRequest) -> HeartbeatResponse {
+    if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
+        return HeartbeatResponse { error_code: code.0, ..HeartbeatResponse::default() };
+    }
     let caller = Caller {
         member_id: &request.member_id,
         instance_id: request.group_instance_id.as_deref(),
@@ -157,6 +167,9 @@ pub(super) async fn leave(
     asked: &Asked,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
+    if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
+        return LeaveGroupResponse { error_code: code.0, ..LeaveGroupResponse::default() };
+    }
     let groups = context.node.groups();
     if asked.version < 3 {
         let left = groups.leave(&request.group_id, &request.member_id, None);
@@ -170,6 +183,13 @@ pub(super) async fn leave(
     LeaveGroupResponse { members: members.collect(), ..LeaveGroupResponse::default() }
 }
 
+/// The id and the partitions of a topic that the client may read.
+fn consumed(context: &Context, name: &str) -> Result<(u32, u32), ErrorCode> {
+    context.may(Action::Consume, Resource::topic(name))?;
+    let found = context.node.meta().read(|state| state.topic(name).map(|topic| (topic.id, topic.partitions)));
+    found.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+}
+
 /// Notes how far a group has read.
 pub(super) async fn commit(
     context: &Context,
@@ -177,26 +197,27 @@ pub(super) async fn commit(
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
     let (mut offsets, mut refused) = (Vec::new(), BTreeMap::new());
+    let is_member = context.may(Action::Consume, Resource::group(&request.group_id));
     for (at, topic) in request.topics.iter().enumerate() {
-        let known = context.node.meta().read(|state| {
-            let topic = state.topic(&topic.name)?;
-            Some((topic.id, 0..topic.partitions as i32))
-        });
+        let known = is_member.and_then(|()| consumed(context, &topic.name));
         for partition in &topic.partitions {
             let index = partition.partition_index;
             let metadata = partition.committed_metadata.clone().unwrap_or_default();
-            let code = match known.as_ref().filter(|(_, partitions)| partitions.contains(&index)) {
-                Some(_) if metadata.len() > METADATA_BYTES_MAX => ErrorCode::OFFSET_METADATA_TOO_LARGE,
-                Some((id, _)) => {
+            let code = match known {
+                Ok((_, partitions)) if !(0..partitions as i32).contains(&index) => {
+                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                }
+                Ok(_) if metadata.len() > METADATA_BYTES_MAX => ErrorCode::OFFSET_METADATA_TOO_LARGE,
+                Ok((id, _)) => {
                     let offset = CommittedOffset {
                         offset: partition.committed_offset,
                         leader_epoch: partition.committed_leader_epoch,
                         metadata,
                     };
-                    offsets.push((*id, index as u32, offset));
+                    offsets.push((id, index as u32, offset));
                     continue;
                 }
-                None => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                Err(code) => code,
             };
             refused.insert((at, index), code.0);
         }
@@ -228,24 +249,32 @@ pub(super) async fn committed(
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
     // Only the coordinator knows the last commit.
-    let error_code = code_of(&context.node.groups().confirm().await);
-    let read = |group_id: &str, wanted| {
+    let confirmed = context.node.groups().confirm().await.map_err(|fault| ErrorCode::from(&fault));
+    let read = |group_id: &str, wanted: Option<_>| {
+        let allowed = context.may(Action::Describe, Resource::group(group_id)).and(confirmed);
+        let are_named = wanted.is_some();
         let mut topics = context.node.meta().read(|state| offsets_of(state, group_id, wanted));
-        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-        partitions.filter(|_| error_code != ErrorCode::NONE.0).for_each(|partition| {
-            (partition.error_code, partition.committed_offset) = (error_code, -1);
-        });
-        topics
+        topics.retain(|topic| are_named || allowed.is_ok() && context.sees(Resource::topic(&topic.name)));
+        for topic in &mut topics {
+            let Err(code) =
+                allowed.and_then(|()| context.may(Action::Describe, Resource::topic(&topic.name)))
+            else {
+                continue;
+            };
+            for partition in &mut topic.partitions {
+                (partition.error_code, partition.metadata) = (code.0, Some(String::new()));
+                (partition.committed_offset, partition.committed_leader_epoch) = (-1, -1);
+            }
+        }
+        (topics, allowed.err().unwrap_or(ErrorCode::NONE).0)
     };
     if asked.version < 8 {
-        let topics = read(&request.group_id, request.topics);
+        let (topics, error_code) = read(&request.group_id, request.topics);
         return OffsetFetchResponse { topics, error_code, ..OffsetFetchResponse::default() };
     }
-    let groups = once(request.groups, |group| group.group_id.clone());
-    let groups = groups.into_iter().map(|group| OffsetFetchResponseGroup {
-        topics: read(&group.group_id, group.topics),
-        group_id: group.group_id,
-        error_code,
+    let groups = once(request.groups, |group| group.group_id.clone()).into_iter().map(|group| {
+        let (topics, error_code) = read(&group.group_id, group.topics);
+        OffsetFetchResponseGroup { group_id: group.group_id, topics, error_code }
     });
     OffsetFetchResponse { groups: groups.collect(), ..OffsetFetchResponse::default() }
 }
@@ -301,7 +330,8 @@ pub(super) async fn list(context: &Context, _: &Asked, request: ListGroupsReques
         group_state: state.to_string(),
     });
     let is_wanted = |group: &ListedGroup| {
-        request.states_filter.is_empty() || request.states_filter.contains(&group.group_state)
+        (request.states_filter.is_empty() || request.states_filter.contains(&group.group_state))
+            && context.sees(Resource::group(&group.group_id))
     };
     ListGroupsResponse { groups: groups.filter(is_wanted).collect(), ..ListGroupsResponse::default() }
 }
@@ -314,8 +344,10 @@ pub(super) async fn describe(
 ) -> DescribeGroupsResponse {
     let is_coordinator = context.node.meta().leading_term().is_some();
     let groups = once(request.groups, String::clone).into_iter().map(|group_id| {
-        if !is_coordinator {
-            let error_code = ErrorCode::NOT_COORDINATOR.0;
+        let denied = context.may(Action::Describe, Resource::group(&group_id)).err();
+        if let Some(ErrorCode(error_code)) =
+            denied.or((!is_coordinator).then_some(ErrorCode::NOT_COORDINATOR))
+        {
             return DescribedGroup { group_id, error_code, ..DescribedGroup::default() };
         }
         let Some((ConsumerGroup { generation, .. }, state)) = context.node.groups().look(&group_id) else {
@@ -349,8 +381,11 @@ pub(super) async fn delete(
 ) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names {
-        let deleted = context.node.delete_group(&group_id).await;
-        results.push(DeletableGroupResult { error_code: code_of(&deleted), group_id });
+        let error_code = match context.may(Action::Delete, Resource::group(&group_id)) {
+            Ok(()) => code_of(&context.node.delete_group(&group_id).await),
+            Err(code) => code.0,
+        };
+        results.push(DeletableGroupResult { group_id, error_code });
     }
     DeleteGroupsResponse { throttle_time_ms: 0, results }
 }
@@ -361,16 +396,18 @@ pub(super) async fn delete_offsets(
     _: &Asked,
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
-    let id_of = |name: &str| context.node.meta().read(|state| state.topic(name).map(|topic| topic.id));
-    let ids: Vec<Option<u32>> = request.topics.iter().map(|topic| id_of(&topic.name)).collect();
+    if let Err(code) = context.may(Action::Delete, Resource::group(&request.group_id)) {
+        return OffsetDeleteResponse { error_code: code.0, ..OffsetDeleteResponse::default() };
+    }
+    let ids: Vec<_> = request.topics.iter().map(|topic| consumed(context, &topic.name)).collect();
     let partitions = request.topics.iter().zip(&ids).flat_map(|(topic, id)| {
-        topic.partitions.iter().filter_map(|partition| Some(((*id)?, partition.partition_index as u32)))
+        topic.partitions.iter().filter_map(|partition| Some((id.ok()?.0, partition.partition_index as u32)))
     });
     let command =
         MetaCommand::DeleteOffsets { group: request.group_id.clone(), partitions: partitions.collect() };
     let deleted = context.node.meta().write(&command).await;
     let topics = request.topics.into_iter().zip(ids).map(|(topic, id)| {
-        let code = id.map_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, |_| ErrorCode::NONE);
+        let code = id.err().unwrap_or(ErrorCode::NONE);
         let partition =
             |partition_index| OffsetDeleteResponsePartition { partition_index, error_code: code.0 };
         let indexes = topic.partitions.into_iter().map(|partition| partition.partition_index);

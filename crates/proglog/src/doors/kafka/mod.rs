@@ -3,18 +3,19 @@
 //! [`connection`] reads requests and writes responses in their order. [`begin`] leads each request to its function; there is
 //! one file for each family of them.
 
+mod acls;
 mod cluster;
 pub(super) mod connection;
 mod faults;
 mod fetch;
 mod groups;
+mod login;
 mod offsets;
 mod produce;
 mod topics;
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -23,6 +24,8 @@ use bytes::{Buf, Bytes};
 use tokio::sync::watch;
 
 use super::budget::{Budget, Taken};
+use crate::access::{Action, Caller, Denied, Kind, Resource};
+use crate::meta::on_behalf_of;
 use crate::node::Node;
 use crate::parts::Parts;
 use crate::protocol::cluster::{
@@ -39,12 +42,28 @@ pub(super) struct Context {
     pub(super) budget: Budget,
     /// The address that clients are told, as host and port.
     pub(super) address: (String, u16),
-    /// Where the client is.
-    pub(super) peer: SocketAddr,
+    /// Who the client is. Requests of HTTP and gRPC have their own.
+    pub(super) caller: Arc<Caller>,
     /// Whether topics are made when they are first used.
     pub(super) creates_topics: bool,
     /// Says when the server stops.
     pub(super) stop: watch::Receiver<bool>,
+}
+
+impl Context {
+    /// Decides whether the client may do something.
+    fn may(&self, action: Action, resource: Resource<'_>) -> Result<(), ErrorCode> {
+        self.node.authorize(&self.caller, action, resource).map_err(|_| match resource.0 {
+            Kind::Topic => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            Kind::Group => ErrorCode::GROUP_AUTHORIZATION_FAILED,
+            Kind::Cluster | Kind::Namespace => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+        })
+    }
+
+    /// Whether lists show something to the client.
+    fn sees(&self, resource: Resource<'_>) -> bool {
+        self.node.permits(&self.caller, Action::Describe, resource)
+    }
 }
 
 /// A request that cannot be answered. It ends the connection.
@@ -62,6 +81,12 @@ pub(super) enum Refused {
     /// Batches without an answer were not appended.
     #[error("a batch of a producer that wants no answers was refused: {0}")]
     Unanswered(String),
+    /// The client has not shown who it is, or that does not hold any more.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The steps of SASL have an order.
+    #[error("a request is out of turn while the client logs in")]
+    OutOfTurn,
 }
 
 /// What is sent, and the memory that it holds until then.
@@ -143,7 +168,8 @@ macro_rules! lead {
                     loop {
                         let again = can_repeat.then(|| request.clone());
                         let frame = {
-                            let response = $function(&context, &asked, request).await;
+                            let answering = $function(&context, &asked, request);
+                            let response = on_behalf_of(Arc::clone(&context.caller), answering).await;
                             encode_response::<$request>(&response, asked.version, asked.correlation_id)
                         };
                         let bytes = frame.remaining();
@@ -169,7 +195,7 @@ async fn answer(
     body: Bytes,
     taken: &mut Option<Taken>,
 ) -> Result<Response, Fault> {
-    use crate::protocol::{cluster as c, groups as g, records as r, topics as t};
+    use crate::protocol::{access as a, cluster as c, groups as g, records as r, topics as t};
 
     if api.key == r::ProduceRequest::API.key {
         let (frame_bytes, request) = (body.len(), r::ProduceRequest::decode(body, asked.version)?);
@@ -188,6 +214,9 @@ async fn answer(
         c::FindCoordinatorRequest => cluster::coordinator,
         c::DescribeClusterRequest => cluster::describe,
         c::DescribeLogDirsRequest => cluster::log_dirs,
+        a::DescribeAclsRequest => acls::describe,
+        a::CreateAclsRequest => acls::create,
+        a::DeleteAclsRequest => acls::delete,
         g::JoinGroupRequest => groups::join,
         g::SyncGroupRequest => groups::sync,
         g::HeartbeatRequest => groups::heartbeat,

@@ -4,6 +4,7 @@ use futures_util::{StreamExt, stream};
 
 use super::faults::code_of;
 use super::{Asked, Context};
+use crate::access::{Action, Denied, Resource};
 use crate::node::{ENDS_AT_ONCE, PartitionFault};
 use crate::partition::{FoundRecord, ReadError};
 use crate::protocol::ErrorCode;
@@ -24,12 +25,15 @@ enum LookFault {
     Partition(#[from] PartitionFault),
     #[error(transparent)]
     Read(#[from] ReadError),
+    #[error(transparent)]
+    Denied(#[from] Denied),
 }
 
 impl From<&LookFault> for ErrorCode {
     fn from(fault: &LookFault) -> Self {
         match fault {
             LookFault::Partition(fault) => fault.into(),
+            LookFault::Denied(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             LookFault::Read(error) => {
                 tracing::error!(%error, "records cannot be read");
                 ErrorCode::KAFKA_STORAGE_ERROR
@@ -63,6 +67,7 @@ async fn find(
     partition: i32,
     timestamp: i64,
 ) -> Result<Option<FoundRecord>, LookFault> {
+    context.node.authorize(&context.caller, Action::Describe, Resource::topic(topic))?;
     let partition = context.node.partition(topic, partition).await?;
     // Another leader may know a later end.
     partition.group().confirm_lead().await.map_err(|_| PartitionFault::NoLeader)?;
@@ -105,6 +110,7 @@ async fn end_of(
     partition: i32,
     epoch: i32,
 ) -> Result<Option<(i32, i64)>, LookFault> {
+    context.node.authorize(&context.caller, Action::Describe, Resource::topic(topic))?;
     let partition = context.node.partition(topic, partition).await?;
     partition.group().confirm_lead().await.map_err(|_| PartitionFault::NoLeader)?;
     Ok(partition.end_of_epoch(epoch).await?)

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::timeout;
 
 use super::{Answer, Asked, Context, Refused, Response};
+use crate::access::{Action, Resource};
 use crate::doors::budget::Taken;
 use crate::node::AppendFault;
 use crate::partition::Producing;
@@ -52,7 +53,12 @@ pub(super) async fn begin(
     }
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
+        let allowed = context.may(Action::Produce, Resource::topic(&topic.name));
         for PartitionProduceData { index, records } in topic.partition_data {
+            if let Err(code) = allowed {
+                partitions.push((index, Err(refuse(index, code))));
+                continue;
+            }
             let batch = own(records.unwrap_or_default(), frame_bytes);
             let producing = context.node.append(&topic.name, index, batch).await;
             partitions.push((index, producing.map_err(|fault| explain(context, &topic.name, index, &fault))));
@@ -96,7 +102,7 @@ fn refuse(index: i32, code: ErrorCode) -> PartitionProduceResponse {
 
 /// Says why a batch was refused.
 fn explain(context: &Context, topic: &str, index: i32, fault: &AppendFault) -> PartitionProduceResponse {
-    tracing::debug!(topic, partition = index, peer = %context.peer, %fault, "a batch was refused");
+    tracing::debug!(topic, partition = index, peer = %context.caller.address, %fault, "a batch was refused");
     let code = ErrorCode::from(fault);
     // Who names a partition that does not exist knows its name. With it for each of them, the answer would be much larger than the
     // request.

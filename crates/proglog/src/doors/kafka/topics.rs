@@ -1,7 +1,8 @@
 //! Making, changing and deleting topics.
 
-use super::faults::{code_of, told};
+use super::faults::told;
 use super::{Asked, Context, once};
+use crate::access::{Action, Resource};
 use crate::meta::{SETTINGS, Topic, TopicSettings};
 use crate::node::TopicFault;
 use crate::protocol::ErrorCode;
@@ -27,6 +28,13 @@ const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 /// A setting whose value is text: clients need no more.
 const TEXT: i8 = 2;
+
+/// The error and its message for a client that may not.
+const DENIED: (i16, Option<String>) = (ErrorCode::TOPIC_AUTHORIZATION_FAILED.0, None);
+
+fn is_denied(context: &Context, action: Action, topic: &str) -> bool {
+    context.may(action, Resource::topic(topic)).is_err()
+}
 
 /// Each setting with its value, and whether it was set.
 fn settings_of(settings: &TopicSettings) -> impl Iterator<Item = (&'static str, String, bool)> {
@@ -57,6 +65,7 @@ pub(super) async fn create(
             partitions => partitions.max(0) as usize,
         };
         let made = match usize::try_from(replication_factor) {
+            _ if is_denied(context, Action::Create, &name) => Err(DENIED),
             _ if !assignments.is_empty() && nodes > 1 => Err((
                 ErrorCode::INVALID_REPLICA_ASSIGNMENT.0,
                 Some("the cluster chooses the nodes of each partition itself; say how many partitions and copies".to_string()),
@@ -115,7 +124,10 @@ pub(super) async fn delete(
 ) -> DeleteTopicsResponse {
     let mut responses = Vec::with_capacity(request.topic_names.len());
     for name in request.topic_names {
-        let (error_code, error_message) = told(&context.node.delete_topic(&name).await);
+        let (error_code, error_message) = match is_denied(context, Action::Delete, &name) {
+            true => DENIED,
+            false => told(&context.node.delete_topic(&name).await),
+        };
         responses.push(DeletableTopicResult { name: Some(name), error_code, error_message });
     }
     DeleteTopicsResponse { throttle_time_ms: 0, responses }
@@ -130,8 +142,10 @@ pub(super) async fn add_partitions(
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let count = topic.count.max(0) as u32;
-        let added = context.node.add_partitions(&topic.name, count, request.validate_only).await;
-        let (error_code, error_message) = told(&added);
+        let (error_code, error_message) = match is_denied(context, Action::Alter, &topic.name) {
+            true => DENIED,
+            false => told(&context.node.add_partitions(&topic.name, count, request.validate_only).await),
+        };
         results.push(CreatePartitionsTopicResult { name: topic.name, error_code, error_message });
     }
     CreatePartitionsResponse { throttle_time_ms: 0, results }
@@ -147,10 +161,14 @@ pub(super) async fn delete_records(
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for asked in topic.partitions {
-            let trimmed = context.node.trim(&topic.name, asked.partition_index, asked.offset).await;
+            let trimming = context.node.trim(&topic.name, asked.partition_index, asked.offset);
+            let trimmed = match context.may(Action::Delete, Resource::topic(&topic.name)) {
+                Ok(()) => trimming.await.map_err(|fault| ErrorCode::from(&fault)),
+                Err(code) => Err(code),
+            };
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index: asked.partition_index,
-                error_code: code_of(&trimmed),
+                error_code: trimmed.err().unwrap_or(ErrorCode::NONE).0,
                 low_watermark: trimmed.unwrap_or(-1),
             });
         }
@@ -169,17 +187,21 @@ pub(super) async fn describe_settings(
         once(request.resources, |resource| (resource.resource_type, resource.resource_name.clone()));
     let results = resources.into_iter().map(|resource| {
         let found = match resource.resource_type {
+            TOPIC if is_denied(context, Action::Describe, &resource.resource_name) => {
+                Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+            }
             TOPIC => context.node.meta().read(|state| {
-                state.topic(&resource.resource_name).map(|topic| settings_of(&topic.settings).collect())
+                let topic =
+                    state.topic(&resource.resource_name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+                Ok(settings_of(&topic.settings).collect())
             }),
             // Tools ask for it to learn whether topics are made on first use.
-            BROKER => Some(vec![("auto.create.topics.enable", context.creates_topics.to_string(), true)]),
-            _ => Some(Vec::new()),
+            BROKER => Ok(vec![("auto.create.topics.enable", context.creates_topics.to_string(), true)]),
+            _ => Ok(Vec::new()),
         };
         let keys = resource.configuration_keys;
         let is_wanted = |name: &str| keys.as_ref().is_none_or(|keys| keys.iter().any(|key| key == name));
-        let error_code =
-            if found.is_some() { ErrorCode::NONE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
+        let error_code = found.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
         let configs = found.unwrap_or_default().into_iter().filter(|(name, ..)| is_wanted(name)).map(
             |(name, value, is_set)| DescribeConfigsResourceResult {
                 name: name.to_string(),
@@ -217,6 +239,7 @@ async fn change(
             ErrorCode::INVALID_REQUEST.0,
             Some("only topics have settings that can be changed while the server runs".to_string()),
         ),
+        _ if is_denied(context, Action::Alter, &resource_name) => DENIED,
         Ok(changes) => {
             told::<_, TopicFault>(&context.node.set_topic(&resource_name, changes, only_check).await)
         }

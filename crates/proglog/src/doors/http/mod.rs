@@ -1,31 +1,39 @@
-//! The door for HTTP: what there is, as JSON, and changes to it.
+//! The door for HTTP: what there is, as JSON, and changes to it. `guard` has checked what each path needs.
+
+mod access;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 
+use super::guard::codes_of;
 use super::kafka::Context;
 use super::listener::ToldAddress;
+use crate::access::{Action, Caller, Denied, Resource};
 use crate::api::{
     ApiError, Cluster, ClusterPartitions, Explained, GroupChange, GroupInfo, GroupOffset, GroupSummary,
     Groups, MemberInfo, NewTopic, PartitionInfo, Rebalanced, RemoveNode, TopicChange, TopicInfo,
     TopicSummary, Topics, Transfer, Trim, Trimmed,
 };
-use crate::meta::{CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaState, Refused, Topic};
+use crate::meta::{
+    AccessRefused, CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaState, Refused, Topic,
+};
 use crate::node::{ENDS_AT_ONCE, PartitionFault, TopicFault, info};
 use crate::protocol::groups::{ConsumerProtocolAssignment, decode_said};
 
-/// The largest change that is read.
+/// The largest change that is read, and how long that may take.
 const BODY_BYTES_MAX: usize = 1 << 20;
+const BODY_TIME: Duration = Duration::from_secs(5);
 
 /// The routes. Those of gRPC are added to them.
 pub(super) fn routes(context: Arc<Context>) -> Router {
@@ -42,9 +50,11 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/topics/{name}/explain", get(explain))
         .route("/v1/groups", get(groups))
         .route("/v1/groups/{name}", get(group).patch(change_group).delete(delete_group))
+        .route("/v1/users", get(access::users).post(access::add_secret))
+        .route("/v1/users/{name}", delete(access::remove_user))
+        .route("/v1/acls", get(access::rules).patch(access::change_rules))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
-        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(guard)
         .with_state(context)
 }
@@ -64,12 +74,21 @@ impl From<JsonRejection> for Failed {
     }
 }
 
+impl From<Denied> for Failed {
+    fn from(denied: Denied) -> Self {
+        Failed(codes_of(&denied).0, denied.to_string())
+    }
+}
+
 impl From<MetaError> for Failed {
     fn from(error: MetaError) -> Self {
         let status = match &error {
-            MetaError::Refused(Refused::NoTopic(_) | Refused::NoGroup(_) | Refused::NoNode(_)) => {
-                StatusCode::NOT_FOUND
-            }
+            MetaError::Refused(
+                Refused::NoTopic(_)
+                | Refused::NoGroup(_)
+                | Refused::NoNode(_)
+                | Refused::Access(AccessRefused::NoUser(_) | AccessRefused::NoRule(_)),
+            ) => StatusCode::NOT_FOUND,
             MetaError::Refused(
                 Refused::TopicExists(_) | Refused::GroupInUse(_) | Refused::Generation { .. },
             ) => StatusCode::CONFLICT,
@@ -100,6 +119,14 @@ impl From<TopicFault> for Failed {
 
 type Answer<T> = Result<Json<T>, Failed>;
 type Shared = State<Arc<Context>>;
+type Called = Extension<Arc<Caller>>;
+
+/// The topics that a caller may see.
+fn topics_for(context: &Context, caller: &Caller) -> Vec<(String, Topic)> {
+    let mut topics = context.node.topics();
+    topics.retain(|(name, _)| context.node.permits(caller, Action::Describe, Resource::topic(name)));
+    topics
+}
 
 /// Refuses changes that a web page could make: browsers send a page's requests to any address, also to this machine.
 async fn refuse_web_pages(State(context): Shared, request: Request, next: Next) -> Response {
@@ -125,8 +152,19 @@ async fn refuse_web_pages(State(context): Shared, request: Request, next: Next) 
     };
     match refusal {
         Some((status, reason)) => Failed(status, reason).into_response(),
-        None => next.run(request).await,
+        None => with_body(request, next).await.into_response(),
     }
+}
+
+/// Passes a change on when all of it is there. A caller must not keep one half sent until it has lost its right.
+async fn with_body(request: Request, next: Next) -> Result<Response, Failed> {
+    let (head, body) = request.into_parts();
+    let body = tokio::time::timeout(BODY_TIME, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
+    let body = body.map_err(|_| {
+        Failed(StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come".to_string())
+    })?;
+    let body = body.map_err(|error| Failed(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()))?;
+    Ok(next.run(Request::from_parts(head, body.into())).await)
 }
 
 /// Whether a request comes from no page, or from one of this server. A name that somebody else controls could lead here, so
@@ -228,9 +266,9 @@ async fn partitions(context: &Context, name: &str, topic: &Topic) -> Vec<Partiti
     partitions.buffered(ENDS_AT_ONCE).collect().await
 }
 
-async fn topics(State(context): Shared) -> Json<Topics> {
+async fn topics(State(context): Shared, Extension(caller): Called) -> Json<Topics> {
     let mut topics = Vec::new();
-    for (name, topic) in context.node.topics() {
+    for (name, topic) in topics_for(&context, &caller) {
         let partitions = partitions(&context, &name, &topic).await;
         topics.push(TopicSummary {
             name,
@@ -256,9 +294,11 @@ async fn topic(State(context): Shared, Path(name): Path<String>) -> Answer<Topic
 
 async fn create_topic(
     State(context): Shared,
+    Extension(caller): Called,
     new: Result<Json<NewTopic>, JsonRejection>,
 ) -> Result<(StatusCode, Json<TopicInfo>), Failed> {
     let Json(NewTopic { name, partitions, settings }) = new?;
+    context.node.authorize(&caller, Action::Create, Resource::topic(&name))?;
     context.node.create_topic(&name, partitions, settings.into_iter().collect(), false).await?;
     Ok((StatusCode::CREATED, describe(&context, name).await?))
 }
@@ -317,9 +357,10 @@ async fn offsets(context: &Context, topics: &[(String, Topic)], group: &Consumer
     join_all(group.offsets.iter().map(offset)).await.into_iter().flatten().collect()
 }
 
-async fn groups(State(context): Shared) -> Json<Groups> {
-    let groups = context.node.groups().look_at_all();
-    let topics = context.node.topics();
+async fn groups(State(context): Shared, Extension(caller): Called) -> Json<Groups> {
+    let mut groups = context.node.groups().look_at_all();
+    groups.retain(|(name, ..)| context.node.permits(&caller, Action::Describe, Resource::group(name)));
+    let topics = topics_for(&context, &caller);
     let groups = groups.into_iter().map(async |(name, group, state)| GroupSummary {
         state: state.to_string(),
         members: group.generation.members.len() as u32,
@@ -329,7 +370,11 @@ async fn groups(State(context): Shared) -> Json<Groups> {
     Json(Groups { groups: join_all(groups).await })
 }
 
-async fn group(State(context): Shared, Path(name): Path<String>) -> Answer<GroupInfo> {
+async fn group(
+    State(context): Shared,
+    Extension(caller): Called,
+    Path(name): Path<String>,
+) -> Answer<GroupInfo> {
     let found = context.node.groups().look(&name);
     let (group, state) = found.ok_or_else(|| MetaError::Refused(Refused::NoGroup(name.clone())))?;
     let members = group.generation.members.iter().map(|member| MemberInfo {
@@ -347,17 +392,21 @@ async fn group(State(context): Shared, Path(name): Path<String>) -> Answer<Group
     Ok(Json(GroupInfo {
         state: state.to_string(),
         members: members.collect(),
-        offsets: offsets(&context, &context.node.topics(), &group).await,
+        offsets: offsets(&context, &topics_for(&context, &caller), &group).await,
         name,
     }))
 }
 
 async fn change_group(
     State(context): Shared,
+    Extension(caller): Called,
     Path(name): Path<String>,
     change: Result<Json<GroupChange>, JsonRejection>,
 ) -> Answer<GroupInfo> {
     let Json(GroupChange { offsets }) = change?;
+    for offset in &offsets {
+        context.node.authorize(&caller, Action::Consume, Resource::topic(&offset.topic))?;
+    }
     let known: BTreeMap<String, Topic> = context.node.topics().into_iter().collect();
     let offsets =
         offsets.into_iter().map(|GroupOffset { topic, partition, offset, .. }| match known.get(&topic) {
@@ -380,7 +429,7 @@ async fn change_group(
         }
         other => other?,
     };
-    group(State(context), Path(name)).await
+    group(State(context), Extension(caller), Path(name)).await
 }
 
 async fn delete_group(State(context): Shared, Path(name): Path<String>) -> Result<StatusCode, Failed> {

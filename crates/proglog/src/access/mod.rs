@@ -1,0 +1,17 @@
+//! Who is who, and who may do what: rules, secrets and callers, as plain values.
+//!
+//! The meta log keeps rules and users, and the node decides by them. The reasons are in `docs/design/0017-security.md`.
+//!
+//! **Invariants.** A rule that denies wins over all that allow. Nothing here prints a secret or its hash.
+
+mod caller;
+mod policy;
+mod rule;
+mod secret;
+
+pub(crate) use caller::Proof;
+pub use caller::{Caller, Denied};
+pub use policy::{Policy, PolicyFault};
+pub use rule::{ANONYMOUS, Action, Kind, RULES_MAX, Resource, Rule, RuleFault, Rules};
+pub use secret::Secret;
+pub(crate) use secret::user_of_token;

@@ -1,0 +1,135 @@
+//! What is kept of passwords and tokens.
+
+use std::fmt;
+use std::num::NonZeroU32;
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+use subtle::ConstantTimeEq;
+
+use crate::scram::{Hash, ITERATIONS, Keys, random};
+
+/// No two secrets have the same one.
+pub(crate) type Salt = [u8; 16];
+
+/// The salted hash of a password or a token.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret {
+    pub(crate) salt: Salt,
+    /// Milliseconds since 1970.
+    pub(crate) expires_ms: Option<i64>,
+    hashed: Hashed,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum Hashed {
+    Password { iterations: NonZeroU32, sha256: Keys, sha512: Keys },
+    Token(Vec<u8>),
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.kind())
+    }
+}
+
+/// The user that a token claims to be of.
+pub(crate) fn user_of_token(token: &str) -> &str {
+    token.rsplit_once('.').map_or("", |(user, _)| user)
+}
+
+impl Secret {
+    /// Hashes a password. It takes milliseconds.
+    pub(crate) fn of_password(password: &str, expires_ms: Option<i64>) -> Secret {
+        let salt = random();
+        let [sha256, sha512] =
+            [Hash::Sha256, Hash::Sha512].map(|hash| hash.derive(password, &salt, ITERATIONS).1);
+        Secret { salt, expires_ms, hashed: Hashed::Password { iterations: ITERATIONS, sha256, sha512 } }
+    }
+
+    /// Makes a token.
+    pub(crate) fn new_token(user: &str, expires_ms: Option<i64>) -> (String, Secret) {
+        let (token, salt) = (format!("{user}.{}", BASE64_URL_SAFE_NO_PAD.encode(random::<32>())), random());
+        let hashed = Hashed::Token(Hash::Sha256.sign(&salt, &token));
+        (token, Secret { salt, expires_ms, hashed })
+    }
+
+    /// Stands in for the password of a user that has none, so that nobody can tell. Nothing matches it. Its salt is the same each
+    /// time, and follows from `other`, whose hash no stranger knows.
+    pub(crate) fn decoy(user: &str, other: Option<&Secret>) -> Secret {
+        let key = other.map_or(&[][..], |other| match &other.hashed {
+            Hashed::Password { sha512, .. } => &sha512.server,
+            Hashed::Token(hash) => hash,
+        });
+        let salt = Hash::Sha256.sign(key, user).first_chunk().copied().unwrap_or_default();
+        let hashed =
+            Hashed::Password { iterations: ITERATIONS, sha256: Keys::default(), sha512: Keys::default() };
+        Secret { salt, expires_ms: None, hashed }
+    }
+
+    pub(crate) fn is_password(&self) -> bool {
+        matches!(self.hashed, Hashed::Password { .. })
+    }
+
+    pub(crate) fn kind(&self) -> &'static str {
+        if self.is_password() { "password" } else { "token" }
+    }
+
+    pub(crate) fn is_valid_at(&self, now_ms: i64) -> bool {
+        self.expires_ms.is_none_or(|end| now_ms < end)
+    }
+
+    /// What SCRAM needs. `None` for a token.
+    pub(crate) fn keys(&self, hash: Hash) -> Option<(NonZeroU32, &Keys)> {
+        let Hashed::Password { iterations, sha256, sha512 } = &self.hashed else { return None };
+        Some((*iterations, if hash == Hash::Sha256 { sha256 } else { sha512 }))
+    }
+
+    /// Whether this is its password or token. For a password it takes milliseconds.
+    pub(crate) fn matches(&self, shown: &str) -> bool {
+        let (found, expected) = match &self.hashed {
+            Hashed::Password { iterations, sha256, .. } => {
+                (Hash::Sha256.derive(shown, &self.salt, *iterations).1.stored, &sha256.stored)
+            }
+            Hashed::Token(hash) => (Hash::Sha256.sign(&self.salt, shown), hash),
+        };
+        found.ct_eq(expected).into()
+    }
+
+    pub(crate) fn encode(&self, out: &mut FieldWriter) {
+        out.put_bytes(&self.salt);
+        out.put_u64(self.expires_ms.unwrap_or(0) as u64);
+        match &self.hashed {
+            Hashed::Password { iterations, sha256, sha512 } => {
+                out.put_u32(iterations.get());
+                [&sha256.stored, &sha256.server, &sha512.stored, &sha512.server]
+                    .into_iter()
+                    .for_each(|key| out.put_bytes(key));
+            }
+            Hashed::Token(hash) => {
+                out.put_u32(0);
+                out.put_bytes(hash);
+            }
+        }
+    }
+
+    pub(crate) fn decode(fields: &mut FieldReader<'_>) -> Result<Secret, StateFault> {
+        let salt = fields.bytes("salt")?;
+        let salt = salt
+            .try_into()
+            .map_err(|_| StateFault::Value { field: "bytes of a salt", found: salt.len() as u32 })?;
+        let expires_ms = Some(fields.u64("end of a secret")? as i64).filter(|end| *end != 0);
+        let iterations = NonZeroU32::new(fields.u32("iterations")?);
+        let mut hash = || fields.bytes("hash of a secret").map(<[u8]>::to_vec);
+        let hashed = match iterations {
+            Some(iterations) => Hashed::Password {
+                iterations,
+                sha256: Keys { stored: hash()?, server: hash()? },
+                sha512: Keys { stored: hash()?, server: hash()? },
+            },
+            None => Hashed::Token(hash()?),
+        };
+        Ok(Secret { salt, expires_ms, hashed })
+    }
+}

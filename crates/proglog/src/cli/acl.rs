@@ -1,0 +1,112 @@
+//! `proglog acl`: who may do what.
+
+use hyper::Method;
+
+use super::http::call;
+use super::runtime;
+use super::topic::{Out, table};
+use crate::api::{AclChange, Acls, RuleInfo};
+
+/// Add, remove and show the rules that say who may do what
+///
+/// Without any rule, everybody may do all. Once there is one, what none allows is denied, and a rule that
+/// denies wins. So begin with the rule that makes you an admin.
+///
+///   resource        actions
+///   topic:NAME      produce, consume, create, alter, delete, describe, admin
+///   group:NAME      consume, delete, describe, admin
+///   namespace:NAME  consume (read its files), admin
+///   cluster         describe (status, metrics, top), alter (nodes), admin (users, rules)
+///   *               everything that has the action
+///
+/// A name may end with *, and a name alone is a topic. `admin` stands for all actions, and each action
+/// allows `describe`. A policy file has the same words: `p, shop, orders, produce`, with `, deny` or not.
+#[derive(Debug, clap::Args)]
+#[command(verbatim_doc_comment)]
+pub struct AclArgs {
+    #[command(subcommand)]
+    command: AclCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum AclCommand {
+    /// Add rules
+    #[command(after_long_help = "\
+Examples:
+  proglog acl add root '*' admin
+  proglog acl add shop 'orders-*' produce create
+  proglog acl add report group:report consume
+  proglog acl add report orders-secret consume --deny")]
+    Add(Named),
+    /// Remove rules that were added; those of a policy file are removed there
+    #[command(
+        visible_alias = "rm",
+        after_long_help = "\
+Examples:
+  proglog acl remove shop 'orders-*' create"
+    )]
+    Remove(Named),
+    /// Show all rules
+    #[command(
+        visible_alias = "ls",
+        after_long_help = "\
+Examples:
+  proglog acl list"
+    )]
+    List {
+        #[command(flatten)]
+        out: Out,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Named {
+    /// A user, the name in a certificate, * for all of them, or anonymous for callers without a name
+    principal: String,
+    /// TOPIC, topic:NAME, group:NAME, namespace:NAME, cluster or *; a name may end with *
+    resource: String,
+    /// produce, consume, create, alter, delete, describe or admin
+    #[arg(required = true, value_delimiter = ',')]
+    actions: Vec<String>,
+    /// The rules deny, whatever others allow
+    #[arg(long)]
+    deny: bool,
+    #[command(flatten)]
+    out: Out,
+}
+
+impl Named {
+    fn rules(&self) -> Vec<RuleInfo> {
+        let rule = |action: &String| RuleInfo {
+            principal: self.principal.clone(),
+            resource: self.resource.clone(),
+            action: action.clone(),
+            deny: self.deny,
+            is_of_file: false,
+        };
+        self.actions.iter().map(rule).collect()
+    }
+}
+
+pub(super) fn run(args: &AclArgs) -> anyhow::Result<()> {
+    let (out, change) = match &args.command {
+        AclCommand::Add(named) => (&named.out, Some(AclChange { add: named.rules(), remove: Vec::new() })),
+        AclCommand::Remove(named) => (&named.out, Some(AclChange { add: Vec::new(), remove: named.rules() })),
+        AclCommand::List { out } => (out, None),
+    };
+    let method = if change.is_some() { Method::PATCH } else { Method::GET };
+    let answer = runtime()?.block_on(call(&out.server, method, "/v1/acls", change.as_ref()))?;
+    let Acls { rules } = answer.read()?;
+    if rules.is_empty() {
+        tracing::warn!("there are no rules, so everybody may do all");
+    }
+    let rows = rules.into_iter().map(|RuleInfo { principal, resource, action, deny, is_of_file }| {
+        let (effect, source) =
+            (if deny { "deny" } else { "allow" }, if is_of_file { "file" } else { "command" });
+        vec![principal, resource, action, effect.to_string(), source.to_string()]
+    });
+    out.print(&answer, || match change {
+        Some(_) => Ok(String::new()),
+        None => Ok(table(&["principal", "resource", "action", "effect", "from"], &rows.collect::<Vec<_>>())),
+    })
+}

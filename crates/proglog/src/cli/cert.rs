@@ -1,0 +1,155 @@
+//! `proglog cert`: a CA and certificates for development.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use anyhow::Context;
+use lsfs_terminal::output;
+use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+
+use super::exit::WrongUsage;
+use super::server_arg::read_text;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// A certificate is valid for clocks that are late by this much.
+const CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);
+const CA_DAYS: u16 = 3650;
+
+/// Make a CA and certificates for development
+#[derive(Debug, clap::Args)]
+pub struct CertArgs {
+    #[command(subcommand)]
+    command: CertCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum CertCommand {
+    /// Make a CA for ten years: ca.pem, and ca-key.pem, which no server or client needs
+    #[command(after_long_help = "\
+Examples:
+  proglog cert ca --out certs")]
+    Ca {
+        /// The directory for the files
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
+    },
+    /// Make NAME.pem and NAME-key.pem for a node, towards clients and other nodes
+    #[command(after_long_help = "\
+Examples:
+  proglog cert server --out certs --name localhost
+  proglog cert server --out certs --name node-1 --san 10.0.0.1")]
+    Server(Wanted),
+    /// Make NAME.pem and NAME-key.pem for a client; rules know it by that name
+    #[command(after_long_help = "\
+Examples:
+  proglog cert client --out certs --name root")]
+    Client(Wanted),
+}
+
+#[derive(Debug, clap::Args)]
+struct Wanted {
+    /// The directory with the CA, and for the new files
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// Its common name
+    #[arg(long, value_name = "NAME")]
+    name: String,
+    /// Other host names and IP addresses [default for a server: localhost,127.0.0.1,::1]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', num_args = 1..)]
+    san: Vec<String>,
+    /// How long it is valid
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
+    days: u16,
+    /// Replace files of this name, to renew them
+    #[arg(long)]
+    replace: bool,
+}
+
+pub(super) fn run(args: &CertArgs) -> anyhow::Result<()> {
+    match &args.command {
+        CertCommand::Ca { out } => {
+            // Two of them may be in one CA file while one replaces the other.
+            let name = format!("proglog CA {:08x}", u32::from_le_bytes(crate::scram::random()));
+            let (mut params, key) = (params(&name, Vec::new(), CA_DAYS)?, KeyPair::generate()?);
+            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+            params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+            check_new(out, "ca", "choose another directory")?;
+            fs::create_dir_all(out).with_context(|| format!("could not make {}", out.display()))?;
+            write(out, "ca", &params.self_signed(&key)?, &key)
+        }
+        CertCommand::Server(wanted) => {
+            let here = ["localhost", "127.0.0.1", "::1"].map(String::from);
+            let mut hosts = if wanted.san.is_empty() { here.to_vec() } else { wanted.san.clone() };
+            if !hosts.contains(&wanted.name) {
+                hosts.insert(0, wanted.name.clone());
+            }
+            issue(wanted, hosts, ServerAuth)
+        }
+        CertCommand::Client(wanted) => issue(wanted, wanted.san.clone(), ClientAuth),
+    }
+}
+
+fn params(name: &str, hosts: Vec<String>, days: u16) -> anyhow::Result<CertificateParams> {
+    let is_host = |host: &str| rustls::pki_types::ServerName::try_from(host.trim_start_matches("*.")).is_ok();
+    if let Some(wrong) = hosts.iter().find(|host| !is_host(host)) {
+        return Err(WrongUsage(format!("{wrong:?} is neither a host name nor an IP address")).into());
+    }
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_before = (SystemTime::now() - CLOCK_ERROR).into();
+    params.not_after = (SystemTime::now() + DAY * days.into()).into();
+    Ok(params)
+}
+
+fn issue(wanted: &Wanted, hosts: Vec<String>, purpose: ExtendedKeyUsagePurpose) -> anyhow::Result<()> {
+    let Wanted { out, name, days, replace, .. } = wanted;
+    if ["", "ca"].contains(&name.as_str()) || name.ends_with("-key") || name.contains('/') {
+        return Err(
+            WrongUsage(format!("--name {name:?} cannot be the name of its files: choose another")).into()
+        );
+    }
+    if !replace {
+        check_new(out, name, "add --replace to renew it")?;
+    }
+    let [ca, ca_key] = paths(out, "ca");
+    let issuer =
+        || anyhow::Ok(Issuer::from_ca_cert_pem(&read_text(&ca)?, KeyPair::from_pem(&read_text(&ca_key)?)?)?);
+    let issuer = issuer()
+        .with_context(|| format!("{0} has no CA; `proglog cert ca --out {0}` makes one", out.display()))?;
+    let (mut params, key) = (params(name, hosts, *days)?, KeyPair::generate()?);
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![purpose];
+    // Python refuses certificates without it.
+    params.use_authority_key_identifier_extension = true;
+    write(out, name, &params.signed_by(&key, &issuer)?, &key)
+}
+
+/// The files of a certificate and its key.
+fn paths(dir: &Path, name: &str) -> [PathBuf; 2] {
+    [format!("{name}.pem"), format!("{name}-key.pem")].map(|file| dir.join(file))
+}
+
+fn check_new(dir: &Path, name: &str, advice: &str) -> Result<(), WrongUsage> {
+    match paths(dir, name).iter().find(|path| path.exists()) {
+        Some(path) => Err(WrongUsage(format!("{} exists already: {advice}", path.display()))),
+        None => Ok(()),
+    }
+}
+
+fn write(dir: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> anyhow::Result<()> {
+    let [public, private] = paths(dir, name);
+    for (path, text, mode) in [(&private, key.serialize_pem(), 0o600), (&public, certificate.pem(), 0o644)] {
+        let file = fs::File::options().write(true).create(true).truncate(true).mode(mode).open(path);
+        let written =
+            file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+        written.with_context(|| format!("could not write {}", path.display()))?;
+    }
+    output::print(format!("{}\n{}\n", public.display(), private.display()).as_bytes())
+}

@@ -1,0 +1,123 @@
+//! Where the server is, and who calls it: the flags of all commands that are clients.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use anyhow::Context;
+
+use super::exit::WrongUsage;
+use crate::client::{Client, Credentials, Security};
+use crate::tls::{ClientTls, Pem};
+
+pub(super) const SECURITY: &str = "Security";
+
+/// Where the server is.
+#[derive(Clone, Default, clap::Args)]
+pub(super) struct ServerArg {
+    /// The server, as host and port, or several nodes of a cluster with commas between them
+    #[arg(long, env = "PROGLOG_SERVER", value_name = "HOST:PORT", default_value = "127.0.0.1:8400", value_parser = servers)]
+    pub(super) server: String,
+    /// Use TLS, and trust the servers of this CA
+    #[arg(long, env = "PROGLOG_TLS_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
+    tls_ca_file: Option<PathBuf>,
+    /// Show this certificate
+    #[arg(long, env = "PROGLOG_TLS_CERT_FILE", value_name = "FILE", help_heading = SECURITY, requires_all = ["tls_ca_file", "tls_key_file"])]
+    tls_cert_file: Option<PathBuf>,
+    /// The key of that certificate
+    #[arg(long, env = "PROGLOG_TLS_KEY_FILE", value_name = "FILE", help_heading = SECURITY, requires = "tls_cert_file")]
+    tls_key_file: Option<PathBuf>,
+    /// Log in with the token in this file, instead of that in PROGLOG_TOKEN
+    #[arg(long, env = "PROGLOG_TOKEN_FILE", value_name = "FILE", help_heading = SECURITY, conflicts_with = "user")]
+    token_file: Option<PathBuf>,
+    /// Log in as this user, with the password in PROGLOG_PASSWORD
+    #[arg(long, env = "PROGLOG_USER", value_name = "NAME", help_heading = SECURITY)]
+    user: Option<String>,
+    /// Take the password of --user from this file
+    #[arg(long, env = "PROGLOG_PASSWORD_FILE", value_name = "FILE", help_heading = SECURITY, requires = "user")]
+    password_file: Option<PathBuf>,
+    /// The files are read once: they may be pipes.
+    #[arg(skip)]
+    security: Arc<OnceLock<Security>>,
+}
+
+impl std::fmt::Debug for ServerArg {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.server)
+    }
+}
+
+pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("could not read {}", path.display()))
+}
+
+pub(super) fn read_pem(path: &Path) -> anyhow::Result<Pem> {
+    let name = path.display().to_string();
+    Ok(Pem { bytes: std::fs::read(path).with_context(|| format!("could not read {name}"))?, name })
+}
+
+/// A secret is no argument: everybody on the machine can see those.
+fn read_secret(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<String>> {
+    let text = file
+        .map(read_text)
+        .transpose()?
+        .or_else(|| std::env::var(variable).ok().filter(|text| !text.is_empty()));
+    Ok(text.map(|text| text.trim_end_matches(['\r', '\n']).to_string()))
+}
+
+impl ServerArg {
+    /// A server without TLS and users.
+    pub(super) fn plain(address: impl ToString) -> ServerArg {
+        ServerArg {
+            server: address.to_string(),
+            security: Arc::new(Security::default().into()),
+            ..ServerArg::default()
+        }
+    }
+
+    pub(super) fn security(&self) -> anyhow::Result<&Security> {
+        if let Some(known) = self.security.get() {
+            return Ok(known);
+        }
+        let read = |path: &Option<PathBuf>| path.as_deref().map(read_pem).transpose();
+        let (certificate, key) = (read(&self.tls_cert_file)?, read(&self.tls_key_file)?);
+        let tls = read(&self.tls_ca_file)?
+            .map(|ca| ClientTls::new(&ca, certificate.as_ref().zip(key.as_ref())))
+            .transpose()?;
+        let credentials = match self.user.clone() {
+            Some(user) => {
+                let password = read_secret(self.password_file.as_deref(), "PROGLOG_PASSWORD")?;
+                let missing = || WrongUsage("--user needs --password-file, or PROGLOG_PASSWORD".to_string());
+                Some(Credentials::Password { user, password: password.ok_or_else(missing)? })
+            }
+            None => read_secret(self.token_file.as_deref(), "PROGLOG_TOKEN")?.map(Credentials::Token),
+        };
+        Ok(self.security.get_or_init(|| Security { tls, credentials }))
+    }
+
+    /// Connects by Kafka's protocol.
+    pub(super) async fn client(&self) -> anyhow::Result<Client> {
+        Ok(Client::connect_with(&self.server, self.security()?.clone()).await?)
+    }
+}
+
+fn servers(text: &str) -> Result<String, String> {
+    let addresses: Result<Vec<String>, String> =
+        text.split(',').map(|address| server(address.trim())).collect();
+    Ok(addresses?.join(","))
+}
+
+/// An address as people write it: without the usual port, or as a URL.
+fn server(text: &str) -> Result<String, String> {
+    let address = text.trim_start_matches("http://").trim_end_matches('/');
+    match address.rsplit_once(':') {
+        _ if address.starts_with("https://") => {
+            Err("expected HOST:PORT; --tls-ca-file turns TLS on".to_string())
+        }
+        _ if address.is_empty() => Err("expected HOST:PORT".to_string()),
+        Some((_, port)) if port.parse::<u16>().is_ok() => Ok(address.to_string()),
+        Some(_) if !address.ends_with(']') => {
+            Err("expected HOST:PORT, with a port from 1 to 65535".to_string())
+        }
+        _ => Ok(format!("{address}:8400")),
+    }
+}

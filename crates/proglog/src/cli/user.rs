@@ -1,0 +1,133 @@
+//! `proglog user`: who can log in without a certificate.
+
+use std::io::{self, IsTerminal};
+
+use hyper::Method;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+use super::http::{call, check_private, in_path};
+use super::topic::{Out, table};
+use super::{ServerArg, runtime};
+use crate::api::{AddedSecret, NewSecret, Users};
+
+/// Add, remove and show users with tokens or passwords
+///
+/// A user is a name. Rules say what it may do, and until there is one, everybody may do all: see `proglog acl --help`.
+#[derive(Debug, clap::Args)]
+pub struct UserArgs {
+    #[command(subcommand)]
+    command: UserCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum UserCommand {
+    /// Print a new token for a user, or set its password; a new user is made
+    ///
+    /// A token is for `Authorization: Bearer` in gRPC and HTTP, and a password for Kafka's PLAIN. It is shown only now.
+    /// SCRAM-SHA-256 and SCRAM-SHA-512 need a password.
+    #[command(after_long_help = "\
+Examples:
+  proglog user add report --valid-for 30d > report.token
+  proglog user add shop --password-stdin < shop.password")]
+    Add {
+        /// Its name
+        name: String,
+        /// Read a password from standard input, instead of making a token
+        #[arg(long)]
+        password_stdin: bool,
+        /// Let it expire after this time, such as 12h or 30d [default: never]
+        #[arg(long, value_name = "TIME", value_parser = milliseconds)]
+        valid_for: Option<u64>,
+        /// Revoke all tokens and the password that the user has had
+        #[arg(long)]
+        replace: bool,
+        #[command(flatten)]
+        out: Out,
+    },
+    /// Revoke a user's tokens and password, also for open connections; rules for its name stay
+    #[command(
+        visible_alias = "rm",
+        after_long_help = "\
+Examples:
+  proglog user remove shop"
+    )]
+    Remove {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        server: ServerArg,
+    },
+    /// Show all users
+    #[command(
+        visible_alias = "ls",
+        after_long_help = "\
+Examples:
+  proglog user list"
+    )]
+    List {
+        #[command(flatten)]
+        out: Out,
+    },
+}
+
+fn milliseconds(text: &str) -> Result<u64, &'static str> {
+    let time = text.parse().ok().and_then(super::start::milliseconds).filter(|time| *time >= 1.0);
+    time.map(|time| time as u64).ok_or("expected a time such as 90s, 12h or 30d")
+}
+
+pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
+    runtime()?.block_on(async {
+        match &args.command {
+            UserCommand::Add { name, password_stdin, valid_for, replace, out } => {
+                if *password_stdin {
+                    check_private(&out.server)?;
+                }
+                let password = password_stdin.then(read_password).transpose()?;
+                let new =
+                    NewSecret { name: name.clone(), password, valid_for_ms: *valid_for, replace: *replace };
+                let answer = call(&out.server, Method::POST, "/v1/users", Some(&new)).await?;
+                out.print(&answer, || {
+                    Ok(answer.read::<AddedSecret>()?.token.map(|token| token + "\n").unwrap_or_default())
+                })
+            }
+            UserCommand::Remove { name, server } => {
+                call(server, Method::DELETE, &format!("/v1/users/{}", in_path(name)), None::<&()>)
+                    .await
+                    .map(drop)
+            }
+            UserCommand::List { out } => {
+                let answer = call(&out.server, Method::GET, "/v1/users", None::<&()>).await?;
+                out.print(&answer, || Ok(list(&answer.read()?)))
+            }
+        }
+    })
+}
+
+/// Reads a line. A terminal does not show it.
+fn read_password() -> anyhow::Result<String> {
+    let input = io::stdin();
+    let usual = input.is_terminal().then(|| tcgetattr(&input)).transpose()?;
+    if let Some(mut quiet) = usual.clone() {
+        quiet.local_modes = (quiet.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+        tcsetattr(&input, OptionalActions::Now, &quiet)?;
+        eprint!("password: ");
+    }
+    let line = io::stdin().lines().next();
+    usual.map(|usual| tcsetattr(&input, OptionalActions::Now, &usual)).transpose()?;
+    Ok(line.transpose()?.unwrap_or_default())
+}
+
+fn list(Users { users }: &Users) -> String {
+    let rows = users.iter().flat_map(|user| {
+        user.secrets.iter().map(|secret| {
+            let expires = match secret.expires_ms.and_then(|end| jiff::Timestamp::from_millisecond(end).ok())
+            {
+                Some(end) if end < jiff::Timestamp::now() => "has expired".to_string(),
+                Some(end) => format!("{end:.0}"),
+                None => "never".to_string(),
+            };
+            vec![user.name.clone(), secret.kind.clone(), expires]
+        })
+    });
+    table(&["user", "secret", "expires"], &rows.collect::<Vec<_>>())
+}

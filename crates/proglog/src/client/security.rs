@@ -1,0 +1,43 @@
+//! How a client protects its connections, and says who it is.
+
+use std::io;
+
+use tokio::net::TcpStream;
+
+use crate::socket::BoxStream;
+use crate::tls::ClientTls;
+
+/// How a client connects. The default is plain text, and no name.
+#[derive(Clone, Default)]
+pub struct Security {
+    /// Whom it trusts, and its certificate if it has one.
+    pub tls: Option<ClientTls>,
+    /// What it logs in with. That name counts instead of a certificate's.
+    pub credentials: Option<Credentials>,
+}
+
+/// A secret of a user.
+#[derive(Clone)]
+pub enum Credentials {
+    /// It is proved by SCRAM-SHA-256.
+    Password {
+        /// The user's name.
+        user: String,
+        /// Its password.
+        password: String,
+    },
+    /// What `proglog user add` has printed. It is sent by OAUTHBEARER.
+    Token(String),
+}
+
+impl Security {
+    /// Connects to an address.
+    pub(crate) async fn connect(&self, address: &str) -> io::Result<BoxStream> {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        match &self.tls {
+            Some(tls) => tls.connect(address, socket).await,
+            None => Ok(Box::new(socket)),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Stands before all paths of HTTP and gRPC: finds out who calls, and whether it may.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::Json;
+use axum::extract::rejection::RawPathParamsRejection;
+use axum::extract::{Extension, Query, RawPathParams, Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use tonic::Code;
+
+use crate::access::{Action, Caller, Denied, Kind, Resource};
+use crate::api::ApiError;
+use crate::meta::on_behalf_of;
+use crate::node::{DEFAULT_TOPIC, Node};
+
+/// Whether a request of a connection was let in. Other connections are closed soon.
+#[derive(Clone, Default)]
+pub(super) struct Admitted(pub(super) Arc<AtomicBool>);
+
+/// What a path needs. `name` is the topic or group in it.
+fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &str) -> Result<(), Denied> {
+    use Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
+
+    let may = |action, resource: Resource<'_>| node.authorize(caller, action, resource);
+    let (topic, group, default) =
+        (Resource::topic(name), Resource::group(name), Resource::topic(DEFAULT_TOPIC));
+    let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+    match (method, &uri.path().split('/').skip(1).collect::<Vec<_>>()[..]) {
+        (_, ["log.v1.Log", call]) => {
+            match *call {
+                "Produce" | "ProduceStream" => may(Produce, default)?,
+                "Consume" | "ConsumeStream" => may(Consume, default)?,
+                _ => may(Describe, default)?,
+            }
+            // If it was deleted, the call makes it.
+            if node.meta().read(|state| state.topic(DEFAULT_TOPIC).is_some()) {
+                Ok(())
+            } else {
+                may(Create, default)
+            }
+        }
+        // Health and reflection.
+        (_, [service, _]) if service.starts_with("grpc.") => Ok(()),
+        // Lists leave out what the caller may not see, and the name of a new topic is in the body.
+        (_, ["v1", "topics" | "groups"]) => Ok(()),
+        ("GET", ["v1", "topics", _] | ["v1", "topics", _, "explain"]) => may(Describe, topic),
+        ("PATCH", ["v1", "topics", _]) => may(Alter, topic),
+        ("DELETE", ["v1", "topics", _]) | ("POST", ["v1", "topics", _, "trim"]) => may(Delete, topic),
+        ("GET", ["v1", "groups", _]) => may(Describe, group),
+        ("PATCH", ["v1", "groups", _]) => may(Consume, group),
+        ("DELETE", ["v1", "groups", _]) => may(Delete, group),
+        ("GET", ["metrics"] | ["v1", "cluster", ..]) => may(Describe, Resource::CLUSTER),
+        ("POST", ["v1", "cluster", ..]) => may(Alter, Resource::CLUSTER),
+        // The files of `lsfs up`.
+        (_, ["blob" | "readv" | "list" | "hints" | "advisor"]) => {
+            let Query(mut named) = Query::<Vec<(String, String)>>::try_from_uri(uri).unwrap_or_default();
+            named.retain(|(key, _)| key == "ns");
+            named.resize(named.len().max(1), Default::default());
+            named.iter().try_for_each(|(_, namespace)| may(Consume, Resource(Kind::Namespace, namespace)))
+        }
+        _ => may(Admin, Resource::CLUSTER),
+    }
+}
+
+/// Who has sent a request: the user that it names, else the caller of its connection.
+async fn identify(node: &Node, connected: Arc<Caller>, headers: &HeaderMap) -> Result<Arc<Caller>, Denied> {
+    let Some(shown) = headers.get(header::AUTHORIZATION) else {
+        node.verify(&connected).map_err(|denied| node.deny(&connected, denied))?;
+        return Ok(connected);
+    };
+    let (scheme, shown) = shown.to_str().unwrap_or_default().split_once(' ').unwrap_or_default();
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return node.log_in_by_token(&connected, shown.trim());
+    }
+    let is_private = connected.has_tls || connected.address.ip().to_canonical().is_loopback();
+    let pair = BASE64_STANDARD.decode(shown.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
+    match pair.as_ref().and_then(|pair| pair.split_once(':')) {
+        Some((user, password)) if is_private && scheme.eq_ignore_ascii_case("basic") => {
+            node.log_in_by_password(&connected, user, password).await
+        }
+        _ => Err(node.deny(&connected, Denied::Wrong)),
+    }
+}
+
+/// Passes a request on with its caller, or refuses it before its body is read.
+pub(super) async fn guard(
+    State(node): State<Arc<Node>>,
+    Extension(connected): Extension<Arc<Caller>>,
+    Extension(admitted): Extension<Admitted>,
+    names: Result<RawPathParams, RawPathParamsRejection>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let path = request.uri().path();
+    let (is_alive, is_ready) = (path == "/healthz", path == "/readyz");
+    if !is_alive && !node.knows_rules(&connected).await {
+        let reason = "this node does not know yet who may do what: it waits for most nodes of its cluster";
+        return refusal(
+            request.headers(),
+            (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable),
+            reason.to_string(),
+        );
+    }
+    if is_alive || is_ready {
+        return next.run(request).await;
+    }
+    let allowed = identify(&node, connected, request.headers()).await.and_then(|caller| {
+        let name = names.iter().flatten().next().map_or("", |(_, name)| name);
+        authorize(&node, &caller, request.method(), request.uri(), name).map(|()| caller)
+    });
+    match allowed {
+        Ok(caller) => {
+            request.extensions_mut().insert(Arc::clone(&caller));
+            admitted.0.store(true, Ordering::Relaxed);
+            on_behalf_of(caller, next.run(request)).await
+        }
+        Err(denied) => refusal(request.headers(), codes_of(&denied), denied.to_string()),
+    }
+}
+
+/// What HTTP and gRPC call a denial.
+pub(super) fn codes_of(denied: &Denied) -> (StatusCode, Code) {
+    match denied {
+        Denied::Forbidden { .. } => (StatusCode::FORBIDDEN, Code::PermissionDenied),
+        Denied::Nameless | Denied::Wrong | Denied::Expired => {
+            (StatusCode::UNAUTHORIZED, Code::Unauthenticated)
+        }
+    }
+}
+
+/// An error in the protocol of the request that has these headers.
+pub(super) fn refusal(headers: &HeaderMap, (status, code): (StatusCode, Code), error: String) -> Response {
+    if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    {
+        return tonic::Status::new(code, error).into_http();
+    }
+    let wanted = (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+    (status, wanted, Json(ApiError { error })).into_response()
+}

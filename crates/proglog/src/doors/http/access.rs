@@ -1,0 +1,94 @@
+//! Users and rules.
+
+use std::collections::BTreeSet;
+
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+
+use super::{Answer, Called, Failed, Shared};
+use crate::access::{Rule, Secret};
+use crate::api::{AclChange, Acls, AddedSecret, NewSecret, RuleInfo, SecretInfo, UserInfo, Users};
+use crate::meta::AccessChange;
+use crate::threads::blocking;
+
+const PASSWORD_BYTES_MAX: usize = 1024;
+
+pub(super) async fn users(State(context): Shared) -> Json<Users> {
+    let secret =
+        |secret: &Secret| SecretInfo { kind: secret.kind().to_string(), expires_ms: secret.expires_ms };
+    let user = |(name, secrets): (&String, &Vec<Secret>)| UserInfo {
+        name: name.clone(),
+        secrets: secrets.iter().map(secret).collect(),
+    };
+    Json(Users { users: context.node.meta().read(|state| state.access().users().iter().map(user).collect()) })
+}
+
+pub(super) async fn add_secret(
+    State(context): Shared,
+    new: Result<Json<NewSecret>, JsonRejection>,
+) -> Answer<AddedSecret> {
+    let Json(NewSecret { name, password, valid_for_ms, replace }) = new?;
+    let time_ms = context.node.now_ms();
+    let expires_ms = valid_for_ms.map(|time| time_ms.saturating_add_unsigned(time));
+    let (token, secret) = match password {
+        Some(password)
+            if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) =>
+        {
+            return Err(Failed(
+                StatusCode::BAD_REQUEST,
+                format!("a password is one line of 1 to {PASSWORD_BYTES_MAX} bytes"),
+            ));
+        }
+        Some(password) => (None, blocking(move || Secret::of_password(&password, expires_ms)).await),
+        None => {
+            let (token, secret) = Secret::new_token(&name, expires_ms);
+            (Some(token), secret)
+        }
+    };
+    context
+        .node
+        .change_access(AccessChange::AddSecret { user: name.clone(), secret, replaces: replace, time_ms })
+        .await?;
+    Ok(Json(AddedSecret { name, token, expires_ms }))
+}
+
+pub(super) async fn remove_user(
+    State(context): Shared,
+    Path(name): Path<String>,
+) -> Result<StatusCode, Failed> {
+    context.node.change_access(AccessChange::RemoveUser(name)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn rules(State(context): Shared) -> Json<Acls> {
+    let info = |(rule, is_of_file): (&Rule, bool)| RuleInfo {
+        principal: rule.principal.clone(),
+        resource: rule.resource(),
+        action: rule.action.to_string(),
+        deny: rule.denies,
+        is_of_file,
+    };
+    Json(Acls { rules: context.node.meta().read(|state| state.access().listed().map(info).collect()) })
+}
+
+fn parse(listed: &[RuleInfo]) -> Result<BTreeSet<Rule>, Failed> {
+    let mut rules = BTreeSet::new();
+    for RuleInfo { principal, resource, action, deny, .. } in listed {
+        let parsed = Rule::parse(principal, resource, action, *deny);
+        rules.extend(parsed.map_err(|fault| Failed(StatusCode::BAD_REQUEST, fault.to_string()))?);
+    }
+    Ok(rules)
+}
+
+pub(super) async fn change_rules(
+    State(context): Shared,
+    Extension(caller): Called,
+    change: Result<Json<AclChange>, JsonRejection>,
+) -> Answer<Acls> {
+    let Json(AclChange { add, remove }) = change?;
+    let (by, add, remove) = (caller.principal.clone(), parse(&add)?, parse(&remove)?);
+    context.node.change_access(AccessChange::ChangeRules { by, add, remove }).await?;
+    Ok(rules(State(context)).await)
+}

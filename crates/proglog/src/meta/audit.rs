@@ -1,0 +1,147 @@
+//! Events for the topic `_audit`. Each is written with its change, and waits in the meta state until the topic has it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+use serde_json::{Value, json};
+
+use super::access::{Access, AccessChange};
+use super::command::MetaCommand;
+use super::lists::{put_list, put_text, take_list};
+use crate::access::{Caller, Rule};
+
+/// The topic that says who has changed what, and who was denied.
+pub const AUDIT_TOPIC: &str = "_audit";
+/// It keeps its records for 90 days.
+pub(super) const RETENTION_MS: u64 = 90 * 24 * 60 * 60 * 1000;
+/// Bytes of all events that wait. Beyond that the oldest go, and their numbers are missing.
+const WAITING_BYTES_MAX: usize = 8 << 20;
+/// A larger field of an event is left out, so that the event fits into a batch.
+const FIELD_BYTES_MAX: usize = 256 << 10;
+
+tokio::task_local! {
+    static CALLER: Arc<Caller>;
+}
+
+/// Does something for a caller: the events of its changes name that caller.
+pub(crate) fn on_behalf_of<F: Future>(caller: Arc<Caller>, work: F) -> impl Future<Output = F::Output> {
+    CALLER.scope(caller, work)
+}
+
+/// Adds to an event when it happens, where, and for whom. What a node does by itself has no principal.
+pub(super) fn sign(mut event: Value, node: u64, time_ms: u64) -> String {
+    let fields = event.as_object_mut().into_iter().flat_map(|fields| fields.values_mut());
+    fields
+        .filter(|field| field.to_string().len() > FIELD_BYTES_MAX)
+        .for_each(|field| *field = "(too long)".into());
+    (event["node"], event["time_ms"]) = (node.into(), time_ms.into());
+    if let Ok(caller) = CALLER.try_with(Arc::clone) {
+        event["principal"] = caller.principal.as_str().into();
+        event["address"] = caller.address.ip().to_string().into();
+    }
+    event.to_string()
+}
+
+/// The event of a command. `None` for the daily work of groups, producers and nodes.
+pub(super) fn event_of(command: &MetaCommand, access: &Access) -> Option<Value> {
+    let lines = |rules: &BTreeSet<Rule>| rules.iter().map(Rule::to_string).collect::<Vec<_>>();
+    Some(match command {
+        MetaCommand::CreateTopic { name, partitions, settings } => {
+            let settings: BTreeMap<_, _> = settings.iter().cloned().collect();
+            json!({"event": "topic.create", "topic": name, "partitions": partitions, "settings": settings})
+        }
+        MetaCommand::SetTopic { name, settings } => {
+            let settings: BTreeMap<_, _> = settings.iter().cloned().collect();
+            json!({"event": "topic.alter", "topic": name, "settings": settings})
+        }
+        MetaCommand::AddPartitions { name, partitions } => {
+            json!({"event": "topic.alter", "topic": name, "partitions": partitions})
+        }
+        MetaCommand::DeleteTopic { name } => json!({"event": "topic.delete", "topic": name}),
+        MetaCommand::DeleteGroup { group } => json!({"event": "group.delete", "group": group}),
+        MetaCommand::AddNode { node, .. } => {
+            json!({"event": "member.add", "name": node.name, "address": node.contact.nodes})
+        }
+        MetaCommand::SetNode { id, node } if node.is_leaving => {
+            json!({"event": "member.leave", "member": id, "name": node.name})
+        }
+        MetaCommand::RemoveNode { id } => json!({"event": "member.remove", "member": id}),
+        MetaCommand::Rebalance => json!({"event": "cluster.rebalance"}),
+        MetaCommand::SkipNumbers => json!({"event": "cluster.rescue"}),
+        MetaCommand::SetLeader { topic, partition, node } => {
+            json!({"event": "cluster.transfer", "topic": topic, "partition": partition, "member": node})
+        }
+        MetaCommand::Access(AccessChange::AddSecret { user, secret, replaces, .. }) => {
+            let (kind, end) = (secret.kind(), secret.expires_ms);
+            json!({"event": "user.add", "user": user, "kind": kind, "expires_ms": end, "replace": replaces})
+        }
+        MetaCommand::Access(AccessChange::RemoveUser(user)) => json!({"event": "user.remove", "user": user}),
+        MetaCommand::Access(AccessChange::ChangeRules { add, remove, .. }) => {
+            json!({"event": "acl.change", "added": lines(add), "removed": lines(remove)})
+        }
+        MetaCommand::Access(AccessChange::SetPolicy { policy, .. }) => {
+            let before =
+                access.listed().filter(|(_, is_of_file)| *is_of_file).map(|(rule, _)| rule.clone()).collect();
+            let (added, removed) = (&policy.rules - &before, &before - &policy.rules);
+            json!({"event": "acl.policy", "added": lines(&added), "removed": lines(&removed)})
+        }
+        MetaCommand::SetNode { .. }
+        | MetaCommand::TakeProducerIds
+        | MetaCommand::SetGeneration { .. }
+        | MetaCommand::CommitOffsets { .. }
+        | MetaCommand::DeleteOffsets { .. }
+        | MetaCommand::NoteBegun { .. }
+        | MetaCommand::Audited { .. }
+        | MetaCommand::NoteCopied { .. } => return None,
+    })
+}
+
+/// Events that the topic does not have yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Events {
+    /// The number of the first one that waits.
+    first: u64,
+    waiting: VecDeque<String>,
+    bytes: usize,
+}
+
+impl Events {
+    /// Whether there has ever been one.
+    pub fn have_begun(&self) -> bool {
+        self.first > 0 || !self.waiting.is_empty()
+    }
+
+    /// Each with its number.
+    pub fn waiting(&self) -> impl Iterator<Item = (u64, &String)> {
+        (self.first..).zip(&self.waiting)
+    }
+
+    pub(super) fn push(&mut self, event: String) {
+        self.bytes += event.len();
+        self.waiting.push_back(event);
+        while self.bytes > WAITING_BYTES_MAX {
+            self.forget_before(self.first + 1);
+        }
+    }
+
+    pub(super) fn forget_before(&mut self, next: u64) {
+        while self.first < next
+            && let Some(event) = self.waiting.pop_front()
+        {
+            self.first += 1;
+            self.bytes -= event.len();
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut FieldWriter) {
+        out.put_u64(self.first);
+        put_list(out, &Vec::from_iter(&self.waiting), |out, event| put_text(out, event));
+    }
+
+    pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<Events, StateFault> {
+        let first = fields.u64("number of an event")?;
+        let waiting = take_list(fields, "events", |fields| fields.string("event"))?;
+        Ok(Events { first, bytes: waiting.iter().map(String::len).sum(), waiting: waiting.into() })
+    }
+}

@@ -1,0 +1,72 @@
+//! Certificates and keys as files have them.
+
+use std::sync::Arc;
+
+use rustls::RootCertStore;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+/// The contents of a file in PEM.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Pem {
+    /// What errors call it, such as its path.
+    pub name: String,
+    /// Its bytes.
+    pub bytes: Vec<u8>,
+}
+
+/// Why a certificate or a key cannot be used.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{name}: {reason}")]
+pub struct TlsFault {
+    name: String,
+    reason: String,
+}
+
+#[allow(deprecated, reason = "the other provider is a large C library")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+impl Pem {
+    pub(super) fn fault(&self, reason: impl ToString) -> TlsFault {
+        TlsFault { name: self.name.clone(), reason: reason.to_string() }
+    }
+
+    /// All certificates in it. There is at least one.
+    pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsFault> {
+        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
+        // The parser's errors may quote a key.
+        let all = all.ok().filter(|all| !all.is_empty());
+        all.ok_or_else(|| {
+            self.fault("expected whole certificates in PEM, from BEGIN CERTIFICATE to END CERTIFICATE")
+        })
+    }
+
+    /// Its certificates as those that are trusted.
+    pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, TlsFault> {
+        let mut roots = RootCertStore::empty();
+        for certificate in self.certificates()? {
+            roots.add(certificate).map_err(|error| self.fault(error))?;
+        }
+        Ok(Arc::new(roots))
+    }
+
+    /// Its certificates with the key of the first one.
+    pub(super) fn with_key(&self, key: &Pem) -> Result<Arc<SingleCertAndKey>, TlsFault> {
+        let chain = self.certificates()?;
+        let private = PrivateKeyDer::from_pem_slice(&key.bytes);
+        let private =
+            private.map_err(|_| key.fault("expected a private key in PEM, without a passphrase"))?;
+        match CertifiedKey::from_der(chain, private, &provider()) {
+            Ok(certified) => Ok(Arc::new(certified.into())),
+            Err(rustls::Error::InconsistentKeys(_)) => {
+                Err(key.fault(format!("this is not the key of {}", self.name)))
+            }
+            Err(error @ rustls::Error::InvalidCertificate(_)) => Err(self.fault(error)),
+            Err(error) => Err(key.fault(error)),
+        }
+    }
+}
