@@ -12,7 +12,7 @@ use lsfs_proof::SmallDisk;
 
 use super::running::PATIENCE;
 
-fn proglog(arguments: &[&str]) -> Command {
+pub(crate) fn proglog(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_proglog"));
     command.args(arguments).env_remove("PROGLOG_SERVER").env_remove("RUST_LOG");
     command
@@ -22,7 +22,7 @@ fn run(arguments: &[&str]) -> Output {
     proglog(arguments).output().unwrap()
 }
 
-fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
@@ -41,7 +41,7 @@ fn pipe(arguments: &[&str], input: &[u8]) -> String {
 pub(crate) struct Serving {
     pub(crate) process: Child,
     pub(crate) server: String,
-    said: String,
+    pub(crate) said: String,
 }
 
 impl Drop for Serving {
@@ -57,7 +57,7 @@ impl Serving {
         Serving::spawn(&mut proglog(&["serve", "--data-dir", &dir, "--rpc-port", &port]))
     }
 
-    fn spawn(command: &mut Command) -> Serving {
+    pub(crate) fn spawn(command: &mut Command) -> Serving {
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let (mut said, mut server) = (String::new(), String::new());
         for line in BufReader::new(process.stdout.take().unwrap()).lines().map(Result::unwrap) {

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use proglog::batch::{Compression, NewRecord};
-use proglog::client::{ProducerOptions, Start};
+use proglog::client::{Client, Credentials, ProducerOptions, Security, Start};
 use proglog::meta::{CommittedOffset, MetaCommand};
 
 use super::clients::read_all;
@@ -16,6 +16,8 @@ use super::running::Running;
 
 /// The folder of the version that is written now.
 const VERSION: &str = "v1";
+/// The folder that is no version.
+const ACCESS: &str = "access";
 /// Without the process that held them they mean nothing.
 const LEFT_OUT: [&str; 3] = ["lock", "live", "address"];
 
@@ -110,7 +112,8 @@ async fn golden_directories_are_read_and_written() {
         }
     }
     let mut checked = 0;
-    for version in fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().path()) {
+    let folders = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().path());
+    for version in folders.filter(|path| !path.ends_with(ACCESS)) {
         for golden in
             fs::read_dir(&version).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir())
         {
@@ -130,4 +133,20 @@ async fn golden_directories_are_read_and_written() {
         }
     }
     assert!(checked >= 2);
+}
+
+/// `tests/golden/access/` is a node that was killed, with users and rules in its checkpoint and after it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn golden_users_log_in_and_have_their_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    copy(&root().join(ACCESS), dir.path());
+    let running = Running::start(dir.path()).await;
+    for (user, expected) in [("early", true), ("late", true), ("barred", false)] {
+        let credentials =
+            Some(Credentials::Password { user: user.to_string(), password: "golden".to_string() });
+        let client =
+            Client::connect_with(&running.address(), Security { tls: None, credentials }).await.unwrap();
+        assert_eq!(client.consumer("default", Start::End).await.is_ok(), expected, "{user}");
+    }
+    running.stop().await;
 }

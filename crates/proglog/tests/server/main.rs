@@ -11,3 +11,4 @@ mod groups;
 mod http;
 mod node;
 mod running;
+mod secure;

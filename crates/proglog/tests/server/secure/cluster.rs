@@ -1,0 +1,87 @@
+//! TLS between nodes, and the same rules on all of them.
+
+use proglog::tls::{ClientTls, Pem};
+use serde_json::json;
+use tokio::io::AsyncReadExt;
+
+use super::identities::issue;
+use super::{ADMIN, ROOT, Site, TLS, wait};
+use crate::command::Serving;
+
+const PEER: &str = "--peer-tls-cert-file node.pem --peer-tls-key-file node-key.pem --peer-tls-ca-file ca.pem --bind-addr 127.0.0.1:0";
+
+fn nodes_address(serving: &Serving) -> &str {
+    serving.said.split_once("nodes     ").unwrap().1.split(',').next().unwrap()
+}
+
+#[test]
+fn rules_are_the_same_on_all_nodes_and_outlive_the_leader() {
+    let site = Site::new();
+    let start = |name: &str, join: Option<&Serving>| {
+        let join =
+            join.map(|other| format!("--start-join-addrs {}", nodes_address(other))).unwrap_or_default();
+        site.serve(name, &format!("{TLS} {PEER} --acl-policy-file {name}.csv {join}"))
+    };
+    let root = |serving: &Serving| format!("{ROOT} --server {}", serving.server);
+    let shop = |serving: &Serving| root(serving).replace("root", "shop");
+    for name in ["one", "two", "three"] {
+        site.write(&format!("{name}.csv"), &format!("{ADMIN}p, shop, default, produce"));
+    }
+    let one = start("one", None);
+    let (two, three) = (start("two", Some(&one)), start("three", Some(&one)));
+    let is_whole =
+        || crate::command::text(&site.run(&format!("cluster status --json {}", root(&two))).stdout);
+    wait("three copies", || {
+        Some(is_whole()).is_some_and(|said| said.contains("may_fail") && !said.contains("\"may_fail\":0"))
+    });
+    site.ok(&format!("produce default {}", shop(&three)));
+    site.ok(&format!("acl add shop default consume {}", root(&three)));
+    site.write("two.csv", ADMIN);
+    for node in [&one, &two, &three] {
+        wait("the new policy", || !site.ok(&format!("acl list {}", root(node))).contains("produce"));
+    }
+    site.fails(&format!("acl remove root * admin {}", root(&one)), "is of the policy file");
+    site.ok(&format!("user add last {}", root(&one)));
+    drop(one);
+    site.wait_for_event(&root(&two), &json!({"event": "user.add", "user": "last", "principal": "root"}));
+    site.wait_for_event(&root(&two), &json!({"event": "member.add", "name": "three"}));
+    site.wait_for_event(
+        &root(&two),
+        &json!({"event": "acl.policy", "removed": ["p, shop, topic:default, produce"]}),
+    );
+
+    // Its old file does not come back with it.
+    let one = start("one", Some(&two));
+    wait("its return", || site.works(&format!("acl list {}", root(&one))));
+    for node in [&one, &two, &three] {
+        site.fails(&format!("produce default {}", shop(node)), "TOPIC_AUTHORIZATION_FAILED");
+        assert_eq!(site.ok(&format!("consume default {}", shop(node))), "a line\n");
+    }
+    drop((one, two, three));
+    // Whatever its flags are, a node that may have missed a rule lets nobody in.
+    let alone = site.serve("three", "");
+    site.fails(&format!("topic list --server {}", alone.server), "does not know yet who may do what");
+    site.fails(&format!("consume default --server {}", alone.server), "closed");
+}
+
+#[tokio::test]
+async fn only_a_servers_certificate_of_the_ca_opens_the_port_for_nodes() {
+    let site = Site::new();
+    let one = site.serve("one", PEER);
+    let address = nodes_address(&one);
+    issue(&site, "aimless", Some("node"), (2001, 2202));
+    let pem = |name: String| Pem { bytes: site.read(&name).into_bytes(), name };
+    for shown in [None, Some("root"), Some("aimless"), Some("other/node")] {
+        let own = shown.map(|name| (pem(format!("{name}.pem")), pem(format!("{name}-key.pem"))));
+        let tls =
+            ClientTls::new(&pem("ca.pem".into()), own.as_ref().map(|(certificate, key)| (certificate, key)))
+                .unwrap();
+        let socket = tokio::net::TcpStream::connect(address).await.unwrap();
+        let refused = tls.connect(address, socket).await.unwrap().read_u8().await.unwrap_err();
+        assert!(refused.to_string().contains("alert"), "{shown:?}: {refused}");
+    }
+    let mut plain = site.server("two", &format!("--start-join-addrs {address}")).spawn().unwrap();
+    site.wait_for_log("two", "it speaks TLS, and this node does not");
+    plain.kill().unwrap();
+    plain.wait().unwrap();
+}

@@ -1,0 +1,261 @@
+//! Each request of Kafka and each path of HTTP is allowed by the rules that it needs, and denied without any one of them.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use bytes::{Bytes, BytesMut};
+use kafka_protocol::messages::*;
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
+use proglog::access::Policy;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::running::Running;
+
+/// A message with these fields.
+macro_rules! with {
+    ($type:ty $(, $field:ident: $value:expr)*) => {{
+        #[allow(unused_mut)]
+        let mut message = <$type>::default();
+        $(message.$field = $value;)*
+        message
+    }};
+}
+
+fn name<T: From<StrBytes>>(name: &'static str) -> T {
+    StrBytes::from_static_str(name).into()
+}
+
+async fn connect(running: &Running) -> TcpStream {
+    TcpStream::connect(running.address()).await.unwrap()
+}
+
+/// `None` if the server closes the connection.
+async fn exchange(stream: &mut TcpStream, frame: &[u8]) -> Option<Bytes> {
+    stream.write_all(&[&(frame.len() as u32).to_be_bytes(), frame].concat()).await.ok()?;
+    let mut answer = vec![0; stream.read_u32().await.ok()? as usize];
+    stream.read_exact(&mut answer).await.ok()?;
+    Some(answer.into())
+}
+
+async fn ask<R: Request>(stream: &mut TcpStream, version: i16, request: &R) -> Option<R::Response> {
+    let mut frame = BytesMut::new();
+    let header = with!(RequestHeader, request_api_key: R::KEY, request_api_version: version);
+    header.encode(&mut frame, R::header_version(version)).unwrap();
+    request.encode(&mut frame, version).unwrap();
+    let mut answer = exchange(stream, &frame).await?;
+    ResponseHeader::decode(&mut answer, R::Response::header_version(version)).unwrap();
+    Some(R::Response::decode(&mut answer, version).unwrap())
+}
+
+async fn http(running: &Running, line: &str, body: &str) -> String {
+    let (mut stream, mut answer) = (connect(running).await, String::new());
+    let head = "Host: x\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length";
+    stream
+        .write_all(format!("{line} HTTP/1.1\r\n{head}: {}\r\n\r\n{body}", body.len()).as_bytes())
+        .await
+        .unwrap();
+    stream.read_to_string(&mut answer).await.unwrap();
+    answer
+}
+
+async fn set_rules(running: &Running, rules: &[&str]) {
+    let lines: String = rules.iter().map(|rule| format!("p, anonymous, {rule}\n")).collect();
+    running.node.set_policy(Policy::parse(&format!("p, root, *, admin\n{lines}")).unwrap()).await.unwrap();
+}
+
+/// Asks without each of the rules that are needed, and then with only these.
+async fn check(
+    running: &Running,
+    needed: &[&str],
+    ask: impl AsyncFn() -> String,
+    is_denied: impl Fn(&str) -> bool,
+) {
+    for missing in needed {
+        match *missing {
+            "cluster, admin" => set_rules(running, &["topic:*, admin", "cluster, alter"]).await,
+            _ => set_rules(running, &["*, admin", &format!("{missing}, deny")]).await,
+        }
+        let answer = ask().await;
+        assert!(is_denied(&answer), "without {missing}: {answer}");
+    }
+    set_rules(running, needed).await;
+    let answer = ask().await;
+    assert!(!is_denied(&answer), "with {needed:?}: {answer}");
+}
+
+async fn check_kafka<R: Request<Response: Debug>>(
+    running: &Running,
+    needed: &[&str],
+    version: i16,
+    request: R,
+) -> i16 {
+    let asked = async || format!("{:?}", ask(&mut connect(running).await, version, &request).await.unwrap());
+    let is_denied = |answer: &str| (29..=31).any(|code| answer.contains(&format!("error_code: {code}")));
+    check(running, needed, asked, is_denied).await;
+    R::KEY
+}
+
+#[tokio::test]
+async fn each_request_of_kafka_needs_its_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    let mut checked = BTreeSet::new();
+    macro_rules! needs {
+        ($needed:expr, $version:expr, $($request:tt)*) => {
+            checked.insert(Box::pin(check_kafka(&running, &$needed, $version, with!($($request)*))).await);
+        };
+    }
+    macro_rules! one {
+        () => { vec![Default::default()] };
+        ($($message:tt)*) => { vec![with!($($message)*)] };
+    }
+    needs!(["t, create"], 5, CreateTopicsRequest, topics: one!(create_topics_request::CreatableTopic, name: name("t"), num_partitions: 1, replication_factor: 1));
+    needs!(["t, describe"], 12, MetadataRequest, topics: Some(one!(metadata_request::MetadataRequestTopic, name: Some(name("t")))));
+    let all = with!(MetadataRequest, topics: None);
+    let seen = ask(&mut connect(&running).await, 12, &all).await.unwrap().topics;
+    assert_eq!(seen.len(), 1, "others are not listed");
+    let id = seen[0].topic_id;
+    needs!(["t, describe"], 12, MetadataRequest, topics: Some(one!(metadata_request::MetadataRequestTopic, name: None, topic_id: id)));
+    needs!(["new, create"], 12, MetadataRequest, topics: Some(one!(metadata_request::MetadataRequestTopic, name: Some(name("new")))));
+    needs!(["t, produce"], 3, ProduceRequest, acks: 1, topic_data: one!(produce_request::TopicProduceData, name: name("t"), partition_data: one!()));
+    needs!(["t, consume"], 4, FetchRequest, topics: one!(fetch_request::FetchTopic, topic: name("t"), partitions: one!()));
+    needs!(["t, consume"], 13, FetchRequest, topics: one!(fetch_request::FetchTopic, topic_id: id, partitions: one!()));
+    needs!(["t, describe"], 2, ListOffsetsRequest, topics: one!(list_offsets_request::ListOffsetsTopic, name: name("t"), partitions: one!()));
+    needs!(["t, describe"], 3, OffsetForLeaderEpochRequest, topics: one!(offset_for_leader_epoch_request::OffsetForLeaderTopic, topic: name("t"), partitions: one!()));
+    needs!(["t, describe"], 2, DescribeConfigsRequest, resources: one!(describe_configs_request::DescribeConfigsResource, resource_type: 2, resource_name: name("t")));
+    needs!(["t, alter"], 1, AlterConfigsRequest, resources: one!(alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: name("t")));
+    needs!(["t, alter"], 1, IncrementalAlterConfigsRequest, resources: one!(incremental_alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: name("t")));
+    needs!(["t, alter"], 1, CreatePartitionsRequest, topics: one!(create_partitions_request::CreatePartitionsTopic, name: name("t"), count: 2));
+    needs!(["t, delete"], 1, DeleteRecordsRequest, topics: one!(delete_records_request::DeleteRecordsTopic, name: name("t"), partitions: one!()));
+    needs!(["group:g, consume"], 4, JoinGroupRequest, group_id: name("g"));
+    needs!(["group:g, consume"], 2, SyncGroupRequest, group_id: name("g"));
+    needs!(["group:g, consume"], 2, HeartbeatRequest, group_id: name("g"));
+    needs!(["group:g, consume"], 2, LeaveGroupRequest, group_id: name("g"));
+    let offset =
+        one!(offset_commit_request::OffsetCommitRequestPartition, committed_metadata: Some(name("private")));
+    needs!(["group:g, consume", "t, consume"], 5, OffsetCommitRequest, group_id: name("g"), topics: one!(offset_commit_request::OffsetCommitRequestTopic, name: name("t"), partitions: offset));
+    needs!(["group:g, describe"], 8, OffsetFetchRequest, groups: one!(offset_fetch_request::OffsetFetchRequestGroup, group_id: name("g")));
+    for topics in [
+        None,
+        Some(one!(offset_fetch_request::OffsetFetchRequestTopic, name: name("t"), partition_indexes: one!())),
+    ] {
+        let request = with!(OffsetFetchRequest, group_id: name("g"), topics: topics);
+        let asked = async || format!("{:?}", ask(&mut connect(&running).await, 5, &request).await);
+        check(&running, &["group:g, describe", "t, describe"], asked, |answer| !answer.contains("private"))
+            .await;
+    }
+    let asked =
+        async || format!("{:?}", ask(&mut connect(&running).await, 2, &with!(ListGroupsRequest)).await);
+    check(&running, &["group:g, describe"], asked, |answer| answer.contains("groups: []")).await;
+    let asked = async || http(&running, "GET /v1/groups", "").await;
+    check(&running, &["group:g, describe"], asked, |answer| answer.contains("[]")).await;
+    needs!(["group:g, describe"], 2, DescribeGroupsRequest, groups: vec![name("g")]);
+    needs!(["group:g, delete", "t, consume"], 0, OffsetDeleteRequest, group_id: name("g"), topics: one!(offset_delete_request::OffsetDeleteRequestTopic, name: name("t"), partitions: one!()));
+    needs!(["group:g, delete"], 1, DeleteGroupsRequest, groups_names: vec![name("g")]);
+    needs!(["t, delete"], 3, DeleteTopicsRequest, topic_names: vec![name("t")]);
+    needs!(["cluster, describe"], 3, DescribeLogDirsRequest);
+    needs!(["cluster, admin"], 2, DescribeAclsRequest);
+    needs!(["cluster, admin"], 2, CreateAclsRequest, creations: one!());
+    needs!(["cluster, admin"], 2, DeleteAclsRequest, filters: one!());
+
+    // A new kind of request must be checked above, or named here.
+    use ApiKey::*;
+    let others = [
+        ApiVersions,
+        SaslHandshake,
+        SaslAuthenticate,
+        FindCoordinator,
+        DescribeCluster,
+        InitProducerId,
+        ListGroups,
+    ];
+    checked.extend(others.map(|key| key as i16));
+    let known = ask(&mut connect(&running).await, 0, &with!(ApiVersionsRequest)).await.unwrap().api_keys;
+    assert_eq!(checked, known.iter().map(|api| api.api_key).collect());
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn each_path_of_http_needs_its_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    let offsets = r#"{"offsets": [{"topic": "t", "partition": 0, "offset": 0, "lag": 0}]}"#;
+    let paths: &[(&str, &str, &[&str])] = &[
+        ("POST /v1/topics", r#"{"name": "t", "partitions": 1}"#, &["t, create"]),
+        ("GET /v1/topics/%74", "", &["t, describe"]),
+        ("HEAD /v1/topics/t", "", &["t, describe"]),
+        ("GET /v1/topics/t/explain?offset=0", "", &["t, describe"]),
+        ("PATCH /v1/topics/t", "{}", &["t, alter"]),
+        ("POST /v1/topics/t/trim", "{}", &["t, delete"]),
+        ("PATCH /v1/groups/a%2Fb", offsets, &["group:a/b, consume", "t, consume"]),
+        ("GET /v1/groups/g", "", &["group:g, describe"]),
+        ("DELETE /v1/groups/g", "", &["group:g, delete"]),
+        ("DELETE /v1/topics/t", "", &["t, delete"]),
+        ("GET /metrics", "", &["cluster, describe"]),
+        ("GET /v1/cluster", "", &["cluster, describe"]),
+        ("GET /v1/cluster/partitions", "", &["cluster, describe"]),
+        ("POST /v1/cluster/rebalance", "", &["cluster, alter"]),
+        ("POST /v1/cluster/remove", "{}", &["cluster, alter"]),
+        ("GET /v1/users?ns=a", "", &["cluster, admin"]),
+        ("POST /v1/users", "{}", &["cluster, admin"]),
+        ("DELETE /v1/users/u", "", &["cluster, admin"]),
+        ("GET /v1/acls", "", &["cluster, admin"]),
+        ("PATCH /v1/acls", "{}", &["cluster, admin"]),
+        ("GET /store?ns=a", "", &["cluster, admin"]),
+        ("GET /blob?ns=a&%6Es=%62", "", &["namespace:a, consume", "namespace:b, consume"]),
+    ];
+    for (line, body, needed) in paths {
+        let asked = async || format!("{line}: {}", http(&running, line, body).await);
+        check(&running, needed, asked, |answer| answer.contains("HTTP/1.1 403")).await;
+    }
+    set_rules(&running, &[]).await;
+    for (line, body, _) in paths {
+        assert!(http(&running, line, body).await.starts_with("HTTP/1.1 401"), "{line}");
+    }
+    for line in ["GET /healthz", "GET /readyz"] {
+        assert!(http(&running, line, "").await.starts_with("HTTP/1.1 200"), "{line}");
+    }
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn a_stranger_gets_no_further_than_logging_in() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    let added = http(&running, "POST /v1/users", r#"{"name": "root"}"#).await;
+    let token = added.split_once(r#""token":""#).unwrap().1.split('"').next().unwrap();
+    http(&running, "POST /v1/users", r#"{"name": "root", "password": "horse"}"#).await;
+    set_rules(&running, &[]).await;
+    let choose = async |version, mechanism| {
+        let mut stream = connect(&running).await;
+        let chosen =
+            ask(&mut stream, version, &with!(SaslHandshakeRequest, mechanism: name(mechanism))).await;
+        (stream, chosen.unwrap().error_code)
+    };
+    let is_in = async |stream: &mut TcpStream| ask(stream, 0, &with!(DescribeClusterRequest)).await.is_some();
+    let said = |text: String| with!(SaslAuthenticateRequest, auth_bytes: text.into());
+    let bearer = |token: &str| format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}");
+
+    assert!(!is_in(&mut connect(&running).await).await);
+    assert_eq!(choose(1, "PLAIN").await.1, 33, "not without TLS");
+    let large = with!(MetadataRequest, topics: Some(vec![Default::default(); 10_000]));
+    assert!(ask(&mut connect(&running).await, 1, &large).await.is_none());
+
+    let (mut stream, _) = choose(1, "OAUTHBEARER").await;
+    assert_eq!(ask(&mut stream, 1, &said(bearer("root.guess"))).await.unwrap().error_code, 58);
+    assert!(ask(&mut stream, 1, &said(bearer(token))).await.is_none(), "one guess for each connection");
+    let (mut stream, _) = choose(0, "OAUTHBEARER").await;
+    exchange(&mut stream, bearer(token).as_bytes()).await.unwrap();
+    assert!(is_in(&mut stream).await);
+
+    let mut salts = Vec::new();
+    for user in ["root", "nobody", "nobody", "another"] {
+        let (mut stream, _) = choose(1, "SCRAM-SHA-512").await;
+        let challenge = ask(&mut stream, 1, &said(format!("n,,n={user},r=x"))).await.unwrap().auth_bytes;
+        salts.push(String::from_utf8_lossy(&challenge).split_once(",s=").unwrap().1.to_string());
+        assert!(!is_in(&mut stream).await, "half of it is not enough");
+    }
+    assert!(salts[0].len() == salts[1].len() && salts[1] == salts[2] && salts[2] != salts[3], "{salts:?}");
+    running.stop().await;
+}
