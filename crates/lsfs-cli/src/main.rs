@@ -43,6 +43,9 @@ pub(crate) struct Cli {
     /// What to log on standard error, as in RUST_LOG: `info`, `lsfs=debug`. Without it and RUST_LOG: warnings.
     #[arg(long, global = true, value_name = "FILTER", value_parser = log::parse_filter)]
     log: Option<String>,
+    /// The form of the log: lines of text, or one JSON object a line.
+    #[arg(long, global = true, env = "LSFS_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
+    log_format: log::Format,
     #[command(subcommand)]
     command: Command,
 }
@@ -96,7 +99,7 @@ const LSFS: proglog::cli::Program = proglog::cli::Program {
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let of_server = matches!(cli.command, Command::Up(_)).then_some(proglog::cli::SERVER_LOG);
-    log::install(cli.log.as_deref(), of_server);
+    let _logging = log::install(cli.log_format, cli.log.as_deref(), of_server);
     exit::report(match cli.command {
         Command::Up(args) => return proglog::cli::run_as(LSFS, proglog::cli::Command::Serve(args)),
         Command::Produce(args) => return proglog::cli::run_as(LSFS, proglog::cli::Command::Produce(args)),

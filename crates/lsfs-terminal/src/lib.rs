@@ -15,3 +15,5 @@ pub mod progress;
 pub mod size;
 pub mod stop;
 pub mod summary;
+#[cfg(feature = "opentelemetry")]
+mod traces;

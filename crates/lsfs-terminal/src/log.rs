@@ -1,10 +1,33 @@
 //! Logging of the engine's state changes, on standard error.
 
-use std::io::{self, IsTerminal};
+use std::fmt;
+use std::io::{self, IsTerminal, Write};
 
 use tracing::Level;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{EnvFilter, filter_fn};
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FormatFields, layer};
 use tracing_subscriber::prelude::*;
+
+#[cfg(feature = "opentelemetry")]
+use crate::traces::Export;
+
+/// What a line of the log looks like.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+#[allow(missing_docs, reason = "their texts would be in the help of every subcommand")]
+pub enum Format {
+    Text,
+    Json,
+}
+
+/// Traces are exported until it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct Logging {
+    #[cfg(feature = "opentelemetry")]
+    _export: Option<Export>,
+}
 
 /// Checks a filter given on the command line.
 pub fn parse_filter(text: &str) -> Result<String, String> {
@@ -18,21 +41,70 @@ pub fn parse_filter(text: &str) -> Result<String, String> {
 ///
 /// Errors are not among the warnings: the engine returns each one too, and it then ends the command with a message. A server
 /// has a usual filter, since it goes on.
-pub fn install(filter: Option<&str>, usual: Option<&str>) {
+pub fn install(format: Format, filter: Option<&str>, usual: Option<&str>) -> Logging {
     let from_environment =
         std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|text| EnvFilter::try_new(text).is_ok());
     let asked = filter.map(str::to_string).or(from_environment).or_else(|| usual.map(str::to_string));
     // It says a page at each step: who wants that names it.
     let asked = asked.map(|text| if text.contains("openraft") { text } else { text + ",openraft=off" });
     let asked = asked.map(EnvFilter::new);
-    let layer =
-        tracing_subscriber::fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
-    match asked {
-        Some(asked) => tracing_subscriber::registry().with(layer.with_filter(asked)).init(),
-        None => {
-            let warnings = filter_fn(|event| *event.level() == Level::WARN);
-            let layer = layer.without_time().with_target(false).with_filter(warnings);
-            tracing_subscriber::registry().with(layer).init();
+    let warnings = filter_fn(|event| *event.level() == Level::WARN);
+    let text =
+        layer().fmt_fields(EscapedFields).with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
+    let json = layer().json().flatten_event(true).with_current_span(false).with_writer(|| EscapedLines);
+    let registry = tracing_subscriber::registry().with(match (format, asked) {
+        (Format::Text, Some(asked)) => text.with_filter(asked).boxed(),
+        (Format::Text, None) => text.without_time().with_target(false).with_filter(warnings).boxed(),
+        (Format::Json, Some(asked)) => json.with_filter(asked).boxed(),
+        (Format::Json, None) => json.with_filter(warnings).boxed(),
+    });
+    #[cfg(feature = "opentelemetry")]
+    {
+        let export = Export::start();
+        registry.with(export.iter().flatten().next().map(Export::layer)).init();
+        let export = export.inspect_err(|error| tracing::warn!(%error, "no traces are sent"));
+        Logging { _export: export.ok().flatten() }
+    }
+    #[cfg(not(feature = "opentelemetry"))]
+    {
+        registry.init();
+        Logging {}
+    }
+}
+
+/// Control characters as JSON writes them. Text of a client could else forge a line, or steer a terminal.
+fn escaped(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter.is_control() {
+            true => escaped += &format!("\\u{:04x}", u32::from(letter)),
+            false => escaped.push(letter),
         }
+    }
+    escaped
+}
+
+/// Escapes messages and values, and leaves the colours around them alone.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escaped(&text))
+    }
+}
+
+/// Standard error for whole lines of JSON, which by itself escapes only the first 32 control characters.
+struct EscapedLines;
+
+impl Write for EscapedLines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let text = escaped(String::from_utf8_lossy(line).trim_end()) + "\n";
+        io::stderr().write_all(text.as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
     }
 }

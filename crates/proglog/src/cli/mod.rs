@@ -68,6 +68,9 @@ struct Cli {
     /// What to log on standard error, as in RUST_LOG: `info`, `proglog=debug`. Without it and RUST_LOG: warnings
     #[arg(long, global = true, value_name = "FILTER", value_parser = lsfs_terminal::log::parse_filter)]
     log: Option<String>,
+    /// The form of the log: lines of text, or one JSON object a line
+    #[arg(long, global = true, env = "PROGLOG_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
+    log_format: lsfs_terminal::log::Format,
     #[command(subcommand)]
     command: Command,
 }
@@ -125,7 +128,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => error.exit(),
     };
     let is_server = matches!(cli.command, Command::Serve(_));
-    lsfs_terminal::log::install(cli.log.as_deref(), is_server.then_some(SERVER_LOG));
+    let _logging =
+        lsfs_terminal::log::install(cli.log_format, cli.log.as_deref(), is_server.then_some(SERVER_LOG));
     run_as(PROGLOG, cli.command)
 }
 

@@ -388,7 +388,7 @@ fn clusters_keep_what_they_have_acknowledged() {
     let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 40), budget("PROGLOG_SIM_SEED", 1));
     if seeds == 1 {
         if let Ok(filter) = std::env::var("PROGLOG_SIM_LOG") {
-            lsfs_terminal::log::install(Some(&filter), None);
+            let _logging = lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, Some(&filter), None);
         }
         return eprintln!("run {:x}", run(first));
     }

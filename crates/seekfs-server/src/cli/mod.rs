@@ -128,7 +128,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     let parsed = command.try_get_matches_from(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = parsed.unwrap_or_else(|error| error.exit());
-    lsfs_terminal::log::install(cli.log.as_deref(), Some("warn"));
+    let _logging =
+        lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, cli.log.as_deref(), Some("warn"));
     lsfs_terminal::exit::report("seekfs", run_command(&cli.settings, cli.command), exit::code_of)
 }
 
