@@ -129,7 +129,7 @@ fn describe(group: &GroupInfo) -> String {
     let members = group
         .members
         .iter()
-        .map(|member| (in_line(&member.id), in_line(&member.host), member.partitions.join(" ")))
+        .map(|member| (in_line(&member.id), in_line(&member.host), in_line(&member.partitions.join(" "))))
         .map(|(id, host, partitions)| format!("  {id} at {host}: {partitions}\n"));
     let rows: Vec<Vec<String>> = group
         .offsets
