@@ -228,6 +228,119 @@ pub struct ApiError {
     pub error: String,
 }
 
+/// `GET /v1/metrics`. Counters begin at 0 when a node starts: a rate is the difference of two answers, node by node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ClusterFigures {
+    /// The longest duration of each bucket of a [`Histogram`]. Its last bucket has no bound.
+    pub bounds_ms: Vec<f64>,
+    /// The nodes that have answered.
+    pub nodes: Vec<NodeFigures>,
+    /// The names of the others.
+    pub silent: Vec<String>,
+}
+
+/// What one node has and has done.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeFigures {
+    /// Its number.
+    pub id: u64,
+    /// Its name.
+    pub name: String,
+    /// Its clock, in milliseconds since 1970.
+    pub time_ms: i64,
+    /// Open connections of clients.
+    pub connections: u64,
+    /// Elections that it has won.
+    pub elections: u64,
+    /// Logs that have failed or could not be opened.
+    pub stopped_logs: u64,
+    /// By door: `kafka`, `grpc` and `http`.
+    pub doors: BTreeMap<String, DoorFigures>,
+    /// From handing entries to a log until they are on its disk.
+    pub sync: Histogram,
+    /// From handing a batch to its log until a quorum has it on its disks.
+    pub commit: Histogram,
+    /// From the timestamp of a record until it is read.
+    pub end_to_end: Histogram,
+    /// Its partitions, by topic.
+    pub topics: BTreeMap<String, LogFigures>,
+    /// Entries that other nodes lack of the partitions that it leads, by node.
+    pub replica_lags: BTreeMap<String, u64>,
+    /// Unread records of the partitions that it leads, for the consumer groups that have most.
+    pub group_lags: BTreeMap<String, u64>,
+}
+
+/// What has gone through a door.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct DoorFigures {
+    /// Bytes of requests.
+    pub received_bytes: u64,
+    /// Bytes of answers.
+    pub sent_bytes: u64,
+    /// How long requests took, by kind: `produce`, `consume` and `other`.
+    pub requests: BTreeMap<String, Histogram>,
+}
+
+/// How long something took, each time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Histogram {
+    /// How often it fell into each bucket.
+    pub counts: Vec<u64>,
+    /// All durations together.
+    pub sum_ms: f64,
+}
+
+/// Sums over partitions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LogFigures {
+    /// How many are open on the node.
+    pub partitions: u64,
+    /// Those that it leads.
+    pub led: u64,
+    /// Those of which it knows no leader.
+    pub leaderless: u64,
+    /// Those that it leads, and of which a copy is away or lags far.
+    pub under_replicated: u64,
+    /// What their logs take on its disk.
+    pub stored_bytes: u64,
+    /// Their segment files.
+    pub segments: u64,
+    /// The places in them where a search can begin.
+    pub places: u64,
+    /// Records that were appended while it led.
+    pub produced_records: u64,
+    /// Bytes of their batches.
+    pub produced_bytes: u64,
+    /// Bytes of batches that it has read for consumers.
+    pub consumed_bytes: u64,
+}
+
+impl LogFigures {
+    pub(crate) fn add(&mut self, other: &LogFigures) {
+        self.partitions += other.partitions;
+        self.led += other.led;
+        self.leaderless += other.leaderless;
+        self.under_replicated += other.under_replicated;
+        self.stored_bytes += other.stored_bytes;
+        self.segments += other.segments;
+        self.places += other.places;
+        self.produced_records += other.produced_records;
+        self.produced_bytes += other.produced_bytes;
+        self.consumed_bytes += other.consumed_bytes;
+    }
+}
+
+impl NodeFigures {
+    /// The sums over all its partitions.
+    pub fn logs(&self) -> LogFigures {
+        let mut sum = LogFigures::default();
+        self.topics.values().for_each(|topic| sum.add(topic));
+        sum
+    }
+}
+
 /// `GET /v1/cluster/partitions`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterPartitions {

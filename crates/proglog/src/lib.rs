@@ -8,6 +8,7 @@
 //! - [`node`] is what a server holds open: the [`partition`]s of its topics and the [`meta`] log, each a replicated log
 //!   ([`raft`]). [`doors`] are the ways in: Kafka's protocol, gRPC and HTTP, all on one port.
 //! - [`cluster`] is how nodes talk to each other: connections, frames, questions and answers.
+//! - [`metrics`] is what a node counts while it works.
 //! - [`cli`] is the command `proglog`.
 //!
 //! The design and its reasons are in `docs/design/0014-proglog.md` and `0016-cluster.md`, the bytes on disk in `docs/format.md`.
@@ -28,6 +29,8 @@ pub mod doors;
 mod groups;
 #[cfg(feature = "server")]
 pub mod meta;
+#[cfg(feature = "server")]
+pub mod metrics;
 #[cfg(feature = "server")]
 mod nearest;
 #[cfg(feature = "server")]

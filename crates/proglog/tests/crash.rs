@@ -37,7 +37,8 @@ async fn open(disk: &SimDisk) -> Result<Partition, GroupError> {
     let stream =
         StreamOptions { segment_bytes: 64 << 10, in_flight_bytes: 32 << 10, ..StreamOptions::default() };
     let env = Env { disk: Arc::new(disk.clone()), ..Env::default() };
-    Partition::open(DIR.as_ref(), GroupOptions { env, node_id: 1, stream }, None).await
+    Partition::open(DIR.as_ref(), GroupOptions { env, node_id: 1, stream, metrics: Arc::default() }, None)
+        .await
 }
 
 /// The value of the record with this offset. All batches come from one producer, in order.
@@ -105,7 +106,8 @@ async fn a_partition_goes_on_from_a_snapshot_that_is_newer_than_its_checkpoint()
     let disk = SimDisk::new(1);
     let open = async |disk: &SimDisk| {
         let env = Env { disk: Arc::new(disk.clone()), ..Env::default() };
-        let options = GroupOptions { env, node_id: 1, stream: StreamOptions::default() };
+        let options =
+            GroupOptions { env, node_id: 1, stream: StreamOptions::default(), metrics: Arc::default() };
         Partition::open(DIR.as_ref(), options, None).await.unwrap()
     };
     let partition = open(&disk).await;

@@ -14,7 +14,12 @@ use proglog::raft::GroupOptions;
 use support::{batch, read_from, timed_batch};
 
 async fn open(dir: &Path) -> Partition {
-    let options = GroupOptions { env: Env::default(), node_id: 1, stream: StreamOptions::default() };
+    let options = GroupOptions {
+        env: Env::default(),
+        node_id: 1,
+        stream: StreamOptions::default(),
+        metrics: Arc::default(),
+    };
     Partition::open(dir, options, None).await.unwrap()
 }
 

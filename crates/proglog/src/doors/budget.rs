@@ -62,6 +62,17 @@ impl Budget {
         }
     }
 
+    /// The name of each part, the bytes that are taken of it, and all its bytes.
+    pub(crate) fn parts(&self) -> [(&'static str, usize, usize); 4] {
+        let parts = [
+            ("requests", &self.requests),
+            ("large_requests", &self.large_requests),
+            ("answers", &self.answers),
+            ("streams", &self.streams),
+        ];
+        parts.map(|(name, part)| (name, part.bytes - part.free.available_permits(), part.bytes))
+    }
+
     /// Waits until there is room for the first bytes of a request.
     pub(crate) async fn take_request(&self, bytes: usize) -> Taken {
         let permit = self.requests.take(bytes).await;

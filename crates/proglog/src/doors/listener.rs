@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{Request, StatusCode, header};
 use hyper::body::Incoming;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
@@ -20,7 +20,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::kafka::{Context, connection};
-use super::{Budget, grpc, http};
+use super::{Budget, grpc, http, metrics};
+use crate::metrics::Metrics;
 use crate::node::Node;
 
 /// A connection that never says anything is closed after this time: it may keep others out.
@@ -94,7 +95,8 @@ impl Server {
         let mut threads = Vec::new();
         for thread in context.node.threads().all() {
             let grpc = grpc::routes(Arc::clone(&shared), thread).await;
-            let own = http::routes(Arc::clone(&shared)).merge(grpc);
+            let own =
+                http::routes(Arc::clone(&shared)).merge(metrics::routes(Arc::clone(&shared))).merge(grpc);
             let routes = own.merge(options.routes.clone()).fallback(unknown);
             threads.push((thread.clone(), Doors { context: context.clone(), routes, tells_own_address }));
         }
@@ -129,7 +131,9 @@ struct Doors {
 
 async fn accept(listener: TcpListener, threads: Vec<(Handle, Doors)>, mut stop: watch::Receiver<bool>) {
     let (mut connections, mut next) = (JoinSet::new(), 0);
+    let metrics = Arc::clone(threads[0].1.context.node.metrics());
     loop {
+        metrics.connections.set(connections.len() as i64);
         let most = threads.first().map_or(0, |(_, doors)| doors.context.node.connections_max());
         let accepted = tokio::select! {
             accepted = listener.accept(), if connections.len() < most => accepted,
@@ -149,6 +153,7 @@ async fn accept(listener: TcpListener, threads: Vec<(Handle, Doors)>, mut stop: 
                 connections.spawn_on(served, thread);
             }
             Err(error) => {
+                metrics.refused.busy.inc();
                 tracing::warn!(%error, "no connection can be taken");
                 tokio::time::sleep(ACCEPT_AGAIN_AFTER).await;
             }
@@ -169,6 +174,10 @@ async fn serve(doors: Doors, stream: TcpStream, peer: SocketAddr, mut stop: watc
         peeked = timeout(SILENT_MAX, stream.peek(&mut first)) => peeked,
         () = stopping(&mut stop) => return,
     };
+    let metrics = doors.context.node.metrics();
+    if peeked.is_err() {
+        metrics.refused.slow.inc();
+    }
     let Ok(Ok(1)) = peeked else { return };
     // Where a client has reached it, it reaches it again.
     let address = match stream.local_addr() {
@@ -178,7 +187,7 @@ async fn serve(doors: Doors, stream: TcpStream, peer: SocketAddr, mut stop: watc
     match first[0] {
         TLS => tracing::debug!(%peer, "a client wants TLS, which this server does not have"),
         first if first.is_ascii_alphabetic() => {
-            serve_http(doors.routes, ToldAddress::of(&address), stream, peer, stop).await;
+            serve_http(doors.routes, metrics, ToldAddress::of(&address), stream, peer, stop).await;
         }
         _ => {
             let context = Context { peer, address, ..doors.context };
@@ -203,6 +212,7 @@ impl ToldAddress {
 /// Serves HTTP/1 and HTTP/2, and so gRPC.
 async fn serve_http(
     routes: Router,
+    metrics: &Arc<Metrics>,
     address: ToldAddress,
     stream: TcpStream,
     peer: SocketAddr,
@@ -213,7 +223,7 @@ async fn serve_http(
     let service = service_fn(|mut request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(address.clone());
-        routes.call(request)
+        metrics::measure(metrics, peer, &routes, request)
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME);
@@ -231,6 +241,7 @@ async fn serve_http(
         if has_asked.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
+        metrics.refused.slow.inc();
     };
     let served = tokio::select! {
         served = connection.as_mut() => served,
@@ -241,6 +252,9 @@ async fn serve_http(
         }
     };
     if let Err(error) = served {
+        if error.downcast_ref().is_some_and(hyper::Error::is_parse) {
+            metrics.refused.invalid.inc();
+        }
         tracing::debug!(%peer, %error, "a connection was ended");
     }
 }

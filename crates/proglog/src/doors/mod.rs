@@ -11,6 +11,7 @@ pub(crate) mod grpc;
 mod http;
 mod kafka;
 mod listener;
+mod metrics;
 mod receive;
 
 pub use listener::{Server, ServerOptions};

@@ -8,6 +8,7 @@
 //! space back.
 
 mod alarms;
+mod figures;
 mod files;
 mod identity;
 mod joining;
@@ -33,6 +34,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub(crate) use figures::PartitionFigures;
 pub use files::{NodeFiles, files_of, is_node};
 pub use identity::{Identity, leave_old_cluster};
 pub use leading::META_VOTERS;
@@ -47,6 +49,7 @@ use crate::meta::{
     ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaAnswer, MetaCommand, MetaError, MetaLog, MetaState,
     PRODUCER_IDS_IN_BLOCK, TimestampType, Topic,
 };
+use crate::metrics::Metrics;
 use crate::partition::{Partition, ProduceError, Producing};
 use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication, WriteError};
 use crate::threads::{Threads, blocking};
@@ -257,6 +260,7 @@ pub struct Node {
     /// Ids for idempotent producers that the meta log has given to this node.
     producer_ids: tokio::sync::Mutex<std::ops::Range<i64>>,
     room: Room,
+    metrics: Arc<Metrics>,
     /// [`MetaState::changes`] of the leader when this node started; `MAX` until it has heard that. Before it knows them, it makes no logs:
     /// they may have been begun, and lost here.
     changes_at_start: AtomicU64,
@@ -309,7 +313,9 @@ impl Node {
                 Identity::first(&env, name.as_deref())
             }
         };
+        let metrics = Arc::<Metrics>::default();
         let options = GroupOptions {
+            metrics: Arc::clone(&metrics),
             env: env.clone(),
             node_id: identity.id,
             stream: StreamOptions { segment_bytes: 16 << 20, ..StreamOptions::default() },
@@ -338,14 +344,21 @@ impl Node {
         // Only now: without a meta log, a node that has an identity has lost it.
         identity_file.save(&identity)?;
         let others = peers.clone().map(|peers| (peers, Arc::clone(&local_groups)));
-        let partitions =
-            Partitions::new(env.clone(), dir.join(TOPICS_DIR), identity.id, others, threads.clone());
+        let partitions = Partitions::new(
+            env.clone(),
+            dir.join(TOPICS_DIR),
+            identity.id,
+            others,
+            threads.clone(),
+            Arc::clone(&metrics),
+        );
         let partitions = Arc::new(partitions);
         partitions.remove_deleted(&meta.read(Clone::clone));
         let groups = Coordinator::new(Arc::clone(&meta), Arc::clone(&env.runtime));
         let is_alone = meta.group().is_alone();
         let node = Arc::new(Node {
             room,
+            metrics,
             env,
             dir,
             identity,

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::PartitionFault;
 use crate::cluster::Peers;
 use crate::meta::{MetaState, Topic};
+use crate::metrics::Metrics;
 use crate::partition::Partition;
 use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication};
 use crate::threads::{Threads, blocking};
@@ -61,6 +62,7 @@ pub(super) struct Partitions {
     /// The way to the other nodes, and from them. `None` for a node that is never in a cluster.
     cluster: Option<(Arc<Peers>, Arc<LocalGroups>)>,
     threads: Threads,
+    metrics: Arc<Metrics>,
     slots: Mutex<BTreeMap<(u32, u32), Slot>>,
     turns: Arc<Semaphore>,
     /// Changes when there are other slots. `false` once the node stops.
@@ -74,6 +76,7 @@ impl Partitions {
         node_id: u64,
         cluster: Option<(Arc<Peers>, Arc<LocalGroups>)>,
         threads: Threads,
+        metrics: Arc<Metrics>,
     ) -> Partitions {
         Partitions {
             env,
@@ -81,6 +84,7 @@ impl Partitions {
             node_id,
             cluster,
             threads,
+            metrics,
             slots: Mutex::default(),
             turns: Arc::new(Semaphore::new(AT_ONCE)),
             is_running: watch::Sender::new(true),
@@ -162,6 +166,12 @@ impl Partitions {
         self.slots().len()
     }
 
+    /// How many could not be opened, or have failed since.
+    pub(super) fn failed(&self) -> usize {
+        let opened: Vec<_> = self.slots().values().filter_map(|slot| slot.opened.borrow().clone()).collect();
+        opened.iter().filter(|opened| !opened.as_ref().is_ok_and(|open| open.fault().is_none())).count()
+    }
+
     fn open(&self, topic_dir: &Path, topic: &Topic, number: u32) -> Slot {
         let (sender, opened) = watch::channel(None);
         let (dir, turns) = (topic_dir.join(number.to_string()), Arc::clone(&self.turns));
@@ -170,7 +180,8 @@ impl Partitions {
             cache_bytes: CACHE_BYTES,
             ..StreamOptions::default()
         };
-        let options = GroupOptions { env: self.env.clone(), node_id: self.node_id, stream };
+        let metrics = Arc::clone(&self.metrics);
+        let options = GroupOptions { env: self.env.clone(), node_id: self.node_id, stream, metrics };
         let replication = self.cluster.as_ref().map(|(peers, local_groups)| {
             let nodes = topic.replicas[number as usize].clone();
             let has_others = nodes.iter().any(|node| *node != self.node_id);

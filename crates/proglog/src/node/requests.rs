@@ -31,6 +31,7 @@ pub(super) const REPORT: u8 = 38;
 pub(super) const EXPLAIN: u8 = 39;
 pub(super) const CHANGES: u8 = 40;
 pub(super) const MEMBERS: u8 = 41;
+pub(super) const FIGURES: u8 = 42;
 
 /// The most connections from other nodes.
 const CONNECTIONS_MAX: usize = 512;
@@ -158,7 +159,7 @@ fn json(answer: &impl Serialize) -> Option<Bytes> {
 
 impl Node {
     /// Answers a question. `None` if there is no answer now.
-    async fn answer(&self, question: Frame) -> Option<Bytes> {
+    async fn answer(self: &Arc<Self>, question: Frame) -> Option<Bytes> {
         let (kind, group, body) = (question.kind, question.group, question.into_body());
         match kind {
             JOIN => json(&self.take_in(serde_json::from_slice(&body).ok()?).await?),
@@ -186,6 +187,7 @@ impl Node {
             READ => self.read_for(partition_of(group)?, body).await,
             WAIT => self.wait_for_other(partition_of(group)?, body).await,
             REPORT => json(&self.reports()),
+            FIGURES => self.with_figures(|figures, _| json(&figures)).await,
             EXPLAIN => {
                 let offset = { body }.try_get_i64_le().ok()?;
                 json(&self.explain_here(partition_of(group)?, offset).await?)

@@ -37,6 +37,7 @@ use tokio::time::timeout;
 
 use crate::api::RecordPlace;
 use crate::batch::{Batch, BatchFault, BatchHeader, Compression};
+use crate::metrics::{Commit, PartitionMetrics, Traffic};
 use crate::raft::{Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing};
 use crate::threads::blocking;
 use fetch::{Position, READS, ReadEnds, SHORT_ENTRIES, Wanted, read_batches};
@@ -53,6 +54,7 @@ pub struct Partition {
     sequencer: Mutex<Option<Arc<OffsetSequencer>>>,
     /// Where the last reads ended.
     read_ends: Mutex<ReadEnds>,
+    metrics: Arc<PartitionMetrics>,
 }
 
 /// Why a batch got no offset.
@@ -165,6 +167,7 @@ pub(crate) async fn look_into<T: Send + 'static>(look: impl FnOnce() -> T + Send
 /// A batch on its way.
 pub struct Producing {
     writing: Writing<PartitionState>,
+    commit: Commit,
     append_time: Option<i64>,
     /// This node has begun to lead a moment ago: batches before this one may have been sent to it too early.
     is_new_leader: bool,
@@ -183,7 +186,10 @@ impl Producing {
     pub async fn offset(self) -> Result<i64, ProduceError> {
         let answer = self.writing.answer().await?;
         match Command::decode(&answer) {
-            Ok(Command::Batch(header)) => Ok(header.base_offset),
+            Ok(Command::Batch(header)) => {
+                self.commit.done(&header);
+                Ok(header.base_offset)
+            }
             Ok(Command::Control(Control::Repeated { base_offset })) => Ok(base_offset),
             // The producer sends them all again, in their order. Some begin anew after a gap, and write records twice.
             Ok(Command::Control(Control::Refused(Refusal::Gap { .. }))) if self.is_new_leader => {
@@ -207,13 +213,19 @@ impl Partition {
         options: GroupOptions,
         replication: Option<Replication>,
     ) -> Result<Partition, GroupError> {
+        let metrics = PartitionMetrics::new(Arc::clone(&options.metrics), options.env.clone());
         let group = Group::open(dir, options, replication).await?;
-        Ok(Partition { group, sequencer: Mutex::default(), read_ends: Mutex::default() })
+        Ok(Partition { group, sequencer: Mutex::default(), read_ends: Mutex::default(), metrics })
     }
 
     /// The replicated log.
     pub fn group(&self) -> &Group<PartitionState> {
         &self.group
+    }
+
+    /// What was appended and read here since it was opened.
+    pub(crate) fn traffic(&self) -> &Traffic {
+        &self.metrics.traffic
     }
 
     /// Appends a batch, and returns the offset of its first record. It is durable then, and can be read. A batch that
@@ -239,7 +251,9 @@ impl Partition {
         let sequencer = self.sequencer().await?;
         let term = sequencer.term();
         let is_new_leader = sequencer.is_new_leader();
-        Ok(Producing { writing: self.group.put(term, batch, sequencer).await?, append_time, is_new_leader })
+        let commit = self.metrics.commit(self.dir());
+        let writing = self.group.put(term, batch, sequencer).await?;
+        Ok(Producing { writing, commit, append_time, is_new_leader })
     }
 
     /// The sequencer of the present term. A new leader has one when the first entry of its term is applied.
@@ -485,6 +499,7 @@ impl Partition {
             // It was deleted meanwhile, and the log may have begun after it.
             return Err(FetchError::OutOfRange { offset, start, next: end.offset });
         }
+        self.metrics.consumed(&fetched.batches);
         Ok(fetched.batches)
     }
 

@@ -68,6 +68,11 @@ impl Places {
         Places(vec![Place { max_timestamp: i64::MIN, ..first }])
     }
 
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Where the log begins.
     pub fn first(&self) -> Place {
         self.0[0]

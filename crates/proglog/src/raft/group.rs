@@ -30,6 +30,7 @@ use super::network::{Network, write_at};
 use super::repair::{RepairError, begin_copy, do_without_lost, end_copy, is_doubtful, readmit, restore};
 use super::upkeep::Upkeep;
 use crate::cluster::Peers;
+use crate::metrics::Metrics;
 use crate::threads::blocking;
 
 /// Settings of a group.
@@ -41,6 +42,8 @@ pub struct GroupOptions {
     pub node_id: u64,
     /// Settings of the stream of entries.
     pub stream: StreamOptions,
+    /// Where it counts.
+    pub metrics: Arc<Metrics>,
 }
 
 /// How a group is replicated.
@@ -286,7 +289,7 @@ fn read_files<S: State + Default>(dir: &Path, options: &GroupOptions) -> Result<
 /// Whether the checkpoint in `dir` knows of entries that its log does not have.
 #[cfg(test)]
 pub(crate) fn is_checkpoint_ahead<S: State + Default>(dir: &Path, env: Env) -> bool {
-    let options = GroupOptions { env, node_id: 0, stream: StreamOptions::default() };
+    let options = GroupOptions { env, node_id: 0, stream: StreamOptions::default(), metrics: Arc::default() };
     read_files::<S>(dir, &options).is_ok_and(|opened| opened.has_lost_end)
 }
 
@@ -452,7 +455,8 @@ impl<S: State + Default> Group<S> {
             checkpoint.save(&log, &shared)?;
         }
         let machine = Machine { shared: Arc::clone(&shared), snapshots: snapshots.clone(), log: log.clone() };
-        let store = LogStore::new(&log)?;
+        let metrics = Arc::clone(&options.metrics);
+        let store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
         let network = Network {
             peers: replication.as_ref().map(|replication| Arc::clone(&replication.peers)),
             group: replication.as_ref().map_or(0, |replication| replication.group),
@@ -482,7 +486,13 @@ impl<S: State + Default> Group<S> {
         }
 
         let (stop_upkeep, stop) = oneshot::channel();
-        let upkeep = Upkeep { raft: raft.clone(), log: log.clone(), shared: Arc::clone(&shared), checkpoint };
+        let upkeep = Upkeep {
+            raft: raft.clone(),
+            log: log.clone(),
+            shared: Arc::clone(&shared),
+            checkpoint,
+            metrics: options.metrics,
+        };
         let upkeep = Mutex::new(Some((stop_upkeep, tokio::spawn(upkeep.run(stop)))));
         let group = Group { raft, changing, log, shared, replication, upkeep };
         if let Err(error) = group.begin(is_new).await {

@@ -156,7 +156,12 @@ async fn open(place: &Place, dir: &Path, node: u64) -> Node {
                 .spawn(async move { serve(stream, ("c", node), |_| Ok(Box::new(groups.session()))).await });
         }
     });
-    let options = GroupOptions { env: Env::default(), node_id: node, stream: StreamOptions::default() };
+    let options = GroupOptions {
+        env: Env::default(),
+        node_id: node,
+        stream: StreamOptions::default(),
+        metrics: Arc::default(),
+    };
     let replication = Replication {
         group: 1,
         begins_with: vec![1, 2, 3],

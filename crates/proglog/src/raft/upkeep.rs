@@ -12,6 +12,7 @@ use super::checkpoint::Checkpoint;
 use super::entry::Types;
 use super::machine::{Machine, Shared, State};
 use super::repair::{end_copy, may_vote};
+use crate::metrics::Metrics;
 use crate::threads::blocking;
 
 /// A checkpoint is written after this many bytes of the log. An open applies at most as much again.
@@ -27,6 +28,7 @@ pub(super) struct Upkeep<S: State> {
     pub(super) log: RaftLog,
     pub(super) shared: Arc<Shared<S>>,
     pub(super) checkpoint: Checkpoint,
+    pub(super) metrics: Arc<Metrics>,
 }
 
 impl<S: State> Upkeep<S> {
@@ -35,7 +37,14 @@ impl<S: State> Upkeep<S> {
         let mut progress = self.shared.progress.subscribe();
         let mut purged_at = None::<Instant>;
         let mut may_vote = may_vote(&self.log);
+        let mut led_term = None;
         loop {
+            // A new leader applies an entry, which wakes this loop.
+            if let Ok(term) = self.raft.as_leader().map(|leader| leader.term())
+                && led_term.replace(term) != Some(term)
+            {
+                self.metrics.elections.inc();
+            }
             let is_worth_waiting = !may_vote
                 || self.checkpoint.age_bytes(&self.shared) >= IDLE_CHECKPOINT_BYTES
                 || self.purge_end().is_some();

@@ -8,12 +8,14 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::Status;
+use tracing::{Instrument, Span};
 
 use super::service::{ProduceRequest, Record};
 use super::{TYPE_HEADER, default_partition, status_of};
 use crate::batch::{BatchBuilder, Compression, NewRecord, Producer, RecordHeader};
 use crate::doors::budget::Taken;
 use crate::doors::kafka::Context;
+use crate::metrics::{Door, Kind, TRACE, TimedRequest};
 use crate::node::{AppendFault, DEFAULT_TOPIC};
 
 /// Records that wait to become part of a batch.
@@ -35,6 +37,8 @@ struct Waiting {
     record: Record,
     offset: oneshot::Sender<Offset>,
     _taken: Option<Taken>,
+    /// The span of its request.
+    span: Span,
 }
 
 /// Takes records from all streams and calls.
@@ -45,11 +49,14 @@ pub(super) struct Combiner {
 }
 
 /// A record that will have an offset.
-pub(super) struct Appended(oneshot::Receiver<Offset>);
+pub(super) struct Appended {
+    offset: oneshot::Receiver<Offset>,
+    _timed: Option<TimedRequest>,
+}
 
 impl Appended {
     pub(super) async fn wait(self) -> Offset {
-        self.0.await.unwrap_or_else(|_| Err(Status::unavailable("the server is stopping")))
+        self.offset.await.unwrap_or_else(|_| Err(Status::unavailable("the server is stopping")))
     }
 }
 
@@ -73,10 +80,22 @@ impl Combiner {
             return Err(status_of(&AppendFault::TooLarge { found, limit }));
         }
         let (sender, offset) = oneshot::channel();
-        let waiting = Waiting { record, offset: sender, _taken: taken };
+        let waiting = Waiting { record, offset: sender, _taken: taken, span: Span::current() };
         let sent = self.records.send(waiting).await;
         sent.map_err(|_| Status::unavailable("the server is stopping"))?;
-        Ok(Appended(offset))
+        Ok(Appended { offset, _timed: None })
+    }
+
+    /// The same for a record of a stream, which counts as a request of its own.
+    pub(super) async fn append_streamed(
+        &self,
+        request: ProduceRequest,
+        taken: Option<Taken>,
+    ) -> Result<Appended, Status> {
+        let metrics = self.context.node.metrics();
+        let timed = metrics.request(Door::Grpc, Kind::Produce, "/log.v1.Log/ProduceStream", None);
+        let appended = self.append(request, taken).instrument(timed.span.clone()).await?;
+        Ok(Appended { _timed: Some(timed), ..appended })
     }
 }
 
@@ -110,7 +129,8 @@ async fn write_batches(context: Arc<Context>, mut records: mpsc::Receiver<Waitin
             }
             together.push(record);
         }
-        let first_offset = writer.append(&context, &together).await;
+        // A span has one parent, so the commit is a part of the first request.
+        let first_offset = writer.append(&context, &together).instrument(together[0].span.clone()).await;
         tell(together, first_offset);
     }
 }
@@ -119,6 +139,9 @@ async fn write_batches(context: Arc<Context>, mut records: mpsc::Receiver<Waitin
 fn tell(records: Vec<Waiting>, first_offset: Result<i64, Status>) {
     let status = first_offset.as_ref().err().cloned();
     for (offset, waiting) in (first_offset.unwrap_or_default()..).zip(records) {
+        if status.is_none() {
+            waiting.span.in_scope(|| tracing::debug!(target: TRACE, offset, "appended"));
+        }
         let _gone = waiting.offset.send(status.clone().map_or(Ok(offset as u64), Err));
     }
 }
@@ -203,7 +226,7 @@ mod tests {
             stop: watch::channel(false).1,
         };
         let record = Record { value: b"one".to_vec().into(), ..Record::default() };
-        let records = [Waiting { record, offset: oneshot::channel().0, _taken: None }];
+        let records = [Waiting { record, offset: oneshot::channel().0, _taken: None, span: Span::none() }];
         let mut writer = Writer::default();
         for offset in 0..2 {
             assert_eq!(writer.append(&context, &records).await.unwrap(), offset);

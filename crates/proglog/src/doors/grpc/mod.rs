@@ -236,7 +236,7 @@ impl Log for LogDoor {
         let requests = request.into_inner().take_until(async move { stopping(&mut stop).await });
         let appended = requests.then(move |request| {
             let (combiner, taken) = (combiner.clone(), held.take());
-            async move { combiner.append(request?, taken).await }
+            async move { combiner.append_streamed(request?, taken).await }
         });
         let offsets =
             appended.map(|appended| async move { Ok(ProduceResponse { offset: appended?.wait().await? }) });

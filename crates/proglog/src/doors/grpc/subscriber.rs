@@ -219,7 +219,12 @@ mod tests {
     async fn readers_that_stand_still_hold_no_memory_that_others_need() {
         let dir = tempfile::tempdir().unwrap();
         let stream = lsfs::StreamOptions::default();
-        let options = crate::raft::GroupOptions { env: lsfs::Env::default(), node_id: 1, stream };
+        let options = crate::raft::GroupOptions {
+            env: lsfs::Env::default(),
+            node_id: 1,
+            stream,
+            metrics: Arc::default(),
+        };
         let partition = Arc::new(Partition::open(dir.path(), options, None).await.unwrap());
         let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
         for _ in 0..100 {

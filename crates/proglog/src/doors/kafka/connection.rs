@@ -1,6 +1,7 @@
 //! One connection: requests are begun and answered in their order, and several may be on their way.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -14,6 +15,7 @@ use super::{Answer, Context, Response, begin};
 use crate::doors::budget::{Budget, Taken};
 use crate::doors::listener::stopping;
 use crate::doors::receive::{NotReceived, receive};
+use crate::metrics::{Door, Metrics};
 use crate::protocol::{PLAIN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, Request, records::ProduceRequest};
 
 /// Requests of one connection that wait for their answers.
@@ -42,21 +44,36 @@ pub(in crate::doors) enum Ended {
     Slow,
 }
 
+impl Ended {
+    fn count(&self, metrics: &Metrics) {
+        let reason = match self {
+            Ended::Io(_) | Ended::NotReceived(NotReceived::Io(_)) => return,
+            Ended::Slow | Ended::NotReceived(NotReceived::Slow) => &metrics.refused.slow,
+            Ended::Refused(super::Refused::Busy) | Ended::NotReceived(NotReceived::Busy) => {
+                &metrics.refused.busy
+            }
+            Ended::Refused(_) | Ended::TooLarge(_) => &metrics.refused.invalid,
+        };
+        reason.inc();
+    }
+}
+
 /// Serves a connection until the client ends it, or the server stops. What was begun is answered then.
 pub(in crate::doors) async fn serve(context: Context, stream: TcpStream) -> Result<(), Ended> {
     let (reader, writer) = stream.into_split();
     let (begun, answers) = mpsc::channel(ON_THEIR_WAY_MAX);
     let budget = context.budget.clone();
     let requests = Requests { reader, inbox: BytesMut::new() };
-    let writing = write_answers(writer, answers, &budget);
+    let metrics = Arc::clone(context.node.metrics());
+    let writing = write_answers(writer, answers, &budget, &metrics);
     tokio::pin!(writing);
     let read = tokio::select! {
-        written = &mut writing => return written,
+        written = &mut writing => return written.inspect_err(|ended| ended.count(&metrics)),
         read = read_requests(context, requests, begun) => read,
     };
     // Also if a later request was none: who does not hear of a batch sends it again.
     let written = timeout(LAST_ANSWERS_TIME, writing).await.unwrap_or(Err(Ended::Slow));
-    read.and(written)
+    read.and(written).inspect_err(|ended| ended.count(&metrics))
 }
 
 /// Reads requests, and begins each before the next one is read.
@@ -86,9 +103,11 @@ async fn write_answers(
     mut writer: OwnedWriteHalf,
     mut answers: mpsc::Receiver<(Response, Option<Taken>)>,
     budget: &Budget,
+    metrics: &Metrics,
 ) -> Result<(), Ended> {
     let mut next = next_answer(&mut answers).await;
     while let Some(answer) = next? {
+        metrics.door(Door::Kafka).sent_bytes.inc_by(answer.frame.remaining() as u64);
         // The next answer is made while this one is being sent, and not before: it would hold memory as long as this one waits.
         let making = async { Ok(next_answer(&mut answers).await) };
         ((), next) = tokio::try_join!(write(&mut writer, answer, budget), making)?;

@@ -21,14 +21,17 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use tokio::sync::watch;
+use tracing::Instrument;
 
 use super::budget::{Budget, Taken};
+use crate::metrics::{Door, Kind, TimedRequest};
 use crate::node::Node;
 use crate::parts::Parts;
 use crate::protocol::cluster::{
     ApiVersionsRequest, ApiVersionsResponse, DescribeLogDirsRequest, MetadataRequest,
 };
 use crate::protocol::groups::{DescribeGroupsRequest, ListGroupsRequest, OffsetFetchRequest};
+use crate::protocol::records::{FetchRequest, ProduceRequest};
 use crate::protocol::topics::DescribeConfigsRequest;
 use crate::protocol::{Api, ErrorCode, Fault, Request, RequestHeader, encode_response};
 
@@ -88,11 +91,13 @@ impl From<Parts> for Answer {
 pub(super) type Response = Pin<Box<dyn Future<Output = Result<Option<Answer>, Refused>> + Send>>;
 
 /// Who sent a request, and how it is answered.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Asked {
     version: i16,
     correlation_id: i32,
     client_id: String,
+    /// It ends when the answer is made.
+    timed: TimedRequest,
 }
 
 /// Begins to answer a request. What must happen in the order of requests has happened when this returns. Its memory is held until it
@@ -102,11 +107,13 @@ pub(super) async fn begin(
     frame: Bytes,
     taken: &mut Option<Taken>,
 ) -> Result<Response, Refused> {
+    context.node.metrics().door(Door::Kafka).received_bytes.inc_by((size_of::<u32>() + frame.len()) as u64);
     let fault = |name, version| move |fault| Refused::Fault { name, version, fault };
     let (header, api, body) = RequestHeader::decode(frame).map_err(fault("request header", 0))?;
     let RequestHeader { api_key: key, api_version: version, correlation_id, client_id } = header;
-    let asked = Asked { version, correlation_id, client_id: client_id.unwrap_or_default() };
     let Some(api) = api else { return Err(Refused::Unknown { key, version }) };
+    let timed = context.node.metrics().request(Door::Kafka, kind_of(api), api.name, Some(context.peer));
+    let asked = Asked { version, correlation_id, client_id: client_id.unwrap_or_default(), timed };
     if !api.versions.contains(&version) {
         // A client that is too new asks again, with the first version.
         return match key == ApiVersionsRequest::API.key {
@@ -114,7 +121,18 @@ pub(super) async fn begin(
             false => Err(Refused::Unknown { key, version }),
         };
     }
-    answer(context, api, asked, body, taken).await.map_err(fault(api.name, version))
+    let span = asked.timed.span.clone();
+    let response = answer(context, api, asked, body, taken).instrument(span.clone()).await;
+    let response = response.map_err(fault(api.name, version))?;
+    Ok(if span.is_disabled() { response } else { Box::pin(response.instrument(span)) })
+}
+
+fn kind_of(api: &Api) -> Kind {
+    match api.key {
+        key if key == ProduceRequest::API.key => Kind::Produce,
+        key if key == FetchRequest::API.key => Kind::Consume,
+        _ => Kind::Other,
+    }
 }
 
 /// Answers that are no larger do not count as memory.

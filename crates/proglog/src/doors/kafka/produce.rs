@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::timeout;
+use tracing::Instrument;
 
 use super::{Answer, Asked, Context, Refused, Response};
 use crate::doors::budget::Taken;
@@ -59,9 +60,9 @@ pub(super) async fn begin(
         }
         begun.push((topic.name, partitions));
     }
-    let context = context.clone();
+    let (context, span) = (context.clone(), asked.timed.span.clone());
     // It goes on while answers before it are not there yet: its memory is given back when it is durable.
-    let answered = tokio::spawn(async move {
+    let answering = async move {
         let mut responses = Vec::with_capacity(begun.len());
         for (name, partitions) in begun {
             let mut partition_responses = Vec::with_capacity(partitions.len());
@@ -75,7 +76,8 @@ pub(super) async fn begin(
         }
         drop(taken);
         answer(&asked, wants_answer, &ProduceResponse { responses, throttle_time_ms: 0 })
-    });
+    };
+    let answered = tokio::spawn(answering.instrument(span));
     Box::pin(async {
         answered.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
     })

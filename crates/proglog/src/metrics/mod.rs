@@ -1,0 +1,75 @@
+//! What a node counts while it works. `docs/metrics.md` has the list.
+//!
+//! Each node has its own [`Metrics`]. Only events are counted here: what can be looked up, such as the size of a log, is
+//! looked up when somebody asks (`node::figures`), and `doors::metrics` gives all of it its names.
+//!
+//! **Invariants.** Counting takes no lock and no memory. Nothing that a node does depends on what it has counted.
+
+mod latency;
+mod request;
+mod traffic;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+
+pub(crate) use latency::{BOUNDS_US, Latency};
+pub(crate) use request::{Door, DoorMetrics, Kind, TRACE, TimedRequest};
+pub(crate) use traffic::{Commit, PartitionMetrics, Traffic};
+
+/// The counters of one node.
+#[derive(Debug, Default)]
+pub struct Metrics {
+    /// Decisions of the ACLs that have allowed something.
+    pub acl_allowed: Counter,
+    /// Decisions of the ACLs that have denied something.
+    pub acl_denied: Counter,
+    /// Passwords and tokens that were wrong, expired or missing.
+    pub authentication_failures: Counter,
+    /// Files that have changed and could not be used.
+    pub reload_failures: Counter,
+    /// TLS on the port for clients.
+    pub clients_tls: TlsMetrics,
+    /// TLS on the port for other nodes.
+    pub nodes_tls: TlsMetrics,
+    pub(crate) connections: Gauge,
+    pub(crate) refused: RefusedConnections,
+    /// Elections that this node has won.
+    pub(crate) elections: Counter,
+    /// The sum over all partitions, also those that are gone.
+    pub(crate) traffic: Traffic,
+    /// From handing entries to a log until they are on this node's disk.
+    pub(crate) sync: Latency,
+    /// From handing a batch to its log until a quorum has it on its disks.
+    pub(crate) commit: Latency,
+    /// From the timestamp of a record until it is read.
+    pub(crate) end_to_end: Latency,
+    doors: [DoorMetrics; Door::ALL.len()],
+    /// Gives traced requests their numbers.
+    traced: Counter,
+}
+
+/// TLS on one port. A clone counts in the same place.
+#[derive(Clone, Debug, Default)]
+pub struct TlsMetrics {
+    /// Handshakes that have failed.
+    pub handshake_failures: Counter,
+    /// When the certificate expires, in seconds since 1970. 0 if there is none.
+    pub certificate_expiry: Gauge,
+}
+
+/// Connections that the server has ended or could not take, by reason.
+#[derive(Debug, Default)]
+pub(crate) struct RefusedConnections {
+    /// What the client sent is no request, or too large.
+    pub(crate) invalid: Counter,
+    /// The client was silent, or sent or read too slowly.
+    pub(crate) slow: Counter,
+    /// The server had no memory or no file for it.
+    pub(crate) busy: Counter,
+}
+
+impl Metrics {
+    pub(crate) fn door(&self, door: Door) -> &DoorMetrics {
+        &self.doors[door as usize]
+    }
+}
