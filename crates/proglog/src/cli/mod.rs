@@ -20,6 +20,7 @@ mod produce;
 mod serve;
 mod servers;
 mod start;
+mod top;
 mod topic;
 
 use std::ffi::OsString;
@@ -87,6 +88,7 @@ pub enum Command {
     Servers(servers::ServersArgs),
     Cluster(cluster::ClusterArgs),
     Explain(cluster::ExplainArgs),
+    Top(top::TopArgs),
     DevCluster(dev_cluster::DevClusterArgs),
     Fsck(fsck::FsckArgs),
     Bench(bench::BenchArgs),
@@ -144,6 +146,7 @@ pub fn run_as(program: Program, command: Command) -> ExitCode {
         Command::Servers(args) => servers::run(&args),
         Command::Cluster(args) => cluster::run(&args),
         Command::Explain(args) => cluster::explain(&args),
+        Command::Top(args) => top::run(&args),
         Command::DevCluster(args) => dev_cluster::run(program, &args),
         Command::Fsck(args) => fsck::run(&args),
         Command::Bench(args) => bench::run(&args),
