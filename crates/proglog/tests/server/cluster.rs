@@ -31,7 +31,7 @@ pub(crate) async fn start(dir: &Path, count: usize) -> Vec<Running> {
 }
 
 /// Waits until each node says of all that they can take another one's place.
-async fn ready(nodes: &[Running]) {
+pub(crate) async fn ready(nodes: &[Running]) {
     until("all nodes are ready", async || {
         nodes.iter().all(|running| {
             let known = running.node.nodes("");

@@ -12,7 +12,7 @@ use lsfs_proof::SmallDisk;
 
 use super::running::PATIENCE;
 
-fn proglog(arguments: &[&str]) -> Command {
+pub(crate) fn proglog(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_proglog"));
     command.args(arguments).env_remove("PROGLOG_SERVER").env_remove("RUST_LOG");
     command
@@ -27,7 +27,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Runs a command that must succeed, with this input.
-fn pipe(arguments: &[&str], input: &[u8]) -> String {
+pub(crate) fn pipe(arguments: &[&str], input: &[u8]) -> String {
     let mut command = proglog(arguments);
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -57,7 +57,7 @@ impl Serving {
         Serving::spawn(&mut proglog(&["serve", "--data-dir", &dir, "--rpc-port", &port]))
     }
 
-    fn spawn(command: &mut Command) -> Serving {
+    pub(crate) fn spawn(command: &mut Command) -> Serving {
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let (mut said, mut server) = (String::new(), String::new());
         for line in BufReader::new(process.stdout.take().unwrap()).lines().map(Result::unwrap) {

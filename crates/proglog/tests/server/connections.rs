@@ -124,7 +124,7 @@ async fn who_does_not_read_or_finish_holds_up_nobody() {
 }
 
 /// A request with one record for partition 0: version 3 of Produce.
-fn produce(topic: &[u8], value: &[u8]) -> Vec<u8> {
+pub(crate) fn produce(topic: &[u8], value: &[u8]) -> Vec<u8> {
     let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
     builder.push(&NewRecord { value: Some(value), ..NewRecord::default() }).unwrap();
     let batch = builder.finish(Producer::NONE).unwrap();

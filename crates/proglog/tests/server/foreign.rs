@@ -21,33 +21,38 @@ fn has(program: &str) -> bool {
         || Command::new(program).arg("-V").output().is_ok()
 }
 
-fn skip(what: &str) {
+pub(crate) fn skip(what: &str) {
     eprintln!("SKIPPED: {what}");
 }
 
 /// Runs a command that must succeed, and returns what it has printed.
-fn run(command: &mut Command) -> String {
+pub(crate) fn run(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{command:?}: {out}{err}");
     out.into_owned()
 }
 
-fn sources() -> PathBuf {
+pub(crate) fn sources() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/foreign")
 }
 
 /// A Python with these packages. `None` if they cannot be installed.
-fn python() -> Option<PathBuf> {
+pub(crate) fn python() -> Option<PathBuf> {
     /// Two tests want them at the same time.
     static INSTALLING: Mutex<()> = Mutex::new(());
-    const PACKAGES: [&str; 4] =
-        ["confluent-kafka==2.*", "grpcio-tools==1.*", "grpcio==1.*", "kafka-python==3.*"];
+    const PACKAGES: [&str; 5] = [
+        "confluent-kafka==2.*",
+        "grpcio-tools==1.*",
+        "grpcio==1.*",
+        "kafka-python==3.*",
+        "prometheus-client==0.*",
+    ];
 
     let _installing = INSTALLING.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python");
     let (python, done) = (dir.join("bin/python"), dir.join("installed"));
-    if !done.exists() {
+    if std::fs::read_to_string(&done).ok() != Some(PACKAGES.join(" ")) {
         let made = Command::new("python3").args(["-m", "venv"]).arg(&dir).output();
         if !made.is_ok_and(|output| output.status.success()) {
             return None;
@@ -57,7 +62,7 @@ fn python() -> Option<PathBuf> {
         if !install.output().is_ok_and(|output| output.status.success()) {
             return None;
         }
-        std::fs::write(done, "").unwrap();
+        std::fs::write(done, PACKAGES.join(" ")).unwrap();
     }
     Some(python)
 }
@@ -177,7 +182,7 @@ async fn python_clients_go_on_while_leaders_change() {
 }
 
 /// Compiles the service for Python.
-fn compile_stubs(python: &Path, stubs: &Path) {
+pub(crate) fn compile_stubs(python: &Path, stubs: &Path) {
     std::fs::create_dir(stubs).unwrap();
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
     let mut compile = Command::new(python);

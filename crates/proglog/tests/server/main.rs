@@ -9,5 +9,6 @@ mod foreign;
 mod golden;
 mod groups;
 mod http;
+mod metrics;
 mod node;
 mod running;

@@ -1,0 +1,297 @@
+//! What a server says of itself: to Prometheus, in `top` and in its log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Instant;
+
+use proglog::api::ClusterFigures;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::cluster::ready;
+use super::command::{Serving, pipe, proglog};
+use super::connections::produce;
+use super::foreign::{compile_stubs, python, run, skip, sources};
+use super::node::batch;
+use super::running::{PATIENCE, Running};
+
+const DOCUMENT: &str = include_str!("../../../../docs/metrics.md");
+const DASHBOARD: &str = include_str!("../../../../deploy/grafana/proglog.json");
+const NO_PYTHON: &str = "python3 with venv and pip is not there, or the packages cannot be installed";
+/// A name that clears a screen, begins a line and ends a label; and what is shown of it.
+const HOSTILE: &str = "evil\x1b[2J\n\u{9b}\"}\\<b>";
+const HARMLESS: &str = "evil�[2J��\"}\\<b>";
+
+/// The metrics of the document, each with its type and labels.
+fn listed() -> BTreeMap<&'static str, (&'static str, BTreeSet<&'static str>)> {
+    let row = |line: &'static str| match line.split('|').map(str::trim).collect::<Vec<_>>()[..] {
+        [_, name, kind @ ("counter" | "gauge" | "histogram"), labels, ..] => {
+            Some((name.trim_matches('`'), (kind, labels.split_terminator(", ").collect())))
+        }
+        _ => None,
+    };
+    DOCUMENT.lines().filter_map(row).collect()
+}
+
+#[derive(Debug, Deserialize)]
+struct Metric {
+    kind: String,
+    samples: Vec<(BTreeMap<String, String>, f64)>,
+}
+
+/// Scrapes a node, and compares each page with the document.
+struct Prometheus {
+    python: PathBuf,
+    server: String,
+    pages: Vec<BTreeMap<String, Metric>>,
+}
+
+impl Prometheus {
+    fn read(&self, query: &str) -> BTreeMap<String, Metric> {
+        let url = format!("http://{}/metrics{query}", self.server);
+        serde_json::from_str(&run(Command::new(&self.python).arg(sources().join("scrape.py")).arg(url)))
+            .unwrap()
+    }
+
+    fn scrape(&mut self) {
+        let (page, listed) = (self.read("?by=partition"), listed());
+        assert!(page.keys().eq(listed.keys()), "{:?}", page.keys());
+        for (metric, (name, (kind, labels))) in page.values().zip(listed) {
+            assert_eq!(metric.kind, kind, "{name}");
+            assert!(metric.samples.iter().all(|(found, _)| found.keys().eq(&labels)), "{name}: {metric:?}");
+        }
+        self.pages.push(page);
+    }
+
+    /// The sum of the last samples that have these values of labels.
+    fn sum(&self, name: &str, values: &[&str]) -> f64 {
+        self.pages.last().unwrap()[name].sum(values)
+    }
+
+    fn until(&mut self, name: &str, values: &[&str], is_so: impl Fn(f64) -> bool) {
+        let begun = Instant::now();
+        self.scrape();
+        while !is_so(self.sum(name, values)) {
+            assert!(begun.elapsed() < PATIENCE, "{name} {values:?} stays {}", self.sum(name, values));
+            self.scrape();
+        }
+    }
+}
+
+impl Metric {
+    fn sum(&self, values: &[&str]) -> f64 {
+        let has_all =
+            |labels: &BTreeMap<_, String>| values.iter().all(|one| labels.values().any(|found| found == one));
+        self.samples.iter().filter(|(labels, _)| has_all(labels)).map(|(_, value)| value).sum()
+    }
+}
+
+fn send(server: &str, bytes: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(server).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(bytes).unwrap();
+    stream
+}
+
+/// Commits an offset of the topic `orders`, with a secret in the query and in a header.
+fn commit(server: &str, group: &str, offset: i64) {
+    let group: String = group.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let body = json!({"offsets": [{"topic": "orders", "partition": 0, "offset": offset}]}).to_string();
+    let request = format!(
+        "PATCH /v1/groups/{group}?secret HTTP/1.0\r\nCookie: secret\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let answer = std::io::read_to_string(send(server, request.as_bytes())).unwrap();
+    assert!(answer.contains(" 200 OK"), "{answer}");
+}
+
+#[test]
+fn the_dashboard_and_the_alerts_name_only_metrics_of_the_list() {
+    let listed = listed();
+    serde_json::from_str::<Value>(DASHBOARD).unwrap();
+    for text in [DASHBOARD, DOCUMENT] {
+        let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+        let names: Vec<_> =
+            words.filter(|word| word.starts_with("proglog_") || word.starts_with("process_")).collect();
+        assert!(names.len() > 30);
+        for name in names {
+            let (kind, _) = listed.get(name.trim_end_matches("_bucket")).expect(name);
+            assert!(!name.ends_with("_bucket") || *kind == "histogram", "{name}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_metric_of_the_list_is_there_and_moves() {
+    let Some(python) = python() else { return skip(NO_PYTHON) };
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = vec![Running::join(&dir.path().join("1"), "n1", &[]).await];
+    let (node, server, first) = (nodes[0].node.clone(), nodes[0].address(), nodes[0].nodes_address.clone());
+    let mut seen = Prometheus { python, server: server.clone(), pages: Vec::new() };
+    seen.until("proglog_elections_total", &[], |won| won == 2.0);
+    let by_default = listed().into_keys().filter(|name| !name.starts_with("proglog_partition_"));
+    assert!(seen.read("").keys().eq(by_default));
+
+    pipe(&["produce", "--server", &server, "orders"], b"a\nb\nc\nd\n");
+    pipe(&["consume", "--server", &server, "orders"], b"");
+    node.trim("orders", 0, 1).await.unwrap();
+    commit(&server, HOSTILE, 2);
+    commit(&server, "before the start", i64::MIN);
+    commit(&server, "past the end", i64::MAX);
+    seen.scrape();
+    assert_eq!(seen.sum("proglog_produced_records_total", &[]), 4.0);
+    assert!(seen.sum("proglog_requests_total", &["kafka", "produce"]) > 0.0);
+    assert!(seen.sum("proglog_sent_bytes_total", &["kafka"]) > seen.sum("proglog_produced_bytes_total", &[]));
+    for (group, lag) in [(HARMLESS, 2.0), ("before the start", 3.0), ("past the end", 0.0)] {
+        assert_eq!(seen.sum("proglog_group_lag_records", &[group]), lag, "{group}");
+    }
+
+    let half_sent = send(&server, &produce(b"orders", &[7; 50_000])[..25_000]);
+    seen.until("proglog_in_flight_bytes", &["requests"], |bytes| bytes > 50_000.0);
+    drop(half_sent);
+    let _refused = [send(&server, &[0x7F; 8]), send(&server, b"GET / nonsense\r\n\r\n")];
+    seen.until("proglog_connections_refused_total", &["invalid"], |refused| refused == 2.0);
+    seen.until("proglog_connections", &[], |open| open == 1.0);
+
+    // A file lies where the directory of the next topic belongs.
+    let id = node.meta().read(|state| state.next_topic_id());
+    fs::write(node.dir().join(format!("topics/bad-{id}")), "").unwrap();
+    let _not_opened = node.create_topic("bad", 1, Vec::new(), false).await;
+    seen.until("proglog_logs_stopped", &[], |stopped| stopped == 1.0);
+    node.delete_topic("bad").await.unwrap();
+
+    for name in ["n2", "n3"] {
+        nodes.push(Running::join(&dir.path().join(name), name, &[&first]).await);
+    }
+    ready(&nodes).await;
+    let all: ClusterFigures =
+        serde_json::from_str(&pipe(&["top", "--json", "--server", &nodes[2].address()], b"")).unwrap();
+    let produced: Vec<u64> = all.nodes.iter().map(|node| node.topics["orders"].produced_records).collect();
+    assert_eq!(produced, [4, 0, 0], "each node counts for itself");
+    // The first partition stays with the first node, whoever comes and goes.
+    seen.until("proglog_partition_leader", &["default"], |leads| leads == 1.0);
+    nodes.pop().unwrap().stop().await;
+    node.append_at_leader("default", 0, batch(b"e")).await.unwrap();
+    seen.until("proglog_replica_lag_entries", &["n3"], |lag| lag > 0.0);
+    seen.until("proglog_partitions_under_replicated", &[], |short| short > 0.0);
+
+    // Without a quorum it is needed most.
+    nodes.pop().unwrap().stop().await;
+    seen.until("proglog_partitions_leaderless", &[], |leaderless| leaderless >= 2.0);
+    let top = pipe(&["top", "--interval", "0.1", "--server", &server], b"");
+    assert!(
+        top.contains("! n2 does not answer\n") && top.contains("! partitions without a leader on n1"),
+        "{top}"
+    );
+    assert!(!top.contains('\x1b'), "there is no terminal");
+
+    // This server is open to all, so here it is only shown that these reach the page.
+    let metrics = node.metrics();
+    metrics.acl_denied.inc();
+    metrics.authentication_failures.inc();
+    metrics.reload_failures.inc();
+    metrics.nodes_tls.handshake_failures.inc();
+    metrics.clients_tls.certificate_expiry.set(2_000_000_000);
+    seen.scrape();
+
+    let constant = ["process_max_fds", "process_start_time_seconds", "proglog_in_flight_limit_bytes"];
+    for name in listed().into_keys() {
+        let last = seen.sum(name, &[]);
+        let has_moved = seen.pages.iter().any(|page| page[name].sum(&[]) != last);
+        assert!(has_moved || constant.contains(&name) && last > 0.0, "{name} stays {last}");
+    }
+    nodes.pop().unwrap().stop().await;
+}
+
+#[test]
+fn calls_and_streamed_records_of_grpc_are_counted_and_traced() {
+    let Some(python) = python() else { return skip(NO_PYTHON) };
+    let log = log_of("json", |server| {
+        let dir = tempfile::tempdir().unwrap();
+        let stubs = dir.path().join("stubs");
+        compile_stubs(&python, &stubs);
+        run(Command::new(&python).arg(sources().join("grpc_stubs.py")).arg(server).env("PYTHONPATH", &stubs));
+        let mut seen = Prometheus { python, server: server.to_string(), pages: Vec::new() };
+        seen.scrape();
+        assert_eq!(seen.sum("proglog_requests_total", &["grpc", "produce"]), 1051.0);
+        assert_eq!(seen.sum("proglog_requests_total", &["grpc", "consume"]), 5.0);
+        assert!(seen.sum("proglog_received_bytes_total", &["grpc"]) > 48.0 * 3e6);
+        assert!(seen.sum("proglog_sent_bytes_total", &["grpc"]) > 1e4);
+    });
+    for call in ["/log.v1.Log/Produce", "/log.v1.Log/ProduceStream"] {
+        assert_eq!(first_write(&log, call), ["synced", "appended", "done"]);
+    }
+}
+
+#[test]
+fn only_the_groups_that_lag_most_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let serving = Serving::start(dir.path(), 0);
+    pipe(&["produce", "--server", &serving.server, "orders"], b"a\nb\n");
+    (0..110).for_each(|group| commit(&serving.server, &group.to_string(), 1));
+    commit(&serving.server, &"z".repeat(200), 0);
+    let all: ClusterFigures =
+        serde_json::from_str(&pipe(&["top", "--json", "--server", &serving.server], b"")).unwrap();
+    let lags = &all.nodes[0].group_lags;
+    assert_eq!((lags.len(), lags[&"z".repeat(128)]), (100, 2));
+}
+
+#[test]
+fn top_is_live_in_a_terminal_and_gives_it_back() {
+    let Some(python) = python() else { return skip(NO_PYTHON) };
+    let dir = tempfile::tempdir().unwrap();
+    let serving = Serving::start(dir.path(), 0);
+    for topic in ["a", "b", "c", "orders"] {
+        pipe(&["produce", "--server", &serving.server, topic], b"a\nb\nc\n");
+    }
+    commit(&serving.server, HOSTILE, 0);
+    let arguments = [env!("CARGO_BIN_EXE_proglog"), &serving.server, &serving.process.id().to_string()];
+    run(Command::new(python).arg(sources().join("top_in_terminal.py")).args(arguments));
+}
+
+/// What a server logs while it is used.
+fn log_of(format: &str, work: impl FnOnce(&str)) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, log) = (dir.path().join("data"), dir.path().join("log"));
+    let mut command = proglog(&["serve", "--log", "proglog=debug,request=debug", "--log-format", format]);
+    command.args(["--rpc-port", "0", "--data-dir"]).arg(data).stderr(File::create(&log).unwrap());
+    let serving = Serving::spawn(&mut command);
+    work(&serving.server);
+    assert_eq!(serving.stop(), Some(0));
+    fs::read_to_string(log).unwrap()
+}
+
+/// The messages in the span of the first such call that has written something.
+fn first_write(log: &str, call: &str) -> Vec<Value> {
+    let events: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
+    let writes = |event: &&Value| event["spans"][0]["call"] == call && event["spans"][1]["name"] == "commit";
+    let request = &events.iter().find(writes).expect(call)["spans"][0];
+    events
+        .iter()
+        .filter(|event| event["spans"][0] == *request)
+        .map(|event| event["message"].clone())
+        .collect()
+}
+
+#[test]
+fn the_log_follows_a_request_and_holds_neither_secrets_nor_codes() {
+    let work = |server: &str| {
+        pipe(&["produce", "--server", server, "orders"], b"secret\n");
+        commit(server, "report", 0);
+        send(server, &produce(HOSTILE.as_bytes(), b"secret")).read_exact(&mut [0; 4]).unwrap();
+    };
+    let (text, json) = (log_of("text", work), log_of("json", work));
+    assert_eq!(first_write(&json, "ProduceRequest"), ["synced", "done"]);
+    for log in [text, json] {
+        assert!(log.contains("/v1/groups/") && !log.contains("secret"), "{log}");
+        assert!(log.contains("there is no topic evil"), "{log}");
+        for line in log.lines() {
+            assert!(!line.contains(char::is_control), "{line:?}");
+            assert_eq!(line.matches("evil").count(), line.matches("<b>").count(), "{line:?} is cut");
+        }
+    }
+}
