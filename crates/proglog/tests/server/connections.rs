@@ -207,7 +207,7 @@ async fn who_takes_large_answers_slowly_holds_up_no_small_ones() {
     // A group whose member says 400 kB: JoinGroup, then DescribeGroups.
     let mut join = b"\0\x0B\0\x01\0\0\0\x01\xFF\xFF\0\x01g\0\x1B\x77\x40\0\0\x27\x10\0\0\0\x08consumer\0\0\0\x01\0\x05range".to_vec();
     join.extend(400_000u32.to_be_bytes());
-    join.extend([b't'; 400_000]);
+    join.extend(vec![b't'; 400_000]);
     let mut member = TcpStream::connect(running.server.address()).await.unwrap();
     member.write_all(&[&(join.len() as u32).to_be_bytes()[..], &join].concat()).await.unwrap();
     assert!(timeout(PATIENCE, member.read_u32()).await.unwrap().unwrap() > 400_000, "it leads");
