@@ -9,6 +9,7 @@
 //!   ([`raft`]). [`doors`] are the ways in: Kafka's protocol, gRPC and HTTP, all on one port.
 //! - [`cluster`] is how nodes talk to each other: connections, frames, questions and answers.
 //! - [`tls`] and [`access`] say who calls, and what it may do.
+//! - [`metrics`] is what a node counts while it works.
 //! - [`cli`] is the command `proglog`.
 //!
 //! The design and its reasons are in `docs/design/0014-proglog.md` and `0016-cluster.md`, the bytes on disk in `docs/format.md`.
@@ -31,6 +32,8 @@ pub mod doors;
 mod groups;
 #[cfg(feature = "server")]
 pub mod meta;
+#[cfg(feature = "server")]
+pub mod metrics;
 #[cfg(feature = "server")]
 mod nearest;
 #[cfg(feature = "server")]

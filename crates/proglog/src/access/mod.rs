@@ -12,6 +12,6 @@ mod secret;
 pub(crate) use caller::Proof;
 pub use caller::{Caller, Denied};
 pub use policy::{Policy, PolicyFault};
-pub use rule::{ANONYMOUS, Action, Kind, RULES_MAX, Resource, Rule, RuleFault, Rules};
+pub use rule::{ANONYMOUS, Action, RULES_MAX, Resource, ResourceKind, Rule, RuleFault, Rules};
 pub use secret::Secret;
 pub(crate) use secret::user_of_token;

@@ -45,7 +45,7 @@ impl fmt::Display for Action {
 
 /// A kind of resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum ResourceKind {
     /// A topic.
     Topic,
     /// A consumer group.
@@ -56,46 +56,47 @@ pub enum Kind {
     Cluster,
 }
 
-impl Kind {
-    const ALL: [Kind; 4] = [Kind::Topic, Kind::Group, Kind::Namespace, Kind::Cluster];
+impl ResourceKind {
+    const ALL: [ResourceKind; 4] =
+        [ResourceKind::Topic, ResourceKind::Group, ResourceKind::Namespace, ResourceKind::Cluster];
 
     /// What stands before the name of such a resource.
     fn label(self) -> &'static str {
         match self {
-            Kind::Topic => "topic:",
-            Kind::Group => "group:",
-            Kind::Namespace => "namespace:",
-            Kind::Cluster => "cluster",
+            ResourceKind::Topic => "topic:",
+            ResourceKind::Group => "group:",
+            ResourceKind::Namespace => "namespace:",
+            ResourceKind::Cluster => "cluster",
         }
     }
 
     fn actions(self) -> &'static [Action] {
         use Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
         match self {
-            Kind::Topic => &[Produce, Consume, Create, Alter, Delete, Describe, Admin],
-            Kind::Group => &[Consume, Delete, Describe, Admin],
-            Kind::Namespace => &[Consume, Admin],
-            Kind::Cluster => &[Alter, Describe, Admin],
+            ResourceKind::Topic => &[Produce, Consume, Create, Alter, Delete, Describe, Admin],
+            ResourceKind::Group => &[Consume, Delete, Describe, Admin],
+            ResourceKind::Namespace => &[Consume, Admin],
+            ResourceKind::Cluster => &[Alter, Describe, Admin],
         }
     }
 }
 
 /// What a caller acts on: its kind and its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Resource<'a>(pub Kind, pub &'a str);
+pub struct Resource<'a>(pub ResourceKind, pub &'a str);
 
 impl<'a> Resource<'a> {
     /// The cluster.
-    pub const CLUSTER: Resource<'static> = Resource(Kind::Cluster, "");
+    pub const CLUSTER: Resource<'static> = Resource(ResourceKind::Cluster, "");
 
     /// A topic.
     pub fn topic(name: &'a str) -> Resource<'a> {
-        Resource(Kind::Topic, name)
+        Resource(ResourceKind::Topic, name)
     }
 
     /// A consumer group.
     pub fn group(name: &'a str) -> Resource<'a> {
-        Resource(Kind::Group, name)
+        Resource(ResourceKind::Group, name)
     }
 }
 
@@ -111,7 +112,7 @@ impl fmt::Display for Resource<'_> {
 pub struct Rule {
     /// A name, or `*`.
     pub(crate) principal: String,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ResourceKind,
     /// A name, or a prefix followed by `*`.
     pub(crate) pattern: String,
     pub(crate) action: Action,
@@ -142,28 +143,29 @@ impl Rule {
         if principal.is_empty() || !is_name(principal) || principal != "*" && principal.ends_with('*') {
             return Err(RuleFault(format!("{principal:?} is no principal: expected a whole name, or *")));
         }
-        let labelled =
-            Kind::ALL[..3].iter().find_map(|kind| Some((*kind, resource.strip_prefix(kind.label())?)));
+        let labelled = ResourceKind::ALL[..3]
+            .iter()
+            .find_map(|kind| Some((*kind, resource.strip_prefix(kind.label())?)));
         let (kinds, pattern) = match (resource, labelled) {
-            ("*", _) => (Kind::ALL.to_vec(), "*"),
-            ("cluster", _) => (vec![Kind::Cluster], "*"),
+            ("*", _) => (ResourceKind::ALL.to_vec(), "*"),
+            ("cluster", _) => (vec![ResourceKind::Cluster], "*"),
             (_, Some((kind, pattern))) => (vec![kind], pattern),
-            (_, None) => (vec![Kind::Topic], resource),
+            (_, None) => (vec![ResourceKind::Topic], resource),
         };
         let stem = pattern.strip_suffix('*').unwrap_or(pattern);
         let is_of_topics = stem.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
         if pattern.is_empty()
             || !is_name(pattern)
             || stem.contains('*')
-            || kinds[0] == Kind::Topic && !is_of_topics
+            || kinds[0] == ResourceKind::Topic && !is_of_topics
         {
             return Err(RuleFault(format!(
                 "{resource:?} is no resource: expected *, cluster, topic:NAME, group:NAME or namespace:NAME; a name may end with *"
             )));
         }
-        let rule = |kind: &Kind| {
+        let rule = |kind: &ResourceKind| {
             let action = *kind.actions().iter().find(|known| known.to_string() == action)?;
-            let pattern = if *kind == Kind::Cluster { "" } else { pattern }.to_string();
+            let pattern = if *kind == ResourceKind::Cluster { "" } else { pattern }.to_string();
             Some(Rule { principal: principal.to_string(), kind: *kind, pattern, action, denies })
         };
         let rules: Vec<Rule> = kinds.iter().filter_map(rule).collect();

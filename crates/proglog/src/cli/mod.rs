@@ -24,6 +24,7 @@ mod serve;
 mod server_arg;
 mod servers;
 mod start;
+mod top;
 mod topic;
 mod user;
 
@@ -74,6 +75,9 @@ struct Cli {
     /// What to log on standard error, as in RUST_LOG: `info`, `proglog=debug`. Without it and RUST_LOG: warnings
     #[arg(long, global = true, value_name = "FILTER", value_parser = lsfs_terminal::log::parse_filter)]
     log: Option<String>,
+    /// The form of the log: lines of text, or one JSON object a line
+    #[arg(long, global = true, env = "PROGLOG_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
+    log_format: lsfs_terminal::log::Format,
     #[command(subcommand)]
     command: Command,
 }
@@ -91,6 +95,7 @@ pub enum Command {
     Servers(servers::ServersArgs),
     Cluster(cluster::ClusterArgs),
     Explain(cluster::ExplainArgs),
+    Top(top::TopArgs),
     DevCluster(dev_cluster::DevClusterArgs),
     Cert(cert::CertArgs),
     User(user::UserArgs),
@@ -108,7 +113,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => error.exit(),
     };
     let is_server = matches!(cli.command, Command::Serve(_));
-    lsfs_terminal::log::install(cli.log.as_deref(), is_server.then_some(SERVER_LOG));
+    let _logging =
+        lsfs_terminal::log::install(cli.log_format, cli.log.as_deref(), is_server.then_some(SERVER_LOG));
     run_as(PROGLOG, cli.command)
 }
 
@@ -123,6 +129,7 @@ pub fn run_as(program: Program, command: Command) -> ExitCode {
         Command::Servers(args) => servers::run(&args),
         Command::Cluster(args) => cluster::run(&args),
         Command::Explain(args) => cluster::explain(&args),
+        Command::Top(args) => top::run(&args),
         Command::DevCluster(args) => dev_cluster::run(program, &args),
         Command::Cert(args) => cert::run(&args),
         Command::User(args) => user::run(&args),

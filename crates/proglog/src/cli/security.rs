@@ -104,7 +104,7 @@ impl Secured {
     /// Puts the policy in force, and follows all files from now on.
     pub(super) fn follow(&self, runtime: &Handle, node: &Arc<Node>) {
         for tls in self.clients.iter().chain(&self.nodes).cloned() {
-            //METRIC tls
+            node.metrics().tls[tls.port() as usize].get_or_init(|| Arc::clone(&tls));
             let (args, port) = (self.args.clone(), tls.port());
             let read = move || args.pems(port)?.context("the port has no TLS");
             let apply = move |pems| std::future::ready(tls.replace(&pems).map_err(Into::into));
@@ -148,7 +148,7 @@ async fn follow<T: Clone + PartialEq + Send + 'static, F: Future<Output = anyhow
                 Err(fault) => Some(fault),
             };
             if fault.is_some() && fault != logged {
-                let _ = &node; //METRIC reload
+                node.metrics().reload_failures.inc();
                 tracing::error!(what, fault, "changed files cannot be used; the old ones stay in force");
             }
             logged = fault;

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use tonic::Code;
 
-use crate::access::{Action, Caller, Denied, Kind, Resource};
+use crate::access::{Action, Caller, Denied, Resource, ResourceKind};
 use crate::api::ApiError;
 use crate::meta::on_behalf_of;
 use crate::node::{DEFAULT_TOPIC, Node};
@@ -53,14 +53,16 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ("GET", ["v1", "groups", _]) => may(Describe, group),
         ("PATCH", ["v1", "groups", _]) => may(Consume, group),
         ("DELETE", ["v1", "groups", _]) => may(Delete, group),
-        ("GET", ["metrics"] | ["v1", "cluster", ..]) => may(Describe, Resource::CLUSTER),
+        ("GET", ["metrics"] | ["v1", "metrics"] | ["v1", "cluster", ..]) => may(Describe, Resource::CLUSTER),
         ("POST", ["v1", "cluster", ..]) => may(Alter, Resource::CLUSTER),
         // The files of `lsfs up`.
         (_, ["blob" | "readv" | "list" | "hints" | "advisor"]) => {
             let Query(mut named) = Query::<Vec<(String, String)>>::try_from_uri(uri).unwrap_or_default();
             named.retain(|(key, _)| key == "ns");
             named.resize(named.len().max(1), Default::default());
-            named.iter().try_for_each(|(_, namespace)| may(Consume, Resource(Kind::Namespace, namespace)))
+            named
+                .iter()
+                .try_for_each(|(_, namespace)| may(Consume, Resource(ResourceKind::Namespace, namespace)))
         }
         _ => may(Admin, Resource::CLUSTER),
     }

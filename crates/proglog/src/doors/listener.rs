@@ -10,7 +10,7 @@ use axum::Router;
 use axum::http::{Request, StatusCode};
 use axum::middleware;
 use hyper::body::Incoming;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
@@ -23,8 +23,9 @@ use tokio::time::timeout;
 
 use super::guard::{Admitted, guard, refusal};
 use super::kafka::{Context, connection};
-use super::{Budget, grpc, http};
+use super::{Budget, grpc, http, metrics};
 use crate::access::{Caller, Proof};
+use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::socket::BoxStream;
 use crate::tls::{ALERT, ServerTls, certified_name};
@@ -108,7 +109,8 @@ impl Server {
         let mut threads = Vec::new();
         for thread in context.node.threads().all() {
             let grpc = grpc::routes(Arc::clone(&shared), thread).await;
-            let own = http::routes(Arc::clone(&shared)).merge(grpc);
+            let own =
+                http::routes(Arc::clone(&shared)).merge(metrics::routes(Arc::clone(&shared))).merge(grpc);
             let routes = own.merge(options.routes.clone()).fallback(unknown);
             let routes = routes.layer(middleware::from_fn_with_state(Arc::clone(&context.node), guard));
             let doors =
@@ -147,7 +149,9 @@ struct Doors {
 
 async fn accept(listener: TcpListener, threads: Vec<(Handle, Doors)>, mut stop: watch::Receiver<bool>) {
     let (mut connections, mut next) = (JoinSet::new(), 0);
+    let metrics = Arc::clone(threads[0].1.context.node.metrics());
     loop {
+        metrics.connections.set(connections.len() as i64);
         let most = threads.first().map_or(0, |(_, doors)| doors.context.node.connections_max());
         let accepted = tokio::select! {
             accepted = listener.accept(), if connections.len() < most => accepted,
@@ -167,6 +171,7 @@ async fn accept(listener: TcpListener, threads: Vec<(Handle, Doors)>, mut stop: 
                 connections.spawn_on(served, thread);
             }
             Err(error) => {
+                metrics.refused.busy.inc();
                 tracing::warn!(%error, "no connection can be taken");
                 tokio::time::sleep(ACCEPT_AGAIN_AFTER).await;
             }
@@ -234,12 +239,16 @@ async fn serve(doors: Doors, socket: TcpStream, peer: SocketAddr, mut stop: watc
         opened = timeout(SILENT_MAX, open(doors.tls.as_deref(), socket, peer)) => opened,
         () = stopping(&mut stop) => return,
     };
+    let metrics = doors.context.node.metrics();
+    if opened.is_err() {
+        metrics.refused.slow.inc();
+    }
     let Ok(Some(Opened { stream, first, caller, reached })) = opened else { return };
     let address = if doors.tells_own_address { reached } else { doors.context.address.clone() };
     let caller = Arc::new(caller);
     // In boxes, so that a connection has the memory of its own door only.
     if first.is_ascii_alphabetic() {
-        Box::pin(serve_http(doors.routes, ToldAddress::of(&address), stream, caller, stop)).await;
+        Box::pin(serve_http(doors.routes, metrics, ToldAddress::of(&address), stream, caller, stop)).await;
     } else if doors.context.node.knows_rules(&caller).await {
         let context = Context { caller, address, ..doors.context };
         if let Err(ended) = Box::pin(connection::serve(context, stream)).await {
@@ -262,6 +271,7 @@ impl ToldAddress {
 /// Serves HTTP/1 and HTTP/2, and so gRPC.
 async fn serve_http(
     routes: Router,
+    metrics: &Arc<Metrics>,
     address: ToldAddress,
     stream: BoxStream,
     caller: Arc<Caller>,
@@ -273,7 +283,7 @@ async fn serve_http(
         request.extensions_mut().insert(admitted.clone());
         request.extensions_mut().insert(Arc::clone(&caller));
         request.extensions_mut().insert(address.clone());
-        routes.call(request)
+        metrics::measure(metrics, caller.address, &routes, request)
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME).max_buf_size(HEAD_BYTES_MAX);
@@ -291,6 +301,7 @@ async fn serve_http(
         if admitted.0.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
+        metrics.refused.slow.inc();
     };
     let served = tokio::select! {
         served = connection.as_mut() => served,
@@ -301,6 +312,9 @@ async fn serve_http(
         }
     };
     if let Err(error) = served {
+        if error.downcast_ref().is_some_and(hyper::Error::is_parse) {
+            metrics.refused.invalid.inc();
+        }
         tracing::debug!(peer = %caller.address, %error, "a connection was ended");
     }
 }

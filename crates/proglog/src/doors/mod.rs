@@ -12,6 +12,7 @@ mod guard;
 mod http;
 mod kafka;
 mod listener;
+mod metrics;
 mod receive;
 
 pub use listener::{Server, ServerOptions};

@@ -109,7 +109,7 @@ impl Node {
         resource: Resource<'_>,
     ) -> Result<(), Denied> {
         if self.permits(caller, action, resource) {
-            //METRIC allowed
+            self.metrics.acl_allowed.inc();
             return Ok(());
         }
         let forbidden = || Denied::Forbidden {
@@ -122,7 +122,10 @@ impl Node {
 
     /// Counts and logs a denial.
     pub(crate) fn deny(&self, caller: &Caller, denied: Denied) -> Denied {
-        //METRIC denied
+        match denied {
+            Denied::Forbidden { .. } => self.metrics.acl_denied.inc(),
+            _ => self.metrics.authentication_failures.inc(),
+        };
         self.denials.note(caller, &denied);
         denied
     }

@@ -207,11 +207,12 @@ async fn requests_that_are_none_end_their_own_connection() {
         ("a request that nobody knows", framed(999, 0, b"")),
         ("a version that nobody knows", framed(3, 99, b"")),
         ("a list of two billion topics", lying),
-        ("TLS", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec()),
         ("a request cut short", framed(3, 1, &[0; 4])[..12].to_vec()),
     ] {
         assert_eq!(send(&running, &bytes, true).await, b"", "{what}");
     }
+    let alert = send(&running, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", true).await;
+    assert!(alert.starts_with(b"\x15\x03"), "TLS is refused in its own words");
     // A client that is too new is told what there is, in the oldest version.
     let answer = send(&running, &framed(18, 99, b"\0"), false).await;
     assert_eq!(i16::from_be_bytes([answer[8], answer[9]]), 35);

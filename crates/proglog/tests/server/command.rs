@@ -27,7 +27,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 }
 
 /// Runs a command that must succeed, with this input.
-fn pipe(arguments: &[&str], input: &[u8]) -> String {
+pub(crate) fn pipe(arguments: &[&str], input: &[u8]) -> String {
     let mut command = proglog(arguments);
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

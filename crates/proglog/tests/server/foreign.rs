@@ -41,13 +41,18 @@ pub(crate) fn sources() -> PathBuf {
 pub(crate) fn python() -> Option<PathBuf> {
     /// Two tests want them at the same time.
     static INSTALLING: Mutex<()> = Mutex::new(());
-    const PACKAGES: [&str; 4] =
-        ["confluent-kafka==2.*", "grpcio-tools==1.*", "grpcio==1.*", "kafka-python==3.*"];
+    const PACKAGES: [&str; 5] = [
+        "confluent-kafka==2.*",
+        "grpcio-tools==1.*",
+        "grpcio==1.*",
+        "kafka-python==3.*",
+        "prometheus-client==0.*",
+    ];
 
     let _installing = INSTALLING.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python");
     let (python, done) = (dir.join("bin/python"), dir.join("installed"));
-    if !done.exists() {
+    if std::fs::read_to_string(&done).ok() != Some(PACKAGES.join(" ")) {
         let made = Command::new("python3").args(["-m", "venv"]).arg(&dir).output();
         if !made.is_ok_and(|output| output.status.success()) {
             return None;
@@ -57,7 +62,7 @@ pub(crate) fn python() -> Option<PathBuf> {
         if !install.output().is_ok_and(|output| output.status.success()) {
             return None;
         }
-        std::fs::write(done, "").unwrap();
+        std::fs::write(done, PACKAGES.join(" ")).unwrap();
     }
     Some(python)
 }

@@ -9,6 +9,7 @@ mod foreign;
 mod golden;
 mod groups;
 mod http;
+mod metrics;
 mod node;
 mod running;
 mod secure;

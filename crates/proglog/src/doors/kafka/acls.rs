@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::faults::told;
 use super::{Asked, Context};
-use crate::access::{Action, Kind, Resource, Rule};
+use crate::access::{Action, Resource, ResourceKind, Rule};
 use crate::meta::AccessChange;
 use crate::protocol::ErrorCode;
 use crate::protocol::access::{
@@ -21,7 +21,8 @@ const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
-const KINDS: [(Kind, i8); 3] = [(Kind::Topic, 2), (Kind::Group, 3), (Kind::Cluster, 4)];
+const KINDS: [(ResourceKind, i8); 3] =
+    [(ResourceKind::Topic, 2), (ResourceKind::Group, 3), (ResourceKind::Cluster, 4)];
 const ACTIONS: [(Action, i8); 7] = [
     (Action::Admin, 2),
     (Action::Consume, 3),
@@ -34,7 +35,7 @@ const ACTIONS: [(Action, i8); 7] = [
 
 fn to_kafka(rule: &Rule) -> Option<AclCreation> {
     let (name, pattern_type) = match rule.stem() {
-        _ if rule.kind == Kind::Cluster => ("kafka-cluster", LITERAL),
+        _ if rule.kind == ResourceKind::Cluster => ("kafka-cluster", LITERAL),
         "" => ("*", LITERAL),
         stem => (stem, if stem == rule.pattern { LITERAL } else { PREFIXED }),
     };
@@ -54,7 +55,7 @@ fn from_kafka(acl: &AclCreation) -> Result<Rule, String> {
         DESCRIBE or ALL; ALTER and DESCRIBE cover configs, and idempotent writes need no rule";
     let (kind, _) = KINDS.iter().find(|(_, code)| *code == acl.resource_type).ok_or(POSSIBLE)?;
     let (action, _) = ACTIONS.iter().find(|(_, code)| *code == acl.operation).ok_or(POSSIBLE)?;
-    let name = if *kind == Kind::Cluster { "" } else { &acl.resource_name };
+    let name = if *kind == ResourceKind::Cluster { "" } else { &acl.resource_name };
     let resource =
         format!("{}{}", Resource(*kind, name), if acl.pattern_type == PREFIXED { "*" } else { "" });
     let rules = Rule::parse(&acl.principal, &resource, &action.to_string(), acl.permission_type == DENY);

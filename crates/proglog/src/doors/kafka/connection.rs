@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -16,6 +17,7 @@ use super::{Answer, Context, Response, begin};
 use crate::doors::budget::{Budget, Taken};
 use crate::doors::listener::stopping;
 use crate::doors::receive::{FREE_BYTES, NotReceived, receive};
+use crate::metrics::{Door, Metrics};
 use crate::protocol::{PLAIN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, Request, records::ProduceRequest};
 use crate::socket::BoxStream;
 
@@ -47,21 +49,36 @@ pub(in crate::doors) enum Ended {
     Slow,
 }
 
+impl Ended {
+    fn count(&self, metrics: &Metrics) {
+        let reason = match self {
+            Ended::Io(_) | Ended::NotReceived(NotReceived::Io(_)) => return,
+            Ended::Slow | Ended::NotReceived(NotReceived::Slow) => &metrics.refused.slow,
+            Ended::Refused(super::Refused::Busy) | Ended::NotReceived(NotReceived::Busy) => {
+                &metrics.refused.busy
+            }
+            Ended::Refused(_) | Ended::TooLarge(_) => &metrics.refused.invalid,
+        };
+        reason.inc();
+    }
+}
+
 /// Serves a connection until the client ends it, or the server stops. What was begun is answered then.
 pub(in crate::doors) async fn serve(context: Context, stream: BoxStream) -> Result<(), Ended> {
     let (reader, writer) = tokio::io::split(stream);
     let (begun, answers) = mpsc::channel(ON_THEIR_WAY_MAX);
     let budget = context.budget.clone();
     let requests = Requests { reader, inbox: BytesMut::new() };
-    let writing = write_answers(writer, answers, &budget);
+    let metrics = Arc::clone(context.node.metrics());
+    let writing = write_answers(writer, answers, &budget, &metrics);
     tokio::pin!(writing);
     let read = tokio::select! {
-        written = &mut writing => return written,
+        written = &mut writing => return written.inspect_err(|ended| ended.count(&metrics)),
         read = read_requests(context, requests, begun) => read,
     };
     // Also if a later request was none: who does not hear of a batch sends it again.
     let written = timeout(LAST_ANSWERS_TIME, writing).await.unwrap_or(Err(Ended::Slow));
-    read.and(written)
+    read.and(written).inspect_err(|ended| ended.count(&metrics))
 }
 
 /// Reads requests, and begins each before the next one is read.
@@ -107,9 +124,11 @@ async fn write_answers(
     mut writer: WriteHalf<BoxStream>,
     mut answers: mpsc::Receiver<(Response, Option<Taken>)>,
     budget: &Budget,
+    metrics: &Metrics,
 ) -> Result<(), Ended> {
     let mut next = next_answer(&mut answers).await;
     while let Some(answer) = next? {
+        metrics.door(Door::Kafka).sent_bytes.inc_by(answer.frame.remaining() as u64);
         // The next answer is made while this one is being sent, and not before: it would hold memory as long as this one waits.
         let making = async { Ok(next_answer(&mut answers).await) };
         ((), next) = tokio::try_join!(write(&mut writer, answer, budget), making)?;

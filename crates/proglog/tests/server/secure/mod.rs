@@ -15,16 +15,16 @@ use serde_json::Value;
 use super::command::{Serving, proglog, text};
 use super::running::PATIENCE;
 
-const TLS: &str =
+pub(crate) const TLS: &str =
     "--server-tls-cert-file node.pem --server-tls-key-file node-key.pem --server-tls-ca-file ca.pem";
-const ROOT: &str = "--tls-ca-file ca.pem --tls-cert-file root.pem --tls-key-file root-key.pem";
+pub(crate) const ROOT: &str = "--tls-ca-file ca.pem --tls-cert-file root.pem --tls-key-file root-key.pem";
 const ADMIN: &str = "p, root, *, admin\n";
 
 /// A directory with a CA and certificates, in which commands run.
-struct Site(tempfile::TempDir);
+pub(crate) struct Site(tempfile::TempDir);
 
 impl Site {
-    fn new() -> Site {
+    pub(crate) fn new() -> Site {
         let site = Site(tempfile::tempdir().unwrap());
         for out in [".", "other"] {
             for what in ["ca", "server --name node", "client --name root", "client --name shop"] {
@@ -35,11 +35,11 @@ impl Site {
         site
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write(&self, name: &str, text: &str) {
         fs::write(self.path(name), text).unwrap();
     }
 
@@ -62,12 +62,12 @@ impl Site {
         command.output().unwrap()
     }
 
-    fn works(&self, line: &str) -> bool {
+    pub(crate) fn works(&self, line: &str) -> bool {
         self.run(line).status.success()
     }
 
     #[track_caller]
-    fn ok(&self, line: &str) -> String {
+    pub(crate) fn ok(&self, line: &str) -> String {
         let output = self.run(line);
         assert!(output.status.success(), "{line}: {}", text(&output.stderr));
         text(&output.stdout)
@@ -91,7 +91,7 @@ impl Site {
         command
     }
 
-    fn serve(&self, name: &str, flags: &str) -> Serving {
+    pub(crate) fn serve(&self, name: &str, flags: &str) -> Serving {
         Serving::spawn(&mut self.server(name, flags))
     }
 
@@ -109,7 +109,7 @@ impl Site {
     }
 }
 
-fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < PATIENCE, "waited in vain for {what}");

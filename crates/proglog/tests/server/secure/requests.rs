@@ -193,6 +193,7 @@ async fn each_path_of_http_needs_its_rules() {
         ("DELETE /v1/groups/g", "", &["group:g, delete"]),
         ("DELETE /v1/topics/t", "", &["t, delete"]),
         ("GET /metrics", "", &["cluster, describe"]),
+        ("GET /v1/metrics", "", &["cluster, describe"]),
         ("GET /v1/cluster", "", &["cluster, describe"]),
         ("GET /v1/cluster/partitions", "", &["cluster, describe"]),
         ("POST /v1/cluster/rebalance", "", &["cluster, alter"]),
