@@ -103,9 +103,9 @@ pub(super) struct Secured {
 impl Secured {
     /// Puts the policy in force, and follows all files from now on.
     pub(super) fn follow(&self, runtime: &Handle, node: &Arc<Node>) {
-        for tls in self.clients.iter().chain(&self.nodes).cloned() {
-            node.metrics().tls[tls.port() as usize].get_or_init(|| Arc::clone(&tls));
-            let (args, port) = (self.args.clone(), tls.port());
+        for tls in self.clients.iter().chain(&self.nodes) {
+            node.metrics().tls[tls.port() as usize].get_or_init(|| Arc::clone(tls));
+            let (args, port, tls) = (self.args.clone(), tls.port(), Arc::clone(tls));
             let read = move || args.pems(port)?.context("the port has no TLS");
             let apply = move |pems| std::future::ready(tls.replace(&pems).map_err(Into::into));
             runtime.spawn(follow(Arc::clone(node), "certificates", None, read, apply));
@@ -131,9 +131,11 @@ async fn follow<T: Clone + PartialEq + Send + 'static, F: Future<Output = anyhow
     read: impl Fn() -> anyhow::Result<T> + Clone + Send + 'static,
     apply: impl Fn(T) -> F,
 ) {
-    let (mut seen, mut in_force, mut logged) = (first.map(Ok), None, None);
+    let (mut seen, mut in_force, mut logged) = (first.clone().map(Ok), None, None);
     loop {
         let now = blocking(read.clone()).await.map_err(|error| format!("{error:#}"));
+        // Nobody is served until something is in force, and the file may have broken since the start.
+        let now = now.or_else(|fault| first.clone().filter(|_| in_force.is_none()).ok_or(fault));
         if seen.replace(now.clone()).as_ref() == Some(&now) {
             let fault = match now {
                 Ok(same) if in_force.as_ref() == Some(&same) => None,
