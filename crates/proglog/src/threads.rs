@@ -51,6 +51,10 @@ impl Threads {
     /// If the system gives no more.
     pub fn start() -> io::Result<Threads> {
         let count = std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
+        Threads::start_named("proglog", count)
+    }
+
+    pub(crate) fn start_named(name: &str, count: usize) -> io::Result<Threads> {
         let (mut runtimes, mut ends) = (Vec::new(), Vec::new());
         for _ in 0..count {
             let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -62,7 +66,7 @@ impl Threads {
                 // What still waits is not waited for.
                 runtime.shutdown_background();
             };
-            std::thread::Builder::new().name("proglog".to_string()).spawn(run)?;
+            std::thread::Builder::new().name(name.to_string()).spawn(run)?;
         }
         Ok(Threads(Arc::new(Inner { runtimes, next: AtomicUsize::new(0), _ends: ends })))
     }

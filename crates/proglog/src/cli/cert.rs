@@ -76,7 +76,7 @@ pub(super) fn run(args: &CertArgs) -> anyhow::Result<()> {
         CertCommand::Ca { out } => {
             // Two of them may be in one CA file while one replaces the other.
             let name = format!("proglog CA {:08x}", u32::from_le_bytes(crate::scram::random()));
-            let (mut params, key) = (params(&name, Vec::new(), CA_DAYS)?, KeyPair::generate()?);
+            let (mut params, key) = (params(&name, Vec::new(), CA_DAYS)?, new_key()?);
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
             check_new(out, "ca", "choose another directory")?;
@@ -122,7 +122,7 @@ fn issue(wanted: &Wanted, hosts: Vec<String>, purpose: ExtendedKeyUsagePurpose) 
         || anyhow::Ok(Issuer::from_ca_cert_pem(&read_text(&ca)?, KeyPair::from_pem(&read_text(&ca_key)?)?)?);
     let issuer = issuer()
         .with_context(|| format!("{0} has no CA; `proglog cert ca --out {0}` makes one", out.display()))?;
-    let (mut params, key) = (params(name, hosts, *days)?, KeyPair::generate()?);
+    let (mut params, key) = (params(name, hosts, *days)?, new_key()?);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![purpose];
@@ -152,4 +152,9 @@ fn write(dir: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> an
         written.with_context(|| format!("could not write {}", path.display()))?;
     }
     output::print(format!("{}\n{}\n", public.display(), private.display()).as_bytes())
+}
+
+/// With P-384, a handshake would take ten times as long.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

@@ -132,6 +132,8 @@ impl ServeArgs {
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time for a question to a node that does not serve yet.
 const PUT_OFF_TIME: Duration = Duration::from_secs(1);
+/// Connections that the system keeps until the server takes them. With the usual 128, a crowd has to try again after seconds.
+const BACKLOG: i32 = 4096;
 /// How often freed memory goes back to the system. What is needed again is slower at first.
 const TIDY_EVERY: Duration = Duration::from_secs(30);
 
@@ -168,6 +170,7 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
             };
         }
     };
+    rustix::net::listen(&listener, BACKLOG)?;
     let cluster = cluster_options(&runtime, &args, &secured, listener.local_addr()?, advertised.as_ref())?;
     let nodes_address = cluster.contact.nodes.clone();
     let was_there = is_node(&Env::default(), &data_dir)?;

@@ -1,7 +1,7 @@
 //! Stands before all paths of HTTP and gRPC: finds out who calls, and whether it may.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::rejection::RawPathParamsRejection;
@@ -12,37 +12,27 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use tonic::Code;
 
+use super::lobby::Seat;
 use crate::access::{Action, Caller, Denied, Resource, ResourceKind};
 use crate::api::ApiError;
 use crate::meta::on_behalf_of;
 use crate::node::{DEFAULT_TOPIC, Node};
 
-/// Whether a request of a connection was let in. Other connections are closed soon.
-#[derive(Clone, Default)]
-pub(super) struct Admitted(pub(super) Arc<AtomicBool>);
+/// A wrong password is answered after this time, as in Kafka.
+pub(super) const WRONG_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a path needs. `name` is the topic or group in it.
 fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &str) -> Result<(), Denied> {
-    use Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
+    use Action::{Admin, Alter, Consume, Delete, Describe, Produce};
 
     let may = |action, resource: Resource<'_>| node.authorize(caller, action, resource);
     let (topic, group, default) =
         (Resource::topic(name), Resource::group(name), Resource::topic(DEFAULT_TOPIC));
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
     match (method, &uri.path().split('/').skip(1).collect::<Vec<_>>()[..]) {
-        (_, ["log.v1.Log", call]) => {
-            match *call {
-                "Produce" | "ProduceStream" => may(Produce, default)?,
-                "Consume" | "ConsumeStream" => may(Consume, default)?,
-                _ => may(Describe, default)?,
-            }
-            // If it was deleted, the call makes it.
-            if node.meta().read(|state| state.topic(DEFAULT_TOPIC).is_some()) {
-                Ok(())
-            } else {
-                may(Create, default)
-            }
-        }
+        (_, ["log.v1.Log", "Produce" | "ProduceStream"]) => may(Produce, default),
+        (_, ["log.v1.Log", "Consume" | "ConsumeStream"]) => may(Consume, default),
+        (_, ["log.v1.Log", _]) => may(Describe, default),
         // Health and reflection.
         (_, [service, _]) if service.starts_with("grpc.") => Ok(()),
         // Lists leave out what the caller may not see, and the name of a new topic is in the body.
@@ -92,12 +82,14 @@ async fn identify(node: &Node, connected: Arc<Caller>, headers: &HeaderMap) -> R
 pub(super) async fn guard(
     State(node): State<Arc<Node>>,
     Extension(connected): Extension<Arc<Caller>>,
-    Extension(admitted): Extension<Admitted>,
+    Extension(seat): Extension<Arc<Seat>>,
     names: Result<RawPathParams, RawPathParamsRejection>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let path = request.uri().path();
+    // With another method there is a body, which no stranger may send.
+    let path =
+        if matches!(*request.method(), Method::GET | Method::HEAD) { request.uri().path() } else { "" };
     let (is_alive, is_ready) = (path == "/healthz", path == "/readyz");
     if !is_alive && !node.knows_rules(&connected).await {
         let reason = "this node does not know yet who may do what: it waits for most nodes of its cluster";
@@ -110,14 +102,32 @@ pub(super) async fn guard(
     if is_alive || is_ready {
         return next.run(request).await;
     }
-    let allowed = identify(&node, connected, request.headers()).await.and_then(|caller| {
+    // A password takes long, and each request that waits for its turn holds memory.
+    let shown = request.headers().get(header::AUTHORIZATION).map_or(&[][..], |shown| shown.as_bytes());
+    let has_password = shown.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic"));
+    let turn = match has_password.then(|| seat.guessing.try_lock()) {
+        Some(Err(_)) if seat.is_stranger() => {
+            let reason =
+                "the first password of this connection is still being checked; try again, or use a token";
+            let codes = (StatusCode::TOO_MANY_REQUESTS, Code::Unavailable);
+            return refusal(request.headers(), codes, reason.to_string());
+        }
+        Some(Err(_)) => Some(seat.guessing.lock().await),
+        turn => turn.and_then(Result::ok),
+    };
+    let identified = identify(&node, connected, request.headers()).await;
+    if has_password && identified.is_err() {
+        tokio::time::sleep(WRONG_PAUSE).await;
+    }
+    drop(turn);
+    let allowed = identified.and_then(|caller| {
         let name = names.iter().flatten().next().map_or("", |(_, name)| name);
         authorize(&node, &caller, request.method(), request.uri(), name).map(|()| caller)
     });
     match allowed {
         Ok(caller) => {
             request.extensions_mut().insert(Arc::clone(&caller));
-            admitted.0.store(true, Ordering::Relaxed);
+            seat.admit();
             on_behalf_of(caller, next.run(request)).await
         }
         Err(denied) => refusal(request.headers(), codes_of(&denied), denied.to_string()),

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::Router;
@@ -21,13 +20,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::guard::{Admitted, guard, refusal};
+use super::guard::{guard, refusal};
 use super::kafka::{Context, connection};
+use super::lobby::{Lobby, Seat};
 use super::{Budget, grpc, http, metrics};
 use crate::access::{Caller, Proof};
-use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::socket::BoxStream;
+use crate::threads::Threads;
 use crate::tls::{ALERT, ServerTls, certified_name};
 
 /// A connection that never says anything is closed after this time: it may keep others out.
@@ -46,6 +46,13 @@ const STREAMS_MAX: u32 = 200;
 const WINDOW_BYTES: u32 = 64 << 10;
 /// After an error of the system, such as too many open files, the next connection is taken after this time.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// A new connection without a seat in the lobby asks again after this time.
+const SEAT_AGAIN_AFTER: Duration = Duration::from_millis(1);
+/// The lobby has a seat of each kind for this much of the server's memory, and at least so many.
+const BYTES_FOR_A_SEAT: usize = 160 << 10;
+const SEATS_MIN: usize = 512;
+/// When processors are short, handshakes get a tenth of what requests get.
+const HANDSHAKE_NICENESS: i32 = 10;
 /// Connections have this long to finish what they have begun.
 const STOP_TIME: Duration = Duration::from_secs(5);
 /// The first byte of a TLS connection.
@@ -89,12 +96,17 @@ impl Server {
     /// Serves a node on a port.
     ///
     /// # Errors
-    /// If the system does not tell the port's number.
+    /// If the system does not tell the port's number, or gives no thread.
     pub async fn start(node: Arc<Node>, listener: TcpListener, options: ServerOptions) -> io::Result<Server> {
         let address = listener.local_addr()?;
         let (stop, stopping) = watch::channel(false);
-        if options.tls.is_some() {
+        let mut tls = None;
+        if let Some(certificates) = options.tls {
             node.want_audit();
+            let handshakes = Threads::start_named("proglog-tls", 1)?;
+            // On Linux this is about the thread alone.
+            handshakes.next().spawn(async { rustix::process::nice(HANDSHAKE_NICENESS) });
+            tls = Some((certificates, handshakes));
         }
         let context = Context {
             node,
@@ -113,11 +125,11 @@ impl Server {
                 http::routes(Arc::clone(&shared)).merge(metrics::routes(Arc::clone(&shared))).merge(grpc);
             let routes = own.merge(options.routes.clone()).fallback(unknown);
             let routes = routes.layer(middleware::from_fn_with_state(Arc::clone(&context.node), guard));
-            let doors =
-                Doors { context: context.clone(), routes, tells_own_address, tls: options.tls.clone() };
-            threads.push((thread.clone(), doors));
+            let doors = Doors { context: context.clone(), routes, tells_own_address, tls: tls.clone() };
+            threads.push((thread.clone(), Arc::new(doors)));
         }
-        let accepting = tokio::spawn(accept(listener, threads, stopping));
+        let lobby = Lobby::new((options.memory_bytes / BYTES_FOR_A_SEAT).max(SEATS_MIN));
+        let accepting = tokio::spawn(accept(listener, lobby, threads, stopping));
         Ok(Server { address, stop, accepting })
     }
 
@@ -139,37 +151,47 @@ pub(super) async fn stopping(stop: &mut watch::Receiver<bool>) {
 }
 
 /// What each connection needs.
-#[derive(Clone)]
 struct Doors {
     context: Context,
     routes: Router,
     tells_own_address: bool,
-    tls: Option<Arc<ServerTls>>,
+    /// Handshakes take milliseconds. They have a thread of their own, where no request waits for them.
+    tls: Option<(Arc<ServerTls>, Threads)>,
 }
 
-async fn accept(listener: TcpListener, threads: Vec<(Handle, Doors)>, mut stop: watch::Receiver<bool>) {
+async fn accept(
+    listener: TcpListener,
+    lobby: Arc<Lobby>,
+    threads: Vec<(Handle, Arc<Doors>)>,
+    mut stop: watch::Receiver<bool>,
+) {
     let (mut connections, mut next) = (JoinSet::new(), 0);
-    let metrics = Arc::clone(threads[0].1.context.node.metrics());
+    let node = Arc::clone(&threads[0].1.context.node);
+    let metrics = node.metrics();
+    // Nobody is told to go before somebody has come.
+    let mut newcomer = None;
     loop {
+        // Connections wait outside while handshakes lag. Inside, that would count as their own slowness.
+        if let (Some(_), Some((_, handshakes))) = (&newcomer, &threads[0].1.tls) {
+            let _caught_up = handshakes.next().spawn(tokio::task::yield_now()).await;
+        }
+        if newcomer.is_some()
+            && let Some(seat) = lobby.enter(connections.len() >= node.connections_max())
+            && let Some((stream, peer)) = newcomer.take()
+        {
+            let (thread, doors) = &threads[next % threads.len()];
+            next += 1;
+            connections.spawn_on(serve(Arc::clone(doors), seat, stream, peer), thread);
+        }
         metrics.connections.set(connections.len() as i64);
-        let most = threads.first().map_or(0, |(_, doors)| doors.context.node.connections_max());
         let accepted = tokio::select! {
-            accepted = listener.accept(), if connections.len() < most => accepted,
+            accepted = listener.accept(), if newcomer.is_none() => accepted,
+            () = tokio::time::sleep(SEAT_AGAIN_AFTER), if newcomer.is_some() => continue,
             Some(_ended) = connections.join_next() => continue,
             () = stopping(&mut stop) => break,
         };
         match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
-            Ok((stream, peer)) => {
-                let (thread, doors) = &threads[next % threads.len()];
-                next += 1;
-                let (doors, stop) = (doors.clone(), stop.clone());
-                let served = async move {
-                    if let Ok(stream) = TcpStream::from_std(stream) {
-                        serve(doors, stream, peer, stop).await;
-                    }
-                };
-                connections.spawn_on(served, thread);
-            }
+            Ok(accepted) => newcomer = Some(accepted),
             Err(error) => {
                 metrics.refused.busy.inc();
                 tracing::warn!(%error, "no connection can be taken");
@@ -234,25 +256,47 @@ async fn turn_away(mut socket: TcpStream, first: u8) -> io::Result<()> {
     socket.write_all(if first.is_ascii_alphabetic() { USE_TLS } else { &ALERT }).await
 }
 
-async fn serve(doors: Doors, socket: TcpStream, peer: SocketAddr, mut stop: watch::Receiver<bool>) {
-    let opened = tokio::select! {
-        opened = timeout(SILENT_MAX, open(doors.tls.as_deref(), socket, peer)) => opened,
-        () = stopping(&mut stop) => return,
-    };
-    let metrics = doors.context.node.metrics();
-    if opened.is_err() {
-        metrics.refused.slow.inc();
+/// The same, unless the connection takes too long, has to make room, or the server stops.
+async fn open_in_time(
+    doors: Arc<Doors>,
+    seat: Arc<Seat>,
+    socket: TcpStream,
+    peer: SocketAddr,
+) -> Option<Opened> {
+    let (tls, mut stop) = (doors.tls.as_ref().map(|(tls, _)| &**tls), doors.context.stop.clone());
+    tokio::select! {
+        opened = open(tls, socket, peer) => return opened,
+        () = stopping(&mut stop) => return None,
+        _ = timeout(SILENT_MAX, seat.dismissed()) => {}
     }
-    let Ok(Some(Opened { stream, first, caller, reached })) = opened else { return };
+    doors.context.node.metrics().refused.slow.inc();
+    None
+}
+
+async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, socket: std::net::TcpStream, peer: SocketAddr) {
+    let Ok(socket) = TcpStream::from_std(socket) else { return };
+    let opening = Box::pin(open_in_time(Arc::clone(&doors), Arc::clone(&seat), socket, peer));
+    let opened = match &doors.tls {
+        Some((_, handshakes)) => handshakes.next().spawn(opening).await.ok().flatten(),
+        None => opening.await,
+    };
+    let Some(Opened { stream, first, caller, reached }) = opened else { return };
     let address = if doors.tells_own_address { reached } else { doors.context.address.clone() };
     let caller = Arc::new(caller);
     // In boxes, so that a connection has the memory of its own door only.
     if first.is_ascii_alphabetic() {
-        Box::pin(serve_http(doors.routes, metrics, ToldAddress::of(&address), stream, caller, stop)).await;
+        Box::pin(serve_http(&doors, &seat, ToldAddress::of(&address), stream, caller)).await;
     } else if doors.context.node.knows_rules(&caller).await {
-        let context = Context { caller, address, ..doors.context };
-        if let Err(ended) = Box::pin(connection::serve(context, stream)).await {
-            tracing::debug!(%peer, %ended, "a connection was ended");
+        let context = Context { caller, address, ..doors.context.clone() };
+        tokio::select! {
+            served = Box::pin(connection::serve(context, &seat, stream)) => {
+                if let Err(ended) = served {
+                    tracing::debug!(%peer, %ended, "a connection was ended");
+                }
+            }
+            () = seat.dismissed_as_stranger() => {
+                doors.context.node.metrics().refused.slow.inc();
+            }
         }
     }
 }
@@ -270,20 +314,19 @@ impl ToldAddress {
 
 /// Serves HTTP/1 and HTTP/2, and so gRPC.
 async fn serve_http(
-    routes: Router,
-    metrics: &Arc<Metrics>,
+    doors: &Doors,
+    seat: &Arc<Seat>,
     address: ToldAddress,
     stream: BoxStream,
     caller: Arc<Caller>,
-    mut stop: watch::Receiver<bool>,
 ) {
-    let routes = TowerToHyperService::new(routes);
-    let admitted = Admitted::default();
+    let (metrics, mut stop) = (doors.context.node.metrics(), doors.context.stop.clone());
+    let routes = TowerToHyperService::new(doors.routes.clone());
     let service = service_fn(|mut request: Request<Incoming>| {
-        request.extensions_mut().insert(admitted.clone());
+        request.extensions_mut().insert(Arc::clone(seat));
         request.extensions_mut().insert(Arc::clone(&caller));
         request.extensions_mut().insert(address.clone());
-        metrics::measure(metrics, caller.address, &routes, request)
+        metrics::measure(metrics, caller.address, seat.begin_request(), &routes, request)
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME).max_buf_size(HEAD_BYTES_MAX);
@@ -295,20 +338,28 @@ async fn serve_http(
     http2.initial_connection_window_size(STREAMS_MAX * WINDOW_BYTES);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    // Who never asks anything that it may ask could keep others out.
-    let silent = async {
-        tokio::time::sleep(SILENT_MAX).await;
-        if admitted.0.load(Ordering::Relaxed) {
-            std::future::pending::<()>().await;
+    let silent = tokio::time::sleep(SILENT_MAX);
+    tokio::pin!(silent);
+    let mut is_ending = false;
+    let served = loop {
+        let must_go = tokio::select! {
+            served = connection.as_mut() => break served,
+            () = &mut silent, if seat.is_stranger() => seat.is_stranger(),
+            () = seat.dismissed() => {
+                let was_asked = std::mem::replace(&mut is_ending, true);
+                seat.is_stranger() || was_asked && !seat.is_busy()
+            }
+            () = stopping(&mut stop) => {
+                connection.as_mut().graceful_shutdown();
+                break connection.await;
+            }
+        };
+        if must_go {
+            metrics.refused.slow.inc();
+            return;
         }
-        metrics.refused.slow.inc();
-    };
-    let served = tokio::select! {
-        served = connection.as_mut() => served,
-        () = silent => return,
-        () = stopping(&mut stop) => {
+        if is_ending {
             connection.as_mut().graceful_shutdown();
-            connection.await
         }
     };
     if let Err(error) = served {

@@ -5,6 +5,7 @@
 //!
 //! **Invariants.** Requests and answers that are on their way take no more memory than the `Budget` has; without room,
 //! nothing more is read from sockets. A client that sends or reads too slowly loses its own connection, and no other.
+//! Connections that do no work have a limited number of seats in the `Lobby`.
 
 mod budget;
 pub(crate) mod grpc;
@@ -12,6 +13,7 @@ mod guard;
 mod http;
 mod kafka;
 mod listener;
+mod lobby;
 mod metrics;
 mod receive;
 

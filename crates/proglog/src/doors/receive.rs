@@ -40,7 +40,7 @@ pub(super) async fn receive(
     budget: &Budget,
 ) -> Result<(Bytes, Taken), NotReceived> {
     let mut taken = budget.take_request(0).await;
-    let mut body = BytesMut::with_capacity(length);
+    let mut body = BytesMut::with_capacity(length.min(FREE_BYTES));
     body.extend_from_slice(first);
     // The first bytes are free: else those who send no more would keep others from beginning.
     let (mut paid, mut begun) = (FREE_BYTES, Instant::now());
@@ -49,6 +49,7 @@ pub(super) async fn receive(
             if paid == FREE_BYTES {
                 taken = budget.take_request(length.min(FIRST_BYTES)).await;
                 paid = FIRST_BYTES;
+                body.reserve(length - body.len());
             } else {
                 // Meanwhile it holds what others need to begin. It may well be one of those that send slowly.
                 let more = timeout(MORE_TIME, budget.take_more(&mut taken, STEP_BYTES)).await;

@@ -118,7 +118,7 @@ def token(user, **more):
 CUT = {"_SSL", "_TRANSPORT", "_ALL_BROKERS_DOWN", "_BAD_MSG"}
 YES = {"OK"}, "OK", 200
 NO = {"TOPIC_AUTHORIZATION_FAILED"}, "PERMISSION_DENIED", 403
-NAMELESS = {"TOPIC_AUTHORIZATION_FAILED"}, "UNAUTHENTICATED", 401
+NAMELESS = {"TOPIC_AUTHORIZATION_FAILED", "GROUP_AUTHORIZATION_FAILED"}, "UNAUTHENTICATED", 401
 WRONG = {"_AUTHENTICATION"}, "UNAUTHENTICATED", 401
 NO_TLS = CUT, "UNAVAILABLE", None
 # librdkafka shows no certificate that is of another CA than the server asks for.
@@ -153,6 +153,16 @@ for what, who, produces, consumes in [
 elsewhere = Who("root", host="far.example")
 assert by_grpc(elsewhere, True) == "UNAVAILABLE" and by_http(elsewhere, "GET", "/healthz")[0] is None
 assert [by_http(Who(), "GET", path)[0] for path in ("/healthz", "/readyz", "/metrics")] == [200, 200, 401]
+
+# The topic is made again only for who may make it, also by a stream that was open before.
+records = queue.Queue()
+stream = stub(Who("shop")).ProduceStream(iter(records.get, None), timeout=30)
+records.put(RECORD)
+assert code_of(stream.next) == "OK" and by_http(Who("root"), "DELETE", "/v1/topics/default")[0] == 204
+records.put(RECORD)
+assert code_of(stream.next) == by_grpc(Who("shop"), True) == "PERMISSION_DENIED"
+assert by_grpc(Who("root"), True) == "OK"
+records.put(None)
 
 # Open streams end when their token expires, or their rule goes.
 DENY = {"add": [{"principal": "root", "resource": "default", "action": "admin", "deny": True}]}

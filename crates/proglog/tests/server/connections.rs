@@ -17,7 +17,7 @@ fn connections() -> usize {
     std::env::var("PROGLOG_CONNECTIONS").map_or(1000, |count| count.parse().unwrap())
 }
 
-fn memory_kib(process: u32) -> u64 {
+pub(crate) fn memory_kib(process: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()

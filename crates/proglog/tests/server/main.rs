@@ -8,6 +8,7 @@ mod connections;
 mod foreign;
 mod golden;
 mod groups;
+mod hostile;
 mod http;
 mod metrics;
 mod node;

@@ -155,7 +155,7 @@ impl Writer {
         // As long as the batch may be in the log, other records with its numbers would be taken for it.
         self.id = None;
         loop {
-            default_partition(context).await?;
+            default_partition(context, None).await?;
             let batch = build(records, producer, now).map_err(|fault| status_of(&fault))?;
             match context.node.append_at_leader(DEFAULT_TOPIC, 0, batch).await {
                 Ok(offset) => {

@@ -23,6 +23,7 @@ use super::kafka::Context;
 use super::listener::{ToldAddress, stopping};
 use crate::access::{Action, Caller};
 use crate::api::NodeInfo;
+use crate::meta::on_behalf_of;
 use crate::node::{AppendFault, DEFAULT_TOPIC, PartitionFault, Reader};
 use crate::partition::{FetchError, ProduceError};
 use crate::raft::WriteError;
@@ -111,27 +112,37 @@ struct LogDoor {
 
 impl LogDoor {
     /// A message may come long after the guard has seen the head of its call.
-    fn check_again<T>(&self, request: &Request<T>, action: Action) -> Result<(), Status> {
-        permit::check(&self.context.node, &*caller_of(request)?, action)
+    fn check_again<T>(&self, request: &Request<T>, action: Action) -> Result<Arc<Caller>, Status> {
+        let caller = caller_of(request)?;
+        permit::check(&self.context.node, &caller, action).map(|()| caller)
     }
 }
 
-/// The partition that this service reads and writes, when it can be used.
-async fn default_partition(context: &Context) -> Result<Reader, Status> {
+/// The partition that this service reads and writes, when it can be used. If it was deleted, it is made for the caller, as other
+/// topics are when they are used.
+async fn default_partition(context: &Context, caller: Option<&Arc<Caller>>) -> Result<Reader, Status> {
     loop {
-        match context.node.reader(DEFAULT_TOPIC, 0).await {
+        match (context.node.reader(DEFAULT_TOPIC, 0).await, caller) {
             // The caller waits as long as its deadline says.
-            Err(PartitionFault::Opening | PartitionFault::NotKnownYet) => {
+            (Err(PartitionFault::Opening | PartitionFault::NotKnownYet), _) => {
                 tokio::time::sleep(ASK_AGAIN_AFTER).await
             }
-            // It was deleted: it is a topic like others, and is made when it is used.
-            Err(PartitionFault::NoTopic(_)) if context.creates_topics => {
-                let made = context.node.use_topic(DEFAULT_TOPIC).await;
+            (Err(PartitionFault::NoTopic(_)), Some(caller)) if context.creates_topics => {
+                permit::check(&context.node, caller, Action::Create)?;
+                let made = on_behalf_of(Arc::clone(caller), context.node.use_topic(DEFAULT_TOPIC)).await;
                 made.map_err(|fault| Status::unavailable(fault.to_string()))?;
             }
-            other => return other.map_err(|fault| Status::unavailable(fault.to_string())),
+            (other, _) => return other.map_err(|fault| Status::unavailable(fault.to_string())),
         }
     }
+}
+
+/// Makes the topic before a record is put with those of other callers.
+async fn use_default_topic(context: &Context, caller: &Arc<Caller>) -> Result<(), Status> {
+    if context.node.meta().read(|state| state.topic(DEFAULT_TOPIC).is_none()) {
+        Box::pin(default_partition(context, Some(caller))).await?;
+    }
+    Ok(())
 }
 
 fn status_of(fault: &AppendFault) -> Status {
@@ -201,16 +212,16 @@ type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl Log for LogDoor {
     async fn produce(&self, request: Request<ProduceRequest>) -> Result<Response<ProduceResponse>, Status> {
-        self.check_again(&request, Action::Produce)?;
+        use_default_topic(&self.context, &self.check_again(&request, Action::Produce)?).await?;
         let taken = held_by(&request).take();
         let offset = self.combiner.append(request.into_inner(), taken).await?;
         Ok(Response::new(ProduceResponse { offset: offset.wait().await? }))
     }
 
     async fn consume(&self, request: Request<ConsumeRequest>) -> Result<Response<ConsumeResponse>, Status> {
-        self.check_again(&request, Action::Consume)?;
+        let caller = self.check_again(&request, Action::Consume)?;
         let offset = i64::try_from(request.into_inner().offset).unwrap_or(i64::MAX);
-        let partition = default_partition(&self.context).await?;
+        let partition = default_partition(&self.context, Some(&caller)).await?;
         // What was acknowledged anywhere is read everywhere.
         let known = self.context.node.wait_for_offset(&partition, (DEFAULT_TOPIC, 0), offset).await;
         known.map_err(|error| fetch_status(&error))?;
@@ -231,7 +242,7 @@ impl Log for LogDoor {
     ) -> Result<Response<Self::ConsumeStreamStream>, Status> {
         let (node, caller) = (Arc::clone(&self.context.node), caller_of(&request)?);
         let offset = i64::try_from(request.into_inner().offset).unwrap_or(i64::MAX);
-        let partition = default_partition(&self.context).await?;
+        let partition = default_partition(&self.context, Some(&caller)).await?;
         let records =
             subscriber::subscribe(self.context.budget.clone(), self.context.stop.clone(), partition, offset);
         Ok(Response::new(Box::pin(while_permitted(node, caller, Action::Consume, records))))
@@ -248,9 +259,15 @@ impl Log for LogDoor {
         let mut stop = self.context.stop.clone();
         // What came before is answered when the server stops.
         let requests = request.into_inner().take_until(async move { stopping(&mut stop).await });
-        let appended = while_permitted(node, caller, Action::Produce, requests).then(move |request| {
-            let (combiner, taken) = (combiner.clone(), held.take());
-            async move { combiner.append_streamed(request?, taken).await }
+        let requests = while_permitted(node, Arc::clone(&caller), Action::Produce, requests);
+        let shared = Arc::new((Arc::clone(&self.context), caller, combiner));
+        let appended = requests.then(move |request| {
+            let (shared, taken) = (Arc::clone(&shared), held.take());
+            async move {
+                let ((context, caller, combiner), request) = (&*shared, request?);
+                use_default_topic(context, caller).await?;
+                combiner.append_streamed(request, taken).await
+            }
         });
         let offsets =
             appended.map(|appended| async move { Ok(ProduceResponse { offset: appended?.wait().await? }) });
@@ -261,7 +278,7 @@ impl Log for LogDoor {
         &self,
         request: Request<GetServersRequest>,
     ) -> Result<Response<GetServersResponse>, Status> {
-        default_partition(&self.context).await?;
+        default_partition(&self.context, Some(&caller_of(&request)?)).await?;
         let told = request.extensions().get::<ToldAddress>().map(|told| told.0.to_string());
         let node = &self.context.node;
         let topic = node.meta().read(|state| state.topic(DEFAULT_TOPIC).map(|topic| topic.id));

@@ -178,15 +178,19 @@ pub(super) async fn coordinator(
     _: &Asked,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    let coordinator = context.node.meta().group().leader().map(|(leader, _)| leader as i32);
+    let known =
+        context.node.verify(&context.caller).map_err(|denied| context.node.deny(&context.caller, denied));
+    let coordinator = context.node.meta().group().leader().filter(|_| known.is_ok());
+    let coordinator = coordinator.map(|(leader, _)| leader as i32);
     let coordinator = context.brokers().into_iter().find(|broker| Some(broker.node_id) == coordinator);
-    let (error_code, error_message) = match &coordinator {
+    let (error_code, error_message) = match (known, &coordinator) {
+        (Err(denied), _) => (ErrorCode::GROUP_AUTHORIZATION_FAILED.0, Some(denied.to_string())),
         _ if request.key_type == TRANSACTION => (
             ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.0,
             Some("this server has no transactions".to_string()),
         ),
-        Some(_) => (ErrorCode::NONE.0, None),
-        None => (
+        (_, Some(_)) => (ErrorCode::NONE.0, None),
+        (_, None) => (
             ErrorCode::COORDINATOR_NOT_AVAILABLE.0,
             Some("the nodes are choosing who coordinates groups".to_string()),
         ),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -16,6 +17,7 @@ use super::login::Login;
 use super::{Answer, Context, Response, begin};
 use crate::doors::budget::{Budget, Taken};
 use crate::doors::listener::stopping;
+use crate::doors::lobby::Seat;
 use crate::doors::receive::{FREE_BYTES, NotReceived, receive};
 use crate::metrics::{Door, Metrics};
 use crate::protocol::{PLAIN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, Request, records::ProduceRequest};
@@ -64,7 +66,7 @@ impl Ended {
 }
 
 /// Serves a connection until the client ends it, or the server stops. What was begun is answered then.
-pub(in crate::doors) async fn serve(context: Context, stream: BoxStream) -> Result<(), Ended> {
+pub(in crate::doors) async fn serve(context: Context, seat: &Seat, stream: BoxStream) -> Result<(), Ended> {
     let (reader, writer) = tokio::io::split(stream);
     let (begun, answers) = mpsc::channel(ON_THEIR_WAY_MAX);
     let budget = context.budget.clone();
@@ -74,7 +76,7 @@ pub(in crate::doors) async fn serve(context: Context, stream: BoxStream) -> Resu
     tokio::pin!(writing);
     let read = tokio::select! {
         written = &mut writing => return written.inspect_err(|ended| ended.count(&metrics)),
-        read = read_requests(context, requests, begun) => read,
+        read = read_requests(context, seat, requests, begun) => read,
     };
     // Also if a later request was none: who does not hear of a batch sends it again.
     let written = timeout(LAST_ANSWERS_TIME, writing).await.unwrap_or(Err(Ended::Slow));
@@ -84,8 +86,9 @@ pub(in crate::doors) async fn serve(context: Context, stream: BoxStream) -> Resu
 /// Reads requests, and begins each before the next one is read.
 async fn read_requests(
     mut context: Context,
+    seat: &Seat,
     mut requests: Requests,
-    begun: mpsc::Sender<(Response, Option<Taken>)>,
+    begun: mpsc::Sender<Response>,
 ) -> Result<(), Ended> {
     let mut stop = context.stop.clone();
     let (mut login, connected_at) = (Login::default(), Instant::now());
@@ -107,12 +110,23 @@ async fn read_requests(
         };
         let Some((request, taken)) = next else { return Ok(()) };
         let mut taken = Some(taken);
-        let response: Response = match login.take(&mut context, &request).await? {
+        let checking = seat.guessing.try_lock();
+        let answered = login.take(&mut context, &request).await?;
+        if seat.is_stranger() && context.node.verify(&context.caller).is_ok() {
+            seat.admit();
+        }
+        drop(checking);
+        let response: Response = match answered {
             Some(frame) => Box::pin(async { Ok(Some(frame.into())) }),
             // Its state is large, and an idle connection should not have room for it.
             None => Box::pin(begin(&context, request, &mut taken)).await?,
         };
-        if begun.send((response, taken)).await.is_err() {
+        // In one box: the queue has room for 32, also while the connection is idle.
+        let response = match taken {
+            Some(taken) => Box::pin(response.inspect(|_| drop(taken))),
+            None => response,
+        };
+        if begun.send(response).await.is_err() {
             break;
         }
     }
@@ -122,7 +136,7 @@ async fn read_requests(
 /// Writes answers in the order of their requests.
 async fn write_answers(
     mut writer: WriteHalf<BoxStream>,
-    mut answers: mpsc::Receiver<(Response, Option<Taken>)>,
+    mut answers: mpsc::Receiver<Response>,
     budget: &Budget,
     metrics: &Metrics,
 ) -> Result<(), Ended> {
@@ -137,10 +151,8 @@ async fn write_answers(
 }
 
 /// The answer to the next request that wants one. `None` if there are no more.
-async fn next_answer(
-    answers: &mut mpsc::Receiver<(Response, Option<Taken>)>,
-) -> Result<Option<Answer>, Ended> {
-    while let Some((response, _taken)) = answers.recv().await {
+async fn next_answer(answers: &mut mpsc::Receiver<Response>) -> Result<Option<Answer>, Ended> {
+    while let Some(response) = answers.recv().await {
         if let Some(answer) = response.await? {
             return Ok(Some(answer));
         }

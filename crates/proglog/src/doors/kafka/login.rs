@@ -1,29 +1,28 @@
 //! SASL: a client says who it is. It sees each request of a connection first, and keeps those of strangers out.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::{Context, Refused};
 use crate::access::{Caller, Denied, Secret};
+use crate::doors::guard::WRONG_PAUSE;
 use crate::parts::Parts;
 use crate::protocol::access::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
-use crate::protocol::cluster::{ApiVersionsRequest, MetadataRequest};
+use crate::protocol::cluster::{ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest};
 use crate::protocol::{ErrorCode, Request, RequestHeader, encode_response};
 use crate::scram::{First, Hash, nonce};
 
-/// A wrong guess is answered after this time, as in Kafka.
-const WRONG_PAUSE: Duration = Duration::from_millis(100);
 /// The longest message of a mechanism.
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 const HANDSHAKE: i16 = SaslHandshakeRequest::API.key;
 const AUTHENTICATE: i16 = SaslAuthenticateRequest::API.key;
 /// What a stranger can ask. It hears of no topic and no other node, but gets an error that its user understands.
-const OPEN: [i16; 2] = [ApiVersionsRequest::API.key, MetadataRequest::API.key];
+const OPEN: [i16; 3] =
+    [ApiVersionsRequest::API.key, FindCoordinatorRequest::API.key, MetadataRequest::API.key];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mechanism {

@@ -13,12 +13,14 @@ use hyper::service::Service;
 use prometheus_client::metrics::counter::Counter;
 use tracing::Instrument;
 
+use crate::doors::lobby::Busy;
 use crate::metrics::{Door, Kind, Metrics};
 
 /// Has a request answered in its span. Its time ends with the head of the answer: a stream may go on for days.
 pub(in crate::doors) fn measure<In, Out, S>(
     metrics: &Arc<Metrics>,
     peer: SocketAddr,
+    busy: Busy,
     routes: &S,
     request: Request<In>,
 ) -> impl Future<Output = Result<Response<Counted<Out>>, S::Error>> + use<In, Out, S>
@@ -37,10 +39,10 @@ where
     };
     let timed = metrics.request(door, kind, path, Some(peer));
     let (received, sent) = (metrics.door(door).received_bytes.clone(), metrics.door(door).sent_bytes.clone());
-    let answered = routes.call(request.map(|body| Counted { body, bytes: received }));
+    let answered = routes.call(request.map(|body| Counted { body, bytes: received, _busy: None }));
     answered.instrument(timed.span.clone()).map_ok(move |response| {
         drop(timed);
-        response.map(|body| Counted { body, bytes: sent })
+        response.map(|body| Counted { body, bytes: sent, _busy: Some(busy) })
     })
 }
 
@@ -48,6 +50,8 @@ where
 pub(in crate::doors) struct Counted<B> {
     body: B,
     bytes: Counter,
+    /// A connection is not idle until its answers have ended.
+    _busy: Option<Busy>,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
