@@ -347,6 +347,11 @@ fn without_a_store_files_go_to_the_node_on_this_machine() {
     shell.write("in/a", b"two");
     assert_eq!(run("publish in", &address).1, "v-2\n");
     assert_eq!(run(&format!("warm --api-listen {address}"), &address).0, 0);
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let secured = listener.local_addr().unwrap().to_string();
+    let refusing = axum::Router::new().fallback(async || axum::http::StatusCode::UNAUTHORIZED);
+    runtime.spawn(async move { axum::serve(listener, refusing).await });
+    assert!(String::from_utf8_lossy(&run("ls", &secured).2).contains("has TLS or rules"));
     let (code, _, err) = run("ls", "127.0.0.1:1");
     assert!(code == 2 && String::from_utf8(err).unwrap().contains("lsfs up"));
 }

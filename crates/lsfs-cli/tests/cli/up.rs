@@ -13,7 +13,10 @@ use crate::support::{Running, Scratch};
 
 /// Starts a server in a directory, and returns it with its address.
 fn up(dir: &Path) -> (Running, String) {
-    let mut running = lsfs!("up", "--rpc-port", "0").in_dir(dir).spawn();
+    wait_until_up(lsfs!("up", "--rpc-port", "0").in_dir(dir).spawn())
+}
+
+fn wait_until_up(mut running: Running) -> (Running, String) {
     let mut address = None;
     loop {
         let line = running.next_line().unwrap_or_else(|| panic!("{}", running.said()));
@@ -30,6 +33,13 @@ fn up(dir: &Path) -> (Running, String) {
 fn stop(mut running: Running) {
     running.signal(Signal::TERM);
     assert!(running.wait().success(), "{}", running.said());
+}
+
+fn get(address: &str, path: &str) -> String {
+    let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
 }
 
 /// The directory of a node with a record.
@@ -59,10 +69,7 @@ fn the_first_minute_needs_no_configuration() {
     assert_eq!(consumed.text(), "{\"hello\": \"world\"}\n");
     lsfs!("consume", "--server", &address, "nothing").run().expect(1).says(&["lsfs: "]);
     // Programs on this machine find the store for files.
-    let mut stream = TcpStream::connect(&address).unwrap();
-    stream.write_all(b"GET /store HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
+    let answer = get(&address, "/store");
     assert!(answer.contains("/home/lsfs-data/objects\""), "{answer}");
 
     let data = dir.join("lsfs-data");
@@ -71,6 +78,31 @@ fn the_first_minute_needs_no_configuration() {
     lsfs!("verify", &data).run().expect(0);
     let again = lsfs!("up", "--rpc-port", "0").in_dir(&dir).run().expect(0);
     assert!(again.text().contains(&address) && again.text().contains("it was already"), "{}", again.text());
+    stop(running);
+}
+
+#[test]
+fn the_rules_of_the_node_hold_for_its_files() {
+    let scratch = Scratch::new();
+    let (data, files, policy) = (scratch.path("data"), scratch.path("files"), scratch.path("policy.csv"));
+    fs::create_dir(&files).unwrap();
+    fs::write(files.join("a"), "its content").unwrap();
+    fs::write(
+        &policy,
+        "p, anonymous, namespace:open*, consume\np, anonymous, namespace:open-not, consume, deny",
+    )
+    .unwrap();
+    let (running, address) = wait_until_up(
+        lsfs!("up", "--rpc-port", "0", "--data-dir", &data, "--acl-policy-file", &policy).spawn(),
+    );
+    let objects = data.join("objects");
+    let (files, objects) = (files.to_str().unwrap(), objects.to_str().unwrap());
+    let publish = ["seekfs", "publish", files, "--s3-endpoint", objects, "--ns", "open"];
+    assert_eq!(seekfs_server::cli::run(publish.map(Into::into)), std::process::ExitCode::SUCCESS);
+    assert!(get(&address, "/blob?ns=open&path=a").ends_with("its content"));
+    for path in ["/blob?ns=open-not&path=a", "/blob?ns=open&ns=other&path=a", "/list?ns=other", "/store"] {
+        assert!(get(&address, path).starts_with("HTTP/1.1 403"), "{path}");
+    }
     stop(running);
 }
 

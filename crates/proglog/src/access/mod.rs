@@ -13,5 +13,5 @@ pub(crate) use caller::Proof;
 pub use caller::{Caller, Denied};
 pub use policy::{Policy, PolicyFault};
 pub use rule::{ANONYMOUS, Action, RULES_MAX, Resource, ResourceKind, Rule, RuleFault, Rules};
-pub use secret::Secret;
 pub(crate) use secret::user_of_token;
+pub use secret::{ClusterKey, Secret};

@@ -34,6 +34,22 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// Random bytes that all nodes have, and nobody else.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct ClusterKey(pub(crate) Vec<u8>);
+
+impl ClusterKey {
+    pub(crate) fn random() -> ClusterKey {
+        ClusterKey(random::<32>().to_vec())
+    }
+}
+
+impl fmt::Debug for ClusterKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("key")
+    }
+}
+
 /// The user that a token claims to be of.
 pub(crate) fn user_of_token(token: &str) -> &str {
     token.rsplit_once('.').map_or("", |(user, _)| user)
@@ -56,13 +72,9 @@ impl Secret {
     }
 
     /// Stands in for the password of a user that has none, so that nobody can tell. Nothing matches it. Its salt is the same each
-    /// time, and follows from `other`, whose hash no stranger knows.
-    pub(crate) fn decoy(user: &str, other: Option<&Secret>) -> Secret {
-        let key = other.map_or(&[][..], |other| match &other.hashed {
-            Hashed::Password { sha512, .. } => &sha512.server,
-            Hashed::Token(hash) => hash,
-        });
-        let salt = Hash::Sha256.sign(key, user).first_chunk().copied().unwrap_or_default();
+    /// time. Strangers are told it, so it must not follow from any password: they could try guesses against it at home.
+    pub(crate) fn decoy(user: &str, key: &ClusterKey) -> Secret {
+        let salt = Hash::Sha256.sign(&key.0, user).first_chunk().copied().unwrap_or_default();
         let hashed =
             Hashed::Password { iterations: ITERATIONS, sha256: Keys::default(), sha512: Keys::default() };
         Secret { salt, expires_ms: None, hashed }

@@ -243,9 +243,12 @@ impl Coordinator {
         match self.meta.write_here(&command).await {
             Ok(_) => Ok(()),
             Err(MetaError::Refused(Refused::Generation { .. })) if is_member => Err(GroupFault::Generation),
+            Err(MetaError::Refused(Refused::TooManyGroups)) => Err(GroupFault::Full),
             Err(MetaError::Refused(_)) => Err(GroupFault::UnknownMember),
             Err(MetaError::NoLeader) => Err(GroupFault::Elsewhere),
-            Err(MetaError::Write(_) | MetaError::Full) => Err(GroupFault::Unavailable),
+            Err(MetaError::Write(_) | MetaError::Full | MetaError::EventsWait) => {
+                Err(GroupFault::Unavailable)
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use serde::{Deserialize, Serialize};
 
 use super::lists::{put_list, put_text, take_list};
-use crate::access::{ANONYMOUS, Action, Policy, RULES_MAX, Resource, Rule, Rules, Secret};
+use crate::access::{ANONYMOUS, Action, ClusterKey, Policy, RULES_MAX, Resource, Rule, Rules, Secret};
 
 const ADD_SECRET: u32 = 1;
 const REMOVE_USER: u32 = 2;
@@ -31,6 +31,8 @@ pub enum AccessChange {
         replaces: bool,
         /// Its secrets that have expired by this time go, too.
         time_ms: i64,
+        /// It becomes the cluster's, if that has none yet.
+        key: ClusterKey,
     },
     /// Forgets a user's secrets. Rules for its name stay: a certificate may have the same.
     RemoveUser(String),
@@ -74,6 +76,17 @@ pub enum AccessRefused {
         "after this, {0} could not change rules any more: first run `proglog acl add {0} '*' admin`, or let another admin do it"
     )]
     LockOut(String),
+    /// The same for a caller without a name, who should not be made an admin.
+    #[error(
+        "after this, you could not change rules any more, since you have no name: run `proglog user add root > root.token`, and then \
+         `proglog acl add root '*' admin --token-file root.token`"
+    )]
+    Nameless,
+    /// Its secrets may be the last way in.
+    #[error(
+        "{0} cannot remove itself: let another admin do it, or run `proglog user add {0} --replace` for a new secret"
+    )]
+    OwnUser(String),
     /// A limit is reached.
     #[error(
         "there can be {USERS_MAX} users with {SECRETS_MAX} secrets each, and {RULES_MAX} rules: remove or replace some"
@@ -84,6 +97,7 @@ pub enum AccessRefused {
 /// Who is who, and who may do what.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
+    key: ClusterKey,
     users: BTreeMap<String, Vec<Secret>>,
     added: BTreeSet<Rule>,
     of_file: BTreeSet<Rule>,
@@ -94,6 +108,11 @@ pub struct Access {
 }
 
 impl Access {
+    /// It comes with the first user.
+    pub(crate) fn key(&self) -> &ClusterKey {
+        &self.key
+    }
+
     /// The secrets of each user.
     pub fn users(&self) -> &BTreeMap<String, Vec<Secret>> {
         &self.users
@@ -122,7 +141,7 @@ impl Access {
     /// If a change is refused, nothing has changed.
     pub(super) fn apply(&mut self, change: AccessChange) -> Result<(), AccessRefused> {
         match change {
-            AccessChange::AddSecret { user, secret, replaces, time_ms } => {
+            AccessChange::AddSecret { user, secret, replaces, time_ms, key } => {
                 let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
                 if !(1..=NAME_BYTES_MAX).contains(&user.len())
                     || !user.bytes().all(is_allowed)
@@ -140,6 +159,9 @@ impl Access {
                     return Err(AccessRefused::TooMany);
                 }
                 self.users.insert(user, secrets);
+                if self.key.0.is_empty() {
+                    self.key = key;
+                }
             }
             AccessChange::RemoveUser(user) => {
                 drop(self.users.remove(&user).ok_or(AccessRefused::NoUser(user))?)
@@ -161,7 +183,11 @@ impl Access {
                     .iter()
                     .any(|rules| !rules.allow(&by, Action::Admin, Resource::CLUSTER))
                 {
-                    return Err(AccessRefused::LockOut(by));
+                    return Err(if by == ANONYMOUS {
+                        AccessRefused::Nameless
+                    } else {
+                        AccessRefused::LockOut(by)
+                    });
                 }
                 (self.added, self.rules) = (added, rules);
             }
@@ -177,6 +203,7 @@ impl Access {
     }
 
     pub(super) fn encode(&self, out: &mut FieldWriter) {
+        out.put_bytes(&self.key.0);
         put_list(out, &Vec::from_iter(&self.users), |out, (name, secrets)| {
             put_text(out, name);
             put_list(out, secrets, |out, secret| secret.encode(out));
@@ -190,6 +217,7 @@ impl Access {
     }
 
     pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<Access, StateFault> {
+        let key = ClusterKey(fields.bytes("key of the cluster")?.to_vec());
         let users = take_list(fields, "users", |fields| {
             Ok((fields.string("user")?, take_list(fields, "secrets", Secret::decode)?))
         })?;
@@ -199,6 +227,7 @@ impl Access {
         })?;
         let rules = added.union(&of_file).collect();
         Ok(Access {
+            key,
             users: users.into_iter().collect(),
             added,
             of_file,
@@ -232,12 +261,13 @@ fn take_rules(fields: &mut FieldReader<'_>) -> Result<BTreeSet<Rule>, StateFault
 impl AccessChange {
     pub(super) fn encode(&self, out: &mut FieldWriter) {
         match self {
-            AccessChange::AddSecret { user, secret, replaces, time_ms } => {
+            AccessChange::AddSecret { user, secret, replaces, time_ms, key } => {
                 out.put_u32(ADD_SECRET);
                 put_text(out, user);
                 secret.encode(out);
                 out.put_u32((*replaces).into());
                 out.put_u64(*time_ms as u64);
+                out.put_bytes(&key.0);
             }
             AccessChange::RemoveUser(user) => {
                 out.put_u32(REMOVE_USER);
@@ -265,6 +295,7 @@ impl AccessChange {
                 secret: Secret::decode(fields)?,
                 replaces: fields.truth("whether a secret replaces others")?,
                 time_ms: fields.u64("time of a change")? as i64,
+                key: ClusterKey(fields.bytes("key of the cluster")?.to_vec()),
             },
             REMOVE_USER => AccessChange::RemoveUser(fields.string("user")?),
             CHANGE_RULES => AccessChange::ChangeRules {

@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use super::access::{Access, AccessChange};
 use super::command::MetaCommand;
 use super::lists::{put_list, put_text, take_list};
-use crate::access::{Caller, Rule};
+use crate::access::{Action, Caller, Resource, Rule};
 
 /// The topic that says who has changed what, and who was denied.
 pub const AUDIT_TOPIC: &str = "_audit";
 /// It keeps its records for 90 days.
 pub(super) const RETENTION_MS: u64 = 90 * 24 * 60 * 60 * 1000;
-/// Bytes of all events that wait. Beyond that the oldest go, and their numbers are missing.
+/// Bytes of all events that wait. Beyond that the oldest go, and their numbers are missing. Only admins and nodes get that far.
 const WAITING_BYTES_MAX: usize = 8 << 20;
 /// A larger field of an event is left out, so that the event fits into a batch.
 const FIELD_BYTES_MAX: usize = 256 << 10;
@@ -117,6 +117,13 @@ impl Events {
         (self.first..).zip(&self.waiting)
     }
 
+    /// Whether the present caller may add one. Else it could push out the events of what it has done.
+    pub(super) fn have_room(&self, access: &Access) -> bool {
+        let is_admin =
+            |caller: &Arc<Caller>| access.rules().allow(&caller.principal, Action::Admin, Resource::CLUSTER);
+        self.bytes < WAITING_BYTES_MAX / 4 || CALLER.try_with(is_admin).unwrap_or(true)
+    }
+
     pub(super) fn push(&mut self, event: String) {
         self.bytes += event.len();
         self.waiting.push_back(event);
@@ -143,5 +150,28 @@ impl Events {
         let first = fields.u64("number of an event")?;
         let waiting = take_list(fields, "events", |fields| fields.string("event"))?;
         Ok(Events { first, bytes: waiting.iter().map(String::len).sum(), waiting: waiting.into() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::{Policy, Proof};
+
+    #[tokio::test]
+    async fn only_admins_and_nodes_can_push_events_out() {
+        let (mut events, mut access) = (Events::default(), Access::default());
+        let policy = Policy::parse("p, root, *, admin\np, shop, topic:*, admin").unwrap();
+        access.apply(AccessChange::SetPolicy { node: 1, policy }).unwrap();
+        let caller =
+            |name| Arc::new(Caller::anonymous(([127, 0, 0, 1], 1).into()).named(name, Proof::Unneeded));
+        while on_behalf_of(caller("shop"), async { events.have_room(&access) }).await {
+            events.push("x".repeat(FIELD_BYTES_MAX));
+            assert_eq!(events.first, 0);
+        }
+        assert!(
+            events.have_room(&access)
+                && on_behalf_of(caller("root"), async { events.have_room(&access) }).await
+        );
     }
 }

@@ -43,6 +43,11 @@ pub enum MetaError {
     /// It would make the state too large.
     #[error("the meta log is full: delete consumer groups or topics")]
     Full,
+    /// The change would have no room for its event.
+    #[error(
+        "too many events wait for the topic _audit, so only admins can change anything: try again, or see `proglog cluster status`"
+    )]
+    EventsWait,
     /// Nobody leads the log.
     #[error("the cluster has no leader, so topics and groups cannot change: start the nodes that are away")]
     NoLeader,
@@ -215,14 +220,21 @@ impl MetaLog {
     /// Writes the event of a change that is no command of this log, if changes have events.
     pub(crate) async fn write_event(&self, event: serde_json::Value) -> Result<(), MetaError> {
         if self.has_events() {
-            self.write(&self.audited(event, None)).await?;
+            self.write(&self.audited(event, None)?).await?;
         }
         Ok(())
     }
 
-    fn audited(&self, event: serde_json::Value, command: Option<&MetaCommand>) -> MetaCommand {
+    fn audited(
+        &self,
+        event: serde_json::Value,
+        command: Option<&MetaCommand>,
+    ) -> Result<MetaCommand, MetaError> {
+        if !self.read(|state| state.events().have_room(state.access())) {
+            return Err(MetaError::EventsWait);
+        }
         let event = sign(event, self.node_id, self.env.runtime.wall_clock_ms());
-        MetaCommand::Audited { event, command: command.cloned().map(Box::new) }
+        Ok(MetaCommand::Audited { event, command: command.cloned().map(Box::new) })
     }
 
     fn encode(&self, command: &MetaCommand) -> Result<Bytes, MetaError> {
@@ -231,7 +243,7 @@ impl MetaLog {
             return Err(Refused::Level(level).into());
         }
         let bytes = match self.read(|state| event_of(command, state.access())) {
-            Some(event) if is_access || self.has_events() => self.audited(event, Some(command)).encode(),
+            Some(event) if is_access || self.has_events() => self.audited(event, Some(command))?.encode(),
             _ => command.encode(),
         };
         let state_bytes = self.group.with_state(|replayed| replayed.base.len());

@@ -30,6 +30,8 @@ const SKIPPED: u64 = 10_000;
 pub const PARTITIONS_MAX: u32 = 10_000;
 /// The most consumer groups. If there are more, the one without members that has not committed for longest is forgotten.
 const GROUPS_MAX: usize = 10_000;
+/// Once there are rules, it must not have committed for this long, as in Kafka: else new groups could push out those of others.
+const GROUP_IDLE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 /// The longest name of a topic, as in Kafka.
 const NAME_BYTES_MAX: usize = 249;
 
@@ -157,6 +159,11 @@ pub enum Refused {
     /// There is no such group.
     #[error("there is no group {0}")]
     NoGroup(String),
+    /// No group can be forgotten for a new one.
+    #[error(
+        "there are {GROUPS_MAX} groups, and all were used within a week: delete some with `proglog group delete`"
+    )]
+    TooManyGroups,
     /// The group has members.
     #[error("group {0} has members: stop them first")]
     GroupInUse(String),
@@ -338,6 +345,7 @@ impl MetaState {
                 self.next_producer_id += SKIPPED as i64 * PRODUCER_IDS_IN_BLOCK;
             }
             MetaCommand::SetGeneration { group, generation } => {
+                self.check_room_for_group(&group, 0)?;
                 self.groups.entry(group).or_default().generation = generation;
                 self.forget_old_groups();
             }
@@ -496,6 +504,7 @@ impl MetaState {
         if !is_current {
             return Err(Refused::Generation { group: id, found: generation.unwrap_or(-1), current });
         }
+        self.check_room_for_group(&id, time_ms)?;
         let group = self.groups.entry(id).or_default();
         group.last_commit_ms = group.last_commit_ms.max(time_ms);
         // The topic may have been deleted while the commit was on its way.
@@ -505,13 +514,29 @@ impl MetaState {
         Ok(())
     }
 
-    fn forget_old_groups(&mut self) {
-        if self.groups.len() <= GROUPS_MAX {
-            return;
-        }
+    /// The group without members that has not committed for longest.
+    fn oldest_group(&self) -> Option<(&String, &ConsumerGroup)> {
         let without_members = self.groups.iter().filter(|(_, group)| group.generation.members.is_empty());
-        let oldest = without_members.min_by_key(|(_, group)| group.last_commit_ms).map(|(id, _)| id.clone());
-        if let Some(oldest) = oldest {
+        without_members.min_by_key(|(_, group)| group.last_commit_ms)
+    }
+
+    /// The state has no clock. It is at least `time_ms`, and as late as the last commit.
+    fn check_room_for_group(&self, id: &str, time_ms: i64) -> Result<(), Refused> {
+        if self.groups.len() < GROUPS_MAX
+            || self.groups.contains_key(id)
+            || self.access.listed().next().is_none()
+        {
+            return Ok(());
+        }
+        let now_ms = self.groups.values().map(|group| group.last_commit_ms).fold(time_ms, i64::max);
+        let idle = self.oldest_group().filter(|(_, group)| now_ms - group.last_commit_ms >= GROUP_IDLE_MS);
+        idle.map(drop).ok_or(Refused::TooManyGroups)
+    }
+
+    fn forget_old_groups(&mut self) {
+        if self.groups.len() > GROUPS_MAX
+            && let Some(oldest) = self.oldest_group().map(|(id, _)| id.clone())
+        {
             self.groups.remove(&oldest);
         }
     }
@@ -763,6 +788,24 @@ mod tests {
             apply(&mut state, &MetaCommand::SetNode { id: 2, node }).unwrap();
             assert!(state.nodes()[&2].is_leaving);
         }
+    }
+
+    #[test]
+    fn with_rules_no_group_pushes_out_one_that_is_in_use() {
+        let mut state = MetaState::default();
+        let policy = crate::access::Policy::parse("p, root, *, admin").unwrap();
+        state.apply(MetaCommand::Access(super::super::AccessChange::SetPolicy { node: 1, policy })).unwrap();
+        for number in 0..GROUPS_MAX as i64 {
+            state.commit(number.to_string(), None, number + 1, Vec::new()).unwrap();
+        }
+        assert_eq!(
+            state.commit("new".to_string(), None, GROUP_IDLE_MS, Vec::new()),
+            Err(Refused::TooManyGroups)
+        );
+        assert_eq!(state.apply(generation(1, 1)), Err(Refused::TooManyGroups));
+        state.commit("5".to_string(), None, GROUP_IDLE_MS + 1, Vec::new()).unwrap();
+        state.apply(generation(1, 1)).unwrap();
+        assert!(state.group("0").is_none() && state.groups().count() == GROUPS_MAX);
     }
 
     #[test]

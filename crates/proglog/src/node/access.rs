@@ -133,7 +133,7 @@ impl Node {
     /// The hash of a user's password, or a decoy.
     pub(crate) fn password_of(&self, user: &str) -> Secret {
         self.meta.read(|state| {
-            let decoy = Secret::decoy(user, state.access().users().values().flatten().next());
+            let decoy = Secret::decoy(user, state.access().key());
             state.access().secrets(user).iter().find(|secret| secret.is_password()).cloned().unwrap_or(decoy)
         })
     }

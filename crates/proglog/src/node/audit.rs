@@ -25,6 +25,8 @@ const BATCH_BYTES: usize = 1_000_000;
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 /// Different denials that are told apart in that time. Beyond that, as many are told apart by caller alone, and the rest is only counted.
 const DENIALS_MAX: usize = 500;
+/// One caller has this many of them, so that it cannot blur those of others.
+const DENIALS_OF_ONE_MAX: usize = 50;
 
 /// What equal denials have in common. Fields are empty when there are too many.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,7 +76,10 @@ impl Denials {
             other => Denial { reason: Some(other.to_string()), ..who.clone() },
         };
         let mut all = self.all();
-        let mut kinds = [(whole, DENIALS_MAX), (who, 2 * DENIALS_MAX)].into_iter();
+        let is_own =
+            |(denial, _): &(&Denial, _)| (&denial.principal, denial.address) == (&who.principal, who.address);
+        let has_many = all.range(&who..).take_while(is_own).nth(DENIALS_OF_ONE_MAX - 1).is_some();
+        let mut kinds = [(whole, if has_many { 0 } else { DENIALS_MAX }), (who, 2 * DENIALS_MAX)].into_iter();
         let kind = kinds.find(|(denial, most)| all.len() < *most || all.contains_key(denial));
         let tally = all.entry(kind.unwrap_or_default().0).or_insert_with_key(|denial| {
             denial.log(1);
@@ -216,7 +221,12 @@ mod tests {
             denials.note(&caller, &Denied::Forbidden { principal, action: Action::Consume, resource });
         }
         denials.note(&caller.named("other", caller.proof), &Denied::Wrong);
+        assert!(denials.all().keys().any(|denial| denial.reason.is_some()), "that of the other one is whole");
         let counts = report();
-        assert_eq!((counts.len(), counts.iter().sum()), (DENIALS_MAX + 2, 5001u64));
+        assert_eq!((counts.len(), counts.iter().sum()), (DENIALS_OF_ONE_MAX + 2, 5001u64));
+        for number in 0..5000 {
+            denials.note(&caller.named(&number.to_string(), caller.proof), &Denied::Wrong);
+        }
+        assert_eq!(denials.all().len(), 2 * DENIALS_MAX + 1);
     }
 }

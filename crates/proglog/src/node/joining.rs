@@ -138,6 +138,6 @@ pub(super) fn refusal(error: &MetaError) -> Option<String> {
         MetaError::Refused(Refused::NodeName { .. } | Refused::Level(_)) | MetaError::Full => {
             Some(error.to_string())
         }
-        MetaError::Refused(_) | MetaError::NoLeader | MetaError::Write(_) => None,
+        MetaError::Refused(_) | MetaError::NoLeader | MetaError::Write(_) | MetaError::EventsWait => None,
     }
 }

@@ -5,6 +5,20 @@ use crate::api::PartitionInfo;
 use crate::meta::{MetaAnswer, MetaCommand, MetaError, Refused, Topic};
 use crate::raft::WriteError;
 
+/// The longest value of a setting. Zeros before a number would fill the meta state and hide the event of a change.
+const VALUE_BYTES_MAX: usize = 64;
+
+fn check_length(name: &str, value: &str) -> Result<(), MetaError> {
+    if value.len() <= VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    let found = value.len();
+    Err(Refused::Setting(format!(
+        "the value of {name:.200} has {found} bytes; {VALUE_BYTES_MAX} are possible"
+    ))
+    .into())
+}
+
 /// Why a topic was not changed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TopicFault {
@@ -89,6 +103,7 @@ impl Node {
         only_check: bool,
     ) -> Result<Topic, TopicFault> {
         self.check_room(partitions as usize)?;
+        settings.iter().try_for_each(|(name, value)| check_length(name, value))?;
         let command = MetaCommand::CreateTopic { name: name.to_string(), partitions, settings };
         self.change(name, command, only_check).await?;
         let topic = self.meta.read(|state| state.topic(name).cloned());
@@ -119,6 +134,9 @@ impl Node {
         settings: Vec<(String, Option<String>)>,
         only_check: bool,
     ) -> Result<(), TopicFault> {
+        settings
+            .iter()
+            .try_for_each(|(name, value)| check_length(name, value.as_deref().unwrap_or_default()))?;
         self.change(name, MetaCommand::SetTopic { name: name.to_string(), settings }, only_check).await
     }
 

@@ -43,6 +43,17 @@ impl Running {
         name: &str,
         join: &[&str],
     ) -> Result<Running, NodeError> {
+        Running::join_with_level(proglog::meta::LEVEL, address, dir, name, join).await
+    }
+
+    /// The same for a node that says that it knows only formats up to this level.
+    pub(crate) async fn join_with_level(
+        level: u32,
+        address: &str,
+        dir: &Path,
+        name: &str,
+        join: &[&str],
+    ) -> Result<Running, NodeError> {
         let clients = TcpListener::bind("127.0.0.1:0").await.unwrap();
         // Who had the port may still be ending.
         let begun = Instant::now();
@@ -55,7 +66,7 @@ impl Running {
         let contact = Contact {
             nodes: nodes.local_addr().unwrap().to_string(),
             clients: clients.local_addr().unwrap().to_string(),
-            level: proglog::meta::LEVEL,
+            level,
             ..Contact::default()
         };
         let cluster = ClusterOptions {

@@ -16,12 +16,22 @@ pub(super) async fn objects() -> anyhow::Result<PathBuf> {
     let address = std::env::var("PROGLOG_SERVER").unwrap_or_else(|_| ADDRESS.to_string());
     seekfs::store::install_cryptography();
     let client = reqwest::Client::builder().timeout(Duration::from_secs(10)).no_proxy().build()?;
-    let Ok(answer) = client.get(format!("http://{address}/store")).send().await else {
+    let mut request = client.get(format!("http://{address}/store"));
+    if let Ok(token) = std::env::var("PROGLOG_TOKEN") {
+        request = request.bearer_auth(token.trim());
+    }
+    let Ok(answer) = request.send().await else {
         let reason = format!(
             "no store is named, and no node runs on {address}: start one with `lsfs up`, or say --s3-endpoint DIRECTORY or URL"
         );
         return Err(WrongUsage(reason).into());
     };
+    if matches!(answer.status().as_u16(), 400 | 401 | 403) {
+        anyhow::bail!(
+            "the node on {address} has TLS or rules, and does not say where its objects are: name the folder `objects` in its data \
+             directory with --s3-endpoint. Without TLS, an admin's token in PROGLOG_TOKEN works, too"
+        );
+    }
     let answer = answer.error_for_status().map_err(|_| {
         anyhow!("what runs on {address} has no objects; name a store with --s3-endpoint DIRECTORY or URL")
     })?;

@@ -8,9 +8,9 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 
 use super::{Answer, Called, Failed, Shared};
-use crate::access::{Rule, Secret};
+use crate::access::{ClusterKey, Proof, Rule, Secret};
 use crate::api::{AclChange, Acls, AddedSecret, NewSecret, RuleInfo, SecretInfo, UserInfo, Users};
-use crate::meta::AccessChange;
+use crate::meta::{AccessChange, AccessRefused, MetaError};
 use crate::threads::blocking;
 
 const PASSWORD_BYTES_MAX: usize = 1024;
@@ -47,17 +47,22 @@ pub(super) async fn add_secret(
             (Some(token), secret)
         }
     };
+    let (user, key) = (name.clone(), ClusterKey::random());
     context
         .node
-        .change_access(AccessChange::AddSecret { user: name.clone(), secret, replaces: replace, time_ms })
+        .change_access(AccessChange::AddSecret { user, secret, replaces: replace, time_ms, key })
         .await?;
     Ok(Json(AddedSecret { name, token, expires_ms }))
 }
 
 pub(super) async fn remove_user(
     State(context): Shared,
+    Extension(caller): Called,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failed> {
+    if caller.principal == name && matches!(caller.proof, Proof::Secret(_)) {
+        return Err(MetaError::Refused(AccessRefused::OwnUser(name).into()).into());
+    }
     context.node.change_access(AccessChange::RemoveUser(name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

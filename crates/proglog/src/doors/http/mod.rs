@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -16,9 +17,11 @@ use axum::{Extension, Json, Router};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 
+use super::budget::{Budget, Taken};
 use super::guard::codes_of;
 use super::kafka::Context;
 use super::listener::ToldAddress;
+use super::receive::FREE_BYTES;
 use crate::access::{Action, Caller, Denied, Resource};
 use crate::api::{
     ApiError, Cluster, ClusterPartitions, Explained, GroupChange, GroupInfo, GroupOffset, GroupSummary,
@@ -93,7 +96,9 @@ impl From<MetaError> for Failed {
                 Refused::TopicExists(_) | Refused::GroupInUse(_) | Refused::Generation { .. },
             ) => StatusCode::CONFLICT,
             MetaError::Refused(_) => StatusCode::BAD_REQUEST,
-            MetaError::NoLeader | MetaError::Write(_) | MetaError::Full => StatusCode::SERVICE_UNAVAILABLE,
+            MetaError::NoLeader | MetaError::Write(_) | MetaError::Full | MetaError::EventsWait => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
         };
         Failed(status, error.to_string())
     }
@@ -152,19 +157,38 @@ async fn refuse_web_pages(State(context): Shared, request: Request, next: Next) 
     };
     match refusal {
         Some((status, reason)) => Failed(status, reason).into_response(),
-        None => with_body(request, next).await.into_response(),
+        None => with_body(&context.budget, request, next).await.into_response(),
     }
 }
 
 /// Passes a change on when all of it is there. A caller must not keep one half sent until it has lost its right.
-async fn with_body(request: Request, next: Next) -> Result<Response, Failed> {
+async fn with_body(budget: &Budget, request: Request, next: Next) -> Result<Response, Failed> {
     let (head, body) = request.into_parts();
-    let body = tokio::time::timeout(BODY_TIME, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
-    let body = body.map_err(|_| {
+    let body = tokio::time::timeout(BODY_TIME, read_body(budget, body)).await;
+    let (body, _taken) = body.map_err(|_| {
         Failed(StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come".to_string())
-    })?;
-    let body = body.map_err(|error| Failed(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()))?;
+    })??;
     Ok(next.run(Request::from_parts(head, body.into())).await)
+}
+
+/// A large body takes memory as large requests of other doors do, and so holds up no small ones.
+async fn read_body(budget: &Budget, body: Body) -> Result<(Vec<u8>, Taken), Failed> {
+    let (mut parts, mut whole, mut taken) =
+        (body.into_data_stream(), Vec::new(), budget.take_request(0).await);
+    while let Some(part) = parts.next().await {
+        let part = part.map_err(|error| Failed(StatusCode::BAD_REQUEST, error.to_string()))?;
+        if whole.len() + part.len() > BODY_BYTES_MAX {
+            return Err(Failed(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("a change has at most {BODY_BYTES_MAX} bytes"),
+            ));
+        }
+        if whole.len() + part.len() > FREE_BYTES {
+            budget.take_more(&mut taken, part.len()).await;
+        }
+        whole.extend_from_slice(&part);
+    }
+    Ok((whole, taken))
 }
 
 /// Whether a request comes from no page, or from one of this server. A name that somebody else controls could lead here, so

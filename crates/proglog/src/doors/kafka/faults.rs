@@ -80,7 +80,7 @@ impl From<&FetchError> for ErrorCode {
 impl From<&MetaError> for ErrorCode {
     fn from(error: &MetaError) -> Self {
         let refused = match error {
-            MetaError::NoLeader | MetaError::Write(_) | MetaError::Full => {
+            MetaError::NoLeader | MetaError::Write(_) | MetaError::Full | MetaError::EventsWait => {
                 return ErrorCode::COORDINATOR_NOT_AVAILABLE;
             }
             MetaError::Refused(refused) => refused,
@@ -93,6 +93,7 @@ impl From<&MetaError> for ErrorCode {
             Refused::Setting(_) => ErrorCode::INVALID_CONFIG,
             Refused::NoGroup(_) => ErrorCode::GROUP_ID_NOT_FOUND,
             Refused::GroupInUse(_) => ErrorCode::NON_EMPTY_GROUP,
+            Refused::TooManyGroups => ErrorCode::GROUP_MAX_SIZE_REACHED,
             Refused::Generation { .. } => ErrorCode::ILLEGAL_GENERATION,
             Refused::NodeName { .. }
             | Refused::Access(_)

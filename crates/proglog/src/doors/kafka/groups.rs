@@ -306,11 +306,12 @@ fn offsets_of(
         }
     };
     // Each once, since a text can go with an offset. Some clients name a topic more than once, with other partitions.
-    let mut seen = BTreeSet::new();
+    let mut seen = BTreeMap::<String, BTreeSet<i32>>::new();
     let topics = wanted.into_iter().map(|topic| {
         let id = state.topic(&topic.name).map(|topic| topic.id);
-        let indexes = topic.partition_indexes.into_iter();
-        let indexes = indexes.filter(|index| id.is_none_or(|id| seen.insert((id, *index))));
+        // By name: whether there is such a topic may be a secret.
+        let seen = seen.entry(topic.name.clone()).or_default();
+        let indexes = topic.partition_indexes.into_iter().filter(|index| seen.insert(*index));
         OffsetFetchResponseTopic {
             partitions: indexes.map(|index| partition(id, index)).collect(),
             name: topic.name,

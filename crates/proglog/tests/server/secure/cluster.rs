@@ -1,5 +1,7 @@
 //! TLS between nodes, and the same rules on all of them.
 
+use proglog::access::Policy;
+use proglog::meta::{MetaError, Refused};
 use proglog::tls::{ClientTls, Pem};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
@@ -7,6 +9,7 @@ use tokio::io::AsyncReadExt;
 use super::identities::issue;
 use super::{ADMIN, ROOT, Site, TLS, wait};
 use crate::command::Serving;
+use crate::running::{Running, until};
 
 const PEER: &str = "--peer-tls-cert-file node.pem --peer-tls-key-file node-key.pem --peer-tls-ca-file ca.pem --bind-addr 127.0.0.1:0";
 
@@ -84,4 +87,22 @@ async fn only_a_servers_certificate_of_the_ca_opens_the_port_for_nodes() {
     site.wait_for_log("two", "it speaks TLS, and this node does not");
     plain.kill().unwrap();
     plain.wait().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn there_are_no_rules_while_a_node_would_not_know_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Running::join(&dir.path().join("first"), "first", &[]).await;
+    let join = async |level, name: &str| {
+        Running::join_with_level(level, "127.0.0.1:0", &dir.path().join(name), name, &[&first.nodes_address])
+            .await
+    };
+    let set_policy = async || first.node.set_policy(Policy::parse(ADMIN).unwrap()).await;
+    let old = join(1, "old").await.unwrap();
+    assert_eq!(set_policy().await, Err(MetaError::Refused(Refused::Level(1))));
+    old.stop().await;
+    let _upgraded = join(2, "old").await.unwrap();
+    until("the rules are taken", async || set_policy().await.is_ok()).await;
+    let refused = join(1, "late").await.err().expect("it would let everybody in").to_string();
+    assert!(refused.contains("upgrade all nodes first"), "{refused}");
 }

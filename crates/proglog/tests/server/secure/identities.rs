@@ -157,3 +157,18 @@ fn files_are_read_again_under_load_and_broken_ones_change_nothing() {
     consumer.kill().unwrap();
     consumer.wait().unwrap();
 }
+
+#[test]
+fn a_policy_that_can_be_read_only_once_comes_into_force() {
+    let site = Site::new();
+    let mut command = site.server("one", &format!("{TLS} --acl-policy-file /dev/stdin"));
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(ADMIN.as_bytes()).unwrap();
+    drop(writer);
+    let serving = Serving::spawn(command.stdin(reader));
+    wait("the policy", || site.works(&format!("acl list {ROOT} --server {}", serving.server)));
+    site.fails(
+        &format!("acl list {} --server {}", ROOT.replace("root", "shop"), serving.server),
+        "not allowed",
+    );
+}

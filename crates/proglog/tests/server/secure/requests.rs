@@ -145,6 +145,13 @@ async fn each_request_of_kafka_needs_its_rules() {
         check(&running, &["group:g, describe", "t, describe"], asked, |answer| !answer.contains("private"))
             .await;
     }
+    set_rules(&running, &["group:g, describe"]).await;
+    for topic in ["t", "missing"] {
+        let twice = one!(offset_fetch_request::OffsetFetchRequestTopic, name: name(topic), partition_indexes: vec![0, 0]);
+        let request = with!(OffsetFetchRequest, group_id: name("g"), topics: Some(twice));
+        let answer = ask(&mut connect(&running).await, 5, &request).await.unwrap();
+        assert_eq!(answer.topics[0].partitions.len(), 1, "the answer tells whether {topic} is there");
+    }
     let asked =
         async || format!("{:?}", ask(&mut connect(&running).await, 2, &with!(ListGroupsRequest)).await);
     check(&running, &["group:g, describe"], asked, |answer| answer.contains("groups: []")).await;
@@ -216,6 +223,8 @@ async fn each_path_of_http_needs_its_rules() {
     }
     for line in ["GET /healthz", "GET /readyz"] {
         assert!(http(&running, line, "").await.starts_with("HTTP/1.1 200"), "{line}");
+        let with_body = line.replace("GET", "POST");
+        assert!(http(&running, &with_body, "{}").await.starts_with("HTTP/1.1 401"), "{with_body}");
     }
     running.stop().await;
 }
@@ -239,6 +248,8 @@ async fn a_stranger_gets_no_further_than_logging_in() {
     let bearer = |token: &str| format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}");
 
     assert!(!is_in(&mut connect(&running).await).await);
+    let found = ask(&mut connect(&running).await, 1, &with!(FindCoordinatorRequest)).await.unwrap();
+    assert_eq!((found.error_code, found.port), (30, -1), "a consumer hears why, and of no node");
     assert_eq!(choose(1, "PLAIN").await.1, 33, "not without TLS");
     let large = with!(MetadataRequest, topics: Some(vec![Default::default(); 10_000]));
     assert!(ask(&mut connect(&running).await, 1, &large).await.is_none());
@@ -252,6 +263,10 @@ async fn a_stranger_gets_no_further_than_logging_in() {
 
     let mut salts = Vec::new();
     for user in ["root", "nobody", "nobody", "another"] {
+        // A salt that followed from a password would change with it.
+        set_rules(&running, &["*, admin"]).await;
+        http(&running, "POST /v1/users", r#"{"name": "root", "password": "horse", "replace": true}"#).await;
+        set_rules(&running, &[]).await;
         let (mut stream, _) = choose(1, "SCRAM-SHA-512").await;
         let challenge = ask(&mut stream, 1, &said(format!("n,,n={user},r=x"))).await.unwrap().auth_bytes;
         salts.push(String::from_utf8_lossy(&challenge).split_once(",s=").unwrap().1.to_string());

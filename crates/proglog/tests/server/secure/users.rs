@@ -17,10 +17,13 @@ fn users_and_rules_come_and_go_and_leave_events_but_no_secrets() {
     assert!(!site.ok(&format!("topic list {nobody}")).contains("_audit"));
     let token = site.ok(&format!("user add root {nobody}"));
     site.write("token", &token);
-    site.fails(&format!("acl add root * admin {nobody}"), "could not change rules any more");
+    site.fails(&format!("acl add root * admin {nobody}"), "since you have no name");
     site.ok(&format!("acl add root * admin {root}"));
     site.fails(&format!("topic list {nobody}"), "needs a client certificate, a token");
     site.fails(&format!("acl remove root cluster admin {root}"), "could not change rules any more");
+    site.fails(&format!("user remove root {root}"), "cannot remove itself");
+    site.fails(&format!("topic alter default --config retention.ms={:0>65} {root}", 1), "has 65 bytes");
+    site.fails(&format!("topic create long --config retention.ms={:0>65} {root}", 1), "has 65 bytes");
     site.fails(&format!("user add anonymous {root}"), "the name of a user");
 
     ["input", "password"].iter().for_each(|file| site.write(file, "correct horse\n"));
