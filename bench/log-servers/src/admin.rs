@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use proglog::api::{ClusterPartitions, PartitionNodes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+
+use crate::servers::Door;
 
 /// Nothing is waited for longer.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -26,11 +27,12 @@ pub(crate) async fn retry<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> 
 }
 
 /// The body of the answer to a request such as `GET /readyz`.
-pub(crate) async fn ask(address: &str, request: &str, body: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
+pub(crate) async fn ask(door: &Door, request: &str, body: &str) -> Result<String> {
+    let mut stream = door.connect().await?;
     let headers =
-        format!("Host: {address}\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+        format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
     stream.write_all(format!("{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes()).await?;
+    stream.flush().await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
@@ -38,9 +40,9 @@ pub(crate) async fn ask(address: &str, request: &str, body: &str) -> Result<Stri
     Ok(body.to_string())
 }
 
-pub(crate) async fn create_topic(address: &str, name: &str, partitions: u32) -> Result<()> {
+pub(crate) async fn create_topic(door: &Door, name: &str, partitions: u32) -> Result<()> {
     let topic = serde_json::json!({ "name": name, "partitions": partitions });
-    ask(address, "POST /v1/topics", &topic.to_string()).await.map(drop)
+    ask(door, "POST /v1/topics", &topic.to_string()).await.map(drop)
 }
 
 pub(crate) fn has_leader(partition: &PartitionNodes) -> bool {
@@ -56,10 +58,10 @@ pub(crate) fn is_whole(partition: &PartitionNodes) -> bool {
 }
 
 /// Waits until something is true of all partitions and the meta log. Returns the sum of their terms: each election adds one.
-pub(crate) async fn wait_for_all(address: &str, is_done: fn(&PartitionNodes) -> bool) -> Result<u64> {
+pub(crate) async fn wait_for_all(door: &Door, is_done: fn(&PartitionNodes) -> bool) -> Result<u64> {
     retry(async || {
         let all: ClusterPartitions =
-            serde_json::from_str(&ask(address, "GET /v1/cluster/partitions", "").await?)?;
+            serde_json::from_str(&ask(door, "GET /v1/cluster/partitions", "").await?)?;
         match all.partitions.iter().find(|partition| !is_done(partition)) {
             Some(partition) => bail!("waited in vain for {partition:?}"),
             None => Ok(all.partitions.iter().map(|partition| partition.term).sum()),

@@ -8,22 +8,22 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
+use proglog::socket::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
 /// More than this is not kept back.
 const GATHERED_BYTES: usize = 64 << 10;
 
 /// A connection with what waits to be written.
 pub(crate) struct Gathered {
-    stream: TcpStream,
+    stream: BoxStream,
     waiting: BytesMut,
     /// Nothing was added since the last flush.
     is_settled: bool,
 }
 
 impl Gathered {
-    pub(crate) fn new(stream: TcpStream) -> Self {
+    pub(crate) fn new(stream: BoxStream) -> Self {
         Gathered { stream, waiting: BytesMut::new(), is_settled: true }
     }
 
@@ -35,7 +35,7 @@ impl Gathered {
             }
             self.waiting.advance(written);
         }
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 }
 

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use proglog::batch::NewRecord;
-use proglog::client::{Client, Producer, ProducerOptions};
+use proglog::client::{Producer, ProducerOptions};
 
 use crate::admin::{ask, create_topic, has_leader, is_whole, retry, wait_for_all};
 use crate::disk;
 use crate::producers::record;
-use crate::servers::{Kind, NAME, Running};
+use crate::servers::{Door, Kind, NAME, Running};
 
 /// Nodes are watched at rest for this long.
 const REST: Duration = Duration::from_secs(10);
@@ -19,12 +19,12 @@ const REST: Duration = Duration::from_secs(10);
 pub(crate) async fn catch_up(kind: &Kind, dir: &Path, gigabytes: f64) -> Result<()> {
     let dir = tempfile::tempdir_in(dir)?;
     let mut server = Running::start(kind, dir.path(), 3).await?;
-    let (address, follower) = (server.address(), server.follower());
+    let (door, follower) = (server.door(server.leader), server.follower());
     let rate = |begun: Instant| gigabytes * 1000.0 / begun.elapsed().as_secs_f64();
-    wait_for_all(&address, is_whole).await?;
+    wait_for_all(&door, is_whole).await?;
     server.end_node(follower, "KILL").await?;
 
-    let client = Client::connect(&address).await?;
+    let client = door.kafka().await?;
     let mut producer = client.producer("default", ProducerOptions::default()).await?;
     let (begun, value) = (Instant::now(), [b'x'; 4096]);
     for _ in 0..(gigabytes * 1e9) as usize / value.len() {
@@ -35,7 +35,7 @@ pub(crate) async fn catch_up(kind: &Kind, dir: &Path, gigabytes: f64) -> Result<
 
     let begun = Instant::now();
     server.start_node(follower)?;
-    wait_for_all(&address, is_whole).await?;
+    wait_for_all(&door, is_whole).await?;
     println!("the third has caught up: {:.0} MB/s", rate(begun));
     println!("memory of all nodes: {} MB", server.memory()? / 1_000_000);
 
@@ -45,9 +45,9 @@ pub(crate) async fn catch_up(kind: &Kind, dir: &Path, gigabytes: f64) -> Result<
         producer.append(&record(&value)).await?;
         let begun = Instant::now();
         server.start_node(follower)?;
-        retry(async || ask(&server.address_of(follower), "GET /readyz", "").await).await?;
+        retry(async || ask(&server.door(follower), "GET /readyz", "").await).await?;
         let ready = begun.elapsed();
-        wait_for_all(&address, is_whole).await?;
+        wait_for_all(&door, is_whole).await?;
         println!(
             "restart after SIG{signal}: ready after {ready:.0?}, has all records after {:.2?}",
             begun.elapsed()
@@ -62,27 +62,27 @@ pub(crate) async fn catch_up(kind: &Kind, dir: &Path, gigabytes: f64) -> Result<
 pub(crate) async fn partitions(kind: &Kind, dir: &Path, count: u32) -> Result<()> {
     let dir = tempfile::tempdir_in(dir)?;
     let mut server = Running::start(kind, dir.path(), 3).await?;
-    let address = server.address_of(0);
+    let door = server.door(0);
 
-    let terms = wait_for_all(&address, is_whole).await?;
+    let terms = wait_for_all(&door, is_whole).await?;
     let begun = Instant::now();
-    create_topic(&address, NAME, count).await?;
-    elected("made", &address, begun, terms).await?;
+    create_topic(&door, NAME, count).await?;
+    elected("made", &door, begun, terms).await?;
     let terms = rest(&server).await?;
 
     let begun = Instant::now();
     server.end_node(2, "KILL").await?;
-    let terms = elected("a node killed", &address, begun, terms).await?;
+    let terms = elected("a node killed", &door, begun, terms).await?;
 
     server.stop().await?;
     let begun = Instant::now();
     (0..3).try_for_each(|node| server.start_node(node))?;
     // Before that, it may not know of the topic.
-    retry(async || ask(&address, "GET /readyz", "").await).await?;
-    elected("all nodes started", &address, begun, terms).await?;
+    retry(async || ask(&door, "GET /readyz", "").await).await?;
+    elected("all nodes started", &door, begun, terms).await?;
     rest(&server).await?;
 
-    let client = Client::connect(&address).await?;
+    let client = door.kafka().await?;
     let mut producer = client.producer(NAME, ProducerOptions::default()).await?;
     for turn in ["first", "more"] {
         let begun = Instant::now();
@@ -100,20 +100,20 @@ pub(crate) async fn partitions(kind: &Kind, dir: &Path, count: u32) -> Result<()
 }
 
 /// Waits until all partitions have leaders, and returns the sum of their terms.
-async fn elected(what: &str, address: &str, begun: Instant, terms_before: u64) -> Result<u64> {
-    let terms = wait_for_all(address, has_leader).await?;
+async fn elected(what: &str, door: &Door, begun: Instant, terms_before: u64) -> Result<u64> {
+    let terms = wait_for_all(door, has_leader).await?;
     println!("{what}: all have leaders after {:.2?} and {} elections", begun.elapsed(), terms - terms_before);
     Ok(terms)
 }
 
 /// Watches nodes that have no clients, and returns the sum of all terms.
 async fn rest(server: &Running) -> Result<u64> {
-    let terms_before = wait_for_all(&server.address(), is_whole).await?;
+    let terms_before = wait_for_all(&server.door(server.leader), is_whole).await?;
     let before = server.processor_seconds()?;
     tokio::time::sleep(REST).await;
     let taken = server.processor_seconds()?.into_iter().zip(before);
     let cores: Vec<f64> = taken.map(|(now, before)| (now - before) / REST.as_secs_f64()).collect();
-    let terms = wait_for_all(&server.address(), has_leader).await?;
+    let terms = wait_for_all(&server.door(server.leader), has_leader).await?;
     let (memory, elections) = (server.memory()? / 1_000_000, terms - terms_before);
     println!("  {REST:?} at rest: {cores:.2?} cores, {memory} MB together, {elections} elections");
     Ok(terms)

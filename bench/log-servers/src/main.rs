@@ -8,9 +8,11 @@ mod admin;
 mod disk;
 mod failover;
 mod gathered;
+mod hostile;
 mod large;
 mod producers;
 mod reading;
+mod secure;
 mod servers;
 
 use std::num::NonZeroUsize;
@@ -62,6 +64,9 @@ struct Args {
     /// Also measure NATS as it is by default: it answers before anything is synced
     #[arg(long)]
     unsynced: bool,
+    /// Also measure proglog with TLS and a thousand rules, while its metrics are read each second
+    #[arg(long)]
+    secure: bool,
     /// Producers of a case
     #[arg(long, value_delimiter = ',', default_value = "1,64")]
     producers: Vec<usize>,
@@ -70,7 +75,7 @@ struct Args {
     sizes: Vec<usize>,
 }
 
-/// What is measured instead of records a second, always on three nodes.
+/// What is measured instead of records a second. All but `hostile` have three nodes.
 #[derive(Debug, Subcommand)]
 enum Case {
     /// The longest time without an acknowledgement when the leader is killed, once in each round
@@ -86,6 +91,15 @@ enum Case {
         /// How many
         #[arg(default_value_t = 1000)]
         count: u32,
+    },
+    /// The memory of one node of proglog, and the time of a producer, beside hostile clients
+    Hostile {
+        /// Connections of each attack. `ulimit -Hn` must be more than twice as much
+        #[arg(default_value_t = 10_000)]
+        connections: usize,
+        /// Only attacks with this in their names
+        #[arg(long)]
+        only: Option<String>,
     },
 }
 
@@ -103,7 +117,7 @@ struct Measured {
 
 fn main() -> Result<()> {
     // The server that is measured is this program, too.
-    if std::env::args().nth(1).as_deref() == Some("serve") {
+    if matches!(std::env::args().nth(1).as_deref(), Some("serve" | "cert")) {
         std::process::exit(i32::from(
             proglog::cli::run(std::env::args_os()) != std::process::ExitCode::SUCCESS,
         ));
@@ -119,17 +133,29 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
+/// The time within which this part of all records was answered.
+fn percentile(times: &mut [u32], part: f64) -> f64 {
+    times.sort_unstable();
+    times.get((times.len() as f64 * part) as usize).map_or(f64::NAN, |time| f64::from(*time))
+}
+
 async fn run(args: &Args) -> Result<()> {
     ensure!(!args.follower_down || args.nodes >= 3, "--follower-down needs --nodes 3");
-    let mut kinds = vec![Kind::Proglog(args.proglog.clone().map_or_else(std::env::current_exe, Ok)?)];
+    let proglog = args.proglog.clone().map_or_else(std::env::current_exe, Ok)?;
+    let mut kinds = vec![Kind::Proglog(proglog.clone(), false)];
+    kinds.extend(args.secure.then_some(Kind::Proglog(proglog, true)));
     kinds.extend(args.nats.clone().map(|program| Kind::Nats(program, true)));
     kinds.extend(args.nats.clone().filter(|_| args.unsynced).map(|program| Kind::Nats(program, false)));
     kinds.extend(args.etcd.clone().map(Kind::Etcd));
-    match args.case {
+    match &args.case {
         None => rates(args, &kinds).await,
         Some(Case::Failover) => failover::run(&kinds, &args.dir, args.rounds).await,
-        Some(Case::CatchUp { gigabytes }) => large::catch_up(&kinds[0], &args.dir, gigabytes).await,
-        Some(Case::Partitions { count }) => large::partitions(&kinds[0], &args.dir, count).await,
+        Some(Case::CatchUp { gigabytes }) => large::catch_up(&kinds[0], &args.dir, *gigabytes).await,
+        Some(Case::Partitions { count }) => large::partitions(&kinds[0], &args.dir, *count).await,
+        Some(Case::Hostile { connections, only }) => {
+            kinds.retain(|kind| matches!(kind, Kind::Proglog(..)));
+            hostile::run(&kinds, &args.dir, *connections, only.as_deref()).await
+        }
     }
 }
 
@@ -190,6 +216,16 @@ async fn rates(args: &Args, kinds: &[Kind]) -> Result<()> {
     Ok(())
 }
 
+/// Reads the metrics of all nodes each second.
+async fn scrape(server: &Running, nodes: usize) -> Result<()> {
+    loop {
+        for node in 0..nodes {
+            admin::ask(&server.door(node), "GET /metrics", "").await?;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 async fn measure(args: &Args, kind: &Kind, producers: usize, size: usize) -> Result<Measured> {
     let dir = tempfile::tempdir_in(&args.dir)?;
     let mut server = Running::start(kind, dir.path(), args.nodes).await?;
@@ -206,7 +242,10 @@ async fn measure(args: &Args, kind: &Kind, producers: usize, size: usize) -> Res
     let processor = server.processor_seconds()?.iter().sum::<f64>();
     let time = Duration::from_secs_f64(args.seconds);
     let begun = Instant::now();
-    let mut times = producers::run(&clients, producers, size, time).await?;
+    let mut times = tokio::select! {
+        times = producers::run(&clients, producers, size, time) => times?,
+        Err(error) = scrape(&server, args.nodes), if matches!(kind, Kind::Proglog(_, true)) => return Err(error),
+    };
     let seconds = begun.elapsed().as_secs_f64();
     let flushes = disk::flushes(&args.dir)? - flushes;
     let processor = server.processor_seconds()?.iter().sum::<f64>() - processor;
@@ -219,14 +258,11 @@ async fn measure(args: &Args, kind: &Kind, producers: usize, size: usize) -> Res
     server.stop().await?;
     // All of it: a server that runs has prepared space, which would falsify a difference.
     let stored = disk::bytes_below(dir.path())?;
-    times.sort_unstable();
     let records = times.len();
-    let at =
-        |part: f64| times.get((records as f64 * part) as usize).map_or(f64::NAN, |time| f64::from(*time));
     Ok(Measured {
         records_per_second: records as f64 / seconds,
-        median_us: at(0.5),
-        p99_us: at(0.99),
+        median_us: percentile(&mut times, 0.5),
+        p99_us: percentile(&mut times, 0.99),
         flushes_per_record: flushes as f64 / records as f64,
         stored_per_payload: stored as f64 / ((warm_up_records + records) * size) as f64,
         processor_us_per_record: processor * 1e6 / records as f64,

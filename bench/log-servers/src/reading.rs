@@ -46,8 +46,7 @@ struct RangeResponse {
 }
 
 /// Bytes of all values in proglog's default topic.
-pub(crate) async fn proglog(address: &str) -> Result<u64> {
-    let client = proglog::client::Client::connect(address).await?;
+pub(crate) async fn proglog(client: proglog::client::Client) -> Result<u64> {
     let mut consumer = client.consumer("default", Start::Beginning).await?;
     let (ends, mut bytes) = (consumer.ends().await?, 0);
     while consumer.positions() != &ends {

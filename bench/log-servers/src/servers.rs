@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use hyper_util::rt::TokioIo;
+use proglog::client::Security;
+use proglog::socket::BoxStream;
+use proglog::tls::ClientTls;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::gathered::Gathered;
 use crate::producers::{self, Client};
-use crate::{admin, reading};
+use crate::{admin, reading, secure};
 
 /// The subject, stream or key that is written.
 pub(crate) const NAME: &str = "bench";
@@ -20,8 +23,8 @@ pub(crate) const NAME: &str = "bench";
 /// A server that can be measured.
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
-    /// proglog.
-    Proglog(PathBuf),
+    /// proglog, and whether it has TLS and rules.
+    Proglog(PathBuf, bool),
     /// NATS with JetStream, and whether it syncs before it answers.
     Nats(PathBuf, bool),
     /// etcd.
@@ -31,7 +34,8 @@ pub(crate) enum Kind {
 impl Kind {
     pub(crate) fn name(&self) -> &'static str {
         match self {
-            Kind::Proglog(_) => "proglog",
+            Kind::Proglog(_, false) => "proglog",
+            Kind::Proglog(_, true) => "secure",
             Kind::Nats(_, true) => "NATS",
             Kind::Nats(_, false) => "unsynced",
             Kind::Etcd(_) => "etcd",
@@ -39,10 +43,35 @@ impl Kind {
     }
 }
 
+/// How clients reach a node.
+#[derive(Clone)]
+pub(crate) struct Door {
+    pub(crate) address: String,
+    tls: Option<ClientTls>,
+}
+
+impl Door {
+    pub(crate) async fn connect(&self) -> std::io::Result<BoxStream> {
+        let socket = TcpStream::connect(&self.address).await?;
+        socket.set_nodelay(true)?;
+        match &self.tls {
+            Some(tls) => tls.connect(&self.address, socket).await,
+            None => Ok(Box::new(socket)),
+        }
+    }
+
+    /// Connects with Kafka's protocol.
+    pub(crate) async fn kafka(&self) -> Result<proglog::client::Client> {
+        let security = Security { tls: self.tls.clone(), credentials: None };
+        Ok(proglog::client::Client::connect_with(&self.address, security).await?)
+    }
+}
+
 /// A server that runs, on one node or several.
 pub(crate) struct Running {
     kind: Kind,
     ports: Vec<u16>,
+    tls: Option<ClientTls>,
     commands: Vec<Command>,
     processes: Vec<Child>,
     /// The node that leads what is written. Clients connect there: none of the servers passes anything on.
@@ -69,7 +98,7 @@ fn command(kind: &Kind, dir: &Path, number: usize, all: &[Ports]) -> Result<Comm
         others.map(|(_, ports)| format!("{from}127.0.0.1:{}", ports.nodes)).collect::<Vec<_>>()
     };
     Ok(match kind {
-        Kind::Proglog(program) => {
+        Kind::Proglog(program, _) => {
             let mut command = Command::new(program);
             command.arg("serve").arg("--data-dir").arg(data);
             command.args(["--node-name", &format!("n{number}"), "--rpc-port", &clients.to_string()]);
@@ -119,14 +148,19 @@ impl Running {
         let ports = (0..nodes).map(|_| Ok(Ports { clients: free_port()?, nodes: free_port()? }));
         let ports = ports.collect::<Result<Vec<_>>>()?;
         let (mut commands, mut processes) = (Vec::new(), Vec::new());
+        let (flags, tls) = match kind {
+            Kind::Proglog(program, true) => Some(secure::prepare(program, dir).await?).unzip(),
+            _ => (None, None),
+        };
         for number in 0..nodes {
             let mut command = command(kind, dir, number, &ports)?;
+            command.args(flags.iter().flatten());
             let process = command.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn();
             processes.push(process.with_context(|| format!("could not start {}", kind.name()))?);
             commands.push(command);
         }
         let ports = ports.into_iter().map(|ports| ports.clients).collect();
-        let mut server = Running { kind: kind.clone(), ports, commands, processes, leader: 0 };
+        let mut server = Running { kind: kind.clone(), ports, tls, commands, processes, leader: 0 };
         for _ in 0..10_000 {
             if let Ok(leader) = server.find_leader().await {
                 server.leader = leader;
@@ -143,7 +177,7 @@ impl Running {
     async fn find_leader(&self) -> Result<usize> {
         let nodes = self.ports.len();
         match &self.kind {
-            Kind::Proglog(_) => {
+            Kind::Proglog(..) => {
                 let port = producers::proglog_leader(self.channel().await?, nodes).await?;
                 self.ports.iter().position(|known| *known == port).context("an unknown leader")
             }
@@ -172,17 +206,20 @@ impl Running {
         format!("127.0.0.1:{}", self.ports[node])
     }
 
+    pub(crate) fn door(&self, node: usize) -> Door {
+        Door { address: self.address_of(node), tls: self.tls.clone() }
+    }
+
     async fn channel(&self) -> Result<Channel> {
         self.channel_to(self.leader).await
     }
 
     async fn channel_to(&self, node: usize) -> Result<Channel> {
-        let port = self.ports[node];
-        let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?;
-        let connector = tower::service_fn(move |_: http::Uri| async move {
-            let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-            stream.set_nodelay(true)?;
-            std::io::Result::Ok(TokioIo::new(Gathered::new(stream)))
+        let door = self.door(node);
+        let endpoint = Endpoint::from_shared(format!("http://{}", door.address))?;
+        let connector = tower::service_fn(move |_: http::Uri| {
+            let door = door.clone();
+            async move { std::io::Result::Ok(TokioIo::new(Gathered::new(door.connect().await?))) }
         });
         Ok(endpoint.connect_with_connector(connector).await?)
     }
@@ -199,7 +236,7 @@ impl Running {
     /// Connects to one node.
     pub(crate) async fn client_of(&self, node: usize) -> Result<Client> {
         match &self.kind {
-            Kind::Proglog(_) => Client::proglog(self.channel_to(node).await?).await,
+            Kind::Proglog(..) => Client::proglog(self.channel_to(node).await?).await,
             Kind::Etcd(_) => Client::etcd(self.channel_to(node).await?).await,
             Kind::Nats(..) => Client::nats(&self.address_of(node), self.ports.len()).await,
         }
@@ -207,20 +244,20 @@ impl Running {
 
     /// Makes topics or streams, and a client for each that talks to its leader. They share so many connections to each node.
     pub(crate) async fn clients_of_logs(&self, logs: usize, connections: usize) -> Result<Vec<Client>> {
-        let (address, nodes) = (self.address(), self.ports.len());
+        let (address, door, nodes) = (self.address(), self.door(self.leader), self.ports.len());
         let names = (0..logs).map(|log| (format!("{NAME}-{log}"), log % connections));
         let mut clients = Vec::new();
         match &self.kind {
-            Kind::Proglog(_) => {
+            Kind::Proglog(..) => {
                 let mut shared = Vec::new();
                 for _ in 0..connections {
-                    shared.push(proglog::client::Client::connect(&address).await?);
+                    shared.push(door.kafka().await?);
                 }
                 for (name, connection) in names {
-                    admin::create_topic(&address, &name, 1).await?;
+                    admin::create_topic(&door, &name, 1).await?;
                     clients.push(Client::Kafka(shared[connection].clone(), name));
                 }
-                admin::wait_for_all(&address, admin::is_whole).await?;
+                admin::wait_for_all(&door, admin::is_whole).await?;
             }
             Kind::Nats(..) => {
                 let mut shared = Vec::new();
@@ -242,10 +279,9 @@ impl Running {
 
     /// Reads back everything that was written, and returns how many bytes that was.
     pub(crate) async fn read_all(&self) -> Result<u64> {
-        let address = self.address();
         match &self.kind {
-            Kind::Proglog(_) => reading::proglog(&address).await,
-            Kind::Nats(..) => reading::nats(&address).await,
+            Kind::Proglog(..) => reading::proglog(self.door(self.leader).kafka().await?).await,
+            Kind::Nats(..) => reading::nats(&self.address()).await,
             Kind::Etcd(_) => reading::etcd(self.channel().await?).await,
         }
     }
