@@ -385,7 +385,7 @@ fn run_apart(seed: u64) -> String {
 
 #[test]
 fn clusters_keep_what_they_have_acknowledged() {
-    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 40), budget("PROGLOG_SIM_SEED", 1));
+    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 200), budget("PROGLOG_SIM_SEED", 1));
     if seeds == 1 {
         if let Ok(filter) = std::env::var("PROGLOG_SIM_LOG") {
             let _logging = lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, Some(&filter), None);
