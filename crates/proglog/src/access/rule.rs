@@ -234,6 +234,11 @@ impl Rules {
             || self.0.get(ANONYMOUS).is_some_and(|rules| rules.values().flatten().any(|rule| !rule.denies))
     }
 
+    /// Whether a rule names this principal.
+    pub fn are_about(&self, principal: &str) -> bool {
+        self.0.contains_key(principal)
+    }
+
     /// Whether a principal may do something. Without any rule, everybody may do all.
     pub fn allow(&self, principal: &str, action: Action, resource: Resource<'_>) -> bool {
         let Resource(_, name) = resource;

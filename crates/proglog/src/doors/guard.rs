@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{Extension, Query, RawPathParams, Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -84,6 +84,23 @@ pub(super) async fn guard(
     Extension(connected): Extension<Arc<Caller>>,
     Extension(seat): Extension<Arc<Seat>>,
     names: Result<RawPathParams, RawPathParamsRejection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let has_streams = request.version() == Version::HTTP_2;
+    let name = names.iter().flatten().next().map_or("", |(_, name)| name);
+    let response = pass(&node, connected, &seat, name, request, next).await;
+    if has_streams {
+        seat.count_stream();
+    }
+    response
+}
+
+async fn pass(
+    node: &Node,
+    connected: Arc<Caller>,
+    seat: &Seat,
+    name: &str,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -115,15 +132,24 @@ pub(super) async fn guard(
         Some(Err(_)) => Some(seat.guessing.lock().await),
         turn => turn.and_then(Result::ok),
     };
-    let identified = identify(&node, connected, request.headers()).await;
+    let identified = identify(node, connected, request.headers()).await;
     if has_password && identified.is_err() {
         tokio::time::sleep(WRONG_PAUSE).await;
     }
     drop(turn);
-    let allowed = identified.and_then(|caller| {
-        let name = names.iter().flatten().next().map_or("", |(_, name)| name);
-        authorize(&node, &caller, request.method(), request.uri(), name).map(|()| caller)
-    });
+    let is_change = !request.method().is_safe() && request.uri().path().starts_with("/v1/");
+    if is_change
+        && identified.is_ok()
+        && let Err(error) = Box::pin(node.hear_present_rules()).await
+    {
+        return refusal(
+            request.headers(),
+            (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable),
+            error.to_string(),
+        );
+    }
+    let allowed = identified
+        .and_then(|caller| authorize(node, &caller, request.method(), request.uri(), name).map(|()| caller));
     match allowed {
         Ok(caller) => {
             request.extensions_mut().insert(Arc::clone(&caller));

@@ -30,8 +30,6 @@ use crate::socket::BoxStream;
 use crate::threads::Threads;
 use crate::tls::{ALERT, ServerTls, certified_name};
 
-/// A connection that never says anything is closed after this time: it may keep others out.
-const SILENT_MAX: Duration = Duration::from_secs(60);
 /// The head of an HTTP request must arrive within this time.
 const HEAD_TIME: Duration = Duration::from_secs(30);
 /// The longest head of an HTTP request.
@@ -267,7 +265,7 @@ async fn open_in_time(
     tokio::select! {
         opened = open(tls, socket, peer) => return opened,
         () = stopping(&mut stop) => return None,
-        _ = timeout(SILENT_MAX, seat.dismissed()) => {}
+        () = seat.dismissed() => {}
     }
     doors.context.node.metrics().refused.slow.inc();
     None
@@ -338,29 +336,22 @@ async fn serve_http(
     http2.initial_connection_window_size(STREAMS_MAX * WINDOW_BYTES);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    let silent = tokio::time::sleep(SILENT_MAX);
-    tokio::pin!(silent);
-    let mut is_ending = false;
+    let mut was_asked = false;
     let served = loop {
-        let must_go = tokio::select! {
+        tokio::select! {
             served = connection.as_mut() => break served,
-            () = &mut silent, if seat.is_stranger() => seat.is_stranger(),
-            () = seat.dismissed() => {
-                let was_asked = std::mem::replace(&mut is_ending, true);
-                seat.is_stranger() || was_asked && !seat.is_busy()
-            }
+            () = seat.dismissed() => {}
             () = stopping(&mut stop) => {
                 connection.as_mut().graceful_shutdown();
                 break connection.await;
             }
-        };
-        if must_go {
+        }
+        if seat.is_stranger() || was_asked && !seat.is_busy() {
             metrics.refused.slow.inc();
             return;
         }
-        if is_ending {
-            connection.as_mut().graceful_shutdown();
-        }
+        connection.as_mut().graceful_shutdown();
+        was_asked = true;
     };
     if let Err(error) = served {
         if error.downcast_ref().is_some_and(hyper::Error::is_parse) {

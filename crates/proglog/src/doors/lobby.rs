@@ -8,13 +8,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// A stranger stays for some time, and new ones wait: else a crowd of good clients would push each other out. That time gets shorter
 /// with each one that has to go, and longer with each that is let in. So nobody waits long after a flood.
 const GRACE_MAX: Duration = Duration::from_secs(1);
 const GRACE_MIN: Duration = Duration::from_millis(100);
 const GRACE_STEP: Duration = Duration::from_millis(10);
+/// No stranger stays longer.
+const STRANGER_TIME: Duration = Duration::from_secs(60);
+/// HTTP/2 keeps a kilobyte for each stream that was open at one time, and a stranger need not read its answers.
+const STREAMS_OF_STRANGER_MAX: u64 = 16;
 /// This many strangers enter in one moment. Requests of others get their turn between them.
 const AT_ONCE: usize = 8;
 const MOMENT: Duration = Duration::from_millis(1);
@@ -43,6 +47,7 @@ struct Queues {
 /// What the lobby knows of one connection.
 pub(super) struct Seat {
     lobby: Arc<Lobby>,
+    entered_at: Instant,
     dismissal: Arc<Notify>,
     state: Mutex<SeatState>,
     /// It is held while a password of this connection is checked.
@@ -53,6 +58,7 @@ struct SeatState {
     /// Its key in a queue.
     number: u64,
     requests: usize,
+    streams: u64,
     is_admitted: bool,
 }
 
@@ -123,15 +129,24 @@ impl Lobby {
         queues.last += 1;
         let (number, dismissal) = (queues.last, Arc::<Notify>::default());
         queues.strangers.insert(number, (Instant::now(), Arc::clone(&dismissal)));
-        let state = Mutex::new(SeatState { number, requests: 0, is_admitted: false });
-        Some(Arc::new(Seat { lobby: Arc::clone(self), dismissal, state, guessing: Default::default() }))
+        let state = Mutex::new(SeatState { number, requests: 0, streams: 0, is_admitted: false });
+        Some(Arc::new(Seat {
+            lobby: Arc::clone(self),
+            entered_at: Instant::now(),
+            dismissal,
+            state,
+            guessing: Default::default(),
+        }))
     }
 }
 
 impl Seat {
     /// Returns when the connection has to go: a stranger at once, an idle one in good order, and at once when it is told again.
     pub(super) async fn dismissed(&self) {
-        self.dismissal.notified().await;
+        let told = timeout_at(self.entered_at + STRANGER_TIME, self.dismissal.notified()).await;
+        if told.is_err() && !self.is_stranger() {
+            self.dismissal.notified().await;
+        }
         // That wait is not the client's fault. In a large crowd, nobody would ever get in.
         drop(self.guessing.lock().await);
     }
@@ -151,6 +166,15 @@ impl Seat {
             let mut queues = lock(&self.lobby.queues);
             queues.remove(state.number);
             queues.grace = (queues.grace + GRACE_STEP).min(GRACE_MAX);
+        }
+    }
+
+    /// A stream of HTTP/2 was answered. A stranger has to go after a few.
+    pub(super) fn count_stream(&self) {
+        let mut state = lock(&self.state);
+        state.streams += 1;
+        if !state.is_admitted && state.streams > STREAMS_OF_STRANGER_MAX {
+            self.dismissal.notify_one();
         }
     }
 

@@ -4,15 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Node;
-use crate::access::{Action, Caller, Denied, Policy, Proof, Resource, Secret, user_of_token};
-use crate::meta::{AUDIT_TOPIC, Access, AccessChange, MetaCommand, MetaError};
+use crate::access::{ANONYMOUS, Action, Caller, Denied, Policy, Proof, Resource, Secret, user_of_token};
+use crate::meta::{AUDIT_TOPIC, Access, AccessChange, MetaCommand, MetaError, MetaState};
 use crate::threads::blocking;
 
 /// A caller waits this long for a node that does not know the rules yet.
 const RULES_TIME: Duration = Duration::from_secs(3);
+/// One that wants to change something waits this long for the leader of the meta log.
+const LEADER_TIME: Duration = Duration::from_secs(10);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 impl Node {
@@ -33,6 +35,25 @@ impl Node {
             sleep(LOOK_AGAIN_AFTER).await;
         }
         true
+    }
+
+    /// Returns when this node knows the users and rules of this moment. A change waits for that: through a node that has stood
+    /// still, an admin that was removed could make a new one.
+    pub(crate) async fn hear_present_rules(&self) -> Result<(), MetaError> {
+        if !self.meta.has_events() {
+            return Ok(());
+        }
+        let heard = async {
+            let changes = loop {
+                match self.changes_now().await {
+                    Some(changes) => break changes,
+                    None => sleep(LOOK_AGAIN_AFTER).await,
+                }
+            };
+            let mut progress = self.meta.group().progress();
+            progress.wait_for(|_| self.meta.read(MetaState::changes) >= changes).await.is_ok()
+        };
+        matches!(timeout(LEADER_TIME, heard).await, Ok(true)).then_some(()).ok_or(MetaError::NoLeader)
     }
 
     /// Serves nobody until [`Node::set_policy`] has succeeded.
@@ -152,8 +173,10 @@ impl Node {
     ) -> Result<Arc<Caller>, Denied> {
         let Some(secret) = proved else {
             // A name that nobody has may be a secret in the wrong field, so it is not logged.
-            let is_user = self.meta.read(|state| state.access().users().contains_key(user));
-            let claimed = caller.named(if is_user { user } else { &caller.principal }, Proof::Missing);
+            let is_known = self.meta.read(|state| {
+                state.access().users().contains_key(user) || state.access().rules().are_about(user)
+            });
+            let claimed = caller.named(if is_known { user } else { ANONYMOUS }, Proof::Missing);
             return Err(self.deny(&claimed, Denied::Wrong));
         };
         let named = caller.named(user, Proof::Secret(secret.salt));

@@ -1,12 +1,13 @@
 //! Crowds of connections that do no work. `bench/log-servers` has more kinds of them, and measures what they cost a producer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proglog::batch::NewRecord;
 use proglog::client::{Client, ProducerOptions};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -14,7 +15,7 @@ use tokio::time::timeout;
 use super::command::{Serving, proglog};
 use super::connections::memory_kib;
 use super::foreign::skip;
-use super::running::PATIENCE;
+use super::running::{PATIENCE, until};
 
 /// Without a limit, so many would take twice the memory that is allowed.
 const CROWD: usize = 5000;
@@ -32,6 +33,44 @@ async fn send(address: &str, bytes: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let _may_be_closed = stream.write_all(bytes).await;
     stream
+}
+
+#[tokio::test]
+async fn strangers_that_read_no_answers_take_little_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("policy.csv"), "p, root, *, admin").unwrap();
+    let mut command = proglog(&["serve", "--rpc-port", "0", "--acl-policy-file", "policy.csv"]);
+    let serving = Serving::spawn(command.current_dir(dir.path()));
+    let is_refused = async || {
+        let mut status = [0; 12];
+        send(&serving.server, GET).await.read_exact(&mut status).await.unwrap();
+        &status == b"HTTP/1.1 401"
+    };
+    until("the policy", is_refused).await;
+    // Version 1 of Metadata for 1,000 topics without names, after requests for coordinators whose answers fill the socket.
+    let framed =
+        |parts: &[&[u8]]| [&(parts.concat().len() as u32).to_be_bytes()[..], &parts.concat()].concat();
+    let find = framed(&[b"\0\x0A\0\x04\0\0\0\x01\xFF\xFF\0\0\xD1\x0F", &[1; 2000], b"\0"]);
+    let metadata = framed(&[b"\0\x03\0\x01\0\0\0\x01\xFF\xFF\0\0\x03\xE8", &[0; 2000]]);
+    let kafka = [find.repeat(200), metadata.repeat(64)].concat();
+    // No room for any body.
+    let closed_window = b"\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0";
+    let requests: Vec<u8> = (1..400).step_by(2).flat_map(|stream| get(stream, b"")).collect();
+    let http = [PREFACE, closed_window, &requests].concat();
+    let (before, mut crowd) = (memory_kib(serving.process.id()), Vec::new());
+    for (said, count) in [(&kafka, 30), (&http, 200)] {
+        for _ in 0..count {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.set_recv_buffer_size(4096).unwrap();
+            let mut stream = socket.connect(serving.server.parse().unwrap()).await.unwrap();
+            let _may_not_be_taken = timeout(Duration::from_millis(100), stream.write_all(said)).await;
+            let _may_be_closed = stream.readable().await;
+            assert!(is_refused().await);
+            crowd.push(stream);
+        }
+    }
+    let grown_kib = memory_kib(serving.process.id()).saturating_sub(before);
+    assert!(grown_kib < GROWTH_KIB_MAX / 2, "{grown_kib} KiB more");
 }
 
 /// Many connections send the same, and then nothing. Those who work notice nothing, and new clients get in.

@@ -184,7 +184,7 @@ pub(super) async fn coordinator(
     let coordinator = coordinator.map(|(leader, _)| leader as i32);
     let coordinator = context.brokers().into_iter().find(|broker| Some(broker.node_id) == coordinator);
     let (error_code, error_message) = match (known, &coordinator) {
-        (Err(denied), _) => (ErrorCode::GROUP_AUTHORIZATION_FAILED.0, Some(denied.to_string())),
+        (Err(_), _) => (ErrorCode::GROUP_AUTHORIZATION_FAILED.0, None),
         _ if request.key_type == TRANSACTION => (
             ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.0,
             Some("this server has no transactions".to_string()),

@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::login::Login;
 use super::{Answer, Context, Response, begin};
@@ -27,8 +27,8 @@ use crate::socket::BoxStream;
 const ON_THEIR_WAY_MAX: usize = 64;
 /// A connection without requests is closed after this time, as in Kafka.
 const IDLE_MAX: Duration = Duration::from_secs(600);
-/// A client has this long to say who it is, if it must.
-const LOGIN_TIME: Duration = Duration::from_secs(30);
+/// The longest request of a stranger that is not logging in. Its answer can be many times as long.
+const STRANGER_BYTES_MAX: usize = 2 << 10;
 /// If others need the memory of its answer, a client must take some of it within this time.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// What was begun is answered within this time after the client has closed its side.
@@ -55,6 +55,7 @@ impl Ended {
     fn count(&self, metrics: &Metrics) {
         let reason = match self {
             Ended::Io(_) | Ended::NotReceived(NotReceived::Io(_)) => return,
+            Ended::Refused(super::Refused::Meta(_)) => return,
             Ended::Slow | Ended::NotReceived(NotReceived::Slow) => &metrics.refused.slow,
             Ended::Refused(super::Refused::Busy) | Ended::NotReceived(NotReceived::Busy) => {
                 &metrics.refused.busy
@@ -91,21 +92,20 @@ async fn read_requests(
     begun: mpsc::Sender<Response>,
 ) -> Result<(), Ended> {
     let mut stop = context.stop.clone();
-    let (mut login, connected_at) = (Login::default(), Instant::now());
+    let mut login = Login::default();
     let mut is_known = false;
     while !login.has_failed {
         is_known = is_known || context.node.verify(&context.caller).is_ok();
-        // A stranger gets no memory of the budget, and little time.
-        let (bytes_max, time) = match is_known {
-            true => (REQUEST_BYTES_MAX, IDLE_MAX),
-            false => (FREE_BYTES, LOGIN_TIME.saturating_sub(connected_at.elapsed())),
+        // A stranger gets no memory of the budget, and no queue of requests.
+        let bytes_max = match is_known {
+            true => REQUEST_BYTES_MAX,
+            false if begun.reserve_many(ON_THEIR_WAY_MAX).await.is_err() => break,
+            false if login.has_begun() => FREE_BYTES,
+            false => STRANGER_BYTES_MAX,
         };
-        if time.is_zero() {
-            break;
-        }
         // One that was sent in part when the server stops was not begun.
         let next = tokio::select! {
-            next = requests.next(&context.budget, bytes_max, time) => next?,
+            next = requests.next(&context.budget, bytes_max) => next?,
             () = stopping(&mut stop) => None,
         };
         let Some((request, taken)) = next else { return Ok(()) };
@@ -192,13 +192,8 @@ struct Requests {
 
 impl Requests {
     /// The next request. `None` if the client has closed its side, or is silent for so long that it is gone.
-    async fn next(
-        &mut self,
-        budget: &Budget,
-        bytes_max: usize,
-        time: Duration,
-    ) -> Result<Option<(Bytes, Taken)>, Ended> {
-        match timeout(time, self.next_length()).await.unwrap_or(Ok(None)) {
+    async fn next(&mut self, budget: &Budget, bytes_max: usize) -> Result<Option<(Bytes, Taken)>, Ended> {
+        match timeout(IDLE_MAX, self.next_length()).await.unwrap_or(Ok(None)) {
             Ok(Some(length)) if length > bytes_max => Err(Ended::TooLarge(length)),
             Ok(Some(length)) => self.body(length, budget).await.map(Some),
             Ok(None) | Err(Ended::Io(_)) => Ok(None),

@@ -52,6 +52,11 @@ pub(super) struct Login {
 }
 
 impl Login {
+    /// Whether the next request must be a message of a mechanism.
+    pub(super) fn has_begun(&self) -> bool {
+        self.chosen.is_some()
+    }
+
     /// Returns the answer to a request that is part of logging in, and `None` for another one that may pass.
     pub(super) async fn take(
         &mut self,
@@ -59,7 +64,7 @@ impl Login {
         frame: &Bytes,
     ) -> Result<Option<Parts>, Refused> {
         let key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
-        if self.chosen.is_some() || matches!(key, HANDSHAKE | AUTHENTICATE) {
+        if self.has_begun() || matches!(key, HANDSHAKE | AUTHENTICATE) {
             return Box::pin(self.answer(context, frame.clone())).await.map(Some);
         }
         match context.node.verify(&context.caller) {

@@ -26,7 +26,7 @@ use tracing::Instrument;
 
 use super::budget::{Budget, Taken};
 use crate::access::{Action, Caller, Denied, Resource, ResourceKind};
-use crate::meta::on_behalf_of;
+use crate::meta::{MetaError, on_behalf_of};
 use crate::metrics::{Door, Kind, TimedRequest};
 use crate::node::Node;
 use crate::parts::Parts;
@@ -37,6 +37,7 @@ use crate::protocol::groups::{DescribeGroupsRequest, ListGroupsRequest, OffsetFe
 use crate::protocol::records::{FetchRequest, ProduceRequest};
 use crate::protocol::topics::DescribeConfigsRequest;
 use crate::protocol::{Api, ErrorCode, Fault, Request, RequestHeader, encode_response};
+use crate::protocol::{access as a, cluster as c, groups as g, records as r, topics as t};
 
 /// What the functions for requests need.
 #[derive(Clone)]
@@ -87,6 +88,9 @@ pub(super) enum Refused {
     /// The client has not shown who it is, or that does not hold any more.
     #[error(transparent)]
     Denied(#[from] Denied),
+    /// Nobody can say whether the client may change something.
+    #[error(transparent)]
+    Meta(MetaError),
     /// The steps of SASL have an order.
     #[error("a request is out of turn while the client logs in")]
     OutOfTurn,
@@ -174,6 +178,19 @@ const ONLY_READ: [i16; 6] = [
     DescribeConfigsRequest::API.key,
 ];
 
+/// Requests that change topics, rules or groups as a whole.
+const ADMINISTER: [i16; 9] = [
+    t::CreateTopicsRequest::API.key,
+    t::DeleteTopicsRequest::API.key,
+    t::CreatePartitionsRequest::API.key,
+    t::DeleteRecordsRequest::API.key,
+    t::AlterConfigsRequest::API.key,
+    t::IncrementalAlterConfigsRequest::API.key,
+    a::CreateAclsRequest::API.key,
+    a::DeleteAclsRequest::API.key,
+    g::DeleteGroupsRequest::API.key,
+];
+
 /// Calls the function for a kind of request.
 macro_rules! lead {
     ($context:expr, $api:expr, $asked:expr, $body:expr; $($request:ty => $function:path,)*) => {
@@ -183,6 +200,9 @@ macro_rules! lead {
                 let (context, asked) = ($context.clone(), $asked);
                 let can_repeat = ONLY_READ.contains(&key);
                 Ok(Box::pin(async move {
+                    if ADMINISTER.contains(&key) {
+                        context.node.hear_present_rules().await.map_err(Refused::Meta)?;
+                    }
                     let (mut request, mut taken) = (request, context.budget.take_answer(0).await);
                     loop {
                         let again = can_repeat.then(|| request.clone());
@@ -214,8 +234,6 @@ async fn answer(
     body: Bytes,
     taken: &mut Option<Taken>,
 ) -> Result<Response, Fault> {
-    use crate::protocol::{access as a, cluster as c, groups as g, records as r, topics as t};
-
     if api.key == r::ProduceRequest::API.key {
         let (frame_bytes, request) = (body.len(), r::ProduceRequest::decode(body, asked.version)?);
         return Ok(produce::begin(context, asked, request, frame_bytes, taken.take()).await);
