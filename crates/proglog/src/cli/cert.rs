@@ -12,9 +12,12 @@ use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 
 use super::exit::WrongUsage;
 use super::server_arg::read_text;
+use crate::tls::alternative_names;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// A certificate is valid for clocks that are late by this much.
@@ -66,9 +69,20 @@ struct Wanted {
     /// How long it is valid
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
     days: u16,
-    /// Replace files of this name, to renew them
+    /// Replace files of this name, to renew them. Without --san, the new certificate names what the old one did
     #[arg(long)]
     replace: bool,
+}
+
+impl Wanted {
+    /// Those that are asked for, else those of the certificate that is renewed.
+    fn hosts(&self) -> Option<Vec<String>> {
+        let old = || {
+            let [path, _] = paths(&self.out, &self.name);
+            Some(alternative_names(&CertificateDer::from_pem_file(path).ok()?))
+        };
+        Some(self.san.clone()).filter(|san| !san.is_empty()).or_else(old)
+    }
 }
 
 pub(super) fn run(args: &CertArgs) -> anyhow::Result<()> {
@@ -85,13 +99,13 @@ pub(super) fn run(args: &CertArgs) -> anyhow::Result<()> {
         }
         CertCommand::Server(wanted) => {
             let here = ["localhost", "127.0.0.1", "::1"].map(String::from);
-            let mut hosts = if wanted.san.is_empty() { here.to_vec() } else { wanted.san.clone() };
+            let mut hosts = wanted.hosts().unwrap_or(here.to_vec());
             if !hosts.contains(&wanted.name) {
                 hosts.insert(0, wanted.name.clone());
             }
             issue(wanted, hosts, ServerAuth)
         }
-        CertCommand::Client(wanted) => issue(wanted, wanted.san.clone(), ClientAuth),
+        CertCommand::Client(wanted) => issue(wanted, wanted.hosts().unwrap_or_default(), ClientAuth),
     }
 }
 

@@ -153,7 +153,10 @@ pub(super) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
                     let Cluster { nodes, .. } = answer.read()?;
                     let there =
                         nodes.into_iter().filter(|node| node.is_alive && !node.nodes_address.is_empty());
-                    how_to_join(&there.map(|node| node.nodes_address).collect::<Vec<_>>())
+                    how_to_join(
+                        &there.map(|node| node.nodes_address).collect::<Vec<_>>(),
+                        out.server.security()?.tls.is_some(),
+                    )
                 })
             }
             ClusterCommand::Rebalance { out } => {
@@ -256,11 +259,12 @@ async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
 }
 
 /// How a new node joins those at these addresses.
-fn how_to_join(addresses: &[String]) -> anyhow::Result<String> {
+fn how_to_join(addresses: &[String], has_tls: bool) -> anyhow::Result<String> {
     let is_here = |address: &String| {
         address.parse::<SocketAddr>().map_or(address.starts_with("localhost:"), |at| at.ip().is_loopback())
     };
-    let join = format!("--start-join-addrs {}", addresses.join(","));
+    let (config, insecure) = if has_tls { ("--config-file FILE_WITH_TLS ", "") } else { ("", " --insecure") };
+    let join = format!("{config}--start-join-addrs {}", addresses.join(","));
     let start = match addresses {
         [] => return Err(NotThere("the server is in no cluster now".to_string()).into()),
         all if all.iter().any(is_here) => format!(
@@ -268,7 +272,7 @@ fn how_to_join(addresses: &[String]) -> anyhow::Result<String> {
              proglog serve {join} --data-dir DIR --node-name NAME --rpc-port 0 --bind-addr 127.0.0.1:0\n"
         ),
         _ => format!(
-            "On the new machine, with its own address:\n  proglog serve {join} --bind-addr HOST:8401 --insecure\n"
+            "On the new machine, with its own address:\n  proglog serve {join} --bind-addr HOST:8401{insecure}\n"
         ),
     };
     Ok(start

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use prometheus_client::metrics::counter::Counter;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 
@@ -103,12 +104,13 @@ pub(super) struct Secured {
 impl Secured {
     /// Puts the policy in force, and follows all files from now on.
     pub(super) fn follow(&self, runtime: &Handle, node: &Arc<Node>) {
+        let failures = node.metrics().reload_failures.clone();
         for tls in self.clients.iter().chain(&self.nodes) {
             node.metrics().tls[tls.port() as usize].get_or_init(|| Arc::clone(tls));
             let (args, port, tls) = (self.args.clone(), tls.port(), Arc::clone(tls));
             let read = move || args.pems(port)?.context("the port has no TLS");
             let apply = move |pems| std::future::ready(tls.replace(&pems).map_err(Into::into));
-            runtime.spawn(follow(Arc::clone(node), "certificates", None, read, apply));
+            runtime.spawn(follow(failures.clone(), "certificates", None, read, apply));
         }
         if let Some((path, first)) = self.args.acl_policy_file.clone().zip(self.policy.clone()) {
             node.expect_policy();
@@ -117,15 +119,15 @@ impl Secured {
                 let node = Arc::clone(&ruled);
                 async move { Ok(node.set_policy(policy).await?) }
             };
-            runtime.spawn(follow(Arc::clone(node), "policy", Some(first), move || read_policy(&path), apply));
+            runtime.spawn(follow(failures, "policy", Some(first), move || read_policy(&path), apply));
         }
     }
 }
 
-/// Applies what files say whenever that is new. What fails is tried again, and logged once: a certificate may become valid, and a
-/// cluster get a leader.
+/// Applies what files say, again and again: a certificate may become valid, a cluster get a leader, and a write that seemed to fail
+/// come through later. So `apply` must do nothing with what is in force. Each fault is logged once.
 async fn follow<T: Clone + PartialEq + Send + 'static, F: Future<Output = anyhow::Result<()>>>(
-    node: Arc<Node>,
+    failures: Counter,
     what: &'static str,
     first: Option<T>,
     read: impl Fn() -> anyhow::Result<T> + Clone + Send + 'static,
@@ -138,11 +140,11 @@ async fn follow<T: Clone + PartialEq + Send + 'static, F: Future<Output = anyhow
         let now = now.or_else(|fault| first.clone().filter(|_| in_force.is_none()).ok_or(fault));
         if seen.replace(now.clone()).as_ref() == Some(&now) {
             let fault = match now {
-                Ok(same) if in_force.as_ref() == Some(&same) => None,
                 Ok(new) => match apply(new.clone()).await {
                     Ok(()) => {
-                        tracing::info!(what, "files are in force");
-                        in_force = Some(new);
+                        if in_force.replace(new) != in_force {
+                            tracing::info!(what, "files are in force");
+                        }
                         None
                     }
                     Err(error) => Some(format!("{error:#}")),
@@ -150,11 +152,32 @@ async fn follow<T: Clone + PartialEq + Send + 'static, F: Future<Output = anyhow
                 Err(fault) => Some(fault),
             };
             if fault.is_some() && fault != logged {
-                node.metrics().reload_failures.inc();
+                failures.inc();
                 tracing::error!(what, fault, "changed files cannot be used; the old ones stay in force");
             }
             logged = fault;
         }
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn what_comes_through_late_gives_way_to_the_file() {
+        let (in_force, mut seen) = tokio::sync::watch::channel("nothing");
+        let applying = in_force.clone();
+        let apply = move |text| {
+            applying.send_replace(text);
+            std::future::ready(Ok(()))
+        };
+        tokio::spawn(follow(Counter::default(), "policy", None, || Ok("the file"), apply));
+        for _ in 0..2 {
+            let applied = tokio::time::timeout(10 * LOOK_EVERY, seen.wait_for(|text| *text == "the file"));
+            applied.await.unwrap().unwrap();
+            in_force.send_replace("an earlier file");
+        }
     }
 }

@@ -430,6 +430,7 @@ fn cluster_options(
         None if wanted.ip().is_unspecified() => own_address(wanted.ip()).to_string(),
         None => wanted.ip().to_string(),
     };
+    secured.nodes.iter().try_for_each(|tls| tls.expect_host(&host))?;
     // Whoever reaches this port can join, and needs no rule.
     let stays_here = !wanted.ip().is_loopback() && secured.nodes.is_none() && args.insecure != Some(true);
     if stays_here && !args.start_join_addrs.is_empty() {

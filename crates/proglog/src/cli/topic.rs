@@ -237,11 +237,12 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
     })
 }
 
-/// A name that a client has chosen, without what would look like another line, or move the cursor.
+/// A name that a client has chosen, without what would look like another line, move the cursor, or turn the direction of text.
 pub(super) fn in_line(text: &str) -> String {
-    text.chars()
-        .map(|letter| if letter.is_control() { char::REPLACEMENT_CHARACTER } else { letter })
-        .collect()
+    let steers = |letter: char| {
+        letter.is_control() || matches!(letter, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
+    };
+    text.chars().map(|letter| if steers(letter) { char::REPLACEMENT_CHARACTER } else { letter }).collect()
 }
 
 /// Lines of columns: the first is text, the others are numbers.

@@ -49,15 +49,19 @@ Examples:
         visible_alias = "rm",
         after_long_help = "\
 Examples:
-  proglog user remove shop"
+  proglog user remove shop
+  proglog user remove shop --keep-newest"
     )]
     Remove {
         /// Its name
         name: String,
+        /// Keep the token or password that was added last: the user goes on with that
+        #[arg(long)]
+        keep_newest: bool,
         #[command(flatten)]
         server: ServerArg,
     },
-    /// Show all users
+    /// Show all users, each with its oldest secret first
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -90,10 +94,9 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
                     Ok(answer.read::<AddedSecret>()?.token.map(|token| token + "\n").unwrap_or_default())
                 })
             }
-            UserCommand::Remove { name, server } => {
-                call(server, Method::DELETE, &format!("/v1/users/{}", in_path(name)), None::<&()>)
-                    .await
-                    .map(drop)
+            UserCommand::Remove { name, keep_newest, server } => {
+                let path = format!("/v1/users/{}{}", in_path(name), if *keep_newest { "/older" } else { "" });
+                call(server, Method::DELETE, &path, None::<&()>).await.map(drop)
             }
             UserCommand::List { out } => {
                 let answer = call(&out.server, Method::GET, "/v1/users", None::<&()>).await?;

@@ -127,7 +127,7 @@ fn explain(code: i16) -> String {
         ErrorCode::CORRUPT_MESSAGE => "the batch is damaged".to_string(),
         ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED => {
             format!(
-                "not allowed ({}): log in, or ask for a rule; the server's log says what is missing",
+                "not allowed ({}): log in, or ask for a rule. A new topic needs `create`, too. The topic _audit says what is missing",
                 code.name()
             )
         }

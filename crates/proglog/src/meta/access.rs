@@ -12,6 +12,7 @@ const ADD_SECRET: u32 = 1;
 const REMOVE_USER: u32 = 2;
 const CHANGE_RULES: u32 = 3;
 const SET_POLICY: u32 = 4;
+const KEEP_NEWEST: u32 = 5;
 
 const USERS_MAX: usize = 10_000;
 /// The most secrets of one user. Several let a new token come into use before the old one expires.
@@ -36,6 +37,8 @@ pub enum AccessChange {
     },
     /// Forgets a user's secrets. Rules for its name stay: a certificate may have the same.
     RemoveUser(String),
+    /// Forgets all secrets of a user but the last one.
+    KeepNewest(String),
     /// Adds and removes rules, all or none.
     ChangeRules {
         /// The principal that asks. It must be an admin afterwards.
@@ -166,6 +169,10 @@ impl Access {
             AccessChange::RemoveUser(user) => {
                 drop(self.users.remove(&user).ok_or(AccessRefused::NoUser(user))?)
             }
+            AccessChange::KeepNewest(user) => {
+                let secrets = self.users.get_mut(&user).ok_or(AccessRefused::NoUser(user))?;
+                secrets.drain(..secrets.len().saturating_sub(1));
+            }
             AccessChange::ChangeRules { by, add, remove } => {
                 if let Some(rule) = remove.intersection(&self.of_file).next() {
                     return Err(AccessRefused::OfFile(rule.to_string()));
@@ -273,6 +280,10 @@ impl AccessChange {
                 out.put_u32(REMOVE_USER);
                 put_text(out, user);
             }
+            AccessChange::KeepNewest(user) => {
+                out.put_u32(KEEP_NEWEST);
+                put_text(out, user);
+            }
             AccessChange::ChangeRules { by, add, remove } => {
                 out.put_u32(CHANGE_RULES);
                 put_text(out, by);
@@ -298,6 +309,7 @@ impl AccessChange {
                 key: ClusterKey(fields.bytes("key of the cluster")?.to_vec()),
             },
             REMOVE_USER => AccessChange::RemoveUser(fields.string("user")?),
+            KEEP_NEWEST => AccessChange::KeepNewest(fields.string("user")?),
             CHANGE_RULES => AccessChange::ChangeRules {
                 by: fields.string("principal")?,
                 add: take_rules(fields)?,

@@ -7,7 +7,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use serde_json::{Value, json};
 
 use super::access::{Access, AccessChange};
-use super::command::MetaCommand;
+use super::command::{ClusterNode, MetaCommand};
 use super::lists::{put_list, put_text, take_list};
 use crate::access::{Action, Caller, Resource, Rule};
 
@@ -44,7 +44,12 @@ pub(super) fn sign(mut event: Value, node: u64, time_ms: u64) -> String {
 }
 
 /// The event of a command. `None` for the daily work of groups, producers and nodes.
-pub(super) fn event_of(command: &MetaCommand, access: &Access) -> Option<Value> {
+pub(super) fn event_of(
+    command: &MetaCommand,
+    access: &Access,
+    nodes: &BTreeMap<u64, ClusterNode>,
+) -> Option<Value> {
+    let name_of = |id| nodes.get(&id).map(|node| &node.name);
     let lines = |rules: &BTreeSet<Rule>| rules.iter().map(Rule::to_string).collect::<Vec<_>>();
     Some(match command {
         MetaCommand::CreateTopic { name, partitions, settings } => {
@@ -61,12 +66,14 @@ pub(super) fn event_of(command: &MetaCommand, access: &Access) -> Option<Value> 
         MetaCommand::DeleteTopic { name } => json!({"event": "topic.delete", "topic": name}),
         MetaCommand::DeleteGroup { group } => json!({"event": "group.delete", "group": group}),
         MetaCommand::AddNode { node, .. } => {
-            json!({"event": "member.add", "name": node.name, "address": node.contact.nodes})
+            json!({"event": "member.add", "member_address": node.contact.nodes})
         }
         MetaCommand::SetNode { id, node } if node.is_leaving => {
             json!({"event": "member.leave", "member": id, "name": node.name})
         }
-        MetaCommand::RemoveNode { id } => json!({"event": "member.remove", "member": id}),
+        MetaCommand::RemoveNode { id } => {
+            json!({"event": "member.remove", "member": id, "name": name_of(*id)})
+        }
         MetaCommand::Rebalance => json!({"event": "cluster.rebalance"}),
         MetaCommand::SkipNumbers => json!({"event": "cluster.rescue"}),
         MetaCommand::SetLeader { topic, partition, node } => {
@@ -77,6 +84,9 @@ pub(super) fn event_of(command: &MetaCommand, access: &Access) -> Option<Value> 
             json!({"event": "user.add", "user": user, "kind": kind, "expires_ms": end, "replace": replaces})
         }
         MetaCommand::Access(AccessChange::RemoveUser(user)) => json!({"event": "user.remove", "user": user}),
+        MetaCommand::Access(AccessChange::KeepNewest(user)) => {
+            json!({"event": "user.remove", "user": user, "keep_newest": true})
+        }
         MetaCommand::Access(AccessChange::ChangeRules { add, remove, .. }) => {
             json!({"event": "acl.change", "added": lines(add), "removed": lines(remove)})
         }
@@ -95,6 +105,13 @@ pub(super) fn event_of(command: &MetaCommand, access: &Access) -> Option<Value> 
         | MetaCommand::Audited { .. }
         | MetaCommand::NoteCopied { .. } => return None,
     })
+}
+
+/// A new member gets its number and its name only when its command is applied.
+pub(super) fn with_member(event: &str, id: u64, name: &str) -> String {
+    let mut event = Value::Object(serde_json::from_str(event).unwrap_or_default());
+    (event["member"], event["name"]) = (id.into(), name.into());
+    event.to_string()
 }
 
 /// Events that the topic does not have yet.

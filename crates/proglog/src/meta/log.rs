@@ -242,7 +242,7 @@ impl MetaLog {
         if is_access && level < ACCESS_LEVEL {
             return Err(Refused::Level(level).into());
         }
-        let bytes = match self.read(|state| event_of(command, state.access())) {
+        let bytes = match self.read(|state| event_of(command, state.access(), state.nodes())) {
             Some(event) if is_access || self.has_events() => self.audited(event, Some(command))?.encode(),
             _ => command.encode(),
         };

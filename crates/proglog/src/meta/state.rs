@@ -6,7 +6,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use serde::{Deserialize, Serialize};
 
 use super::access::{Access, AccessRefused};
-use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS};
+use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
 use super::command::{ClusterNode, CommittedOffset, Generation, MetaCommand};
 use super::lists::{put_list, take_list};
 use super::placement::{FIRST_NODE, place, rebalance};
@@ -133,7 +133,7 @@ pub enum Refused {
         id: u64,
     },
     /// There is no such node.
-    #[error("there is no node {0}")]
+    #[error("there is no node {0}; `proglog cluster status` names them")]
     NoNode(String),
     /// The partition is on other nodes.
     #[error(
@@ -323,6 +323,11 @@ impl MetaState {
                 }
                 self.note_change();
             }
+            MetaCommand::AddPartitions { name, .. } if name == AUDIT_TOPIC && self.events.have_begun() => {
+                return Err(Refused::Setting(format!(
+                    "{name} has one partition, so that its events have an order"
+                )));
+            }
             MetaCommand::AddPartitions { name, partitions } => {
                 let topic = self.topic_mut(&name)?;
                 let has = topic.partitions;
@@ -407,7 +412,10 @@ impl MetaState {
                 let answer = command.map_or(Ok(MetaAnswer::Done), |command| self.apply(*command))?;
                 let retention = ("retention.ms".to_string(), RETENTION_MS.to_string());
                 let _exists = self.create_topic(AUDIT_TOPIC.to_string(), 1, &[retention]);
-                self.events.push(event);
+                self.events.push(match answer {
+                    MetaAnswer::Node(id) => with_member(&event, id, &self.nodes[&id].name),
+                    _ => event,
+                });
                 return Ok(answer);
             }
             MetaCommand::NoteCopied { next } => self.events.forget_before(next),

@@ -10,6 +10,8 @@ mod server;
 pub use client::ClientTls;
 pub(crate) use client::{ALERT, explain};
 pub use pem::{Pem, TlsFault};
+#[cfg(feature = "cli")]
+pub(crate) use server::alternative_names;
 #[cfg(feature = "server")]
 pub(crate) use server::certified_name;
 #[cfg(feature = "server")]

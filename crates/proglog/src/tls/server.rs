@@ -1,15 +1,15 @@
 //! The side that listens. Its certificates can be replaced while it runs.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
@@ -56,12 +56,22 @@ pub struct ServerPems {
 pub struct ServerTls {
     port: Port,
     in_force: Mutex<InForce>,
+    /// What its certificates must name.
+    host: OnceLock<String>,
     failures: AtomicU64,
     warned_at: Mutex<Option<Instant>>,
 }
 
+/// It has a key.
+impl fmt::Debug for ServerPems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.certificate.name)
+    }
+}
+
 #[derive(Debug)]
 struct InForce {
+    pems: ServerPems,
     accepting: Arc<ServerConfig>,
     /// How a node connects to others. There is none without a CA.
     dialling: Option<ClientTls>,
@@ -69,7 +79,8 @@ struct InForce {
 }
 
 impl InForce {
-    fn new(port: Port, ServerPems { certificate, key, ca }: &ServerPems) -> Result<InForce, TlsFault> {
+    fn new(port: Port, pems: &ServerPems) -> Result<InForce, TlsFault> {
+        let ServerPems { certificate, key, ca } = pems;
         let chain = certificate.certificates()?;
         let (_, own) = parse_x509_certificate(&chain[0]).map_err(|error| certificate.fault(error))?;
         let validity = own.validity();
@@ -111,6 +122,7 @@ impl InForce {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(InForce {
+            pems: pems.clone(),
             accepting: Arc::new(config),
             dialling: ca.as_ref().map(|ca| ClientTls::new(ca, Some((certificate, key)))).transpose()?,
             expires_ms: validity.not_after.timestamp() * 1000,
@@ -125,7 +137,13 @@ impl ServerTls {
     /// If the certificate is not valid now, or does not fit the key or the port.
     pub fn new(port: Port, pems: &ServerPems) -> Result<Arc<ServerTls>, TlsFault> {
         let in_force = Mutex::new(InForce::new(port, pems)?);
-        Ok(Arc::new(ServerTls { port, in_force, failures: AtomicU64::new(0), warned_at: Mutex::default() }))
+        Ok(Arc::new(ServerTls {
+            port,
+            in_force,
+            host: OnceLock::new(),
+            failures: AtomicU64::new(0),
+            warned_at: Mutex::default(),
+        }))
     }
 
     /// Uses other certificates for new connections.
@@ -133,9 +151,20 @@ impl ServerTls {
     /// # Errors
     /// As [`ServerTls::new`]. The old ones stay in force then.
     pub fn replace(&self, pems: &ServerPems) -> Result<(), TlsFault> {
-        let new = InForce::new(self.port, pems)?;
-        *self.in_force() = new;
+        if self.in_force().pems != *pems {
+            let new = InForce::new(self.port, pems)?;
+            self.host.get().map_or(Ok(()), |host| check_host(&pems.certificate, host))?;
+            *self.in_force() = new;
+        }
         Ok(())
+    }
+
+    /// From now on, only certificates that name this host are used.
+    ///
+    /// # Errors
+    /// If the present one does not.
+    pub fn expect_host(&self, host: &str) -> Result<(), TlsFault> {
+        check_host(&self.in_force().pems.certificate, self.host.get_or_init(|| host.to_string()))
     }
 
     fn in_force(&self) -> MutexGuard<'_, InForce> {
@@ -196,23 +225,46 @@ impl ServerTls {
     }
 }
 
+fn check_host(certificate: &Pem, host: &str) -> Result<(), TlsFault> {
+    let chain = certificate.certificates()?;
+    let parsed = ParsedCertificate::try_from(&chain[0]).map_err(|error| certificate.fault(error))?;
+    let is_named = ServerName::try_from(host).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok());
+    is_named.then_some(()).ok_or_else(|| {
+        certificate.fault(format!(
+            "it does not name {host}, where other nodes reach this one: make one with --san {host}, or see --advertise-addr"
+        ))
+    })
+}
+
 /// Whom a certificate names, and when it expires: its common name, else its first alternative name.
 pub(crate) fn certified_name(certificate: &CertificateDer<'_>) -> Option<(String, i64)> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     let name = match parsed.subject().iter_common_name().next() {
         Some(common) => common.as_str().ok()?.to_string(),
-        None => match parsed.subject_alternative_name().ok()??.value.general_names.first()? {
-            GeneralName::DNSName(name) | GeneralName::RFC822Name(name) | GeneralName::URI(name) => {
-                name.to_string()
-            }
-            GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
-                Ok(short) => std::net::IpAddr::from(short).to_string(),
-                Err(_) => std::net::IpAddr::from(<[u8; 16]>::try_from(*bytes).ok()?).to_string(),
-            },
-            _ => return None,
-        },
+        None => text_of(parsed.subject_alternative_name().ok()??.value.general_names.first()?)?,
     };
     Some((name, parsed.validity().not_after.timestamp() * 1000))
+}
+
+/// The hosts that a certificate names.
+#[cfg(feature = "cli")]
+pub(crate) fn alternative_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return Vec::new() };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    names.iter().flat_map(|names| &names.value.general_names).filter_map(text_of).collect()
+}
+
+fn text_of(name: &GeneralName<'_>) -> Option<String> {
+    Some(match name {
+        GeneralName::DNSName(name) | GeneralName::RFC822Name(name) | GeneralName::URI(name) => {
+            name.to_string()
+        }
+        GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
+            Ok(short) => std::net::IpAddr::from(short).to_string(),
+            Err(_) => std::net::IpAddr::from(<[u8; 16]>::try_from(*bytes).ok()?).to_string(),
+        },
+        _ => return None,
+    })
 }
 
 /// Whether a certificate says that it is a server's. `None` if it names no purpose.

@@ -67,6 +67,14 @@ pub(super) async fn remove_user(
     Ok(StatusCode::NO_CONTENT)
 }
 
+pub(super) async fn remove_older_secrets(
+    State(context): Shared,
+    Path(name): Path<String>,
+) -> Result<StatusCode, Failed> {
+    context.node.change_access(AccessChange::KeepNewest(name)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 pub(super) async fn rules(State(context): Shared) -> Json<Acls> {
     let info = |(rule, is_of_file): (&Rule, bool)| RuleInfo {
         principal: rule.principal.clone(),

@@ -55,6 +55,7 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/groups/{name}", get(group).patch(change_group).delete(delete_group))
         .route("/v1/users", get(access::users).post(access::add_secret))
         .route("/v1/users/{name}", delete(access::remove_user))
+        .route("/v1/users/{name}/older", delete(access::remove_older_secrets))
         .route("/v1/acls", get(access::rules).patch(access::change_rules))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))

@@ -112,6 +112,8 @@ impl Scrape {
         if let Some(free) = self.context.node.free_bytes() {
             out.one("proglog_disk_free_bytes", "Free space of the disk.", gauge(free))?;
         }
+        let away = self.context.node.nodes("").iter().filter(|node| !node.is_alive).count();
+        out.one("proglog_nodes_away", "Members that this node does not hear.", gauge(away as u64))?;
         out.one("proglog_elections", "Elections that this node has won.", counter(figures.elections))?;
         let lags = figures.replica_lags.iter().map(|(node, lag)| ([("replica", node)], gauge(*lag)));
         out.many("proglog_replica_lag_entries", "What a node lacks of partitions led here.", lags)

@@ -3,8 +3,10 @@
 use proglog::access::Policy;
 use proglog::meta::{MetaError, Refused};
 use proglog::tls::{ClientTls, Pem};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::identities::issue;
 use super::{ADMIN, ROOT, Site, TLS, wait};
@@ -47,7 +49,7 @@ fn rules_are_the_same_on_all_nodes_and_outlive_the_leader() {
     site.ok(&format!("user add last {}", root(&one)));
     drop(one);
     site.wait_for_event(&root(&two), &json!({"event": "user.add", "user": "last", "principal": "root"}));
-    site.wait_for_event(&root(&two), &json!({"event": "member.add", "name": "three"}));
+    site.wait_for_event(&root(&two), &json!({"event": "member.add", "name": "three", "member": 3}));
     site.wait_for_event(
         &root(&two),
         &json!({"event": "acl.policy", "removed": ["p, shop, topic:default, produce"]}),
@@ -79,7 +81,7 @@ async fn only_a_servers_certificate_of_the_ca_opens_the_port_for_nodes() {
         let tls =
             ClientTls::new(&pem("ca.pem".into()), own.as_ref().map(|(certificate, key)| (certificate, key)))
                 .unwrap();
-        let socket = tokio::net::TcpStream::connect(address).await.unwrap();
+        let socket = TcpStream::connect(address).await.unwrap();
         let refused = tls.connect(address, socket).await.unwrap().read_u8().await.unwrap_err();
         assert!(refused.to_string().contains("alert"), "{shown:?}: {refused}");
     }
@@ -105,4 +107,56 @@ async fn there_are_no_rules_while_a_node_would_not_know_them() {
     until("the rules are taken", async || set_policy().await.is_ok()).await;
     let refused = join(1, "late").await.err().expect("it would let everybody in").to_string();
     assert!(refused.contains("upgrade all nodes first"), "{refused}");
+}
+
+#[test]
+fn a_node_takes_only_certificates_that_name_it() {
+    let site = Site::new();
+    site.ok("cert server --out . --name far --san far.example");
+    // Renewed, it names the same.
+    site.ok("cert server --out . --name far --replace");
+    site.fails(&format!("serve --rpc-port 0 {}", PEER.replace("node", "far")), "does not name 127.0.0.1");
+    let _one = site.serve("one", PEER);
+    for file in [".pem", "-key.pem"] {
+        site.write(&format!("node{file}"), &site.read(&format!("far{file}")));
+    }
+    site.wait_for_log("one", "does not name 127.0.0.1");
+}
+
+#[tokio::test]
+async fn an_admin_that_was_removed_changes_nothing_at_a_node_that_stood_still() {
+    let site = Site::new();
+    site.write("policy.csv", &format!("{ADMIN}p, gone, *, admin\np, anonymous, cluster, admin\n"));
+    let one = site.serve("one", "--bind-addr 127.0.0.1:0 --acl-policy-file policy.csv");
+    let join = format!("--bind-addr 127.0.0.1:0 --start-join-addrs {}", nodes_address(&one));
+    let (_two, three) = (site.serve("two", &join), site.serve("three", &join));
+    let at_one = format!("--server {}", one.server);
+    site.ok(&format!("cluster status --wait 60 --nodes 3 {at_one}"));
+    let signal = |signal| kill_process(Pid::from_child(&three.process), signal).unwrap();
+    for _ in 0..3 {
+        let token = site.ok(&format!("user add gone --server {}", three.server));
+        let head = format!("HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {}\r\n", token.trim());
+        let mut stream = TcpStream::connect(&three.server).await.unwrap();
+        stream.write_all(format!("HEAD /v1/users {head}\r\n").as_bytes()).await.unwrap();
+        let mut answer = Vec::new();
+        while !answer.ends_with(b"\r\n\r\n") {
+            answer.push(stream.read_u8().await.unwrap());
+        }
+        signal(Signal::STOP);
+        let rest = "Connection: close\r\nContent-Type: application/json\r\nContent-Length: 15\r\n\r\n{\"name\":\"root\"}";
+        site.ok(&format!("user remove gone {at_one}"));
+        stream.write_all(format!("POST /v1/users {head}{rest}").as_bytes()).await.unwrap();
+        signal(Signal::CONT);
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
+    }
+    site.ok(&format!("cluster remove three {at_one}"));
+    site.write("token", &site.ok(&format!("user add root {at_one}")));
+    for event in ["member.leave", "member.remove"] {
+        site.wait_for_event(
+            &format!("{at_one} --token-file token"),
+            &json!({"event": event, "name": "three", "member": 3}),
+        );
+    }
 }

@@ -41,6 +41,16 @@ fn users_and_rules_come_and_go_and_leave_events_but_no_secrets() {
     }
     site.fails(&format!("topic alter _audit --config max.message.bytes=1000 {root}"), "only the retention");
 
+    site.fails(&format!("topic alter _audit --partitions 2 {root}"), "has one partition");
+    for command in [
+        "topic alter orders --config retention.ms=-1",
+        "cluster rebalance",
+        "consume orders --group gone",
+        "group delete gone",
+    ] {
+        site.ok(&format!("{command} {root}"));
+    }
+
     // A reader that waits gets nothing that is written after it has lost its right.
     for revoke in ["acl remove shop orders consume", "user remove shop"] {
         site.ok(&format!("acl add shop orders consume {root}"));
@@ -57,6 +67,14 @@ fn users_and_rules_come_and_go_and_leave_events_but_no_secrets() {
         &root,
         &json!({"event": "denied", "principal": "shop", "action": "create", "resource": "topic:orders"}),
     );
+    site.write("revoked", "shop.an-old-token");
+    site.fails(&format!("topic list {nobody} --token-file revoked"), "is wrong");
+    let reason = "the user, the password or the token is wrong";
+    site.wait_for_event(&root, &json!({"event": "denied", "principal": "shop", "reason": reason}));
+    site.write("next", &site.ok(&format!("user add root {root}")));
+    site.ok(&format!("user remove root --keep-newest {root}"));
+    site.fails(&format!("user list {root}"), "is wrong");
+    site.write("token", &site.read("next"));
     let new_token = site.ok(&format!("user add root --replace {root}"));
     site.fails(&format!("user list {root}"), "is wrong");
     site.write("token", &new_token);
@@ -75,6 +93,9 @@ fn users_and_rules_come_and_go_and_leave_events_but_no_secrets() {
         json!({"event": "user.add", "user": "root", "principal": "anonymous", "number": 0}),
         json!({"event": "acl.change", "removed": ["p, shop, topic:orders, consume"], "principal": "root"}),
         json!({"event": "topic.create", "topic": "orders", "principal": "shop", "address": "127.0.0.1"}),
+        json!({"event": "topic.alter", "settings": {"retention.ms": "-1"}}),
+        json!({"event": "cluster.rebalance", "principal": "root"}),
+        json!({"event": "group.delete", "group": "gone"}),
         json!({"event": "user.remove", "user": "shop"}),
         json!({"event": "topic.trim", "before": 3}),
         json!({"event": "topic.delete", "principal": "root"}),
