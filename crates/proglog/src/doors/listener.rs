@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{Request, StatusCode};
 use axum::middleware;
+use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -18,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::guard::{guard, refusal};
 use super::kafka::{Context, connection};
@@ -44,8 +45,9 @@ const STREAMS_MAX: u32 = 200;
 const WINDOW_BYTES: u32 = 64 << 10;
 /// After an error of the system, such as too many open files, the next connection is taken after this time.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// A new connection without a seat in the lobby asks again after this time.
-const SEAT_AGAIN_AFTER: Duration = Duration::from_millis(1);
+/// A new connection without a seat in the lobby asks again, more rarely as time goes by.
+const SEAT_AGAIN_AFTER_MIN: Duration = Duration::from_micros(100);
+const SEAT_AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 /// The lobby has a seat of each kind for this much of the server's memory, and at least so many.
 const BYTES_FOR_A_SEAT: usize = 160 << 10;
 const SEATS_MIN: usize = 512;
@@ -167,7 +169,7 @@ async fn accept(
     let node = Arc::clone(&threads[0].1.context.node);
     let metrics = node.metrics();
     // Nobody is told to go before somebody has come.
-    let mut newcomer = None;
+    let (mut newcomer, mut came_at) = (None, Instant::now());
     loop {
         // Connections wait outside while handshakes lag. Inside, that would count as their own slowness.
         if let (Some(_), Some((_, handshakes))) = (&newcomer, &threads[0].1.tls) {
@@ -184,16 +186,16 @@ async fn accept(
         metrics.connections.set(connections.len() as i64);
         let accepted = tokio::select! {
             accepted = listener.accept(), if newcomer.is_none() => accepted,
-            () = tokio::time::sleep(SEAT_AGAIN_AFTER), if newcomer.is_some() => continue,
+            () = sleep((came_at.elapsed() / 8).clamp(SEAT_AGAIN_AFTER_MIN, SEAT_AGAIN_AFTER_MAX)), if newcomer.is_some() => continue,
             Some(_ended) = connections.join_next() => continue,
             () = stopping(&mut stop) => break,
         };
         match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
-            Ok(accepted) => newcomer = Some(accepted),
+            Ok(accepted) => (newcomer, came_at) = (Some(accepted), Instant::now()),
             Err(error) => {
                 metrics.refused.busy.inc();
                 tracing::warn!(%error, "no connection can be taken");
-                tokio::time::sleep(ACCEPT_AGAIN_AFTER).await;
+                sleep(ACCEPT_AGAIN_AFTER).await;
             }
         }
     }
@@ -346,11 +348,13 @@ async fn serve_http(
                 break connection.await;
             }
         }
+        connection.as_mut().graceful_shutdown();
         if seat.is_stranger() || was_asked && !seat.is_busy() {
+            // What was answered is still sent, if the client takes it at once.
+            let _not_ended = connection.now_or_never();
             metrics.refused.slow.inc();
             return;
         }
-        connection.as_mut().graceful_shutdown();
         was_asked = true;
     };
     if let Err(error) = served {

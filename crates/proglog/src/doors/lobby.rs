@@ -1,6 +1,6 @@
 //! Connections that take memory and do no work. When there are too many, the one that has waited longest goes.
 //!
-//! A *stranger* has not made a request that was let in. An *idle* connection of HTTP or gRPC has, and has none now; hyper keeps some
+//! A *stranger* has not made a request with a name, or with none where none is needed. An *idle* connection of HTTP or gRPC has, and has no request now; hyper keeps some
 //! 25 KiB for it. Idle connections of Kafka cost little, and stay.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ const STRANGER_TIME: Duration = Duration::from_secs(60);
 /// HTTP/2 keeps a kilobyte for each stream that was open at one time, and a stranger need not read its answers.
 const STREAMS_OF_STRANGER_MAX: u64 = 16;
 /// This many strangers enter in one moment. Requests of others get their turn between them.
-const AT_ONCE: usize = 8;
+const AT_ONCE: usize = 4;
 const MOMENT: Duration = Duration::from_millis(1);
 
 /// Since when each connection waits, and how it is told to go, in the order in which they came.
@@ -79,7 +79,7 @@ impl Queues {
     }
 
     /// Tells one connection to go, if one has had its time.
-    fn make_room(&mut self) {
+    fn make_room(&mut self, is_full: bool) {
         let take_oldest = |queue: &mut Queue, after| {
             queue
                 .first_entry()
@@ -94,7 +94,7 @@ impl Queues {
         if let Some((number, (_, dismissal))) = oldest {
             dismissal.notify_one();
             self.going.insert(number);
-        } else if self.seats_taken() == 0 {
+        } else if is_full && self.leaving.is_empty() && self.going.is_empty() {
             self.dismiss_idle();
         }
     }
@@ -123,7 +123,7 @@ impl Lobby {
             return None;
         }
         if is_full || queues.seats_taken() >= self.seats {
-            queues.make_room();
+            queues.make_room(is_full);
             return None;
         }
         queues.last += 1;
@@ -159,7 +159,7 @@ impl Seat {
         }
     }
 
-    /// A request of this connection was let in.
+    /// The connection is no stranger any more.
     pub(super) fn admit(&self) {
         let mut state = lock(&self.state);
         if !std::mem::replace(&mut state.is_admitted, true) {
@@ -273,7 +273,7 @@ mod tests {
             assert!(count - before <= AT_ONCE && flood.len() <= 800);
             tokio::time::sleep(MOMENT).await;
         }
-        assert!(begun.elapsed() < 3 * GRACE_MAX, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < 4 * GRACE_MAX, "{:?}", begun.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
@@ -288,6 +288,7 @@ mod tests {
         assert!(lobby.enter(true).is_none());
         assert_eq!(dismissed(&seats), [1]);
         seats.remove(1);
+        let _stranger = lobby.enter(false).unwrap();
         assert!(lobby.enter(true).is_none());
         assert_eq!(dismissed(&seats), [0], "a full server has no room for idle ones");
     }

@@ -172,3 +172,19 @@ async fn a_stranger_has_one_password_checked_at_a_time() {
         assert_ne!(read.unwrap(), 0);
     }
 }
+
+#[tokio::test]
+async fn a_health_check_keeps_its_connection_where_no_name_is_needed() {
+    let dir = tempfile::tempdir().unwrap();
+    let serving = Serving::start(&dir.path().join("data"), 0);
+    let mut stream = send(&serving.server, PREFACE).await;
+    for number in (1..100u32).step_by(2) {
+        let fields = b"\x82\x86\x04\x08/healthz\x01\x01x";
+        let request = [&[0, 0, fields.len() as u8, 1, 5], &number.to_be_bytes()[..], fields].concat();
+        stream.write_all(&request).await.unwrap();
+        let mut heard = Vec::new();
+        while !heard.windows(3).any(|bytes| bytes == b"ok\n") {
+            assert_ne!(stream.read_buf(&mut heard).await.unwrap(), 0, "stream {number}");
+        }
+    }
+}
