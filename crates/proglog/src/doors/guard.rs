@@ -108,15 +108,15 @@ async fn pass(
     let path =
         if matches!(*request.method(), Method::GET | Method::HEAD) { request.uri().path() } else { "" };
     let (is_alive, is_ready) = (path == "/healthz", path == "/readyz");
+    let unavailable = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable);
     if !is_alive && !node.knows_rules(&connected).await {
         let reason = "this node does not know yet who may do what: it waits for most nodes of its cluster";
-        return refusal(
-            request.headers(),
-            (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable),
-            reason.to_string(),
-        );
+        return refusal(request.headers(), unavailable, reason.to_string());
     }
     if is_alive || is_ready {
+        if node.verify(&connected).is_ok() {
+            seat.admit();
+        }
         return next.run(request).await;
     }
     // A password takes long, and each request that waits for its turn holds memory.
@@ -133,8 +133,10 @@ async fn pass(
         turn => turn.and_then(Result::ok),
     };
     let identified = identify(node, connected, request.headers()).await;
-    if has_password && identified.is_err() {
-        tokio::time::sleep(WRONG_PAUSE).await;
+    match identified {
+        Ok(_) => seat.admit(),
+        Err(_) if has_password => tokio::time::sleep(WRONG_PAUSE).await,
+        Err(_) => {}
     }
     drop(turn);
     let is_change = !request.method().is_safe() && request.uri().path().starts_with("/v1/");
@@ -142,18 +144,13 @@ async fn pass(
         && identified.is_ok()
         && let Err(error) = Box::pin(node.hear_present_rules()).await
     {
-        return refusal(
-            request.headers(),
-            (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable),
-            error.to_string(),
-        );
+        return refusal(request.headers(), unavailable, error.to_string());
     }
     let allowed = identified
         .and_then(|caller| authorize(node, &caller, request.method(), request.uri(), name).map(|()| caller));
     match allowed {
         Ok(caller) => {
             request.extensions_mut().insert(Arc::clone(&caller));
-            seat.admit();
             on_behalf_of(caller, next.run(request)).await
         }
         Err(denied) => refusal(request.headers(), codes_of(&denied), denied.to_string()),

@@ -49,7 +49,10 @@ pub enum MetaError {
     )]
     EventsWait,
     /// Nobody leads the log.
-    #[error("the cluster has no leader, so topics and groups cannot change: start the nodes that are away")]
+    #[error(
+        "the cluster has no leader, so topics and groups cannot change: start the nodes that are away. If most are lost for good, stop \
+         one that is left, and run `proglog cluster rescue` on its directory"
+    )]
     NoLeader,
     /// The log did not take it.
     #[error(transparent)]

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Node;
 use crate::access::{ANONYMOUS, Action, Caller, Denied, Policy, Proof, Resource, Secret, user_of_token};
-use crate::meta::{AUDIT_TOPIC, Access, AccessChange, MetaCommand, MetaError, MetaState};
+use crate::meta::{AUDIT_TOPIC, Access, AccessChange, MetaCommand, MetaError};
 use crate::threads::blocking;
 
 /// A caller waits this long for a node that does not know the rules yet.
@@ -38,22 +38,14 @@ impl Node {
     }
 
     /// Returns when this node knows the users and rules of this moment. A change waits for that: through a node that has stood
-    /// still, an admin that was removed could make a new one.
+    /// still, an admin that was removed could make a new one. So could anybody, if the node has missed the first rule.
     pub(crate) async fn hear_present_rules(&self) -> Result<(), MetaError> {
-        if !self.meta.has_events() {
-            return Ok(());
-        }
         let heard = async {
-            let changes = loop {
-                match self.changes_now().await {
-                    Some(changes) => break changes,
-                    None => sleep(LOOK_AGAIN_AFTER).await,
-                }
-            };
-            let mut progress = self.meta.group().progress();
-            progress.wait_for(|_| self.meta.read(MetaState::changes) >= changes).await.is_ok()
+            while !self.hear_all().await {
+                sleep(LOOK_AGAIN_AFTER).await;
+            }
         };
-        matches!(timeout(LEADER_TIME, heard).await, Ok(true)).then_some(()).ok_or(MetaError::NoLeader)
+        timeout(LEADER_TIME, heard).await.map_err(|_| MetaError::NoLeader)
     }
 
     /// Serves nobody until [`Node::set_policy`] has succeeded.

@@ -109,12 +109,12 @@ impl Node {
         }
     }
 
-    /// Returns when this node knows of all topics and nodes that there are now, or that takes too long.
-    pub(super) async fn hear_all(&self) {
-        let Some(changes) = self.changes_now().await else { return };
+    /// Waits until this node knows of all topics, nodes, users and rules that there are now. `false` if that takes too long.
+    pub(super) async fn hear_all(&self) -> bool {
+        let Some(changes) = self.changes_now().await else { return false };
         let mut progress = self.meta.group().progress();
         let heard = progress.wait_for(|_| self.meta.read(MetaState::changes) >= changes);
-        let _late = timeout(ANSWER_TIME, heard).await;
+        timeout(ANSWER_TIME, heard).await.is_ok_and(|heard| heard.is_ok())
     }
 
     /// What a partition looks like, as its leader says.

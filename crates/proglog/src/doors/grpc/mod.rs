@@ -128,6 +128,11 @@ async fn default_partition(context: &Context, caller: Option<&Arc<Caller>>) -> R
                 tokio::time::sleep(ASK_AGAIN_AFTER).await
             }
             (Err(PartitionFault::NoTopic(_)), Some(caller)) if context.creates_topics => {
+                context
+                    .node
+                    .hear_present_rules()
+                    .await
+                    .map_err(|error| Status::unavailable(error.to_string()))?;
                 permit::check(&context.node, caller, Action::Create)?;
                 let made = on_behalf_of(Arc::clone(caller), context.node.use_topic(DEFAULT_TOPIC)).await;
                 made.map_err(|fault| Status::unavailable(fault.to_string()))?;

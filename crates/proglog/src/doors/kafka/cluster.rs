@@ -148,20 +148,13 @@ async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool)
     });
     // Whether it is there or not, the answer is the same.
     let meant = name.as_ref().or(found.as_ref().map(|(name, _)| name));
-    let is_denied = |action, name: &str| context.may(action, Resource::topic(name)).is_err();
-    let is_hidden = meant.is_some_and(|name| is_denied(Action::Describe, name));
+    let is_hidden = meant.is_some_and(|name| context.may(Action::Describe, Resource::topic(name)).is_err());
     let makes = may_create && context.creates_topics;
     let found = match (found, name.clone()) {
         _ if is_hidden => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
         (Some(found), _) => Ok(found),
         (None, _) if !knows_all => Err(ErrorCode::LEADER_NOT_AVAILABLE),
-        (None, Some(name)) if makes && is_denied(Action::Create, &name) => {
-            Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
-        }
-        (None, Some(name)) if makes => {
-            let made = context.node.use_topic(&name).await;
-            made.map(|topic| (name, topic)).map_err(|fault| ErrorCode::from(&fault))
-        }
+        (None, Some(name)) if makes => make(context, &name).await.map(|topic| (name, topic)),
         (None, _) => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
     };
     match found {
@@ -170,6 +163,15 @@ async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool)
             MetadataResponseTopic { error_code: code.0, name, topic_id, ..MetadataResponseTopic::default() }
         }
     }
+}
+
+/// Makes a topic at its first use.
+async fn make(context: &Context, name: &str) -> Result<Topic, ErrorCode> {
+    if context.node.permits(&context.caller, Action::Create, Resource::topic(name)) {
+        context.node.hear_present_rules().await.map_err(|error| ErrorCode::from(&error))?;
+    }
+    context.may(Action::Create, Resource::topic(name))?;
+    context.node.use_topic(name).await.map_err(|fault| ErrorCode::from(&fault))
 }
 
 /// The node that coordinates a group.

@@ -179,7 +179,7 @@ const ONLY_READ: [i16; 6] = [
 ];
 
 /// Requests that change topics, rules or groups as a whole.
-const ADMINISTER: [i16; 9] = [
+const ADMINISTER: [i16; 10] = [
     t::CreateTopicsRequest::API.key,
     t::DeleteTopicsRequest::API.key,
     t::CreatePartitionsRequest::API.key,
@@ -189,6 +189,7 @@ const ADMINISTER: [i16; 9] = [
     a::CreateAclsRequest::API.key,
     a::DeleteAclsRequest::API.key,
     g::DeleteGroupsRequest::API.key,
+    g::OffsetDeleteRequest::API.key,
 ];
 
 /// Calls the function for a kind of request.

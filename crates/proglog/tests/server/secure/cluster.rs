@@ -123,40 +123,48 @@ fn a_node_takes_only_certificates_that_name_it() {
     site.wait_for_log("one", "does not name 127.0.0.1");
 }
 
+/// Asks for a token of root at a node that stands still while something changes, and returns the answer.
+async fn ask_for_token(node: &Serving, headers: &str, change: impl FnOnce()) -> String {
+    let signal = |signal| kill_process(Pid::from_child(&node.process), signal).unwrap();
+    let (mut stream, mut answer) = (TcpStream::connect(&node.server).await.unwrap(), Vec::new());
+    stream.write_all(format!("HEAD /v1/users HTTP/1.1\r\n{headers}\r\n").as_bytes()).await.unwrap();
+    while !answer.ends_with(b"\r\n\r\n") {
+        answer.push(stream.read_u8().await.unwrap());
+    }
+    signal(Signal::STOP);
+    change();
+    let rest = "Connection: close\r\nContent-Type: application/json\r\nContent-Length: 15\r\n\r\n{\"name\":\"root\"}";
+    stream.write_all(format!("POST /v1/users HTTP/1.1\r\n{headers}{rest}").as_bytes()).await.unwrap();
+    signal(Signal::CONT);
+    answer.clear();
+    stream.read_to_end(&mut answer).await.unwrap();
+    String::from_utf8(answer).unwrap()
+}
+
 #[tokio::test]
-async fn an_admin_that_was_removed_changes_nothing_at_a_node_that_stood_still() {
+async fn who_has_lost_its_right_changes_nothing_at_a_node_that_stood_still() {
     let site = Site::new();
-    site.write("policy.csv", &format!("{ADMIN}p, gone, *, admin\np, anonymous, cluster, admin\n"));
-    let one = site.serve("one", "--bind-addr 127.0.0.1:0 --acl-policy-file policy.csv");
+    let one = site.serve("one", "--bind-addr 127.0.0.1:0");
     let join = format!("--bind-addr 127.0.0.1:0 --start-join-addrs {}", nodes_address(&one));
     let (_two, three) = (site.serve("two", &join), site.serve("three", &join));
-    let at_one = format!("--server {}", one.server);
-    site.ok(&format!("cluster status --wait 60 --nodes 3 {at_one}"));
-    let signal = |signal| kill_process(Pid::from_child(&three.process), signal).unwrap();
-    for _ in 0..3 {
-        let token = site.ok(&format!("user add gone --server {}", three.server));
-        let head = format!("HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {}\r\n", token.trim());
-        let mut stream = TcpStream::connect(&three.server).await.unwrap();
-        stream.write_all(format!("HEAD /v1/users {head}\r\n").as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
-            answer.push(stream.read_u8().await.unwrap());
-        }
-        signal(Signal::STOP);
-        let rest = "Connection: close\r\nContent-Type: application/json\r\nContent-Length: 15\r\n\r\n{\"name\":\"root\"}";
-        site.ok(&format!("user remove gone {at_one}"));
-        stream.write_all(format!("POST /v1/users {head}{rest}").as_bytes()).await.unwrap();
-        signal(Signal::CONT);
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
+    let nobody = format!("--server {}", one.server);
+    let root = format!("{nobody} --token-file token");
+    site.ok(&format!("cluster status --wait 60 --nodes 3 {nobody}"));
+    let first_rule = || {
+        site.write("token", &site.ok(&format!("user add root {nobody}")));
+        site.ok(&format!("acl add * * admin {root}"));
+    };
+    let answer = ask_for_token(&three, "Host: x\r\n", first_rule).await;
+    assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
+    for _ in 0..2 {
+        let token = site.ok(&format!("user add gone --server {} --token-file token", three.server));
+        let headers = format!("Host: x\r\nAuthorization: Bearer {}\r\n", token.trim());
+        let answer =
+            ask_for_token(&three, &headers, || drop(site.ok(&format!("user remove gone {root}")))).await;
         assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     }
-    site.ok(&format!("cluster remove three {at_one}"));
-    site.write("token", &site.ok(&format!("user add root {at_one}")));
+    site.ok(&format!("cluster remove three {root}"));
     for event in ["member.leave", "member.remove"] {
-        site.wait_for_event(
-            &format!("{at_one} --token-file token"),
-            &json!({"event": event, "name": "three", "member": 3}),
-        );
+        site.wait_for_event(&root, &json!({"event": event, "name": "three", "member": 3}));
     }
 }
