@@ -229,6 +229,11 @@ async fn scrape(server: &Running, nodes: usize) -> Result<()> {
 async fn measure(args: &Args, kind: &Kind, producers: usize, size: usize) -> Result<Measured> {
     let dir = tempfile::tempdir_in(&args.dir)?;
     let mut server = Running::start(kind, dir.path(), args.nodes).await?;
+    if args.nodes > 1 && matches!(kind, Kind::Proglog(_, true)) {
+        // With `_audit` there are two partitions, and their leaders are spread a moment after the start.
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        server.leader = admin::retry(async || server.find_leader().await).await?;
+    }
     let connections = args.connections.min(producers);
     let clients = match args.logs {
         Some(logs) => server.clients_of_logs(logs.get(), connections).await?,

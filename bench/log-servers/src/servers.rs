@@ -174,7 +174,7 @@ impl Running {
     }
 
     /// The node that leads what is written.
-    async fn find_leader(&self) -> Result<usize> {
+    pub(crate) async fn find_leader(&self) -> Result<usize> {
         let nodes = self.ports.len();
         match &self.kind {
             Kind::Proglog(..) => {
