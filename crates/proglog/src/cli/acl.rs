@@ -12,12 +12,12 @@ use crate::api::{AclChange, Acls, RuleInfo};
 /// Without any rule, everybody may do all. Once there is one, what none allows is denied, and a rule that
 /// denies wins. So begin with the rule that makes you an admin.
 ///
-///   resource        actions
-///   topic:NAME      produce, consume, create, alter, delete, describe, admin
-///   group:NAME      consume, delete, describe, admin
-///   namespace:NAME  consume (read its files), admin
-///   cluster         describe (status, metrics, top), alter (nodes), admin (users, rules)
-///   *               everything that has the action
+/// resource        actions
+/// topic:NAME      produce, consume, create, alter, delete, describe, admin
+/// group:NAME      consume, delete, describe, admin
+/// namespace:NAME  consume (read its files), admin
+/// cluster         describe (status, metrics, top), alter (nodes), admin (users, rules)
+/// *               everything that has the action
 ///
 /// A name may end with *, and a name alone is a topic. `admin` stands for all actions, and each action
 /// allows `describe`. A policy file has the same words: `p, shop, orders, produce`, with `, deny` or not.
