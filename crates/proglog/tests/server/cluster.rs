@@ -7,6 +7,9 @@ use lsfs::Env;
 use proglog::batch::NewRecord;
 use proglog::client::{Client, ProducerOptions, Start};
 use proglog::meta::{MetaCommand, MetaError, Refused};
+use proglog::node::{AppendFault, Node};
+use proglog::partition::ProduceError;
+use proglog::raft::WriteError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -53,6 +56,24 @@ pub(crate) async fn hand_partitions_over(running: &Running) {
             }
         }
     }
+}
+
+/// Appends to partition 0. Its lead may be on its way to another node, and then nothing is written.
+pub(crate) async fn append_when_led(node: &Node, topic: &str, value: &[u8]) -> Result<i64, AppendFault> {
+    let appending = async {
+        loop {
+            match node.append_at_leader(topic, 0, batch(value)).await {
+                Err(
+                    AppendFault::Partition(_)
+                    | AppendFault::Produce(ProduceError::Write(WriteError::NotLeader { .. })),
+                ) => {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                appended => return appended,
+            }
+        }
+    };
+    timeout(PATIENCE, appending).await.expect("it gets a leader")
 }
 
 async fn append(client: &Client, topic: &str, texts: impl IntoIterator<Item = String>) -> Vec<i64> {
@@ -370,9 +391,9 @@ async fn a_topic_has_the_same_rules_at_every_node() {
     let settings = settings.map(|(name, value)| (name.to_string(), value.to_string())).to_vec();
     nodes[0].node.create_topic("small", 1, settings, false).await.unwrap();
     for running in &nodes {
-        let refused = running.node.append_at_leader("small", 0, batch(&[7; 3000])).await.unwrap_err();
+        let refused = append_when_led(&running.node, "small", &[7; 3000]).await.unwrap_err();
         assert!(refused.to_string().contains("max.message.bytes"), "{refused}");
-        running.node.append_at_leader("small", 0, batch(b"v")).await.unwrap();
+        append_when_led(&running.node, "small", b"v").await.unwrap();
     }
     let mut consumer = nodes[0].client().await.consumer("small", Start::Beginning).await.unwrap();
     let records = timeout(PATIENCE, read_all(&mut consumer)).await.expect("all is read");

@@ -12,11 +12,10 @@ use proglog::api::ClusterFigures;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::cluster::ready;
+use super::cluster::{append_when_led, ready};
 use super::command::{Serving, pipe, proglog};
 use super::connections::produce;
 use super::foreign::{compile_stubs, python, run, skip, sources};
-use super::node::batch;
 use super::running::{PATIENCE, Running};
 use super::secure::{ROOT, Site, TLS, wait};
 
@@ -186,7 +185,7 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     // The first partition stays with the first node, whoever comes and goes.
     seen.until("proglog_partition_leader", &["default"], |leads| leads == 1.0);
     nodes.pop().unwrap().stop().await;
-    node.append_at_leader("default", 0, batch(b"e")).await.unwrap();
+    append_when_led(&node, "default", b"e").await.unwrap();
     seen.until("proglog_replica_lag_entries", &["n3"], |lag| lag > 0.0);
     seen.until("proglog_nodes_away", &[], |away| away == 1.0);
     seen.until("proglog_partitions_under_replicated", &[], |short| short > 0.0);
