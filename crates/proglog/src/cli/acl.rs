@@ -17,7 +17,7 @@ use crate::api::{AclChange, Acls, RuleInfo};
 /// group:NAME      consume, delete, describe, admin
 /// namespace:NAME  consume (read its files), admin
 /// cluster         describe (status, metrics, top), alter (nodes), admin (users, rules)
-/// *               everything that has the action
+/// `*`             everything that has the action
 ///
 /// A name may end with *, and a name alone is a topic. `admin` stands for all actions, and each action
 /// allows `describe`. A policy file has the same words: `p, shop, orders, produce`, with `, deny` or not.
