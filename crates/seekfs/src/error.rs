@@ -86,6 +86,12 @@ pub enum Error {
     /// The object with the checksums of extents is missing or wrong. Pages are fetched whole from then on.
     #[error("{0} has not the checksums that it should")]
     NoChecksums(String),
+    /// An object that nobody has published is another one by now, or gone.
+    #[error("{0} was replaced or deleted while it was read")]
+    Replaced(String),
+    /// A peer cannot give a file. Readers never see it: the store is asked then.
+    #[error("the peer {0}")]
+    Peer(String),
     /// The namespace has used up its requests or bytes a second.
     #[error("namespace {0} asks more of the store than it may; try again later")]
     Busy(String),
@@ -115,8 +121,17 @@ impl Error {
         move |source| Error::Store { key: key.to_string(), source: Arc::new(source) }
     }
 
-    fn broken(key: impl ToString, reason: &'static str) -> Error {
-        Error::store(key)(object_store::Error::Generic { store: "store", source: reason.into() })
+    pub(crate) fn broken(key: impl ToString, reason: impl ToString) -> Error {
+        Error::store(key)(object_store::Error::Generic { store: "store", source: reason.to_string().into() })
+    }
+
+    /// A request was not answered. The last cause says why.
+    pub(crate) fn http(key: &str) -> impl FnOnce(reqwest::Error) -> Error {
+        move |error| {
+            let first: &dyn std::error::Error = &error;
+            let causes = std::iter::successors(Some(first), |error| error.source());
+            Error::broken(key, causes.last().unwrap_or(first))
+        }
     }
 
     /// Nothing has come for long.
@@ -129,10 +144,19 @@ impl Error {
         Error::broken(key, "the answer is cut short")
     }
 
-    /// Whether another request may succeed.
+    /// Whether another request at once may succeed.
     pub(crate) fn may_pass(&self) -> bool {
         match self {
             Error::Damaged { .. } | Error::NoChecksums(_) => true,
+            Error::Busy(_) => false,
+            _ => self.is_temporary(),
+        }
+    }
+
+    /// Whether the store is away or busy, so that the same call may succeed later.
+    pub fn is_temporary(&self) -> bool {
+        match self {
+            Error::Busy(_) => true,
             Error::Store { source, .. } => matches!(**source, object_store::Error::Generic { .. }),
             _ => false,
         }

@@ -5,30 +5,32 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use object_store::path::Path;
-use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt};
+use object_store::ObjectStoreExt;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::advisor::Advisor;
-use crate::budget::Budget;
 use crate::cache::disk::DiskCache;
 use crate::cache::memory::{Expected, ExtentKey, MemoryCache};
 use crate::cache::old_pages::OldPages;
 use crate::error::{Error, Result};
 use crate::layout;
-use crate::manifest::{EXTENT_BYTES, File, Page, combined_crc32c, crc32c};
-use crate::namespace::{Namespace, SILENCE_MAX, object};
+use crate::manifest::{EXTENT_BYTES, Page, combined_crc32c, crc32c};
+use crate::namespace::{SILENCE_MAX, object};
+use crate::peers::{Chosen, Part, Peers};
 use crate::plan;
 use crate::retries::Retries;
-use crate::runs::{AHEAD_BYTES_MAX, Runs};
+use crate::runs::AHEAD_BYTES_MAX;
+use crate::source::{Origin, Source};
 use crate::stats::{Counters, Stats};
+use crate::store::Pieces;
 
 /// An answer that takes this many times as long as usual is slow: the same is requested once more, and the first answer counts.
 const SLOW: u32 = 4;
@@ -44,58 +46,6 @@ const TWICE_PART: u64 = 20;
 /// Checksums are requested for so many bytes of a file together.
 const CHECKSUMS_FOR: u64 = 256 << 20;
 
-/// A file whose bytes can be fetched.
-#[derive(Debug)]
-pub(crate) struct Source {
-    pub(crate) namespace: Namespace,
-    pub(crate) file: File,
-    /// Where its bytes are.
-    pub(crate) key: Path,
-    /// What they are called in caches.
-    pub(crate) content: u128,
-    /// What its namespace may ask of the store.
-    pub(crate) budget: Arc<Budget>,
-    /// The object with its checksums is missing or wrong.
-    lacks_checksums: AtomicBool,
-    /// Who reads it in order.
-    pub(crate) runs: Runs,
-}
-
-impl Source {
-    pub(crate) fn new(
-        namespace: Namespace,
-        file: File,
-        key: Path,
-        content: u128,
-        budget: Arc<Budget>,
-    ) -> Source {
-        let lacks_checksums = AtomicBool::new(!file.has_checksums);
-        Source { namespace, file, key, content, budget, lacks_checksums, runs: Runs::default() }
-    }
-
-    fn extent_key(&self, number: u32) -> ExtentKey {
-        ExtentKey { content: self.content, number }
-    }
-
-    /// The checksums of a page are kept as if they were an extent, with a number that no extent has.
-    fn checksums_key(&self, page: usize) -> ExtentKey {
-        ExtentKey { content: self.content, number: u32::MAX - page as u32 }
-    }
-
-    fn extent_length(&self, number: u32) -> usize {
-        let positions = plan::positions_of(&self.file, number);
-        (positions.end - positions.start) as usize
-    }
-
-    fn can_verify_extents(&self) -> bool {
-        !self.lacks_checksums.load(Ordering::Relaxed)
-    }
-
-    fn damaged(&self, page: usize) -> Error {
-        Error::Damaged { path: self.file.path.to_string(), page }
-    }
-}
-
 /// What has come for an extent.
 type Arrived = Option<Result<Bytes>>;
 
@@ -104,6 +54,7 @@ pub(crate) struct Fetcher {
     memory: MemoryCache,
     disk: Option<DiskCache>,
     old_pages: Option<OldPages>,
+    pub(crate) peers: Peers,
     on_their_way: Mutex<HashMap<ExtentKey, watch::Sender<Arrived>>>,
     /// The most bytes of one request.
     request_bytes: u64,
@@ -141,6 +92,7 @@ impl Fetcher {
         memory_bytes: u64,
         disk: Option<DiskCache>,
         old_pages: Option<OldPages>,
+        peers: Peers,
         request_bytes: u64,
         retries: Retries,
         counters: Arc<Counters>,
@@ -150,6 +102,7 @@ impl Fetcher {
             memory,
             disk,
             old_pages,
+            peers,
             on_their_way,
             request_bytes,
             ahead_bytes: AHEAD_BYTES_MAX.min(memory_bytes / 8).max(2 * EXTENT_BYTES),
@@ -207,7 +160,7 @@ impl Fetcher {
         let old_pages = self.old_pages.as_ref()?;
         let start = plan::positions_of(&source.file, number).start;
         let (page, about) = source.file.page_at(start)?;
-        let bytes = old_pages.read(source.namespace.name(), &source.file, page).await?;
+        let bytes = old_pages.read(source.origin.name(), &source.file, page).await?;
         Counters::add(&self.counters.disk_hits, 1);
         for extent in plan::extents_of(&(about.start..about.end())) {
             let positions = plan::positions_of(&source.file, extent);
@@ -246,6 +199,18 @@ impl Fetcher {
         Some(arrival)
     }
 
+    /// Whether an extent is in a cache, as far as is known without reading it.
+    pub(crate) fn has(&self, source: &Source, number: u32) -> bool {
+        let key = source.extent_key(number);
+        let is_on_disk = || self.disk.as_ref().is_some_and(|disk| disk.has(&key));
+        let is_in_old_page = || {
+            let page = source.file.page_at(plan::positions_of(&source.file, number).start);
+            let old = self.old_pages.as_ref().zip(page);
+            old.is_some_and(|(old, (page, _))| old.has(source.origin.name(), &source.file, page))
+        };
+        self.memory.has(&key) || is_on_disk() || is_in_old_page()
+    }
+
     /// Requests the extents that are nowhere yet, given in their order. They are fetched as long as somebody holds `ahead`.
     pub(crate) fn fetch_ahead(
         self: &Arc<Self>,
@@ -255,15 +220,7 @@ impl Fetcher {
     ) {
         let mut on_their_way = self.on_their_way();
         let is_missing = |number: &u32| {
-            let key = source.extent_key(*number);
-            let is_on_disk = || self.disk.as_ref().is_some_and(|disk| disk.has(&key));
-            let is_in_old_page = || {
-                let page = source.file.page_at(plan::positions_of(&source.file, *number).start);
-                let old = self.old_pages.as_ref().zip(page);
-                old.is_some_and(|(old, (page, _))| old.has(source.namespace.name(), &source.file, page))
-            };
-            let is_kept = || self.memory.has(&key) || is_on_disk() || is_in_old_page();
-            !on_their_way.contains_key(&key) && !is_kept()
+            !on_their_way.contains_key(&source.extent_key(*number)) && !self.has(source, *number)
         };
         let missing: Vec<u32> = extents.into_iter().filter(is_missing).collect();
         let requests = self.claim(&mut on_their_way, source, &missing);
@@ -278,7 +235,8 @@ impl Fetcher {
         source: &Source,
         missing: &[u32],
     ) -> Vec<Range<u32>> {
-        let requests = plan::requests(&source.file, missing, self.request_bytes, source.can_verify_extents());
+        let requests =
+            plan::requests(&source.file, missing, self.request_bytes, source.is_fetched_by_extent());
         for number in requests.iter().cloned().flatten() {
             on_their_way.entry(source.extent_key(number)).or_insert_with(|| watch::Sender::new(None));
         }
@@ -294,9 +252,14 @@ impl Fetcher {
 
     /// Fetches all extents of a request, or tells those who wait why not.
     async fn run(self: Arc<Self>, mut request: Request) {
+        if let Some(peer) = self.peers.choose(&request.source).await {
+            let Err(Ended::Failed(error)) = self.transfer(&mut request, Some(&peer)).await else { return };
+            Counters::add(&self.counters.peer_failures, 1);
+            peer.has_failed(&error);
+        }
         let mut waits = self.retries.waits();
         loop {
-            let error = match self.transfer(&mut request).await {
+            let error = match self.transfer(&mut request, None).await {
                 Ok(()) | Err(Ended::NobodyWants) => return,
                 Err(Ended::Failed(error)) => error,
             };
@@ -309,7 +272,9 @@ impl Fetcher {
                 continue;
             }
             let Some(wait) = waits.next().filter(|_| error.may_pass()) else {
-                tracing::warn!(%error, "extents could not be fetched");
+                if !matches!(error, Error::Replaced(_)) {
+                    tracing::warn!(%error, "extents could not be fetched");
+                }
                 return self.fail(&request, &error);
             };
             tracing::debug!(%error, "requesting again");
@@ -356,11 +321,11 @@ impl Fetcher {
     }
 
     /// Requests a range. If the answer is slow, it is requested once more: another machine may answer that.
-    async fn request(&self, source: &Source, options: GetOptions) -> Result<GetResult> {
+    async fn request(&self, source: &Source, range: Range<u64>) -> Result<Pieces> {
         let begun = Instant::now();
-        let request = || source.namespace.store().get_opts(&source.key, options.clone());
+        let request = || source.get(range.clone());
         let usual = Duration::from_micros(self.usual_us.load(Ordering::Relaxed));
-        let mut first = request();
+        let mut first = pin!(request());
         let found = match timeout((usual * SLOW).max(SLOW_MIN), &mut first).await {
             Ok(found) => found,
             Err(_) if !self.counters.may_ask_twice(TWICE_PART) => first.await,
@@ -368,7 +333,7 @@ impl Fetcher {
                 let second = async {
                     let _turn = source.budget.turn(1, 0, || true).await?;
                     Counters::add(&self.counters.requests, 1);
-                    request().await.map_err(Error::store(&source.key))
+                    request().await
                 };
                 tokio::select! {
                     found = first => found,
@@ -378,31 +343,41 @@ impl Fetcher {
         };
         let (took, usual) = (begun.elapsed().as_micros() as u64, usual.as_micros() as u64);
         self.usual_us.store((usual * 15 + took) / 16, Ordering::Relaxed);
-        found.map_err(Error::store(&source.key))
+        found
     }
 
-    /// Transfers extents, and takes each from the request when it is delivered.
-    async fn transfer(&self, request: &mut Request) -> std::result::Result<(), Ended> {
+    /// Transfers extents from a peer or the store, and takes each from the request when it is delivered.
+    async fn transfer(&self, request: &mut Request, peer: Option<&Chosen>) -> std::result::Result<(), Ended> {
         let source = Arc::clone(&request.source);
-        let (file, by_extent) = (&source.file, source.can_verify_extents());
+        let (file, by_extent) = (&source.file, source.is_fetched_by_extent());
         if !by_extent {
             request.extents = plan::whole_pages(file, &request.extents);
         }
         let first = plan::positions_of(file, request.extents.start);
         let last = plan::positions_of(file, request.extents.end - 1);
         let range = first.start..last.end;
-        // For the bytes and their checksums: two that have half of it each would wait for each other.
-        let turn = source.budget.turn(2, range.end - range.start, || self.is_wanted(request)).await?;
-        let turn = turn.ok_or(Ended::NobodyWants)?;
-        Counters::add(&self.counters.budget_waits, turn.has_waited.into());
-        Counters::add(&self.counters.requests, 1);
-        let checksums = self.checksums_of(&source, &request.extents, by_extent);
-        let options = GetOptions { range: Some(range.into()), ..Default::default() };
-        let answers = async { tokio::join!(checksums, self.request(&source, options)) };
+        let mut _turn = None;
+        if peer.is_none() {
+            // For the bytes and their checksums: two that have half of it each would wait for each other.
+            let requests = 1 + u32::from(file.has_checksums);
+            let turn = source.budget.turn(requests, range.end - range.start, || self.is_wanted(request));
+            let turn = _turn.insert(turn.await?.ok_or(Ended::NobodyWants)?);
+            Counters::add(&self.counters.budget_waits, turn.has_waited.into());
+            Counters::add(&self.counters.requests, 1);
+        }
+        let checksums = self.checksums_of(&source, &request.extents, by_extent, peer);
+        let answers = async {
+            let Some(peer) = peer else { return tokio::join!(checksums, self.request(&source, range)) };
+            // Once it has the first bytes it has their checksums, and does not ask the store for them twice.
+            match peer.get(&source, Part::Bytes, range).await {
+                Ok(pieces) => (checksums.await, Ok(pieces)),
+                Err(error) => (Ok(None), Err(error)),
+            }
+        };
         let answers = timeout(SILENCE_MAX, answers).await;
-        let (checksums, found) = answers.map_err(|_| Error::silent(&source.key))?;
-        let (checksums, found) = (checksums?, found?);
-        let mut stream = found.into_stream();
+        let (checksums, pieces) = answers.map_err(|_| Error::silent(source.key()))?;
+        let (checksums, mut stream) = (checksums?, pieces?);
+        let counted = if peer.is_some() { &self.counters.peer_bytes } else { &self.counters.requested_bytes };
         let (mut chunk, mut page) = (Bytes::new(), PageInParts::default());
         while !request.extents.is_empty() {
             let number = request.extents.start + page.extents.len() as u32;
@@ -418,15 +393,19 @@ impl Fetcher {
                         return Err(Ended::NobodyWants);
                     }
                     let next = timeout_at(latest, stream.next()).await;
-                    let next = next.map_err(|_| Error::silent(&source.key))?;
-                    let next = next.ok_or_else(|| Error::cut_short(&source.key))?;
-                    chunk = next.map_err(Error::store(&source.key))?;
-                    Counters::add(&self.counters.requested_bytes, chunk.len() as u64);
+                    let next = next.map_err(|_| Error::silent(source.key()))?;
+                    chunk = next.ok_or_else(|| Error::cut_short(source.key()))??;
+                    Counters::add(counted, chunk.len() as u64);
                 }
                 extent.extend_from_slice(&chunk.split_to(chunk.len().min(length - extent.len())));
             }
             let extent = extent.freeze();
-            let (page_number, of_page) = file.page_at(positions.start).expect("pages cover the file");
+            let Some((page_number, of_page)) = file.page_at(positions.start) else {
+                // An object has no pages and no checksums. Its ETag was compared.
+                self.deliver(&source, number, extent);
+                request.extents.start += 1;
+                continue;
+            };
             match &checksums {
                 Some(expected) if expected.get(number) != crc32c(&extent) => {
                     return Err(source.damaged(page_number).into());
@@ -452,13 +431,23 @@ impl Fetcher {
         Ok(())
     }
 
+    /// The checksums of these extents, as the store has them.
+    pub(crate) async fn checksums(&self, source: &Source, extents: Range<u32>) -> Result<Bytes> {
+        let found = self.checksums_of(source, &extents, source.is_fetched_by_extent(), None);
+        let found = timeout(SILENCE_MAX, found).await.map_err(|_| Error::silent(source.key()))??;
+        let found = found.ok_or_else(|| Error::NoChecksums(source.key().to_string()))?;
+        Ok(extents.flat_map(|extent| found.get(extent).to_le_bytes()).collect())
+    }
+
     /// The checksums for a request. `None` if pages can only be verified whole.
     async fn checksums_of(
         &self,
         source: &Source,
         extents: &Range<u32>,
         by_extent: bool,
+        peer: Option<&Chosen>,
     ) -> Result<Option<Checksums>> {
+        let Origin::Published { namespace, .. } = &source.origin else { return Ok(None) };
         let file = &source.file;
         let positions =
             plan::positions_of(file, extents.start).start..plan::positions_of(file, extents.end - 1).end;
@@ -485,17 +474,28 @@ impl Fetcher {
         let to = asked[asked.len() - 1].end().next_multiple_of(CHECKSUMS_FOR);
         let first = file.pages.partition_point(|page| page.start < from);
         let pages = &file.pages[first..file.pages.partition_point(|page| page.end() <= to)];
-        let of_pages = plan::extents_of(&(pages[0].start..pages[pages.len() - 1].end()));
-        let key = layout::checksums_key(source.key.as_ref());
+        let positions = pages[0].start..pages[pages.len() - 1].end();
+        let of_pages = plan::extents_of(&positions);
+        let key = layout::checksums_key(source.key());
         let range = u64::from(of_pages.start) * 4..u64::from(of_pages.end) * 4;
-        let found = match source.namespace.store().get_range(&object(&key), range).await {
-            // Who may not list a bucket is refused what is not there.
-            Err(
-                object_store::Error::NotFound { .. }
-                | object_store::Error::PermissionDenied { .. }
-                | object_store::Error::Unauthenticated { .. },
-            ) => Bytes::new(),
-            found => found.map_err(Error::store(&key))?,
+        let found = match peer {
+            Some(peer) => {
+                let (mut pieces, mut found) =
+                    (peer.get(source, Part::Checksums, positions).await?, Vec::new());
+                while found.len() < of_pages.len() * 4 {
+                    found.extend(pieces.next().await.ok_or_else(|| Error::cut_short(&key))??);
+                }
+                found.into()
+            }
+            None => match namespace.store().get_range(&object(&key), range).await {
+                // Who may not list a bucket is refused what is not there.
+                Err(
+                    object_store::Error::NotFound { .. }
+                    | object_store::Error::PermissionDenied { .. }
+                    | object_store::Error::Unauthenticated { .. },
+                ) => Bytes::new(),
+                found => found.map_err(Error::store(&key))?,
+            },
         };
         let checksums = Checksums { first: of_pages.start, values: numbers(&found).collect() };
         let is_right = |page: &Page| {
@@ -515,8 +515,10 @@ impl Fetcher {
             }
             return Ok(Some(checksums));
         }
-        tracing::warn!(key, "the checksums of extents are missing or wrong; pages are fetched whole");
-        source.lacks_checksums.store(true, Ordering::Relaxed);
+        if peer.is_none() {
+            tracing::warn!(key, "the checksums of extents are missing or wrong; pages are fetched whole");
+            source.fetch_whole_pages();
+        }
         Err(Error::NoChecksums(key))
     }
 }

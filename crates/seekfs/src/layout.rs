@@ -9,6 +9,29 @@ use serde::{Deserialize, Serialize};
 const PATH_BYTES_MAX: usize = 850;
 /// The longest name of a namespace or of a pin.
 const NAME_BYTES_MAX: usize = 64;
+/// The longest key that S3 allows.
+const KEY_BYTES_MAX: usize = 1024;
+/// What the paths of all doors begin with. The S3 door has the paths that are left, so no bucket can have one of these names.
+pub const ROUTES: [&str; 18] = [
+    "advisor",
+    "blob",
+    "console",
+    "grpc.health.v1.Health",
+    "grpc.reflection.v1.ServerReflection",
+    "grpc.reflection.v1alpha.ServerReflection",
+    "healthz",
+    "hints",
+    "list",
+    "log.v1.Log",
+    "metrics",
+    "peer",
+    "readv",
+    "readyz",
+    "store",
+    "test_head",
+    "test_stream",
+    "v1",
+];
 
 /// Why a name cannot be one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +49,9 @@ pub enum NameFault {
         "{0:?} cannot be the name of a {1}: use 1 to {NAME_BYTES_MAX} of the letters a-z, A-Z, 0-9, '.', '_' and '-'"
     )]
     Name(String, &'static str),
+    /// The name of a namespace, under which S3 clients could not reach it.
+    #[error("{0:?} cannot be the name of a namespace or bucket: {1}; choose another one")]
+    Reserved(String, &'static str),
     /// The text of HEAD or of a pin.
     #[error("{0:?} is no version: expected a number, as in v-12")]
     Version(String),
@@ -73,6 +99,46 @@ fn check_name(name: &str, what: &'static str) -> Result<(), NameFault> {
 /// If it has other characters than letters, digits, `.`, `_` and `-`, or too many.
 pub fn check_namespace(namespace: &str) -> Result<(), NameFault> {
     check_name(namespace, "namespace")
+}
+
+/// Checks the name of a namespace in which something is to be published.
+///
+/// # Errors
+/// As for [`check_namespace`], and if it is one of [`ROUTES`] or ends like a version.
+pub fn check_new_namespace(namespace: &str) -> Result<(), NameFault> {
+    check_namespace(namespace)?;
+    let reason = if ROUTES.contains(&namespace) {
+        "servers have a path of that name"
+    } else if split_bucket(namespace).1.is_some() {
+        "S3 clients name a version of a namespace so"
+    } else {
+        return Ok(());
+    };
+    Err(NameFault::Reserved(namespace.to_string(), reason))
+}
+
+/// The namespace that a bucket of the S3 door is, and the version if it ends in one: `data.v12`.
+pub fn split_bucket(bucket: &str) -> (&str, Option<Version>) {
+    let is_number = |(_, digits): &(&str, &str)| digits.bytes().all(|byte| byte.is_ascii_digit());
+    let split = bucket.rsplit_once(".v").filter(is_number);
+    split
+        .and_then(|(namespace, digits)| Some((namespace, Some(digits.parse().ok()?))))
+        .unwrap_or((bucket, None))
+}
+
+/// Checks the key of an object that nobody has published.
+///
+/// # Errors
+/// If it is empty or too long, or has a part that is `.` or `..`: in a URL, that leads to another object, or out of the bucket.
+pub fn check_key(key: &str) -> Result<(), NameFault> {
+    let reason = if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
+        "a key has 1 to 1024 bytes"
+    } else if key.split('/').any(|part| part == "." || part == "..") {
+        "one of its parts is . or .."
+    } else {
+        return Ok(());
+    };
+    Err(NameFault::Path { path: beginning(key), reason })
 }
 
 /// Checks the name of a pin.
@@ -218,6 +284,17 @@ mod tests {
         assert_eq!(check_namespace("training-data_2.1"), Ok(()));
         for namespace in ["", "a/b", "..", "a b", &"x".repeat(65)] {
             assert!(check_namespace(namespace).is_err(), "{namespace:?}");
+        }
+    }
+
+    #[test]
+    fn every_namespace_is_a_bucket() {
+        assert_eq!(split_bucket("a.v1.v12"), ("a.v1", Some(Version(12))));
+        for name in ["data", "my_data", "Train", "ab", "data.v", "data.v2x", "data.v-2", "v2", "blobs"] {
+            assert_eq!((check_new_namespace(name), split_bucket(name)), (Ok(()), (name, None)));
+        }
+        for name in ["blob", "v1", "console", "data.v2"] {
+            assert!(matches!(check_new_namespace(name), Err(NameFault::Reserved(..))), "{name}");
         }
     }
 

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, PutResult, UpdateVersion};
 use sha2::{Digest as _, Sha256};
+use tokio::task::JoinError;
 use tokio::time::timeout;
 
 use crate::error::{Error, Result};
@@ -39,8 +40,12 @@ pub struct Head {
 
 /// Does what would keep others waiting.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
+    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime ends, and the caller with it.
+        Err(Err(_)) => std::future::pending().await,
+    }
 }
 
 /// A key whose parts were checked.

@@ -7,6 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(crate) const AHEAD_BYTES_MAX: u64 = 64 << 20;
 /// Readers of one file that are told apart.
 const RUNS_MAX: usize = 4;
+/// The kernel's requests for one reader overtake each other. So a read still belongs to a run if it begins this near to its end, and
+/// no further away than half of what the run has read in order.
+const NEAR_BYTES: u64 = 4 << 20;
 
 /// Reads of a file of which each began where the one before had ended.
 #[derive(Debug)]
@@ -14,6 +17,8 @@ struct Run {
     next: u64,
     /// Bytes that were read in order.
     read: u64,
+    /// Whether there was more than one read.
+    is_certain: bool,
     /// Up to here everything was asked for.
     fetched_to: u64,
     /// As long as it is there, that is fetched.
@@ -29,19 +34,31 @@ impl Runs {
     /// order so far, so that at most half is fetched in vain, and at most `most`.
     pub(crate) fn follow(&self, range: &Range<u64>, most: u64) -> Option<(Range<u64>, Arc<()>)> {
         let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(at) = runs.iter().position(|run| run.next == range.start) else {
+        let is_near =
+            |run: &Run| run.is_certain && run.next.abs_diff(range.start) <= NEAR_BYTES.min(run.read / 2);
+        let exact = runs.iter().position(|run| run.next == range.start);
+        let Some(at) = exact.or_else(|| runs.iter().position(is_near)) else {
             if runs.len() == RUNS_MAX {
                 runs.remove(0);
             }
             let read = range.end - range.start;
-            runs.push(Run { next: range.end, read, fetched_to: range.end, ahead: Arc::default() });
+            runs.push(Run {
+                next: range.end,
+                read,
+                is_certain: false,
+                fetched_to: range.end,
+                ahead: Arc::default(),
+            });
             return None;
         };
         // The last one is the last to go.
         runs[at..].rotate_left(1);
         let run = runs.last_mut()?;
-        run.next = range.end;
+        if range.end <= run.next {
+            return None;
+        }
         run.read += range.end - range.start;
+        (run.next, run.is_certain) = (range.end, true);
         let ahead = run.read.min(most);
         let from = run.fetched_to.max(range.end);
         if from >= range.end + ahead.div_ceil(2) {
@@ -74,5 +91,15 @@ mod tests {
         assert_eq!((follow(90, 91), follow(50, 60), follow(60, 70)), (None, None, Some((70, 90))));
         assert_eq!(follow(4, 5), Some((6, 10)));
         assert_eq!(follow(5, 100), Some((100, 132)), "there is a limit");
+    }
+
+    #[test]
+    fn reads_that_overtake_each_other_are_one_run() {
+        let runs = Runs::default();
+        let fetched = [0, 1, 3, 2, 4, 6, 5, 8, 7, 9]
+            .map(|at| runs.follow(&(at * MIB..(at + 1) * MIB), AHEAD_BYTES_MAX));
+        let end = fetched.into_iter().flatten().map(|(range, _)| range.end / MIB).max();
+        assert!(end >= Some(14), "{end:?}");
+        assert_eq!(runs.0.lock().unwrap().len(), 1);
     }
 }

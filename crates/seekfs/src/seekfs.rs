@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, Stream, StreamExt};
 use object_store::{ObjectStore, ObjectStoreExt};
-use sha2::{Digest, Sha256};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
@@ -19,18 +19,22 @@ use crate::cache::disk::DiskCache;
 use crate::cache::memory::Expected;
 use crate::cache::old_pages::OldPages;
 use crate::error::{Error, Result};
-use crate::fetch::{Fetcher, Source};
+use crate::fetch::Fetcher;
 use crate::hints::{Hint, Hints};
-use crate::layout::{self, FileHash, Version};
+use crate::layout::{self, Version};
 use crate::manifest::{EXTENT_BYTES, File, Tree};
-use crate::namespace::{Namespace, object};
+use crate::namespace::{Namespace, SILENCE_MAX, namespaces, object};
+use crate::peers::Peers;
 use crate::plan;
 use crate::retries::Retries;
+use crate::source::{Origin, Source};
 use crate::stats::{Counters, Stats};
 use crate::versions::{OpenVersion, Versions};
 
 /// A store that does not answer within this time is away.
 const CHECK_TIME: Duration = Duration::from_secs(2);
+/// The file in the directory of a cache that says where the server is that has it.
+const ADDRESS_FILE: &str = "address";
 
 /// Settings of a [`SeekFs`].
 #[derive(Clone, Debug)]
@@ -47,6 +51,10 @@ pub struct Options {
     pub limits: Limits,
     /// How often something is asked of the store that may pass the next time.
     pub retries: Retries,
+    /// Servers with the same store, such as `http://node-2:7070`. A miss asks the one to which its file falls.
+    pub peers: Vec<String>,
+    /// What is shown to them, and to a server that has the disk cache.
+    pub peer_token: Option<String>,
 }
 
 impl Default for Options {
@@ -58,6 +66,8 @@ impl Default for Options {
             request_bytes: 32 << 20,
             limits: Limits::default(),
             retries: Retries::default(),
+            peers: Vec::new(),
+            peer_token: None,
         }
     }
 }
@@ -72,6 +82,8 @@ struct Inner {
     fetcher: Arc<Fetcher>,
     budgets: Budgets,
     hints: Arc<Hints>,
+    options: Options,
+    has_disk_cache: bool,
 }
 
 /// A version of a namespace. What it shows never changes.
@@ -88,35 +100,101 @@ pub struct OpenFile {
     source: Arc<Source>,
 }
 
-/// What stands for the bytes of a file in caches. Only those who publish in a namespace vouch for its hashes.
-fn content_of(namespace: &str, hash: &FileHash) -> u128 {
-    let digest = Sha256::new().chain_update(namespace).chain_update([0]).chain_update(hash.0).finalize();
-    u128::from_le_bytes(*digest.first_chunk().expect("it has 32 bytes"))
+/// The server that has the cache in a directory, if one has said so.
+fn owner_of(dir: &Path) -> Option<String> {
+    let address: std::net::SocketAddr =
+        std::fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.trim().parse().ok()?;
+    Some(format!("http://{address}"))
 }
 
 impl SeekFs {
-    /// Reads from a store. Nobody is asked yet. If the cache on the disk cannot be used, it goes without, and says so.
+    /// Reads from a store. Nobody is asked yet. If a server has the cache on the disk, it reads through that one. If the cache cannot be
+    /// used for another reason, it goes without, and says so.
     pub fn new(store: Arc<dyn ObjectStore>, options: &Options) -> SeekFs {
         let counters = Arc::<Counters>::default();
-        let open = |(dir, bytes): &(PathBuf, u64)| {
-            let opened = DiskCache::open(dir, *bytes, Arc::clone(&counters));
-            opened.inspect_err(|error| tracing::warn!(%error, "nothing is kept on the disk")).ok()
-        };
-        let disk = options.disk.as_ref().and_then(open);
+        let (mut disk, mut owner) = (None, None);
+        if let Some((dir, bytes)) = &options.disk {
+            match DiskCache::open(dir, *bytes, Arc::clone(&counters)) {
+                Ok(opened) => {
+                    let _was_not_there = std::fs::remove_file(dir.join(ADDRESS_FILE));
+                    disk = Some(opened);
+                }
+                Err(error) => {
+                    owner = owner_of(dir).filter(|_| matches!(error, lsfs::Error::Locked { .. }));
+                    if owner.is_none() {
+                        tracing::warn!(%error, "nothing is kept on the disk");
+                    }
+                }
+            }
+        }
         let old_pages = options.disk.as_ref().and_then(|(dir, _)| OldPages::open(dir));
-        let known = options.disk.as_ref().filter(|_| disk.is_some()).map(|(dir, _)| dir.join("known"));
+        let dir = options.disk.as_ref().filter(|_| disk.is_some()).map(|(dir, _)| dir.as_path());
+        let known = dir.map(|dir| dir.join("known"));
+        let peers = Peers::new(&options.peers, options.peer_token.as_deref(), dir, owner.as_deref());
         // A request takes no more than a second of the budget: others want their turn.
         let request_bytes =
             options.request_bytes.min(options.limits.bytes.unwrap_or(u64::MAX)).max(EXTENT_BYTES);
-        let fetcher =
-            Fetcher::new(options.memory_bytes, disk, old_pages, request_bytes, options.retries, counters);
+        let fetcher = Fetcher::new(
+            options.memory_bytes,
+            disk,
+            old_pages,
+            peers,
+            request_bytes,
+            options.retries,
+            counters,
+        );
         SeekFs(Arc::new(Inner {
             store,
             versions: Arc::new(Versions::new(options.head_ttl, options.retries, known)),
             fetcher,
             budgets: Budgets::new(options.limits),
             hints: Hints::new(options.memory_bytes),
+            options: options.clone(),
+            has_disk_cache: dir.is_some(),
         }))
+    }
+
+    /// Its settings.
+    pub fn options(&self) -> &Options {
+        &self.0.options
+    }
+
+    /// The address of the server through which it reads, because that one has the disk cache.
+    pub fn cache_owner(&self) -> Option<&str> {
+        self.0.fetcher.peers.owner()
+    }
+
+    /// Says that others reach this process at an address: files fall to it as to its peers, and other processes that want its disk
+    /// cache read through it.
+    pub fn serves_at(&self, address: std::net::SocketAddr) {
+        self.0.fetcher.peers.serves.store(true, Ordering::Relaxed);
+        if let Some((dir, _)) = self.0.options.disk.as_ref().filter(|_| self.0.has_disk_cache)
+            && let Err(error) = std::fs::write(dir.join(ADDRESS_FILE), format!("{address}\n"))
+        {
+            tracing::warn!(%error, dir = %dir.display(), "other processes will not find this server");
+        }
+    }
+
+    /// What its peers call it.
+    pub fn peer_name(&self) -> u64 {
+        self.0.fetcher.peers.own_name
+    }
+
+    /// The names of the namespaces in the store, sorted.
+    ///
+    /// # Errors
+    /// If the store does not answer.
+    pub async fn namespaces(&self) -> Result<Vec<String>> {
+        let listed = timeout(SILENCE_MAX, namespaces(&*self.0.store)).await;
+        let mut names = listed.map_err(|_| Error::silent("namespaces"))??;
+        names.retain(|name| layout::check_namespace(name).is_ok());
+        names.sort();
+        Ok(names)
+    }
+
+    pub(crate) fn open(&self, origin: Origin, file: File) -> OpenFile {
+        let budget = self.0.budgets.of(origin.name());
+        OpenFile { fetcher: Arc::clone(&self.0.fetcher), source: Arc::new(Source::new(origin, file, budget)) }
     }
 
     /// What was read so far, and from where.
@@ -196,20 +274,22 @@ impl View {
     /// If the version has none with this path.
     pub fn file(&self, path: &str) -> Result<OpenFile> {
         let OpenVersion { namespace, tree, files } = &*self.version;
-        let fetcher = Arc::clone(&self.fs.0.fetcher);
         if let Some(source) = files.get(path) {
-            return Ok(OpenFile { fetcher, source });
+            return Ok(OpenFile { fetcher: Arc::clone(&self.fs.0.fetcher), source });
         }
         layout::check_path(path)?;
-        let name = namespace.name();
-        let missing = || Error::NotFound(format!("file {path} in {} of {name}", self.version()));
-        let file = tree.file(path).ok_or_else(missing)?.clone();
-        let key = object(&file.key_in(name));
-        let content = content_of(name, &file.hash);
-        let source = Source::new(namespace.clone(), file, key, content, self.fs.0.budgets.of(name));
-        let source = Arc::new(source);
-        files.insert(path.into(), Arc::clone(&source));
-        Ok(OpenFile { fetcher, source })
+        let missing =
+            || Error::NotFound(format!("file {path} in {} of {}", self.version(), namespace.name()));
+        let opened = self.file_of(self.version(), tree.file(path).ok_or_else(missing)?);
+        files.insert(path.into(), Arc::clone(&opened.source));
+        Ok(opened)
+    }
+
+    /// A file of any version of this namespace, for who has kept what that version says about it.
+    pub fn file_of(&self, version: Version, file: &File) -> OpenFile {
+        let namespace = self.version.namespace.clone();
+        let key = object(&file.key_in(namespace.name()));
+        self.fs.open(Origin::Published { namespace, version, key }, file.clone())
     }
 }
 
@@ -217,6 +297,35 @@ impl OpenFile {
     /// What the version says about it.
     pub fn about(&self) -> &File {
         &self.source.file
+    }
+
+    /// The same file, read for a peer: what is missing comes from the store, and never from a third.
+    pub fn for_peer(&self) -> OpenFile {
+        OpenFile { fetcher: Arc::clone(&self.fetcher), source: Arc::new(self.source.for_peer()) }
+    }
+
+    /// The CRC-32C of each extent of a range, 4 bytes each, little-endian.
+    ///
+    /// # Errors
+    /// If the store has none, or does not answer.
+    pub async fn checksums(&self, range: Range<u64>) -> Result<Bytes> {
+        match plan::extents_of(&(range.start..range.end.min(self.source.file.size))) {
+            extents if extents.is_empty() => Ok(Bytes::new()),
+            extents => self.fetcher.checksums(&self.source, extents).await,
+        }
+    }
+
+    /// Fetches the first extent of a range that no cache has, if there is one. So who is about to send a long range of an object learns
+    /// before the first byte that the store has another one by now.
+    ///
+    /// # Errors
+    /// If it cannot be had.
+    pub async fn confirm(&self, range: Range<u64>) -> Result<()> {
+        let mut extents = plan::extents_of(&(range.start..range.end.min(self.source.file.size)));
+        match extents.find(|extent| !self.fetcher.has(&self.source, *extent)) {
+            Some(missing) => self.fetcher.extent(&self.source, missing).await.map(drop),
+            None => Ok(()),
+        }
     }
 
     pub(crate) async fn expect(&self, extent: u32, room: OwnedSemaphorePermit) -> Result<Weak<Expected>> {
@@ -237,10 +346,10 @@ impl OpenFile {
 
     /// Notes that a range is going to be read, and returns the part of it that there is.
     fn begin(&self, range: &Range<u64>) -> Range<u64> {
-        let Source { file, content, namespace, runs, .. } = &*self.source;
+        let Source { file, content, origin, runs, .. } = &*self.source;
         let end = range.end.min(file.size);
         let range = range.start.min(end)..end;
-        self.fetcher.advisor.count_read(*content, namespace.name(), &file.path);
+        self.fetcher.advisor.count_read(*content, origin.name(), &file.path);
         if let Some((next, ahead)) = runs.follow(&range, self.fetcher.ahead_bytes) {
             let next = next.start.min(file.size)..next.end.min(file.size);
             self.fetcher.fetch_ahead(&self.source, plan::extents_of(&next), &ahead);
@@ -274,10 +383,12 @@ impl OpenFile {
             let extent = self.fetcher.extent(&self.source, extents.start).await?;
             return Ok(extent.slice((range.start - start) as usize..(range.end - start) as usize));
         }
+        let length = range.end.min(self.source.file.size).saturating_sub(range.start);
         let mut pieces = Box::pin(self.read(range));
         let first = pieces.next().await.transpose()?.unwrap_or_default();
         let Some(second) = pieces.next().await.transpose()? else { return Ok(first) };
-        let mut whole = BytesMut::from(first);
+        let mut whole = BytesMut::with_capacity(length as usize);
+        whole.extend_from_slice(&first);
         whole.extend_from_slice(&second);
         while let Some(piece) = pieces.next().await.transpose()? {
             whole.extend_from_slice(&piece);

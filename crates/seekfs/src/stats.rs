@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) struct Counters {
     pub(crate) requests: AtomicU64,
     pub(crate) requested_bytes: AtomicU64,
+    pub(crate) peer_bytes: AtomicU64,
+    pub(crate) peer_failures: AtomicU64,
     pub(crate) memory_hits: AtomicU64,
     pub(crate) disk_hits: AtomicU64,
     pub(crate) misses: AtomicU64,
@@ -37,6 +39,10 @@ pub struct Stats {
     pub requests: u64,
     /// Bytes that came from the store.
     pub requested_bytes: u64,
+    /// Bytes that came from peers.
+    pub peer_bytes: u64,
+    /// Requests that a peer has failed, so that the store was asked.
+    pub peer_failures: u64,
     /// Extents that were in memory.
     pub memory_hits: u64,
     /// Extents that were on the disk.
@@ -65,6 +71,8 @@ impl Counters {
         Stats {
             requests: count(&self.requests),
             requested_bytes: count(&self.requested_bytes),
+            peer_bytes: count(&self.peer_bytes),
+            peer_failures: count(&self.peer_failures),
             memory_hits: count(&self.memory_hits),
             disk_hits: count(&self.disk_hits),
             misses: count(&self.misses),

@@ -15,16 +15,16 @@ use quick_cache::sync::Cache;
 use tokio::time::{Instant, timeout};
 
 use crate::error::{Error, Result};
-use crate::fetch::Source;
 use crate::flights::Flights;
 use crate::layout::{self, Version};
 use crate::manifest::{Manifest, Tree};
 use crate::namespace::{Head, Namespace, blocking, object};
 use crate::retries::Retries;
+use crate::source::Source;
 use crate::store::Directory;
 
 /// A read waits this long for HEAD if it knows an older one.
-const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 /// Versions of a namespace that are kept.
 const VERSIONS_MAX: usize = 8;
 /// Many stores tell whole seconds, and two namespaces may begin within one. A HEAD that was older than this when it was seen is not

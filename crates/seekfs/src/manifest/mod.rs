@@ -15,7 +15,7 @@ use crc_fast::CrcAlgorithm;
 
 use crate::layout::{FileHash, NameFault, Version};
 
-pub use tree::Tree;
+pub use tree::{Entry, Tree};
 
 /// The unit of fetching, caching and verifying.
 pub const EXTENT_BYTES: u64 = 64 << 10;
@@ -228,9 +228,18 @@ impl Manifest {
         Ok(())
     }
 
+    /// When it was made, in milliseconds since 1970, if it says so.
+    pub fn created_ms(&self) -> Option<i64> {
+        Some(self.created_at.as_ref()?.parse::<jiff::Timestamp>().ok()?.as_millisecond())
+    }
+
+    fn position(&self, path: &str) -> Option<usize> {
+        self.files.binary_search_by(|file| (*file.path).cmp(path)).ok()
+    }
+
     /// The file with this path, if the manifest itself has it.
     fn find(&self, path: &str) -> Option<&File> {
-        self.files.binary_search_by(|file| (*file.path).cmp(path)).ok().map(|at| &self.files[at])
+        self.position(path).map(|at| &self.files[at])
     }
 
     /// Whether the manifest itself has a file with this path.

@@ -12,6 +12,27 @@ pub struct Tree {
     parent: Option<Arc<Manifest>>,
 }
 
+/// A line of a listing: a file, or a folder that stands for all files in it.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry<'a> {
+    /// The path of the file, or that of the folder with the delimiter at its end.
+    pub name: &'a str,
+    /// The file, or the first one in the folder.
+    pub file: &'a File,
+    /// Which of both it is.
+    pub is_folder: bool,
+}
+
+impl<'a> Entry<'a> {
+    /// The entry under which a file is listed. `None` if it does not begin with the prefix.
+    pub fn of(file: &'a File, prefix: &str, delimiter: &str) -> Option<Entry<'a>> {
+        let rest = file.path.strip_prefix(prefix)?;
+        let end = rest.find(delimiter).filter(|_| !delimiter.is_empty());
+        let name = end.map_or(&*file.path, |end| &file.path[..prefix.len() + end + delimiter.len()]);
+        Some(Entry { name, file, is_folder: end.is_some() })
+    }
+}
+
 impl Tree {
     /// Puts a manifest and its parent together.
     ///
@@ -61,8 +82,45 @@ impl Tree {
     }
 
     /// The files from a path on, in their order.
-    pub fn files_from(&self, path: &str) -> impl Iterator<Item = &File> {
-        let from = |manifest: &'_ Manifest| manifest.files.partition_point(|file| *file.path < *path);
+    pub fn files_from(&self, path: &str) -> impl Iterator<Item = &File> + use<'_> {
+        self.files_past(path, false)
+    }
+
+    /// What begins with a prefix and comes after a name, in the order of names. Paths that have the delimiter after the prefix are
+    /// one folder, which costs no more than a file.
+    pub fn list<'a, 'b>(
+        &'a self,
+        prefix: &'b str,
+        delimiter: &'b str,
+        after: &'b str,
+    ) -> impl Iterator<Item = Entry<'a>> + use<'a, 'b> {
+        let mut files = self.files_past(after.max(prefix), false);
+        let entries = std::iter::from_fn(move || {
+            let entry = Entry::of(files.next()?, prefix, delimiter)?;
+            if entry.is_folder {
+                files = self.files_past(entry.name, true);
+            }
+            Some(entry)
+        });
+        entries.filter(move |entry| entry.name > after)
+    }
+
+    /// A number for a file of this version, by which [`Tree::numbered`] finds it again.
+    pub fn number_of(&self, path: &str) -> Option<usize> {
+        let of_parent = || Some(self.own.files.len() + self.parent.as_ref()?.position(path)?);
+        self.own.position(path).or_else(of_parent)
+    }
+
+    /// The file with a number of [`Tree::number_of`].
+    pub fn numbered(&self, number: usize) -> Option<&File> {
+        let of_parent = || self.parent.as_ref()?.files.get(number - self.own.files.len());
+        self.own.files.get(number).or_else(of_parent)
+    }
+
+    /// The files from a path on, or after all that begin with it.
+    fn files_past<'a>(&'a self, path: &str, skips_prefix: bool) -> impl Iterator<Item = &'a File> + use<'a> {
+        let is_before = |file: &File| *file.path < *path || skips_prefix && file.path.starts_with(path);
+        let from = |manifest: &'_ Manifest| manifest.files.partition_point(is_before);
         let mut own = self.own.files[from(&self.own)..].iter().peekable();
         let inherited = self.parent.as_deref().map_or(&[][..], |parent| &parent.files[from(parent)..]);
         let is_kept = |file: &&File| !self.own.is_deleted(&file.path) && self.own.find(&file.path).is_none();
@@ -135,6 +193,7 @@ mod tests {
             parent in proptest::collection::btree_map("[a-d]{1,3}", 0..100u64, 0..20),
             changed in proptest::collection::btree_map("[a-d]{1,3}", proptest::option::of(0..100u64), 0..20),
             asked in "[a-d]{1,3}",
+            (prefix, delimiter, after) in ("[a-d]?", "[a-d]{0,2}", "[a-d]{0,3}"),
         ) {
             let mut expected: BTreeMap<&str, u64> = parent.iter().map(|(path, size)| (path.as_str(), *size)).collect();
             for (path, change) in &changed {
@@ -155,6 +214,19 @@ mod tests {
             prop_assert_eq!(tree.file(&asked).map(seen), expected.get_key_value(asked.as_str()).map(of));
             let from: Vec<_> = tree.files_from(&asked).map(seen).collect();
             prop_assert_eq!(from, expected.range(asked.as_str()..).map(of).collect::<Vec<_>>());
+
+            let name_of = |path: &&str| {
+                let rest = path.strip_prefix(&prefix)?;
+                let folder = rest.split_once(&delimiter).filter(|_| !delimiter.is_empty());
+                Some(folder.map_or(path.to_string(), |(name, _)| format!("{prefix}{name}{delimiter}")))
+            };
+            let mut names: Vec<String> = expected.keys().filter_map(name_of).filter(|name| *name > after).collect();
+            names.dedup();
+            let listed: Vec<Entry<'_>> = tree.list(&prefix, &delimiter, &after).collect();
+            prop_assert_eq!(listed.iter().map(|entry| entry.name).collect::<Vec<_>>(), names);
+            for Entry { file, .. } in listed {
+                prop_assert_eq!(tree.numbered(tree.number_of(&file.path).unwrap()), Some(file));
+            }
         }
     }
 }

@@ -99,6 +99,7 @@ impl Publisher {
     /// # Errors
     /// If the store does not keep conditions: updates would get lost.
     pub async fn new(namespace: Namespace, pace: Duration) -> Result<Publisher> {
+        crate::layout::check_new_namespace(namespace.name())?;
         check_conditions(&namespace).await?;
         let garbage = namespace.garbage().await?;
         Ok(Publisher(Arc::new(Inner {

@@ -1,14 +1,17 @@
 //! Stores of objects.
 //!
 //! The trait is [`ObjectStore`]: [`open_s3`] for S3 and compatibles, [`Directory`] as the embedded default, [`open_cloud`] for
-//! others.
+//! others. A [`Bucket`] is for objects that nobody has published.
 
+mod bucket;
 mod cloud;
 #[cfg(feature = "crt")]
 mod crt;
 mod directory;
 mod s3;
 
+pub use bucket::{Bucket, BucketRequest};
+pub(crate) use bucket::{Pieces, pieces_of};
 pub use cloud::open_cloud;
 #[cfg(feature = "crt")]
 pub use crt::open_crt;

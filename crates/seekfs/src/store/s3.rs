@@ -9,9 +9,9 @@ use object_store::{ClientOptions, ObjectStore, Result, RetryConfig};
 use crate::retries::Retries;
 
 /// A server that takes no connection within this time is away.
-const CONNECT_TIME: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// And one that says nothing for this long, also while it is being sent a part of a file.
-const ANSWER_TIME: Duration = Duration::from_secs(300);
+pub(super) const ANSWER_TIME: Duration = Duration::from_secs(300);
 
 /// Where a bucket is, and who asks.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +60,10 @@ pub(super) fn retry_config(retries: Option<Retries>) -> RetryConfig {
 /// # Errors
 /// If the options contradict each other.
 pub fn open_s3(options: &S3Options) -> Result<Arc<dyn ObjectStore>> {
+    Ok(Arc::new(builder(options).build()?))
+}
+
+pub(super) fn builder(options: &S3Options) -> AmazonS3Builder {
     install_cryptography();
     let mut builder = AmazonS3Builder::from_env()
         .with_client_options(client_options())
@@ -72,5 +76,5 @@ pub fn open_s3(options: &S3Options) -> Result<Arc<dyn ObjectStore>> {
     if let Some((id, secret)) = &options.keys {
         builder = builder.with_access_key_id(id).with_secret_access_key(secret);
     }
-    Ok(Arc::new(builder.build()?))
+    builder
 }
