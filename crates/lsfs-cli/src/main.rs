@@ -12,6 +12,7 @@ mod completions;
 mod data;
 mod dump;
 mod exit;
+mod files;
 mod inspect;
 mod inspected;
 mod kinds;
@@ -89,12 +90,8 @@ Examples:
 }
 
 /// What the subcommands of `proglog` call this program.
-const LSFS: proglog::cli::Program = proglog::cli::Program {
-    name: "lsfs",
-    start: "up",
-    data_dir: "lsfs-data",
-    routes: |data_dir| Ok(seekfs_server::http::node_router(data_dir)?),
-};
+const LSFS: proglog::cli::Program =
+    proglog::cli::Program { name: "lsfs", start: "up", data_dir: "lsfs-data", doors: files::doors };
 
 fn main() -> ExitCode {
     let cli = Cli::parse();

@@ -504,6 +504,17 @@ pub struct AddedSecret {
     pub expires_ms: Option<i64>,
 }
 
+/// `POST /v1/users/NAME/s3-key`
+#[derive(Clone, Serialize, Deserialize)]
+pub struct S3Key {
+    /// The name of the user.
+    pub access_key_id: String,
+    /// What it signs with.
+    pub secret_access_key: String,
+    /// When it expires, in milliseconds since 1970.
+    pub expires_ms: Option<i64>,
+}
+
 /// `GET /v1/acls`
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acls {

@@ -11,10 +11,16 @@ use std::time::Duration;
 use jiff::{Span, SpanRelativeTo, Unit};
 #[cfg(feature = "crt")]
 use seekfs::store::open_crt;
-use seekfs::store::{Directory, ObjectStore, S3Options, open_cloud, open_s3};
+use seekfs::store::{Bucket, Directory, ObjectStore, S3Options, open_cloud, open_s3};
 use seekfs::{Limits, Options, Retries};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 use toml::{Table, Value};
+
+use crate::tokens::Tokens;
+
+/// How long a read of a mount waits for the store, if nobody says.
+pub const DEADLINE: Duration = Duration::from_secs(30);
+const GIB: f64 = (1u64 << 30) as f64;
 
 /// All settings.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -26,6 +32,81 @@ pub struct Config {
     pub s3: Store,
     /// Who is served.
     pub api: Api,
+    /// What a server mounts.
+    pub mount: Vec<MountOptions>,
+}
+
+/// What is mounted, and where. `seekfs mount --help` says more of each.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MountOptions {
+    /// The namespace. Without one, each is a folder.
+    pub ns: Option<String>,
+    /// The directory.
+    pub path: PathBuf,
+    /// A number, or the name of a pin.
+    #[serde(default, deserialize_with = "number_or_text")]
+    pub version: Option<String>,
+    /// Whether it goes to each next version.
+    #[serde(default)]
+    pub follow: bool,
+    /// Whether other users may enter.
+    #[serde(default)]
+    pub allow_other: bool,
+    /// The user that has all files.
+    pub uid: Option<u32>,
+    /// Their group.
+    pub gid: Option<u32>,
+    /// Whether no file may be run.
+    #[serde(default)]
+    pub noexec: bool,
+    /// Whether fusermount3 removes the mount if the process is killed.
+    #[serde(default)]
+    pub auto_unmount: bool,
+    /// How long a read waits for the store.
+    #[serde(default = "usual_deadline", deserialize_with = "time")]
+    pub deadline: Duration,
+}
+
+impl MountOptions {
+    /// Checks that the options fit together.
+    ///
+    /// # Errors
+    /// If they do not.
+    pub fn check(&self) -> Result<(), ConfigFault> {
+        let reason = match &self.version {
+            Some(_) if self.follow => "a mount has a version or follows, not both",
+            Some(_) if self.ns.is_none() => "a version is of one namespace; name that, too",
+            _ if self.deadline.is_zero() => "no read could wait for the store; set a deadline such as 30s",
+            _ => return Ok(()),
+        };
+        Err(ConfigFault(format!("{}: {reason}", self.path.display())))
+    }
+}
+
+fn usual_deadline() -> Duration {
+    DEADLINE
+}
+
+fn time<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    duration(&String::deserialize(from)?).map_err(de::Error::custom)
+}
+
+fn number_or_text<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    match Value::deserialize(from)? {
+        Value::Integer(number) => Ok(Some(number.to_string())),
+        other => other.try_into().map_err(de::Error::custom),
+    }
+}
+
+/// A list, or a text with commas as a flag has it.
+fn list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    match Value::deserialize(from)? {
+        Value::String(text) => {
+            Ok(text.split([',', ' ']).filter(|part| !part.is_empty()).map(Into::into).collect())
+        }
+        other => other.try_into().map_err(de::Error::custom),
+    }
 }
 
 /// What is kept, and where.
@@ -42,6 +123,13 @@ pub struct Cache {
     pub head_ttl: Option<String>,
     /// The cache on the disk.
     pub l2: Disk,
+    /// Disk for each mount's copies of hot files.
+    pub passthrough_gib: f64,
+    /// Other servers with the same store.
+    #[serde(deserialize_with = "list")]
+    pub peers: Vec<String>,
+    /// What they show each other. It opens all namespaces.
+    pub peer_token: Option<String>,
 }
 
 /// The cache on the disk.
@@ -84,7 +172,7 @@ pub struct Store {
     /// And proves it.
     pub secret_access_key: Option<String>,
     /// Requests a second for each namespace.
-    pub get_budget_per_sec: u32,
+    pub get_budget_per_sec: Option<u32>,
     /// And MiB a second.
     pub get_mib_per_sec: Option<u64>,
     /// The most bytes of one request.
@@ -126,11 +214,25 @@ pub struct Api {
     pub tokens: BTreeMap<String, String>,
     /// Whether everybody may read all objects past caches and tokens.
     pub development: bool,
+    /// Buckets of the store that the S3 door serves as they are.
+    #[serde(deserialize_with = "list")]
+    pub objects: Vec<String>,
+    /// Whether what is written to them is passed on.
+    pub objects_write: bool,
 }
 
 impl Default for Cache {
     fn default() -> Self {
-        Cache { slab_size_mib: 8, l1_memory_gib: 1.0, l2_ssd_gib: 64.0, head_ttl: None, l2: Disk::default() }
+        Cache {
+            slab_size_mib: 8,
+            l1_memory_gib: 1.0,
+            l2_ssd_gib: 64.0,
+            head_ttl: None,
+            l2: Disk::default(),
+            passthrough_gib: 8.0,
+            peers: Vec::new(),
+            peer_token: None,
+        }
     }
 }
 
@@ -143,7 +245,7 @@ impl Default for Store {
             bucket: None,
             access_key_id: None,
             secret_access_key: None,
-            get_budget_per_sec: 200,
+            get_budget_per_sec: None,
             get_mib_per_sec: None,
             range_coalesce_max_mib: 32,
             max_inflight_gets: 128,
@@ -155,18 +257,27 @@ impl Default for Store {
 
 impl Default for Api {
     fn default() -> Self {
-        Api { listen: "127.0.0.1:7070".to_string(), tokens: BTreeMap::new(), development: false }
+        Api {
+            listen: "127.0.0.1:7070".to_string(),
+            tokens: BTreeMap::new(),
+            development: false,
+            objects: Vec::new(),
+            objects_write: false,
+        }
     }
 }
 
 /// All keys, as the file has them, with what they are.
-pub const KEYS: [(&str, &str); 21] = [
+pub const KEYS: [(&str, &str); 26] = [
     ("cache.slab_size_mib", "Page size of what is published, in MiB [default: 8]"),
     ("cache.l1_memory_gib", "Memory for what was read, in GiB [default: 1]"),
     ("cache.l2_ssd_gib", "Disk for what was read, in GiB [default: 64]"),
     ("cache.head_ttl", "How long the present version counts as fresh [default: 10s, for a directory 1s]"),
     ("cache.l2.backend", "segmentstore, or mem to keep nothing on a disk [default: segmentstore]"),
     ("cache.l2.segment_path", "Where that is on the disk. Without it, nothing is kept there"),
+    ("cache.passthrough_gib", "Disk beside it for each mount's copies of hot files, in GiB [default: 8]"),
+    ("cache.peers", "Servers that share their caches, as http://node-1:7070,http://node-2:7070"),
+    ("cache.peer_token", "What they show each other; it opens all namespaces"),
     (
         "s3.engine",
         "sdk for S3 and compatibles, crt for Amazon's own client, fs for a directory [default: what the endpoint is]",
@@ -176,7 +287,10 @@ pub const KEYS: [(&str, &str); 21] = [
     ("s3.bucket", "The bucket [default: seekfs]"),
     ("s3.access_key_id", "The access key [default: what the environment or the machine has]"),
     ("s3.secret_access_key", "Its secret; better in the environment than on the command line"),
-    ("s3.get_budget_per_sec", "Requests a second for each namespace [default: 200]"),
+    (
+        "s3.get_budget_per_sec",
+        "Requests a second for each namespace [default: 200, for a directory no limit]",
+    ),
     ("s3.get_mib_per_sec", "MiB a second for each namespace [default: no limit]"),
     ("s3.range_coalesce_max_mib", "The longest range of one request, in MiB [default: 32]"),
     ("s3.max_inflight_gets", "Requests of a namespace at the same time [default: 128]"),
@@ -190,6 +304,8 @@ pub const KEYS: [(&str, &str); 21] = [
         "api.tokens",
         "Who may read which namespace, as {training = \"secret\"}; * for all [default: everybody]",
     ),
+    ("api.objects", "Buckets of the store that S3 clients read as they are, through the cache: raw,logs"),
+    ("api.objects_write", "Whether uploads and deletes in those buckets are passed on [default: false]"),
     ("api.development", "Whether /test_head and /test_stream show any object of the store [default: false]"),
 ];
 
@@ -253,24 +369,101 @@ impl Config {
             ConfigFault(place.unwrap_or_default() + error.message())
         };
         let mut table: Table = file.parse().map_err(fault)?;
-        table.retain(|key, value| value.is_table() && key != "mount");
+        table.retain(|key, value| value.is_table() || key == "mount");
         for (key, text) in settings {
             insert(&mut table, key, value_of(key, text));
         }
         let config: Config = table.try_into().map_err(fault)?;
         config.head_ttl()?;
+        config.mount.iter().try_for_each(MountOptions::check)?;
+        config.fault().map_or(Ok(config), |fault| Err(ConfigFault(fault)))
+    }
+
+    /// What is impossible, or does not fit together.
+    fn fault(&self) -> Option<String> {
+        let Config { cache, api, .. } = self;
+        let is_url =
+            |peer: &&String| reqwest::Url::parse(peer).is_ok_and(|url| url.scheme().starts_with("http"));
+        let has_tokens = !api.tokens.is_empty();
         // Pages are read whole where there are no checksums of extents.
-        match config.cache.slab_size_mib {
-            1..=64 => Ok(config),
-            other => Err(ConfigFault(format!("cache.slab_size_mib is {other}; expected 1 to 64"))),
+        if !(1..=64).contains(&cache.slab_size_mib) {
+            Some(format!("cache.slab_size_mib is {}; expected 1 to 64", cache.slab_size_mib))
+        } else if let Some(peer) = cache.peers.iter().find(|peer| !is_url(peer)) {
+            Some(format!("cache.peers has {peer:?}; expected an address such as http://node-2:7070"))
+        } else if has_tokens && !cache.peers.is_empty() && cache.peer_token.is_none() {
+            Some(
+                "with api.tokens, cache.peers need cache.peer_token: the same secret on all of them"
+                    .to_string(),
+            )
+        } else if api.tokens.values().chain(&cache.peer_token).any(String::is_empty) {
+            Some("a token in api.tokens or cache.peer_token is empty; everybody could show it".to_string())
+        } else if api.objects_write && api.objects.is_empty() {
+            Some("api.objects_write is about the buckets in api.objects, and there are none".to_string())
+        } else if has_tokens && api.objects.iter().any(|bucket| bucket == self.bucket()) {
+            Some(format!(
+                "api.objects has {}, which is also s3.bucket: its token would open all namespaces. Keep them in another bucket",
+                self.bucket()
+            ))
+        } else {
+            None
         }
+    }
+
+    fn is_remote(&self) -> bool {
+        matches!(self.engine(), Some(Engine::Sdk | Engine::Crt))
+    }
+
+    /// The bucket that has the namespaces.
+    pub fn bucket(&self) -> &str {
+        self.s3.bucket.as_deref().unwrap_or("seekfs")
+    }
+
+    /// Who may read what.
+    pub fn tokens(&self) -> Tokens {
+        Tokens { by_name: self.api.tokens.clone(), of_peers: self.cache.peer_token.clone() }
+    }
+
+    /// Disk for each mount's copies of hot files.
+    pub fn passthrough_bytes(&self) -> u64 {
+        (self.cache.passthrough_gib * GIB) as u64
+    }
+
+    fn s3_options(&self, bucket: &str, retries: Option<Retries>) -> S3Options {
+        let Store { endpoint, region, access_key_id, secret_access_key, .. } = self.s3.clone();
+        S3Options {
+            endpoint,
+            region,
+            bucket: bucket.to_string(),
+            keys: access_key_id.zip(secret_access_key),
+            retries,
+        }
+    }
+
+    /// The buckets that are served as they are.
+    ///
+    /// # Errors
+    /// If the store is no server of S3, or S3 clients could not reach one of them here.
+    pub fn open_buckets(&self) -> Result<Vec<Bucket>, ConfigFault> {
+        let open = |name: &String| {
+            let fault =
+                |reason: &dyn std::fmt::Display| ConfigFault(format!("api.objects has {name:?}: {reason}"));
+            if let Some(endpoint) = self.s3.endpoint.as_ref().filter(|endpoint| !endpoint.starts_with("http"))
+            {
+                return Err(fault(&format!("that needs a server of S3, and s3.endpoint is {endpoint}")));
+            }
+            if seekfs::layout::ROUTES.contains(&name.as_str()) {
+                return Err(fault(&"the server has a path of that name"));
+            }
+            Bucket::open(&self.s3_options(name, None)).map_err(|error| fault(&error))
+        };
+        self.api.objects.iter().map(open).collect()
     }
 
     fn head_ttl(&self) -> Result<Duration, ConfigFault> {
         match &self.cache.head_ttl {
             Some(text) => duration(text).map_err(|reason| ConfigFault(format!("cache.head_ttl: {reason}"))),
             // To look at a file costs next to nothing.
-            None if matches!(self.engine(), Some(Engine::Sdk | Engine::Crt)) => Ok(Duration::from_secs(10)),
+            None if self.is_remote() => Ok(Duration::from_secs(10)),
             None => Ok(Duration::from_secs(1)),
         }
     }
@@ -281,7 +474,7 @@ impl Config {
     /// If the settings contradict each other.
     pub fn open_store(&self, repeats: bool) -> Result<Option<Arc<dyn ObjectStore>>, ConfigFault> {
         let Some(engine) = self.engine() else { return Ok(None) };
-        let Store { endpoint, region, bucket, access_key_id, secret_access_key, .. } = self.s3.clone();
+        let endpoint = self.s3.endpoint.clone();
         let store: Arc<dyn ObjectStore> = match engine {
             Engine::Fs => {
                 let dir =
@@ -295,13 +488,7 @@ impl Config {
                     let opened = open_cloud(url, retries).map_err(|error| ConfigFault(error.to_string()))?;
                     return Ok(Some(opened));
                 }
-                let options = S3Options {
-                    endpoint,
-                    region,
-                    bucket: bucket.unwrap_or_else(|| "seekfs".to_string()),
-                    keys: access_key_id.zip(secret_access_key),
-                    retries,
-                };
+                let options = self.s3_options(self.bucket(), retries);
                 let opened = if engine == Engine::Crt { open_crt(&options) } else { open_s3(&options) };
                 opened.map_err(|error| ConfigFault(error.to_string()))?
             }
@@ -314,7 +501,7 @@ impl Config {
             true => Engine::Sdk,
             false => Engine::Fs,
         };
-        let by_bucket = || self.s3.bucket.as_ref().map(|_| Engine::Sdk);
+        let by_bucket = || self.s3.bucket.as_ref().or(self.api.objects.first()).map(|_| Engine::Sdk);
         self.s3.engine.or_else(|| self.s3.endpoint.as_ref().map(by_endpoint)).or_else(by_bucket)
     }
 
@@ -331,19 +518,22 @@ impl Config {
 
     /// How files are read.
     pub fn options(&self) -> Options {
-        const GIB: f64 = (1u64 << 30) as f64;
         let disk = self.cache.l2.segment_path.clone().filter(|_| self.cache.l2.backend != Backend::Mem);
+        // What is asked of a directory has no price.
+        let usual_requests = if self.is_remote() { Limits::default().requests } else { u32::MAX };
         Options {
             memory_bytes: (self.cache.l1_memory_gib * GIB) as u64,
             disk: disk.map(|dir| (dir, (self.cache.l2_ssd_gib * GIB) as u64)),
             head_ttl: self.head_ttl().unwrap_or_default(),
             request_bytes: self.s3.range_coalesce_max_mib << 20,
             limits: Limits {
-                requests: self.s3.get_budget_per_sec,
+                requests: self.s3.get_budget_per_sec.unwrap_or(usual_requests),
                 bytes: self.s3.get_mib_per_sec.map(|mib| mib << 20),
                 in_flight: self.s3.max_inflight_gets,
             },
             retries: self.retries(),
+            peers: self.cache.peers.clone(),
+            peer_token: self.cache.peer_token.clone(),
         }
     }
 }
@@ -366,6 +556,16 @@ mod tests {
             ("", vec![("s3.engine", "floppy".to_string())], "unknown variant `floppy`"),
             ("", vec![("cache.head_ttl", "soon".to_string())], "\"soon\""),
             ("cache = ", vec![], "line 1"),
+            ("[[mount]]\npath = '/m'\nns = 'a'\nversion = 3\nfollow = true", vec![], "not both"),
+            ("[[mount]]\npath = '/m'\nfolow = true", vec![], "unknown field `folow`"),
+            ("", vec![("cache.peers", "http://a:1,node-2:7070".to_string())], "\"node-2:7070\""),
+            ("[api.tokens]\na = 'x'", vec![("cache.peers", "http://a:1".to_string())], "cache.peer_token"),
+            ("[api.tokens]\na = ''", vec![], "is empty"),
+            (
+                "[api.tokens]\na = 'x'",
+                vec![("api.objects", "seekfs".to_string())],
+                "would open all namespaces",
+            ),
         ] {
             let fault = Config::read(file, &settings).unwrap_err().to_string();
             assert!(fault.contains(hint), "{fault}");

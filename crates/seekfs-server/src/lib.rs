@@ -1,7 +1,13 @@
 //! Doors to [`seekfs`]: each is a thin translation.
 //!
-//! [`http`] has the routes, which another server may take into its own. [`config`] is the one configuration of all commands.
+//! [`http`] has routes and [`s3`] answers all other paths; another server may take both into its own. [`mount`] is a file system.
+//! [`config`] is the one configuration of all commands.
 
+mod body;
 pub mod cli;
 pub mod config;
 pub mod http;
+pub mod mount;
+pub mod node;
+pub mod s3;
+pub mod tokens;

@@ -8,7 +8,8 @@ use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use seekfs::publish::{Changes, Content, Publisher, UploadOptions};
 use seekfs::{Namespace, Options, SeekFs};
-use seekfs_server::http::{self, Tokens};
+use seekfs_server::http;
+use seekfs_server::tokens::Tokens;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -39,7 +40,7 @@ struct Running {
 impl Running {
     /// Serves a namespace with a few files.
     async fn start() -> Running {
-        Running::start_with(Tokens::new()).await
+        Running::start_with(Tokens::default()).await
     }
 
     async fn start_with(tokens: Tokens) -> Running {
@@ -288,10 +289,12 @@ async fn hints_are_fetched_before_they_are_read() {
 async fn a_namespace_is_read_with_its_token() {
     let tokens =
         [("ns", "secret"), ("*", "master")].map(|(name, token)| (name.to_string(), token.to_string()));
-    let running = Running::start_with(tokens.into()).await;
+    let running =
+        Running::start_with(Tokens { by_name: tokens.into(), of_peers: Some("peers".into()) }).await;
     for (query, token, status) in [
         ("ns=ns", "Bearer secret", 200),
         ("ns=ns", "bearer secret", 200),
+        ("ns=ns", "Bearer peers", 200),
         ("ns=ns", "Bearer master", 401),
         ("ns=ns", "Bearer ", 401),
         ("ns=ns", "Basic secret", 401),

@@ -5,6 +5,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
+use object_store::aws::{AwsAuthorizer, AwsCredential};
+use object_store::client::{HttpRequest, HttpRequestBody};
 use rustix::process::Signal;
 
 use crate::damage::flip_bit;
@@ -36,8 +38,17 @@ fn stop(mut running: Running) {
 }
 
 fn get(address: &str, path: &str) -> String {
+    ask(address, &format!("GET {path}"), "", "")
+}
+
+fn ask(address: &str, request: &str, headers: &str, body: &str) -> String {
     let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    write!(
+        stream,
+        "{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{headers}Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .unwrap();
     stream.read_to_string(&mut answer).unwrap();
     answer
 }
@@ -100,9 +111,81 @@ fn the_rules_of_the_node_hold_for_its_files() {
     let publish = ["seekfs", "publish", files, "--s3-endpoint", objects, "--ns", "open"];
     assert_eq!(seekfs_server::cli::run(publish.map(Into::into)), std::process::ExitCode::SUCCESS);
     assert!(get(&address, "/blob?ns=open&path=a").ends_with("its content"));
-    for path in ["/blob?ns=open-not&path=a", "/blob?ns=open&ns=other&path=a", "/list?ns=other", "/store"] {
+    assert!(get(&address, "/open.v1/a").ends_with("its content"));
+    for path in [
+        "/blob?ns=open-not&path=a",
+        "/blob?ns=open&ns=other&path=a",
+        "/list?ns=other",
+        "/store",
+        "/open-not.v1/a",
+        "/other",
+    ] {
         assert!(get(&address, path).starts_with("HTTP/1.1 403"), "{path}");
     }
+    assert!(get(&address, "/v1/none").starts_with("HTTP/1.1 404"));
+    stop(running);
+}
+
+#[test]
+fn a_user_of_the_node_signs_for_s3_until_its_secret_is_replaced() {
+    let scratch = Scratch::new();
+    let (data, file) = (scratch.path("data"), scratch.path("a"));
+    fs::write(&file, "its content").unwrap();
+    let (running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &data).spawn());
+    let objects = data.join("objects");
+    for namespace in ["docs", "other"] {
+        let publish = [
+            "seekfs",
+            "publish",
+            file.to_str().unwrap(),
+            "--s3-endpoint",
+            objects.to_str().unwrap(),
+            "--ns",
+            namespace,
+        ];
+        assert_eq!(seekfs_server::cli::run(publish.map(Into::into)), std::process::ExitCode::SUCCESS);
+    }
+    let signed = |user: &str, secret: &str, path: &str| {
+        let keys = AwsCredential { key_id: user.into(), secret_key: secret.into(), token: None };
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.uri_mut() = format!("http://x{path}").parse().unwrap();
+        AwsAuthorizer::new(&keys, "s3", "us-east-1").try_authorize(&mut request, None).unwrap();
+        let headers =
+            request.headers().iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
+        ask(&address, &format!("GET {path}"), &headers.collect::<String>(), "")
+    };
+    // Without users, any keys do.
+    assert!(signed("any", "thing", "/docs/a").ends_with("its content"));
+
+    let admin = |request: &str, token: &str, body: &str| -> serde_json::Value {
+        let shown =
+            if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
+        let answer = ask(&address, request, &(shown + "Content-Type: application/json\r\n"), body);
+        serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+    };
+    let text = |value: serde_json::Value, name: &str| {
+        value[name].as_str().unwrap_or_else(|| panic!("{value}")).to_string()
+    };
+    let [root, shop] = ["root", "shop"]
+        .map(|name| text(admin("POST /v1/users", "", &format!(r#"{{"name": "{name}"}}"#)), "token"));
+    let rules = r#"{"add": [{"principal": "root", "resource": "*", "action": "admin"},
+        {"principal": "shop", "resource": "namespace:docs", "action": "consume"}]}"#;
+    assert!(admin("PATCH /v1/acls", &root, rules)["rules"].is_array());
+    let key = || text(admin("POST /v1/users/shop/s3-key", &root, ""), "secret_access_key");
+    let secret = key();
+    assert!(signed("shop", &secret, "/docs/a").ends_with("its content") && key() == secret);
+    let buckets = signed("shop", &secret, "/");
+    assert!(buckets.contains("<Name>docs") && !buckets.contains("other"), "{buckets}");
+    assert!(signed("shop", &secret, "/other/a").contains("shop is not allowed `consume` on namespace:other"));
+    for user in ["root", "nobody"] {
+        assert!(signed(user, &secret, "/docs/a").contains("SignatureDoesNotMatch"), "{user}");
+    }
+    assert!(get(&address, "/docs/a").contains("proglog user s3-key"));
+    assert!(admin("POST /v1/users/root/s3-key", &shop, "")["error"].is_string());
+    assert!(admin("POST /v1/users/nobody/s3-key", &root, "")["error"].is_string());
+    admin("POST /v1/users", &root, r#"{"name": "shop", "replace": true}"#);
+    assert!(signed("shop", &secret, "/docs/a").contains("SignatureDoesNotMatch"));
+    assert!(signed("shop", &key(), "/docs/a").ends_with("its content"));
     stop(running);
 }
 

@@ -80,6 +80,14 @@ impl Secret {
         Secret { salt, expires_ms: None, hashed }
     }
 
+    /// The secret with which its user signs for S3. No signature can be checked against a hash, so it is derived; from the salt, too,
+    /// so that it ends with this secret. Not with SHA-256: decoys tell strangers what that gives for any text.
+    pub(crate) fn for_s3(&self, user: &str, key: &ClusterKey) -> String {
+        let signed =
+            Hash::Sha512.sign(&key.0, &format!("s3 {} {user}", BASE64_URL_SAFE_NO_PAD.encode(self.salt)));
+        signed[..20].iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
     pub(crate) fn is_password(&self) -> bool {
         matches!(self.hashed, Hashed::Password { .. })
     }

@@ -36,7 +36,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use axum::Router;
 use clap::{CommandFactory, Parser, Subcommand};
 use lsfs_terminal::stop::StopRequest;
 use tokio::net::unix::pipe;
@@ -45,6 +44,8 @@ pub use consume::ConsumeArgs;
 pub use produce::ProduceArgs;
 pub use serve::ServeArgs;
 use server_arg::ServerArg;
+
+use crate::doors::{OtherDoors, Signers};
 
 /// The program that runs a subcommand, as it calls itself.
 #[derive(Clone, Copy, Debug)]
@@ -56,12 +57,16 @@ pub struct Program {
     /// Where a server keeps its data if nobody says.
     pub data_dir: &'static str,
     /// What else it serves on the same port, from the same directory.
-    pub routes: fn(&Path) -> anyhow::Result<Router>,
+    pub doors: fn(&Path, Signers) -> anyhow::Result<OtherDoors>,
 }
 
 /// `proglog` itself.
-const PROGLOG: Program =
-    Program { name: "proglog", start: "serve", data_dir: "proglog-data", routes: |_| Ok(Router::new()) };
+const PROGLOG: Program = Program {
+    name: "proglog",
+    start: "serve",
+    data_dir: "proglog-data",
+    doors: |_, _| Ok(OtherDoors::default()),
+};
 
 /// What a server logs unless somebody asks for more: nobody else says its errors. openraft tells of what is usual.
 pub const SERVER_LOG: &str = "warn,openraft=off";

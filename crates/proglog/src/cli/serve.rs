@@ -25,7 +25,7 @@ use super::security::{Secured, SecurityArgs};
 use super::{Program, ServerArg, config, http, stopped};
 use crate::api::Cluster;
 use crate::cluster::{Contact, Tcp, accept};
-use crate::doors::{Server, ServerOptions};
+use crate::doors::{Server, ServerOptions, Signers};
 use crate::meta::LEVEL;
 use crate::node::{ClusterOptions, Node, NodeError, NodeOptions, files_of, is_node};
 use crate::threads::Threads;
@@ -208,7 +208,7 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
     }
     let memory_bytes = args.memory.map_or(ServerOptions::default().memory_bytes, |size| size.0 as usize);
     let options = ServerOptions {
-        routes: (program.routes)(&data_dir)?,
+        others: (program.doors)(&data_dir, Signers::new(node.clone()))?,
         advertised,
         tls: secured.clients.clone(),
         memory_bytes,

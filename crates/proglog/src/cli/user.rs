@@ -8,7 +8,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use super::http::{call, check_private, in_path};
 use super::topic::{Out, table};
 use super::{ServerArg, runtime};
-use crate::api::{AddedSecret, NewSecret, Users};
+use crate::api::{AddedSecret, NewSecret, S3Key, Users};
 
 /// Add, remove and show users with tokens or passwords
 ///
@@ -61,6 +61,18 @@ Examples:
         #[command(flatten)]
         server: ServerArg,
     },
+    /// Print the keys with which a user reads the files of `lsfs up` as S3
+    ///
+    /// They are the same each time, and end with the user's oldest valid token or password.
+    #[command(after_long_help = "\
+Examples:
+  proglog user s3-key report > report.env")]
+    S3Key {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        out: Out,
+    },
     /// Show all users, each with its oldest secret first
     #[command(
         visible_alias = "ls",
@@ -97,6 +109,16 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
             UserCommand::Remove { name, keep_newest, server } => {
                 let path = format!("/v1/users/{}{}", in_path(name), if *keep_newest { "/older" } else { "" });
                 call(server, Method::DELETE, &path, None::<&()>).await.map(drop)
+            }
+            UserCommand::S3Key { name, out } => {
+                let path = format!("/v1/users/{}/s3-key", in_path(name));
+                let answer = call(&out.server, Method::POST, &path, None::<&()>).await?;
+                out.print(&answer, || {
+                    let S3Key { access_key_id, secret_access_key, .. } = answer.read()?;
+                    Ok(format!(
+                        "AWS_ACCESS_KEY_ID={access_key_id}\nAWS_SECRET_ACCESS_KEY={secret_access_key}\n"
+                    ))
+                })
             }
             UserCommand::List { out } => {
                 let answer = call(&out.server, Method::GET, "/v1/users", None::<&()>).await?;

@@ -110,8 +110,7 @@ async fn pass(
     let (is_alive, is_ready) = (path == "/healthz", path == "/readyz");
     let unavailable = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable);
     if !is_alive && !node.knows_rules(&connected).await {
-        let reason = "this node does not know yet who may do what: it waits for most nodes of its cluster";
-        return refusal(request.headers(), unavailable, reason.to_string());
+        return rules_unknown(request.headers());
     }
     if is_alive || is_ready {
         if node.verify(&connected).is_ok() {
@@ -167,10 +166,24 @@ pub(super) fn codes_of(denied: &Denied) -> (StatusCode, Code) {
     }
 }
 
+pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+pub(super) fn rules_unknown(headers: &HeaderMap) -> Response {
+    let reason = "this node does not know yet who may do what: it waits for most nodes of its cluster";
+    refusal(headers, (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable), reason.to_string())
+}
+
+/// The answer for a path that no door has.
+pub(super) async fn unknown(request: Request) -> Response {
+    let error = format!("there is no {}", request.uri().path());
+    refusal(request.headers(), (StatusCode::NOT_FOUND, Code::Unimplemented), error)
+}
+
 /// An error in the protocol of the request that has these headers.
 pub(super) fn refusal(headers: &HeaderMap, (status, code): (StatusCode, Code), error: String) -> Response {
-    if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-    {
+    if is_grpc(headers) {
         return tonic::Status::new(code, error).into_http();
     }
     let wanted = (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);

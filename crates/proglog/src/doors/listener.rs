@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{Request, StatusCode};
+use axum::http::Request;
 use axum::middleware;
 use futures_util::FutureExt;
 use hyper::body::Incoming;
@@ -21,9 +21,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::guard::{guard, refusal};
+use super::guard::{guard, unknown};
 use super::kafka::{Context, connection};
 use super::lobby::{Lobby, Seat};
+use super::signers::guard_buckets;
 use super::{Budget, grpc, http, metrics};
 use crate::access::{Caller, Proof};
 use crate::node::Node;
@@ -58,6 +59,15 @@ const STOP_TIME: Duration = Duration::from_secs(5);
 /// The first byte of a TLS connection.
 const TLS: u8 = 0x16;
 
+/// What another part of the same program serves on the port.
+#[derive(Clone, Debug, Default)]
+pub struct OtherDoors {
+    /// Those for files need `consume` on their namespace, and others `admin`.
+    pub routes: Router,
+    /// An S3 door, for all paths that are left. It must ask [`Signers`](super::Signers) before it answers.
+    pub buckets: Option<Router>,
+}
+
 /// Settings of a server.
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
@@ -67,8 +77,8 @@ pub struct ServerOptions {
     pub memory_bytes: usize,
     /// Whether topics are made when they are first used.
     pub creates_topics: bool,
-    /// Routes of another part of the same program. Those for files need `consume` on their namespace, and others `admin`.
-    pub routes: Router,
+    /// What else is on the port.
+    pub others: OtherDoors,
     /// With it, all doors are inside TLS.
     pub tls: Option<Arc<ServerTls>>,
 }
@@ -79,7 +89,7 @@ impl Default for ServerOptions {
             advertised: None,
             memory_bytes: 128 << 20,
             creates_topics: true,
-            routes: Router::new(),
+            others: OtherDoors::default(),
             tls: None,
         }
     }
@@ -123,8 +133,12 @@ impl Server {
             let grpc = grpc::routes(Arc::clone(&shared), thread).await;
             let own =
                 http::routes(Arc::clone(&shared)).merge(metrics::routes(Arc::clone(&shared))).merge(grpc);
-            let routes = own.merge(options.routes.clone()).fallback(unknown);
-            let routes = routes.layer(middleware::from_fn_with_state(Arc::clone(&context.node), guard));
+            let routes = own.merge(options.others.routes.clone()).fallback(unknown);
+            let mut routes = routes.layer(middleware::from_fn_with_state(Arc::clone(&context.node), guard));
+            if let Some(buckets) = options.others.buckets.clone() {
+                let guard = middleware::from_fn_with_state(Arc::clone(&context.node), guard_buckets);
+                routes = routes.fallback_service(buckets.layer(guard));
+            }
             let doors = Doors { context: context.clone(), routes, tells_own_address, tls: tls.clone() };
             threads.push((thread.clone(), Arc::new(doors)));
         }
@@ -363,10 +377,4 @@ async fn serve_http(
         }
         tracing::debug!(peer = %caller.address, %error, "a connection was ended");
     }
-}
-
-/// The answer to a path that does not exist, in the caller's protocol.
-async fn unknown(request: Request<axum::body::Body>) -> axum::response::Response {
-    let error = format!("there is no {}", request.uri().path());
-    refusal(request.headers(), (StatusCode::NOT_FOUND, tonic::Code::Unimplemented), error)
 }

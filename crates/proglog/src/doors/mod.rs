@@ -16,7 +16,9 @@ mod listener;
 mod lobby;
 mod metrics;
 mod receive;
+mod signers;
 
-pub use listener::{Server, ServerOptions};
+pub use listener::{OtherDoors, Server, ServerOptions};
+pub use signers::Signers;
 
 pub(crate) use budget::Budget;

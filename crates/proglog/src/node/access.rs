@@ -151,6 +151,16 @@ impl Node {
         })
     }
 
+    /// The S3 secret of a user, and the password or token that it ends with: the oldest that is valid. Without one, it is a decoy.
+    pub(crate) fn s3_secret(&self, user: &str) -> (String, Option<Secret>) {
+        self.meta.read(|state| {
+            let (key, secrets) = (state.access().key(), state.access().secrets(user));
+            let (decoy, oldest) =
+                (Secret::decoy(user, key), secrets.iter().find(|secret| secret.is_valid_at(self.now_ms())));
+            (oldest.unwrap_or(&decoy).for_s3(user, key), oldest.cloned())
+        })
+    }
+
     fn token_of(&self, user: &str, token: &str) -> Option<Secret> {
         let secrets = self.meta.read(|state| state.access().secrets(user).to_vec());
         secrets.into_iter().find(|secret| !secret.is_password() && secret.matches(token))

@@ -6,6 +6,7 @@ use lsfs_terminal::exit::{CORRUPTION, LOCKED, NO, USAGE};
 use seekfs::Error;
 
 use crate::config::ConfigFault;
+use crate::mount::MountError;
 
 /// The answer is no.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +39,13 @@ pub(super) fn code_of(cause: &(dyn StdError + 'static)) -> Option<u8> {
         Some(error) if error.is_corruption() => return Some(CORRUPTION),
         _ => {}
     }
-    match cause.downcast_ref()? {
+    let error = match cause.downcast_ref() {
+        Some(MountError::Version(error)) => error,
+        Some(MountError::Point { .. }) => return Some(USAGE),
+        Some(MountError::Busy(_)) => return Some(LOCKED),
+        _ => cause.downcast_ref()?,
+    };
+    match error {
         Error::NotFound(_) => Some(NO),
         Error::Name(_) => Some(USAGE),
         Error::Damaged { .. } | Error::Manifest { .. } => Some(CORRUPTION),

@@ -13,6 +13,7 @@ mod gc;
 mod gen_manifest;
 mod get;
 mod ls;
+mod mount;
 mod node;
 mod pin;
 mod publish;
@@ -67,6 +68,7 @@ enum Command {
     Delete(delete::DeleteArgs),
     Verify(verify::VerifyArgs),
     Serve(serve::ServeArgs),
+    Mount(mount::MountArgs),
     Warm(server::WarmArgs),
     Health(server::HealthArgs),
     Cache(cache::CacheArgs),
@@ -120,14 +122,25 @@ async fn version_of(namespace: &Namespace, at: &str) -> seekfs::Result<Version> 
 
 /// Runs the command with these arguments, of which the first is its name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    let is_helper = arguments.first().is_some_and(|name| mount::is_helper(name));
+    if is_helper {
+        arguments.splice(..1, ["seekfs".into(), "mount".into()]);
+    }
     let mut command = Cli::command();
     if !arguments.iter().any(|argument| argument == "serve") {
         // They are understood everywhere, but would drown the help of most commands.
         command = command.mut_args(Settings::hide_most);
     }
-    let parsed = command.try_get_matches_from(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
-    let cli = parsed.unwrap_or_else(|error| error.exit());
+    let parse = |arguments: &[OsString]| {
+        let parsed = command.clone().try_get_matches_from(arguments);
+        parsed.and_then(|matches| Cli::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())
+    };
+    let mut cli = parse(&arguments);
+    if let Command::Mount(args) = &cli.command {
+        arguments.extend(args.flags(is_helper));
+        cli = parse(&arguments);
+    }
     let _logging =
         lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, cli.log.as_deref(), Some("warn"));
     lsfs_terminal::exit::report("seekfs", run_command(&cli.settings, cli.command), exit::code_of)
@@ -150,6 +163,7 @@ fn run_command(settings: &Settings, command: Command) -> anyhow::Result<()> {
         Command::Delete(args) => runtime.block_on(delete::run(settings, &args)),
         Command::Verify(args) => runtime.block_on(verify::run(settings, &args)),
         Command::Serve(args) => serve::run(&runtime, settings, &args),
+        Command::Mount(args) => mount::run(&runtime, settings, &args),
         Command::Warm(args) => runtime.block_on(server::warm(settings, &args)),
         Command::Health(args) => runtime.block_on(server::health(settings, &args)),
         Command::Cache(args) => runtime.block_on(cache::run(settings, &args)),

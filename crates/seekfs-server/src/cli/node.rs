@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 
 use super::exit::WrongUsage;
-use crate::http::NodeStore;
+use crate::node::NodeStore;
 
 /// Where a node is that was started without settings.
 const ADDRESS: &str = "127.0.0.1:8400";

@@ -1,6 +1,6 @@
-//! `seekfs serve`: files over HTTP.
+//! `seekfs serve`: files over HTTP and S3, and the mounts that the configuration has.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,18 +16,18 @@ use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use lsfs_terminal::output;
 use lsfs_terminal::stop::StopRequest;
-use seekfs::SeekFs;
-use seekfs::store::Directory;
+use seekfs::{Objects, SeekFs};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::exit::WrongUsage;
-use super::node;
+use super::mount;
 use super::settings::Settings;
 use crate::config::Config;
 use crate::http;
+use crate::s3::{self, Buckets};
 
 /// The head of a request must arrive within this time. Clients of HTTP/2 are asked as often whether they are still there, and must
 /// have asked something by then.
@@ -35,11 +35,14 @@ const HEAD_TIME: Duration = Duration::from_secs(30);
 /// After an error of the system, such as too many open files, the next connection is taken after this time.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// How often freed memory goes back to the system.
-const TIDY_EVERY: Duration = Duration::from_secs(30);
+pub(super) const TIDY_EVERY: Duration = Duration::from_secs(30);
 /// Answers that are on their way have so long when the server stops.
 const STOP_TIME: Duration = Duration::from_secs(10);
 
-/// Serve the files of all namespaces over HTTP
+/// Serve the files of all namespaces over HTTP, and as buckets of S3
+///
+/// S3 clients name its address as their endpoint. A bucket is a namespace, and NS.v12 one of its versions; --api-objects adds buckets
+/// of the store as they are. With --api-tokens, the access key names a token and the secret is it.
 ///
 /// What was read stays in memory, and on a disk if --cache-l2-segment-path names a directory. Ctrl-C and SIGTERM stop it in good
 /// order.
@@ -48,7 +51,8 @@ const STOP_TIME: Duration = Duration::from_secs(10);
 Examples:
   seekfs serve --s3-endpoint /srv/objects
   seekfs serve --config /etc/seekfs.toml
-  seekfs serve --s3-bucket data --cache-l2-segment-path /var/cache/seekfs")]
+  seekfs serve --s3-bucket data --cache-l2-segment-path /var/cache/seekfs
+  seekfs serve --api-objects raw,checkpoints --api-objects-write true")]
 pub(super) struct ServeArgs {}
 
 async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
@@ -116,7 +120,7 @@ async fn accept(listener: TcpListener, router: Router, mut stopped: oneshot::Rec
 
 pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyhow::Result<()> {
     let (config, stop) = (settings.config()?, StopRequest::install()?);
-    let cached = match config.options().disk {
+    let mut cached = match config.options().disk {
         Some((dir, _)) => format!("what was read is kept in {}", dir.display()),
         None => "nothing is kept over restarts without --cache-l2-segment-path".to_string(),
     };
@@ -124,10 +128,7 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
     if let Some(directory) = config.store_directory().filter(|directory| !directory.exists()) {
         tracing::warn!("{} is not there yet; seekfs publish makes it", directory.display());
     }
-    let store = match config.open_store(false)? {
-        Some(store) => store,
-        None => Arc::new(Directory::new(runtime.block_on(node::objects())?)),
-    };
+    let (store, buckets) = (runtime.block_on(settings.store_for_cache())?, config.open_buckets()?);
     let listener = runtime.block_on(listen(&config))?;
     let address = listener.local_addr()?;
     let fs = {
@@ -135,9 +136,26 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
         let _entered = runtime.enter();
         SeekFs::new(Arc::clone(&store), &config.options())
     };
-    let mut router = http::router(fs.clone(), config.api.tokens).merge(http::state_router(fs));
+    fs.serves_at(match address.ip().is_unspecified() {
+        true => (Ipv4Addr::LOCALHOST, address.port()).into(),
+        false => address,
+    });
+    let objects = buckets.into_iter().map(|bucket| (bucket.name().to_string(), Objects::new(&fs, bucket)));
+    let buckets = Buckets {
+        fs: fs.clone(),
+        objects: objects.collect(),
+        is_writable: config.api.objects_write,
+        of_namespaces: Some(config.bucket().to_string()),
+    };
+    let mut router = http::router(fs.clone(), config.tokens())
+        .merge(http::peer_router(fs.clone(), buckets.objects.clone(), config.tokens()))
+        .merge(http::state_router(fs.clone()))
+        .merge(s3::router(buckets, Arc::new(config.tokens())));
     if config.api.development {
         router = router.merge(http::development_router(store));
+    }
+    if let Some(owner) = fs.cache_owner() {
+        cached = format!("it reads through {owner}, which has the disk cache");
     }
     let (stopping, stopped) = oneshot::channel::<()>();
     let serving = runtime.spawn(accept(listener, router, stopped));
@@ -145,10 +163,12 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
         format!("seekfs serves http://{address}; the files are in {place}; {cached}; Ctrl-C stops it\n")
             .as_bytes(),
     )?;
+    let mounts = config.mount.iter().map(|options| mount::start(&fs, &config, options, runtime));
+    let mounts = mounts.collect::<anyhow::Result<Vec<_>>>()?;
     while !stop.wait(TIDY_EVERY)? {
         lsfs::io::return_freed_memory();
     }
-    drop(stopping);
+    drop((mounts, stopping));
     // Who does not read its answer does not keep the server.
     let _late = runtime.block_on(async { timeout(STOP_TIME, serving).await });
     Ok(())

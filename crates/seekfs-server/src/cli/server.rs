@@ -55,9 +55,9 @@ impl Server {
     async fn get(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Response> {
         let listen = &self.config.api.listen;
         let mut request = self.client.get(format!("http://{listen}{path}")).query(query);
-        let tokens = &self.config.api.tokens;
+        let tokens = self.config.tokens();
         let namespace = query.iter().find(|(name, _)| *name == "ns").map(|(_, namespace)| *namespace);
-        if let Some(token) = namespace.and_then(|name| tokens.get(name)).or_else(|| tokens.get("*")) {
+        if let Some(token) = namespace.and_then(|name| tokens.of(name)) {
             request = request.bearer_auth(token);
         }
         let answer = request.send().await;

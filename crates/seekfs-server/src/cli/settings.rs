@@ -10,7 +10,7 @@ use seekfs::{Namespace, Options, SeekFs};
 
 use super::exit::WrongUsage;
 use super::node;
-use crate::config::{Config, KEYS, Store, variable};
+use crate::config::{Config, KEYS, variable};
 
 /// What was said on the command line and in the environment.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ impl Args for Settings {
             .env("SEEKFS_CONFIG")
             .value_name("FILE")
             .value_parser(value_parser!(PathBuf))
-            .help("A configuration file in TOML, with the sections [cache], [s3] and [api]");
+            .help("A configuration file in TOML, with the sections [cache], [s3], [api] and [[mount]]");
         // The names live as long as the program.
         let leak = |text: String| -> &'static str { text.leak() };
         let keys = KEYS.map(|(key, help)| {
@@ -102,17 +102,28 @@ impl Settings {
         match self.directory().await? {
             Some(directory) => Ok(directory.display().to_string()),
             None => {
-                let Store { endpoint, bucket, .. } = self.config()?.s3;
-                let bucket = bucket.map(|bucket| format!("the bucket {bucket}"));
-                let parts = [bucket, endpoint.map(|endpoint| format!("at {endpoint}"))];
-                Ok(parts.into_iter().flatten().collect::<Vec<_>>().join(" "))
+                let config = self.config()?;
+                Ok(match &config.s3.endpoint {
+                    Some(url) if !url.starts_with("http") => url.clone(),
+                    Some(url) => format!("the bucket {} at {url}", config.bucket()),
+                    None => format!("the bucket {}", config.bucket()),
+                })
             }
         }
     }
 
     /// The store that is configured, or else that of the node on this machine.
     pub(super) async fn store(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
-        match self.config()?.open_store(true)? {
+        self.open_store(true).await
+    }
+
+    /// The same for a cache, which repeats requests itself.
+    pub(super) async fn store_for_cache(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        self.open_store(false).await
+    }
+
+    async fn open_store(&self, repeats: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        match self.config()?.open_store(repeats)? {
             Some(store) => Ok(store),
             None => Ok(Arc::new(Directory::new(node::objects().await?))),
         }

@@ -7,16 +7,12 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use futures_util::{StreamExt, stream};
 use seekfs::SeekFs;
 use seekfs::layout::FileHash;
-use seekfs::manifest::EXTENT_BYTES;
 use serde::Deserialize;
 
 use super::{Failed, view};
-
-/// A range of this length is sent in one piece. That is a copy, unless it lies in one extent.
-const PIECE_BYTES: u64 = 16 << 10;
+use crate::body::body_of;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -140,17 +136,8 @@ pub(super) async fn blob(
     about.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     about.insert(header::CONTENT_LENGTH, HeaderValue::from(range.end - range.start));
     about.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    if method == Method::HEAD || range.is_empty() {
-        return Ok(response);
+    if method != Method::HEAD {
+        *response.body_mut() = body_of(&file, range).await?;
     }
-    // What goes wrong at once has a status of its own. Later, the end of the connection says it.
-    let is_in_extent = range.start / EXTENT_BYTES == (range.end - 1) / EXTENT_BYTES;
-    *response.body_mut() = if is_in_extent || range.end - range.start <= PIECE_BYTES {
-        Body::from(file.read_whole(range).await?)
-    } else {
-        let mut pieces = Box::pin(file.read(range));
-        let first = pieces.next().await.transpose()?;
-        Body::from_stream(stream::iter(first.map(Ok)).chain(pieces))
-    };
     Ok(response)
 }

@@ -4,10 +4,9 @@ mod blob;
 mod development;
 mod hints;
 mod list;
-mod node;
+mod peer;
 mod readv;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,18 +21,16 @@ use axum::{Json, Router};
 use seekfs::layout::Version;
 use seekfs::{Error, SeekFs, View};
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
+use crate::tokens::Tokens;
+
 pub use development::development_router;
-pub use node::{NodeStore, node_router};
+pub use peer::peer_router;
 
 /// What a request brings, at most, and how long that may take.
 const BODY_BYTES_MAX: usize = 2 << 20;
 const BODY_TIME: Duration = Duration::from_secs(30);
-
-/// Who may read which namespace: tokens by its name, or `*`. Everybody may read everything if there are none.
-pub type Tokens = BTreeMap<String, String>;
 
 /// The routes. Another server may take them into its own.
 pub fn router(fs: SeekFs, tokens: Tokens) -> Router {
@@ -43,11 +40,15 @@ pub fn router(fs: SeekFs, tokens: Tokens) -> Router {
         .route("/list", get(list::list))
         .route("/hints", post(hints::hint))
         .route("/advisor", get(hints::advisor))
-        .layer(middleware::from_fn(receive))
+        .route_layer(middleware::from_fn(receive))
         .with_state(fs);
-    match tokens.is_empty() {
+    with_tokens(routes, tokens)
+}
+
+fn with_tokens(routes: Router, tokens: Tokens) -> Router {
+    match tokens.is_open() {
         true => routes,
-        false => routes.layer(middleware::from_fn_with_state(Arc::new(tokens), check_token)),
+        false => routes.route_layer(middleware::from_fn_with_state(Arc::new(tokens), check_token)),
     }
 }
 
@@ -77,12 +78,7 @@ async fn check_token(State(tokens): State<Arc<Tokens>>, request: Request, next: 
     let given = header.and_then(|header| header.split_once(' '));
     let given =
         given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
-    let is_token = |name: &str| {
-        let expected = tokens.get(name).or_else(|| tokens.get("*"));
-        // Hashes do not tell in how many letters a guess was right.
-        let is_it = |(given, expected): (&str, &String)| Sha256::digest(given) == Sha256::digest(expected);
-        given.zip(expected).is_some_and(is_it)
-    };
+    let is_token = |name: &str| given.is_some_and(|given| tokens.opens(name, given));
     let namespaces = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map(|Query(pairs)| pairs);
     let mut namespaces = namespaces.unwrap_or_default();
     namespaces.retain(|(name, _)| name == "ns");
@@ -149,6 +145,12 @@ async fn metrics(State(fs): State<SeekFs>) -> String {
     let counters = [
         ("store_requests_total", "Requests to the store", stats.requests),
         ("store_bytes_total", "Bytes from the store", stats.requested_bytes),
+        ("peer_bytes_total", "Bytes from peers", stats.peer_bytes),
+        (
+            "peer_failures_total",
+            "Requests that a peer failed, so that the store was asked",
+            stats.peer_failures,
+        ),
         ("memory_hits_total", "Extents that were in memory", stats.memory_hits),
         ("disk_hits_total", "Extents that were on the disk", stats.disk_hits),
         ("misses_total", "Extents that were nowhere", stats.misses),

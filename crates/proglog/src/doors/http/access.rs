@@ -9,7 +9,7 @@ use axum::{Extension, Json};
 
 use super::{Answer, Called, Failed, Shared};
 use crate::access::{ClusterKey, Proof, Rule, Secret};
-use crate::api::{AclChange, Acls, AddedSecret, NewSecret, RuleInfo, SecretInfo, UserInfo, Users};
+use crate::api::{AclChange, Acls, AddedSecret, NewSecret, RuleInfo, S3Key, SecretInfo, UserInfo, Users};
 use crate::meta::{AccessChange, AccessRefused, MetaError};
 use crate::threads::blocking;
 
@@ -73,6 +73,21 @@ pub(super) async fn remove_older_secrets(
 ) -> Result<StatusCode, Failed> {
     context.node.change_access(AccessChange::KeepNewest(name)).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn s3_key(
+    State(context): Shared,
+    Extension(caller): Called,
+    Path(name): Path<String>,
+) -> Answer<S3Key> {
+    let (secret_access_key, Some(Secret { expires_ms, .. })) = context.node.s3_secret(&name) else {
+        let reason = format!(
+            "there is no user {name} with a valid token or password; add one with `proglog user add {name}`"
+        );
+        return Err(Failed(StatusCode::NOT_FOUND, reason));
+    };
+    tracing::info!(user = name, to = caller.principal, "an S3 secret was told");
+    Ok(Json(S3Key { access_key_id: name, secret_access_key, expires_ms }))
 }
 
 pub(super) async fn rules(State(context): Shared) -> Json<Acls> {

@@ -56,6 +56,8 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/users", get(access::users).post(access::add_secret))
         .route("/v1/users/{name}", delete(access::remove_user))
         .route("/v1/users/{name}/older", delete(access::remove_older_secrets))
+        // No GET: like a change, it waits for the rules of this moment.
+        .route("/v1/users/{name}/s3-key", post(access::s3_key))
         .route("/v1/acls", get(access::rules).patch(access::change_rules))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))

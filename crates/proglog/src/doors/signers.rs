@@ -1,0 +1,108 @@
+//! Users and rules for an S3 door that another part of the program has on this port.
+//!
+//! Only that door can check a signature, and only it knows which bucket a request is about. So its requests pass the guard without a
+//! name, and it asks here before it answers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::extract::{Extension, Request, State};
+use axum::http::{Extensions, StatusCode, Version, header};
+use axum::middleware::Next;
+use axum::response::Response;
+
+use super::guard::{is_grpc, rules_unknown, unknown};
+use super::lobby::Seat;
+use crate::access::{Action, Caller, Denied, Resource, ResourceKind};
+use crate::node::Node;
+
+/// The users of a node, as an S3 door needs them. The access key of a user is its name.
+#[derive(Clone)]
+pub struct Signers(Arc<Node>);
+
+/// Whether the door has asked about a request. If it refuses one without, the signature was wrong.
+#[derive(Clone, Default)]
+struct WasAsked(Arc<AtomicBool>);
+
+impl Signers {
+    /// Those of a node.
+    pub fn new(node: Arc<Node>) -> Signers {
+        Signers(node)
+    }
+
+    /// Whether there is any user.
+    pub fn are_there(&self) -> bool {
+        self.0.meta().read(|state| !state.access().users().is_empty())
+    }
+
+    /// The S3 secret of a user. For one that has none it is one that nobody knows, so strangers cannot look for users.
+    pub fn secret(&self, user: &str) -> String {
+        self.0.s3_secret(user).0
+    }
+
+    /// The user that has signed, else the caller of the connection.
+    fn caller(&self, request: &Extensions, signer: Option<&str>) -> Result<Arc<Caller>, Denied> {
+        request.get::<WasAsked>().inspect(|asked| asked.0.store(true, Ordering::Relaxed));
+        let connected = request.get::<Arc<Caller>>().ok_or(Denied::Nameless)?;
+        let caller = match signer {
+            Some(user) => self.0.log_in(connected, user, self.0.s3_secret(user).1)?,
+            None => {
+                self.0.verify(connected).map_err(|denied| self.0.deny(connected, denied))?;
+                Arc::clone(connected)
+            }
+        };
+        request.get::<Arc<Seat>>().inspect(|seat| seat.admit());
+        Ok(caller)
+    }
+
+    /// Decides whether a request may read a namespace, or without one ask which there are.
+    ///
+    /// # Errors
+    /// If it has no name and needs one, or no rule allows it.
+    pub fn admit(
+        &self,
+        request: &Extensions,
+        signer: Option<&str>,
+        namespace: Option<&str>,
+    ) -> Result<(), Denied> {
+        let caller = self.caller(request, signer)?;
+        let may = |name| self.0.authorize(&caller, Action::Consume, Resource(ResourceKind::Namespace, name));
+        namespace.map_or(Ok(()), may)
+    }
+
+    /// Whether it may, without a trace.
+    pub fn permits(&self, request: &Extensions, signer: Option<&str>, namespace: &str) -> bool {
+        let resource = Resource(ResourceKind::Namespace, namespace);
+        self.caller(request, signer).is_ok_and(|caller| self.0.permits(&caller, Action::Consume, resource))
+    }
+}
+
+/// Stands before the S3 door.
+pub(super) async fn guard_buckets(
+    State(node): State<Arc<Node>>,
+    Extension(connected): Extension<Arc<Caller>>,
+    Extension(seat): Extension<Arc<Seat>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let has_streams = request.version() == Version::HTTP_2;
+    let response = if is_grpc(request.headers()) || request.uri().path().starts_with("/v1/") {
+        unknown(request).await
+    } else if !node.knows_rules(&connected).await {
+        rules_unknown(request.headers())
+    } else {
+        let is_presigned = request.uri().query().is_some_and(|query| query.contains("Signature="));
+        let is_signed = is_presigned || request.headers().contains_key(header::AUTHORIZATION);
+        let (is_signed_read, asked) = (is_signed && request.method().is_safe(), WasAsked::default());
+        request.extensions_mut().insert(asked.clone());
+        let response = next.run(request).await;
+        if is_signed_read && response.status() == StatusCode::FORBIDDEN && !asked.0.load(Ordering::Relaxed) {
+            node.deny(&connected, Denied::Wrong);
+        }
+        response
+    };
+    if has_streams {
+        seat.count_stream();
+    }
+    response
+}

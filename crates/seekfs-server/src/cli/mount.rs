@@ -1,0 +1,240 @@
+//! `seekfs mount`, and `mount.seekfs` for mount(8).
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::Context;
+use lsfs_terminal::output;
+use lsfs_terminal::stop::StopRequest;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use seekfs::SeekFs;
+use tokio::runtime::Runtime;
+
+use super::exit::WrongUsage;
+use super::serve::TIDY_EVERY;
+use super::settings::Settings;
+use crate::config::{self, Config, MountOptions};
+use crate::mount::{ALL, Mount};
+
+/// The name under which mount(8) looks for it.
+pub(super) const HELPER: &str = "mount.seekfs";
+/// Set for the process that stays after `--detach`.
+const DETACHED: &str = "SEEKFS_DETACHED";
+/// Options of fstab that mount(8) has seen to, or that change nothing for files that are only read.
+const OF_OTHERS: &str = "_netdev async atime auto default_permissions defaults dev diratime exec group lazytime noatime noauto \
+    nodev nodiratime nofail norelatime nosuid nouser owner relatime ro rw strictatime suid sync user users";
+
+/// Show a version as a read-only file system
+///
+/// It stays until Ctrl-C, SIGTERM or `fusermount3 -u MOUNTPOINT`. Root needs nothing else, other users need fusermount3. What
+/// was read stays in memory, and on a disk if --cache-l2-segment-path names a directory. If a server has that, it is asked.
+///
+/// A link to seekfs that is named /sbin/mount.seekfs lets `mount -t seekfs NS MOUNTPOINT` and fstab do the same.
+#[derive(Debug, clap::Args)]
+#[command(
+    disable_version_flag = true,
+    allow_missing_positional = true,
+    after_long_help = "\
+Examples:
+  seekfs mount training /mnt/training
+  seekfs mount training /mnt/training --version 12 --detach
+  seekfs mount /mnt/all --follow --config /etc/seekfs.toml
+  seekfs mount logs /mnt/logs -o follow,allow_other,s3-bucket=data"
+)]
+pub(super) struct MountArgs {
+    /// The namespace [default: each one is a folder]
+    #[arg(value_name = "NS")]
+    namespace: Option<String>,
+    /// An empty directory
+    mountpoint: PathBuf,
+    /// The version, such as 12, or the name of a pin [default: the present one, and it stays]
+    #[arg(long, visible_alias = "at", value_name = "VERSION", conflicts_with = "follow")]
+    version: Option<String>,
+    /// Go to each next version; open files keep their bytes
+    #[arg(long)]
+    follow: bool,
+    /// Return when the tree is there, and go on in the background
+    #[arg(long)]
+    detach: bool,
+    /// Where it logs after --detach [default: syslog]
+    #[arg(long, value_name = "FILE")]
+    log_file: Option<PathBuf>,
+    /// Let other users in, as far as the permissions of the files allow
+    #[arg(long)]
+    allow_other: bool,
+    /// The user that has all files [default: who mounts]
+    #[arg(long)]
+    uid: Option<u32>,
+    /// Their group
+    #[arg(long)]
+    gid: Option<u32>,
+    /// Let no file be run as a program
+    #[arg(long)]
+    noexec: bool,
+    /// Let fusermount3 remove the mount if this process is killed
+    #[arg(long)]
+    auto_unmount: bool,
+    /// How long a read waits for the store before it fails with EIO [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = config::duration)]
+    deadline: Option<Duration>,
+    /// Any flag as fstab has it: follow,allow_other,config=FILE
+    #[arg(short, value_name = "OPTIONS", value_delimiter = ',')]
+    options: Vec<String>,
+    // mount(8) passes them on.
+    #[arg(short = 's', short_aliases = ['v'], hide = true, action = clap::ArgAction::Count)]
+    _unheeded: u8,
+    #[arg(short = 'f', hide = true)]
+    is_fake: bool,
+}
+
+impl MountArgs {
+    /// The flags that `-o` stands for. `is_helper` says that the command was called `mount.seekfs`.
+    pub(super) fn flags(&self, is_helper: bool) -> Vec<OsString> {
+        let is_ours = |option: &&String| {
+            let name = option.split('=').next().unwrap_or_default();
+            !(name.is_empty()
+                || name.starts_with("x-")
+                || name == "comment"
+                || OF_OTHERS.split(' ').any(|other| other == name))
+        };
+        let flag = |option: &String| {
+            let (name, value) = option.split_at(option.find('=').unwrap_or(option.len()));
+            OsString::from(format!("--{}{value}", name.replace(['_', '.'], "-")))
+        };
+        let mut flags: Vec<OsString> = self.options.iter().filter(is_ours).map(flag).collect();
+        // mount(8) always passes -o, and waits.
+        if is_helper
+            && !self.options.is_empty()
+            && !self.detach
+            && !flags.iter().any(|flag| flag == "--detach")
+        {
+            flags.push("--detach".into());
+        }
+        flags
+    }
+
+    fn mount_options(&self) -> MountOptions {
+        // mount(8) makes a path of a name if the working directory has something of that name.
+        let name = |named: &String| match named.starts_with('/') && !self.options.is_empty() {
+            true => named.rsplit('/').next().unwrap_or_default().to_string(),
+            false => named.clone(),
+        };
+        MountOptions {
+            ns: self.namespace.as_ref().map(name).filter(|name| name != ALL),
+            path: self.mountpoint.clone(),
+            version: self.version.clone(),
+            follow: self.follow,
+            allow_other: self.allow_other,
+            uid: self.uid,
+            gid: self.gid,
+            noexec: self.noexec,
+            auto_unmount: self.auto_unmount,
+            deadline: self.deadline.unwrap_or(config::DEADLINE),
+        }
+    }
+}
+
+/// Mounts, and says so.
+pub(super) fn start(
+    fs: &SeekFs,
+    config: &Config,
+    options: &MountOptions,
+    runtime: &Runtime,
+) -> anyhow::Result<Mount> {
+    // This process would wait for itself.
+    let is_inside = |dir: &Path| {
+        Some(std::path::absolute(dir).ok()?.starts_with(std::path::absolute(&options.path).ok()?))
+    };
+    if config.store_directory().and_then(is_inside) == Some(true) {
+        let reason =
+            format!("{}: a mount would hide the store; choose another directory", options.path.display());
+        return Err(WrongUsage(reason).into());
+    }
+    let mount = Mount::start(fs, options, config.passthrough_bytes(), runtime.handle())?;
+    let through =
+        fs.cache_owner().map(|owner| format!("; it reads through {owner}, which has the disk cache"));
+    output::print(
+        format!("seekfs shows {}{}\n", mount.description(), through.unwrap_or_default()).as_bytes(),
+    )?;
+    Ok(mount)
+}
+
+pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> anyhow::Result<()> {
+    let (config, options) = (settings.config()?, args.mount_options());
+    options.check()?;
+    let is_detached = std::env::var_os(DETACHED).is_some();
+    match (args.is_fake, args.detach, is_detached) {
+        (true, ..) => return Ok(()),
+        (_, true, false) => return detach(),
+        // Ctrl-C and the end of the terminal are not for it.
+        (_, true, true) => drop(rustix::process::setsid()),
+        _ => {}
+    }
+    let log = args.detach.then(|| open_log(args.log_file.as_deref())).transpose()?;
+    let stop = StopRequest::install()?;
+    let store = runtime.block_on(settings.store_for_cache())?;
+    let mut reading = config.options();
+    if reading.peer_token.is_none() {
+        reading.peer_token = config.tokens().of(options.ns.as_deref().unwrap_or(ALL)).map(str::to_string);
+    }
+    let fs = {
+        let _entered = runtime.enter();
+        SeekFs::new(store, &reading)
+    };
+    let mount = start(&fs, &config, &options, runtime)?;
+    if let Some(log) = log {
+        // Who has started it returns when these end.
+        rustix::stdio::dup2_stderr(log)?;
+        rustix::stdio::dup2_stdout(File::create("/dev/null")?)?;
+    }
+    let tidy_every = Timespec::try_from(TIDY_EVERY)?;
+    loop {
+        let mut waited = [PollFd::new(&stop, PollFlags::IN), PollFd::new(&mount, PollFlags::IN)];
+        match poll(&mut waited, Some(&tidy_every)) {
+            Ok(0) | Err(rustix::io::Errno::INTR) => lsfs::io::return_freed_memory(),
+            ended => return Ok(ended.map(drop)?),
+        }
+    }
+}
+
+fn open_log(file: Option<&Path>) -> anyhow::Result<OwnedFd> {
+    if let Some(file) = file {
+        let opened = File::options().append(true).create(true).open(file);
+        return Ok(opened.with_context(|| format!("could not open {}", file.display()))?.into());
+    }
+    let syslog = UnixDatagram::unbound()?;
+    // Lines are lost if it does not keep up; readers do not wait for it.
+    match syslog.connect("/dev/log").and_then(|()| syslog.set_nonblocking(true)) {
+        Ok(()) => Ok(syslog.into()),
+        Err(_) => Ok(File::create("/dev/null")?.into()),
+    }
+}
+
+/// Starts the same command again, and passes on what it says until the tree is there, or it has failed.
+fn detach() -> anyhow::Result<()> {
+    let mut arguments = std::env::args_os();
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments).env(DETACHED, "1");
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut said = Vec::new();
+    child.stderr.take().map(|mut errors| io::copy(&mut errors, &mut io::stderr())).transpose()?;
+    child.stdout.take().map(|mut out| out.read_to_end(&mut said)).transpose()?;
+    if said.is_empty() {
+        std::process::exit(
+            child.wait()?.code().filter(|code| *code != 0).unwrap_or(lsfs_terminal::exit::FAILURE.into()),
+        );
+    }
+    output::print(&said)
+}
+
+/// Whether the command was started by the name that mount(8) uses.
+pub(super) fn is_helper(started_as: &OsStr) -> bool {
+    Path::new(started_as).file_name() == Some(OsStr::new(HELPER))
+}

@@ -1,0 +1,156 @@
+//! What the kernel knows by number.
+//!
+//! The number of a file is a hash of its path and of all that a reader can see of it. So a file that a version changes gets another
+//! inode, as after `mv new old`, one that stays keeps its cache, and both are the same at each mount. That of a folder is a hash of its path.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Instant;
+
+use fuser::{BackingId, INodeNo};
+use seekfs::OpenFile;
+use seekfs::layout::Version;
+use seekfs::manifest::{Entry, File};
+
+use super::shown::Current;
+
+/// A file or folder that the kernel knows.
+pub(super) enum Node {
+    /// The root, if each namespace is a folder.
+    Namespaces,
+    Folder(Folder),
+    File(FileNode),
+}
+
+pub(super) struct Folder {
+    pub(super) namespace: Arc<str>,
+    /// What the paths in it begin with: its own and a slash, or nothing.
+    pub(super) prefix: Arc<str>,
+    /// The turn of the version whose listing the kernel keeps.
+    pub(super) cached_turn: u64,
+    /// Handles that may still add to that listing.
+    pub(super) caching: u32,
+}
+
+pub(super) struct FileNode {
+    pub(super) namespace: Arc<str>,
+    /// What the last version with it says. Not the whole version: the kernel may keep inodes of thousands.
+    pub(super) file: File,
+    pub(super) version: Version,
+    turn: u64,
+    pub(super) modified_ms: Option<i64>,
+    /// Bytes that this process has answered with.
+    pub(super) served: u64,
+    pub(super) failed_at: Option<Instant>,
+    pub(super) open: Option<Open>,
+}
+
+/// How a file is open. The kernel refuses a mixture, so it stays the same until the last close.
+pub(super) struct Open {
+    pub(super) handles: u32,
+    pub(super) file: OpenFile,
+    /// The copy that the kernel reads by itself.
+    pub(super) backing: Option<Arc<BackingId>>,
+}
+
+/// What a name stands for.
+#[derive(Clone, Copy)]
+pub(super) enum Found<'a> {
+    /// A folder, by its prefix.
+    Folder(&'a str),
+    File(&'a File, &'a Current),
+}
+
+impl<'a> Found<'a> {
+    pub(super) fn of(entry: Entry<'a>, current: &'a Current) -> Found<'a> {
+        if entry.is_folder { Found::Folder(entry.name) } else { Found::File(entry.file, current) }
+    }
+
+    fn is(self, namespace: &str, node: &Node) -> bool {
+        match (self, node) {
+            (Found::Folder(prefix), Node::Folder(folder)) => {
+                (&*folder.namespace, &*folder.prefix) == (namespace, prefix)
+            }
+            (Found::File(file, _), Node::File(known)) => {
+                let is_same = known.file.is_same(file) && known.file.size == file.size;
+                is_same && (&*known.namespace, &known.file.path) == (namespace, &file.path)
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn node(self, namespace: &Arc<str>) -> Node {
+        let namespace = Arc::clone(namespace);
+        match self {
+            Found::Folder(prefix) => {
+                Node::Folder(Folder { namespace, prefix: prefix.into(), cached_turn: 0, caching: 0 })
+            }
+            Found::File(file, current) => Node::File(FileNode {
+                namespace,
+                file: file.clone(),
+                version: current.view.version(),
+                turn: current.turn,
+                modified_ms: file.mtime_ms.or(current.created_ms),
+                served: 0,
+                failed_at: None,
+                open: None,
+            }),
+        }
+    }
+}
+
+/// The inodes of a mount, each with the number of times that the kernel was told of it.
+pub(super) struct Inodes(HashMap<INodeNo, Box<(Node, u64)>>);
+
+impl Inodes {
+    pub(super) fn new(root: Node) -> Inodes {
+        Inodes(HashMap::from([(INodeNo::ROOT, Box::new((root, 1)))]))
+    }
+
+    pub(super) fn get(&mut self, number: INodeNo) -> Option<&mut Node> {
+        self.0.get_mut(&number).map(|known| &mut known.0)
+    }
+
+    /// The number that something has, or would get.
+    pub(super) fn number_of(&self, namespace: &str, found: Found<'_>) -> INodeNo {
+        let mut hasher = DefaultHasher::new();
+        match found {
+            Found::Folder("") if found.is(namespace, &self.0[&INodeNo::ROOT].0) => return INodeNo::ROOT,
+            Found::Folder(prefix) => (namespace, prefix).hash(&mut hasher),
+            Found::File(file, _) => {
+                (namespace, &file.path, file.hash, file.mode, file.mtime_ms).hash(&mut hasher)
+            }
+        }
+        // Some programs take numbers for signed, and 0 and 1 mean something else.
+        let mut number = INodeNo((hasher.finish() >> 2) + 2);
+        while self.0.get(&number).is_some_and(|other| !found.is(namespace, &other.0)) {
+            number.0 += 1;
+        }
+        number
+    }
+
+    /// Notes that the kernel is told of something.
+    pub(super) fn tell(&mut self, namespace: &Arc<str>, found: Found<'_>) -> (INodeNo, &Node) {
+        let number = self.number_of(namespace, found);
+        let (node, told) =
+            &mut **self.0.entry(number).or_insert_with(|| Box::new((found.node(namespace), 0)));
+        *told += 1;
+        // The later version may have the same bytes under another key.
+        if let (Node::File(known), Found::File(file, current)) = (&mut *node, found)
+            && known.turn < current.turn
+        {
+            (known.file, known.version, known.turn) = (file.clone(), current.view.version(), current.turn);
+        }
+        (number, node)
+    }
+
+    /// Notes that the kernel has forgotten an inode so many times.
+    pub(super) fn forget(&mut self, number: INodeNo, times: u64) {
+        let Some(known) = self.0.get_mut(&number).filter(|_| number != INodeNo::ROOT) else { return };
+        known.1 = known.1.saturating_sub(times);
+        if known.1 == 0 {
+            self.0.remove(&number);
+        }
+    }
+}

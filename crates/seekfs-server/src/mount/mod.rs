@@ -1,0 +1,190 @@
+//! The mount: versions as a read-only file system. docs/semantics.md says what it promises.
+//!
+//! `point` checks the directory, `shown` knows which versions are shown, `inodes` what the kernel knows of them, and `filesystem`
+//! answers the kernel. `hot` has copies of files that the kernel reads by itself.
+//!
+//! **Invariants.** An inode stands for a path and its content, so the kernel's cache of it is never out of date. No thread that takes the
+//! kernel's requests waits for the store, and this process never uses its own mount.
+
+mod filesystem;
+mod hot;
+mod inodes;
+mod point;
+mod shown;
+
+use std::io::{self, PipeReader};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use seekfs::SeekFs;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use crate::config::MountOptions;
+use filesystem::{Files, Requests};
+use hot::HotFiles;
+use point::MountPoint;
+use shown::Shown;
+
+/// What stands for all namespaces where the name of one is expected.
+pub const ALL: &str = "*";
+/// The kernel reads this far ahead, in requests of 1 MiB at most. A fault in a mapping reads as much around itself.
+const READ_AHEAD_KIB: u32 = 1024;
+/// Threads that take the kernel's requests.
+const THREADS_MAX: usize = 8;
+
+/// Why nothing was mounted.
+#[derive(Debug, thiserror::Error)]
+pub enum MountError {
+    /// The version cannot be had.
+    #[error(transparent)]
+    Version(#[from] seekfs::Error),
+    /// The directory cannot be a mountpoint.
+    #[error("{}: {reason}", path.display())]
+    Point {
+        /// The directory.
+        path: PathBuf,
+        /// Why not, and what to do.
+        reason: String,
+    },
+    /// Another process serves it.
+    #[error("{0} is mounted already; unmount it first with: fusermount3 -u {0}")]
+    Busy(String),
+    /// The system refuses.
+    #[error("could not mount {}: {reason}; a mount needs /dev/fuse, and root or fusermount3 (the package fuse3)", path.display())]
+    System {
+        /// The directory.
+        path: PathBuf,
+        /// What the system says.
+        reason: String,
+    },
+}
+
+/// A mounted file system. It is unmounted on drop, also under readers: what they have open fails from then on.
+pub struct Mount {
+    point: MountPoint,
+    /// The number that the kernel has given it, as in `0:52`.
+    device: Option<String>,
+    files: Arc<Files>,
+    unmounter: SessionUnmounter,
+    /// Ends when the kernel has no more requests.
+    ended: PipeReader,
+    following: Option<JoinHandle<()>>,
+    description: String,
+}
+
+impl Mount {
+    /// Mounts, and returns when the tree is there. Copies of hot files may take `passthrough_bytes` beside the disk cache. It must not be
+    /// called by a thread of the runtime.
+    ///
+    /// # Errors
+    /// If there is no such version, or the directory cannot be used.
+    pub fn start(
+        fs: &SeekFs,
+        options: &MountOptions,
+        passthrough_bytes: u64,
+        runtime: &Handle,
+    ) -> Result<Mount, MountError> {
+        let point = MountPoint::find(&options.path)?;
+        let turn = point.prepare()?;
+        let shown = Arc::new(runtime.block_on(Shown::new(fs, options))?);
+        let files = Arc::new(Files::new(Arc::clone(&shown), options, runtime.clone()));
+        let refused = |error: io::Error| MountError::System {
+            path: point.path().to_path_buf(),
+            reason: error.to_string().trim().to_string(),
+        };
+        let cache = place_for_copies(fs, passthrough_bytes);
+        let requests = Requests { files: Arc::clone(&files), cache: cache.clone().ok() };
+        let mut session = Session::new(requests, point.path(), &config_of(options)).map_err(refused)?;
+        let device = point.device();
+        drop(turn);
+        if let Some(device) = &device {
+            // Only root may, and without it reads are smaller.
+            let _refused =
+                std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB.to_string());
+        }
+        let hot = cache.and_then(|dir| HotFiles::new(dir, passthrough_bytes, session.as_fd()));
+        let reads = match hot {
+            Ok(hot) => {
+                files.pass_through(hot);
+                "the kernel reads hot files by itself (passthrough)".to_string()
+            }
+            Err(reason) => format!("this process answers all reads: {reason}"),
+        };
+        let following = options.follow.then(|| runtime.spawn(Arc::clone(&shown).follow(session.notifier())));
+        let (unmounter, (ended, running)) = (session.unmount_callable(), io::pipe().map_err(refused)?);
+        let run = move || {
+            if let Err(error) = session.run() {
+                tracing::warn!(%error, "the mount has ended");
+            }
+            drop(running);
+        };
+        std::thread::Builder::new().name("seekfs-mount".to_string()).spawn(run).map_err(refused)?;
+        let description = format!("{} at {}; {reads}", shown.describe(), point.path().display());
+        Ok(Mount { point, device, files, unmounter, ended, following, description })
+    }
+
+    /// What is mounted where, and who answers reads.
+    pub fn description(&self) -> &str {
+        &self.description
+    }
+}
+
+/// Where copies of hot files can be, or why there are none.
+fn place_for_copies(fs: &SeekFs, passthrough_bytes: u64) -> Result<PathBuf, String> {
+    match &fs.options().disk {
+        _ if passthrough_bytes == 0 => Err("cache.passthrough_gib is 0".to_string()),
+        Some((dir, _)) => Ok(dir.clone()),
+        None => Err("passthrough needs --cache-l2-segment-path".to_string()),
+    }
+}
+
+fn config_of(options: &MountOptions) -> Config {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        MountOption::RO,
+        MountOption::DefaultPermissions,
+        // `mount -a` knows by this name that its line of fstab is done.
+        MountOption::FSName(options.ns.as_deref().unwrap_or(ALL).to_string()),
+        MountOption::CUSTOM(format!("subtype={}", point::SUBTYPE)),
+    ];
+    config.mount_options.extend(options.noexec.then_some(MountOption::NoExec));
+    config.mount_options.extend(options.auto_unmount.then_some(MountOption::AutoUnmount));
+    config.acl = match (options.allow_other, options.auto_unmount) {
+        (true, _) => SessionACL::All,
+        (false, true) => SessionACL::RootAndOwner,
+        (false, false) => SessionACL::Owner,
+    };
+    config.n_threads =
+        Some(std::thread::available_parallelism().map_or(2, usize::from).clamp(2, THREADS_MAX));
+    config.clone_fd = true;
+    config
+}
+
+/// It becomes readable when somebody else has unmounted.
+impl AsFd for Mount {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.ended.as_fd()
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        self.following.iter().for_each(JoinHandle::abort);
+        self.files.close();
+        // After `umount --lazy`, another mount may have the place.
+        if self.point.device() != self.device {
+            return;
+        }
+        let mut unmounted = self.unmounter.unmount();
+        // A connection that was aborted leaves its mount.
+        if self.device.is_some() && self.point.device() == self.device {
+            unmounted = self.point.detach();
+        }
+        if let Err(error) = unmounted {
+            tracing::warn!(%error, path = %self.point.path().display(), "could not unmount");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The directory to mount on.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
+
+use super::MountError;
+
+/// The type of our mounts is `fuse.seekfs`.
+pub(super) const SUBTYPE: &str = "seekfs";
+/// A mount that does not answer within this time is alive, and stands still.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
+/// Links that are followed.
+const LINKS_MAX: usize = 40;
+
+/// A directory, by the path that the kernel has for it.
+pub(super) struct MountPoint(PathBuf);
+
+/// A mount of FUSE.
+struct Mounted {
+    device: String,
+    is_ours: bool,
+}
+
+/// A path as the table of mounts writes it.
+fn escaped(path: &Path) -> Vec<u8> {
+    let escape = |byte: &u8| match byte {
+        b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
+        _ => vec![*byte],
+    };
+    path.as_os_str().as_bytes().iter().flat_map(escape).collect()
+}
+
+impl MountPoint {
+    /// Follows links without entering the directory: what is mounted there may be dead.
+    pub(super) fn find(given: &Path) -> Result<MountPoint, MountError> {
+        let resolve = || {
+            let mut path = std::path::absolute(given)?;
+            for _ in 0..LINKS_MAX {
+                let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { break };
+                let parent = parent.canonicalize()?;
+                match fs::read_link(parent.join(name)) {
+                    Ok(target) => path = parent.join(target),
+                    Err(_) => return Ok(parent.join(name)),
+                }
+            }
+            path.canonicalize()
+        };
+        resolve().map(MountPoint).map_err(|error| MountPoint(given.to_path_buf()).unusable(&error))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    fn refused(&self, reason: impl ToString) -> MountError {
+        MountError::Point { path: self.0.clone(), reason: reason.to_string() }
+    }
+
+    fn unusable(&self, error: &io::Error) -> MountError {
+        match error.kind() {
+            ErrorKind::NotFound => self.refused("there is no such directory; make it first with mkdir"),
+            ErrorKind::NotADirectory => self.refused("it is no directory; choose an empty one"),
+            _ => self.refused(error),
+        }
+    }
+
+    /// What is mounted here, if that is FUSE.
+    fn mounted(&self) -> Option<Mounted> {
+        let (table, path) = (fs::read("/proc/self/mountinfo").ok()?, escaped(&self.0));
+        let mut lines =
+            table.rsplit(|byte| *byte == b'\n').map(|line| line.split(|byte| *byte == b' ').collect());
+        let fields: Vec<&[u8]> = lines.find(|fields: &Vec<&[u8]>| fields.get(4) == Some(&&path[..]))?;
+        let kind = String::from_utf8_lossy(fields.iter().skip_while(|field| **field != b"-").nth(1)?);
+        let subtype = kind.strip_prefix("fuse")?;
+        Some(Mounted {
+            device: String::from_utf8_lossy(fields[2]).into_owned(),
+            is_ours: subtype.strip_prefix('.') == Some(SUBTYPE),
+        })
+    }
+
+    /// The number of what is mounted here, as in `0:52`.
+    pub(super) fn device(&self) -> Option<String> {
+        self.mounted().map(|mounted| mounted.device)
+    }
+
+    /// Whether the process of the mount is gone. The kernel answers `stat` from its cache, but not this.
+    fn is_dead(&self) -> bool {
+        let (path, (answer, answered)) = (self.0.clone(), mpsc::channel());
+        std::thread::spawn(move || answer.send(rustix::fs::statfs(path).err()));
+        matches!(answered.recv_timeout(ANSWER_TIME), Ok(Some(Errno::NOTCONN | Errno::CONNABORTED)))
+    }
+
+    /// Takes a mount away, also one that is in use.
+    pub(super) fn detach(&self) -> io::Result<()> {
+        match rustix::mount::unmount(&self.0, UnmountFlags::DETACH) {
+            Err(Errno::PERM) => {
+                let done = Command::new("fusermount3").args(["-u", "-z", "--"]).arg(&self.0).output()?;
+                let said = String::from_utf8_lossy(&done.stderr).trim().to_string();
+                done.status.success().then_some(()).ok_or_else(|| io::Error::other(said))
+            }
+            done => Ok(done?),
+        }
+    }
+
+    /// Removes what a killed process has left, and checks the directory. Nobody else mounts on it while the result is held.
+    pub(super) fn prepare(&self) -> Result<File, MountError> {
+        let busy = || MountError::Busy(self.0.display().to_string());
+        while let Some(mounted) = self.mounted() {
+            if !mounted.is_ours || !self.is_dead() {
+                return Err(busy());
+            }
+            self.detach()
+                .map_err(|error| self.refused(format!("a dead mount cannot be removed: {error}")))?;
+            tracing::warn!(path = %self.0.display(), "a mount whose process was gone has been removed");
+        }
+        let mut entries = fs::read_dir(&self.0).map_err(|error| self.unusable(&error))?;
+        let turn = File::open(&self.0).map_err(|error| self.unusable(&error))?;
+        if matches!(turn.try_lock(), Err(TryLockError::WouldBlock)) || self.mounted().is_some() {
+            return Err(busy());
+        }
+        match entries.find_map(|entry| Some(entry.ok()?.file_name()).filter(|name| name != "lost+found")) {
+            Some(name) => {
+                Err(self.refused(format!("a mount would hide {name:?}; choose an empty directory")))
+            }
+            None => Ok(turn),
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Who may use the S3 door.
+
+use axum::http::Extensions;
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+
+use super::Door;
+use crate::tokens::Tokens;
+
+/// Knows the secrets of a server, and what their holders may read. `request` has what the server has added to a request, and `signer`
+/// is the access key whose signature was right.
+pub trait Gate: Send + Sync + 'static {
+    /// Whether there are any secrets. Without, signed requests count as unsigned ones.
+    fn checks_signatures(&self) -> bool;
+
+    /// The secret of an access key.
+    fn secret(&self, access_key: &str) -> Option<String>;
+
+    /// Decides whether a request may use a bucket, or without one list the buckets.
+    ///
+    /// # Errors
+    /// Why not.
+    fn admit(&self, request: &Extensions, signer: Option<&str>, bucket: Option<&str>) -> Result<(), String>;
+
+    /// Whether the list of buckets shows one.
+    fn shows(&self, request: &Extensions, signer: Option<&str>, bucket: &str) -> bool {
+        self.admit(request, signer, Some(bucket)).is_ok()
+    }
+}
+
+/// The access key names a token, and the secret is it. Any other access key names the token `*`.
+impl Gate for Tokens {
+    fn checks_signatures(&self) -> bool {
+        !self.is_open()
+    }
+
+    fn secret(&self, access_key: &str) -> Option<String> {
+        self.of(access_key).map(str::to_string)
+    }
+
+    fn admit(&self, _: &Extensions, signer: Option<&str>, bucket: Option<&str>) -> Result<(), String> {
+        match (signer, bucket) {
+            _ if self.is_open() => Ok(()),
+            (None, _) => {
+                Err("sign the request: the access key names one of api.tokens, and the secret is it".into())
+            }
+            (Some(signer), Some(bucket)) if self.of(signer) != self.of(bucket) => {
+                Err(format!("the token {signer} is not that of {bucket}"))
+            }
+            (Some(_), _) => Ok(()),
+        }
+    }
+}
+
+impl Door {
+    pub(super) fn admit(
+        &self,
+        request: &Extensions,
+        signer: Option<&str>,
+        bucket: Option<&str>,
+    ) -> S3Result<()> {
+        let admitted = self.gate.admit(request, signer, bucket.map(|bucket| self.name_of(bucket)));
+        admitted.map_err(|reason| S3Error::with_message(S3ErrorCode::AccessDenied, reason))
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Auth for Door {
+    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+        let unknown = || s3_error!(InvalidAccessKeyId, "the access key must name one of api.tokens");
+        self.gate.secret(access_key).map(SecretKey::from).ok_or_else(unknown)
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Access for Door {
+    async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let request = std::mem::take(context.extensions_mut());
+        let signer = context.credentials().map(|credentials| credentials.access_key.as_str());
+        let admitted = self.admit(&request, signer, context.s3_path().get_bucket_name());
+        *context.extensions_mut() = request;
+        admitted
+    }
+}

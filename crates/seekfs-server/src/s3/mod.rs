@@ -1,0 +1,158 @@
+//! The S3 door: a bucket is a namespace, `NS.v12` one of its versions, or a bucket of the store that nobody has published.
+//!
+//! `s3s` reads requests and checks signatures. `read` and `list` answer them, and `pass` hands to the store what only it can answer.
+//!
+//! **Invariant.** No body is read before it is known that its sender may write.
+
+mod gate;
+mod list;
+mod pass;
+mod read;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::validation::NameValidation;
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
+use seekfs::layout::split_bucket;
+use seekfs::{Error, Objects, SeekFs, View};
+
+pub use gate::Gate;
+
+/// What the S3 door serves.
+#[derive(Clone)]
+pub struct Buckets {
+    /// The namespaces.
+    pub fs: SeekFs,
+    /// Buckets of the store, by name. They hide namespaces of the same name.
+    pub objects: BTreeMap<String, Objects>,
+    /// Whether what is written to them is passed on.
+    pub is_writable: bool,
+    /// The bucket that has the namespaces. If it is among them, nobody writes into a namespace by it.
+    pub of_namespaces: Option<String>,
+}
+
+/// What all parts of the door need.
+#[derive(Clone)]
+struct Door {
+    buckets: Arc<Buckets>,
+    gate: Arc<dyn Gate>,
+}
+
+/// Every name that a namespace can have is that of a bucket.
+struct AnyName;
+
+impl NameValidation for AnyName {
+    fn validate_bucket_name(&self, name: &str) -> bool {
+        seekfs::layout::check_namespace(split_bucket(name).0).is_ok()
+    }
+}
+
+/// Answers every request as S3 does. It is meant as the fallback of other routes.
+pub fn router(buckets: Buckets, gate: Arc<dyn Gate>) -> Router {
+    let door = Door { buckets: Arc::new(buckets), gate };
+    let mut builder = S3ServiceBuilder::new(door.clone());
+    builder.set_validation(AnyName);
+    builder.set_auth(door.clone());
+    builder.set_access(door.clone());
+    builder.set_route(door.clone());
+    Router::new().fallback(answer).with_state((door, builder.build()))
+}
+
+async fn answer(State((door, service)): State<(Door, S3Service)>, mut request: Request) -> Response {
+    let refused = match *request.method() {
+        Method::GET | Method::HEAD => None,
+        _ => door.check_write(&request).err(),
+    };
+    if let Some(refused) = refused.or_else(|| door.prepare_signature(&mut request).err()) {
+        // The body is still on its way, and would be taken for the next request.
+        let close = [(header::CONNECTION, "close")];
+        return match refused.to_http_response() {
+            Ok(response) => (close, response.map(Body::new)).into_response(),
+            Err(_) => (close, StatusCode::FORBIDDEN).into_response(),
+        };
+    }
+    match service.call(request.map(s3s::Body::http_body_unsync)).await {
+        Ok(response) => response.map(Body::new),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+impl Door {
+    /// Takes a signature away that nobody can check: clients sign with whatever keys they find.
+    fn prepare_signature(&self, request: &mut Request) -> S3Result<()> {
+        if self.gate.checks_signatures() {
+            // It would be good for ever.
+            let is_old = |shown: &header::HeaderValue| shown.as_bytes().starts_with(b"AWS ");
+            return match request.headers().get_all(header::AUTHORIZATION).iter().any(is_old) {
+                true => Err(s3_error!(InvalidRequest, "sign with AWS4-HMAC-SHA256, signature version 4")),
+                false => Ok(()),
+            };
+        }
+        request.headers_mut().remove(header::AUTHORIZATION);
+        if let Some(query) = request.uri().query().filter(|query| query.contains("Signature=")) {
+            let is_signature =
+                |pair: &str| pair.starts_with("Signature=") || pair.starts_with("X-Amz-Signature=");
+            let rest: Vec<&str> = query.split('&').filter(|pair| !is_signature(pair)).collect();
+            let uri = format!("{}?{}", request.uri().path(), rest.join("&")).parse::<Uri>();
+            *request.uri_mut() = uri.map_err(|_| s3_error!(InvalidURI))?;
+        }
+        Ok(())
+    }
+
+    /// What rules and tokens call a bucket.
+    fn name_of<'a>(&self, bucket: &'a str) -> &'a str {
+        if self.buckets.objects.contains_key(bucket) { bucket } else { split_bucket(bucket).0 }
+    }
+
+    /// The version that a bucket is. `version` is what the request names beside it: a number, or a pin.
+    async fn view(&self, bucket: &str, version: Option<&str>) -> S3Result<View> {
+        let (fs, (namespace, of_bucket)) = (&self.buckets.fs, split_bucket(bucket));
+        let Some(named) = version.filter(|version| *version != "null") else {
+            return fs.view(namespace, of_bucket).await.map_err(failed(S3ErrorCode::NoSuchBucket));
+        };
+        let version = match named.parse() {
+            Ok(version) => version,
+            Err(_) => fs.pinned(namespace, named).await.map_err(failed(S3ErrorCode::NoSuchVersion))?,
+        };
+        if of_bucket.is_some_and(|of_bucket| of_bucket != version) {
+            return Err(s3_error!(NoSuchVersion, "the bucket {bucket} is another version than {version}"));
+        }
+        fs.view(namespace, Some(version)).await.map_err(failed(S3ErrorCode::NoSuchVersion))
+    }
+}
+
+/// The access key that has signed a request.
+fn signer<T>(request: &S3Request<T>) -> Option<&str> {
+    request.credentials.as_ref().map(|credentials| credentials.access_key.as_str())
+}
+
+/// An error as S3 says it. `missing` is the code for what is not there.
+fn failed(missing: S3ErrorCode) -> impl FnOnce(Error) -> S3Error {
+    move |error| {
+        let code = match &error {
+            Error::NotFound(_) | Error::Name(_) => missing,
+            Error::Busy(_) => S3ErrorCode::SlowDown,
+            Error::Replaced(_) => S3ErrorCode::ServiceUnavailable,
+            _ if error.is_temporary() => S3ErrorCode::ServiceUnavailable,
+            Error::Store { source, .. } => match **source {
+                object_store::Error::PermissionDenied { .. } => S3ErrorCode::AccessDenied,
+                // Also for what is published and gone: a client must not take it for a file that never was.
+                _ => S3ErrorCode::InternalError,
+            },
+            _ => S3ErrorCode::InternalError,
+        };
+        S3Error::with_message(code, error.to_string())
+    }
+}
+
+/// The value of a header, if it is text.
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}

@@ -1,0 +1,198 @@
+//! What only the store can answer about its own buckets: listings, and writes.
+//!
+//! They are signed anew with the server's keys. So only known operations, parameters and headers are passed on: others could copy from
+//! another bucket, or make an object public.
+
+use axum::extract::{Query, Request};
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use percent_encoding::percent_decode_str;
+use s3s::path::{S3Path, parse_path_style_with_validation};
+use s3s::route::S3Route;
+use s3s::{Body, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use seekfs::store::BucketRequest;
+use seekfs::{Objects, Reply};
+
+use super::{AnyName, Door, failed, signer, text};
+
+/// The parameters of `ListObjects` and `ListObjectsV2`.
+const OF_LISTINGS: [&str; 9] = [
+    "continuation-token",
+    "delimiter",
+    "encoding-type",
+    "fetch-owner",
+    "list-type",
+    "marker",
+    "max-keys",
+    "prefix",
+    "start-after",
+];
+
+/// A request for a bucket of the store.
+struct Target<'a> {
+    objects: &'a Objects,
+    bucket: Box<str>,
+    key: Option<Box<str>>,
+    /// Sorted, and without what only signs it.
+    query: Vec<(String, String)>,
+}
+
+impl Target<'_> {
+    fn is_listing(&self, method: &Method) -> bool {
+        let is_of_listings = |(name, _): &(String, String)| OF_LISTINGS.contains(&name.as_str());
+        method == Method::GET && self.key.is_none() && self.query.iter().all(is_of_listings)
+    }
+
+    /// `PutObject`, `DeleteObject`, `DeleteObjects` and the steps of a multipart upload.
+    fn is_write(&self, method: &Method) -> bool {
+        let names: Vec<&str> = self.query.iter().map(|(name, _)| name.as_str()).collect();
+        matches!(
+            (method.as_str(), &self.key, &names[..]),
+            ("PUT", Some(_), [] | ["partNumber", "uploadId"])
+                | ("POST", Some(_), ["uploads" | "uploadId"])
+                | ("DELETE", Some(_), [] | ["uploadId"])
+                | ("POST", None, ["delete"])
+        )
+    }
+}
+
+/// Whether a header of a write is about the object, or about how the store checks it.
+fn is_passed_on(name: &HeaderName) -> bool {
+    const NAMES: [&str; 11] = [
+        "cache-control",
+        "content-disposition",
+        "content-encoding",
+        "content-language",
+        "content-length",
+        "content-md5",
+        "content-type",
+        "etag",
+        "expires",
+        "if-match",
+        "if-none-match",
+    ];
+    const PREFIXES: [&str; 6] = [
+        "x-amz-checksum-",
+        "x-amz-meta-",
+        "x-amz-mp-object-size",
+        "x-amz-sdk-checksum-algorithm",
+        "x-amz-server-side-encryption",
+        "x-amz-storage-class",
+    ];
+
+    NAMES.contains(&name.as_str()) || PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix))
+}
+
+fn passed_on(headers: &HeaderMap) -> HeaderMap {
+    let passed = headers.iter().filter(|(name, _)| is_passed_on(name));
+    passed.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+impl Door {
+    fn target(&self, uri: &Uri) -> Option<Target<'_>> {
+        let path = percent_decode_str(uri.path()).decode_utf8().ok()?;
+        let (bucket, key) = match parse_path_style_with_validation(&path, &AnyName).ok()? {
+            S3Path::Root => return None,
+            S3Path::Bucket { bucket } => (bucket, None),
+            S3Path::Object { bucket, key } => (bucket, Some(key)),
+        };
+        let objects = self.buckets.objects.get(&*bucket)?;
+        let Query(mut query) = Query::<Vec<(String, String)>>::try_from_uri(uri).ok()?;
+        let signs = |name: &str| {
+            name.starts_with("X-Amz-") || ["AWSAccessKeyId", "Expires", "Signature"].contains(&name)
+        };
+        // Some clients say in `x-id` which operation they mean.
+        query.retain(|(name, _)| !signs(name) && name != "x-id");
+        query.sort();
+        Some(Target { objects, bucket, key, query })
+    }
+
+    /// Refuses a request that is no GET or HEAD, unless it can be passed on. Whose it is, is asked later.
+    pub(super) fn check_write(&self, request: &Request) -> S3Result<()> {
+        let Some(target) = self.target(request.uri()).filter(|_| self.buckets.is_writable) else {
+            return Err(s3_error!(
+                AccessDenied,
+                "this server only reads. Change a namespace with `seekfs publish`, and write other objects to the store itself; with \
+                 api.objects_write, writes to the buckets in api.objects are passed on"
+            ));
+        };
+        let headers = request.headers();
+        let is_unknown = |name: &HeaderName| {
+            let is_private = name == "x-amz-acl" && text(headers, "x-amz-acl") == "private";
+            let unknown = [
+                "x-amz-acl",
+                "x-amz-copy-",
+                "x-amz-grant-",
+                "x-amz-object-lock",
+                "x-amz-rename",
+                "x-amz-tag",
+            ];
+            let unknown = unknown.iter().chain(&["x-amz-website", "x-amz-write-offset"]);
+            !is_private && unknown.into_iter().any(|prefix| name.as_str().starts_with(prefix))
+        };
+        let is_form = text(headers, "content-type").to_lowercase().contains("multipart/form-data");
+        let is_in_namespace = self.buckets.of_namespaces.as_deref() == Some(&*target.bucket)
+            && target.key.as_deref().is_none_or(|key| key.trim_start_matches('/').starts_with("namespaces/"));
+        let reason = if !target.is_write(request.method()) || is_form && request.method() == Method::POST {
+            "only PutObject, multipart uploads and DeleteObject(s) are passed on; ask the store itself"
+                .to_string()
+        } else if let Some(name) = headers.keys().find(|name| is_unknown(name)) {
+            format!("{name} is not passed on; ask the store itself")
+        } else if text(headers, "x-amz-content-sha256").starts_with("STREAMING-")
+            || text(headers, "content-encoding").contains("aws-chunked")
+        {
+            "aws-chunked uploads are not passed on; set AWS_REQUEST_CHECKSUM_CALCULATION=when_required, turn chunked encoding off, or \
+             write to the store itself"
+                .to_string()
+        } else if is_in_namespace {
+            "this could change the namespaces in the bucket; change them with `seekfs publish`, and delete others one by one".to_string()
+        } else if headers.contains_key(header::ORIGIN) && !self.gate.checks_signatures() {
+            "web pages may not write without api.tokens".to_string()
+        } else {
+            return Ok(());
+        };
+        Err(s3_error!(AccessDenied, "{reason}"))
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Route for Door {
+    fn is_match(&self, method: &Method, uri: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
+        match *method {
+            Method::HEAD => false,
+            Method::GET if self.buckets.objects.is_empty() => false,
+            Method::GET => self.target(uri).is_some_and(|target| target.is_listing(method)),
+            // It has passed `check_write`.
+            _ => true,
+        }
+    }
+
+    async fn check_access(&self, request: &mut S3Request<Body>) -> S3Result<()> {
+        let target = self.target(&request.uri).ok_or_else(|| s3_error!(InvalidURI))?;
+        self.admit(&request.extensions, signer(request), Some(&target.bucket))
+    }
+
+    async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        let Target { objects, key, query, .. } =
+            self.target(&request.uri).ok_or_else(|| s3_error!(InvalidURI))?;
+        let replied = match request.method {
+            Method::GET => objects.list(query).await,
+            method => {
+                let hash = text(&request.headers, "x-amz-content-sha256").parse().ok();
+                let body =
+                    Some((reqwest::Body::wrap(request.input), hash)).filter(|_| method != Method::DELETE);
+                let mut headers = passed_on(&request.headers);
+                if body.is_none() {
+                    headers.remove(header::CONTENT_LENGTH);
+                }
+                objects
+                    .write(BucketRequest { method, key: key.as_deref(), query: &query, headers, body })
+                    .await
+            }
+        };
+        let Reply { status, headers, xml } = replied.map_err(failed(S3ErrorCode::InvalidArgument))?;
+        let mut headers = passed_on(&headers);
+        headers.remove(header::CONTENT_LENGTH);
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+        Ok(S3Response { status: Some(status), ..S3Response::with_headers(xml.into(), headers) })
+    }
+}

@@ -1,0 +1,105 @@
+//! Servers that share their caches.
+
+use std::net::TcpListener;
+
+use crate::store::{Fault, Line};
+use crate::support::{Place, Running, body};
+
+const FILES: usize = 24;
+const BYTES: usize = 300_000;
+const TOKENS: &str = "--api-tokens {'*'='reader'} --cache-peer-token peers";
+
+fn publish(place: &Place) {
+    (0..FILES).for_each(|number| place.write(&format!("in/{number}"), body(number, BYTES)));
+    place.ok("seekfs publish in --ns data");
+}
+
+fn read_all(server: &Running) {
+    for number in 0..FILES {
+        let answer =
+            server.ask(&format!("GET /blob?ns=data&path={number}"), &["Authorization: Bearer reader"], b"");
+        assert!(answer.body == body(number, BYTES), "file {number}: {}", answer.status);
+    }
+}
+
+/// Starts three servers. Each must know the others' addresses before, so they have them on a loopback address of this test alone.
+fn start_three(place: &Place, host: u8, lists_itself: bool, arguments: &str) -> Vec<Running> {
+    let free = [(); 3].map(|()| TcpListener::bind(format!("127.17.0.{host}:0")).unwrap());
+    let addresses = free.map(|listener| listener.local_addr().unwrap());
+    let start = |own| {
+        let peers = addresses.iter().filter(|address| lists_itself || *address != own);
+        let peers: Vec<String> = peers.map(|address| format!("http://{address}")).collect();
+        place.start(&format!("serve --api-listen {own} --cache-peers {} {arguments}", peers.join(",")))
+    };
+    addresses.iter().map(start).collect()
+}
+
+#[test]
+fn three_servers_ask_the_store_once_for_each_file() {
+    let (place, store) = Place::on_s3();
+    publish(&place);
+    for lists_itself in [true, false] {
+        let servers = start_three(&place, 1, lists_itself, TOKENS);
+        store.take_requests();
+        servers.iter().for_each(read_all);
+        let requests = store.take_requests();
+        // The bytes, and their checksums.
+        assert_eq!(
+            requests.iter().filter(|request| request.contains("/files/")).count(),
+            2 * FILES,
+            "{requests:#?}"
+        );
+        assert!(
+            servers.iter().all(|server| server.metric("peer_bytes_total") > 0 && server.log().is_empty())
+        );
+    }
+}
+
+#[test]
+fn objects_that_nobody_has_published_are_shared_too() {
+    let (place, store) = Place::on_s3();
+    (0..FILES).for_each(|number| place.write(&format!("store/raw/{number}"), body(number, BYTES)));
+    let servers = start_three(&place, 2, true, "--api-objects raw");
+    for (server, number) in servers.iter().flat_map(|server| (0..FILES).map(move |number| (server, number))) {
+        assert!(server.get(&format!("/raw/{number}")).body == body(number, BYTES));
+    }
+    assert_eq!(store.take_requests().iter().filter(|request| request.starts_with("GET")).count(), FILES);
+}
+
+#[test]
+fn a_peer_asks_no_third_one() {
+    let place = Place::new();
+    publish(&place);
+    let third = place.serve(TOKENS);
+    let second = place.serve(&format!("{TOKENS} --cache-peers http://{}", third.address()));
+    read_all(&place.serve(&format!("{TOKENS} --cache-peers http://{}", second.address())));
+    assert!(second.metric("store_bytes_total") > 0);
+    assert_eq!(third.metric("store_bytes_total"), 0);
+    let asked = format!("GET /peer/bytes?ns=data&v=1&path=0&hash={}&start=0&end=9", "0".repeat(64));
+    assert_eq!(second.ask(&asked, &[], b"").status, 401);
+    assert_eq!(second.ask(&asked, &["Authorization: Bearer peers"], b"").status, 409);
+}
+
+#[test]
+fn a_peer_that_fails_is_left_out() {
+    let place = Place::new();
+    publish(&place);
+    let peer = place.serve(TOKENS);
+    for (fault, token, hint) in [
+        (Fault::Lying, "peers", "is damaged"),
+        (Fault::Away, "peers", "left out"),
+        (Fault::Silent, "peers", "timed out"),
+        (Fault::None, "wrong", "cache.peer_token"),
+    ] {
+        let line = Line::to(peer.address().parse().unwrap());
+        line.set(fault);
+        let server = place.serve(&format!("--cache-peers {} --cache-peer-token {token}", line.url));
+        read_all(&server);
+        assert!(
+            server.log().contains(hint) && server.log().lines().count() == 1,
+            "{fault:?}: {}",
+            server.log()
+        );
+        assert!(server.metric("peer_failures_total") <= 1);
+    }
+}

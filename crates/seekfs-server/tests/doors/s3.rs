@@ -1,0 +1,166 @@
+//! Namespaces through the S3 door, request by request.
+
+use crate::support::{Place, body, wait_until};
+
+#[test]
+fn files_are_read_with_ranges_conditions_and_versions() {
+    let (place, bytes) = (Place::new(), body(1, 300_000));
+    place.write("in/dir/a b+c", &bytes);
+    place.write("in/empty", "");
+    place.ok("seekfs publish in --ns My_data; seekfs pin good --ns My_data; echo new > 'in/dir/a b+c'; seekfs publish in --ns My_data");
+    let server = place.serve("");
+    let (old, new) = ("/My_data.v1/dir/a%20b%2Bc", "/My_data/dir/a%20b%2Bc");
+    let whole = server.get(old);
+    let (etag, time) = (&whole.headers["etag"], &whole.headers["last-modified"]);
+    assert!(whole.body == bytes && whole.headers["x-amz-version-id"] == "1");
+    assert_eq!(
+        etag,
+        &format!("\"{}\"", &place.ok("seekfs cat --ns My_data --at 1 'dir/a b+c' | sha256sum")[..64])
+    );
+    let head = server.ask(&format!("HEAD {old}"), &[], b"");
+    assert_eq!(
+        (&head.headers["etag"], &*head.headers["content-length"], head.body.len()),
+        (etag, "300000", 0)
+    );
+    assert_eq!(server.get(new).body, b"new\n");
+    for version in ["1", "v-1", "good"] {
+        assert!(server.get(&format!("{new}?versionId={version}")).body == bytes, "{version}");
+    }
+    for (header, status, range) in [
+        ("Range: bytes=65530-65545", 206, 65_530..65_546),
+        ("Range: bytes=100-", 206, 100..300_000),
+        ("Range: bytes=299999-999999999", 206, 299_999..300_000),
+        ("Range: bytes=-5", 206, 299_995..300_000),
+        ("Range: bytes=300000-", 416, 0..0),
+        (&format!("If-Match: {etag}"), 200, 0..300_000),
+        ("If-Match: \"other\"", 412, 0..0),
+        (&format!("If-None-Match: {etag}"), 304, 0..0),
+        ("If-None-Match: *", 304, 0..0),
+        ("If-None-Match: \"other\"", 200, 0..300_000),
+        (&format!("If-Modified-Since: {time}"), 304, 0..0),
+        ("If-Unmodified-Since: Sat, 01 Jan 2000 00:00:00 GMT", 412, 0..0),
+        ("Authorization: AWS4-HMAC-SHA256 whatever", 200, 0..300_000),
+    ] {
+        let answer = server.ask(&format!("GET {old}"), &[header], b"");
+        assert_eq!(answer.status, status, "{header}: {}", answer.text());
+        assert!(status >= 400 || answer.body == bytes[range.clone()], "{header}");
+        match status {
+            206 => assert_eq!(
+                answer.headers["content-range"],
+                format!("bytes {}-{}/300000", range.start, range.end - 1)
+            ),
+            416 => assert_eq!(answer.headers["content-range"], "bytes */300000"),
+            _ => {}
+        }
+    }
+    assert_eq!(server.ask("GET /My_data/empty", &["Range: bytes=-5"], b"").status, 200);
+    assert_eq!(
+        server.get(&format!("{new}?response-content-type=text/plain")).headers["content-type"],
+        "text/plain"
+    );
+    assert_eq!(server.get(&format!("{new}?X-Amz-Signature=0&X-Amz-Expires=1")).status, 200);
+    for (target, status, code) in [
+        ("/other/a", 404, "NoSuchBucket"),
+        ("/My_data.v9/a", 404, "NoSuchBucket"),
+        ("/a%20b/a", 400, "InvalidBucketName"),
+        ("/My_data/none", 404, "NoSuchKey"),
+        ("/My_data/dir/", 404, "NoSuchKey"),
+        ("/My_data/../My_data/empty", 404, "NoSuchKey"),
+        ("/My_data/empty?versionId=9", 404, "NoSuchVersion"),
+        ("/My_data.v1/empty?versionId=2", 404, "NoSuchVersion"),
+        ("/My_data?list-type=2&continuation-token=broken", 400, "InvalidArgument"),
+        ("/My_data?list-type=2&max-keys=-1", 400, "InvalidArgument"),
+        ("/other?location", 404, "NoSuchBucket"),
+        ("/My_data?acl", 501, "NotImplemented"),
+    ] {
+        let answer = server.get(target);
+        assert_eq!((answer.status, answer.all("Code")), (status, vec![code.to_string()]), "{target}");
+    }
+    assert_eq!(
+        ["/My_data", "/other"].map(|bucket| server.ask(&format!("HEAD {bucket}"), &[], b"").status),
+        [200, 404]
+    );
+    assert_eq!(
+        (server.get("/My_data?location").status, server.get("/").all("Name")),
+        (200, vec!["My_data".into()])
+    );
+    assert_eq!(server.log(), "");
+}
+
+#[test]
+fn all_pages_of_a_listing_are_of_one_version() {
+    let place = Place::new();
+    ["a", "b/1", "b/2", "b-c", "c/x/1", "d &<"]
+        .iter()
+        .for_each(|name| place.write(&format!("in/{name}"), name));
+    place.ok("seekfs publish in --ns ab");
+    let server = place.serve("--cache-head-ttl 10ms");
+    let page = |query: &str| {
+        let answer = server.get(&format!("/ab?{query}"));
+        let names = [answer.all("Key"), answer.all("CommonPrefixes><Prefix")].concat().join(" ");
+        (names, answer.all("NextContinuationToken").pop().or(answer.all("NextMarker").pop()))
+    };
+    for (query, names) in [
+        ("", "a b-c b/1 b/2 c/x/1 d &amp;&lt;"),
+        ("delimiter=/&encoding-type=url", "a b-c d%20%26%3C b/ c/"),
+        ("delimiter=/&prefix=c/", "c/x/"),
+        ("delimiter=-&prefix=b", "b/1 b/2 b-"),
+        ("prefix=none", ""),
+        ("max-keys=0", ""),
+    ] {
+        assert_eq!(
+            [page(query), page(&format!("list-type=2&{query}"))],
+            [(); 2].map(|()| (names.to_string(), None))
+        );
+    }
+    assert_eq!(page("list-type=2&start-after=b/1&max-keys=1").0, "b/2");
+    assert_eq!(page("delimiter=/&max-keys=3"), ("a b-c b/".into(), Some("b/".into())));
+    assert_eq!(page("delimiter=/&max-keys=1&marker=b/").0, "c/");
+
+    let (first, token) = page("list-type=2&delimiter=/&max-keys=3");
+    place.ok("rm -r in/c; seekfs publish in --ns ab");
+    wait_until("the server has the new version", || page("prefix=c").0.is_empty());
+    let rest = page(&format!("list-type=2&delimiter=/&max-keys=3&continuation-token={}", token.unwrap()));
+    assert_eq!((&*first, rest), ("a b-c b/", ("d &amp;&lt; c/".into(), None)));
+}
+
+#[test]
+fn writes_are_refused_before_their_body_is_read() {
+    let place = Place::new();
+    place.write("in/a", "a");
+    place.ok("seekfs publish in --ns data");
+    let server = place.serve("");
+    let chunked =
+        ["Content-Encoding: aws-chunked", "x-amz-content-sha256: STREAMING-UNSIGNED-PAYLOAD-TRAILER"];
+    let form = ["Content-Type: multipart/form-data; boundary=x", "Accept: */*"];
+    for request in [
+        "PUT /data/a",
+        "PUT /new",
+        "DELETE /data/a",
+        "POST /data?delete",
+        "POST /data/a?uploads",
+        "POST /data",
+    ] {
+        for headers in [chunked, form] {
+            // The body never comes.
+            let answer = server.ask(request, &[headers[0], headers[1], "Content-Length: 5000000000"], b"");
+            assert_eq!((answer.status, answer.all("Code")), (403, vec!["AccessDenied".into()]), "{request}");
+            assert!(answer.text().contains("seekfs publish"));
+        }
+    }
+}
+
+#[test]
+fn no_namespace_gets_a_name_that_the_door_cannot_serve() {
+    let place = Place::new();
+    place.write("in/a", "a");
+    for name in ["blob", "readv", "list", "v1", "metrics", "console", "data.v2"] {
+        let (code, said) = place.run(&format!("seekfs publish in --ns {name}"));
+        assert!(code == 2 && said.contains("choose another one"), "{name}: {code} {said}");
+    }
+    // Each route of any door is in that list.
+    let routes =
+        place.ok(&format!("grep -rhoP '\\.route\\(\"/\\K[^/\"]+' '{}'/../*/src", env!("CARGO_MANIFEST_DIR")));
+    assert!(routes.lines().count() > 20);
+    assert_eq!(routes.lines().find(|route| !seekfs::layout::ROUTES.contains(route)), None);
+}
