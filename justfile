@@ -15,6 +15,7 @@ default:
 # Build all commands
 build:
     cargo build --release --bins
+    ln -sf seekfs "${CARGO_TARGET_DIR:-target}/release/mount.seekfs"
 
 # All tests
 test:

@@ -6,9 +6,10 @@ COPY . .
 RUN cargo build --release --locked --bin lsfs --bin proglog --bin seekfs --bin kvs
 
 FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates fuse3 && rm -rf /var/lib/apt/lists/* \
     && useradd --system --home /data lsfs && install -d -o lsfs -g lsfs /data
 COPY --from=build /src/target/release/lsfs /src/target/release/proglog /src/target/release/seekfs /src/target/release/kvs /usr/local/bin/
+RUN ln -s /usr/local/bin/seekfs /sbin/mount.seekfs
 USER lsfs
 WORKDIR /data
 VOLUME /data
