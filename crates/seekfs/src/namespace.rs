@@ -137,14 +137,19 @@ impl Namespace {
     /// # Errors
     /// If there is none, or readers could not rely on it.
     pub async fn manifest(&self, version: Version) -> Result<Arc<Manifest>> {
+        Ok(self.stored_manifest(version).await?.0)
+    }
+
+    /// The same, and its bytes.
+    async fn stored_manifest(&self, version: Version) -> Result<(Arc<Manifest>, Bytes)> {
         let key = layout::manifest_version_key(&self.name, version);
         let found = self.get(&key).await?;
         let (_, bytes) =
             found.ok_or_else(|| Error::NotFound(format!("version {version} of {}", self.name)))?;
-        let name = Arc::clone(&self.name);
+        let (name, stored) = (Arc::clone(&self.name), bytes.clone());
         // A large one takes some tenths of a second.
         let decoded = blocking(move || Manifest::decode(&name, version, &bytes)).await;
-        decoded.map(Arc::new).map_err(|fault| Error::Manifest { key, fault })
+        decoded.map(|manifest| (Arc::new(manifest), stored)).map_err(|fault| Error::Manifest { key, fault })
     }
 
     /// Reads a file of a version from the store, past all caches, and returns the hash of its bytes.
@@ -181,12 +186,18 @@ impl Namespace {
     /// # Errors
     /// As for [`Namespace::manifest`], also for that of its parent.
     pub async fn tree(&self, version: Version) -> Result<Tree> {
-        self.tree_beside(version, &[]).await
+        Ok(self.tree_beside(version, &[]).await?.0)
     }
 
-    /// The same, for who knows some manifests already: many versions have the same parent.
-    pub(crate) async fn tree_beside(&self, version: Version, known: &[Arc<Manifest>]) -> Result<Tree> {
-        let own = self.manifest(version).await?;
+    /// The same, for who knows some manifests already: many versions have the same parent. Also returns the manifests that were
+    /// fetched, the parent first.
+    pub(crate) async fn tree_beside(
+        &self,
+        version: Version,
+        known: &[Arc<Manifest>],
+    ) -> Result<(Tree, Vec<(Version, Bytes)>)> {
+        let (own, bytes) = self.stored_manifest(version).await?;
+        let mut fetched = vec![(version, bytes)];
         let is_parent = |known: &&Arc<Manifest>| {
             let is_same_namespace = own.namespace_id.is_some() && known.namespace_id == own.namespace_id;
             own.parent == Some(known.version) && is_same_namespace
@@ -194,10 +205,14 @@ impl Namespace {
         let parent = match (own.parent, known.iter().find(is_parent)) {
             (None, _) => None,
             (_, Some(known)) => Some(Arc::clone(known)),
-            (Some(parent), None) => Some(self.manifest(parent).await?),
+            (Some(parent), None) => {
+                let (manifest, bytes) = self.stored_manifest(parent).await?;
+                fetched.insert(0, (parent, bytes));
+                Some(manifest)
+            }
         };
         let key = || layout::manifest_version_key(&self.name, version);
-        Tree::new(own, parent).map_err(|fault| Error::Manifest { key: key(), fault })
+        Ok((Tree::new(own, parent).map_err(|fault| Error::Manifest { key: key(), fault })?, fetched))
     }
 }
 

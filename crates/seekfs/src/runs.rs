@@ -5,6 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// What is fetched ahead of a reader, at most.
 pub(crate) const AHEAD_BYTES_MAX: u64 = 64 << 20;
+/// It is requested in parts of this size, side by side: one connection to S3 brings less than 100 MB/s.
+pub(crate) const AHEAD_PART_BYTES: u64 = 8 << 20;
+/// Who has begun at a file's beginning will probably read all of it. So many times what it has read is fetched ahead.
+const FROM_BEGINNING: u64 = 4;
 /// Readers of one file that are told apart.
 const RUNS_MAX: usize = 4;
 /// The kernel's requests for one reader overtake each other. So a read still belongs to a run if it begins this near to its end, and
@@ -14,6 +18,7 @@ const NEAR_BYTES: u64 = 4 << 20;
 /// Reads of a file of which each began where the one before had ended.
 #[derive(Debug)]
 struct Run {
+    start: u64,
     next: u64,
     /// Bytes that were read in order.
     read: u64,
@@ -43,6 +48,7 @@ impl Runs {
             }
             let read = range.end - range.start;
             runs.push(Run {
+                start: range.start,
                 next: range.end,
                 read,
                 is_certain: false,
@@ -59,7 +65,7 @@ impl Runs {
         }
         run.read += range.end - range.start;
         (run.next, run.is_certain) = (range.end, true);
-        let ahead = run.read.min(most);
+        let ahead = (run.read * if run.start == 0 { FROM_BEGINNING } else { 1 }).min(most);
         let from = run.fetched_to.max(range.end);
         if from >= range.end + ahead.div_ceil(2) {
             return None;
@@ -80,8 +86,8 @@ mod tests {
     fn more_is_fetched_ahead_the_longer_a_reader_goes_on() {
         let runs = Runs::default();
         let follow = |from: u64, to: u64| {
-            runs.follow(&(from * MIB..to * MIB), AHEAD_BYTES_MAX)
-                .map(|(range, _)| (range.start / MIB, range.end / MIB))
+            runs.follow(&((from + 1) * MIB..(to + 1) * MIB), AHEAD_BYTES_MAX)
+                .map(|(range, _)| (range.start / MIB - 1, range.end / MIB - 1))
         };
         assert_eq!(
             (follow(0, 1), follow(1, 2), follow(2, 3), follow(3, 4)),
@@ -91,6 +97,13 @@ mod tests {
         assert_eq!((follow(90, 91), follow(50, 60), follow(60, 70)), (None, None, Some((70, 90))));
         assert_eq!(follow(4, 5), Some((6, 10)));
         assert_eq!(follow(5, 100), Some((100, 132)), "there is a limit");
+    }
+
+    #[test]
+    fn more_is_fetched_ahead_of_who_began_at_the_beginning() {
+        let runs = Runs::default();
+        assert!(runs.follow(&(0..MIB), AHEAD_BYTES_MAX).is_none());
+        assert_eq!(runs.follow(&(MIB..2 * MIB), AHEAD_BYTES_MAX).unwrap().0, 2 * MIB..10 * MIB);
     }
 
     #[test]

@@ -27,6 +27,7 @@ use crate::namespace::{Namespace, SILENCE_MAX, namespaces, object};
 use crate::peers::Peers;
 use crate::plan;
 use crate::retries::Retries;
+use crate::runs::AHEAD_PART_BYTES;
 use crate::source::{Origin, Source};
 use crate::stats::{Counters, Stats};
 use crate::versions::{OpenVersion, Versions};
@@ -351,8 +352,11 @@ impl OpenFile {
         let range = range.start.min(end)..end;
         self.fetcher.advisor.count_read(*content, origin.name(), &file.path);
         if let Some((next, ahead)) = runs.follow(&range, self.fetcher.ahead_bytes) {
-            let next = next.start.min(file.size)..next.end.min(file.size);
-            self.fetcher.fetch_ahead(&self.source, plan::extents_of(&next), &ahead);
+            let end = next.end.min(file.size);
+            for start in (next.start..end).step_by(AHEAD_PART_BYTES as usize) {
+                let part = start..end.min(start + AHEAD_PART_BYTES);
+                self.fetcher.fetch_ahead(&self.source, plan::extents_of(&part), &ahead);
+            }
         }
         range
     }

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt};
 use quick_cache::sync::Cache;
@@ -18,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::flights::Flights;
 use crate::layout::{self, Version};
 use crate::manifest::{Manifest, Tree};
-use crate::namespace::{Head, Namespace, blocking, object};
+use crate::namespace::{Head, Namespace, object};
 use crate::retries::Retries;
 use crate::source::Source;
 use crate::store::Directory;
@@ -357,8 +358,8 @@ impl Versions {
             None => None,
         };
         let (is_new, complete) = (on_disk.is_none(), self.complete(namespace.name()));
-        let tree = match on_disk {
-            Some(tree) => tree,
+        let (tree, fetched) = match on_disk {
+            Some(tree) => (tree, Vec::new()),
             None => self.retries.run(|| namespace.tree_beside(version, &complete)).await?,
         };
         let open = OpenVersion::new(namespace, tree);
@@ -371,8 +372,7 @@ impl Versions {
             if !is_present && !self.is_beside_present(&open) {
                 return Ok(open);
             }
-            let is_kept = complete.iter().any(|complete| Arc::ptr_eq(complete, open.tree.complete()));
-            if let Err(error) = keep_tree(&on_disk, &open.tree, is_kept, &kept).await {
+            if let Err(error) = keep_manifests(&on_disk, fetched, &kept).await {
                 forget_on_disk(&on_disk, &error).await;
             }
         }
@@ -438,20 +438,17 @@ async fn kept_head(on_disk: &Namespace) -> Option<(Version, i64)> {
     Some((version.parse().ok()?, written_ms.parse().ok()?))
 }
 
-/// Writes a version to the disk, and what it is made of unless that is there. Removes those that are not known any more.
-async fn keep_tree(
+/// Writes manifests to the disk as they came, and removes those that are not known any more.
+async fn keep_manifests(
     on_disk: &Namespace,
-    tree: &Tree,
-    has_complete: bool,
+    fetched: Vec<(Version, Bytes)>,
     kept: &[Version],
 ) -> object_store::Result<()> {
-    let complete = Some(tree.complete()).filter(|_| !has_complete);
-    for manifest in complete.into_iter().chain([tree.manifest()]).map(Arc::clone) {
-        let (key, name) =
-            (layout::manifest_version_key(on_disk.name(), manifest.version), on_disk.name().to_string());
-        // It was read, so it is not too large.
-        let Ok(bytes) = blocking(move || manifest.encode(&name)).await else { continue };
-        on_disk.store().put(&object(&key), bytes.into()).await?;
+    for (version, bytes) in fetched {
+        on_disk
+            .store()
+            .put(&object(&layout::manifest_version_key(on_disk.name(), version)), bytes.into())
+            .await?;
     }
     remove_others(on_disk, kept).await
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use lsfs::codec::{FrameLayout, Pointer};
 use lsfs::io::OsDisk;
-use lsfs::{Durability, Env, SegmentSet, SetKind, SetOptions};
+use lsfs::{Durability, Env, SegmentSet, SetKind, SetOptions, SpacePolicy};
 
 use super::memory::ExtentKey;
 use crate::namespace::blocking;
@@ -276,6 +276,8 @@ impl Shared {
             frame_layout: FrameLayout::Packed,
             segment_bytes: self.segment_bytes(),
             cache_bytes: 0,
+            // Zeros make syncs shorter, and nobody waits for one.
+            space: SpacePolicy::Allocate,
             footer: Some(footer),
             ..SetOptions::default()
         };
