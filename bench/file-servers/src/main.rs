@@ -5,6 +5,7 @@
 
 mod client;
 mod head;
+mod mounts;
 mod origin;
 mod sendfile;
 mod servers;
@@ -42,9 +43,12 @@ struct Cli {
     /// Measure s3fs, too, which needs to mount
     #[arg(long)]
     s3fs: bool,
-    /// Measure only reads from caches, or only those without
+    /// Measure only one part [default: warm and cold]
     #[arg(long)]
     only: Option<Part>,
+    /// MB a second that one connection to the store brings; for S3 that is some 90 [default: no limit]
+    #[arg(long)]
+    line_mb: Option<u64>,
     /// Seconds of each measurement
     #[arg(long, default_value_t = 2)]
     seconds: u64,
@@ -57,6 +61,8 @@ struct Cli {
 enum Part {
     Warm,
     Cold,
+    /// Mounts under fio; it needs root, fio and s3fs
+    Mounts,
 }
 
 fn main() -> ExitCode {
@@ -65,6 +71,22 @@ fn main() -> ExitCode {
     match arguments.get(1).and_then(|first| first.to_str()) {
         Some("seekfs") => return seekfs_server::cli::run(arguments.into_iter().skip(1)),
         Some("sendfile") => sendfile::serve(&PathBuf::from(&arguments[2]), &arguments[3].to_string_lossy()),
+        // For a profile by hand.
+        Some("origin") => {
+            println!(
+                "{}",
+                Origin::start(
+                    PathBuf::from(&arguments[2]),
+                    LATENCY,
+                    arguments.get(3).and_then(|rate| rate.to_str()?.parse().ok())
+                )
+                .expect("a port is free")
+                .address
+            );
+            loop {
+                std::thread::park();
+            }
+        }
         _ => {}
     }
     match run(&Cli::parse()) {
@@ -79,6 +101,9 @@ fn main() -> ExitCode {
 fn run(cli: &Cli) -> Result<()> {
     let dir = tempfile::tempdir_in(&cli.dir)?;
     servers::make_files(dir.path(), &[vec![FILES.bytes; FILES.count], vec![LARGE.1]].concat())?;
+    if cli.only == Some(Part::Mounts) {
+        return mounts::measure(cli, dir.path());
+    }
     if cli.only != Some(Part::Cold) {
         measure_warm(cli, dir.path())?;
     }
@@ -97,6 +122,7 @@ fn measure_warm(cli: &Cli, dir: &Path) -> Result<()> {
     ];
 
     let mut kinds = vec![Kind::Sendfile, Kind::SeekfsMemory, Kind::SeekfsDisk];
+    kinds.extend([false, true].map(|is_signed| Kind::SeekfsS3 { is_signed }));
     kinds.extend(
         cli.nginx.iter().flat_map(|nginx| [Kind::Nginx(nginx.clone()), Kind::NginxCache(nginx.clone())]),
     );
@@ -105,7 +131,7 @@ fn measure_warm(cli: &Cli, dir: &Path) -> Result<()> {
             [false, true].map(|on_disk| Kind::Cachey { program: program.clone(), on_disk })
         }),
     );
-    let origin = Origin::start(dir.join("objects"), Duration::ZERO)?;
+    let origin = Origin::start(dir.join("objects"), Duration::ZERO, None)?;
     let mut servers = Vec::with_capacity(kinds.len());
     for kind in &kinds {
         let server = Running::start(kind, dir, &origin)?;
@@ -133,6 +159,9 @@ fn measure_warm(cli: &Cli, dir: &Path) -> Result<()> {
             }
         }
     }
+    let to_blob = [3, 4].map(|door| {
+        median(found[door][0].0.iter().zip(&found[1][0].0).map(|(s3, blob)| s3 / blob).collect())
+    });
     for (kind, found) in kinds.iter().zip(found) {
         print!("{:<20}", kind.name());
         let rate = median(found[0].2.clone());
@@ -144,6 +173,10 @@ fn measure_warm(cli: &Cli, dir: &Path) -> Result<()> {
         }
         println!("{rate:>12.0}");
     }
+    println!(
+        "4 KiB through the S3 door cost {:.2}x those of /blob, and {:.2}x signed",
+        to_blob[0], to_blob[1]
+    );
     Ok(())
 }
 
@@ -155,7 +188,7 @@ fn measure_cold(cli: &Cli, dir: &Path) -> Result<()> {
     if cli.s3fs {
         kinds.extend([false, true].map(|on_disk| Kind::S3fs { on_disk }));
     }
-    let origin = Origin::start(dir.join("objects"), LATENCY)?;
+    let origin = Origin::start(dir.join("objects"), LATENCY, cli.line_mb)?;
     println!(
         "{:<20}{:>16}{:>16}{:>16}{:>16}{:>16}",
         "cold", "4 KiB reads/s", "fetched/asked", "a file, MB/s", "GETs for it", "by MiB, MB/s"

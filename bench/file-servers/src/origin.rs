@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use rustix::net::SendFlags;
@@ -35,8 +35,8 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// Serves a directory, until the process ends.
-    pub(crate) fn start(dir: PathBuf, latency: Duration) -> Result<Origin> {
+    /// Serves a directory, until the process ends. Each connection brings at most `line_mb` MB a second.
+    pub(crate) fn start(dir: PathBuf, latency: Duration, line_mb: Option<u64>) -> Result<Origin> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let counts = Arc::new(Counts::default());
@@ -45,7 +45,7 @@ impl Origin {
             for stream in listener.incoming().map_while(Result::ok) {
                 let (dir, counts) = (dir.clone(), Arc::clone(&counted));
                 std::thread::spawn(move || {
-                    let _gone = answer_all(&stream, &dir, latency, &counts);
+                    let _gone = answer_all(&stream, &dir, latency, line_mb, &counts);
                 });
             }
         });
@@ -58,7 +58,13 @@ impl Origin {
     }
 }
 
-fn answer_all(stream: &TcpStream, dir: &std::path::Path, latency: Duration, counts: &Counts) -> Result<()> {
+fn answer_all(
+    stream: &TcpStream,
+    dir: &std::path::Path,
+    latency: Duration,
+    line_mb: Option<u64>,
+    counts: &Counts,
+) -> Result<()> {
     stream.set_nodelay(true)?;
     let mut input = BufReader::new(stream);
     while let Some(head) = Head::read(&mut input)? {
@@ -94,7 +100,13 @@ fn answer_all(stream: &TcpStream, dir: &std::path::Path, latency: Duration, coun
         if head.method != "HEAD" {
             counts.gets.fetch_add(1, Ordering::Relaxed);
             counts.bytes.fetch_add(range.end - range.start, Ordering::Relaxed);
-            sendfile::send(stream, &File::open(&path)?, range)?;
+            let (file, begun) = (File::open(&path)?, Instant::now());
+            let step = if line_mb.is_some() { 256 << 10 } else { length.max(1) };
+            for start in range.clone().step_by(step as usize) {
+                let due = Duration::from_micros(line_mb.map_or(0, |rate| (start - range.start) / rate));
+                std::thread::sleep(due.saturating_sub(begun.elapsed()));
+                sendfile::send(stream, &file, start..range.end.min(start + step))?;
+            }
         }
     }
     Ok(())

@@ -7,6 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use object_store::aws::{AwsAuthorizer, AwsCredential};
+use object_store::client::{HttpRequest, HttpRequestBody};
 use serde_json::json;
 
 use crate::client::Load;
@@ -23,6 +25,15 @@ pub(crate) enum Kind {
     Seekfs,
     SeekfsMemory,
     SeekfsDisk,
+    /// Its S3 door, from memory.
+    SeekfsS3 {
+        is_signed: bool,
+    },
+    /// Its mount, with both caches.
+    Mount {
+        ns: &'static str,
+        passes_through: bool,
+    },
     /// nginx with the files in a directory.
     Nginx(PathBuf),
     /// nginx with a cache of slices.
@@ -46,6 +57,9 @@ impl Kind {
             Kind::Seekfs => "seekfs",
             Kind::SeekfsMemory => "seekfs, memory",
             Kind::SeekfsDisk => "seekfs, disk",
+            Kind::SeekfsS3 { is_signed: false } => "seekfs, S3",
+            Kind::SeekfsS3 { is_signed: true } => "seekfs, S3 signed",
+            Kind::Mount { .. } => "seekfs, mount",
             Kind::Nginx(_) => "nginx, files",
             Kind::NginxCache(_) => "nginx, slice cache",
             Kind::Cachey { on_disk: false, .. } => "cachey, memory",
@@ -64,7 +78,17 @@ pub(crate) struct Running {
     pub(crate) mount: Option<PathBuf>,
     process: Option<Child>,
     /// What it has cached. Removed with it.
-    _caches: tempfile::TempDir,
+    caches: tempfile::TempDir,
+    /// The headers that sign a request for each file. They are made once, so they leave the range out.
+    signatures: Vec<String>,
+}
+
+fn signature(file: usize) -> Result<String> {
+    let keys = AwsCredential { key_id: "b".into(), secret_key: "secret".into(), token: None };
+    let mut request = HttpRequest::new(HttpRequestBody::empty());
+    *request.uri_mut() = format!("http://x/b/{file}").parse()?;
+    AwsAuthorizer::new(&keys, "s3", "us-east-1").try_authorize(&mut request, None)?;
+    request.headers().iter().map(|(name, value)| Ok(format!("{name}: {}\r\n", value.to_str()?))).collect()
 }
 
 /// Makes files with these lengths as objects, and publishes them.
@@ -100,12 +124,26 @@ impl Running {
         match kind {
             Kind::Direct => address = origin.address,
             Kind::Sendfile => drop(command.arg("sendfile").arg(objects).arg(address.to_string())),
-            Kind::Seekfs | Kind::SeekfsMemory | Kind::SeekfsDisk => {
-                command.args(["seekfs", "serve", "--api-listen", &address.to_string()]);
+            Kind::Seekfs
+            | Kind::SeekfsMemory
+            | Kind::SeekfsDisk
+            | Kind::SeekfsS3 { .. }
+            | Kind::Mount { .. } => {
+                if let Kind::Mount { ns, passes_through } = kind {
+                    let target = mount.insert(caches_dir.join("mount"));
+                    fs::create_dir(&target)?;
+                    command.args(["seekfs", "--log", "info", "mount", ns]).arg(target);
+                    command.args(["--cache-passthrough-gib", if *passes_through { "2" } else { "0" }]);
+                } else {
+                    command.args(["seekfs", "serve", "--api-listen", &address.to_string()]);
+                }
+                if *kind == (Kind::SeekfsS3 { is_signed: true }) {
+                    command.args(["--api-tokens", "{b = 'secret'}"]);
+                }
                 command.args(["--s3-engine", "sdk", "--s3-endpoint", &store, "--s3-bucket", BUCKET]);
                 command.args(["--s3-access-key-id", "key", "--s3-secret-access-key", "secret"]);
                 command.args(["--s3-get-budget-per-sec", "100000"]);
-                if *kind != Kind::SeekfsMemory {
+                if !matches!(kind, Kind::SeekfsMemory | Kind::SeekfsS3 { .. }) {
                     command.arg("--cache-l2-segment-path").arg(&caches_dir);
                     command.args(["--cache-l2-ssd-gib", "2"]);
                 }
@@ -166,11 +204,12 @@ impl Running {
         let process = match kind {
             Kind::Direct => None,
             _ => {
-                let quiet = command.stdout(Stdio::null()).stderr(Stdio::null());
+                let quiet = command.stdout(Stdio::null()).stderr(fs::File::create(caches_dir.join("log"))?);
                 Some(quiet.spawn().with_context(|| format!("{} does not start", kind.name()))?)
             }
         };
-        let running = Running { kind: kind.clone(), address, mount, process, _caches: caches };
+        let signatures = (0..crate::FILES.count).map(signature).collect::<Result<_>>()?;
+        let running = Running { kind: kind.clone(), address, mount, process, caches, signatures };
         let begun = Instant::now();
         while !running.is_ready() {
             if begun.elapsed() > Duration::from_secs(20) {
@@ -183,9 +222,25 @@ impl Running {
 
     fn is_ready(&self) -> bool {
         match &self.mount {
-            Some(mount) => mount.join("0").exists(),
+            Some(mount) => ["0", "image-00000000.jpg"].iter().any(|first| mount.join(first).exists()),
             None => TcpStream::connect(self.address).is_ok(),
         }
+    }
+
+    pub(crate) fn mountpoint(&self) -> &Path {
+        self.mount.as_deref().expect("only mounts are asked")
+    }
+
+    /// Returns when it has logged a text so many times.
+    pub(crate) fn wait_for_log(&self, text: &str, times: usize) -> Result<()> {
+        let begun = Instant::now();
+        while fs::read_to_string(self.caches.path().join("log"))?.matches(text).count() < times {
+            if begun.elapsed() > Duration::from_secs(60) {
+                bail!("{} has not logged {text:?} {times} times", self.kind.name());
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Ok(())
     }
 
     fn is_seekfs(&self) -> bool {
@@ -203,6 +258,9 @@ impl Running {
     pub(crate) fn range_request(&self, file: usize, start: u64, length: u64) -> String {
         let (path, header) = match self.kind {
             _ if self.is_seekfs() => ("blob?ns=b&path=".to_string(), ""),
+            Kind::SeekfsS3 { is_signed } => {
+                ("b/".to_string(), if is_signed { &*self.signatures[file] } else { "" })
+            }
             Kind::Cachey { .. } => (format!("fetch/{BUCKET}/"), "C0-Config: fps=true\r\n"),
             Kind::Direct => (format!("{BUCKET}/"), ""),
             _ => (String::new(), ""),
