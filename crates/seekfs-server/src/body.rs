@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use axum::body::Body;
 use futures_util::{StreamExt, stream};
-use seekfs::OpenFile;
 use seekfs::manifest::EXTENT_BYTES;
+use seekfs::{Error, Objects, OpenFile};
 
 /// A range of this length is sent in one piece. That is a copy, unless it lies in one extent.
 const PIECE_BYTES: u64 = 16 << 10;
@@ -22,4 +22,21 @@ pub(crate) async fn body_of(file: &OpenFile, range: Range<u64>) -> seekfs::Resul
     let mut pieces = Box::pin(file.read(range));
     let first = pieces.next().await.transpose()?;
     Ok(Body::from_stream(stream::iter(first.map(Ok)).chain(pieces)))
+}
+
+/// The same for an object that nobody has published. If the store has another one by now, that shows before the answer begins, and the
+/// next look asks the store.
+pub(crate) async fn body_of_object(
+    objects: &Objects,
+    file: &OpenFile,
+    range: Range<u64>,
+) -> seekfs::Result<Body> {
+    let body = match body_of(file, range.clone()).await {
+        Ok(body) => file.confirm(range).await.map(|()| body),
+        failed => failed,
+    };
+    if let Err(Error::Replaced(key)) = &body {
+        objects.forget(key);
+    }
+    body
 }

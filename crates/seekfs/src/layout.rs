@@ -52,6 +52,9 @@ pub enum NameFault {
     /// The name of a namespace, under which S3 clients could not reach it.
     #[error("{0:?} cannot be the name of a namespace or bucket: {1}; choose another one")]
     Reserved(String, &'static str),
+    /// A header of a request to a bucket.
+    #[error("the value of {0} is not UTF-8, so it cannot be signed")]
+    Header(String),
     /// The text of HEAD or of a pin.
     #[error("{0:?} is no version: expected a number, as in v-12")]
     Version(String),

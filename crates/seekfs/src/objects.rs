@@ -14,6 +14,7 @@ use quick_cache::sync::Cache;
 use reqwest::header::{self, HeaderMap};
 use reqwest::{Response, StatusCode};
 use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use crate::error::{Error, Result};
@@ -40,6 +41,8 @@ pub struct Objects(Arc<Inner>);
 struct Inner {
     fs: SeekFs,
     bucket: Arc<Bucket>,
+    /// Questions at the same time. They do not count as requests a second: a warm object needs one each `head_ttl`.
+    turns: Semaphore,
     objects: Answers<Box<str>, Arc<Object>>,
     listings: Answers<Vec<(String, String)>, Reply>,
 }
@@ -67,7 +70,8 @@ impl Objects {
     /// Reads a bucket through the caches of `fs`.
     pub fn new(fs: &SeekFs, bucket: Bucket) -> Objects {
         let (objects, listings) = (Answers::new(fs.options().head_ttl), Answers::new(fs.options().head_ttl));
-        Objects(Arc::new(Inner { fs: fs.clone(), bucket: Arc::new(bucket), objects, listings }))
+        let turns = Semaphore::new(fs.options().limits.in_flight.max(1) as usize);
+        Objects(Arc::new(Inner { fs: fs.clone(), bucket: Arc::new(bucket), turns, objects, listings }))
     }
 
     /// An object, as last seen.
@@ -78,10 +82,7 @@ impl Objects {
         let ask = |key: Box<str>| {
             let inner = Arc::clone(&self.0);
             async move {
-                let head = || async {
-                    timeout(SILENCE_MAX, inner.bucket.head(&key)).await.map_err(|_| Error::silent(&key))?
-                };
-                let object = inner.object_of(&key, &inner.fs.options().retries.run(head).await?)?;
+                let object = inner.object_of(&key, &inner.ask(&key, || inner.bucket.head(&key)).await?)?;
                 let headers = object.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
                 let bytes = OBJECT_BYTES + 2 * key.len() + headers.sum::<usize>();
                 Ok((Arc::new(object), bytes))
@@ -103,11 +104,7 @@ impl Objects {
         let ask = |query: Vec<(String, String)>| {
             let inner = Arc::clone(&self.0);
             async move {
-                let list = || async {
-                    let listed = timeout(SILENCE_MAX, inner.list(&query)).await;
-                    listed.map_err(|_| Error::silent(inner.bucket.name()))?
-                };
-                let listing = inner.fs.options().retries.run(list).await?;
+                let listing = inner.ask(inner.bucket.name(), || inner.list(&query)).await?;
                 let bytes = query.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
                 let bytes = OBJECT_BYTES + bytes + listing.xml.len();
                 Ok((listing, bytes))
@@ -122,20 +119,32 @@ impl Objects {
     /// If the store does not answer.
     pub async fn write(&self, request: BucketRequest<'_>) -> Result<Reply> {
         let key = request.key.map(Box::from);
-        let done = async {
-            let answer = self.0.bucket.send(request).await?;
-            // A multipart upload says 200 at once, and is complete at the end of the answer.
-            let (status, headers) = (answer.status(), answer.headers().clone());
-            Ok(Reply { status, headers, xml: self.0.body_of(answer).await? })
-        };
-        let done = done.await;
-        self.0.objects.forget(key.as_ref());
-        self.0.listings.forget(None);
-        done
+        let answer = self.0.bucket.send(request).await?;
+        // A multipart upload says 200 at once, and is complete at the end of the answer.
+        let (status, headers) = (answer.status(), answer.headers().clone());
+        let xml = self.0.body_of(answer).await?;
+        // While the store is away, what is known is all that readers have.
+        if !status.is_server_error() {
+            self.0.objects.forget(key.as_ref());
+            self.0.listings.forget(None);
+        }
+        Ok(Reply { status, headers, xml })
     }
 }
 
 impl Inner {
+    async fn ask<T, F: Future<Output = Result<T>>>(
+        &self,
+        about: &str,
+        question: impl Fn() -> F,
+    ) -> Result<T> {
+        let _turn = timeout(SILENCE_MAX, self.turns.acquire())
+            .await
+            .map_err(|_| Error::Busy(self.bucket.name().into()))?;
+        let attempt = || async { timeout(SILENCE_MAX, question()).await.map_err(|_| Error::silent(about))? };
+        self.fs.options().retries.run(attempt).await
+    }
+
     fn object_of(&self, key: &str, found: &HeaderMap) -> Result<Object> {
         let text = |name| found.get(name).and_then(|value| value.to_str().ok());
         // Extents have numbers of 32 bits.

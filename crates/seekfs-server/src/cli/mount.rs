@@ -78,7 +78,8 @@ pub(super) struct MountArgs {
     /// Let no file be run as a program
     #[arg(long)]
     noexec: bool,
-    /// Let fusermount3 remove the mount if this process is killed
+    /// Let fusermount3 remove the mount if this process is killed. Users need user_allow_other in /etc/fuse.conf, and others may see
+    /// names and sizes that the kernel has cached
     #[arg(long)]
     auto_unmount: bool,
     /// How long a read waits for the store before it fails with EIO [default: 30s]
@@ -88,7 +89,7 @@ pub(super) struct MountArgs {
     #[arg(short, value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
     // mount(8) passes them on.
-    #[arg(short = 's', short_aliases = ['v'], hide = true, action = clap::ArgAction::Count)]
+    #[arg(short = 's', short_aliases = ['n', 'v'], hide = true, action = clap::ArgAction::Count)]
     _unheeded: u8,
     #[arg(short = 'f', hide = true)]
     is_fake: bool,

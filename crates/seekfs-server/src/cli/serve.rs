@@ -136,10 +136,6 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
         let _entered = runtime.enter();
         SeekFs::new(Arc::clone(&store), &config.options())
     };
-    fs.serves_at(match address.ip().is_unspecified() {
-        true => (Ipv4Addr::LOCALHOST, address.port()).into(),
-        false => address,
-    });
     let objects = buckets.into_iter().map(|bucket| (bucket.name().to_string(), Objects::new(&fs, bucket)));
     let buckets = Buckets {
         fs: fs.clone(),
@@ -148,14 +144,18 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
         of_namespaces: Some(config.bucket().to_string()),
     };
     let mut router = http::router(fs.clone(), config.tokens())
-        .merge(http::peer_router(fs.clone(), buckets.objects.clone(), config.tokens()))
         .merge(http::state_router(fs.clone()))
-        .merge(s3::router(buckets, Arc::new(config.tokens())));
+        .merge(s3::router(buckets.clone(), Arc::new(config.tokens())));
     if config.api.development {
         router = router.merge(http::development_router(store));
     }
     if let Some(owner) = fs.cache_owner() {
         cached = format!("it reads through {owner}, which has the disk cache");
+    } else {
+        // Only then: a server that reads through another one, and is asked by it, would wait for itself.
+        router = router.merge(http::peer_router(fs.clone(), buckets.objects, config.tokens()));
+        let is_everywhere = address.ip().is_unspecified();
+        fs.serves_at(if is_everywhere { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address });
     }
     let (stopping, stopped) = oneshot::channel::<()>();
     let serving = runtime.spawn(accept(listener, router, stopped));

@@ -15,7 +15,7 @@ use seekfs::{Error, Objects, OpenFile, PEER_NAME_HEADER, SeekFs};
 use serde::Deserialize;
 
 use super::{Failed, with_tokens};
-use crate::body::body_of;
+use crate::body::{body_of, body_of_object};
 use crate::tokens::Tokens;
 
 struct Caches {
@@ -77,7 +77,11 @@ async fn bytes(
     wanted: Result<Query<Wanted>, QueryRejection>,
 ) -> Result<Body, Failed> {
     let Query(wanted) = wanted?;
-    Ok(body_of(&caches.file(&wanted).await?, wanted.start..wanted.end).await?)
+    let (file, range) = (caches.file(&wanted).await?, wanted.start..wanted.end);
+    Ok(match caches.objects.get(&wanted.ns).filter(|_| wanted.v.is_none()) {
+        Some(objects) => body_of_object(objects, &file, range).await?,
+        None => body_of(&file, range).await?,
+    })
 }
 
 async fn checksums(

@@ -34,7 +34,7 @@ const BLOCK_BYTES: u32 = 128 << 10;
 const BACKGROUND_MAX: u16 = 1024;
 /// A store that is away is asked again after this time, until the deadline.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// The kernel asks again for what has failed. For a moment, reads of that file have only this long, or the deadline would count twice.
+/// The kernel asks again for what has failed. For a moment, reads of those bytes have only this long, or the deadline would count twice.
 const DEADLINE_AFTER_FAILURE: Duration = Duration::from_millis(250);
 /// Places in a listing that `.` and `..` take.
 const DOTS: u64 = 2;
@@ -241,10 +241,22 @@ impl Files {
             && (folder.cached_turn == current.turn || folder.caching == 0)
         {
             flags = FopenFlags::FOPEN_CACHE_DIR;
-            flags.set(FopenFlags::FOPEN_KEEP_CACHE, folder.cached_turn == current.turn);
+            folder.was_listed &= folder.cached_turn == current.turn;
+            flags.set(FopenFlags::FOPEN_KEEP_CACHE, folder.was_listed);
             (folder.cached_turn, folder.caching) = (current.turn, folder.caching + 1);
         }
         Ok((Listing::Folder { namespace, prefix, current, is_caching: !flags.is_empty() }, flags))
+    }
+
+    /// The listing of a handle that is being read.
+    fn listing(&self, inode: INodeNo, handle: FileHandle) -> Option<Arc<Listing>> {
+        let listing = self.listings().get(&handle).cloned()?;
+        if let Listing::Folder { is_caching: true, .. } = *listing
+            && let Some(Node::Folder(folder)) = self.inodes().get(inode)
+        {
+            folder.was_listed = true;
+        }
+        Some(listing)
     }
 
     /// `.` and `..`, as far as they come after a place.
@@ -297,7 +309,10 @@ impl Files {
             let Some(Node::File(node)) = inodes.get(inode) else { return Err(Errno::ESTALE) };
             node.served += range.end - range.start;
             let file = node.open.as_ref().ok_or(Errno::EBADF)?.file.clone();
-            (Arc::clone(&node.namespace), file, node.failed_at.is_some_and(|at| at.elapsed() < SHORT))
+            node.given_up.take_if(|(_, at)| at.elapsed() > SHORT);
+            let is_again =
+                |(failed, _): &(Range<u64>, _)| failed.start < range.end && range.start < failed.end;
+            (Arc::clone(&node.namespace), file, node.given_up.as_ref().is_some_and(is_again))
         };
         let deadline = if has_failed { DEADLINE_AFTER_FAILURE } else { self.deadline };
         let mut reason = "the store does not answer".to_string();
@@ -310,14 +325,21 @@ impl Files {
                 sleep(AGAIN_AFTER).await;
             }
         };
-        let reason = match timeout(deadline, reading).await {
+        let read = timeout(deadline, reading).await;
+        let is_given_up = read.is_err() && !has_failed;
+        let reason = match read {
             Ok(Ok(bytes)) => return Ok(bytes),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("{reason}; given up after {deadline:?}"),
         };
         if let Some(Node::File(node)) = self.inodes().get(inode) {
             node.served = 0;
-            node.failed_at = if has_failed { node.failed_at } else { Some(Instant::now()) };
+            if is_given_up {
+                let (before, _) = node.given_up.take().filter(|(_, at)| at.elapsed() < SHORT).unzip();
+                let before = before.unwrap_or(range.clone());
+                node.given_up =
+                    Some((before.start.min(range.start)..before.end.max(range.end), Instant::now()));
+            }
         }
         let (path, page) =
             (&file.about().path, file.about().page_at(range.start).map_or(0, |(page, _)| page));
@@ -359,7 +381,9 @@ pub(super) struct Requests {
 impl Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // An older kernel is slower without them, and that is all.
-        let mut wanted = InitFlags::FUSE_DO_READDIRPLUS | InitFlags::FUSE_PARALLEL_DIROPS;
+        let mut wanted = InitFlags::FUSE_PARALLEL_DIROPS;
+        // The kernel gives what it lists the epoch of the moment after the answer: files of the last version could stay.
+        wanted.set(InitFlags::FUSE_DO_READDIRPLUS, !self.files.shown.follows);
         if let Some(cache) = &self.cache {
             wanted |= InitFlags::FUSE_PASSTHROUGH;
             let _too_deep = config.set_max_stack_depth(hot::stack_depth(cache));
@@ -471,7 +495,7 @@ impl Filesystem for Requests {
         place: u64,
         mut reply: ReplyDirectory,
     ) {
-        let Some(listing) = self.files.listings().get(&handle).cloned() else {
+        let Some(listing) = self.files.listing(inode, handle) else {
             return reply.error(Errno::EBADF);
         };
         let dots = self
@@ -497,21 +521,13 @@ impl Filesystem for Requests {
         mut reply: ReplyDirectoryPlus,
     ) {
         let files = &self.files;
-        let Some(listing) = files.listings().get(&handle).cloned() else { return reply.error(Errno::EBADF) };
-        // What a handle of an earlier version lists must not become what its names stand for.
-        let is_past = |namespace, listed: &Current| {
-            files.shown.at_hand(namespace).is_none_or(|now| now.turn != listed.turn)
-        };
-        let ttl = match &*listing {
-            Listing::Folder { namespace, current, .. } if is_past(namespace, current) => Duration::ZERO,
-            _ => files.shown.entry_ttl(),
-        };
+        let Some(listing) = files.listing(inode, handle) else { return reply.error(Errno::EBADF) };
         for (place, name, dot) in files.dots(inode, &listing, place) {
             let _has_room = reply.add(dot.ino, place, name, &Duration::ZERO, &dot, Generation(0));
         }
         for Line { place, name, namespace, found } in listing.lines(place) {
             let told = files.tell(&namespace, found);
-            if reply.add(told.ino, place, name, &ttl.min(files.attribute_ttl(&told)), &told, Generation(0)) {
+            if reply.add(told.ino, place, name, &files.attribute_ttl(&told), &told, Generation(0)) {
                 files.inodes().forget(told.ino, 1);
                 break;
             }
@@ -537,6 +553,10 @@ impl Filesystem for Requests {
     }
 
     fn getxattr(&self, _: &Request, inode: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
+        // `ls -l` asks each file for its ACL and its label, until it hears this.
+        if !name.as_encoded_bytes().starts_with(b"user.") {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
         let Some(at) = XATTRS.iter().position(|known| name == *known) else {
             return reply.error(Errno::NO_XATTR);
         };

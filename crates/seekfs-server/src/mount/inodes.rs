@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -29,6 +30,8 @@ pub(super) struct Folder {
     pub(super) prefix: Arc<str>,
     /// The turn of the version whose listing the kernel keeps.
     pub(super) cached_turn: u64,
+    /// Whether a handle of that turn has read: the kernel has dropped the listing before then.
+    pub(super) was_listed: bool,
     /// Handles that may still add to that listing.
     pub(super) caching: u32,
 }
@@ -42,7 +45,8 @@ pub(super) struct FileNode {
     pub(super) modified_ms: Option<i64>,
     /// Bytes that this process has answered with.
     pub(super) served: u64,
-    pub(super) failed_at: Option<Instant>,
+    /// The bytes for which the store was last waited for in vain, and when.
+    pub(super) given_up: Option<(Range<u64>, Instant)>,
     pub(super) open: Option<Open>,
 }
 
@@ -83,9 +87,13 @@ impl<'a> Found<'a> {
     pub(super) fn node(self, namespace: &Arc<str>) -> Node {
         let namespace = Arc::clone(namespace);
         match self {
-            Found::Folder(prefix) => {
-                Node::Folder(Folder { namespace, prefix: prefix.into(), cached_turn: 0, caching: 0 })
-            }
+            Found::Folder(prefix) => Node::Folder(Folder {
+                namespace,
+                prefix: prefix.into(),
+                cached_turn: 0,
+                was_listed: false,
+                caching: 0,
+            }),
             Found::File(file, current) => Node::File(FileNode {
                 namespace,
                 file: file.clone(),
@@ -93,7 +101,7 @@ impl<'a> Found<'a> {
                 turn: current.turn,
                 modified_ms: file.mtime_ms.or(current.created_ms),
                 served: 0,
-                failed_at: None,
+                given_up: None,
                 open: None,
             }),
         }

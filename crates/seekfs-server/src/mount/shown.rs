@@ -33,7 +33,7 @@ pub(super) struct Shown {
     fs: SeekFs,
     /// The namespace at the root. Without one, each is a folder there, and gets its version when it is first entered.
     pub(super) root: Option<Arc<str>>,
-    follows: bool,
+    pub(super) follows: bool,
     /// Whether the kernel can be told to drop all its entries.
     has_epochs: AtomicBool,
     current: RwLock<BTreeMap<Arc<str>, Current>>,

@@ -67,7 +67,10 @@ pub fn router(buckets: Buckets, gate: Arc<dyn Gate>) -> Router {
 
 async fn answer(State((door, service)): State<(Door, S3Service)>, mut request: Request) -> Response {
     let refused = match *request.method() {
-        Method::GET | Method::HEAD => None,
+        Method::GET | Method::HEAD => {
+            *request.body_mut() = Body::empty();
+            None
+        }
         _ => door.check_write(&request).err(),
     };
     if let Some(refused) = refused.or_else(|| door.prepare_signature(&mut request).err()) {
@@ -90,8 +93,19 @@ impl Door {
         if self.gate.checks_signatures() {
             // It would be good for ever.
             let is_old = |shown: &header::HeaderValue| shown.as_bytes().starts_with(b"AWS ");
-            return match request.headers().get_all(header::AUTHORIZATION).iter().any(is_old) {
-                true => Err(s3_error!(InvalidRequest, "sign with AWS4-HMAC-SHA256, signature version 4")),
+            // Without the hash, s3s would wait for the body before it checks the signature.
+            let headers = request.headers();
+            let lacks_hash = headers.get_all("x-amz-content-sha256").iter().count() != 1
+                || text(headers, "x-amz-content-sha256").is_empty();
+            return match headers
+                .get_all(header::AUTHORIZATION)
+                .iter()
+                .any(|shown| is_old(shown) || lacks_hash)
+            {
+                true => Err(s3_error!(
+                    AccessDenied,
+                    "S3 requests are signed with AWS4-HMAC-SHA256, and have x-amz-content-sha256"
+                )),
                 false => Ok(()),
             };
         }

@@ -15,7 +15,7 @@ use seekfs::{Error, OpenFile};
 
 use super::list::{self, modified, timestamp};
 use super::{Door, failed, signer};
-use crate::body::body_of;
+use crate::body::{body_of, body_of_object};
 
 /// An object that is replaced all the time is looked at so often for one request.
 const LOOKS_MAX: usize = 4;
@@ -172,22 +172,21 @@ impl S3 for Door {
         let (objects, mut looks) = (self.buckets.objects.get(asked.bucket), 1..LOOKS_MAX);
         loop {
             let Found { file, range, content_range, mut headers } = self.find(&asked).await?;
-            let mut body = body_of(&file, range.clone()).await;
-            if objects.is_some() && body.is_ok() {
-                body = file.confirm(range).await.and(body);
+            let body = match objects {
+                Some(objects) => body_of_object(objects, &file, range).await,
+                None => body_of(&file, range).await,
+            };
+            if matches!(body, Err(Error::Replaced(_))) && looks.next().is_some() {
+                continue;
             }
-            match (body, objects) {
-                (Err(Error::Replaced(_)), Some(objects)) if looks.next().is_some() => {
-                    objects.forget(asked.key)
-                }
-                (body, _) => {
-                    let body = s3s::Body::http_body_unsync(body.map_err(failed(S3ErrorCode::NoSuchKey))?);
-                    leave_to_caller(&request.input, &mut headers);
-                    let output =
-                        GetObjectOutput { body: Some(body.into()), content_range, ..Default::default() };
-                    return Ok(S3Response::with_headers(output, headers));
-                }
+            let body = s3s::Body::http_body_unsync(body.map_err(failed(S3ErrorCode::NoSuchKey))?);
+            leave_to_caller(&request.input, &mut headers);
+            if objects.is_some() || request.input.response_content_type.is_some() {
+                // A file that a browser shows as a page must not act as this server's own.
+                headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
             }
+            let output = GetObjectOutput { body: Some(body.into()), content_range, ..Default::default() };
+            return Ok(S3Response::with_headers(output, headers));
         }
     }
 

@@ -159,8 +159,17 @@ fn a_full_cache_disk_stops_no_reader() {
                 .unwrap();
             assert_eq!(read(&place, number), Ok(()), "round {round}");
         }
-        place.run("cat /dev/zero >> cache/filler");
+        // 24 MiB were offered to it.
+        wait_until("the cache has extents", || {
+            round > 0 || place.ok("du -sm cache/segments | cut -f 1").trim() != "0"
+        });
+        assert!(place.run("cat /dev/zero >> cache/filler").1.contains("No space left"));
     }
+    assert!(
+        mount.log().contains("no storage space") && !mount.log().contains("nothing is kept"),
+        "{}",
+        mount.log()
+    );
     mount.stop();
 }
 

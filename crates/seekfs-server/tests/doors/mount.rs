@@ -101,13 +101,15 @@ fn odd_names_are_shown_and_impossible_ones_refused() {
         return;
     }
     let place = Place::new();
+    place.ok("mkdir other");
     let long = [255, 256, 800].map(|length| "n".repeat(length));
     let many = (0..100_000).map(|number| format!("many/{number:06}"));
     write_version(&place, 1, &many.chain(long.clone()).collect::<Vec<_>>());
     let mount = place.start("mount odd mnt --follow --cache-head-ttl 50ms");
-    for _ in ["from the process", "from the kernel's cache"] {
-        place.ok("ls -U mnt/many | cmp - <(seq -f %06g 0 99999)");
-    }
+    let pinned = place.start("mount odd other");
+    // From the process, and then from the kernel's cache.
+    place.ok("for dir in mnt mnt other other; do ls -U $dir/many | cmp - <(seq -f %06g 0 99999); done");
+    pinned.stop();
     assert_eq!(place.ok("ls mnt; cat mnt/n*"), format!("many\n{}\n", long.join("\n")));
     let (_, said) =
         place.run(&format!("cat mnt/{} mnt/$'\\xff' mnt/many mnt/many/000000/x", "n".repeat(1025)));
@@ -117,7 +119,6 @@ fn odd_names_are_shown_and_impossible_ones_refused() {
         ["File name too long", "No such file or directory", "Is a directory", "Not a directory"]
     );
 
-    place.ok("mkdir other");
     for (version, (paths, hint)) in (2..).zip([
         (["a", "a/b"], "a is a file, and a folder"),
         (["a/../b", "c"], ". or .."),
@@ -334,7 +335,7 @@ fn mount_8_calls_it_by_another_name() {
     let mut stays = place.start_command(place.command(place.path("sbin/mount.seekfs")).args(["data", "mnt"]));
     assert_eq!(place.ok("cat mnt/a; fusermount3 -u mnt"), "two\n");
     assert_eq!(stays.wait(), Some(0));
-    place.ok("sbin/mount.seekfs data mnt -s -o rw,nofail,x-systemd.automount,version=1,log_file=log");
+    place.ok("sbin/mount.seekfs data mnt -s -n -o rw,nofail,x-systemd.automount,version=1,log_file=log");
     let (_, said) =
         place.run("cat mnt/a; grep -o \"data $PWD/mnt fuse.seekfs ro\" /proc/mounts | wc -l; touch mnt/b");
     assert_eq!(said, "one\n1\ntouch: cannot touch 'mnt/b': Read-only file system\n");

@@ -38,14 +38,14 @@ fn an_object_that_is_replaced_is_never_a_mixture_and_no_error() {
 fn what_is_known_is_asked_again_and_served_while_the_store_is_away() {
     let (place, store) = Place::on_s3();
     place.write("store/raw/a", "one");
-    let server = place.serve("--api-objects raw --cache-head-ttl 50ms");
+    let server = place.serve("--api-objects raw --api-objects-write true --cache-head-ttl 50ms");
     let seen = || (server.get("/raw/a").text(), server.get("/raw?list-type=2").all("Key").join(" "));
     assert_eq!(seen(), ("one".into(), "a".into()));
     place.write("store/raw/a", "two");
     place.write("store/raw/b", "");
     wait_until("the change is seen", || seen() == ("two".into(), "a b".into()));
     store.set(Fault::Away);
-    assert_eq!(server.get("/raw/b").status, 503);
+    assert_eq!((server.get("/raw/b").status, server.ask("PUT /raw/a", &[], b"three").status), (503, 503));
     assert_eq!(seen(), ("two".into(), "a b".into()));
 }
 
@@ -104,6 +104,12 @@ fn who_writes_here_reads_it_at_once() {
         );
         assert_eq!((&read.headers["etag"], &*read.headers["x-amz-meta-step"]), (&put.headers["etag"], "7"));
     }
+    assert_eq!(server.get("/raw/a%20b").headers["content-security-policy"], "sandbox");
+    let not_text = format!(
+        "curl -s -o /dev/null -w %{{http_code}} -X PUT -d x -H $'x-amz-meta-a: \\xe9' {}/raw/c || true",
+        server.address()
+    );
+    assert!(place.run("which curl").0 != 0 || place.ok(&not_text) == "400");
     let wrong = format!("x-amz-content-sha256: {}", "0".repeat(64));
     assert!(server.ask("PUT /raw/a%20b", &[&wrong], b"damaged").status >= 400);
     assert_eq!(fs::read(place.path("store/raw/a b")).unwrap(), b"two");

@@ -67,6 +67,20 @@ fn objects_that_nobody_has_published_are_shared_too() {
 }
 
 #[test]
+fn an_object_of_which_a_peer_has_the_beginning_is_replaced() {
+    let (place, _store) = Place::on_s3();
+    let servers = start_three(&place, 3, true, "--api-objects raw --cache-head-ttl 1h");
+    for number in 0..FILES {
+        place.write(&format!("store/raw/{number}"), body(number, BYTES));
+        assert_eq!(servers[0].ask(&format!("GET /raw/{number}"), &["Range: bytes=0-70000"], b"").status, 206);
+        assert_eq!(servers[1].ask(&format!("HEAD /raw/{number}"), &[], b"").status, 200);
+        place.write(&format!("store/raw/{number}"), body(number + 1, BYTES));
+        assert!(servers[1].get(&format!("/raw/{number}")).body == body(number + 1, BYTES));
+    }
+    assert!(servers.iter().all(|server| server.log().is_empty()));
+}
+
+#[test]
 fn a_peer_asks_no_third_one() {
     let place = Place::new();
     publish(&place);

@@ -58,6 +58,10 @@ fn files_are_read_with_ranges_conditions_and_versions() {
         server.get(&format!("{new}?response-content-type=text/plain")).headers["content-type"],
         "text/plain"
     );
+    assert_eq!(
+        server.get(&format!("{new}?response-content-type=text/html")).headers["content-security-policy"],
+        "sandbox"
+    );
     assert_eq!(server.get(&format!("{new}?X-Amz-Signature=0&X-Amz-Expires=1")).status, 200);
     for (target, status, code) in [
         ("/other/a", 404, "NoSuchBucket"),
@@ -147,6 +151,26 @@ fn writes_are_refused_before_their_body_is_read() {
             assert_eq!((answer.status, answer.all("Code")), (403, vec!["AccessDenied".into()]), "{request}");
             assert!(answer.text().contains("seekfs publish"));
         }
+    }
+}
+
+#[test]
+fn a_stranger_is_not_waited_for() {
+    let (place, _store) = Place::on_s3();
+    let server = place.serve("--api-tokens {'*'='secret'} --api-objects raw --api-objects-write true");
+    let now = place.ok("date -u +%Y%m%dT%H%M%SZ");
+    let signed = format!(
+        "Authorization: AWS4-HMAC-SHA256 Credential=a/{}/r/sts/aws4_request, SignedHeaders=host, Signature={}",
+        &now[..8],
+        "0".repeat(64)
+    );
+    for request in ["GET /raw/a", "PUT /raw/a"] {
+        assert_eq!(
+            server
+                .ask(request, &[&signed, &format!("x-amz-date: {}", now.trim()), "Content-Length: 1"], b"")
+                .status,
+            403
+        );
     }
 }
 

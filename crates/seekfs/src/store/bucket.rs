@@ -13,9 +13,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{self, HeaderMap, HeaderValue};
 use reqwest::{Body, Client, Method, Response, StatusCode, Url, redirect};
 
-use super::s3::{ANSWER_TIME, CONNECT_TIME, S3Options, builder};
+use super::s3::{CONNECT_TIME, S3Options, builder};
 use crate::error::{Error, Result};
-use crate::layout::{self, FileHash};
+use crate::layout::{self, FileHash, NameFault};
 use crate::manifest::File;
 
 /// What a signature wants escaped in a query, and in a path.
@@ -77,7 +77,8 @@ impl Bucket {
         let is_public = is_public.is_some_and(|said| said == "1" || said.eq_ignore_ascii_case("true"));
         let store = builder.build().map_err(Error::store(&name))?;
         let credentials = (!is_public).then(|| store.credentials().clone());
-        let client = Client::builder().connect_timeout(CONNECT_TIME).read_timeout(ANSWER_TIME);
+        // No limit for the answer: it would count the time of an upload. Readers have limits of their own.
+        let client = Client::builder().connect_timeout(CONNECT_TIME);
         let client = client.redirect(redirect::Policy::none()).build().map_err(Error::http(&name))?;
         Ok(Bucket { name, url, region, credentials, client })
     }
@@ -102,6 +103,10 @@ impl Bucket {
         for (number, (name, value)) in query.iter().enumerate() {
             let [name, value] = [name, value].map(|text| utf8_percent_encode(text, IN_QUERY));
             url += &format!("{}{name}={value}", if number == 0 { '?' } else { '&' });
+        }
+        // The signer would panic.
+        if let Some((name, _)) = headers.iter().find(|(_, value)| str::from_utf8(value.as_bytes()).is_err()) {
+            return Err(NameFault::Header(name.to_string()).into());
         }
         let mut signed = HttpRequest::new(HttpRequestBody::empty());
         *signed.uri_mut() = url.parse().map_err(|error| Error::broken(about, error))?;

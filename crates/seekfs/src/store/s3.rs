@@ -11,7 +11,7 @@ use crate::retries::Retries;
 /// A server that takes no connection within this time is away.
 pub(super) const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// And one that says nothing for this long, also while it is being sent a part of a file.
-pub(super) const ANSWER_TIME: Duration = Duration::from_secs(300);
+const ANSWER_TIME: Duration = Duration::from_secs(300);
 
 /// Where a bucket is, and who asks.
 #[derive(Clone, Debug, Default)]
