@@ -19,10 +19,11 @@ impl Gate for Users {
     }
 
     fn admit(&self, request: &Extensions, signer: Option<&str>, bucket: Option<&str>) -> Result<(), String> {
-        self.0.admit(request, signer, bucket).map_err(|denied| match signer {
-            None => format!("{denied}; S3 clients sign with what `proglog user s3-key NAME` prints"),
-            Some(_) => denied.to_string(),
-        })
+        self.0.admit(request, signer, bucket).map_err(|denied| denied.to_string())
+    }
+
+    fn advice(&self) -> &'static str {
+        "S3 clients sign with what `proglog user s3-key NAME` prints"
     }
 
     fn shows(&self, request: &Extensions, signer: Option<&str>, bucket: &str) -> bool {

@@ -58,6 +58,8 @@ enum Command {
     /// Every Kafka and gRPC client can use it, and so can `lsfs produce` and `lsfs consume`. The data is in ./lsfs-data. A
     /// setting comes from the command line, else from the environment (PROGLOG_DATA_DIR and so on), else from the
     /// configuration file, which has the names of the flags. Ctrl-C and SIGTERM stop it in good order.
+    ///
+    /// The same port serves what `seekfs publish` has published, over HTTP and to S3 clients.
     #[command(after_long_help = "\
 Examples:
   lsfs up

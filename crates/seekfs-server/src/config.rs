@@ -282,7 +282,7 @@ pub const KEYS: [(&str, &str); 26] = [
         "s3.engine",
         "sdk for S3 and compatibles, crt for Amazon's own client, fs for a directory [default: what the endpoint is]",
     ),
-    ("s3.endpoint", "A server as a URL, or a directory [default: that of Amazon]"),
+    ("s3.endpoint", "A server as a URL, or a directory [default: AWS_ENDPOINT_URL, else that of Amazon]"),
     ("s3.region", "The region [default: us-east-1]"),
     ("s3.bucket", "The bucket [default: seekfs]"),
     ("s3.access_key_id", "The access key [default: what the environment or the machine has]"),
@@ -302,10 +302,10 @@ pub const KEYS: [(&str, &str); 26] = [
     ("api.listen", "Where a server is reached [default: 127.0.0.1:7070]"),
     (
         "api.tokens",
-        "Who may read which namespace, as {training = \"secret\"}; * for all [default: everybody]",
+        "Who may read which namespace, as '{training = \"secret\"}'; * for all [default: everybody]",
     ),
     ("api.objects", "Buckets of the store that S3 clients read as they are, through the cache: raw,logs"),
-    ("api.objects_write", "Whether uploads and deletes in those buckets are passed on [default: false]"),
+    ("api.objects_write", "true passes uploads and deletes in those buckets on [default: false]"),
     ("api.development", "Whether /test_head and /test_stream show any object of the store [default: false]"),
 ];
 
@@ -334,14 +334,14 @@ pub fn variable(key: &str) -> String {
 }
 
 /// A text as the value that it is in a file, if its key wants such a one: a name may well be a number.
-fn value_of(key: &str, text: &str) -> Value {
+fn value_of(key: &str, text: &str) -> Option<Value> {
     let parsed = format!("value = {text}").parse::<Table>().ok().and_then(|mut table| table.remove("value"));
     let is_wanted = |value: &Value| {
         let mut alone = Table::new();
         insert(&mut alone, key, value.clone());
         alone.try_into::<Config>().is_ok()
     };
-    parsed.filter(is_wanted).unwrap_or_else(|| Value::String(text.to_string()))
+    parsed.into_iter().chain([Value::String(text.to_string())]).find(is_wanted)
 }
 
 fn insert(table: &mut Table, key: &str, value: Value) {
@@ -371,7 +371,10 @@ impl Config {
         let mut table: Table = file.parse().map_err(fault)?;
         table.retain(|key, value| value.is_table() || key == "mount");
         for (key, text) in settings {
-            insert(&mut table, key, value_of(key, text));
+            // Not the value itself: it may be a secret.
+            let help = KEYS.iter().find(|(known, _)| known == key).map_or("", |(_, help)| help);
+            let wrong = || ConfigFault(format!("{key} cannot be what its flag or variable says. {help}"));
+            insert(&mut table, key, value_of(key, text).ok_or_else(wrong)?);
         }
         let config: Config = table.try_into().map_err(fault)?;
         config.head_ttl()?;
@@ -409,7 +412,8 @@ impl Config {
         }
     }
 
-    fn is_remote(&self) -> bool {
+    /// Whether the store is a server.
+    pub fn is_remote(&self) -> bool {
         matches!(self.engine(), Some(Engine::Sdk | Engine::Crt))
     }
 
@@ -553,7 +557,7 @@ mod tests {
         assert_eq!(options.disk, Some(("/x".into(), 64 << 30)));
         for (file, settings, hint) in [
             ("[cache]\nl1_memroy_gib = 1", vec![], "unknown field `l1_memroy_gib`, expected one of"),
-            ("", vec![("s3.engine", "floppy".to_string())], "unknown variant `floppy`"),
+            ("", vec![("s3.engine", "floppy".to_string())], "s3.engine cannot be"),
             ("", vec![("cache.head_ttl", "soon".to_string())], "\"soon\""),
             ("cache = ", vec![], "line 1"),
             ("[[mount]]\npath = '/m'\nns = 'a'\nversion = 3\nfollow = true", vec![], "not both"),

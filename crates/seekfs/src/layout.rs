@@ -120,13 +120,14 @@ pub fn check_new_namespace(namespace: &str) -> Result<(), NameFault> {
     Err(NameFault::Reserved(namespace.to_string(), reason))
 }
 
-/// The namespace that a bucket of the S3 door is, and the version if it ends in one: `data.v12`.
+/// The namespace that a bucket of the S3 door is, and the version if it ends in one: `data.v12`, or `data.v-12`.
 pub fn split_bucket(bucket: &str) -> (&str, Option<Version>) {
-    let is_number = |(_, digits): &(&str, &str)| digits.bytes().all(|byte| byte.is_ascii_digit());
-    let split = bucket.rsplit_once(".v").filter(is_number);
-    split
-        .and_then(|(namespace, digits)| Some((namespace, Some(digits.parse().ok()?))))
-        .unwrap_or((bucket, None))
+    let split = || {
+        let (namespace, end) =
+            bucket.rsplit_once('.').filter(|(_, end)| end.starts_with('v') && end.trim() == *end)?;
+        Some((namespace, Some(end.parse().ok()?)))
+    };
+    split().unwrap_or((bucket, None))
 }
 
 /// Checks the key of an object that nobody has published.
@@ -293,10 +294,10 @@ mod tests {
     #[test]
     fn every_namespace_is_a_bucket() {
         assert_eq!(split_bucket("a.v1.v12"), ("a.v1", Some(Version(12))));
-        for name in ["data", "my_data", "Train", "ab", "data.v", "data.v2x", "data.v-2", "v2", "blobs"] {
+        for name in ["data", "my_data", "Train", "ab", "data.v", "data.v2x", "data.2", "v2", "blobs"] {
             assert_eq!((check_new_namespace(name), split_bucket(name)), (Ok(()), (name, None)));
         }
-        for name in ["blob", "v1", "console", "data.v2"] {
+        for name in ["blob", "v1", "console", "data.v2", "data.v-2"] {
             assert!(matches!(check_new_namespace(name), Err(NameFault::Reserved(..))), "{name}");
         }
     }

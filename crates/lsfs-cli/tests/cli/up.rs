@@ -178,7 +178,10 @@ fn a_user_of_the_node_signs_for_s3_until_its_secret_is_replaced() {
     assert!(buckets.contains("<Name>docs") && !buckets.contains("other"), "{buckets}");
     assert!(signed("shop", &secret, "/other/a").contains("shop is not allowed `consume` on namespace:other"));
     for user in ["root", "nobody"] {
-        assert!(signed(user, &secret, "/docs/a").contains("SignatureDoesNotMatch"), "{user}");
+        assert!(
+            signed(user, &secret, "/docs/a").contains("the signature is wrong; S3 clients sign with"),
+            "{user}"
+        );
     }
     assert!(get(&address, "/docs/a").contains("proglog user s3-key"));
     assert!(admin("POST /v1/users/root/s3-key", &shop, "")["error"].is_string());

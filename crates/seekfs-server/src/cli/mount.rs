@@ -8,6 +8,7 @@ use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -15,6 +16,7 @@ use lsfs_terminal::output;
 use lsfs_terminal::stop::StopRequest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use seekfs::SeekFs;
+use seekfs::store::Directory;
 use tokio::runtime::Runtime;
 
 use super::exit::WrongUsage;
@@ -29,7 +31,7 @@ pub(super) const HELPER: &str = "mount.seekfs";
 const DETACHED: &str = "SEEKFS_DETACHED";
 /// Options of fstab that mount(8) has seen to, or that change nothing for files that are only read.
 const OF_OTHERS: &str = "_netdev async atime auto default_permissions defaults dev diratime exec group lazytime noatime noauto \
-    nodev nodiratime nofail norelatime nosuid nouser owner relatime ro rw strictatime suid sync user users";
+    nodev nodiratime nofail norelatime nosuid nouser owner relatime remount ro rw strictatime suid sync user users";
 
 /// Show a version as a read-only file system
 ///
@@ -168,7 +170,7 @@ pub(super) fn start(
 }
 
 pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> anyhow::Result<()> {
-    let (config, options) = (settings.config()?, args.mount_options());
+    let (mut config, options) = (settings.config()?, args.mount_options());
     options.check()?;
     let is_detached = std::env::var_os(DETACHED).is_some();
     match (args.is_fake, args.detach, is_detached) {
@@ -180,7 +182,12 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> a
     }
     let log = args.detach.then(|| open_log(args.log_file.as_deref())).transpose()?;
     let stop = StopRequest::install()?;
-    let store = runtime.block_on(settings.store_for_cache())?;
+    // It may leave the working directory.
+    config.cache.l2.segment_path = config.cache.l2.segment_path.map(std::path::absolute).transpose()?;
+    let store = match config.store_directory() {
+        Some(dir) => Arc::new(Directory::new(std::path::absolute(dir)?)),
+        None => runtime.block_on(settings.store_for_cache())?,
+    };
     let mut reading = config.options();
     if reading.peer_token.is_none() {
         reading.peer_token = config.tokens().of(options.ns.as_deref().unwrap_or(ALL)).map(str::to_string);
@@ -191,6 +198,8 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> a
     };
     let mount = start(&fs, &config, &options, runtime)?;
     if let Some(log) = log {
+        // The file system that it was started in can be unmounted.
+        std::env::set_current_dir("/")?;
         // Who has started it returns when these end.
         rustix::stdio::dup2_stderr(log)?;
         rustix::stdio::dup2_stdout(File::create("/dev/null")?)?;

@@ -17,7 +17,8 @@ pub(super) async fn objects() -> anyhow::Result<PathBuf> {
     seekfs::store::install_cryptography();
     let client = reqwest::Client::builder().timeout(Duration::from_secs(10)).no_proxy().build()?;
     let mut request = client.get(format!("http://{address}/store"));
-    if let Ok(token) = std::env::var("PROGLOG_TOKEN") {
+    let of_file = std::env::var_os("PROGLOG_TOKEN_FILE").and_then(|file| std::fs::read_to_string(file).ok());
+    if let Some(token) = of_file.or_else(|| std::env::var("PROGLOG_TOKEN").ok()) {
         request = request.bearer_auth(token.trim());
     }
     let Ok(answer) = request.send().await else {

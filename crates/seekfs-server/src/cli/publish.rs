@@ -31,7 +31,7 @@ const LARGE_BYTES: u64 = 1 << 20;
 /// Publish a directory or a file
 ///
 /// The new version has the files of the directory, and no others. Readers see it all at once. What did not change is not sent
-/// again. Earlier versions stay as they are, until `seekfs gc` removes them.
+/// again. Earlier versions stay as they are, until `seekfs gc` removes them. A link becomes a copy, and empty folders are left out.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

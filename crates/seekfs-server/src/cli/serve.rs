@@ -131,6 +131,17 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
     let (store, buckets) = (runtime.block_on(settings.store_for_cache())?, config.open_buckets()?);
     let listener = runtime.block_on(listen(&config))?;
     let address = listener.local_addr()?;
+    let is_own = |host| {
+        config.s3.endpoint.as_deref().map(|url| url.trim_end_matches('/'))
+            == Some(&format!("http://{host}:{}", address.port()))
+    };
+    if is_own(address.ip().to_string())
+        || is_own("localhost".into())
+        || address.ip().is_unspecified() && is_own("127.0.0.1".into())
+    {
+        let reason = "the store would be this server itself; name the real one with --s3-endpoint, and set AWS_ENDPOINT_URL for clients only";
+        return Err(WrongUsage(reason.to_string()).into());
+    }
     let fs = {
         // The cache has tasks of its own.
         let _entered = runtime.enter();
@@ -159,9 +170,19 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
     }
     let (stopping, stopped) = oneshot::channel::<()>();
     let serving = runtime.spawn(accept(listener, router, stopped));
+    let mut more = String::new();
+    if !config.api.objects.is_empty() {
+        let writes = if config.api.objects_write { ", and passes writes on" } else { "" };
+        more += &format!("; it serves the buckets {} as they are{writes}", config.api.objects.join(", "));
+    }
+    if !config.cache.peers.is_empty() {
+        more += &format!("; its peers are {}", config.cache.peers.join(", "));
+    }
     output::print(
-        format!("seekfs serves http://{address}; the files are in {place}; {cached}; Ctrl-C stops it\n")
-            .as_bytes(),
+        format!(
+            "seekfs serves http://{address}; the namespaces are in {place}{more}; {cached}; Ctrl-C stops it\n"
+        )
+        .as_bytes(),
     )?;
     let mounts = config.mount.iter().map(|options| mount::start(&fs, &config, options, runtime));
     let mounts = mounts.collect::<anyhow::Result<Vec<_>>>()?;

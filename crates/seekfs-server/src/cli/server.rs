@@ -30,7 +30,8 @@ pub(super) struct HealthArgs {}
 #[command(after_long_help = "\
 Examples:
   seekfs warm --ns training
-  seekfs warm --ns training images/ --at v-12")]
+  seekfs warm --ns training images/ --at v-12
+  seekfs warm --ns training --config /etc/seekfs.toml")]
 pub(super) struct WarmArgs {
     /// Only paths that begin with this
     #[arg(default_value = "", hide_default_value = true)]
@@ -74,6 +75,9 @@ impl Server {
             .and_then(|said: Value| Some(said["error"].as_str()?.to_string()));
         let said = said.unwrap_or_else(|| format!("{listen} has answered {status}"));
         match status {
+            StatusCode::UNAUTHORIZED => Err(anyhow!(
+                "{listen} wants a token; give this command the server's --config or --api-tokens"
+            )),
             StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE => Err(No(said).into()),
             _ => Err(anyhow!(said)),
         }

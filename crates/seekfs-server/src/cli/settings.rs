@@ -81,10 +81,16 @@ impl Settings {
             }
             None => String::new(),
         };
-        Config::read(&text, &self.keys).map_err(|fault| {
+        let mut config = Config::read(&text, &self.keys).map_err(|fault| {
             let place = self.file.as_ref().map(|path| format!("{}: ", path.display()));
-            WrongUsage(format!("{}{fault}", place.unwrap_or_default())).into()
-        })
+            WrongUsage(format!("{}{fault}", place.unwrap_or_default()))
+        })?;
+        if config.is_remote() && config.s3.endpoint.is_none() {
+            let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+            config.s3.endpoint =
+                names.iter().find_map(|name| std::env::var(name).ok()).filter(|url| url.starts_with("http"));
+        }
+        Ok(config)
     }
 
     /// The directory that the store is, if it is one: also that of the node on this machine.

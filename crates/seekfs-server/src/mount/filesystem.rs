@@ -151,10 +151,10 @@ impl Files {
     }
 
     /// Namespace and prefix of a folder. `None` for the root that has the namespaces.
-    fn folder(&self, inode: INodeNo) -> Result<Option<(Arc<str>, Arc<str>)>, Errno> {
+    fn folder(&self, inode: INodeNo) -> Result<Option<[Arc<str>; 2]>, Errno> {
         match self.inodes().get(inode).ok_or(Errno::ESTALE)? {
             Node::Namespaces => Ok(None),
-            Node::Folder(folder) => Ok(Some((Arc::clone(&folder.namespace), Arc::clone(&folder.prefix)))),
+            Node::Folder(folder) => Ok(Some([&folder.namespace, &folder.prefix].map(Arc::clone))),
             Node::File(_) => Err(Errno::ENOTDIR),
         }
     }
@@ -216,7 +216,7 @@ impl Files {
 
     /// What a name stands for. `None` if its version has no such name.
     async fn look_up(&self, parent: INodeNo, name: &str) -> Result<Option<FileAttr>, Errno> {
-        let Some((namespace, prefix)) = self.folder(parent)? else {
+        let Some([namespace, prefix]) = self.folder(parent)? else {
             self.enter(name).await?;
             return Ok(Some(self.tell(&name.into(), Found::Folder(""))));
         };
@@ -230,7 +230,7 @@ impl Files {
     }
 
     async fn open_folder(&self, inode: INodeNo) -> Result<(Listing, FopenFlags), Errno> {
-        let Some((namespace, prefix)) = self.folder(inode)? else {
+        let Some([namespace, prefix]) = self.folder(inode)? else {
             let names = self.shown.namespaces().await.map_err(|_| Errno::EIO)?;
             return Ok((Listing::Namespaces(names), FopenFlags::empty()));
         };
@@ -356,7 +356,7 @@ impl Files {
                 format!("{:?}", node.file.hash),
             ]);
         }
-        let Some((namespace, _)) = self.folder(inode)? else { return Ok(Vec::new()) };
+        let Some([namespace, _]) = self.folder(inode)? else { return Ok(Vec::new()) };
         Ok(vec![namespace.to_string(), self.enter(&namespace).await?.view.version().to_string()])
     }
 }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use fuser::{BackingId, INodeNo, ReplyOpen};
 use futures_util::StreamExt;
 use rustix::fs::{Mode, OFlags};
+use rustix::process::{Resource, getrlimit};
 use seekfs::OpenFile;
 use seekfs::layout::FileHash;
 use sha2::{Digest, Sha256};
@@ -22,8 +23,8 @@ use tokio::sync::Semaphore;
 
 /// A smaller file is one request anyway.
 const FILE_BYTES_MIN: u64 = 1 << 20;
-/// Each copy holds a descriptor until it is first opened.
-const UNOPENED_MAX: usize = 256;
+/// Each copy holds a descriptor until it is first opened. They take at most this part of those that the process may have.
+const DESCRIPTORS_PART: u64 = 8;
 /// A copy makes room for another one when it was not opened for this long. So a set of files that is larger than the budget is not copied
 /// round after round.
 const IDLE_TIME: Duration = Duration::from_secs(600);
@@ -166,7 +167,9 @@ impl HotFiles {
 impl Copies {
     /// Whether one more copy fits, once idle ones are gone.
     fn make_room(&mut self, bytes: u64, budget_bytes: u64) -> bool {
-        let fits = |copies: &Copies| copies.bytes + bytes <= budget_bytes && copies.unopened < UNOPENED_MAX;
+        let unopened_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / DESCRIPTORS_PART;
+        let fits =
+            |copies: &Copies| copies.bytes + bytes <= budget_bytes && (copies.unopened as u64) < unopened_max;
         if !fits(self) && self.searched_at.is_none_or(|at| at.elapsed() > IDLE_TIME / 100) {
             self.searched_at = Some(Instant::now());
             self.of.retain(|_, copy| match &copy.state {

@@ -21,7 +21,7 @@ pub(super) enum Node {
     /// The root, if each namespace is a folder.
     Namespaces,
     Folder(Folder),
-    File(FileNode),
+    File(Box<FileNode>),
 }
 
 pub(super) struct Folder {
@@ -94,7 +94,7 @@ impl<'a> Found<'a> {
                 was_listed: false,
                 caching: 0,
             }),
-            Found::File(file, current) => Node::File(FileNode {
+            Found::File(file, current) => Node::File(Box::new(FileNode {
                 namespace,
                 file: file.clone(),
                 version: current.view.version(),
@@ -103,17 +103,17 @@ impl<'a> Found<'a> {
                 served: 0,
                 given_up: None,
                 open: None,
-            }),
+            })),
         }
     }
 }
 
 /// The inodes of a mount, each with the number of times that the kernel was told of it.
-pub(super) struct Inodes(HashMap<INodeNo, Box<(Node, u64)>>);
+pub(super) struct Inodes(HashMap<INodeNo, (Node, u64)>);
 
 impl Inodes {
     pub(super) fn new(root: Node) -> Inodes {
-        Inodes(HashMap::from([(INodeNo::ROOT, Box::new((root, 1)))]))
+        Inodes(HashMap::from([(INodeNo::ROOT, (root, 1))]))
     }
 
     pub(super) fn get(&mut self, number: INodeNo) -> Option<&mut Node> {
@@ -141,8 +141,7 @@ impl Inodes {
     /// Notes that the kernel is told of something.
     pub(super) fn tell(&mut self, namespace: &Arc<str>, found: Found<'_>) -> (INodeNo, &Node) {
         let number = self.number_of(namespace, found);
-        let (node, told) =
-            &mut **self.0.entry(number).or_insert_with(|| Box::new((found.node(namespace), 0)));
+        let (node, told) = self.0.entry(number).or_insert_with(|| (found.node(namespace), 0));
         *told += 1;
         // The later version may have the same bytes under another key.
         if let (Node::File(known), Found::File(file, current)) = (&mut *node, found)

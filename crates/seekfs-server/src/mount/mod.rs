@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use seekfs::SeekFs;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -64,7 +65,6 @@ pub enum MountError {
 
 /// A mounted file system. It is unmounted on drop, also under readers: what they have open fails from then on.
 pub struct Mount {
-    point: MountPoint,
     /// The number that the kernel has given it, as in `0:52`.
     device: Option<String>,
     files: Arc<Files>,
@@ -123,7 +123,7 @@ impl Mount {
         };
         std::thread::Builder::new().name("seekfs-mount".to_string()).spawn(run).map_err(refused)?;
         let description = format!("{} at {}; {reads}", shown.describe(), point.path().display());
-        Ok(Mount { point, device, files, unmounter, ended, following, description })
+        Ok(Mount { device, files, unmounter, ended, following, description })
     }
 
     /// What is mounted where, and who answers reads.
@@ -137,7 +137,7 @@ fn place_for_copies(fs: &SeekFs, passthrough_bytes: u64) -> Result<PathBuf, Stri
     match &fs.options().disk {
         _ if passthrough_bytes == 0 => Err("cache.passthrough_gib is 0".to_string()),
         Some((dir, _)) => Ok(dir.clone()),
-        None => Err("passthrough needs --cache-l2-segment-path".to_string()),
+        None => Err("there is no disk cache (--cache-l2-segment-path)".to_string()),
     }
 }
 
@@ -174,17 +174,14 @@ impl Drop for Mount {
     fn drop(&mut self) {
         self.following.iter().for_each(JoinHandle::abort);
         self.files.close();
-        // After `umount --lazy`, another mount may have the place.
-        if self.point.device() != self.device {
-            return;
-        }
-        let mut unmounted = self.unmounter.unmount();
-        // A connection that was aborted leaves its mount.
-        if self.device.is_some() && self.point.device() == self.device {
-            unmounted = self.point.detach();
-        }
-        if let Err(error) = unmounted {
-            tracing::warn!(%error, path = %self.point.path().display(), "could not unmount");
+        let has_ended =
+            poll(&mut [PollFd::new(&self.ended, PollFlags::IN)], Some(&Timespec::default())) == Ok(1);
+        let removed = self.device.as_deref().map(|device| point::remove(device, has_ended));
+        // Without the table of mounts, it is where it was.
+        if !matches!(removed, Some(Ok(())))
+            && let Err(error) = self.unmounter.unmount()
+        {
+            tracing::warn!(%error, "could not unmount {}", self.description);
         }
     }
 }

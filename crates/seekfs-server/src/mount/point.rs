@@ -1,8 +1,9 @@
 //! The directory to mount on.
 
+use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc;
@@ -23,19 +24,64 @@ const LINKS_MAX: usize = 40;
 /// A directory, by the path that the kernel has for it.
 pub(super) struct MountPoint(PathBuf);
 
-/// A mount of FUSE.
+/// A line of the table of mounts.
 struct Mounted {
+    /// As in `0:52`.
     device: String,
-    is_ours: bool,
+    path: PathBuf,
+    kind: String,
+    /// It is no bind mount of a folder.
+    is_whole: bool,
 }
 
-/// A path as the table of mounts writes it.
-fn escaped(path: &Path) -> Vec<u8> {
-    let escape = |byte: &u8| match byte {
-        b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
-        _ => vec![*byte],
+/// All mounts, the last one first.
+fn mounts() -> io::Result<Vec<Mounted>> {
+    let read = |line: &[u8]| {
+        let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+        let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
+        let kind = text(fields.iter().skip_while(|field| **field != b"-").nth(1)?);
+        Some(Mounted {
+            device: text(fields.get(2)?),
+            path: unescaped(fields.get(4)?)?,
+            kind,
+            is_whole: fields[3] == b"/",
+        })
     };
-    path.as_os_str().as_bytes().iter().flat_map(escape).collect()
+    Ok(fs::read("/proc/self/mountinfo")?.rsplit(|byte| *byte == b'\n').filter_map(read).collect())
+}
+
+/// The table writes a space as `\040`.
+fn unescaped(field: &[u8]) -> Option<PathBuf> {
+    let mut parts = field.split(|byte| *byte == b'\\');
+    let mut path = parts.next()?.to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(3)?;
+        path.push(u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok()?);
+        path.extend(rest);
+    }
+    Some(OsString::from_vec(path).into())
+}
+
+/// Takes the mount with this number away from wherever it is by now, and no other: after `umount --lazy`, another one may have its place.
+///
+/// # Errors
+/// If the table of mounts cannot be read. What else goes wrong is logged.
+pub(super) fn remove(device: &str, has_ended: bool) -> io::Result<()> {
+    let Some(own) = mounts()?.into_iter().rfind(|mounted| mounted.device == device && mounted.is_whole)
+    else {
+        return Ok(());
+    };
+    let point = MountPoint(own.path);
+    let removed = match point.device().as_deref() == Some(device) {
+        // The kernel has given the number to another mount. One whose connection was aborted is still there, and dead.
+        _ if has_ended && !point.is_dead() => Ok(()),
+        true => point.detach(),
+        false => Err(io::Error::other("something else is mounted on top of it")),
+    };
+    if let Err(error) = removed {
+        tracing::warn!(%error, path = %point.0.display(), "could not unmount");
+    }
+    Ok(())
 }
 
 impl MountPoint {
@@ -74,16 +120,8 @@ impl MountPoint {
 
     /// What is mounted here, if that is FUSE.
     fn mounted(&self) -> Option<Mounted> {
-        let (table, path) = (fs::read("/proc/self/mountinfo").ok()?, escaped(&self.0));
-        let mut lines =
-            table.rsplit(|byte| *byte == b'\n').map(|line| line.split(|byte| *byte == b' ').collect());
-        let fields: Vec<&[u8]> = lines.find(|fields: &Vec<&[u8]>| fields.get(4) == Some(&&path[..]))?;
-        let kind = String::from_utf8_lossy(fields.iter().skip_while(|field| **field != b"-").nth(1)?);
-        let subtype = kind.strip_prefix("fuse")?;
-        Some(Mounted {
-            device: String::from_utf8_lossy(fields[2]).into_owned(),
-            is_ours: subtype.strip_prefix('.') == Some(SUBTYPE),
-        })
+        let top = mounts().ok()?.into_iter().find(|mounted| mounted.path == self.0);
+        top.filter(|mounted| mounted.kind == "fuse" || mounted.kind.starts_with("fuse."))
     }
 
     /// The number of what is mounted here, as in `0:52`.
@@ -99,7 +137,7 @@ impl MountPoint {
     }
 
     /// Takes a mount away, also one that is in use.
-    pub(super) fn detach(&self) -> io::Result<()> {
+    fn detach(&self) -> io::Result<()> {
         match rustix::mount::unmount(&self.0, UnmountFlags::DETACH) {
             Err(Errno::PERM) => {
                 let done = Command::new("fusermount3").args(["-u", "-z", "--"]).arg(&self.0).output()?;
@@ -114,7 +152,7 @@ impl MountPoint {
     pub(super) fn prepare(&self) -> Result<File, MountError> {
         let busy = || MountError::Busy(self.0.display().to_string());
         while let Some(mounted) = self.mounted() {
-            if !mounted.is_ours || !self.is_dead() {
+            if mounted.kind != format!("fuse.{SUBTYPE}") || !self.is_dead() {
                 return Err(busy());
             }
             self.detach()

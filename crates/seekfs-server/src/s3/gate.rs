@@ -3,7 +3,7 @@
 use axum::http::Extensions;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{S3Result, s3_error};
 
 use super::Door;
 use crate::tokens::Tokens;
@@ -16,6 +16,9 @@ pub trait Gate: Send + Sync + 'static {
 
     /// The secret of an access key.
     fn secret(&self, access_key: &str) -> Option<String>;
+
+    /// With what a client should sign, for people.
+    fn advice(&self) -> &'static str;
 
     /// Decides whether a request may use a bucket, or without one list the buckets.
     ///
@@ -39,12 +42,14 @@ impl Gate for Tokens {
         self.of(access_key).map(str::to_string)
     }
 
+    fn advice(&self) -> &'static str {
+        "the access key names one of api.tokens, and the secret is that token"
+    }
+
     fn admit(&self, _: &Extensions, signer: Option<&str>, bucket: Option<&str>) -> Result<(), String> {
         match (signer, bucket) {
             _ if self.is_open() => Ok(()),
-            (None, _) => {
-                Err("sign the request: the access key names one of api.tokens, and the secret is it".into())
-            }
+            (None, _) => Err("the request is not signed".into()),
             (Some(signer), Some(bucket)) if self.of(signer) != self.of(bucket) => {
                 Err(format!("the token {signer} is not that of {bucket}"))
             }
@@ -61,14 +66,17 @@ impl Door {
         bucket: Option<&str>,
     ) -> S3Result<()> {
         let admitted = self.gate.admit(request, signer, bucket.map(|bucket| self.name_of(bucket)));
-        admitted.map_err(|reason| S3Error::with_message(S3ErrorCode::AccessDenied, reason))
+        admitted.map_err(|reason| match signer {
+            Some(_) => s3_error!(AccessDenied, "{reason}"),
+            None => s3_error!(AccessDenied, "{reason}; {}", self.gate.advice()),
+        })
     }
 }
 
 #[async_trait::async_trait]
 impl S3Auth for Door {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        let unknown = || s3_error!(InvalidAccessKeyId, "the access key must name one of api.tokens");
+        let unknown = || s3_error!(InvalidAccessKeyId, "{}", self.gate.advice());
         self.gate.secret(access_key).map(SecretKey::from).ok_or_else(unknown)
     }
 }

@@ -82,6 +82,7 @@ async fn answer(State((door, service)): State<(Door, S3Service)>, mut request: R
         };
     }
     match service.call(request.map(s3s::Body::http_body_unsync)).await {
+        Ok(response) if response.status() == StatusCode::FORBIDDEN => door.advise(response).map(Body::new),
         Ok(response) => response.map(Body::new),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
@@ -118,6 +119,17 @@ impl Door {
             *request.uri_mut() = uri.map_err(|_| s3_error!(InvalidURI))?;
         }
         Ok(())
+    }
+
+    /// Says with what to sign, where `s3s` has only a code.
+    fn advise(&self, refusal: s3s::HttpResponse) -> s3s::HttpResponse {
+        let is_bare = refusal
+            .body()
+            .bytes()
+            .is_some_and(|xml| xml.ends_with(b"<Code>SignatureDoesNotMatch</Code></Error>"));
+        let advised = is_bare
+            .then(|| s3_error!(SignatureDoesNotMatch, "the signature is wrong; {}", self.gate.advice()));
+        advised.and_then(|advised| advised.to_http_response().ok()).unwrap_or(refusal)
     }
 
     /// What rules and tokens call a bucket.

@@ -27,6 +27,9 @@ const OF_LISTINGS: [&str; 9] = [
     "start-after",
 ];
 
+/// What links with signatures of version 2 have. They repeat the headers that they sign.
+const OF_OLD_LINKS: [&str; 5] = ["AWSAccessKeyId", "Expires", "Signature", "content-md5", "content-type"];
+
 /// A request for a bucket of the store.
 struct Target<'a> {
     objects: &'a Objects,
@@ -87,6 +90,22 @@ fn passed_on(headers: &HeaderMap) -> HeaderMap {
     passed.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
+/// A header for the store that the signature of a request leaves out. Who holds a presigned link must not choose a key or a storage class.
+/// Signatures of version 2 name no headers, and cover all of these.
+fn unsigned_header(request: &Request) -> Option<&HeaderName> {
+    let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).ok()?;
+    let of_link =
+        query.iter().filter(|(name, _)| name == "X-Amz-SignedHeaders").map(|(_, names)| names.as_str());
+    let of_header = text(request.headers(), "authorization").split("SignedHeaders=").skip(1);
+    let lists: Vec<&str> = of_link.chain(of_header.filter_map(|rest| rest.split(',').next())).collect();
+    let is_signed =
+        |name: &HeaderName| lists.iter().all(|names| names.split(';').any(|signed| name == signed));
+    request
+        .headers()
+        .keys()
+        .find(|name| name.as_str().starts_with("x-amz-") && is_passed_on(name) && !is_signed(name))
+}
+
 impl Door {
     fn target(&self, uri: &Uri) -> Option<Target<'_>> {
         let path = percent_decode_str(uri.path()).decode_utf8().ok()?;
@@ -97,9 +116,7 @@ impl Door {
         };
         let objects = self.buckets.objects.get(&*bucket)?;
         let Query(mut query) = Query::<Vec<(String, String)>>::try_from_uri(uri).ok()?;
-        let signs = |name: &str| {
-            name.starts_with("X-Amz-") || ["AWSAccessKeyId", "Expires", "Signature"].contains(&name)
-        };
+        let signs = |name: &str| name.starts_with("X-Amz-") || OF_OLD_LINKS.contains(&name);
         // Some clients say in `x-id` which operation they mean.
         query.retain(|(name, _)| !signs(name) && name != "x-id");
         query.sort();
@@ -136,13 +153,15 @@ impl Door {
             "only PutObject, multipart uploads and DeleteObject(s) are passed on; ask the store itself"
                 .to_string()
         } else if let Some(name) = headers.keys().find(|name| is_unknown(name)) {
-            format!("{name} is not passed on; ask the store itself")
+            format!("{name} is not passed on: copy, rename, tag and grant at the store itself")
         } else if text(headers, "x-amz-content-sha256").starts_with("STREAMING-")
             || text(headers, "content-encoding").contains("aws-chunked")
         {
             "aws-chunked uploads are not passed on; set AWS_REQUEST_CHECKSUM_CALCULATION=when_required, turn chunked encoding off, or \
              write to the store itself"
                 .to_string()
+        } else if let Some(name) = unsigned_header(request).filter(|_| self.gate.checks_signatures()) {
+            format!("{name} is not signed")
         } else if is_in_namespace {
             "this could change the namespaces in the bucket; change them with `seekfs publish`, and delete others one by one".to_string()
         } else if headers.contains_key(header::ORIGIN) && !self.gate.checks_signatures() {

@@ -240,3 +240,33 @@ fn a_mount_that_was_detached_leaves_the_next_one_alone() {
     first.stop();
     read(&place, 0).unwrap();
 }
+
+#[test]
+fn a_mount_that_was_moved_is_unmounted_where_it_is() {
+    if !can_mount() {
+        return;
+    }
+    let place = Place::new();
+    publish(&place, 1);
+    place.ok("mkdir -p before/mnt");
+    let mount = place.start("mount data before/mnt");
+    place.ok("mv before 'after it'; cmp in/0 'after it/mnt/0'");
+    mount.stop();
+    assert_eq!(place.mounts(), [""; 0]);
+}
+
+#[test]
+fn copies_of_hot_files_leave_descriptors_for_readers() {
+    if !can_mount() {
+        return;
+    }
+    let place = Place::new();
+    publish(&place, 50);
+    let script = "ulimit -n 64; exec seekfs mount data mnt --cache-l2-segment-path cache --deadline 5s";
+    let mount = place.start_command(place.command("sh").args(["-c", script]));
+    for number in (0..50).flat_map(|number| [number; 2]) {
+        assert_eq!(read(&place, number), Ok(()));
+    }
+    mount.stop();
+    assert_eq!(place.mounts(), [""; 0]);
+}

@@ -82,6 +82,31 @@ fn no_request_leaves_the_buckets_that_are_named() {
 }
 
 #[test]
+fn the_environment_of_aws_is_heeded() {
+    let (place, store) = Place::on_s3();
+    place.write("in/a", "a");
+    place.ok(&format!(
+        "unset SEEKFS_S3_ENDPOINT; AWS_ENDPOINT_URL={} seekfs publish in --ns data --s3-bucket seekfs",
+        store.url
+    ));
+    place.ok("AWS_ENDPOINT_URL_S3=http://127.0.0.1:1 seekfs cat --ns data a");
+    for (script, hint) in [
+        (
+            "unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY; AWS_EC2_METADATA_DISABLED=true seekfs ls",
+            "there are no access keys",
+        ),
+        (
+            "unset SEEKFS_S3_ENDPOINT; AWS_ENDPOINT_URL=http://127.17.1.1:7070 seekfs serve --api-objects raw --api-listen 127.17.1.1:7070",
+            "this server itself",
+        ),
+        ("seekfs serve --api-tokens data=hush", "api.tokens cannot be"),
+    ] {
+        let (code, said) = place.run(script);
+        assert!(code == 2 && said.contains(hint) && !said.contains("hush"), "{script}: {code} {said}");
+    }
+}
+
+#[test]
 fn who_writes_here_reads_it_at_once() {
     let (place, store) = Place::on_s3();
     let reading = place.serve("--api-objects raw");

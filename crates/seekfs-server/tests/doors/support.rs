@@ -19,8 +19,8 @@ pub(crate) const SEEKFS: &str = env!("CARGO_BIN_EXE_seekfs");
 
 pub(crate) fn skip(what: &str) {
     // Past the capture of the test runner, so that it is seen.
-    writeln!(std::io::stderr(), "SKIPPED {}: {what}", std::thread::current().name().unwrap_or_default())
-        .unwrap();
+    let line = format!("SKIPPED {}: {what}\n", std::thread::current().name().unwrap_or_default());
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
 
 /// Whether this user can mount, and has the programs that read mounts. What is missing is installed if it may; else the test says so.

@@ -157,6 +157,16 @@ def signatures(url):
     assert refusal(unsigned.list_buckets) == (403, "AccessDenied")
 
     for version in ["s3v4", "s3"]:
+        link = client(url, "*", "for-others", signature_version=version).generate_presigned_url(
+            "put_object", {"Bucket": "raw", "Key": "linked", "ContentType": "text/plain"}
+        )
+        for more, status in [({}, 200), ({"x-amz-storage-class": "GLACIER"}, 403)]:
+            request = urllib.request.Request(link, b"x", {"content-type": "text/plain", **more}, method="PUT")
+            try:
+                assert urllib.request.urlopen(request).status == status
+            except urllib.error.HTTPError as error:
+                assert error.code == status, error.read()
+
         s3, wanted = client(url, "my_data", "its-secret", signature_version=version), {"Bucket": "my_data", "Key": "1/1"}
         link, brief = (s3.generate_presigned_url("get_object", wanted, ExpiresIn=time) for time in [600, 1])
         assert urllib.request.urlopen(link).read() == expected

@@ -7,13 +7,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use object_store::aws::{AmazonS3ConfigKey, AwsAuthorizer, AwsCredentialProvider};
+use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{self, HeaderMap, HeaderValue};
 use reqwest::{Body, Client, Method, Response, StatusCode, Url, redirect};
 
-use super::s3::{CONNECT_TIME, S3Options, builder};
+use super::s3::{CONNECT_TIME, S3Options, builder, is_public};
 use crate::error::{Error, Result};
 use crate::layout::{self, FileHash, NameFault};
 use crate::manifest::File;
@@ -67,14 +67,14 @@ impl Bucket {
     /// # Errors
     /// If the options contradict each other.
     pub fn open(options: &S3Options) -> Result<Bucket> {
-        let (name, region, builder) = (options.bucket.clone(), options.region.clone(), builder(options));
+        let (name, region) = (options.bucket.clone(), options.region.clone());
         layout::check_namespace(&name)?;
-        let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
-        let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+        let builder = builder(options).map_err(Error::store(&name))?;
+        let endpoint =
+            options.endpoint.clone().unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
         let url = Url::parse(&format!("{}/{name}", endpoint.trim_end_matches('/')));
         let url = url.map_err(|error| Error::broken(&endpoint, error))?.to_string();
-        let is_public = builder.get_config_value(&AmazonS3ConfigKey::SkipSignature);
-        let is_public = is_public.is_some_and(|said| said == "1" || said.eq_ignore_ascii_case("true"));
+        let is_public = is_public(&builder);
         let store = builder.build().map_err(Error::store(&name))?;
         let credentials = (!is_public).then(|| store.credentials().clone());
         // No limit for the answer: it would count the time of an upload. Readers have limits of their own.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::{ClientOptions, ObjectStore, Result, RetryConfig};
 
 use crate::retries::Retries;
@@ -60,10 +60,10 @@ pub(super) fn retry_config(retries: Option<Retries>) -> RetryConfig {
 /// # Errors
 /// If the options contradict each other.
 pub fn open_s3(options: &S3Options) -> Result<Arc<dyn ObjectStore>> {
-    Ok(Arc::new(builder(options).build()?))
+    Ok(Arc::new(builder(options)?.build()?))
 }
 
-pub(super) fn builder(options: &S3Options) -> AmazonS3Builder {
+pub(super) fn builder(options: &S3Options) -> Result<AmazonS3Builder> {
     install_cryptography();
     let mut builder = AmazonS3Builder::from_env()
         .with_client_options(client_options())
@@ -71,10 +71,35 @@ pub(super) fn builder(options: &S3Options) -> AmazonS3Builder {
         .with_region(&options.region)
         .with_bucket_name(&options.bucket);
     if let Some(endpoint) = &options.endpoint {
-        builder = builder.with_endpoint(endpoint).with_allow_http(endpoint.starts_with("http://"));
+        // Both, or AWS_ENDPOINT_URL_S3 would count before it.
+        builder = builder
+            .with_endpoint(endpoint)
+            .with_config(Key::S3Endpoint, endpoint)
+            .with_allow_http(endpoint.starts_with("http://"));
     }
     if let Some((id, secret)) = &options.keys {
         builder = builder.with_access_key_id(id).with_secret_access_key(secret);
     }
-    builder
+    let sources = [
+        Key::AccessKeyId,
+        Key::WebIdentityTokenFile,
+        Key::ContainerCredentialsRelativeUri,
+        Key::ContainerCredentialsFullUri,
+    ];
+    let has_keys =
+        is_public(&builder) || sources.iter().any(|source| builder.get_config_value(source).is_some());
+    if !has_keys && is_yes(std::env::var("AWS_EC2_METADATA_DISABLED").ok()) {
+        let reason = "there are no access keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SKIP_SIGNATURE=true for a public bucket";
+        return Err(object_store::Error::Generic { store: "S3", source: reason.into() });
+    }
+    Ok(builder)
+}
+
+/// Whether requests are not signed.
+pub(super) fn is_public(builder: &AmazonS3Builder) -> bool {
+    is_yes(builder.get_config_value(&Key::SkipSignature))
+}
+
+fn is_yes(said: Option<String>) -> bool {
+    said.is_some_and(|said| said == "1" || said.eq_ignore_ascii_case("true"))
 }
