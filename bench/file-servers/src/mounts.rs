@@ -70,6 +70,10 @@ fn print(title: &str, names: &[&str], found: &[[Vec<f64>; LOADS.len()]], base: u
 pub(crate) fn measure(cli: &Cli, dir: &Path) -> Result<()> {
     let origin = Origin::start(dir.join("objects"), LATENCY, cli.line_mb)?;
     cold(cli, dir, &origin)?;
+    // The line makes no difference to the rest.
+    if cli.line_mb.is_some() {
+        return Ok(());
+    }
     warm(cli, dir, &origin)?;
     list(cli, dir, &origin)
 }
