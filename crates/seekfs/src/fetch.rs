@@ -27,7 +27,7 @@ use crate::namespace::{SILENCE_MAX, object};
 use crate::peers::{Chosen, Part, Peers};
 use crate::plan;
 use crate::retries::Retries;
-use crate::runs::AHEAD_BYTES_MAX;
+use crate::runs::Allowance;
 use crate::source::{Origin, Source};
 use crate::stats::{Counters, Stats};
 use crate::store::Pieces;
@@ -43,6 +43,8 @@ const SLOW_MIN: Duration = Duration::from_millis(50);
 /// At most one of so many requests is made twice.
 const TWICE_PART: u64 = 20;
 
+/// A file of this size that is fetched whole needs no request for checksums: nobody waits long for those of its pages.
+const SMALL_BYTES: u64 = 1 << 20;
 /// Checksums are requested for so many bytes of a file together.
 const CHECKSUMS_FOR: u64 = 256 << 20;
 
@@ -58,8 +60,7 @@ pub(crate) struct Fetcher {
     on_their_way: Mutex<HashMap<ExtentKey, watch::Sender<Arrived>>>,
     /// The most bytes of one request.
     request_bytes: u64,
-    /// What is fetched ahead of each reader, at most. It waits in memory, and must not be evicted before it is read.
-    pub(crate) ahead_bytes: u64,
+    pub(crate) allowance: Allowance,
     retries: Retries,
     counters: Arc<Counters>,
     pub(crate) advisor: Advisor,
@@ -105,7 +106,7 @@ impl Fetcher {
             peers,
             on_their_way,
             request_bytes,
-            ahead_bytes: AHEAD_BYTES_MAX.min(memory_bytes / 8).max(2 * EXTENT_BYTES),
+            allowance: Allowance::new(memory_bytes),
             retries,
             counters,
             advisor: Advisor::default(),
@@ -135,6 +136,8 @@ impl Fetcher {
                 && let Some(extent) = disk.read(&key, source.extent_length(number)).await
             {
                 Counters::add(&self.counters.disk_hits, 1);
+                // Memory of the same size and thread as all others: with the buffers of the disk's threads, the process took a third more.
+                let extent = Bytes::copy_from_slice(&extent);
                 self.memory.insert(key, extent.clone());
                 return Ok(extent);
             }
@@ -349,7 +352,9 @@ impl Fetcher {
     /// Transfers extents from a peer or the store, and takes each from the request when it is delivered.
     async fn transfer(&self, request: &mut Request, peer: Option<&Chosen>) -> std::result::Result<(), Ended> {
         let source = Arc::clone(&request.source);
-        let (file, by_extent) = (&source.file, source.is_fetched_by_extent());
+        let file = &source.file;
+        let is_whole = file.size <= SMALL_BYTES && request.extents == plan::extents_of(&(0..file.size));
+        let by_extent = source.is_fetched_by_extent() && !is_whole;
         if !by_extent {
             request.extents = plan::whole_pages(file, &request.extents);
         }
@@ -359,7 +364,7 @@ impl Fetcher {
         let mut _turn = None;
         if peer.is_none() {
             // For the bytes and their checksums: two that have half of it each would wait for each other.
-            let requests = 1 + u32::from(file.has_checksums);
+            let requests = 1 + u32::from(file.has_checksums && by_extent);
             let turn = source.budget.turn(requests, range.end - range.start, || self.is_wanted(request));
             let turn = _turn.insert(turn.await?.ok_or(Ended::NobodyWants)?);
             Counters::add(&self.counters.budget_waits, turn.has_waited.into());

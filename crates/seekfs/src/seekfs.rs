@@ -351,10 +351,9 @@ impl OpenFile {
         let end = range.end.min(file.size);
         let range = range.start.min(end)..end;
         self.fetcher.advisor.count_read(*content, origin.name(), &file.path);
-        if let Some((next, ahead)) = runs.follow(&range, self.fetcher.ahead_bytes) {
-            let end = next.end.min(file.size);
-            for start in (next.start..end).step_by(AHEAD_PART_BYTES as usize) {
-                let part = start..end.min(start + AHEAD_PART_BYTES);
+        if let Some((next, ahead)) = runs.follow(&range, file.size, &self.fetcher.allowance) {
+            for start in next.clone().step_by(AHEAD_PART_BYTES as usize) {
+                let part = start..next.end.min(start + AHEAD_PART_BYTES);
                 self.fetcher.fetch_ahead(&self.source, plan::extents_of(&part), &ahead);
             }
         }
@@ -365,7 +364,13 @@ impl OpenFile {
     /// and no request: what was fetched ahead waits in the cache.
     pub fn read(&self, range: Range<u64>) -> impl Stream<Item = Result<Bytes>> + Send + 'static {
         let range = self.begin(&range);
-        let reading = Reading { file: self.clone(), fetched_to: range.start, range, ahead: Arc::new(()) };
+        let reading = Reading {
+            file: self.clone(),
+            fetched_to: range.start,
+            step: self.fetcher.allowance.most() / 2,
+            range,
+            ahead: Arc::new(()),
+        };
         stream::unfold(reading, |mut reading| async move {
             let piece = reading.next().await?;
             Some((piece, reading))
@@ -412,6 +417,8 @@ struct Reading {
     range: Range<u64>,
     /// Up to here everything was asked for.
     fetched_to: u64,
+    /// Half of what is fetched ahead.
+    step: u64,
     /// As long as it is there, what was asked for is fetched.
     ahead: Arc<()>,
 }
@@ -423,9 +430,11 @@ impl Reading {
         }
         let OpenFile { fetcher, source } = &self.file;
         // In equal steps of whole extents, or each would end with a small request.
-        while self.fetched_to < self.range.end && self.fetched_to < self.range.start + fetcher.ahead_bytes / 2
-        {
-            let next = (self.fetched_to + fetcher.ahead_bytes / 2) / EXTENT_BYTES * EXTENT_BYTES;
+        while self.fetched_to < self.range.end && self.fetched_to < self.range.start + self.step {
+            if self.range.end - self.fetched_to > AHEAD_PART_BYTES {
+                self.step = fetcher.allowance.share(&self.ahead) / 2;
+            }
+            let next = (self.fetched_to + self.step) / EXTENT_BYTES * EXTENT_BYTES;
             let next = next.min(self.range.end);
             fetcher.fetch_ahead(source, plan::extents_of(&(self.fetched_to..next)), &self.ahead);
             self.fetched_to = next;

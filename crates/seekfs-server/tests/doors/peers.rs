@@ -6,7 +6,8 @@ use crate::store::{Fault, Line};
 use crate::support::{Place, Running, body};
 
 const FILES: usize = 24;
-const BYTES: usize = 300_000;
+/// So large that checksums are fetched, too.
+const BYTES: usize = 1_200_000;
 const TOKENS: &str = "--api-tokens {'*'='reader'} --cache-peer-token peers";
 
 fn publish(place: &Place) {
