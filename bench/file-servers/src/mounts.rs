@@ -82,7 +82,8 @@ fn cold(cli: &Cli, dir: &Path, origin: &Origin) -> Result<()> {
     let kinds = [
         Kind::S3fs { on_disk: false },
         Kind::S3fs { on_disk: true },
-        Kind::Mount { ns: "b", passes_through: true },
+        Kind::Mount { ns: "b", on_disk: false, passes_through: false },
+        Kind::Mount { ns: "b", on_disk: true, passes_through: true },
     ];
     let mut found = vec![[const { Vec::new() }; LOADS.len()]; kinds.len()];
     for _ in 0..cli.rounds {
@@ -94,14 +95,15 @@ fn cold(cli: &Cli, dir: &Path, origin: &Origin) -> Result<()> {
             }
         }
     }
-    print("cold", &["s3fs", "s3fs, use_cache", "seekfs"], &found, 0);
+    print("cold", &["s3fs", "s3fs, use_cache", "seekfs", "seekfs, disk cache"], &found, 0);
     Ok(())
 }
 
 fn warm(cli: &Cli, dir: &Path, origin: &Origin) -> Result<()> {
     let [s3fs, cached] = [false, true].map(|on_disk| Running::start(&Kind::S3fs { on_disk }, dir, origin));
-    let [answers, passes] = [false, true]
-        .map(|passes_through| Running::start(&Kind::Mount { ns: "b", passes_through }, dir, origin));
+    let [answers, passes] = [false, true].map(|passes_through| {
+        Running::start(&Kind::Mount { ns: "b", on_disk: true, passes_through }, dir, origin)
+    });
     let (s3fs, cached, answers, passes, local) = (s3fs?, cached?, answers?, passes?, dir.join("files"));
     let rows = [
         ("a local directory", &*local, false),
@@ -174,7 +176,11 @@ fn list(cli: &Cli, dir: &Path, origin: &Origin) -> Result<()> {
         let mut found = [const { Vec::new() }; 3];
         for _ in 0..cli.rounds {
             let begun = Instant::now();
-            let mount = Running::start(&Kind::Mount { ns: "many", passes_through: true }, dir, origin)?;
+            let mount = Running::start(
+                &Kind::Mount { ns: "many", on_disk: true, passes_through: true },
+                dir,
+                origin,
+            )?;
             let times = [
                 ls(mount.mountpoint(), flag, begun)?,
                 ls(mount.mountpoint(), flag, Instant::now())?,

@@ -29,9 +29,10 @@ pub(crate) enum Kind {
     SeekfsS3 {
         is_signed: bool,
     },
-    /// Its mount, with both caches.
+    /// Its mount.
     Mount {
         ns: &'static str,
+        on_disk: bool,
         passes_through: bool,
     },
     /// nginx with the files in a directory.
@@ -129,7 +130,7 @@ impl Running {
             | Kind::SeekfsDisk
             | Kind::SeekfsS3 { .. }
             | Kind::Mount { .. } => {
-                if let Kind::Mount { ns, passes_through } = kind {
+                if let Kind::Mount { ns, passes_through, .. } = kind {
                     let target = mount.insert(caches_dir.join("mount"));
                     fs::create_dir(&target)?;
                     command.args(["seekfs", "--log", "info", "mount", ns]).arg(target);
@@ -143,7 +144,10 @@ impl Running {
                 command.args(["--s3-engine", "sdk", "--s3-endpoint", &store, "--s3-bucket", BUCKET]);
                 command.args(["--s3-access-key-id", "key", "--s3-secret-access-key", "secret"]);
                 command.args(["--s3-get-budget-per-sec", "100000"]);
-                if !matches!(kind, Kind::SeekfsMemory | Kind::SeekfsS3 { .. }) {
+                if !matches!(
+                    kind,
+                    Kind::SeekfsMemory | Kind::SeekfsS3 { .. } | Kind::Mount { on_disk: false, .. }
+                ) {
                     command.arg("--cache-l2-segment-path").arg(&caches_dir);
                     command.args(["--cache-l2-ssd-gib", "2"]);
                 }
