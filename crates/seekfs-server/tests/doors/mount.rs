@@ -367,6 +367,9 @@ fn a_user_mounts_with_fusermount() {
     }
     let place = Place::new();
     place.write("in/a", "one\n");
+    if place.run("unshare --mount true").0 != 0 {
+        return skip("this root may not have mounts of its own");
+    }
     // Only these processes see a /dev/fuse that is for everybody, as most systems have it.
     let user = "setpriv --reuid 65534 --regid 65534 --clear-groups";
     let script = format!(

@@ -23,6 +23,11 @@ fn read_all(server: &Running) {
     }
 }
 
+/// Requests that were repeated because this machine was slow.
+fn made_twice(servers: &[Running]) -> usize {
+    servers.iter().map(|server| server.metric("made_twice_total") as usize).sum()
+}
+
 /// Starts three servers. Each must know the others' addresses before, so they have them on a loopback address of this test alone.
 fn start_three(place: &Place, host: u8, lists_itself: bool, arguments: &str) -> Vec<Running> {
     let free = [(); 3].map(|()| TcpListener::bind(format!("127.17.0.{host}:0")).unwrap());
@@ -45,11 +50,8 @@ fn three_servers_ask_the_store_once_for_each_file() {
         servers.iter().for_each(read_all);
         let requests = store.take_requests();
         // The bytes, and their checksums.
-        assert_eq!(
-            requests.iter().filter(|request| request.contains("/files/")).count(),
-            2 * FILES,
-            "{requests:#?}"
-        );
+        let count = requests.iter().filter(|request| request.contains("/files/")).count();
+        assert!((2 * FILES..=2 * FILES + made_twice(&servers)).contains(&count), "{requests:#?}");
         assert!(
             servers.iter().all(|server| server.metric("peer_bytes_total") > 0 && server.log().is_empty())
         );
@@ -64,7 +66,8 @@ fn objects_that_nobody_has_published_are_shared_too() {
     for (server, number) in servers.iter().flat_map(|server| (0..FILES).map(move |number| (server, number))) {
         assert!(server.get(&format!("/raw/{number}")).body == body(number, BYTES));
     }
-    assert_eq!(store.take_requests().iter().filter(|request| request.starts_with("GET")).count(), FILES);
+    let count = store.take_requests().iter().filter(|request| request.starts_with("GET")).count();
+    assert!((FILES..=FILES + made_twice(&servers)).contains(&count), "{count}");
 }
 
 #[test]
