@@ -4,10 +4,15 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use rustix::process::Signal;
+use seekfs::Namespace;
+use seekfs::publish::{Changes, Content, Publisher, UploadOptions};
+use seekfs::store::Directory;
 
 use crate::damage::flip_bit;
 use crate::lsfs;
@@ -53,6 +58,20 @@ fn ask(address: &str, request: &str, headers: &str, body: &str) -> String {
     answer
 }
 
+/// Gives a node namespaces with the file `a`.
+fn publish(data: &Path, namespaces: &[&str]) {
+    let store = Arc::new(Directory::new(data.join("objects")));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        for name in namespaces {
+            let publisher =
+                Publisher::new(Namespace::new(store.clone(), name).unwrap(), Duration::ZERO).await.unwrap();
+            let (content, mut changes) = (Content::Bytes("its content".into()), Changes::default());
+            changes.put(publisher.upload("a", content, None, &UploadOptions::default()).await.unwrap());
+            publisher.publish(changes, None).await.unwrap();
+        }
+    });
+}
+
 /// The directory of a node with a record.
 pub(crate) fn make_node(dir: &Path) {
     fs::create_dir_all(dir).unwrap();
@@ -95,9 +114,7 @@ fn the_first_minute_needs_no_configuration() {
 #[test]
 fn the_rules_of_the_node_hold_for_its_files() {
     let scratch = Scratch::new();
-    let (data, files, policy) = (scratch.path("data"), scratch.path("files"), scratch.path("policy.csv"));
-    fs::create_dir(&files).unwrap();
-    fs::write(files.join("a"), "its content").unwrap();
+    let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));
     fs::write(
         &policy,
         "p, anonymous, namespace:open*, consume\np, anonymous, namespace:open-not, consume, deny",
@@ -106,10 +123,7 @@ fn the_rules_of_the_node_hold_for_its_files() {
     let (running, address) = wait_until_up(
         lsfs!("up", "--rpc-port", "0", "--data-dir", &data, "--acl-policy-file", &policy).spawn(),
     );
-    let objects = data.join("objects");
-    let (files, objects) = (files.to_str().unwrap(), objects.to_str().unwrap());
-    let publish = ["seekfs", "publish", files, "--s3-endpoint", objects, "--ns", "open"];
-    assert_eq!(seekfs_server::cli::run(publish.map(Into::into)), std::process::ExitCode::SUCCESS);
+    publish(&data, &["open"]);
     assert!(get(&address, "/blob?ns=open&path=a").ends_with("its content"));
     assert!(get(&address, "/open.v1/a").ends_with("its content"));
     for path in [
@@ -129,22 +143,9 @@ fn the_rules_of_the_node_hold_for_its_files() {
 #[test]
 fn a_user_of_the_node_signs_for_s3_until_its_secret_is_replaced() {
     let scratch = Scratch::new();
-    let (data, file) = (scratch.path("data"), scratch.path("a"));
-    fs::write(&file, "its content").unwrap();
+    let data = scratch.path("data");
     let (running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &data).spawn());
-    let objects = data.join("objects");
-    for namespace in ["docs", "other"] {
-        let publish = [
-            "seekfs",
-            "publish",
-            file.to_str().unwrap(),
-            "--s3-endpoint",
-            objects.to_str().unwrap(),
-            "--ns",
-            namespace,
-        ];
-        assert_eq!(seekfs_server::cli::run(publish.map(Into::into)), std::process::ExitCode::SUCCESS);
-    }
+    publish(&data, &["docs", "other"]);
     let signed = |user: &str, secret: &str, path: &str| {
         let keys = AwsCredential { key_id: user.into(), secret_key: secret.into(), token: None };
         let mut request = HttpRequest::new(HttpRequestBody::empty());
