@@ -248,6 +248,17 @@ impl SeekFs {
 }
 
 impl SeekFs {
+    /// The version that a text names: its number, or a pin.
+    ///
+    /// # Errors
+    /// As for [`SeekFs::pinned`].
+    pub async fn version_named(&self, namespace: &str, named: &str) -> Result<Version> {
+        match named.parse() {
+            Ok(version) => Ok(version),
+            Err(_) => self.pinned(namespace, named).await,
+        }
+    }
+
     /// The version that a pin names.
     ///
     /// # Errors

@@ -18,7 +18,6 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use seekfs::layout::Version;
 use seekfs::{Error, SeekFs, View};
 use serde_json::json;
 use tokio::time::timeout;
@@ -92,10 +91,9 @@ async fn check_token(State(tokens): State<Arc<Tokens>>, request: Request, next: 
 
 /// The version that a request asks for with `ns` and `v`: its number, or a pin.
 async fn view(fs: &SeekFs, ns: &str, v: Option<&str>) -> Result<View, Failed> {
-    let version = match v.map(|v| (v, v.parse::<Version>())) {
+    let version = match v {
         None => None,
-        Some((_, Ok(version))) => Some(version),
-        Some((pin, Err(_))) => Some(fs.pinned(ns, pin).await?),
+        Some(named) => Some(fs.version_named(ns, named).await?),
     };
     Ok(fs.view(ns, version).await?)
 }

@@ -57,10 +57,9 @@ impl Shown {
             shown.namespaces().await?;
             return Ok(shown);
         };
-        let version = match options.version.as_deref().map(|named| (named, named.parse())) {
+        let version = match &options.version {
             None => None,
-            Some((_, Ok(version))) => Some(version),
-            Some((pin, Err(_))) => Some(fs.pinned(name, pin).await?),
+            Some(named) => Some(fs.version_named(name, named).await?),
         };
         shown.begin(name, fs.view(name, version).await?);
         Ok(shown)

@@ -143,10 +143,7 @@ impl Door {
         let Some(named) = version.filter(|version| *version != "null") else {
             return fs.view(namespace, of_bucket).await.map_err(failed(S3ErrorCode::NoSuchBucket));
         };
-        let version = match named.parse() {
-            Ok(version) => version,
-            Err(_) => fs.pinned(namespace, named).await.map_err(failed(S3ErrorCode::NoSuchVersion))?,
-        };
+        let version = fs.version_named(namespace, named).await.map_err(failed(S3ErrorCode::NoSuchVersion))?;
         if of_bucket.is_some_and(|of_bucket| of_bucket != version) {
             return Err(s3_error!(NoSuchVersion, "the bucket {bucket} is another version than {version}"));
         }
