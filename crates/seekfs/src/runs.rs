@@ -16,7 +16,7 @@ pub(crate) const AHEAD_PART_BYTES: u64 = 8 << 20;
 const FROM_BEGINNING: u64 = 4;
 /// Readers of one file that are told apart.
 const RUNS_MAX: usize = 32;
-/// The kernel's requests for one reader overtake each other. So a read still belongs to a run if it begins this near to its end, and
+/// The kernel's requests for one reader overtake each other. So a read still belongs to a run if it lies this near to its end, and
 /// no further away than half of what the run has read in order.
 const NEAR_BYTES: u64 = 4 << 20;
 
@@ -88,8 +88,8 @@ impl Runs {
         allowance: &Allowance,
     ) -> Option<(Range<u64>, Arc<()>)> {
         let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_near =
-            |run: &Run| run.is_certain && run.next.abs_diff(range.start) <= NEAR_BYTES.min(run.read / 2);
+        let gap = |run: &Run| range.start.saturating_sub(run.next).max(run.next.saturating_sub(range.end));
+        let is_near = |run: &Run| run.is_certain && gap(run) <= NEAR_BYTES.min(run.read / 2);
         let exact = runs.iter().position(|run| run.next == range.start);
         let Some(at) = exact.or_else(|| runs.iter().position(is_near)) else {
             if runs.len() == RUNS_MAX {
