@@ -60,9 +60,6 @@ pub struct MountOptions {
     /// Whether no file may be run.
     #[serde(default)]
     pub noexec: bool,
-    /// Whether fusermount3 removes the mount if the process is killed.
-    #[serde(default)]
-    pub auto_unmount: bool,
     /// How long a read waits for the store.
     #[serde(default = "usual_deadline", deserialize_with = "time")]
     pub deadline: Duration,

@@ -80,10 +80,6 @@ pub(super) struct MountArgs {
     /// Let no file be run as a program
     #[arg(long)]
     noexec: bool,
-    /// Let fusermount3 remove the mount if this process is killed. Users need user_allow_other in /etc/fuse.conf, and others may see
-    /// names and sizes that the kernel has cached
-    #[arg(long)]
-    auto_unmount: bool,
     /// How long a read waits for the store before it fails with EIO [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     deadline: Option<Duration>,
@@ -138,7 +134,6 @@ impl MountArgs {
             uid: self.uid,
             gid: self.gid,
             noexec: self.noexec,
-            auto_unmount: self.auto_unmount,
             deadline: self.deadline.unwrap_or(config::DEADLINE),
         }
     }

@@ -151,12 +151,7 @@ fn config_of(options: &MountOptions) -> Config {
         MountOption::CUSTOM(format!("subtype={}", point::SUBTYPE)),
     ];
     config.mount_options.extend(options.noexec.then_some(MountOption::NoExec));
-    config.mount_options.extend(options.auto_unmount.then_some(MountOption::AutoUnmount));
-    config.acl = match (options.allow_other, options.auto_unmount) {
-        (true, _) => SessionACL::All,
-        (false, true) => SessionACL::RootAndOwner,
-        (false, false) => SessionACL::Owner,
-    };
+    config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads =
         Some(std::thread::available_parallelism().map_or(2, usize::from).clamp(2, THREADS_MAX));
     config.clone_fd = true;

@@ -194,10 +194,6 @@ fn a_killed_server_leaves_errors_and_the_next_one_takes_its_place() {
         server.wait();
     }
     assert_eq!(place.mounts(), [""; 0]);
-    let mount = place.start("mount data mnt --auto-unmount");
-    read(&place, 0).unwrap();
-    mount.signal(Signal::KILL);
-    wait_until("fusermount3 has removed it", || place.mounts().is_empty());
 }
 
 /// `SEEKFS_MOUNTS=1000` makes it longer.
