@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,9 +178,9 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> a
     let log = args.detach.then(|| open_log(args.log_file.as_deref())).transpose()?;
     let stop = StopRequest::install()?;
     // It may leave the working directory.
-    config.cache.l2.segment_path = config.cache.l2.segment_path.map(std::path::absolute).transpose()?;
+    config.cache.l2.segment_path = config.cache.l2.segment_path.as_deref().map(from_root).transpose()?;
     let store = match config.store_directory() {
-        Some(dir) => Arc::new(Directory::new(std::path::absolute(dir)?)),
+        Some(dir) => Arc::new(Directory::new(from_root(dir)?)),
         None => runtime.block_on(settings.store_for_cache())?,
     };
     let mut reading = config.options();
@@ -207,6 +207,21 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> a
             ended => return Ok(ended.map(drop)?),
         }
     }
+}
+
+/// An absolute path. That of `../store` does not lead through the working directory, which may be gone later.
+fn from_root(path: &Path) -> io::Result<PathBuf> {
+    let mut parts = path.components().filter(|part| *part != Component::CurDir).peekable();
+    if parts.peek() != Some(&Component::ParentDir) {
+        return std::path::absolute(path);
+    }
+    // It has no links, so its parent is what `..` is.
+    let mut dir = std::env::current_dir()?;
+    while parts.next_if_eq(&Component::ParentDir).is_some() {
+        dir.pop();
+    }
+    dir.extend(parts);
+    Ok(dir)
 }
 
 fn open_log(file: Option<&Path>) -> anyhow::Result<OwnedFd> {

@@ -309,10 +309,10 @@ impl Files {
             let Some(Node::File(node)) = inodes.get(inode) else { return Err(Errno::ESTALE) };
             node.served += range.end - range.start;
             let file = node.open.as_ref().ok_or(Errno::EBADF)?.file.clone();
-            node.given_up.take_if(|(_, at)| at.elapsed() > SHORT);
+            node.given_up.retain(|(_, at)| at.elapsed() < SHORT);
             let is_again =
                 |(failed, _): &(Range<u64>, _)| failed.start < range.end && range.start < failed.end;
-            (Arc::clone(&node.namespace), file, node.given_up.as_ref().is_some_and(is_again))
+            (Arc::clone(&node.namespace), file, node.given_up.iter().any(is_again))
         };
         let deadline = if has_failed { DEADLINE_AFTER_FAILURE } else { self.deadline };
         let mut reason = "the store does not answer".to_string();
@@ -335,10 +335,7 @@ impl Files {
         if let Some(Node::File(node)) = self.inodes().get(inode) {
             node.served = 0;
             if is_given_up {
-                let (before, _) = node.given_up.take().filter(|(_, at)| at.elapsed() < SHORT).unzip();
-                let before = before.unwrap_or(range.clone());
-                node.given_up =
-                    Some((before.start.min(range.start)..before.end.max(range.end), Instant::now()));
+                node.given_up.push((range.clone(), Instant::now()));
             }
         }
         let (path, page) =

@@ -45,8 +45,8 @@ pub(super) struct FileNode {
     pub(super) modified_ms: Option<i64>,
     /// Bytes that this process has answered with.
     pub(super) served: u64,
-    /// The bytes for which the store was last waited for in vain, and when.
-    pub(super) given_up: Option<(Range<u64>, Instant)>,
+    /// The bytes for which the store was waited for in vain of late, and when.
+    pub(super) given_up: Vec<(Range<u64>, Instant)>,
     pub(super) open: Option<Open>,
 }
 
@@ -101,7 +101,7 @@ impl<'a> Found<'a> {
                 turn: current.turn,
                 modified_ms: file.mtime_ms.or(current.created_ms),
                 served: 0,
-                given_up: None,
+                given_up: Vec::new(),
                 open: None,
             })),
         }

@@ -96,7 +96,10 @@ fn unsigned_header(request: &Request) -> Option<&HeaderName> {
     let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).ok()?;
     let of_link =
         query.iter().filter(|(name, _)| name == "X-Amz-SignedHeaders").map(|(_, names)| names.as_str());
-    let of_header = text(request.headers(), "authorization").split("SignedHeaders=").skip(1);
+    // As `s3s` reads it: an access key need not be ASCII.
+    let shown = request.headers().get_all(header::AUTHORIZATION).iter();
+    let shown = shown.filter_map(|shown| str::from_utf8(shown.as_bytes()).ok());
+    let of_header = shown.flat_map(|shown| shown.split("SignedHeaders=").skip(1));
     let lists: Vec<&str> = of_link.chain(of_header.filter_map(|rest| rest.split(',').next())).collect();
     let is_signed =
         |name: &HeaderName| lists.iter().all(|names| names.split(';').any(|signed| name == signed));

@@ -96,6 +96,27 @@ fn a_store_that_is_slow_away_silent_or_lies() {
 }
 
 #[test]
+fn bytes_that_were_given_up_do_not_shorten_the_deadline_of_others() {
+    if !can_mount() {
+        return;
+    }
+    let (place, store) = Place::on_s3();
+    publish(&place, 1);
+    let mount = place.start("mount data mnt --deadline 400ms");
+    let file = File::open(place.path("mnt/0")).unwrap();
+    // The kernel asks for no more than is read.
+    fadvise(&file, 0, None, Advice::Random).unwrap();
+    store.set(Fault::Silent);
+    // The last one lies between two that have just failed.
+    for start in [0, 3 * BYTES / 4, BYTES / 4] {
+        assert!(file.read_at(&mut [0], start as u64).is_err());
+        let log = mount.log();
+        let first = log.lines().find(|line| line.contains(&format!("bytes {start}..")));
+        assert!(first.is_some_and(|line| line.contains("given up after 400ms")), "at {start}");
+    }
+}
+
+#[test]
 fn a_reader_waits_for_a_store_that_comes_back() {
     if !can_mount() {
         return;

@@ -201,6 +201,56 @@ fn a_mount_that_follows_never_goes_back_and_never_mixes() {
 }
 
 #[test]
+fn a_listing_of_the_last_version_is_not_kept_for_the_next() {
+    const FILES: usize = 1000;
+    if !can_mount() {
+        return;
+    }
+    let place = Place::new();
+    let names = |version: u64| (0..FILES).map(|number| format!("{version}-{number:03}")).collect::<Vec<_>>();
+    // These versions have no time, so the kernel cannot tell by that of the folder that it has changed.
+    write_version(&place, 1, &names(1));
+    let mount = place.start("mount odd mnt --follow --cache-head-ttl 10ms");
+    let go_to = |version| {
+        write_version(&place, version, &names(version));
+        wait_until("it is shown", || place.path(&format!("mnt/{version}-000")).exists());
+    };
+    let open = || Dir::new(File::open(place.path("mnt")).unwrap()).unwrap();
+    // Returns how many bytes the process has answered with.
+    let list = |dir: &mut Dir, version| {
+        let before = mount.written();
+        dir.rewind();
+        let listed = dir.skip(2).map(|entry| entry.unwrap().file_name().to_str().unwrap().to_string());
+        assert!(listed.eq(names(version)), "it is not the listing of version {version}");
+        (mount.written() - before) as usize
+    };
+    let is_kept = |version| wait_until("the kernel keeps the listing", || list(&mut open(), version) < FILES);
+
+    // A name takes 32 bytes. With readdirplus it takes 160, and the kernel could keep its file beyond the version.
+    assert!(list(&mut open(), 1) < 100 * FILES);
+    is_kept(1);
+    // Nobody has it open, and the second to open it is the first to read.
+    go_to(2);
+    let (mut first, mut second) = (open(), open());
+    list(&mut second, 2);
+    list(&mut first, 2);
+    drop((first, second));
+    is_kept(2);
+
+    // Who has it open fills the kernel's listing with the last version again.
+    let mut old = open();
+    go_to(3);
+    for _ in 0..2 {
+        let mut new = open();
+        list(&mut old, 2);
+        list(&mut new, 3);
+        assert!(!place.path("mnt/2-000").exists());
+    }
+    drop(old);
+    is_kept(3);
+}
+
+#[test]
 fn a_working_directory_goes_along_to_the_next_version() {
     if !can_mount() {
         return;
@@ -322,6 +372,25 @@ fn what_cannot_be_mounted_is_refused_with_a_reason() {
     }
     mount.stop();
     assert_eq!(place.mounts(), [""; 0]);
+}
+
+#[test]
+fn a_mount_in_the_background_does_not_need_the_directory_of_its_caller() {
+    if !can_mount() {
+        return;
+    }
+    let place = Place::new();
+    place.write("in/a", body(1, 1 << 20));
+    place.ok("seekfs publish in --ns data; mkdir caller; cd caller
+        seekfs mount data ../mnt --detach --s3-endpoint ../store --cache-l2-segment-path ./../cache --log-file ../log");
+    // Such a process would keep the file system of that directory from being unmounted.
+    let caller = place.path("caller").canonicalize().unwrap();
+    let is_there =
+        |process: &fs::DirEntry| fs::read_link(process.path().join("cwd")).is_ok_and(|dir| dir == caller);
+    assert_eq!(fs::read_dir("/proc").unwrap().flatten().filter(is_there).count(), 0);
+    // Paths that were given from there do not lead through it.
+    let said = place.run("rmdir caller; cmp in/a mnt/a; fusermount3 -u -z mnt; cat log");
+    assert_eq!(said, (0, String::new()));
 }
 
 #[test]

@@ -99,6 +99,29 @@ fn a_peer_asks_no_third_one() {
 }
 
 #[test]
+fn a_server_that_reads_through_another_one_is_no_peer() {
+    let place = Place::new();
+    place.write("in/a", "one");
+    place.ok("seekfs publish in --ns data");
+    let [owner, second, third] = [(); 3].map(|()| place.serve("--cache-l2-segment-path cache"));
+    for other in [&second, &third] {
+        assert!(
+            other.said.contains(&format!("it reads through http://{},", owner.address())),
+            "{}",
+            other.said
+        );
+        assert_eq!(other.get("/blob?ns=data&path=a").text(), "one");
+    }
+    assert_eq!((second.metric("peer_bytes_total"), second.metric("store_bytes_total")), (3, 0));
+    // If the owner asked it, it would ask the owner, and both would wait.
+    let wanted = format!("?ns=data&v=1&path=a&hash={}&start=0&end=3", "0".repeat(64));
+    for (route, status) in [("name", 200), ("bytes", 409), ("checksums", 409)] {
+        let statuses = [&owner, &second].map(|server| server.get(&format!("/peer/{route}{wanted}")).status);
+        assert_eq!(statuses, [status, 404], "{route}");
+    }
+}
+
+#[test]
 fn a_peer_that_fails_is_left_out() {
     let place = Place::new();
     publish(&place);

@@ -155,6 +155,22 @@ fn writes_are_refused_before_their_body_is_read() {
 }
 
 #[test]
+fn a_header_that_is_not_signed_is_refused_whatever_the_access_key() {
+    let (place, _store) = Place::on_s3();
+    let server = place.serve("--api-tokens {'*'='secret'} --api-objects raw --api-objects-write true");
+    // No signature covers the access key, and any one names the token `*`. So who has seen a request can send it with another.
+    for key in ["a", "ü"] {
+        let signed = format!(
+            "Authorization: AWS4-HMAC-SHA256 Credential={key}/20200101/r/s3/aws4_request, SignedHeaders=host, Signature={}",
+            "0".repeat(64)
+        );
+        let headers = [&signed, "x-amz-content-sha256: UNSIGNED-PAYLOAD", "x-amz-storage-class: GLACIER"];
+        let answer = server.ask("PUT /raw/a", &headers, b"");
+        assert_eq!(answer.all("Message"), ["x-amz-storage-class is not signed"], "{key}");
+    }
+}
+
+#[test]
 fn a_stranger_is_not_waited_for() {
     let (place, _store) = Place::on_s3();
     let server = place.serve("--api-tokens {'*'='secret'} --api-objects raw --api-objects-write true");
