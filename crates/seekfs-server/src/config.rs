@@ -279,7 +279,10 @@ pub const KEYS: [(&str, &str); 26] = [
         "s3.engine",
         "sdk for S3 and compatibles, crt for Amazon's own client, fs for a directory [default: what the endpoint is]",
     ),
-    ("s3.endpoint", "A server as a URL, or a directory [default: AWS_ENDPOINT_URL, else that of Amazon]"),
+    (
+        "s3.endpoint",
+        "A server as a URL, or a directory [default: the node on this machine; with a bucket AWS_ENDPOINT_URL, else Amazon]",
+    ),
     ("s3.region", "The region [default: us-east-1]"),
     ("s3.bucket", "The bucket [default: seekfs]"),
     ("s3.access_key_id", "The access key [default: what the environment or the machine has]"),
@@ -525,6 +528,7 @@ impl Config {
         Options {
             memory_bytes: (self.cache.l1_memory_gib * GIB) as u64,
             disk: disk.map(|dir| (dir, (self.cache.l2_ssd_gib * GIB) as u64)),
+            store_name: format!("{} {}\n", self.s3.endpoint.as_deref().unwrap_or("s3"), self.bucket()),
             head_ttl: self.head_ttl().unwrap_or_default(),
             request_bytes: self.s3.range_coalesce_max_mib << 20,
             limits: Limits {

@@ -162,6 +162,15 @@ impl Error {
         }
     }
 
+    /// Whether the store answers, and has not the bytes that were published.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Error::Damaged { .. } => true,
+            Error::Store { source, .. } => matches!(**source, object_store::Error::NotFound { .. }),
+            _ => false,
+        }
+    }
+
     pub(crate) fn local(path: &std::path::Path) -> impl Fn(std::io::Error) -> Error + '_ {
         move |source| Error::Local { path: path.display().to_string(), source: Arc::new(source) }
     }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use sha2::{Digest, Sha256};
+
 use serde::{Deserialize, Serialize};
 
 /// The longest path of a file. With everything around it, its key is no longer than S3 allows.
@@ -183,6 +185,13 @@ pub struct FileHash(pub [u8; 32]);
 
 /// What a hash in a manifest begins with.
 const SHA_256: &str = "sha256:";
+
+impl FileHash {
+    /// The hash of a file with these bytes.
+    pub fn of(bytes: &[u8]) -> FileHash {
+        FileHash(Sha256::digest(bytes).into())
+    }
+}
 
 impl fmt::Display for FileHash {
     /// 64 digits.

@@ -9,6 +9,7 @@
 mod advisor;
 mod budget;
 mod cache;
+mod chance;
 mod error;
 mod fetch;
 mod flights;
@@ -31,6 +32,8 @@ mod versions;
 pub use advisor::FileUse;
 pub use budget::Limits;
 pub use cache::disk::CACHE_SEGMENTS;
+#[doc(hidden)]
+pub use chance::simulate;
 pub use error::{Error, Result};
 pub use hints::Hint;
 pub use namespace::{Head, Namespace, namespaces};

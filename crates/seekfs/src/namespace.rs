@@ -9,9 +9,9 @@ use futures_util::StreamExt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, PutResult, UpdateVersion};
 use sha2::{Digest as _, Sha256};
-use tokio::task::JoinError;
 use tokio::time::timeout;
 
+use crate::chance::blocking;
 use crate::error::{Error, Result};
 use crate::layout::{self, FileHash, Version};
 use crate::manifest::{File, Manifest, Tree};
@@ -36,16 +36,6 @@ pub struct Head {
     pub seen: UpdateVersion,
     /// When it was written, in milliseconds since 1970.
     pub written_ms: i64,
-}
-
-/// Does what would keep others waiting.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
-        Ok(done) => done,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime ends, and the caller with it.
-        Err(Err(_)) => std::future::pending().await,
-    }
 }
 
 /// A key whose parts were checked.
@@ -150,6 +140,24 @@ impl Namespace {
         // A large one takes some tenths of a second.
         let decoded = blocking(move || Manifest::decode(&name, version, &bytes)).await;
         decoded.map(|manifest| (Arc::new(manifest), stored)).map_err(|fault| Error::Manifest { key, fault })
+    }
+
+    /// Checks that the store has the bytes of a file. They are read only if the store calls them something else than when they were sent.
+    ///
+    /// # Errors
+    /// If they are gone or others ([`Error::is_damage`]), or the store does not answer.
+    pub async fn check(&self, file: &File) -> Result<()> {
+        let key = file.key_in(&self.name);
+        let found = timeout(SILENCE_MAX, self.store.head(&object(&key))).await;
+        let found = found.map_err(|_| Error::silent(&key))?.map_err(Error::store(&key))?;
+        if found.size != file.size {
+            let page = file.page_at(found.size).map_or(file.pages.len(), |(page, _)| page);
+            return Err(Error::Damaged { path: file.path.to_string(), page });
+        }
+        match found.e_tag.is_some() && found.e_tag.as_deref() == file.etag.as_deref() {
+            true => Ok(()),
+            false => self.read_back(file).await.map(drop),
+        }
     }
 
     /// Reads a file of a version from the store, past all caches, and returns the hash of its bytes.

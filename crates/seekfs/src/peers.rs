@@ -4,7 +4,6 @@
 //! greatest. So it does not matter how addresses are spelled, or whether a server is in its own list, and few contents move when one
 //! comes or goes. A peer is never needed: after any failure the store is asked.
 
-use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +16,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use crate::chance::random;
 use crate::error::{Error, Result};
 use crate::source::{Origin, Source};
 use crate::store::{Pieces, install_cryptography, pieces_of};
@@ -73,7 +73,7 @@ fn own_name(cache: Option<&Path>) -> u64 {
     let file = cache.map(|dir| dir.join(NAME_FILE));
     let kept = file.as_ref().and_then(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
     kept.unwrap_or_else(|| {
-        let name = RandomState::new().hash_one(0);
+        let name = random();
         // Without the file, other contents fall to it after a restart, and that is all.
         let _unwritten = file.map(|file| std::fs::write(file, format!("{name}\n")));
         name

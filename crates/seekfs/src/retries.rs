@@ -1,8 +1,8 @@
 //! How often something is asked of the store that may pass the next time.
 
-use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use crate::chance::random;
 use crate::error::Result;
 
 /// How often a request is sent, and how long to wait between.
@@ -23,9 +23,8 @@ impl Default for Retries {
 impl Retries {
     /// The waits between attempts. They differ, so that those who failed together do not come back together.
     pub(crate) fn waits(self) -> impl Iterator<Item = Duration> + Send {
-        let random = RandomState::new();
         (1..self.attempts).map(move |attempt| {
-            let part = 0.5 + (random.hash_one(attempt) >> 11) as f64 / (1u64 << 54) as f64;
+            let part = 0.5 + (random() >> 11) as f64 / (1u64 << 54) as f64;
             self.first_wait.saturating_mul(1 << (attempt - 1).min(10)).mul_f64(part)
         })
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -36,6 +37,8 @@ use crate::versions::{OpenVersion, Versions};
 const CHECK_TIME: Duration = Duration::from_secs(2);
 /// The file in the directory of a cache that says where the server is that has it.
 const ADDRESS_FILE: &str = "address";
+/// And the one that says of which store its versions are.
+const STORE_FILE: &str = "store";
 
 /// Settings of a [`SeekFs`].
 #[derive(Clone, Debug)]
@@ -44,6 +47,8 @@ pub struct Options {
     pub memory_bytes: u64,
     /// A directory for extents, and how many bytes it may take. It keeps them over restarts.
     pub disk: Option<(PathBuf, u64)>,
+    /// Tells the store from others: versions on the disk that were seen under another name are not served.
+    pub store_name: String,
     /// How long HEAD counts as fresh.
     pub head_ttl: Duration,
     /// The most bytes of one request.
@@ -63,6 +68,7 @@ impl Default for Options {
         Options {
             memory_bytes: 1 << 30,
             disk: None,
+            store_name: String::new(),
             head_ttl: Duration::from_secs(10),
             request_bytes: 32 << 20,
             limits: Limits::default(),
@@ -108,6 +114,19 @@ fn owner_of(dir: &Path) -> Option<String> {
     Some(format!("http://{address}"))
 }
 
+/// The directory for the versions that were seen in a store. Those of another one are removed: extents are known by their hashes,
+/// but versions only by their names.
+fn known_in(dir: &Path, store_name: &str) -> std::io::Result<PathBuf> {
+    let (known, named) = (dir.join("known"), dir.join(STORE_FILE));
+    if std::fs::read_to_string(&named).unwrap_or_default() != store_name {
+        if known.exists() {
+            std::fs::remove_dir_all(&known)?;
+        }
+        std::fs::write(named, store_name)?;
+    }
+    Ok(known)
+}
+
 impl SeekFs {
     /// Reads from a store. Nobody is asked yet. If a server has the cache on the disk, it reads through that one. If the cache cannot be
     /// used for another reason, it goes without, and says so.
@@ -115,6 +134,9 @@ impl SeekFs {
         let counters = Arc::<Counters>::default();
         let (mut disk, mut owner) = (None, None);
         if let Some((dir, bytes)) = &options.disk {
+            // It holds files that not everybody may read. If it cannot be made, the cache says why.
+            let _parents = dir.parent().map(std::fs::create_dir_all);
+            let _is_there = std::fs::DirBuilder::new().mode(0o700).create(dir);
             match DiskCache::open(dir, *bytes, Arc::clone(&counters)) {
                 Ok(opened) => {
                     let _was_not_there = std::fs::remove_file(dir.join(ADDRESS_FILE));
@@ -130,7 +152,12 @@ impl SeekFs {
         }
         let old_pages = options.disk.as_ref().and_then(|(dir, _)| OldPages::open(dir));
         let dir = options.disk.as_ref().filter(|_| disk.is_some()).map(|(dir, _)| dir.as_path());
-        let known = dir.map(|dir| dir.join("known"));
+        let known = dir.and_then(|dir| {
+            let known = known_in(dir, &options.store_name);
+            known
+                .inspect_err(|error| tracing::warn!(%error, "after a restart, versions must be asked for"))
+                .ok()
+        });
         let peers = Peers::new(&options.peers, options.peer_token.as_deref(), dir, owner.as_deref());
         // A request takes no more than a second of the budget: others want their turn.
         let request_bytes =
@@ -295,6 +322,11 @@ impl View {
         let opened = self.file_of(self.version(), tree.file(path).ok_or_else(missing)?);
         files.insert(path.into(), Arc::clone(&opened.source));
         Ok(opened)
+    }
+
+    /// The last file whose path is this one or comes before it. In a log whose files are named by their first offsets, it has the offset.
+    pub fn floor(&self, path: &str) -> Option<OpenFile> {
+        self.file(&self.tree().floor(path)?.path).ok()
     }
 
     /// A file of any version of this namespace, for who has kept what that version says about it.

@@ -230,6 +230,25 @@ async fn what_was_read_is_there_after_a_restart_while_the_store_is_away() {
 }
 
 #[tokio::test]
+async fn a_cache_is_closed_to_other_users_and_shows_no_versions_of_another_store() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let ((_, store), (odd, other)) = (odd(), odd());
+    let dir = tempfile::tempdir().unwrap();
+    let cache = dir.path().join("cache");
+    let of = |name: &str| Options {
+        disk: Some((cache.clone(), 1 << 30)),
+        store_name: name.into(),
+        ..small_memory()
+    };
+    publish(&store, &[("a", body(5, 1000))]).await;
+    SeekFs::new(store, &of("one")).view("ns", None).await.unwrap();
+    assert_eq!(cache.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    odd.head_refusals.store(u64::MAX, Ordering::Relaxed);
+    assert!(SeekFs::new(other, &of("other")).view("ns", None).await.is_err());
+}
+
+#[tokio::test]
 async fn a_namespace_that_is_made_anew_is_not_answered_from_the_old_one() {
     let (_, store) = odd();
     let dir = tempfile::tempdir().unwrap();

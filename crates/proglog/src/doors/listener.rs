@@ -36,9 +36,10 @@ use crate::tls::{ALERT, ServerTls, certified_name};
 const HEAD_TIME: Duration = Duration::from_secs(30);
 /// The longest head of an HTTP request.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Clients of HTTP/2 are asked this often whether they are still there, and must answer within this time.
+/// Clients of HTTP/2 are asked this often whether they are still there.
 const PING_EVERY: Duration = Duration::from_secs(60);
-const PING_TIME: Duration = Duration::from_secs(20);
+/// They must answer within this time. The question waits in the sockets after megabytes that a slow client has yet to read.
+const PING_TIME: Duration = Duration::from_secs(300);
 /// What a stream of HTTP/2 holds that its client does not take.
 const STREAM_BYTES: usize = 32 << 10;
 /// Streams of a connection, and what a client may send on each before it is read.

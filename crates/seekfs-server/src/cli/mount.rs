@@ -251,7 +251,9 @@ fn detach() -> anyhow::Result<()> {
             child.wait()?.code().filter(|code| *code != 0).unwrap_or(lsfs_terminal::exit::FAILURE.into()),
         );
     }
-    output::print(&said)
+    // The exit code says whether it is mounted.
+    let _unheard = output::print(&said);
+    Ok(())
 }
 
 /// Whether the command was started by the name that mount(8) uses.

@@ -32,6 +32,8 @@ use crate::s3::{self, Buckets};
 /// The head of a request must arrive within this time. Clients of HTTP/2 are asked as often whether they are still there, and must
 /// have asked something by then.
 const HEAD_TIME: Duration = Duration::from_secs(30);
+/// A client of HTTP/2 must answer a ping within this time. It waits in the sockets after megabytes that a slow one has yet to read.
+const PING_TIME: Duration = Duration::from_secs(300);
 /// After an error of the system, such as too many open files, the next connection is taken after this time.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// How often freed memory goes back to the system.
@@ -76,7 +78,7 @@ async fn accept(listener: TcpListener, router: Router, mut stopped: oneshot::Rec
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME);
     let mut http2 = builder.http2();
-    http2.timer(TokioTimer::new()).keep_alive_interval(HEAD_TIME).keep_alive_timeout(HEAD_TIME);
+    http2.timer(TokioTimer::new()).keep_alive_interval(HEAD_TIME).keep_alive_timeout(PING_TIME);
     let connections = GracefulShutdown::new();
     loop {
         let accepted = tokio::select! {

@@ -21,7 +21,7 @@ use lsfs::io::OsDisk;
 use lsfs::{Durability, Env, SegmentSet, SetKind, SetOptions, SpacePolicy};
 
 use super::memory::ExtentKey;
-use crate::namespace::blocking;
+use crate::chance::blocking;
 use crate::stats::Counters;
 
 /// The segment set in the directory of a cache.

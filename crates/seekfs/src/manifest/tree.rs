@@ -81,6 +81,15 @@ impl Tree {
         self.own.find(path).or_else(of_parent)
     }
 
+    /// The last file whose path is this one or comes before it.
+    pub fn floor(&self, path: &str) -> Option<&File> {
+        let until = |manifest: &'_ Manifest| manifest.files.partition_point(|file| *file.path <= *path);
+        let own = self.own.files[..until(&self.own)].last();
+        let inherited = self.parent.as_deref().map_or(&[][..], |parent| &parent.files[..until(parent)]);
+        let mut later = inherited.iter().rev().take_while(|file| own.is_none_or(|own| file.path > own.path));
+        later.find(|file| !self.own.is_deleted(&file.path)).or(own)
+    }
+
     /// The files from a path on, in their order.
     pub fn files_from(&self, path: &str) -> impl Iterator<Item = &File> + use<'_> {
         self.files_past(path, false)
@@ -212,6 +221,7 @@ mod tests {
             let seen = |file: &File| (file.path.to_string(), file.size);
             let of = |(path, size): (&&str, &u64)| (path.to_string(), *size);
             prop_assert_eq!(tree.file(&asked).map(seen), expected.get_key_value(asked.as_str()).map(of));
+            prop_assert_eq!(tree.floor(&asked).map(seen), expected.range(..=asked.as_str()).next_back().map(of));
             let from: Vec<_> = tree.files_from(&asked).map(seen).collect();
             prop_assert_eq!(from, expected.range(asked.as_str()..).map(of).collect::<Vec<_>>());
 

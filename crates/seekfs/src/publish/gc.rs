@@ -14,7 +14,7 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
 
-use super::random;
+use crate::chance::random;
 use crate::error::{Error, Result};
 use crate::layout::{self, FileHash, Version};
 use crate::manifest::{File, Tree};

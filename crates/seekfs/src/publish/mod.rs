@@ -11,7 +11,6 @@ mod gc;
 mod upload;
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -21,6 +20,7 @@ use object_store::{ObjectStoreExt, PutMode, UpdateVersion};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::chance::random;
 use crate::error::{Error, Result};
 use crate::layout::{self, Version};
 use crate::manifest::{File, Manifest, Tree, folders};
@@ -43,27 +43,40 @@ const SWAP_TIME: Duration = Duration::from_secs(60);
 
 /// What a new version changes.
 #[derive(Clone, Debug, Default)]
-pub struct Changes(BTreeMap<Box<str>, Option<File>>);
+pub struct Changes {
+    paths: BTreeMap<Box<str>, Option<File>>,
+    is_complete: bool,
+}
 
 impl Changes {
     /// Adds a file, or replaces it.
     pub fn put(&mut self, file: File) {
-        self.0.insert(file.path.clone(), Some(file));
+        self.paths.insert(file.path.clone(), Some(file));
     }
 
     /// Removes a file.
     pub fn remove(&mut self, path: &str) {
-        self.0.insert(path.into(), None);
+        self.paths.insert(path.into(), None);
     }
 
-    /// Whether nothing is changed.
+    /// Asks for a manifest that has no parent. Garbage collection keeps the files of a parent, also those that were removed since.
+    pub fn make_complete(&mut self) {
+        self.is_complete = true;
+    }
+
+    /// Whether a path is changed.
+    pub fn has(&self, path: &str) -> bool {
+        self.paths.contains_key(path)
+    }
+
+    /// Whether no path is changed.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.paths.is_empty()
     }
 
     /// How many paths are changed.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.paths.len()
     }
 }
 
@@ -87,6 +100,8 @@ struct Inner {
     /// What uploads must not rely on.
     garbage: Mutex<Arc<Garbage>>,
     waiting: Mutex<Vec<Waiting>>,
+    /// The complete manifest of the last version that was seen. The next one probably has the same, and it may be large.
+    complete: Mutex<Option<Arc<Manifest>>>,
     /// Who has it publishes for all that wait. It says when HEAD was last replaced.
     turn: tokio::sync::Mutex<Option<Instant>>,
     /// The shortest time between two swaps.
@@ -107,6 +122,7 @@ impl Publisher {
             collected_at: garbage.collected_at,
             garbage: Mutex::new(Arc::new(garbage)),
             waiting: Mutex::default(),
+            complete: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             pace,
         })))
@@ -172,10 +188,12 @@ impl Publisher {
         let is_other = |file: &&File| present.file(&file.path).is_none_or(|here| here.hash != file.hash);
         old.files_from("").filter(is_other).for_each(|file| changes.put(file.clone()));
         // HEAD may never have named it.
-        self.namespace().check_there(changes.0.values().flatten()).await.map_err(|error| match error {
-            Error::Collected(path) => not_found(format!("{path} of {version} any more"))(),
-            error => error,
-        })?;
+        self.namespace().check_there(changes.paths.values().flatten()).await.map_err(
+            |error| match error {
+                Error::Collected(path) => not_found(format!("{path} of {version} any more"))(),
+                error => error,
+            },
+        )?;
         self.publish_checked(changes, Some(present)).await
     }
 
@@ -203,11 +221,6 @@ impl Publisher {
 /// Tells a namespace from another one that had its name before.
 fn new_id() -> Option<String> {
     Some(format!("{:016x}", random()))
-}
-
-/// Another number each time.
-fn random() -> u64 {
-    RandomState::new().hash_one(0)
 }
 
 /// Tries both conditions on an object of its own. Some servers take them, and ignore them.
@@ -269,7 +282,8 @@ impl Inner {
         }
         *self.garbage() = Arc::clone(&garbage);
         let name = self.namespace.name();
-        let uploaded = changes.0.values().flatten().map(|file| (file.path.to_string(), file.key_in(name)));
+        let uploaded =
+            changes.paths.values().flatten().map(|file| (file.path.to_string(), file.key_in(name)));
         let uploaded: Vec<_> = uploaded.collect();
         let checks = uploaded.into_iter().map(|(path, key)| self.check_upload(path, key, &garbage));
         stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE).try_collect().await
@@ -297,7 +311,8 @@ impl Inner {
             for one in waiting {
                 match fit(present.as_ref().map(|(_, tree)| tree), &one, &together) {
                     Ok(()) => {
-                        together.0.extend(one.changes.0.clone());
+                        together.paths.extend(one.changes.paths.clone());
+                        together.is_complete |= one.changes.is_complete;
                         fitting.push(one);
                     }
                     Err(error) => drop(one.published.send(Err(error))),
@@ -326,7 +341,10 @@ impl Inner {
             }
             return Ok(None);
         };
-        let tree = self.namespace.tree(head.version).await?;
+        let complete = || self.complete.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = complete().clone();
+        let (tree, _) = self.namespace.tree_beside(head.version, known.as_slice()).await?;
+        *complete() = Some(Arc::clone(tree.complete()));
         Ok(Some((head, tree)))
     }
 
@@ -339,14 +357,14 @@ impl Inner {
         let (head, tree) = present.unzip();
         if head.is_none() {
             // Others may have deleted an earlier namespace since they were uploaded.
-            self.namespace.check_there(changes.0.values().flatten()).await?;
+            self.namespace.check_there(changes.paths.values().flatten()).await?;
         }
-        changes.0.retain(|path, file| {
+        changes.paths.retain(|path, file| {
             let (old, new) = (tree.as_ref().and_then(|tree| tree.file(path)), file.as_ref());
             // The same bytes may have been uploaded anew, to another place.
             !are_same(old, new) || old.map(|file| &file.key) != new.map(|file| &file.key)
         });
-        if let Some(head) = head.as_ref().filter(|_| changes.is_empty()) {
+        if let Some(head) = head.as_ref().filter(|_| changes.is_empty() && !changes.is_complete) {
             return Ok(Some(head.version));
         }
         let mut manifest = next_manifest(tree.as_ref(), changes);
@@ -446,22 +464,23 @@ fn fit(present: Option<&Tree>, one: &Waiting, together: &Changes) -> Result<()> 
     if one.base.as_ref().is_some_and(|base| present.map(id) != Some(id(base))) {
         return Err(Error::Deleted);
     }
-    for (path, wanted) in &one.changes.0 {
+    for (path, wanted) in &one.changes.paths {
         let found = present.and_then(|tree| tree.file(path));
         let seen = one.base.as_ref().map_or(found, |base| base.file(path));
         let version = present.map_or(Version(0), |tree| tree.manifest().version);
         let is_free = are_same(found, seen) || are_same(found, wanted.as_ref());
         // Of changes that come together, the first one counts.
-        let is_taken = together.0.get(path).is_some_and(|other| !are_same(other.as_ref(), wanted.as_ref()));
+        let is_taken =
+            together.paths.get(path).is_some_and(|other| !are_same(other.as_ref(), wanted.as_ref()));
         if !is_free || is_taken {
             return Err(Error::Conflict { path: path.to_string(), version });
         }
     }
-    let is_there = |path: &str| match one.changes.0.get(path).or_else(|| together.0.get(path)) {
+    let is_there = |path: &str| match one.changes.paths.get(path).or_else(|| together.paths.get(path)) {
         Some(change) => change.is_some(),
         None => present.is_some_and(|tree| tree.file(path).is_some()),
     };
-    for path in one.changes.0.iter().filter_map(|(path, wanted)| wanted.as_ref().and(Some(path))) {
+    for path in one.changes.paths.iter().filter_map(|(path, wanted)| wanted.as_ref().and(Some(path))) {
         if let Some(folder) = folders(path).find(|folder| is_there(folder)) {
             return Err(Error::Folder(folder.to_string()));
         }
@@ -469,7 +488,7 @@ fn fit(present: Option<&Tree>, one: &Waiting, together: &Changes) -> Result<()> 
         let in_tree = present.into_iter().flat_map(|tree| tree.files_from(&below)).map(|file| &file.path);
         let in_changes = |changes: &Changes| {
             let from = changes
-                .0
+                .paths
                 .range::<str, _>((Bound::Included(below.as_str()), Bound::Unbounded))
                 .map(|(path, _)| path);
             from.take_while(|path| path.starts_with(&below)).any(|path| is_there(path))
@@ -488,9 +507,9 @@ fn fit(present: Option<&Tree>, one: &Waiting, together: &Changes) -> Result<()> 
 fn next_manifest(tree: Option<&Tree>, changes: Changes) -> Manifest {
     let base = tree.map(|tree| tree.complete());
     let mut all = tree.map(Tree::changes).unwrap_or_default();
-    all.extend(changes.0);
+    all.extend(changes.paths);
     let limit = base.map_or(0, |base| CHANGED_MAX.max(base.files.len() / CHANGED_PART));
-    let is_change = base.is_some() && all.len() <= limit;
+    let is_change = base.is_some() && all.len() <= limit && !changes.is_complete;
     if !is_change && let Some(base) = base {
         for file in &base.files {
             all.entry(file.path.clone()).or_insert_with(|| Some(file.clone()));

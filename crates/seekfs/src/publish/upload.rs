@@ -12,10 +12,11 @@ use object_store::{ObjectMeta, ObjectStoreExt, PutMode, WriteMultipart};
 use sha2::{Digest, Sha256};
 
 use super::gc::Garbage;
+use crate::chance::blocking;
 use crate::error::{Error, Result};
 use crate::layout::{self, FileHash};
 use crate::manifest::{EXTENT_BYTES, File, Page, Tree, combined_crc32c, crc32c};
-use crate::namespace::{Namespace, blocking, object};
+use crate::namespace::{Namespace, object};
 
 /// What is longer goes up in parts of this size, or more if there would be too many.
 const PART_BYTES: u64 = 16 << 20;

@@ -22,7 +22,7 @@ use object_store::{
 };
 use sha2::{Digest, Sha256};
 
-use crate::namespace::blocking;
+use crate::chance::blocking;
 use crate::publish::is_of_file;
 
 /// Whoever updates an object holds a lock on this file. It stays, so that all lock the same one.

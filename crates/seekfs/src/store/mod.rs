@@ -9,6 +9,7 @@ mod cloud;
 mod crt;
 mod directory;
 mod s3;
+mod url;
 
 pub use bucket::{Bucket, BucketRequest};
 pub(crate) use bucket::{Pieces, pieces_of};
@@ -18,3 +19,4 @@ pub use crt::open_crt;
 pub use directory::Directory;
 pub use object_store::ObjectStore;
 pub use s3::{S3Options, install_cryptography, open_s3};
+pub use url::open_url;
