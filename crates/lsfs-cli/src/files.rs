@@ -1,10 +1,11 @@
 //! The files of `lsfs up`: the doors of seekfs, with the users and rules of the node.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use axum::http::Extensions;
-use proglog::doors::{OtherDoors, Signers};
+use proglog::doors::{FileRights, OtherDoors, Signers};
+use proglog::tier::StoreOptions;
+use seekfs_server::paths::{PathRules, Paths};
 use seekfs_server::s3::Gate;
 
 struct Users(Signers);
@@ -29,10 +30,26 @@ impl Gate for Users {
     fn shows(&self, request: &Extensions, signer: Option<&str>, bucket: &str) -> bool {
         self.0.permits(request, signer, bucket)
     }
+
+    fn paths(&self, request: &Extensions, signer: Option<&str>) -> Paths {
+        Paths(Some(Arc::new(Rights(self.0.rights(request, signer)))))
+    }
 }
 
-/// The doors to the files in the directory of a node.
-pub(crate) fn doors(data_dir: &Path, signers: Signers) -> anyhow::Result<OtherDoors> {
-    let (routes, buckets) = seekfs_server::node::doors(data_dir, Arc::new(Users(signers)))?;
+struct Rights(FileRights);
+
+impl PathRules for Rights {
+    fn admit(&self, namespace: &str, path: &str) -> Result<(), String> {
+        self.0.admit(namespace, path).map_err(|denied| denied.to_string())
+    }
+
+    fn shows(&self, namespace: &str, path: &str) -> bool {
+        self.0.shows(namespace, path)
+    }
+}
+
+/// The doors to the files in the store of a node.
+pub(crate) fn doors(store: &StoreOptions, signers: Signers) -> anyhow::Result<OtherDoors> {
+    let (routes, buckets) = seekfs_server::node::doors(&store.url, Arc::new(Users(signers)))?;
     Ok(OtherDoors { routes, buckets: Some(buckets) })
 }

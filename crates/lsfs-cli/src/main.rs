@@ -24,6 +24,7 @@ mod record;
 mod repair;
 mod report;
 mod state;
+mod stored;
 mod stream_args;
 mod truncate;
 mod verified;
@@ -59,7 +60,7 @@ enum Command {
     /// setting comes from the command line, else from the environment (PROGLOG_DATA_DIR and so on), else from the
     /// configuration file, which has the names of the flags. Ctrl-C and SIGTERM stop it in good order.
     ///
-    /// The same port serves what `seekfs publish` has published, over HTTP and to S3 clients.
+    /// The same port serves the files of tiered topics, and what `seekfs publish` has published, over HTTP and to S3 clients.
     #[command(after_long_help = "\
 Examples:
   lsfs up

@@ -92,6 +92,12 @@ pub struct PartitionInfo {
     pub partition: u32,
     /// The first offset that can be read.
     pub start_offset: i64,
+    /// The first offset that its leader has on its disk. Those before it are read from the store.
+    #[serde(default)]
+    pub local_start_offset: i64,
+    /// The offset after the last record in the store.
+    #[serde(default)]
+    pub tiered_offset: i64,
     /// The offset that the next record gets.
     pub next_offset: i64,
     /// What its log takes on the disk.
@@ -269,6 +275,41 @@ pub struct NodeFigures {
     pub replica_lags: BTreeMap<String, u64>,
     /// Unread records of the partitions that it leads, for the consumer groups that have most.
     pub group_lags: BTreeMap<String, u64>,
+    /// Its store for old records.
+    pub store: Option<StoreFigures>,
+}
+
+/// What a node has done with its store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreFigures {
+    /// The store.
+    pub url: String,
+    /// The namespace of the cluster there.
+    pub namespace: String,
+    /// Whether any topic is tiered.
+    pub is_used: bool,
+    /// Bytes of the files that the node has uploaded.
+    pub uploaded_bytes: u64,
+    /// Records of the tiered partitions that it leads which are not in the store yet.
+    pub waiting_records: u64,
+    /// Ranges of files that it has requested.
+    pub reads: u64,
+    /// Their bytes.
+    pub read_bytes: u64,
+    /// What has failed longest.
+    pub trouble: Option<StoreTrouble>,
+}
+
+/// Something that fails with the store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreTrouble {
+    /// Since when, in milliseconds since 1970.
+    pub since_ms: i64,
+    /// What was wrong the last time.
+    pub reason: String,
+    /// How many things fail, with this one.
+    pub count: u64,
 }
 
 /// What has gone through a door.
@@ -426,6 +467,31 @@ pub struct Explained {
     pub nodes: Vec<RecordPlace>,
     /// Names of nodes that may have it, and do not answer.
     pub silent: Vec<String>,
+    /// Where it is in the store.
+    #[serde(default)]
+    pub store: Option<StoredPlace>,
+    /// Why the store does not show it.
+    #[serde(default)]
+    pub store_fault: Option<String>,
+}
+
+/// Where a record is in the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredPlace {
+    /// The store.
+    pub url: String,
+    /// The version of the namespace that was looked at.
+    pub version: u64,
+    /// The file in it.
+    pub path: String,
+    /// The key of its bytes.
+    pub object: String,
+    /// Positions of the record's batch: the first, and the one after the last.
+    pub range: (u64, u64),
+    /// Offsets of the batch: the first, and the one after the last.
+    pub batch: (i64, i64),
+    /// The checksum of the batch, which was compared with its bytes.
+    pub checksum: u32,
 }
 
 /// Where a record is on one node.

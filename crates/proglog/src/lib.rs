@@ -7,6 +7,7 @@
 //!   travel and are stored.
 //! - [`node`] is what a server holds open: the [`partition`]s of its topics and the [`meta`] log, each a replicated log
 //!   ([`raft`]). [`doors`] are the ways in: Kafka's protocol, gRPC and HTTP, all on one port.
+//! - [`tier`] is where old records go: files in an object store.
 //! - [`cluster`] is how nodes talk to each other: connections, frames, questions and answers.
 //! - [`tls`] and [`access`] say who calls, and what it may do.
 //! - [`metrics`] is what a node counts while it works.
@@ -53,4 +54,6 @@ mod sim;
 pub mod socket;
 #[cfg(feature = "server")]
 pub mod threads;
+#[cfg(feature = "server")]
+pub mod tier;
 pub mod tls;

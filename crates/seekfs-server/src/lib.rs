@@ -9,5 +9,6 @@ pub mod config;
 pub mod http;
 pub mod mount;
 pub mod node;
+pub mod paths;
 pub mod s3;
 pub mod tokens;

@@ -1,14 +1,15 @@
-//! The files of a node that also serves other things: its store is a folder of its own data.
+//! The files of a node that also serves other things: its store is a folder of its own data, or the one that its cluster shares.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
+use axum::extract::Request;
+use axum::middleware::map_request;
 use axum::routing::get;
 use axum::{Json, Router};
-use seekfs::store::Directory;
+use seekfs::store::open_url;
 use seekfs::{Limits, Options, SeekFs};
 use serde::{Deserialize, Serialize};
 
@@ -16,34 +17,40 @@ use crate::http;
 use crate::s3::{self, Buckets, Gate};
 use crate::tokens::Tokens;
 
-/// The folder with the objects, in the directory of the node.
-const OBJECTS: &str = "objects";
+/// How long HEAD counts as fresh in a store that is not on this machine.
+const HEAD_TTL: Duration = Duration::from_secs(1);
 
 /// Where the objects of a node are, for programs on its machine.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct NodeStore {
-    /// The directory.
-    pub directory: PathBuf,
+    /// A directory, or the URL of a bucket.
+    pub url: String,
 }
 
-/// The doors to the files of the node that has this directory: routes, which the node must guard, and the S3 door for all other paths.
+/// The doors to the files in the store of a node: routes, which the node must guard, and the S3 door for all other paths.
 ///
 /// # Errors
-/// If the folder for the objects cannot be made.
-pub fn doors(data_dir: &Path, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
-    let directory = std::path::absolute(data_dir.join(OBJECTS))?;
-    fs::create_dir_all(&directory)?;
-    // What is asked of this disk has no price, and HEAD is never out of date. The system keeps most of it in memory already.
-    let options = Options {
-        memory_bytes: 64 << 20,
+/// If that is no store.
+pub fn doors(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
+    let usual = Options { memory_bytes: 64 << 20, head_ttl: HEAD_TTL, ..Options::default() };
+    // What is asked of a disk has no price, and HEAD is never out of date. The system keeps most of it in memory already.
+    let of_disk = Options {
         head_ttl: Duration::ZERO,
-        limits: Limits { requests: u32::MAX, ..Limits::default() },
-        ..Options::default()
+        limits: Limits { requests: u32::MAX, ..usual.limits },
+        ..usual.clone()
     };
-    let fs = SeekFs::new(Arc::new(Directory::new(&directory)), &options);
-    let store = NodeStore { directory };
-    let routes =
-        http::router(fs.clone(), Tokens::default()).route("/store", get(async move || Json(store.clone())));
+    let fs = SeekFs::new(
+        open_url(url, None).map_err(io::Error::other)?,
+        if url.contains("://") { &usual } else { &of_disk },
+    );
+    let (store, of_routes) = (NodeStore { url: url.to_string() }, Arc::clone(&gate));
+    let with_paths = move |mut request: Request| {
+        let paths = of_routes.paths(request.extensions(), None);
+        request.extensions_mut().insert(paths);
+        std::future::ready(request)
+    };
+    let routes = http::router(fs.clone(), Tokens::default()).route_layer(map_request(with_paths));
+    let routes = routes.route("/store", get(async move || Json(store.clone())));
     let buckets = Buckets { fs, objects: BTreeMap::new(), is_writable: false, of_namespaces: None };
     Ok((routes, s3::router(buckets, gate)))
 }

@@ -332,7 +332,9 @@ fn without_a_store_files_go_to_the_node_on_this_machine() {
     shell.write("in/a", b"one");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let gate = Arc::new(seekfs_server::tokens::Tokens::default());
-    let (router, _) = seekfs_server::node::doors(&shell.path("node-data"), gate).unwrap();
+    let objects = shell.path("node-data/objects");
+    std::fs::create_dir_all(&objects).unwrap();
+    let (router, _) = seekfs_server::node::doors(objects.to_str().unwrap(), gate).unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     runtime.spawn(async move { axum::serve(listener, router).await });

@@ -23,7 +23,7 @@ use lsfs::repair::RepairMode;
 pub(crate) use final_data::FINAL_DATA;
 use kvs_store::KVS_STORE;
 pub(crate) use mapped_log::MAPPED_LOG;
-use node::NODE;
+pub(crate) use node::NODE;
 use raft_log::RAFT_LOG;
 pub(crate) use record_stream::{DATA_STREAM, RECORD_STREAM};
 use segment_set::SEGMENT_SET;

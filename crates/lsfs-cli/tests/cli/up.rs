@@ -16,7 +16,7 @@ use seekfs::store::Directory;
 
 use crate::damage::flip_bit;
 use crate::lsfs;
-use crate::support::{Running, Scratch};
+use crate::support::{Running, Scratch, wait_until};
 
 /// Starts a server in a directory, and returns it with its address.
 fn up(dir: &Path) -> (Running, String) {
@@ -103,6 +103,7 @@ fn the_first_minute_needs_no_configuration() {
     assert!(answer.contains("/home/lsfs-data/objects\""), "{answer}");
 
     let data = dir.join("lsfs-data");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&data.metadata().unwrap()) & 0o777, 0o700);
     let inspected = lsfs!("inspect", "--json", &data).run().expect(0).json();
     assert_eq!(inspected["health"], serde_json::json!({"condition": "open", "pid": running.pid()}));
     lsfs!("verify", &data).run().expect(0);
@@ -138,6 +139,68 @@ fn the_rules_of_the_node_hold_for_its_files() {
     }
     assert!(get(&address, "/v1/none").starts_with("HTTP/1.1 404"));
     stop(running);
+}
+
+#[test]
+fn old_records_become_files_for_those_who_may_consume_them() {
+    let scratch = Scratch::new();
+    let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));
+    let rules = "p, anonymous, namespace:topics, consume\np, anonymous, topic:*, create\np, anonymous, topic:*, produce\n\
+                 p, anonymous, topic:*, consume\np, anonymous, topic:closed, consume, deny";
+    fs::write(&policy, rules).unwrap();
+    let (running, address) = wait_until_up(
+        lsfs!("up", "--rpc-port", "0", "--data-dir", &data, "--acl-policy-file", &policy).spawn(),
+    );
+    let json = "Content-Type: application/json\r\n";
+    let file = |topic: &str| format!("{topic}/0/00000000000000000000.log");
+    let object = |topic: &str| {
+        fs::read_dir(data.join("objects/namespaces/topics/files").join(file(topic))).ok()?.next()
+    };
+    for topic in ["closed", "open"] {
+        let settings =
+            r#"{"remote.storage.enable": "true", "remote.storage.delay.ms": "0", "local.retention.ms": "0"}"#;
+        ask(&address, "POST /v1/topics", json, &format!(r#"{{"name": "{topic}", "settings": {settings}}}"#));
+        lsfs!("produce", "--server", &address, topic).input(b"its record\n").expect(0);
+        wait_until("it has left the node", || {
+            get(&address, &format!("/v1/topics/{topic}")).contains(r#""local_start_offset":1"#)
+        });
+    }
+    assert_eq!(lsfs!("consume", "--server", &address, "open").run().expect(0).text(), "its record\n");
+    for (path, code) in [
+        (file("open"), 200),
+        (file("closed"), 403),
+        ("closed/none".into(), 403),
+        ("@cluster/state".into(), 403),
+    ] {
+        let item = format!(r#"[{{"path": "{path}", "off": 0, "len": 1}}]"#);
+        let answers = [
+            ask(&address, &format!("HEAD /blob?ns=topics&path={path}"), "", ""),
+            ask(&address, &format!("HEAD /topics/{path}"), "", ""),
+            ask(&address, &format!("HEAD /topics/{}", path.replace('c', "%63")), "", ""),
+            ask(&address, "POST /readv?ns=topics", "", &item),
+            ask(&address, "POST /hints?ns=topics", json, &item).replace(" 202", " 200"),
+        ];
+        assert!(
+            answers.iter().all(|answer| answer.starts_with(&format!("HTTP/1.1 {code}"))),
+            "{path}: {answers:?}"
+        );
+    }
+    for path in ["/list?ns=topics", "/topics?list-type=2", "/topics?delimiter=/", "/advisor?ns=topics"] {
+        let listed = get(&address, path);
+        assert!(
+            listed.contains("open/") && !listed.contains("closed") && !listed.contains("cluster"),
+            "{listed}"
+        );
+    }
+    stop(running);
+
+    lsfs!("verify", &data).run().expect(0);
+    let damaged = object("open").unwrap().unwrap().path();
+    flip_bit(&damaged, 70);
+    let found = lsfs!("verify", &data).run().expect(4);
+    assert!(found.text().contains(&format!("{} at byte 0, record 0", damaged.display())), "{}", found.text());
+    lsfs!("consume", "--from-store", &data.join("objects"), "open").run().expect(4).says(&[&file("open")]);
+    lsfs!("consume", "--from-store", &data.join("objects"), "none").run().expect(1);
 }
 
 #[test]

@@ -20,8 +20,8 @@ use super::runtime;
 use super::server_arg::ServerArg;
 use super::topic::{Out, in_line, table};
 use crate::api::{
-    Cluster, ClusterPartitions, Explained, NodeInfo, PartitionNodes, Rebalanced, RecordPlace, RemoveNode,
-    Replica, Transfer,
+    Cluster, ClusterFigures, ClusterPartitions, Explained, NodeInfo, PartitionNodes, Rebalanced, RecordPlace,
+    RemoveNode, Replica, StoreFigures, StoredPlace, Transfer,
 };
 use crate::meta::MetaCommand;
 use crate::node::{META_VOTERS, files_of, leave_old_cluster};
@@ -220,8 +220,11 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
         }
         tokio::time::sleep(LOOK_EVERY).await;
     };
-    let answer = Answer::of(&Status { cluster: &cluster, seen: &seen })?;
-    out.print(&answer, || Ok(status(&cluster, &seen)))?;
+    let ClusterFigures { nodes, .. } = get(&out.server, "/v1/metrics").await?;
+    let stores: BTreeMap<_, _> =
+        nodes.into_iter().filter_map(|node| Some((node.name, node.store?))).collect();
+    let answer = Answer::of(&Status { cluster: &cluster, seen: &seen, stores: &stores })?;
+    out.print(&answer, || Ok(status(&cluster, &seen) + &store_status(&stores)))?;
     missing.map_or(Ok(()), |missing| Err(NotThere(missing.to_string()).into()))
 }
 
@@ -286,6 +289,36 @@ struct Status<'a> {
     cluster: &'a Cluster,
     #[serde(flatten)]
     seen: &'a ClusterPartitions,
+    /// By the name of the node.
+    stores: &'a BTreeMap<String, StoreFigures>,
+}
+
+/// Where old records go, and what fails there. Nothing for a cluster that has no use for a store.
+fn store_status(stores: &BTreeMap<String, StoreFigures>) -> String {
+    if !stores.values().any(|store| store.is_used || store.trouble.is_some()) {
+        return String::new();
+    }
+    let row = |(node, store): (&String, &StoreFigures)| {
+        let uploaded = ByteSize(store.uploaded_bytes).to_string();
+        vec![
+            node.clone(),
+            store.url.clone(),
+            store.namespace.clone(),
+            uploaded,
+            store.waiting_records.to_string(),
+        ]
+    };
+    let rows: Vec<_> = stores.iter().map(row).collect();
+    let mut text =
+        "\n".to_string() + &table(&["node", "store", "namespace", "uploaded", "records waiting"], &rows);
+    for (node, trouble) in stores.iter().filter_map(|(node, store)| Some((node, store.trouble.as_ref()?))) {
+        let since = jiff::Timestamp::from_millisecond(trouble.since_ms).unwrap_or_default();
+        let more =
+            if trouble.count > 1 { format!(" (and {} more)", trouble.count - 1) } else { String::new() };
+        let _written =
+            writeln!(text, "{} FAILS since {since:.0}{more}: {}", in_line(node), in_line(&trouble.reason));
+    }
+    text
 }
 
 fn may_fail(seen: &ClusterPartitions) -> String {
@@ -386,7 +419,7 @@ fn row(partition: &PartitionNodes, names: &BTreeMap<u64, &str>) -> Vec<String> {
     vec![name, leader, partition.term.to_string(), replicas.collect::<Vec<_>>().join(", ")]
 }
 
-/// Show where a record is: the entry and file on each node
+/// Show where a record is: the entry and file on each node, and the object in the store
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -406,16 +439,31 @@ pub(super) fn explain(args: &ExplainArgs) -> anyhow::Result<()> {
     runtime()?.block_on(async {
         let answer = call(&out.server, Method::GET, &path, None::<&()>).await?;
         out.print(&answer, || {
-            let Explained { nodes, silent } = answer.read()?;
+            let Explained { nodes, silent, store, store_fault } = answer.read()?;
+            let silent = silent.iter().map(|node| format!("{} does not answer\n", in_line(node)));
             let silent: Vec<String> =
-                silent.iter().map(|node| format!("{} does not answer\n", in_line(node))).collect();
-            if nodes.is_empty() {
+                silent.chain(store_fault.iter().map(|fault| in_line(fault) + "\n")).collect();
+            let checksums: Vec<u32> = nodes
+                .iter()
+                .map(|place| place.checksum)
+                .chain(store.iter().map(|place| place.checksum))
+                .collect();
+            if let Some(fault) = store_fault.filter(|_| checksums.is_empty()) {
+                anyhow::bail!("no node has offset {offset} of {topic}/{number}, and {fault}");
+            }
+            if checksums.is_empty() {
                 let answers = silent.concat().replace('\n', "; ");
                 return Err(NotThere(format!("{answers}{topic}/{number} has no offset {offset}")).into());
             }
-            let is_same = nodes.len() > 1 && nodes.iter().all(|place| place.checksum == nodes[0].checksum);
-            let same = is_same.then(|| format!("all {} copies are the same\n", nodes.len()));
-            Ok(nodes.iter().map(place).chain(same).chain(silent).collect())
+            let is_same = checksums.len() > 1 && checksums.iter().all(|checksum| *checksum == checksums[0]);
+            let same = is_same.then(|| format!("all {} copies are the same\n", checksums.len()));
+            Ok(nodes
+                .iter()
+                .map(place)
+                .chain(store.iter().map(stored_place))
+                .chain(same)
+                .chain(silent)
+                .collect())
         })
     })
 }
@@ -428,6 +476,16 @@ fn place(place: &RecordPlace) -> String {
         "{}{role}\n  entry {index} of term {term}: offsets {first} to {}, checksum {checksum:#010x}\n  {file} from byte {position}\n",
         in_line(name),
         next - 1
+    )
+}
+
+fn stored_place(place: &StoredPlace) -> String {
+    let StoredPlace { url, version, path, object, range: (start, end), batch: (first, next), checksum } =
+        place;
+    format!(
+        "the store {url}\n  {path} of version {version}: offsets {first} to {}, checksum {checksum:#010x}\n  {object} bytes {start} to {}\n",
+        next - 1,
+        end - 1
     )
 }
 

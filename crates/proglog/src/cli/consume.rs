@@ -12,6 +12,8 @@ use lsfs_terminal::stop::StopRequest;
 use serde::Serialize;
 
 use super::start::StartArg;
+use super::store::read_store;
+use super::stored::StoreConsumer;
 use super::{ServerArg, runtime, stopped, unless_stopped};
 use crate::client::{Client, ClientError, Consumer, FetchedRecord, Start};
 use crate::node::DEFAULT_TOPIC;
@@ -29,6 +31,7 @@ Examples:
   proglog consume access --from 11:40 --count 3
   proglog consume access --json | jq .value
   proglog consume access --partition 2 --from -1
+  proglog consume --from-store s3://logs access --from 7d
   proglog consume access --group report --format '{offset}\\t{value}\\n'")]
 pub struct ConsumeArgs {
     /// The topic
@@ -56,12 +59,21 @@ pub struct ConsumeArgs {
     /// One JSON object a line. Keys and values that are not UTF-8 are key_base64 and value_base64; headers are pairs
     #[arg(long, conflicts_with = "format")]
     json: bool,
+    /// Read what was uploaded to this store, without any server: s3://BUCKET, http://HOST:PORT/BUCKET or a directory
+    #[arg(long, value_name = "URL", conflicts_with = "group")]
+    from_store: Option<String>,
+    /// With --from-store: the namespace of the cluster there [default: topics]
+    #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
+    store_namespace: Option<String>,
     #[command(flatten)]
     server: ServerArg,
 }
 
 /// How often a command that follows looks for a topic that is not there.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// And for news in a store, where each look has a price.
+const STORE_LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// A part of what is printed of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -215,10 +227,24 @@ fn write_json(topic: &str, record: &FetchedRecord, out: &mut impl Write) -> io::
     out.write_all(b"\n")
 }
 
+impl ConsumeArgs {
+    fn write(&self, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
+        if self.json { write_json(&self.topic, record, out) } else { self.format.write(record, out) }
+    }
+}
+
 pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
     let stop = StopRequest::install()?;
     let runtime = runtime()?;
     let mut output = output::open()?;
+    if let Some(url) = &args.from_store {
+        let consumer = StoreConsumer::new(
+            read_store(url, args.store_namespace.as_deref())?,
+            &args.topic,
+            args.partition,
+        );
+        return runtime.block_on(unless_stopped(&stop, print_stored(args, consumer, &mut output, &stop)));
+    }
     runtime.block_on(unless_stopped(&stop, async {
         let mut client = args.server.client().await?;
         if args.follow {
@@ -258,6 +284,39 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
         }
         Ok(consumer.close().await?)
     }))
+}
+
+async fn print_stored(
+    args: &ConsumeArgs,
+    mut consumer: StoreConsumer,
+    output: &mut Output,
+    stop: &StopRequest,
+) -> anyhow::Result<()> {
+    consumer.look(args.from.0).await?;
+    if !args.follow {
+        consumer.expect_topic()?;
+    }
+    let mut left = args.count.unwrap_or(u64::MAX);
+    while left > 0 && !stop.is_made() {
+        match consumer.fetch().await {
+            Ok(Some(fetched)) => {
+                let mut written = Ok(());
+                fetched.each(|record| {
+                    if left > 0 && written.is_ok() {
+                        (left, written) = (left - 1, args.write(&record, output));
+                    }
+                })?;
+                written.and_then(|()| output.flush()).context(CANNOT_WRITE)?;
+            }
+            Ok(None) if args.follow && output::sleep_while_read(output, stop, STORE_LOOK_EVERY)? => {
+                if let Err(error) = consumer.look(Start::Beginning).await {
+                    tracing::warn!("{error}");
+                }
+            }
+            ended => return ended.map(drop),
+        }
+    }
+    Ok(())
 }
 
 /// Begins to read. A command that follows waits for its topic; `None` if it was stopped meanwhile.
@@ -325,10 +384,7 @@ async fn print_records(
                 return;
             }
             *left -= 1;
-            written = match args.json {
-                true => write_json(&args.topic, &record, output),
-                false => args.format.write(&record, output),
-            };
+            written = args.write(&record, output);
         })?;
         written.context(CANNOT_WRITE)?;
         // A group goes on with them.

@@ -15,6 +15,7 @@ use super::server_arg::ServerArg;
 use super::{Program, http};
 use crate::api::{Cluster, ClusterPartitions};
 use crate::node::is_node;
+use crate::tier::OWN_STORE_DIR;
 
 /// Start a cluster of three nodes on this machine, to try things out
 ///
@@ -66,6 +67,11 @@ impl Node {
         add("--node-name", format!("node-{number}"));
         add("--rpc-port", port(args.rpc_port).to_string());
         add("--bind-addr", format!("127.0.0.1:{}", port(args.rpc_port.wrapping_add(1))));
+        if std::env::var_os("PROGLOG_STORE").is_none() {
+            let store = args.data_dir.join(OWN_STORE_DIR);
+            std::fs::create_dir_all(&store).with_context(|| format!("could not make {}", store.display()))?;
+            add("--store", store.display().to_string());
+        }
         if !join.is_empty() {
             add("--start-join-addrs", join.to_string());
         }

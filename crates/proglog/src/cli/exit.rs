@@ -8,6 +8,7 @@ use super::fsck::Damaged;
 use crate::client::ClientError;
 use crate::node::NodeError;
 use crate::raft::GroupError;
+use crate::tier::TierError;
 
 /// The answer is no.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +33,7 @@ pub(super) fn code_of(cause: &(dyn StdError + 'static)) -> Option<u8> {
     if cause.is::<WrongUsage>() {
         return Some(USAGE);
     }
-    if cause.is::<Damaged>() {
+    if cause.is::<Damaged>() || matches!(cause.downcast_ref(), Some(TierError::Damaged { .. })) {
         return Some(CORRUPTION);
     }
     if cause.is::<InUse>() {

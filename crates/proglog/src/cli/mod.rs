@@ -19,11 +19,14 @@ mod http;
 mod import;
 mod port_owner;
 mod produce;
+mod recover;
 mod security;
 mod serve;
 mod server_arg;
 mod servers;
 mod start;
+mod store;
+mod stored;
 mod top;
 mod topic;
 mod user;
@@ -31,7 +34,6 @@ mod user;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -44,8 +46,10 @@ pub use consume::ConsumeArgs;
 pub use produce::ProduceArgs;
 pub use serve::ServeArgs;
 use server_arg::ServerArg;
+pub use store::read_store;
 
 use crate::doors::{OtherDoors, Signers};
+use crate::tier::StoreOptions;
 
 /// The program that runs a subcommand, as it calls itself.
 #[derive(Clone, Copy, Debug)]
@@ -56,8 +60,8 @@ pub struct Program {
     pub start: &'static str,
     /// Where a server keeps its data if nobody says.
     pub data_dir: &'static str,
-    /// What else it serves on the same port, from the same directory.
-    pub doors: fn(&Path, Signers) -> anyhow::Result<OtherDoors>,
+    /// What else it serves on the same port, from its store.
+    pub doors: fn(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
 }
 
 /// `proglog` itself.
@@ -106,6 +110,7 @@ pub enum Command {
     User(user::UserArgs),
     Acl(acl::AclArgs),
     Fsck(fsck::FsckArgs),
+    Recover(recover::RecoverArgs),
     Bench(bench::BenchArgs),
     Import(import::ImportArgs),
     Completions(completions::CompletionsArgs),
@@ -140,6 +145,7 @@ pub fn run_as(program: Program, command: Command) -> ExitCode {
         Command::User(args) => user::run(&args),
         Command::Acl(args) => acl::run(&args),
         Command::Fsck(args) => fsck::run(&args),
+        Command::Recover(args) => recover::run(program, &args),
         Command::Bench(args) => bench::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Completions(args) => completions::run(&args, &mut Cli::command()),

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::exit::{InUse, WrongUsage};
 use super::port_owner::port_owner;
 use super::security::{Secured, SecurityArgs};
+use super::store::StoreArgs;
 use super::{Program, ServerArg, config, http, stopped};
 use crate::api::Cluster;
 use crate::cluster::{Contact, Tcp, accept};
@@ -54,6 +55,7 @@ Examples:
   proglog serve
   proglog serve --data-dir /var/lib/proglog --rpc-port 9092
   proglog serve --server-tls-cert-file n.pem --server-tls-key-file n-key.pem
+  proglog serve --store s3://logs
   proglog serve --bind-addr 0.0.0.0 --insecure
   proglog serve --start-join-addrs node-1:8401 --bind-addr 10.0.0.2 --insecure")]
 pub struct ServeArgs {
@@ -101,6 +103,9 @@ pub struct ServeArgs {
     #[command(flatten)]
     #[serde(flatten)]
     security: SecurityArgs,
+    #[command(flatten)]
+    #[serde(flatten)]
+    store: StoreArgs,
 }
 
 impl ServeArgs {
@@ -124,6 +129,7 @@ impl ServeArgs {
             scrub_days: self.scrub_days.or(file.scrub_days),
             remove_after_minutes: self.remove_after_minutes.or(file.remove_after_minutes),
             security: self.security.or(file.security),
+            store: self.store.or(file.store),
         }
     }
 }
@@ -156,6 +162,7 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
     let runtime = threads.next().clone();
     let data_dir = args.data_dir.clone().unwrap_or_else(|| program.data_dir.into());
     let secured = args.security.read()?;
+    let store = args.store.open(&data_dir)?;
     let has_tls = secured.clients.is_some();
     let address = client_address(&args, has_tls)?;
     let advertised =
@@ -174,6 +181,7 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
     let cluster = cluster_options(&runtime, &args, &secured, listener.local_addr()?, advertised.as_ref())?;
     let nodes_address = cluster.contact.nodes.clone();
     let was_there = is_node(&Env::default(), &data_dir)?;
+    let is_new_dir = !data_dir.exists();
     let was_running = data_dir.join(ADDRESS_FILE).exists();
     let opening = Node::open(NodeOptions {
         env: Env::default(),
@@ -182,6 +190,7 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
         threads: threads.clone(),
         scrub_days: args.scrub_days.unwrap_or(7),
         cluster: Some(cluster),
+        store: Some(store.clone()),
     });
     let node = runtime.block_on(async {
         tokio::select! {
@@ -202,13 +211,21 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
         }
         Err(error) => return Err(error.into()),
     };
+    if is_new_dir {
+        close_to_others(&data_dir)?;
+    }
+    if store.is_own {
+        // Records leave the node for it, so it must be there after a power failure.
+        let made = Env::default().disk.create_dir_all(store.url.as_ref());
+        made.with_context(|| format!("could not make {}", store.url))?;
+    }
     if let Err(fault) = runtime.block_on(node.wait_until_ready()) {
         // The other topics can be used.
         tracing::error!(%fault, "the default topic cannot be used");
     }
     let memory_bytes = args.memory.map_or(ServerOptions::default().memory_bytes, |size| size.0 as usize);
     let options = ServerOptions {
-        others: (program.doors)(&data_dir, Signers::new(node.clone()))?,
+        others: (program.doors)(&store, Signers::new(node.clone()))?,
         advertised,
         tls: secured.clients.clone(),
         memory_bytes,
@@ -259,6 +276,12 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
         output::print(text.as_bytes())?;
     }
     Ok(())
+}
+
+/// Who can read the directory of a node needs no rule, and has the S3 secrets of all users.
+pub(super) fn close_to_others(dir: &Path) -> anyhow::Result<()> {
+    let closed = std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    closed.with_context(|| format!("could not close {} to other users", dir.display()))
 }
 
 /// Returns when the node should stop, and why if nobody has asked for it. Gives freed memory back to the system meanwhile.

@@ -68,6 +68,8 @@ Examples:
     #[command(after_long_help = "\
 Examples:
   proglog topic alter logs --config retention.bytes=10GiB
+  proglog topic alter logs -c remote.storage.enable=true
+  proglog topic alter logs -c local.retention.ms=6h
   proglog topic alter logs --unset retention.bytes --partitions 6")]
     Alter {
         /// Its name
@@ -301,10 +303,18 @@ fn describe(topic: &TopicInfo) -> String {
             ]
         })
         .collect();
-    text + &table(
+    text += &table(
         &["  partition", "first offset", "next offset", "on disk", "newest record", "nodes", ""],
         &rows,
-    )
+    );
+    let tiered = topic.partitions.iter().filter(|info| info.tiered_offset > info.start_offset).map(|info| {
+        let stored = format!("{} to {}", info.start_offset, info.tiered_offset - 1);
+        vec![format!("  {}", info.partition), stored, info.local_start_offset.to_string()]
+    });
+    match tiered.collect::<Vec<_>>() {
+        rows if rows.is_empty() => text,
+        rows => text + "\n" + &table(&["  partition", "in the store", "on disk from"], &rows),
+    }
 }
 
 #[cfg(test)]

@@ -109,6 +109,11 @@ pub struct FetchedRecord {
 }
 
 impl Fetched {
+    /// The records of these batches, from an offset on.
+    pub fn of(partition: i32, from: i64, batches: Bytes) -> Fetched {
+        Fetched { parts: vec![Part { partition, from, batches }] }
+    }
+
     /// Whether nothing has come.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()

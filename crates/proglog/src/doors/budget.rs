@@ -15,6 +15,8 @@ pub(crate) struct Budget {
     answers: Part,
     /// What was read ahead for streams. Many may stand still on one connection, and they stop no other readers.
     streams: Part,
+    /// Answers with records from the store, beside the rest. A store that hangs stops no readers of new records.
+    stored: Part,
     /// Who has this may take more for a large request than there is. So one of several that are half done always gets to its
     /// end.
     overdraft: Arc<Mutex<()>>,
@@ -51,24 +53,26 @@ impl Part {
 }
 
 impl Budget {
-    /// A budget of this many bytes in all.
+    /// A budget of this many bytes, and a quarter more for readers of the store.
     pub(crate) fn new(bytes: usize) -> Budget {
         Budget {
             requests: Part::new(bytes / 4),
             large_requests: Part::new(bytes / 4),
             answers: Part::new(bytes / 8 * 3),
             streams: Part::new(bytes / 8),
+            stored: Part::new(bytes / 4),
             overdraft: Arc::default(),
         }
     }
 
     /// The name of each part, the bytes that are taken of it, and all its bytes.
-    pub(crate) fn parts(&self) -> [(&'static str, usize, usize); 4] {
+    pub(crate) fn parts(&self) -> [(&'static str, usize, usize); 5] {
         let parts = [
             ("requests", &self.requests),
             ("large_requests", &self.large_requests),
             ("answers", &self.answers),
             ("streams", &self.streams),
+            ("stored", &self.stored),
         ];
         parts.map(|(name, part)| (name, part.bytes - part.free.available_permits(), part.bytes))
     }
@@ -104,10 +108,17 @@ impl Budget {
         Taken { permit: self.answers.take(bytes).await, more: None, overdraft: None }
     }
 
+    /// Waits until there is room for an answer with records from the store.
+    pub(crate) async fn take_stored(&self, bytes: usize) -> Taken {
+        Taken { permit: self.stored.take(bytes).await, more: None, overdraft: None }
+    }
+
     /// Takes more for an answer that has become larger than expected, if there is room now.
     pub(crate) fn grow_answer(&self, taken: &mut Taken, bytes: usize) -> bool {
-        let missing = bytes.min(self.answers.bytes).saturating_sub(taken.permit.num_permits());
-        let more = Arc::clone(&self.answers.free).try_acquire_many_owned(missing as u32);
+        let is_stored = Arc::ptr_eq(taken.permit.semaphore(), &self.stored.free);
+        let part = if is_stored { &self.stored } else { &self.answers };
+        let missing = bytes.min(part.bytes).saturating_sub(taken.permit.num_permits());
+        let more = Arc::clone(&part.free).try_acquire_many_owned(missing as u32);
         more.map(|more| taken.permit.merge(more)).is_ok()
     }
 

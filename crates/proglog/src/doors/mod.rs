@@ -19,6 +19,6 @@ mod receive;
 mod signers;
 
 pub use listener::{OtherDoors, Server, ServerOptions};
-pub use signers::Signers;
+pub use signers::{FileRights, Signers};
 
 pub(crate) use budget::Budget;

@@ -15,6 +15,7 @@ use super::guard::{is_grpc, rules_unknown, unknown};
 use super::lobby::Seat;
 use crate::access::{Action, Caller, Denied, Resource, ResourceKind};
 use crate::node::Node;
+use crate::tier::topic_of;
 
 /// The users of a node, as an S3 door needs them. The access key of a user is its name.
 #[derive(Clone)]
@@ -70,10 +71,49 @@ impl Signers {
         namespace.map_or(Ok(()), may)
     }
 
+    /// Which files a request may read.
+    pub fn rights(&self, request: &Extensions, signer: Option<&str>) -> FileRights {
+        FileRights { node: Arc::clone(&self.0), caller: self.caller(request, signer) }
+    }
+
     /// Whether it may, without a trace.
     pub fn permits(&self, request: &Extensions, signer: Option<&str>, namespace: &str) -> bool {
         let resource = Resource(ResourceKind::Namespace, namespace);
         self.caller(request, signer).is_ok_and(|caller| self.0.permits(&caller, Action::Consume, resource))
+    }
+}
+
+/// What one caller may read of the namespaces that it may enter: the files of a topic are for those who may consume it.
+pub struct FileRights {
+    node: Arc<Node>,
+    caller: Result<Arc<Caller>, Denied>,
+}
+
+impl FileRights {
+    /// What a path needs. `None` if it has no records.
+    fn needed<'a>(&self, namespace: &str, path: &'a str) -> Option<(Action, Resource<'a>)> {
+        self.node.store().filter(|store| store.namespace == namespace)?;
+        // The state of the cluster has the secrets of its users.
+        Some(
+            topic_of(path).map_or((Action::Admin, Resource::CLUSTER), |topic| {
+                (Action::Consume, Resource::topic(topic))
+            }),
+        )
+    }
+
+    /// Decides whether a file may be read.
+    ///
+    /// # Errors
+    /// If no rule allows it.
+    pub fn admit(&self, namespace: &str, path: &str) -> Result<(), Denied> {
+        let Some((action, resource)) = self.needed(namespace, path) else { return Ok(()) };
+        self.node.authorize(self.caller.as_ref().map_err(Denied::clone)?, action, resource)
+    }
+
+    /// Whether a listing shows a file or a folder.
+    pub fn shows(&self, namespace: &str, path: &str) -> bool {
+        let Some((action, resource)) = self.needed(namespace, path) else { return true };
+        self.caller.as_ref().is_ok_and(|caller| self.node.permits(caller, action, resource))
     }
 }
 

@@ -103,6 +103,7 @@ pub(super) fn event_of(
         | MetaCommand::DeleteOffsets { .. }
         | MetaCommand::NoteBegun { .. }
         | MetaCommand::Audited { .. }
+        | MetaCommand::Recover { .. }
         | MetaCommand::NoteCopied { .. } => return None,
     })
 }

@@ -4,6 +4,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::AccessChange;
 use super::lists::{put_list, put_text, take_list};
+use super::settings::is_of_store;
 use crate::cluster::Contact;
 
 const CREATE_TOPIC: u32 = 1;
@@ -25,6 +26,7 @@ const REBALANCE: u32 = 16;
 const ACCESS: u32 = 17;
 const AUDITED: u32 = 18;
 const NOTE_COPIED: u32 = 19;
+const RECOVER: u32 = 20;
 
 /// What an entry of the meta log says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,6 +143,11 @@ pub enum MetaCommand {
     NoteCopied {
         /// The number after theirs.
         next: u64,
+    },
+    /// Begins a log with the state of a cluster that was lost. A log that has had a topic refuses it.
+    Recover {
+        /// The bytes of the state.
+        state: Vec<u8>,
     },
 }
 
@@ -314,12 +321,22 @@ impl MetaCommand {
             | MetaCommand::SetLeader { .. }
             | MetaCommand::NoteBegun { .. }
             | MetaCommand::NoteCopied { .. }
+            | MetaCommand::Recover { .. }
             | MetaCommand::RemoveNode { .. } => false,
             // It has limits of its own, and whoever has filled the log must not keep its rights by that.
             MetaCommand::Access(_) => false,
             MetaCommand::Audited { command, .. } => {
                 command.as_deref().is_some_and(MetaCommand::adds_to_state)
             }
+        }
+    }
+
+    /// Whether it names a setting of the store.
+    pub(super) fn is_of_store(&self) -> bool {
+        match self {
+            MetaCommand::CreateTopic { settings, .. } => settings.iter().any(|(name, _)| is_of_store(name)),
+            MetaCommand::SetTopic { settings, .. } => settings.iter().any(|(name, _)| is_of_store(name)),
+            _ => false,
         }
     }
 
@@ -420,6 +437,10 @@ impl MetaCommand {
                 out.put_u32(NOTE_COPIED);
                 out.put_u64(*next);
             }
+            MetaCommand::Recover { state } => {
+                out.put_u32(RECOVER);
+                out.put_bytes(state);
+            }
             MetaCommand::RemoveNode { id } => {
                 out.put_u32(REMOVE_NODE);
                 out.put_u64(*id);
@@ -514,6 +535,7 @@ impl MetaCommand {
                 },
             },
             NOTE_COPIED => MetaCommand::NoteCopied { next: fields.u64("number of an event")? },
+            RECOVER => MetaCommand::Recover { state: fields.bytes("recovered state")?.to_vec() },
             found => return Err(StateFault::Value { field: "meta command", found }),
         };
         fields.end()?;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::audit::{event_of, sign};
 use super::command::MetaCommand;
-use super::state::{ACCESS_LEVEL, MetaAnswer, MetaState, Refused};
+use super::state::{ACCESS_LEVEL, MetaAnswer, MetaState, Refused, STORE_LEVEL};
 use crate::raft::{Group, GroupError, GroupOptions, Replication, State, WriteError};
 
 /// The log begins anew after this many bytes, or as many as the state has if that is more.
@@ -244,6 +244,9 @@ impl MetaLog {
         let (is_access, level) = (matches!(command, MetaCommand::Access(_)), self.read(MetaState::level));
         if is_access && level < ACCESS_LEVEL {
             return Err(Refused::Level(level).into());
+        }
+        if command.is_of_store() && level < STORE_LEVEL {
+            return Err(Refused::StoreLevel(level).into());
         }
         let bytes = match self.read(|state| event_of(command, state.access(), state.nodes())) {
             Some(event) if is_access || self.has_events() => self.audited(event, Some(command))?.encode(),

@@ -4,6 +4,7 @@
 //! refused by name.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::nearest::nearest;
 
@@ -39,9 +40,13 @@ const fn one_of(name: &'static str, default: &'static str, words: &'static [&'st
 
 /// What a setting is called that the server itself reads.
 const CLEANUP_POLICY: &str = "cleanup.policy";
+const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
+const LOCAL_RETENTION_MS: &str = "local.retention.ms";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const TIMESTAMP_AFTER_MAX_MS: &str = "message.timestamp.after.max.ms";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+const REMOTE_DELAY_MS: &str = "remote.storage.delay.ms";
+pub(super) const REMOTE_ENABLE: &str = "remote.storage.enable";
 const REPLICATION_FACTOR: &str = "replication.factor";
 const RETENTION_BYTES: &str = "retention.bytes";
 const RETENTION_MS: &str = "retention.ms";
@@ -57,6 +62,9 @@ pub const SETTINGS: &[Setting] = &[
     number("flush.messages", "1", 1, i64::MAX),
     number("flush.ms", "0", 0, i64::MAX),
     number("index.interval.bytes", "4194304", 0, i64::MAX),
+    // Both say with -2, as in Kafka, that nodes keep all that the topic keeps.
+    number(LOCAL_RETENTION_BYTES, "-2", -2, i64::MAX),
+    number(LOCAL_RETENTION_MS, "-2", -2, i64::MAX),
     number("max.compaction.lag.ms", "9223372036854775807", 1, i64::MAX),
     number(MAX_MESSAGE_BYTES, "8388608", 1024, 64 << 20),
     number(TIMESTAMP_AFTER_MAX_MS, "3600000", 0, i64::MAX),
@@ -67,6 +75,8 @@ pub const SETTINGS: &[Setting] = &[
     // Acknowledged always means durable on a quorum.
     number("min.insync.replicas", "1", 1, i32::MAX as i64),
     one_of("preallocate", "false", &["false", "true"]),
+    number(REMOTE_DELAY_MS, "300000", 0, i64::MAX),
+    one_of(REMOTE_ENABLE, "false", &["false", "true"]),
     // As many nodes have each partition, or all if there are fewer.
     number(REPLICATION_FACTOR, "3", 1, 7),
     number(RETENTION_BYTES, "-1", -1, i64::MAX),
@@ -77,6 +87,11 @@ pub const SETTINGS: &[Setting] = &[
     number("segment.ms", "604800000", 1, i64::MAX),
     one_of("unclean.leader.election.enable", "false", &["false"]),
 ];
+
+/// Whether a setting is about the store.
+pub(super) fn is_of_store(name: &str) -> bool {
+    [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_DELAY_MS, REMOTE_ENABLE].contains(&name)
+}
 
 /// Why a setting was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -217,6 +232,26 @@ impl TopicSettings {
     /// How long records are kept at least, in milliseconds; `None` for ever.
     pub fn retention_ms(&self) -> Option<i64> {
         Some(self.number(RETENTION_MS)).filter(|ms| *ms >= 0)
+    }
+
+    /// Whether records are copied to the store.
+    pub fn is_tiered(&self) -> bool {
+        self.text(REMOTE_ENABLE) == "true"
+    }
+
+    /// Records wait no longer for enough others to fill a file.
+    pub fn remote_delay(&self) -> Duration {
+        Duration::from_millis(self.number(REMOTE_DELAY_MS) as u64)
+    }
+
+    /// How many bytes of the newest records a node keeps at least, though the store has them; `None` for all.
+    pub fn local_retention_bytes(&self) -> Option<u64> {
+        u64::try_from(self.number(LOCAL_RETENTION_BYTES)).ok()
+    }
+
+    /// How long it keeps them at least, in milliseconds; `None` for ever.
+    pub fn local_retention_ms(&self) -> Option<i64> {
+        Some(self.number(LOCAL_RETENTION_MS)).filter(|ms| *ms >= 0)
     }
 
     /// Whether records may be deleted because of their age or the size of the topic.

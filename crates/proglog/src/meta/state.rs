@@ -10,10 +10,12 @@ use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
 use super::command::{ClusterNode, CommittedOffset, Generation, MetaCommand};
 use super::lists::{put_list, take_list};
 use super::placement::{FIRST_NODE, place, rebalance};
-use super::settings::TopicSettings;
+use super::settings::{REMOTE_ENABLE, TopicSettings, is_of_store};
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
+/// From this level on records move to a store.
+pub(super) const STORE_LEVEL: u32 = 3;
 /// From this level on there are users, rules and events.
 pub(super) const ACCESS_LEVEL: u32 = 2;
 /// The layout of an encoded state.
@@ -156,6 +158,9 @@ pub enum Refused {
     /// A node would not understand the log.
     #[error("users and rules need level {ACCESS_LEVEL}, and a node has level {0}: upgrade all nodes first")]
     Level(u32),
+    /// A node would not understand the logs of partitions.
+    #[error("a store needs level {STORE_LEVEL}, and a node has level {0}: upgrade all nodes first")]
+    StoreLevel(u32),
     /// There is no such group.
     #[error("there is no group {0}")]
     NoGroup(String),
@@ -419,6 +424,14 @@ impl MetaState {
                 return Ok(answer);
             }
             MetaCommand::NoteCopied { next } => self.events.forget_before(next),
+            MetaCommand::Recover { state } => match MetaState::decode(&state) {
+                Ok(state) if self.next_topic_id == 0 => *self = state,
+                _ => {
+                    return Err(Refused::Setting(
+                        "only a new cluster can be recovered, from a sound state".to_string(),
+                    ));
+                }
+            },
             MetaCommand::Rebalance => {
                 let moved = rebalance(&self.nodes, &mut self.topics);
                 self.note_change();
@@ -438,6 +451,37 @@ impl MetaState {
         Ok(MetaAnswer::Done)
     }
 
+    /// Makes sure of a partition that has files in the store: its topic may be newer than this copy of a state. Topics must come in the
+    /// order of their ids. Returns whether there is one, and it was not deleted.
+    pub(crate) fn expect_partition(&mut self, name: &str, id: u32, number: u32) -> bool {
+        if id >= self.next_topic_id && id < u32::MAX - SKIPPED as u32 && is_topic_name(name) {
+            let _not_there = self.apply(MetaCommand::DeleteTopic { name: name.to_string() });
+            self.next_topic_id = id;
+            let _checked =
+                self.create_topic(name.to_string(), 1, &[(REMOTE_ENABLE.to_string(), "true".to_string())]);
+        }
+        let topic = self.topics.get_mut(name).filter(|topic| topic.id == id && number < PARTITIONS_MAX);
+        topic.map(|topic| topic.partitions = topic.partitions.max(number + 1)).is_some()
+    }
+
+    /// Makes a copy the state of a new cluster, which has no nodes or members of groups yet. `end_of` says where a partition goes on, by
+    /// topic id and number: a group that was further would pass over new records.
+    pub(crate) fn begin_again(&mut self, end_of: impl Fn((u32, u32)) -> i64) {
+        self.nodes.clear();
+        for topic in self.topics.values_mut() {
+            (topic.begun, topic.replicas) = Default::default();
+        }
+        for group in self.groups.values_mut() {
+            group.generation = Generation { number: group.generation.number, ..Generation::default() };
+            for (place, committed) in
+                group.offsets.iter_mut().filter(|(place, read)| read.offset > end_of(**place))
+            {
+                (committed.offset, committed.leader_epoch) = (end_of(*place), -1);
+            }
+        }
+        self.note_change();
+    }
+
     /// Whether there is a node beside this one that stays.
     fn has_other_node(&self, id: u64) -> bool {
         self.nodes.iter().any(|(other, node)| *other != id && !node.is_leaving)
@@ -449,6 +493,10 @@ impl MetaState {
         }
         if self.events.have_begun() && node.contact.level < ACCESS_LEVEL {
             return Err(Refused::Level(node.contact.level));
+        }
+        let knows_store = |topic: &Topic| topic.settings.explicit().any(|(name, _)| is_of_store(name));
+        if node.contact.level < STORE_LEVEL && self.topics.values().any(knows_store) {
+            return Err(Refused::StoreLevel(node.contact.level));
         }
         let id = self.next_node_id.max(FIRST_NODE + 1);
         if let Some((other, _)) = self.nodes.iter().find(|(_, known)| known.name == node.name) {

@@ -99,6 +99,7 @@ impl Node {
             sync: metrics.sync.read(),
             commit: metrics.commit.read(),
             end_to_end: metrics.end_to_end.read(),
+            store: self.store_figures(),
             ..NodeFigures::default()
         };
         for partition in partitions {

@@ -11,6 +11,8 @@ use crate::meta::FIRST_NODE;
 
 /// The layout of the identity, and of everything in the directory of a node.
 const VERSION: u32 = 1;
+/// It is written once the cluster has had another id.
+const VERSION_WITH_FORMER: u32 = 2;
 /// What file systems put into a new directory.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -23,6 +25,8 @@ pub struct Identity {
     pub name: String,
     /// The id of the cluster, which no other cluster has. While it asks, the key of its request.
     pub cluster_id: String,
+    /// The clusters from which this node was rescued or recovered. It may take their namespace in a store.
+    pub former_ids: Vec<String>,
 }
 
 impl Identity {
@@ -34,7 +38,7 @@ impl Identity {
     /// A node that wants to join a cluster.
     pub(super) fn asking(name: Option<&str>, key: u64) -> Identity {
         let name = name.map_or_else(machine_name, str::to_string);
-        Identity { id: 0, name, cluster_id: format!("{key:016x}") }
+        Identity { id: 0, name, cluster_id: format!("{key:016x}"), former_ids: Vec::new() }
     }
 
     /// The key of its request, if it has asked to join a cluster and has no answer.
@@ -44,23 +48,34 @@ impl Identity {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
-        out.put_u32(VERSION);
+        out.put_u32(if self.former_ids.is_empty() { VERSION } else { VERSION_WITH_FORMER });
         out.put_u64(self.id);
         out.put_bytes(self.name.as_bytes());
         out.put_bytes(self.cluster_id.as_bytes());
+        if !self.former_ids.is_empty() {
+            out.put_u32(self.former_ids.len() as u32);
+            self.former_ids.iter().for_each(|id| out.put_bytes(id.as_bytes()));
+        }
         out.into_bytes()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Identity, StateFault> {
         let mut fields = FieldReader::new(bytes);
-        match fields.u32("version of a node")? {
-            VERSION => {}
+        let has_former = match fields.u32("version of a node")? {
+            VERSION => false,
+            VERSION_WITH_FORMER => true,
             found => return Err(StateFault::Value { field: "version of a node", found }),
-        }
+        };
         let identity = Identity {
             id: fields.u64("node id")?,
             name: fields.string("node name")?,
             cluster_id: fields.string("cluster id")?,
+            former_ids: match has_former {
+                true => (0..fields.count(4, "former clusters")?)
+                    .map(|_| fields.string("cluster id"))
+                    .collect::<Result<_, _>>()?,
+                false => Vec::new(),
+            },
         };
         fields.end()?;
         Ok(identity)
@@ -77,8 +92,9 @@ fn new_cluster_id(env: &Env) -> String {
 /// If the directory is in use, or none of a node.
 pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
     let (file, saved) = IdentityFile::open(env, dir, None)?;
-    if let Some(identity) = saved {
-        file.save(&Identity { cluster_id: new_cluster_id(env), ..identity })?;
+    if let Some(mut identity) = saved {
+        identity.former_ids.push(std::mem::replace(&mut identity.cluster_id, new_cluster_id(env)));
+        file.save(&identity)?;
     }
     Ok(file.close()?)
 }
@@ -169,10 +185,13 @@ mod tests {
 
     #[test]
     fn the_example_of_the_document_is_what_is_written() {
-        let identity = Identity { id: 1, name: "n".to_string(), cluster_id: "c".to_string() };
+        let identity =
+            Identity { id: 1, name: "n".to_string(), cluster_id: "c".to_string(), former_ids: Vec::new() };
         let bytes = identity.encode();
         assert_eq!(bytes, lsfs_proof::format_examples("node example")["identity"]);
-        assert_eq!(Identity::decode(&bytes), Ok(identity));
+        assert_eq!(Identity::decode(&bytes).as_ref(), Ok(&identity));
+        let rescued = Identity { former_ids: vec!["a".to_string(), "b".to_string()], ..identity };
+        assert_eq!(Identity::decode(&rescued.encode()), Ok(rescued));
         assert!(Identity::decode(&bytes[..bytes.len() - 1]).is_err());
     }
 }

@@ -30,6 +30,9 @@ pub(super) struct Joining {
     /// Whether somebody wants exactly this name.
     pub(super) is_named: bool,
     pub(super) contact: Contact,
+    /// Whether it has a store that other nodes may reach.
+    #[serde(default)]
+    pub(super) has_store: bool,
 }
 
 /// What it is told.
@@ -44,7 +47,7 @@ pub(super) struct Joined {
 
 impl Joining {
     pub(super) fn into_node(self) -> (bool, ClusterNode) {
-        let Joining { key, name, is_named, contact } = self;
+        let Joining { key, name, is_named, contact, .. } = self;
         (is_named, ClusterNode { key, name, contact, is_leaving: false, is_away: true })
     }
 }
@@ -90,12 +93,14 @@ pub(super) async fn join(
     options: &ClusterOptions,
     asking: &Identity,
     is_named: bool,
+    has_store: bool,
 ) -> Result<Joined, NodeError> {
     let joining = Joining {
         key: asking.key().unwrap_or_default(),
         name: asking.name.clone(),
         is_named,
         contact: options.contact.clone(),
+        has_store,
     };
     let others = options.join.iter().filter(|address| **address != options.contact.nodes);
     let others: Vec<_> = others.cloned().collect();
@@ -135,9 +140,8 @@ async fn ask(link: &Link, joining: &Joining) -> Result<Result<Joined, String>, L
 /// What a node is told that cannot join. `None` if it can ask again.
 pub(super) fn refusal(error: &MetaError) -> Option<String> {
     match error {
-        MetaError::Refused(Refused::NodeName { .. } | Refused::Level(_)) | MetaError::Full => {
-            Some(error.to_string())
-        }
+        MetaError::Refused(Refused::NodeName { .. } | Refused::Level(_) | Refused::StoreLevel(_))
+        | MetaError::Full => Some(error.to_string()),
         MetaError::Refused(_) | MetaError::NoLeader | MetaError::Write(_) | MetaError::EventsWait => None,
     }
 }

@@ -15,14 +15,17 @@ mod files;
 mod identity;
 mod joining;
 mod leading;
+mod moving;
 mod partitions;
 mod peer_states;
 mod reader;
+mod recovery;
 mod remote;
 mod report;
 mod requests;
 mod room;
 mod scrub;
+mod tiering;
 mod topics;
 
 use std::path::{Path, PathBuf};
@@ -41,6 +44,7 @@ pub use files::{NodeFiles, files_of, is_node};
 pub use identity::{Identity, leave_old_cluster};
 pub use leading::META_VOTERS;
 pub(crate) use reader::Reader;
+pub use recovery::{RecoveredPartition, Recovery};
 pub(crate) use remote::{ENDS_AT_ONCE, info};
 pub use topics::TopicFault;
 
@@ -56,6 +60,7 @@ use crate::partition::{Partition, ProduceError, Producing};
 use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication, WriteError};
 use crate::socket::BoxStream;
 use crate::threads::{Threads, blocking};
+use crate::tier::{Owner, StoreOptions, Tier, TierError};
 use identity::IdentityFile;
 use requests::take_connections;
 
@@ -121,6 +126,8 @@ pub struct NodeOptions {
     pub scrub_days: u32,
     /// Without it, the node is always alone.
     pub cluster: Option<ClusterOptions>,
+    /// Without it, all records stay on the nodes.
+    pub store: Option<StoreOptions>,
 }
 
 /// Why a node cannot be opened.
@@ -154,6 +161,9 @@ pub enum NodeError {
     /// The node cannot become part of a cluster.
     #[error("could not join the cluster: {0}")]
     Join(String),
+    /// The store cannot be used as it was named.
+    #[error(transparent)]
+    Store(#[from] TierError),
     /// The meta log did not take what a new node writes.
     #[error("the meta log is not available: {0}")]
     Meta(#[from] MetaError),
@@ -258,6 +268,10 @@ pub struct Node {
     peers: Option<Arc<Peers>>,
     peer_states: Arc<PeerStates>,
     partitions: Arc<Partitions>,
+    /// Where old records go.
+    tier: Option<Arc<Tier>>,
+    /// Held while a node is taken in, and while records leave this one for a store that only it reaches.
+    admitting: tokio::sync::Mutex<()>,
     groups: Arc<Coordinator>,
     threads: Threads,
     /// Ids for idempotent producers that the meta log has given to this node.
@@ -290,7 +304,7 @@ impl Node {
     /// # Errors
     /// See [`NodeError`].
     pub async fn open(options: NodeOptions) -> Result<Arc<Node>, NodeError> {
-        let NodeOptions { env, dir, name, threads, scrub_days, mut cluster } = options;
+        let NodeOptions { env, dir, name, threads, scrub_days, mut cluster, store } = options;
         // First, since a full disk needs what it gives up.
         let room = Room::new(env.clone(), dir.clone());
         let opened = {
@@ -311,9 +325,15 @@ impl Node {
                 let key = saved.and_then(|saved| saved.key()).unwrap_or_else(|| env.runtime.random());
                 let asking = Identity::asking(name.as_deref(), key);
                 identity_file.save(&asking)?;
-                let joined = joining::join(cluster, &asking, name.is_some()).await?;
+                let joined = joining::join(
+                    cluster,
+                    &asking,
+                    name.is_some(),
+                    store.as_ref().is_some_and(|store| !store.is_own),
+                )
+                .await?;
                 contacts = joined.contacts;
-                Identity { id: joined.id, name: joined.name, cluster_id: joined.cluster_id }
+                Identity { id: joined.id, name: joined.name, cluster_id: joined.cluster_id, ..asking }
             }
             (_, cluster) => {
                 if let Some(cluster) = cluster {
@@ -323,6 +343,8 @@ impl Node {
                 Identity::first(&env, name.as_deref())
             }
         };
+        let owner = Owner { id: identity.cluster_id.clone(), former_ids: identity.former_ids.clone() };
+        let tier = store.map(|store| Tier::new(store, Some(owner), env.clone())).transpose()?;
         let metrics = Arc::<Metrics>::default();
         let options = GroupOptions {
             metrics: Arc::clone(&metrics),
@@ -361,6 +383,7 @@ impl Node {
             others,
             threads.clone(),
             Arc::clone(&metrics),
+            tier.clone(),
         );
         let partitions = Arc::new(partitions);
         partitions.remove_deleted(&meta.read(Clone::clone));
@@ -381,6 +404,8 @@ impl Node {
             peers,
             peer_states: Arc::default(),
             partitions,
+            tier,
+            admitting: tokio::sync::Mutex::default(),
             groups,
             threads,
             producer_ids: tokio::sync::Mutex::new(0..0),
@@ -403,6 +428,10 @@ impl Node {
         let mut tasks = node.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.spawn(retain(Arc::downgrade(&node), scrub_days));
         tasks.spawn(audit::keep_audit(Arc::downgrade(&node)));
+        if let Some(tier) = &node.tier {
+            let tiering = tiering::keep_tiering(Arc::downgrade(&node), Arc::clone(tier));
+            tasks.spawn_on(tiering, tier.options().writing.threads.next());
+        }
         if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
             tasks.spawn(alarms::look_out(Arc::downgrade(&node), remove_after));
             tasks.spawn(take_connections(Arc::downgrade(&node), local_groups, accepted));
@@ -458,6 +487,11 @@ impl Node {
     /// Where its logs and connections do their work.
     pub(crate) fn threads(&self) -> &Threads {
         &self.threads
+    }
+
+    /// Its store for old records.
+    pub fn store(&self) -> Option<&StoreOptions> {
+        self.tier.as_ref().map(|tier| tier.options())
     }
 
     /// The meta log.

@@ -17,6 +17,7 @@ use crate::metrics::Metrics;
 use crate::partition::Partition;
 use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication};
 use crate::threads::{Threads, blocking};
+use crate::tier::Tier;
 
 /// Partitions that are opened or stopped at the same time.
 const AT_ONCE: usize = 32;
@@ -54,6 +55,12 @@ pub(super) fn partition_of(group: u64) -> Option<(u32, u32)> {
     group.checked_sub(1).map(|place| ((place >> 32) as u32, place as u32))
 }
 
+/// The directory of a topic, in that of all topics.
+pub(super) fn topic_dir(topics: &Path, name: &str, id: u32) -> PathBuf {
+    // Names of topics are ASCII.
+    topics.join(format!("{}-{id}", &name[..name.len().min(NAME_BYTES)]))
+}
+
 /// The partitions of this node, by topic id and number.
 pub(super) struct Partitions {
     env: Env,
@@ -63,6 +70,7 @@ pub(super) struct Partitions {
     cluster: Option<(Arc<Peers>, Arc<LocalGroups>)>,
     threads: Threads,
     metrics: Arc<Metrics>,
+    tier: Option<Arc<Tier>>,
     slots: Mutex<BTreeMap<(u32, u32), Slot>>,
     turns: Arc<Semaphore>,
     /// Changes when there are other slots. `false` once the node stops.
@@ -77,6 +85,7 @@ impl Partitions {
         cluster: Option<(Arc<Peers>, Arc<LocalGroups>)>,
         threads: Threads,
         metrics: Arc<Metrics>,
+        tier: Option<Arc<Tier>>,
     ) -> Partitions {
         Partitions {
             env,
@@ -85,6 +94,7 @@ impl Partitions {
             cluster,
             threads,
             metrics,
+            tier,
             slots: Mutex::default(),
             turns: Arc::new(Semaphore::new(AT_ONCE)),
             is_running: watch::Sender::new(true),
@@ -93,11 +103,6 @@ impl Partitions {
 
     fn slots(&self) -> MutexGuard<'_, BTreeMap<(u32, u32), Slot>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn topic_dir(&self, name: &str, id: u32) -> PathBuf {
-        // Names of topics are ASCII.
-        self.dir.join(format!("{}-{id}", &name[..name.len().min(NAME_BYTES)]))
     }
 
     /// Opens the partitions that are missing, and removes those of topics that are gone. The topics are read when nobody else
@@ -121,7 +126,7 @@ impl Partitions {
             tokio::spawn(remove_files(self.env.clone(), dir, partitions));
         }
         for (name, topic) in topics {
-            let topic_dir = self.topic_dir(&name, topic.id);
+            let topic_dir = topic_dir(&self.dir, &name, topic.id);
             for (number, nodes) in (0..).zip(&topic.replicas) {
                 if slots.contains_key(&(topic.id, number)) {
                     continue;
@@ -130,7 +135,7 @@ impl Partitions {
                 let is_here = is_present && nodes.contains(&self.node_id)
                     || self.env.disk.exists(&topic_dir.join(number.to_string()));
                 if is_here {
-                    slots.insert((topic.id, number), self.open(&topic_dir, &topic, number));
+                    slots.insert((topic.id, number), self.open(&topic_dir, &name, &topic, number));
                 }
             }
         }
@@ -172,7 +177,7 @@ impl Partitions {
         opened.iter().filter(|opened| !opened.as_ref().is_ok_and(|open| open.fault().is_none())).count()
     }
 
-    fn open(&self, topic_dir: &Path, topic: &Topic, number: u32) -> Slot {
+    fn open(&self, topic_dir: &Path, name: &str, topic: &Topic, number: u32) -> Slot {
         let (sender, opened) = watch::channel(None);
         let (dir, turns) = (topic_dir.join(number.to_string()), Arc::clone(&self.turns));
         let stream = StreamOptions {
@@ -196,6 +201,7 @@ impl Partitions {
             }
         });
         let is_running = self.is_running.subscribe();
+        let folder = self.tier.as_ref().map(|tier| tier.folder(name, topic.id, number));
         self.threads.next().spawn(async move {
             let begun = Instant::now();
             let opened = loop {
@@ -215,7 +221,9 @@ impl Partitions {
             if let Err(error) = &opened {
                 tracing::error!(dir = %dir.display(), %error, "a partition cannot be used");
             }
-            sender.send_replace(Some(opened.map(Arc::new).map_err(Arc::new)));
+            sender.send_replace(Some(
+                opened.map(|partition| Arc::new(partition.with_folder(folder))).map_err(Arc::new),
+            ));
         });
         Slot { topic_dir: topic_dir.to_path_buf(), opened }
     }

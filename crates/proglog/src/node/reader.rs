@@ -11,7 +11,7 @@ use super::requests::{READ, WAIT};
 use super::{Node, PartitionFault};
 use crate::api::PartitionInfo;
 use crate::meta::Topic;
-use crate::partition::{FetchError, Partition};
+use crate::partition::{FetchError, Partition, ReadError};
 
 /// Another node waits this long for news before it answers. Less than it may be silent.
 const WAIT_TIME: Duration = Duration::from_secs(2);
@@ -23,6 +23,8 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// The beginning of an answer with batches, and of one without.
 const BATCHES: u8 = 0;
 const OUT_OF_RANGE: u8 = 1;
+/// The store has failed, and the rest says how.
+const STORE_FAILED: u8 = 2;
 
 /// A way to read a partition.
 #[derive(Clone)]
@@ -102,6 +104,10 @@ impl Node {
                 answer.put_i64_le(start);
                 answer.put_i64_le(next);
             }
+            Err(FetchError::Read(ReadError::Store(error))) => {
+                answer.put_u8(STORE_FAILED);
+                answer.put_slice(error.to_string().as_bytes());
+            }
             Err(_) => return None,
         }
         Some(answer.freeze())
@@ -138,6 +144,11 @@ impl Reader {
         }
     }
 
+    /// Whether reading an offset is known to wait for the store.
+    pub(crate) fn is_only_stored(&self, offset: i64) -> bool {
+        matches!(self, Reader::Local(partition) if partition.is_only_stored(offset))
+    }
+
     /// Whether nothing can be read any more.
     pub(crate) fn is_stopped(&self) -> bool {
         match self {
@@ -164,6 +175,7 @@ impl RemotePartition {
         let mut answer = self.ask(READ, wanted.freeze()).await.ok_or_else(nobody)?;
         match answer.try_get_u8().map_err(|_| nobody())? {
             BATCHES => Ok(answer),
+            STORE_FAILED => Err(FetchError::Elsewhere(String::from_utf8_lossy(&answer).into_owned())),
             _ => {
                 let (start, next) = (answer.try_get_i64_le(), answer.try_get_i64_le());
                 let (start, next) = start.and_then(|start| Ok((start, next?))).map_err(|_| nobody())?;

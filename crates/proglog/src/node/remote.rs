@@ -26,8 +26,12 @@ const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// What a partition looks like on the node that has it.
 pub(crate) fn info(partition: &Partition, number: u32) -> PartitionInfo {
+    let (local_start_offset, tiered) =
+        partition.group().with_state(|state| (state.local_start_offset(), state.tiered()));
     PartitionInfo {
         partition: number,
+        local_start_offset,
+        tiered_offset: tiered.offset,
         start_offset: partition.start_offset(),
         next_offset: partition.next_offset(),
         newest_timestamp: partition.log_time(),

@@ -208,7 +208,16 @@ impl Node {
         let is_silent = |node: &u64| !self.is_alive(*node) && nodes.iter().all(|place| place.node != *node);
         let silent = found.replicas[number as usize].iter().filter(|node| is_silent(node));
         let silent = silent.map(|node| self.name_of(*node)).collect();
-        Ok(Explained { nodes, silent })
+        // A topic that was never tiered does not wait for a store.
+        let tier = self.tier.as_ref().filter(|tier| found.settings.is_tiered() || tier.known(0).is_some());
+        let (store, store_fault) = match tier {
+            Some(tier) => match tier.folder(topic, found.id, number).locate(offset).await {
+                Ok(place) => (place, None),
+                Err(error) => (None, Some(error.to_string())),
+            },
+            None => (None, None),
+        };
+        Ok(Explained { nodes, silent, store, store_fault })
     }
 
     /// Where a record is on this node. `None` if it is not here.

@@ -198,6 +198,10 @@ impl Node {
 
     /// Takes a new node into the cluster.
     async fn take_in(&self, joining: Joining) -> Option<Result<Joined, String>> {
+        let _no_records_leave = self.admitting.lock().await;
+        if let Err(reason) = self.check_store_of_new_node(joining.has_store)? {
+            return Some(Err(reason));
+        }
         let key = joining.key;
         let (is_named, node) = joining.into_node();
         let id = match self.meta.write(&MetaCommand::AddNode { is_named, node }).await {

@@ -9,6 +9,7 @@ const FENCED: u8 = 0x81;
 const GAP: u8 = 0x82;
 const OLD: u8 = 0x83;
 const TRIM: u8 = 0x85;
+const TIERED: u8 = 0x86;
 
 /// Bytes of a control command: its code, and two numbers.
 pub const CONTROL_BYTES: usize = 17;
@@ -37,6 +38,17 @@ pub enum Control {
         /// The first offset that can still be read.
         start_offset: i64,
     },
+    /// Records before an offset are in the store.
+    Tiered(Tiered),
+}
+
+/// How far the store has a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tiered {
+    /// The offset after the last record there.
+    pub offset: i64,
+    /// The first version that is known to have it.
+    pub version: u64,
 }
 
 /// Why a batch was not taken. The leader decides it in the order of the log.
@@ -102,8 +114,8 @@ impl Control {
             Control::Refused(Refusal::Fenced { found, newest }) => (FENCED, found.into(), newest.into()),
             Control::Refused(Refusal::Gap { found, expected }) => (GAP, found.into(), expected.into()),
             Control::Refused(Refusal::Old { found, expected }) => (OLD, found.into(), expected.into()),
-
             Control::Trim { start_offset } => (TRIM, start_offset, 0),
+            Control::Tiered(Tiered { offset, version }) => (TIERED, offset, version as i64),
         };
         let mut bytes = [code; CONTROL_BYTES];
         bytes[1..9].copy_from_slice(&first.to_le_bytes());
@@ -122,8 +134,8 @@ impl Control {
             FENCED => Control::Refused(Refusal::Fenced { found: first as i16, newest: second as i16 }),
             GAP => Control::Refused(Refusal::Gap { found: first as i32, expected: second as i32 }),
             OLD => Control::Refused(Refusal::Old { found: first as i32, expected: second as i32 }),
-
             TRIM => Control::Trim { start_offset: first },
+            TIERED => Control::Tiered(Tiered { offset: first, version: second as u64 }),
             _ => return Err(unknown),
         };
         // A number that does not fit its field is damage.
@@ -144,6 +156,7 @@ mod tests {
             Control::Refused(Refusal::Gap { found: 7, expected: 0 }),
             Control::Refused(Refusal::Old { found: 0, expected: i32::MAX }),
             Control::Trim { start_offset: 5 },
+            Control::Tiered(Tiered { offset: 5, version: u64::MAX }),
         ] {
             assert_eq!(Command::decode(&control.encode()), Ok(Command::Control(control)));
         }

@@ -7,6 +7,7 @@ use lsfs_raft::{Entries, EntryKind, RaftLog};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::command::{Command, CommandFault};
+use crate::tier::TierError;
 
 /// A place between two entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +104,9 @@ pub enum ReadError {
         /// What is wrong with it.
         fault: CommandFault,
     },
+    /// The store that has old records.
+    #[error(transparent)]
+    Store(#[from] TierError),
 }
 
 impl ReadError {
@@ -111,6 +115,7 @@ impl ReadError {
         match self {
             ReadError::Log(error) => error.is_corruption(),
             ReadError::Command { .. } => true,
+            ReadError::Store(error) => matches!(error, TierError::Damaged { .. }),
         }
     }
 }

@@ -5,10 +5,12 @@
 //! [`Producers`] are a part of.
 //!
 //! The way of a batch: [`Partition::produce`] → `sequencer` (the offset) → [`Group`] (the log, then
-//! [`PartitionState::apply`]). And back: [`Partition::fetch`] → `fetch` (a place, then the entries after it).
+//! [`PartitionState::apply`]). And back: [`Partition::fetch`] → `fetch` (a place, then the entries after it), or the
+//! [`Folder`] in the store for records that this node has given up.
 //!
 //! **Invariants.** Offsets are dense, from 0 on. [`PartitionState::apply`] depends on nothing but the state and the
-//! entry, so every replica and every restart comes to the same state.
+//! entry, so every replica and every restart comes to the same state. Only where its log begins, each replica decides alone,
+//! and never after what the store has.
 
 mod command;
 mod fetch;
@@ -19,15 +21,17 @@ mod sequencer;
 mod state;
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 
-pub use command::{CONTROL_BYTES, Command, CommandFault, Control, Refusal};
+pub use command::{CONTROL_BYTES, Command, CommandFault, Control, Refusal, Tiered};
 pub use fetch::ReadError;
 pub use places::{Place, Places};
 pub use producers::Producers;
+pub(crate) use search::find_stored_time;
 pub use search::{FoundRecord, last_batch};
 pub use state::{ApplyFault, PartitionState};
 
@@ -40,6 +44,7 @@ use crate::batch::{Batch, BatchFault, BatchHeader, Compression};
 use crate::metrics::{Commit, PartitionMetrics, Traffic};
 use crate::raft::{Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing};
 use crate::threads::blocking;
+use crate::tier::{Folder, TierError};
 use fetch::{Position, READS, ReadEnds, SHORT_ENTRIES, Wanted, read_batches};
 use search::{end_of_epoch, find_newest, find_time, locate};
 use sequencer::{NEW_LEADER_TIME, OffsetSequencer};
@@ -55,6 +60,8 @@ pub struct Partition {
     /// Where the last reads ended.
     read_ends: Mutex<ReadEnds>,
     metrics: Arc<PartitionMetrics>,
+    /// Its files in the store, if the node has one.
+    folder: Option<Folder>,
 }
 
 /// Why a batch got no offset.
@@ -111,6 +118,10 @@ impl State for PartitionState {
 
     fn skip(&mut self, index: u64) {
         self.skip(index);
+    }
+
+    fn begin_as(&mut self, snapshot: &Self) {
+        self.begin_as(snapshot);
     }
 
     fn base_index(&self) -> u64 {
@@ -196,7 +207,7 @@ impl Producing {
                 Err(WriteError::NotLeader { leader: None }.into())
             }
             Ok(Command::Control(Control::Refused(refusal))) => Err(refusal.into()),
-            Ok(Command::Control(Control::Trim { .. })) | Err(_) => {
+            Ok(Command::Control(Control::Trim { .. } | Control::Tiered(_))) | Err(_) => {
                 unreachable!("the answer to a batch says what became of it")
             }
         }
@@ -215,7 +226,46 @@ impl Partition {
     ) -> Result<Partition, GroupError> {
         let metrics = PartitionMetrics::new(Arc::clone(&options.metrics), options.env.clone());
         let group = Group::open(dir, options, replication).await?;
-        Ok(Partition { group, sequencer: Mutex::default(), read_ends: Mutex::default(), metrics })
+        Ok(Partition {
+            group,
+            sequencer: Mutex::default(),
+            read_ends: Mutex::default(),
+            metrics,
+            folder: None,
+        })
+    }
+
+    /// The same partition, with its files in a store.
+    pub(crate) fn with_folder(self, folder: Option<Folder>) -> Partition {
+        Partition { folder, ..self }
+    }
+
+    /// Its files in the store.
+    pub(crate) fn folder(&self) -> Result<&Folder, TierError> {
+        let none = || {
+            TierError::Refused(
+                "old records are in a store, and this node has none: start it with --store".to_string(),
+            )
+        };
+        self.folder.as_ref().ok_or_else(none)
+    }
+
+    /// The offsets that are only in the store, and the first version that has them. `None` if there are none.
+    pub(crate) fn only_stored(&self) -> Option<(Range<i64>, u64)> {
+        self.group.with_state(|state| {
+            let offsets = state.start_offset()..state.local_start_offset();
+            (!offsets.is_empty()).then_some((offsets, state.tiered().version))
+        })
+    }
+
+    /// Whether an offset is one of them.
+    pub(crate) fn is_only_stored(&self, offset: i64) -> bool {
+        self.only_stored().is_some_and(|(offsets, _)| offsets.contains(&offset))
+    }
+
+    /// Says how far the store has the partition, but only in this term: a later leader knows more.
+    pub(crate) async fn note_tiered(&self, term: u64, tiered: Tiered) -> Result<(), WriteError> {
+        self.group.write_in(term, Bytes::copy_from_slice(&Control::Tiered(tiered).encode())).await
     }
 
     /// The replicated log.
@@ -298,9 +348,20 @@ impl Partition {
     /// The offset before which records are old: beyond `keep_bytes` of newer ones, or with timestamps before `keep_from`. `None` if
     /// there are none. It is the end of a whole stretch of the log, so some of them stay for a while.
     pub fn end_of_old(&self, keep_bytes: Option<u64>, keep_from: Option<i64>) -> Option<i64> {
-        self.group.with_state(|state| {
-            Some(state.retained_offset(keep_bytes, keep_from)).filter(|end| *end > state.start_offset())
-        })
+        let (local, tiered, newer_bytes) = self.group.with_state(|state| {
+            // Records in the store come first, and may have later timestamps.
+            let keep_from = keep_from.filter(|_| state.local_start_offset() == state.start_offset());
+            let local = Some(state.retained_offset(keep_bytes, keep_from))
+                .filter(|end| *end > state.local_start_offset());
+            (local, state.tiered(), state.bytes_from(state.tiered().offset))
+        });
+        let stored = self.only_stored().and_then(|(offsets, least)| {
+            let folder = self.folder.as_ref()?;
+            let view = folder.tier().known(least)?;
+            let end = folder.end_of_old(&view, (tiered.offset, newer_bytes), keep_bytes, keep_from);
+            end.filter(|end| *end > offsets.start)
+        });
+        local.max(stored)
     }
 
     /// The first offset that can be read.
@@ -336,12 +397,24 @@ impl Partition {
     /// # Errors
     /// If the log cannot be read.
     pub async fn find_time(&self, timestamp: i64) -> Result<Option<FoundRecord>, ReadError> {
-        let (start, end, place) = self.group.with_state(|state| {
-            let places = state.places();
-            let place = places.before_timestamp(timestamp).unwrap_or_else(|| places.last());
-            (state.start_offset(), state.end(), place)
-        });
-        self.search(move |log| find_time(log, place, start, end.index, timestamp)).await
+        loop {
+            let stored = self.only_stored();
+            if let Some((offsets, least)) = stored.clone()
+                && let Some(found) = find_stored_time(self.folder()?, least, offsets, timestamp).await?
+            {
+                return Ok(Some(found));
+            }
+            let (start, end, place) = self.group.with_state(|state| {
+                let places = state.places();
+                let place = places.before_timestamp(timestamp).unwrap_or_else(|| places.last());
+                (state.start_offset(), state.end(), place)
+            });
+            let found = self.search(move |log| find_time(log, place, start, end.index, timestamp)).await;
+            // Else some records have left this node between both searches.
+            if self.only_stored().map(|(offsets, _)| offsets.end) == stored.map(|(offsets, _)| offsets.end) {
+                return found;
+            }
+        }
     }
 
     /// The record with the greatest timestamp. `None` if there are no records.
@@ -351,7 +424,13 @@ impl Partition {
     pub async fn find_newest(&self) -> Result<Option<FoundRecord>, ReadError> {
         let (start, end, places) =
             self.group.with_state(|state| (state.start_offset(), state.end(), state.places().clone()));
-        self.search(move |log| find_newest(log, &places, start, end)).await
+        let local = self.search(move |log| find_newest(log, &places, start, end)).await?;
+        let Some((offsets, least)) = self.only_stored() else { return Ok(local) };
+        let newest = self.folder()?.newest_timestamp(least, offsets.clone()).await?;
+        match newest.filter(|newest| local.is_none_or(|local| local.timestamp <= *newest)) {
+            Some(newest) => Ok(find_stored_time(self.folder()?, least, offsets, newest).await?.or(local)),
+            None => Ok(local),
+        }
     }
 
     /// Where the records of a leader end: the greatest epoch up to this one, and the offset after its last record. `None`
@@ -360,8 +439,9 @@ impl Partition {
     /// # Errors
     /// If the log cannot be read.
     pub async fn end_of_epoch(&self, epoch: i32) -> Result<Option<(i32, i64)>, ReadError> {
+        // An epoch that is only in the store ends at the local start at the latest. An earlier answer would look like lost records.
         let (start, end, places) =
-            self.group.with_state(|state| (state.start_offset(), state.end(), state.places().clone()));
+            self.group.with_state(|state| (state.local_start_offset(), state.end(), state.places().clone()));
         self.search(move |log| end_of_epoch(log, &places, start, end, epoch)).await
     }
 
@@ -398,9 +478,9 @@ impl Partition {
 
     /// Where the batch lies that has an offset. `None` if there is no such record.
     pub(crate) async fn locate(&self, offset: i64) -> Result<Option<RecordPlace>, ReadError> {
-        let (start, end, place) = self
-            .group
-            .with_state(|state| (state.start_offset(), state.end(), state.places().before_offset(offset)));
+        let (start, end, place) = self.group.with_state(|state| {
+            (state.local_start_offset(), state.end(), state.places().before_offset(offset))
+        });
         if !(start..end.offset).contains(&offset) {
             return Ok(None);
         }
@@ -457,50 +537,86 @@ impl Partition {
         enough_bytes: usize,
         most_bytes: usize,
     ) -> Result<Bytes, FetchError> {
-        match self.fetch_here(offset, enough_bytes, most_bytes).await {
-            Err(FetchError::Read(error)) if error.is_corruption() => {
-                // Other nodes may have what is lost here.
-                match self.group.restore_lost().await {
-                    Ok(1..) => self.fetch_here(offset, enough_bytes, most_bytes).await,
-                    Ok(0) | Err(_) => Err(error.into()),
-                }
+        let check_range = || {
+            let (start, next) = self.group.with_state(|state| (state.start_offset(), state.next_offset()));
+            if (start..=next).contains(&offset) {
+                Ok(())
+            } else {
+                Err(FetchError::OutOfRange { offset, start, next })
             }
-            fetched => fetched,
+        };
+        check_range()?;
+        let read = match self.read_here(offset, enough_bytes, most_bytes).await.transpose() {
+            Some(read) => read,
+            None => self.read_stored(offset, enough_bytes, most_bytes).await.map_err(ReadError::Store),
+        };
+        // It may have been deleted meanwhile.
+        check_range()?;
+        let batches = read?;
+        if !batches.is_empty() {
+            self.metrics.consumed(&batches);
         }
+        Ok(batches)
     }
 
-    async fn fetch_here(
+    async fn read_stored(
         &self,
         offset: i64,
         enough_bytes: usize,
         most_bytes: usize,
-    ) -> Result<Bytes, FetchError> {
-        let (start, end, place) = self
-            .group
-            .with_state(|state| (state.start_offset(), state.end(), state.places().before_offset(offset)));
-        if offset < start || offset > end.offset {
-            return Err(FetchError::OutOfRange { offset, start, next: end.offset });
+    ) -> Result<Bytes, TierError> {
+        let Some((offsets, least)) = self.only_stored() else { return Ok(Bytes::new()) };
+        self.folder()?.fetch(least, offset..offsets.end, enough_bytes, most_bytes).await
+    }
+
+    /// Batches from this node's log, also deleted ones. `None` if it begins after the offset.
+    pub(crate) async fn read_here(
+        &self,
+        offset: i64,
+        enough_bytes: usize,
+        most_bytes: usize,
+    ) -> Result<Option<Bytes>, ReadError> {
+        match self.read_once(offset, enough_bytes, most_bytes).await {
+            // Other nodes may have what is lost here.
+            Err(error) if error.is_corruption() && matches!(self.group.restore_lost().await, Ok(1..)) => {
+                self.read_once(offset, enough_bytes, most_bytes).await
+            }
+            read => read,
         }
-        if offset == end.offset {
-            return Ok(Bytes::new());
+    }
+
+    async fn read_once(
+        &self,
+        offset: i64,
+        enough_bytes: usize,
+        most_bytes: usize,
+    ) -> Result<Option<Bytes>, ReadError> {
+        let (end, place) = self.group.with_state(|state| (state.end(), state.places().before_offset(offset)));
+        if offset < place.offset {
+            return Ok(None);
+        }
+        if offset >= end.offset {
+            return Ok(Some(Bytes::new()));
         }
         let from = self.read_ends().take(offset);
+        // Entries without records may lie before the place, and be gone.
+        let from = from.filter(|(position, _)| position.index >= place.index);
         let from = from.unwrap_or((Position { index: place.index, offset: place.offset }, None));
-        let wanted = Wanted { offset, end_index: end.index, enough_bytes, most_bytes };
+        let (first_index, wanted) =
+            (from.0.index, Wanted { offset, end_index: end.index, enough_bytes, most_bytes });
         let fetched = {
             // Readers of the newest records do not wait for those of many old ones.
-            let is_long = end.index - from.0.index > SHORT_ENTRIES;
+            let is_long = end.index - first_index > SHORT_ENTRIES;
             let _turn = if is_long { Some(READS.acquire().await) } else { None };
-            self.read_log(move |log| read_batches(log, from, wanted)).await?
+            self.read_log(move |log| read_batches(log, from, wanted)).await
         };
-        self.read_ends().keep(fetched.end, fetched.open);
-        let start = self.start_offset();
-        if offset < start {
-            // It was deleted meanwhile, and the log may have begun after it.
-            return Err(FetchError::OutOfRange { offset, start, next: end.offset });
+        // The log may have begun after it meanwhile.
+        if self.group.with_state(|state| state.places().first().index) > first_index {
+            return Box::pin(self.read_once(offset, enough_bytes, most_bytes)).await;
         }
-        self.metrics.consumed(&fetched.batches);
-        Ok(fetched.batches)
+        let fetched = fetched?;
+        self.read_ends().keep(fetched.end, fetched.open);
+        Ok(Some(fetched.batches))
     }
 
     /// As [`Partition::fetch`], for who takes this node for the leader: only that one knows what is out of range.

@@ -82,9 +82,15 @@ impl Places {
     pub(super) fn note(&mut self, end: Place) -> bool {
         let (first, last) = (self.0[0], self.0[self.0.len() - 1]);
         let spacing_bytes = SPACING_BYTES.max((end.bytes - first.bytes) / (PLACES_MAX as u64 / 2));
-        if end.bytes - last.bytes < spacing_bytes {
-            return false;
-        }
+        end.bytes - last.bytes >= spacing_bytes && self.note_now(end)
+    }
+
+    /// Notes the present end of the log if there are records since the last place. Says whether there are.
+    pub(super) fn note_records(&mut self, end: Place) -> bool {
+        end.offset > self.last().offset && self.note_now(end)
+    }
+
+    fn note_now(&mut self, end: Place) -> bool {
         self.0.push(end);
         if self.0.len() > PLACES_MAX {
             self.thin_out();
@@ -112,6 +118,11 @@ impl Places {
     pub fn before_offset(&self, offset: i64) -> Place {
         let after = self.0.partition_point(|place| place.offset <= offset);
         self.0[after.saturating_sub(1)]
+    }
+
+    /// The first place at or after an offset.
+    pub(super) fn after_offset(&self, offset: i64) -> Option<Place> {
+        self.0.get(self.0.partition_point(|place| place.offset < offset)).copied()
     }
 
     /// The place after which a record may be the first with this timestamp or a greater one. `None` if all of them lie
@@ -165,6 +176,14 @@ impl Places {
         let after = self.0.partition_point(|place| place.offset <= offset);
         self.0.drain(..after.saturating_sub(1));
         self.0[0].max_timestamp = i64::MIN;
+    }
+
+    /// Lets the log begin at a place, unless it begins later.
+    pub(super) fn begin_with(&mut self, first: Place) {
+        if first.index > self.0[0].index {
+            self.0.retain(|place| place.index > first.index);
+            self.0.insert(0, first);
+        }
     }
 
     pub(super) fn encode(&self, out: &mut FieldWriter) {

@@ -1,15 +1,16 @@
 //! Looks for records by time, and for the ends of epochs.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use lsfs_raft::{EntryKind, RaftLog};
 
-use super::DECOMPRESSED_BYTES_MAX;
 use super::command::Command;
 use super::fetch::ReadError;
 use super::places::{Place, Places};
+use super::{DECOMPRESSED_BYTES_MAX, look_into};
 use crate::api::RecordPlace;
 use crate::batch::{Batch, BatchHeader};
+use crate::tier::{Folder, TierError};
 
 /// A record that was looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,30 +112,58 @@ pub(super) fn find_time(
 ) -> Result<Option<FoundRecord>, ReadError> {
     let mut buffer = Vec::new();
     search(log, from, end_index, |batch| {
-        let header = batch.header();
-        if header.max_timestamp < timestamp || header.next_offset() <= start {
-            return ControlFlow::Continue(());
-        }
-        let leader_epoch = header.leader_epoch;
-        let Ok(records) = batch.records(DECOMPRESSED_BYTES_MAX, &mut buffer) else {
-            // Nobody can look into the batch. Its first record is the best answer.
-            let found = FoundRecord {
-                offset: header.base_offset.max(start),
-                timestamp: header.max_timestamp,
-                leader_epoch,
-            };
-            return ControlFlow::Break(found);
-        };
-        let mut found = records.map_while(Result::ok).map(|record| FoundRecord {
-            offset: header.offset_of(&record),
-            timestamp: header.timestamp_of(&record),
+        first_from_time(batch, start, timestamp, &mut buffer)
+            .map_or(ControlFlow::Continue(()), ControlFlow::Break)
+    })
+}
+
+/// The first record of a batch from `start` on with this timestamp or a later one.
+fn first_from_time(
+    batch: &Batch<'_>,
+    start: i64,
+    timestamp: i64,
+    buffer: &mut Vec<u8>,
+) -> Option<FoundRecord> {
+    let header = batch.header();
+    if header.max_timestamp < timestamp || header.next_offset() <= start {
+        return None;
+    }
+    let leader_epoch = header.leader_epoch;
+    let Ok(records) = batch.records(DECOMPRESSED_BYTES_MAX, buffer) else {
+        // Nobody can look into the batch. Its first record is the best answer.
+        return Some(FoundRecord {
+            offset: header.base_offset.max(start),
+            timestamp: header.max_timestamp,
             leader_epoch,
         });
-        match found.find(|found| found.timestamp >= timestamp && found.offset >= start) {
-            Some(found) => ControlFlow::Break(found),
-            None => ControlFlow::Continue(()),
+    };
+    let mut found = records.map_while(Result::ok).map(|record| FoundRecord {
+        offset: header.offset_of(&record),
+        timestamp: header.timestamp_of(&record),
+        leader_epoch,
+    });
+    found.find(|found| found.timestamp >= timestamp && found.offset >= start)
+}
+
+/// The same for offsets that are in the store, from the version `least` on.
+pub(crate) async fn find_stored_time(
+    folder: &Folder,
+    least: u64,
+    mut offsets: Range<i64>,
+    timestamp: i64,
+) -> Result<Option<FoundRecord>, TierError> {
+    while let Some(bytes) = folder.batch_from_time(least, offsets.clone(), timestamp).await? {
+        let start = offsets.start;
+        let look = move || {
+            let batch = Batch::decode(&bytes, usize::MAX).expect("it was verified");
+            (first_from_time(&batch, start, timestamp, &mut Vec::new()), batch.header().next_offset())
+        };
+        match look_into(look).await {
+            (None, next) if next < offsets.end => offsets.start = next,
+            (found, _) => return Ok(found),
         }
-    })
+    }
+    Ok(None)
 }
 
 /// The record with the greatest timestamp of those from `start` on.

@@ -2,18 +2,21 @@
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
-use super::command::{Command, CommandFault, Control};
+use super::command::{Command, CommandFault, Control, Tiered};
 use super::places::{Place, Places};
 use super::producers::Producers;
 use crate::batch::BatchHeader;
 
 /// The layout of an encoded state.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+/// It is written until the store has a record: older nodes read it.
+const VERSION_WITHOUT_STORE: u32 = 1;
 
 /// The state of a partition after some entry of its log. It has no records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionState {
     start_offset: i64,
+    tiered: Tiered,
     end: Place,
     places: Places,
     producers: Producers,
@@ -46,6 +49,7 @@ impl Default for PartitionState {
     fn default() -> Self {
         PartitionState {
             start_offset: 0,
+            tiered: Tiered::default(),
             end: Place::START,
             places: Places::new(Place::START),
             producers: Producers::default(),
@@ -57,6 +61,32 @@ impl PartitionState {
     /// The first offset that can be read.
     pub fn start_offset(&self) -> i64 {
         self.start_offset
+    }
+
+    /// The first offset that this node has. Those before it, from the start offset on, are only in the store.
+    pub fn local_start_offset(&self) -> i64 {
+        self.start_offset.max(self.places.first().offset)
+    }
+
+    /// How far the store has the partition.
+    pub fn tiered(&self) -> Tiered {
+        self.tiered
+    }
+
+    /// Bytes of the log from an offset on, at least: those up to the next place do not count.
+    pub fn bytes_from(&self, offset: i64) -> u64 {
+        self.places.after_offset(offset).map_or(0, |place| self.end.bytes - place.bytes)
+    }
+
+    /// Lets this node's log begin at the last place before an offset that the store has. Each node decides that alone.
+    pub fn begin_locally_at(&mut self, offset: i64) {
+        self.places.begin_at(offset.min(self.tiered.offset));
+    }
+
+    /// Lets the log begin where that of a snapshot does. No entry says so if this node has decided it.
+    pub fn begin_as(&mut self, snapshot: &PartitionState) {
+        self.places.begin_with(snapshot.places.first());
+        self.start_offset = self.start_offset.max(snapshot.start_offset);
     }
 
     /// The offset that the next record gets.
@@ -105,22 +135,34 @@ impl PartitionState {
                 self.start_offset = self.start_offset.max((*start_offset).min(self.end.offset));
                 self.places.begin_at(self.start_offset);
             }
+            Command::Control(Control::Tiered(tiered)) => self.tiered = *tiered,
             Command::Control(Control::Repeated { .. } | Control::Refused(_)) => {}
         }
         self.end.index = index + 1;
         self.end.bytes += command.len() as u64;
         self.end.digest = self.end.digest.wrapping_add(digest_of(index, &decoded));
-        let trims_all = |control: &Control| matches!(control, Control::Trim { start_offset } if *start_offset >= self.end.offset);
-        if matches!(&decoded, Command::Control(control) if trims_all(control)) {
-            // No record is left, so the log can begin anew here.
-            self.places = Places::new(self.end);
-            self.end.max_timestamp = i64::MIN;
-            self.producers.forget_old(self.end.log_time);
-        } else if self.places.note(self.end) {
+        if self.note_place(&decoded) {
             self.end.max_timestamp = i64::MIN;
             self.producers.forget_old(self.end.log_time);
         }
         Ok(decoded)
+    }
+
+    /// Notes the end as a place after a command, if it is one.
+    fn note_place(&mut self, command: &Command) -> bool {
+        match command {
+            // No record is left, so the log can begin again here.
+            Command::Control(Control::Trim { start_offset }) if *start_offset >= self.end.offset => {}
+            // The log was recovered from the store, and goes on where that ends.
+            Command::Control(Control::Tiered(tiered)) if tiered.offset > self.end.offset => {
+                self.end.offset = tiered.offset
+            }
+            // So a quiet partition has a place up to which its records can go.
+            Command::Control(Control::Tiered(_)) => return self.places.note_records(self.end),
+            _ => return self.places.note(self.end),
+        }
+        self.places = Places::new(self.end);
+        true
     }
 
     fn note(&mut self, header: &BatchHeader) {
@@ -139,6 +181,7 @@ impl PartitionState {
         let first = self.places.first();
         PartitionState {
             start_offset: self.start_offset,
+            tiered: self.tiered,
             end: first,
             places: Places::new(first),
             producers: self.producers.before(first.offset),
@@ -148,7 +191,12 @@ impl PartitionState {
     /// The state's bytes, for checkpoints and snapshots.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
-        out.put_u32(VERSION);
+        let has_store = self.tiered != Tiered::default();
+        out.put_u32(if has_store { VERSION } else { VERSION_WITHOUT_STORE });
+        if has_store {
+            out.put_u64(self.tiered.offset as u64);
+            out.put_u64(self.tiered.version);
+        }
         out.put_u64(self.start_offset as u64);
         self.end.encode(&mut out);
         self.places.encode(&mut out);
@@ -162,11 +210,15 @@ impl PartitionState {
     /// If a later version has written it, or these are not the bytes of a state.
     pub fn decode(bytes: &[u8]) -> Result<PartitionState, StateFault> {
         let mut fields = FieldReader::new(bytes);
-        match fields.u32("version of a partition's state")? {
-            VERSION => {}
+        let tiered = match fields.u32("version of a partition's state")? {
+            VERSION => {
+                Tiered { offset: fields.u64("tiered offset")? as i64, version: fields.u64("tiered version")? }
+            }
+            VERSION_WITHOUT_STORE => Tiered::default(),
             found => return Err(StateFault::Value { field: "version of a partition's state", found }),
-        }
+        };
         let state = PartitionState {
+            tiered,
             start_offset: fields.u64("start offset")? as i64,
             end: Place::decode(&mut fields)?,
             places: Places::decode(&mut fields)?,
@@ -255,6 +307,7 @@ mod tests {
     enum Step {
         Produce { producer: i64, sequence_back: i32, records: usize, kib: usize },
         Trim { back: i64 },
+        Tiered { back: i64, local_back: i64 },
         Own,
     }
 
@@ -264,6 +317,7 @@ mod tests {
                 |(producer, sequence_back, records, kib)| Step::Produce { producer, sequence_back, records, kib }
             ),
             1 => (0..40i64).prop_map(|back| Step::Trim { back }),
+            1 => (0..9i64, 0..9i64).prop_map(|(back, local_back)| Step::Tiered { back, local_back }),
             1 => Just(Step::Own),
         ]
     }
@@ -289,6 +343,18 @@ mod tests {
                         let trim = Control::Trim { start_offset: state.next_offset() - back }.encode().to_vec();
                         state.apply(state.end().index, &trim).unwrap();
                         Some(trim)
+                    }
+                    Step::Tiered { back, local_back } => {
+                        let offset = state.tiered().offset.max(state.next_offset() - back);
+                        let tiered = Control::Tiered(Tiered { offset, version: at as u64 }).encode().to_vec();
+                        state.apply(state.end().index, &tiered).unwrap();
+                        let checkpoint = state.clone();
+                        state.begin_locally_at(state.next_offset() - local_back);
+                        prop_assert!(state.local_start_offset() <= offset.max(state.start_offset()));
+                        let mut reopened = checkpoint;
+                        reopened.begin_as(&state.at_first_place());
+                        prop_assert_eq!(&reopened, &state);
+                        Some(tiered)
                     }
                     Step::Own => {
                         state.skip(state.end().index);

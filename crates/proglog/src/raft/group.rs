@@ -280,7 +280,10 @@ fn read_files<S: State + Default>(dir: &Path, options: &GroupOptions) -> Result<
     let known = log.next_index()?.max(snapshot.as_ref().map_or(0, Applied::next_index));
     let has_lost_end = saved.as_ref().is_some_and(|saved| saved.next_index() > known);
     // With it, openraft would take the entries for purged, and all before them.
-    let saved = saved.filter(|_| !has_lost_end);
+    let mut saved = saved.filter(|_| !has_lost_end);
+    if let (Some(saved), Some(snapshot)) = (&mut saved, &snapshot) {
+        saved.state.begin_as(&snapshot.state);
+    }
     // The newer one. A checkpoint that is older than the log's first entry is of no use.
     let applied = saved.into_iter().chain(snapshot).max_by_key(Applied::next_index).unwrap_or_default();
     Ok(Opened { log, snapshots, checkpoint, applied, has_lost_end })
@@ -604,6 +607,18 @@ impl<S: State> Group<S> {
     /// See [`WriteError`].
     pub async fn write_here(&self, command: Bytes) -> Result<Bytes, WriteError> {
         Ok(write(&self.raft, command).await?.answer)
+    }
+
+    /// The same, but only in this term.
+    pub(crate) async fn write_in(&self, term: u64, command: Bytes) -> Result<(), WriteError> {
+        begin(&self.raft, term, Command::Placed(command)).await?.written().await.map(drop)
+    }
+
+    /// Lets the state say that it needs less of this node's log. The rest is purged then.
+    pub(crate) fn release(&self, release: impl FnOnce(&mut S)) {
+        release(&mut self.shared.applied().state);
+        // It wakes the upkeep.
+        self.shared.progress.send_modify(|_| {});
     }
 
     /// Why the log has stopped, if it has.

@@ -36,6 +36,9 @@ pub trait State: Sized + Send + 'static {
         0
     }
 
+    /// Takes over where the log begins from a snapshot that is older than this state.
+    fn begin_as(&mut self, _snapshot: &Self) {}
+
     /// Index of the first entry that the state needs of its log. What lies before it is in a snapshot.
     fn base_index(&self) -> u64;
 

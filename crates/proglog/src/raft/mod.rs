@@ -31,6 +31,7 @@ pub use machine::State;
 pub use membership::{GroupStatus, LAG_MAX};
 pub(crate) use network::write_at;
 pub use repair::RepairError;
+pub(crate) use rescue::go_on_alone;
 pub use rescue::rescue;
 #[cfg(test)]
 pub(crate) use runtime::simulate;

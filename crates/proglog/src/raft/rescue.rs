@@ -32,12 +32,22 @@ pub fn rescue(env: &Env, log: &RaftLog, node: u64, next: Option<&[u8]>) -> lsfs_
     let committed = log.commit_index()?.map_or(0, |index| index + 1);
     let doubtful = log.next_index()?.saturating_sub(committed);
     // No leader has had this term, so nobody has written anything else there.
-    let term = log.term()?.max(log.last_term()?) + 1;
+    go_on_alone(log, node, log.term()?.max(log.last_term()?) + 1, next)?;
+    Ok(doubtful)
+}
+
+/// Lets a stopped log go on in a term, with one node as its only member and with these commands.
+pub(crate) fn go_on_alone<'a>(
+    log: &RaftLog,
+    node: u64,
+    term: u64,
+    commands: impl IntoIterator<Item = &'a [u8]>,
+) -> lsfs_raft::Result<()> {
     log.set_term(term)?;
     log.vote_for(node)?;
     put_members(log, term, [node])?;
-    if let Some(command) = next {
+    for command in commands {
         log.append(&NewEntry { term, leader: 0, serial: 0, kind: EntryKind::Command, command })?;
     }
-    Ok(doubtful)
+    Ok(())
 }

@@ -21,6 +21,7 @@ thread_local! {
 pub(crate) fn simulate(seed: u64) {
     RANDOM.set(seed);
     crate::threads::have_one();
+    seekfs::simulate(seed);
 }
 
 /// Random numbers of the thread (splitmix64, public domain by Sebastiano Vigna). They spread elections, and keep no secrets.

@@ -15,8 +15,9 @@ use crate::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
 use crate::groups::{Caller, Joining};
 use crate::meta::CommittedOffset;
 use crate::node::AppendFault;
-use crate::partition::{FetchError, ProduceError};
+use crate::partition::{FetchError, ProduceError, ReadError};
 use crate::raft::WriteError;
+use crate::tier::TierError;
 
 /// The number of the producer that has no id.
 const PLAIN: usize = 99;
@@ -30,6 +31,8 @@ pub(super) struct Known {
     pub(super) read: BTreeMap<(i32, i64), String>,
     /// No partition may begin after this offset.
     pub(super) trimmed: [i64; PARTITIONS as usize],
+    /// Some node has said that the store has the records before this offset.
+    pub(super) tiered: [i64; PARTITIONS as usize],
 }
 
 pub(super) type SharedKnown = Rc<RefCell<Known>>;
@@ -183,6 +186,9 @@ pub(super) async fn consume(world: Shared, known: SharedKnown, until: Instant) {
     while Instant::now() < until {
         let partition = world.borrow_mut().choices.below(PARTITIONS as u64) as i32;
         let from = &mut next[partition as usize];
+        if world.borrow().store.is_some() && world.borrow_mut().choices.below(8) == 0 {
+            *from = world.borrow_mut().choices.below(*from as u64 + 1) as i64;
+        }
         let (offset, asks_leader) = (*from, world.borrow_mut().choices.below(2) == 0);
         let fetched = ask(&world, None, async move |node| {
             let here = node.partition(TOPIC, partition).await.ok()?;
@@ -197,6 +203,12 @@ pub(super) async fn consume(world: Shared, known: SharedKnown, until: Instant) {
                 // Another node than the leader may lag.
                 assert!(!asks_leader || offset < start, "{fault}");
                 *from = start.max(offset);
+            }
+            // A node that lags may not know of a deletion yet. Else a store that answers has every offset that no node has.
+            Some(Err(FetchError::Read(ReadError::Store(error))))
+                if !matches!(error, TierError::Away { .. }) =>
+            {
+                assert!(offset < known.borrow().trimmed[partition as usize], "{error}");
             }
             _ => {}
         }

@@ -13,7 +13,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, advance, sleep, sleep_until, timeout};
 
 use super::net::SimNet;
+use super::store::SimStore;
 use crate::cluster::Contact;
+use crate::meta::LEVEL;
 use crate::node::{ClusterOptions, Node, NodeError, NodeOptions};
 use crate::partition::PartitionState;
 use crate::raft::is_checkpoint_ahead;
@@ -62,6 +64,8 @@ pub(super) struct World {
     pub(super) has_lost: bool,
     /// Nodes that start remove others that are away for this long.
     pub(super) remove_after: Option<Duration>,
+    /// Where old records go, if anywhere.
+    pub(super) store: Option<Arc<SimStore>>,
     /// Lives that are over. Their tasks are dropped between two steps.
     ended: Vec<Rc<Running>>,
 }
@@ -149,7 +153,7 @@ impl Running {
 impl World {
     pub(super) fn new(net: SimNet, machines: u64, mut choices: Choices) -> World {
         let machines = (1..=machines).map(|number| Machine::new(number, choices.next())).collect();
-        World { net, machines, choices, has_lost: false, remove_after: None, ended: Vec::new() }
+        World { net, machines, choices, has_lost: false, remove_after: None, store: None, ended: Vec::new() }
     }
 
     pub(super) fn machine(&mut self, number: u64) -> &mut Machine {
@@ -195,12 +199,12 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
         let cluster = ClusterOptions {
             net: Arc::new(net),
             accepted,
-            contact: Contact { nodes: address(number), ..Contact::default() },
+            contact: Contact { nodes: address(number), level: LEVEL, ..Contact::default() },
             remove_after: world.remove_after,
             join: if number == 1 { Vec::new() } else { join.collect() },
         };
         let env = Env { disk: Arc::new(machine.disk.clone()), runtime: Arc::new(work.clone()) };
-        let tasks = runtime(seed);
+        let (tasks, store) = (runtime(seed), world.store.clone());
         let opening = tasks.spawn(async move {
             let options = NodeOptions {
                 env,
@@ -209,6 +213,7 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
                 threads: Threads::here(),
                 scrub_days: 1,
                 cluster: Some(cluster),
+                store: store.map(|store| store.options()),
             };
             Node::open(options).await
         });

@@ -2,13 +2,14 @@
 //!
 //! Three nodes run as they do everywhere, but for their doors. Clients use any of them while machines lose their power, stand still,
 //! leave and join, connections are cut, disks fail and bits flip. What was acknowledged must stay, once, in order, and the same on
-//! all nodes.
+//! all nodes. With every second seed, records move to a store that fails, too; at the end a new node is recovered from it.
 //!
 //! `PROGLOG_SIM_SEEDS=2000 PROGLOG_SIM_SEED=1 cargo test --release -p proglog --lib sim:: -- --nocapture` tries more, from a seed on.
 
 mod clients;
 mod machine;
 mod net;
+mod store;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use std::sync::Once;
 use std::thread;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use lsfs::io::{Disk, DiskFault, FaultKind, SimDisk};
 use lsfs_proof::{Choices, budget};
@@ -26,10 +28,12 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::meta::MetaCommand;
+use crate::partition::{FetchError, Partition};
 use crate::raft::simulate;
 use clients::{Known, SharedKnown, ask_for_ends, commit, consume, produce, produce_plainly, rejoin, trim};
 use machine::{FIRST_PARTITION, STEP, Shared, World, ask, runtime, start, step, stop};
 use net::SimNet;
+use store::SimStore;
 
 /// As many are members. One more may take the place of another.
 const NODES: u64 = 3;
@@ -226,7 +230,7 @@ thread_local! {
 
 /// Runs a cluster, and returns a number that says all that has happened.
 fn run(seed: u64) -> u64 {
-    run_with(seed, NODES + u64::from(seed.is_multiple_of(3)), live)
+    run_with(seed, NODES + u64::from(seed.is_multiple_of(3)), move |world| live(world, seed))
 }
 
 /// Lets something happen in a world with this many machines.
@@ -256,12 +260,24 @@ fn run_with<F: Future + 'static>(seed: u64, machines: u64, live: impl FnOnce(Sha
     local.block_on(&clients, living).unwrap()
 }
 
-async fn live(world: Shared) -> u64 {
+async fn live(world: Shared, seed: u64) -> u64 {
+    let store = seed.is_multiple_of(2).then(|| SimStore::new(seed));
+    world.borrow_mut().store.clone_from(&store);
     for number in 1..=NODES {
         start(&world, number).await;
     }
+    let tiered = [
+        ("remote.storage.enable", "true"),
+        ("remote.storage.delay.ms", "100"),
+        ("local.retention.bytes", "0"),
+    ];
+    let settings = tiered
+        .map(|(name, value)| (name.to_string(), value.to_string()))
+        .into_iter()
+        .filter(|_| store.is_some())
+        .collect();
     let created = ask(&world, Some(1), async |node| {
-        node.create_topic(TOPIC, PARTITIONS as u32, Vec::new(), false).await.unwrap();
+        node.create_topic(TOPIC, PARTITIONS as u32, settings, false).await.unwrap();
     });
     created.await.expect("a node that is up answers");
     let known = SharedKnown::default();
@@ -270,7 +286,15 @@ async fn live(world: Shared) -> u64 {
         (0..4).map(|number| spawn_local(produce(Rc::clone(&world), Rc::clone(&known), number, end)));
     let mut clients: Vec<_> = producers.collect();
     clients.extend((0..2).map(|_| spawn_local(consume(Rc::clone(&world), Rc::clone(&known), end))));
-    clients.push(spawn_local(trim(Rc::clone(&world), Rc::clone(&known), end)));
+    // What was deleted proves nothing about the store.
+    if !seed.is_multiple_of(4) {
+        clients.push(spawn_local(trim(Rc::clone(&world), Rc::clone(&known), end)));
+    }
+    clients.extend(
+        store
+            .clone()
+            .map(|store| spawn_local(store::watch(Rc::clone(&world), Rc::clone(&known), store, end))),
+    );
     clients.push(spawn_local(produce_plainly(Rc::clone(&world), Rc::clone(&known), end)));
     clients.push(spawn_local(ask_for_ends(Rc::clone(&world), Rc::clone(&known), end)));
     clients.push(spawn_local(rejoin(Rc::clone(&world), end)));
@@ -281,6 +305,7 @@ async fn live(world: Shared) -> u64 {
     let supervising = spawn_local(supervise(Rc::clone(&world)));
     trouble(&world, end).await;
 
+    store.iter().for_each(|store| store.heal());
     world.borrow().net.heal();
     world.borrow().machines.iter().for_each(|machine| machine.disk.clear_faults());
     for client in clients {
@@ -290,7 +315,10 @@ async fn live(world: Shared) -> u64 {
         }
     }
     let healed = Instant::now();
-    while world.borrow().nodes().len() < NODES as usize || !agree(&world, &known).await {
+    while world.borrow().nodes().len() < NODES as usize
+        || store.is_some() && !store::have_moved(&world)
+        || !agree(&world, &known).await
+    {
         if healed.elapsed() > PATIENCE {
             tell(&world).await;
             panic!("the nodes do not come to the same");
@@ -298,6 +326,9 @@ async fn live(world: Shared) -> u64 {
         sleep(Duration::from_millis(200)).await;
     }
     supervising.abort();
+    if let Some(store) = &store {
+        store::recover(&world, &known, store).await;
+    }
     let known = known.borrow();
     known.check();
     let last: Vec<u64> =
@@ -314,6 +345,7 @@ async fn tell(world: &Shared) {
     for number in numbers {
         let told = ask(world, Some(number), async move |node| {
             eprintln!("node {number}: {:?}", node.meta().read(|state| state.nodes().clone()));
+            eprintln!("node {number}: {:?}", node.with_figures(|figures, _| figures.store).await);
             for partition in node.cluster_partitions().await.partitions {
                 eprintln!("node {number}: {}", serde_json::to_string(&partition).unwrap());
             }
@@ -321,7 +353,7 @@ async fn tell(world: &Shared) {
                 match node.partition(TOPIC, partition).await {
                     Ok(here) => {
                         let lost = here.group().log().lost();
-                        let ends = (here.start_offset(), here.next_offset());
+                        let ends = (here.start_offset(), here.only_stored(), here.next_offset());
                         let status = here.group().status();
                         eprintln!("  {partition}: {ends:?}, lost {lost:?}, {status:?}");
                     }
@@ -335,6 +367,19 @@ async fn tell(world: &Shared) {
     }
 }
 
+/// All batches of a partition.
+async fn read_all(partition: &Partition) -> Result<Vec<Bytes>, FetchError> {
+    let (mut next, mut all) = (partition.start_offset(), Vec::new());
+    loop {
+        let batches = partition.fetch(next, 1 << 20, 1 << 20).await?;
+        if batches.is_empty() {
+            return Ok(all);
+        }
+        next = Known::default().see_all(0, next, &batches);
+        all.push(batches);
+    }
+}
+
 /// Whether all nodes have all records. Each is asked for everything that it has.
 async fn agree(world: &Shared, known: &RefCell<Known>) -> bool {
     let nodes: Vec<u64> = world.borrow().nodes().into_iter().map(|(number, _)| number).collect();
@@ -343,16 +388,7 @@ async fn agree(world: &Shared, known: &RefCell<Known>) -> bool {
         for number in &nodes {
             let reading = ask(world, Some(*number), async move |node| {
                 let here = node.partition(TOPIC, partition).await.ok()?;
-                let (start, mut next, mut all) = (here.start_offset(), here.start_offset(), Vec::new());
-                let mut seen = Known::default();
-                loop {
-                    let batches = here.fetch(next, 1 << 20, 1 << 20).await.ok()?;
-                    if batches.is_empty() {
-                        return Some((start, all));
-                    }
-                    next = seen.see_all(partition, next, &batches);
-                    all.push(batches);
-                }
+                Some((here.start_offset(), read_all(&here).await.ok()?))
             });
             let Some(Some((start, all))) = reading.await else { return false };
             let mut known = known.borrow_mut();

@@ -14,3 +14,4 @@ mod metrics;
 mod node;
 mod running;
 mod secure;
+mod tiering;

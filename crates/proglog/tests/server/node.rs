@@ -16,6 +16,7 @@ use super::running::{Running, until};
 
 fn options(dir: &Path, name: Option<&str>) -> NodeOptions {
     NodeOptions {
+        store: None,
         env: Env::default(),
         dir: dir.to_path_buf(),
         name: name.map(str::to_string),
@@ -125,6 +126,7 @@ struct Known {
 async fn open(disk: &SimDisk) -> Arc<Node> {
     let env = Env { disk: Arc::new(disk.clone()), ..Env::default() };
     Node::open(NodeOptions {
+        store: None,
         env,
         dir: "/node".into(),
         name: Some("n".to_string()),

@@ -10,6 +10,7 @@ use proglog::cluster::{Contact, Tcp, accept};
 use proglog::doors::{Server, ServerOptions};
 use proglog::node::{ClusterOptions, Node, NodeError, NodeOptions};
 use proglog::threads::Threads;
+use proglog::tier::StoreOptions;
 use tokio::net::TcpListener;
 
 /// Nothing in these tests takes longer, unless it hangs.
@@ -28,7 +29,7 @@ impl Running {
     }
 
     pub(crate) async fn start_with(dir: &Path, options: ServerOptions) -> Running {
-        Running::start_node(dir, None, None, options).await.unwrap()
+        Running::start_node(dir, None, None, options, None).await.unwrap()
     }
 
     /// A node of a cluster. It asks these to take it in, or begins a new cluster if there are none.
@@ -54,6 +55,22 @@ impl Running {
         name: &str,
         join: &[&str],
     ) -> Result<Running, NodeError> {
+        let cluster = Running::cluster(level, address, join).await;
+        Running::start_node(dir, Some(name.to_string()), Some(cluster), ServerOptions::default(), None).await
+    }
+
+    /// The same for a node that may have a store.
+    pub(crate) async fn with_store(
+        dir: &Path,
+        name: &str,
+        join: &[&str],
+        store: Option<StoreOptions>,
+    ) -> Result<Running, NodeError> {
+        let cluster = Running::cluster(proglog::meta::LEVEL, "127.0.0.1:0", join).await;
+        Running::start_node(dir, Some(name.to_string()), Some(cluster), ServerOptions::default(), store).await
+    }
+
+    async fn cluster(level: u32, address: &str, join: &[&str]) -> (ClusterOptions, TcpListener) {
         let clients = TcpListener::bind("127.0.0.1:0").await.unwrap();
         // Who had the port may still be ending.
         let begun = Instant::now();
@@ -76,8 +93,7 @@ impl Running {
             remove_after: None,
             join: join.iter().map(ToString::to_string).collect(),
         };
-        let name = Some(name.to_string());
-        Running::start_node(dir, name, Some((cluster, clients)), ServerOptions::default()).await
+        (cluster, clients)
     }
 
     async fn start_node(
@@ -85,11 +101,12 @@ impl Running {
         name: Option<String>,
         cluster: Option<(ClusterOptions, TcpListener)>,
         options: ServerOptions,
+        store: Option<StoreOptions>,
     ) -> Result<Running, NodeError> {
         let (cluster, listener) = cluster.unzip();
         let nodes_address = cluster.as_ref().map(|cluster| cluster.contact.nodes.clone()).unwrap_or_default();
         let (env, dir, threads) = (Env::default(), dir.to_path_buf(), Threads::here());
-        let node = Node::open(NodeOptions { env, dir, name, threads, scrub_days: 7, cluster }).await?;
+        let node = Node::open(NodeOptions { env, dir, name, threads, scrub_days: 7, cluster, store }).await?;
         let listener = match listener {
             Some(listener) => listener,
             None => TcpListener::bind("127.0.0.1:0").await.unwrap(),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
-use seekfs::store::{Directory, ObjectStore};
-use seekfs::{Namespace, Options, SeekFs};
+use seekfs::store::{ObjectStore, open_url};
+use seekfs::{Namespace, Options, Retries, SeekFs};
 
 use super::exit::WrongUsage;
 use super::node;
@@ -88,7 +88,7 @@ impl Settings {
         if config.is_remote() && config.s3.endpoint.is_none() {
             let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
             config.s3.endpoint =
-                names.iter().find_map(|name| std::env::var(name).ok()).filter(|url| url.starts_with("http"));
+                names.iter().filter_map(|name| std::env::var(name).ok()).find(|url| url.starts_with("http"));
         }
         Ok(config)
     }
@@ -98,7 +98,9 @@ impl Settings {
         let config = self.config()?;
         match config.store_directory() {
             Some(directory) => Ok(Some(directory.to_path_buf())),
-            None if config.open_store(false)?.is_none() => Ok(Some(node::objects().await?)),
+            None if config.open_store(false)?.is_none() => {
+                Ok(Some(node::objects().await?).filter(|url| !url.contains("://")).map(PathBuf::from))
+            }
             None => Ok(None),
         }
     }
@@ -131,7 +133,7 @@ impl Settings {
     async fn open_store(&self, repeats: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
         match self.config()?.open_store(repeats)? {
             Some(store) => Ok(store),
-            None => Ok(Arc::new(Directory::new(node::objects().await?))),
+            None => Ok(open_url(&node::objects().await?, repeats.then(Retries::default))?),
         }
     }
 

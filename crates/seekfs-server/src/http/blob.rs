@@ -11,8 +11,9 @@ use seekfs::SeekFs;
 use seekfs::layout::FileHash;
 use serde::Deserialize;
 
-use super::{Failed, view};
+use super::{Failed, admit, view};
 use crate::body::body_of;
+use crate::paths::Paths;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -79,11 +80,13 @@ fn names(headers: &HeaderMap, name: HeaderName, etag: &str) -> bool {
 
 pub(super) async fn blob(
     State(fs): State<SeekFs>,
+    paths: Paths,
     method: Method,
     query: Result<Query<BlobQuery>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result<Response, Failed> {
     let Query(query) = query?;
+    admit(&paths, &query.ns, &query.path)?;
     let view = view(&fs, &query.ns, query.v.as_deref()).await?;
     let file = view.file(&query.path)?;
     let (size, hash) = (file.about().size, file.about().hash);

@@ -10,8 +10,9 @@ use axum::http::StatusCode;
 use seekfs::{FileUse, Hint, SeekFs};
 use serde::{Deserialize, Serialize};
 
-use super::{Failed, view};
+use super::{Failed, admit, view};
 use crate::config::duration;
+use crate::paths::Paths;
 
 const RANGES_MAX: usize = 10_000;
 const TTL: Duration = Duration::from_secs(60);
@@ -49,6 +50,7 @@ pub(super) struct Hinted {
 
 pub(super) async fn hint(
     State(fs): State<SeekFs>,
+    paths: Paths,
     query: Result<Query<HintQuery>, QueryRejection>,
     ranges: Result<Json<Vec<HintedRange>>, JsonRejection>,
 ) -> Result<(StatusCode, Json<Hinted>), Failed> {
@@ -63,6 +65,7 @@ pub(super) async fn hint(
     let priority = priority.map_err(|_| wrong("priority is no number from 0 to 255".to_string()))?;
     let ttl =
         query.ttl.as_deref().map_or(Ok(TTL), duration).map_err(|reason| wrong(format!("ttl: {reason}")))?;
+    ranges.iter().try_for_each(|range| admit(&paths, &query.ns, &range.path))?;
     let view = view(&fs, &query.ns, query.v.as_deref()).await?;
     let mut hinted = Hinted { bytes: 0, missing: Vec::new() };
     let mut found = Vec::with_capacity(ranges.len());
@@ -110,8 +113,13 @@ impl From<&FileUse> for FileLine {
     }
 }
 
-pub(super) async fn advisor(State(fs): State<SeekFs>, Query(query): Query<AdvisorQuery>) -> Json<Advice> {
+pub(super) async fn advisor(
+    State(fs): State<SeekFs>,
+    paths: Paths,
+    Query(query): Query<AdvisorQuery>,
+) -> Json<Advice> {
     let mut files = fs.files_in_use(&query.ns);
+    files.retain(|file| paths.shows(&query.ns, &file.path));
     files.sort_by_key(|file| Reverse(file.reads));
     let hot = files.iter().take(NAMED_MAX).map(FileLine::from).collect();
     files.retain(|file| file.waited >= Duration::from_millis(1));

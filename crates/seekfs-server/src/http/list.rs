@@ -7,6 +7,7 @@ use seekfs::SeekFs;
 use serde::{Deserialize, Serialize};
 
 use super::{Failed, view};
+use crate::paths::Paths;
 
 /// Files of one page.
 const LIMIT: usize = 1000;
@@ -44,6 +45,7 @@ struct ListedFile {
 
 pub(super) async fn list(
     State(fs): State<SeekFs>,
+    paths: Paths,
     query: Result<Query<ListQuery>, QueryRejection>,
 ) -> Result<Json<Listed>, Failed> {
     let Query(query) = query?;
@@ -52,7 +54,8 @@ pub(super) async fn list(
     // The first path that is greater.
     let after = query.after.map(|after| after + "\0");
     let from = after.as_deref().unwrap_or_default().max(query.prefix.as_str());
-    let mut found = view.tree().files_from(from).take_while(|file| file.path.starts_with(&query.prefix));
+    let found = view.tree().files_from(from).take_while(|file| file.path.starts_with(&query.prefix));
+    let mut found = found.filter(|file| paths.shows(&query.ns, &file.path));
     let files: Vec<ListedFile> = found
         .by_ref()
         .take(limit)

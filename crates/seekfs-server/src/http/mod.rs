@@ -22,6 +22,7 @@ use seekfs::{Error, SeekFs, View};
 use serde_json::json;
 use tokio::time::timeout;
 
+use crate::paths::Paths;
 use crate::tokens::Tokens;
 
 pub use development::development_router;
@@ -96,6 +97,11 @@ async fn view(fs: &SeekFs, ns: &str, v: Option<&str>) -> Result<View, Failed> {
         Some(named) => Some(fs.version_named(ns, named).await?),
     };
     Ok(fs.view(ns, version).await?)
+}
+
+/// Checks that the caller may read a file, whether there is one or not.
+fn admit(paths: &Paths, ns: &str, path: &str) -> Result<(), Failed> {
+    paths.admit(ns, path).map_err(|reason| Failed(StatusCode::FORBIDDEN, reason))
 }
 
 /// An answer that is an error.

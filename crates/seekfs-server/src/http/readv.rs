@@ -13,7 +13,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use seekfs::{OpenFile, SeekFs, View};
 use serde::Deserialize;
 
-use super::{Failed, view};
+use super::{Failed, admit, view};
+use crate::paths::Paths;
 
 const ITEMS_MAX: usize = 10_000;
 /// Bytes of an item in a frame: its checksum comes first, so it is in memory as long as the client reads it.
@@ -68,6 +69,7 @@ fn frame(read: Result<Bytes, Failed>) -> Bytes {
 
 pub(super) async fn readv(
     State(fs): State<SeekFs>,
+    paths: Paths,
     query: Result<Query<ReadvQuery>, QueryRejection>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Failed> {
@@ -90,6 +92,7 @@ pub(super) async fn readv(
             "an item of more than {FRAME_BYTES_MAX} bytes; ask for it in parts, or without frames"
         ));
     }
+    items.iter().try_for_each(|item| admit(&paths, &query.ns, &item.path))?;
     let view = view(&fs, &query.ns, query.v.as_deref()).await?;
     let opened: Vec<_> = items.iter().map(|item| open(&view, item)).collect();
     let mut files = Vec::with_capacity(opened.len());

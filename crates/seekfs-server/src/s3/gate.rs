@@ -6,6 +6,7 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 
 use super::Door;
+use crate::paths::Paths;
 use crate::tokens::Tokens;
 
 /// Knows the secrets of a server, and what their holders may read. `request` has what the server has added to a request, and `signer`
@@ -29,6 +30,11 @@ pub trait Gate: Send + Sync + 'static {
     /// Whether the list of buckets shows one.
     fn shows(&self, request: &Extensions, signer: Option<&str>, bucket: &str) -> bool {
         self.admit(request, signer, Some(bucket)).is_ok()
+    }
+
+    /// Which files of a namespace a request may read, once it may use the bucket.
+    fn paths(&self, _request: &Extensions, _signer: Option<&str>) -> Paths {
+        Paths::default()
     }
 }
 
@@ -86,7 +92,11 @@ impl S3Access for Door {
     async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
         let request = std::mem::take(context.extensions_mut());
         let signer = context.credentials().map(|credentials| credentials.access_key.as_str());
-        let admitted = self.admit(&request, signer, context.s3_path().get_bucket_name());
+        let admitted = self.admit(&request, signer, context.s3_path().get_bucket_name()).and_then(|()| {
+            let Some((bucket, key)) = context.s3_path().as_object() else { return Ok(()) };
+            let admitted = self.gate.paths(&request, signer).admit(self.name_of(bucket), key);
+            admitted.map_err(|reason| s3_error!(AccessDenied, "{reason}"))
+        });
         *context.extensions_mut() = request;
         admitted
     }

@@ -13,6 +13,7 @@ use seekfs::View;
 use seekfs::manifest::File;
 
 use super::Door;
+use crate::paths::Paths;
 
 /// Keys and folders of one page.
 const KEYS_MAX: i32 = 1000;
@@ -65,8 +66,9 @@ impl<'a> Listing<'a> {
         if self.is_escaped { utf8_percent_encode(text, ESCAPED).to_string() } else { text.to_string() }
     }
 
-    fn page(&self, view: &View, after: &str) -> Page {
-        let mut entries = view.tree().list(self.prefix, self.delimiter, after);
+    fn page(&self, view: &View, after: &str, shows: impl Fn(&str) -> bool) -> Page {
+        let mut entries =
+            view.tree().list(self.prefix, self.delimiter, after).filter(|entry| shows(&entry.file.path));
         let (mut files, mut folders, mut last) = (Vec::new(), Vec::new(), None);
         for entry in entries.by_ref().take(self.most as usize) {
             let name = Some(self.text(entry.name));
@@ -95,7 +97,11 @@ fn read_token(token: &str) -> Option<(u64, String)> {
 }
 
 /// `ListObjectsV2`. Its token names the version, so all pages are of one.
-pub(super) async fn with_tokens(door: &Door, input: ListObjectsV2Input) -> S3Result<ListObjectsV2Output> {
+pub(super) async fn with_tokens(
+    door: &Door,
+    paths: &Paths,
+    input: ListObjectsV2Input,
+) -> S3Result<ListObjectsV2Output> {
     let (prefix, delimiter) = (input.prefix.as_deref(), input.delimiter.as_deref());
     let listing = Listing::new(prefix, delimiter, input.max_keys, input.encoding_type.as_ref())?;
     let (version, after) = match input.continuation_token.as_deref().filter(|token| !token.is_empty()) {
@@ -107,7 +113,8 @@ pub(super) async fn with_tokens(door: &Door, input: ListObjectsV2Input) -> S3Res
         }
     };
     let view = door.view(&input.bucket, version.as_deref()).await?;
-    let Page { files, folders, next } = listing.page(&view, &after);
+    let Page { files, folders, next } =
+        listing.page(&view, &after, |path| paths.shows(door.name_of(&input.bucket), path));
     let token = |after| BASE64_URL_SAFE_NO_PAD.encode(format!("{} {after}", view.version().0));
     Ok(ListObjectsV2Output {
         prefix: Some(listing.text(listing.prefix)),
@@ -127,11 +134,17 @@ pub(super) async fn with_tokens(door: &Door, input: ListObjectsV2Input) -> S3Res
 }
 
 /// `ListObjects`. Its marker is a key, so each page is of the version of its moment.
-pub(super) async fn with_markers(door: &Door, input: ListObjectsInput) -> S3Result<ListObjectsOutput> {
+pub(super) async fn with_markers(
+    door: &Door,
+    paths: &Paths,
+    input: ListObjectsInput,
+) -> S3Result<ListObjectsOutput> {
     let (prefix, delimiter) = (input.prefix.as_deref(), input.delimiter.as_deref());
     let listing = Listing::new(prefix, delimiter, input.max_keys, input.encoding_type.as_ref())?;
     let after = input.marker.as_deref().unwrap_or_default();
-    let Page { files, folders, next } = listing.page(&door.view(&input.bucket, None).await?, after);
+    let view = door.view(&input.bucket, None).await?;
+    let Page { files, folders, next } =
+        listing.page(&view, after, |path| paths.shows(door.name_of(&input.bucket), path));
     Ok(ListObjectsOutput {
         prefix: Some(listing.text(listing.prefix)),
         delimiter: delimiter.map(|delimiter| listing.text(delimiter)),

@@ -202,14 +202,16 @@ impl S3 for Door {
         &self,
         request: S3Request<ListObjectsV2Input>,
     ) -> S3Result<S3Response<ListObjectsV2Output>> {
-        list::with_tokens(self, request.input).await.map(S3Response::new)
+        let paths = self.gate.paths(&request.extensions, signer(&request));
+        list::with_tokens(self, &paths, request.input).await.map(S3Response::new)
     }
 
     async fn list_objects(
         &self,
         request: S3Request<ListObjectsInput>,
     ) -> S3Result<S3Response<ListObjectsOutput>> {
-        list::with_markers(self, request.input).await.map(S3Response::new)
+        let paths = self.gate.paths(&request.extensions, signer(&request));
+        list::with_markers(self, &paths, request.input).await.map(S3Response::new)
     }
 
     async fn head_bucket(

@@ -209,6 +209,7 @@ mod tests {
     async fn the_numbers_of_a_batch_without_an_answer_are_not_used_again() {
         let dir = tempfile::tempdir().unwrap();
         let options = NodeOptions {
+            store: None,
             env: lsfs::Env::default(),
             dir: dir.path().to_path_buf(),
             name: None,

@@ -25,7 +25,7 @@ use crate::access::{Action, Caller};
 use crate::api::NodeInfo;
 use crate::meta::on_behalf_of;
 use crate::node::{AppendFault, DEFAULT_TOPIC, PartitionFault, Reader};
-use crate::partition::{FetchError, ProduceError};
+use crate::partition::{FetchError, ProduceError, ReadError};
 use crate::raft::WriteError;
 use combine::{ASK_AGAIN_AFTER, Combiner};
 use messages::Held;
@@ -208,6 +208,9 @@ fn fetch_status(error: &FetchError) -> Status {
     match error {
         FetchError::OutOfRange { .. } => out_of_range(error),
         FetchError::NotLeader(_) | FetchError::Elsewhere(_) => Status::unavailable(error.to_string()),
+        FetchError::Read(read @ ReadError::Store(_)) if !read.is_corruption() => {
+            Status::unavailable(error.to_string())
+        }
         FetchError::Read(_) => Status::data_loss(error.to_string()),
     }
 }
@@ -231,7 +234,11 @@ impl Log for LogDoor {
         let known = self.context.node.wait_for_offset(&partition, (DEFAULT_TOPIC, 0), offset).await;
         known.map_err(|error| fetch_status(&error))?;
         // The whole batch is read for one record.
-        let _taken = self.context.budget.take_answer(self.context.node.batch_bytes_max(DEFAULT_TOPIC)).await;
+        let (budget, bytes) = (&self.context.budget, self.context.node.batch_bytes_max(DEFAULT_TOPIC));
+        let _taken = match partition.is_only_stored(offset) {
+            true => budget.take_stored(bytes).await,
+            false => budget.take_answer(bytes).await,
+        };
         let batches = partition.fetch(offset, 0, 0).await.map_err(|error| fetch_status(&error))?;
         match subscriber::records_of(batches, offset).await?.0.into_iter().next() {
             Some(record) => Ok(Response::new(record)),

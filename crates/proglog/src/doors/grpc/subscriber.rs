@@ -136,7 +136,10 @@ impl Subscriber {
 
 /// Reads records ahead of a subscriber.
 async fn read(budget: Budget, partition: Reader, ahead: Arc<Mutex<Ahead>>, from: i64) -> Result<(), Status> {
-    let mut taken = budget.take_for_stream(RECORDS_BYTES).await;
+    let mut taken = match partition.is_only_stored(from) {
+        true => budget.take_stored(RECORDS_BYTES).await,
+        false => budget.take_for_stream(RECORDS_BYTES).await,
+    };
     let batches = partition.fetch(from, READ_BYTES, 2 * READ_BYTES).await;
     let batches = batches.map_err(|error| fetch_status(&error))?;
     let (records, next) = records_of(batches, from).await?;

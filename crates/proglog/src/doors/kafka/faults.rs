@@ -90,7 +90,7 @@ impl From<&MetaError> for ErrorCode {
             Refused::NoTopic(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             Refused::Name(_) => ErrorCode::INVALID_TOPIC_EXCEPTION,
             Refused::Partitions { .. } => ErrorCode::INVALID_PARTITIONS,
-            Refused::Setting(_) => ErrorCode::INVALID_CONFIG,
+            Refused::Setting(_) | Refused::StoreLevel(_) => ErrorCode::INVALID_CONFIG,
             Refused::NoGroup(_) => ErrorCode::GROUP_ID_NOT_FOUND,
             Refused::GroupInUse(_) => ErrorCode::NON_EMPTY_GROUP,
             Refused::TooManyGroups => ErrorCode::GROUP_MAX_SIZE_REACHED,

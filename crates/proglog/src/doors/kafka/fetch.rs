@@ -11,11 +11,12 @@ use super::{Answer, Asked, Context};
 use crate::access::{Action, Resource};
 use crate::batch::Batches;
 use crate::doors::listener::stopping;
-use crate::partition::{FetchError, Partition};
+use crate::partition::{FetchError, Partition, ReadError};
 use crate::protocol::records::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };
 use crate::protocol::{ErrorCode, encode_response};
+use crate::tier::TierError;
 
 /// Nobody waits longer for records.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -84,16 +85,20 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
     let mut batch_bytes = 0;
     loop {
         // Who only waits for news does not wait for those who take their time with old records.
-        let mut has_news = false;
+        let (mut has_news, mut has_stored) = (false, false);
         for wanted in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             // Before they are read: what comes meanwhile is found at once.
             if let Ok(partition) = &wanted.partition {
                 (wanted.log_bytes, wanted.next_offset) = (partition.log_bytes(), partition.next_offset());
+                has_stored |= partition.is_only_stored(wanted.asked.fetch_offset);
             }
             has_news |= wanted.partition.is_err() || wanted.next_offset != wanted.asked.fetch_offset;
         }
         let wanted_bytes = if has_news { max_bytes.max(batch_bytes) } else { 0 };
-        let mut taken = context.budget.take_answer(wanted_bytes).await;
+        let mut taken = match has_stored {
+            true => context.budget.take_stored(wanted_bytes).await,
+            false => context.budget.take_answer(wanted_bytes).await,
+        };
         let (responses, read_bytes, has_fault) = read_all(&topics, max_bytes).await;
         if !context.budget.grow_answer(&mut taken, read_bytes) {
             // A single batch is larger. It is read again when there is room for it.
@@ -135,6 +140,8 @@ fn name_of(context: &Context, topic: u128) -> Result<String, ErrorCode> {
 /// then the client must hear of it now.
 async fn read_all(topics: &[WantedTopic], max_bytes: usize) -> (Vec<FetchableTopicResponse>, usize, bool) {
     let (mut read_bytes, mut has_fault) = (0, false);
+    // Each partition would wait for a store that is away.
+    let mut is_store_away = false;
     let mut responses = Vec::with_capacity(topics.len());
     for topic in topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -152,6 +159,9 @@ async fn read_all(topics: &[WantedTopic], max_bytes: usize) -> (Vec<FetchableTop
                 Ok(partition) if partition.is_stopped() => {
                     data.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER.0;
                 }
+                Ok(partition) if is_store_away && partition.is_only_stored(asked.fetch_offset) => {
+                    data.error_code = ErrorCode::KAFKA_STORAGE_ERROR.0;
+                }
                 Ok(partition) => {
                     let read = match room == 0 && read_bytes > 0 {
                         true => Ok(Bytes::new()),
@@ -167,6 +177,8 @@ async fn read_all(topics: &[WantedTopic], max_bytes: usize) -> (Vec<FetchableTop
                             data.records = Some(batches);
                         }
                         Err(error) => {
+                            is_store_away |=
+                                matches!(error, FetchError::Read(ReadError::Store(TierError::Away { .. })));
                             log_damage(partition, &error);
                             data.error_code = ErrorCode::from(&error).0;
                         }
@@ -194,7 +206,10 @@ fn has_more(topics: &[WantedTopic], responses: &[FetchableTopicResponse]) -> boo
 }
 
 fn log_damage(partition: &Partition, error: &FetchError) {
-    if let FetchError::Read(error) = error {
+    // The store has said it, and does not repeat it for each fetch.
+    if let FetchError::Read(error) = error
+        && !matches!(error, ReadError::Store(_))
+    {
         tracing::error!(dir = %partition.dir().display(), %error, "records cannot be read");
     }
 }

@@ -34,6 +34,7 @@ impl From<&LookFault> for ErrorCode {
         match fault {
             LookFault::Partition(fault) => fault.into(),
             LookFault::Denied(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            LookFault::Read(ReadError::Store(_)) => ErrorCode::KAFKA_STORAGE_ERROR,
             LookFault::Read(error) => {
                 tracing::error!(%error, "records cannot be read");
                 ErrorCode::KAFKA_STORAGE_ERROR

@@ -39,6 +39,7 @@ impl Collector for Scrape {
         self.connections(out)?;
         self.records(out)?;
         self.logs(out)?;
+        self.store(out)?;
         self.access(out)?;
         process(out)?;
         self.partitions.as_ref().map_or(Ok(()), |partitions| by_partition(out, partitions))
@@ -117,6 +118,20 @@ impl Scrape {
         out.one("proglog_elections", "Elections that this node has won.", counter(figures.elections))?;
         let lags = figures.replica_lags.iter().map(|(node, lag)| ([("replica", node)], gauge(*lag)));
         out.many("proglog_replica_lag_entries", "What a node lacks of partitions led here.", lags)
+    }
+
+    fn store(&self, out: &mut Out) -> fmt::Result {
+        let store = self.figures.store.clone().unwrap_or_default();
+        out.one("proglog_store_uploaded_bytes", "Bytes of files uploaded.", counter(store.uploaded_bytes))?;
+        out.one("proglog_store_waiting_records", "Led here and not uploaded.", gauge(store.waiting_records))?;
+        out.one("proglog_store_reads", "Ranges requested of the store.", counter(store.reads))?;
+        out.one("proglog_store_read_bytes", "Bytes that came from the store.", counter(store.read_bytes))?;
+        let since = store.trouble.map_or(0, |trouble| trouble.since_ms / 1000);
+        out.one(
+            "proglog_store_failing_since_seconds",
+            "Since 1970; 0 if nothing fails.",
+            ConstGauge::new(since),
+        )
     }
 
     fn access(&self, out: &mut Out) -> fmt::Result {

@@ -1,0 +1,147 @@
+//! `proglog recover`: a cluster that has lost all its nodes comes back from its store.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lsfs::Env;
+use lsfs_terminal::output;
+use lsfs_terminal::summary::counted;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::exit::{InUse, NotThere};
+use super::serve::close_to_others;
+use super::store::read_store;
+use super::topic::{in_line, table};
+use super::{Program, runtime};
+use crate::meta::ClusterNode;
+use crate::node::{RecoveredPartition, Recovery};
+use crate::tier::{NAMESPACE, StoreOptions};
+
+/// A node that runs takes a connection within this time.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
+
+/// Make a new cluster from the store of one that has lost all its nodes
+///
+/// It writes the directory of the first node: topics, settings, users, rules and the offsets of groups as of the last minute, and all
+/// records that were uploaded. No record is copied, and nothing is changed in the store. When the node starts, it takes the namespace
+/// over: the old cluster can never use it again. To try it out, use --dry-run, or a copy of the bucket.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  proglog recover --from s3://logs --dry-run
+  proglog recover --from s3://logs --data-dir /var/lib/proglog")]
+pub struct RecoverArgs {
+    /// The store: s3://BUCKET, http://HOST:PORT/BUCKET or a directory
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// The namespace of the cluster there [default: topics]
+    #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
+    store_namespace: Option<String>,
+    /// An empty directory for the node [default: proglog-data]
+    #[arg(long, env = "PROGLOG_DATA_DIR", value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Its name [default: that of the machine]
+    #[arg(long, env = "PROGLOG_NODE_NAME", value_name = "NAME")]
+    node_name: Option<String>,
+    /// Only say what there is
+    #[arg(long)]
+    dry_run: bool,
+    /// Do it although something answers at the address of an old node
+    #[arg(long)]
+    force: bool,
+    /// One JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(program: Program, args: &RecoverArgs) -> anyhow::Result<()> {
+    let (runtime, tier) = (runtime()?, read_store(&args.from, args.store_namespace.as_deref())?);
+    let StoreOptions { url, namespace, .. } = tier.options();
+    let recovery = runtime.block_on(Recovery::read(&tier))?;
+    let recovery = recovery
+        .ok_or_else(|| NotThere(format!("no cluster has used the namespace {namespace} in {url}")))?;
+    let dir = args.data_dir.clone().unwrap_or_else(|| program.data_dir.into());
+    if !args.dry_run {
+        if let Some(node) = runtime.block_on(running(&recovery.nodes)).filter(|_| !args.force) {
+            let (name, address) = (in_line(&node.name), in_line(&node.contact.nodes));
+            let reason = format!(
+                "something answers at {address}, where the node {name} was. If it is that node, see `proglog cluster rescue --help`; if \
+                 not, add --force"
+            );
+            return Err(InUse(reason).into());
+        }
+        let is_new = !dir.exists();
+        recovery.write(&Env::default(), &dir, args.node_name.as_deref())?;
+        if is_new {
+            close_to_others(&dir)?;
+        }
+    }
+    match args.json {
+        true => output::print_json(&recovery),
+        false if args.dry_run => output::print((report(&recovery) + "Nothing was written.\n").as_bytes()),
+        false => output::print((report(&recovery) + &next_steps(program, &dir, tier.options())).as_bytes()),
+    }
+}
+
+/// An old node that may still run.
+async fn running(nodes: &[ClusterNode]) -> Option<&ClusterNode> {
+    let asked = nodes.iter().map(async |node| {
+        matches!(timeout(CONNECT_TIME, TcpStream::connect(&node.contact.nodes)).await, Ok(Ok(_)))
+            .then_some(node)
+    });
+    join_all(asked).await.into_iter().flatten().next()
+}
+
+fn time(ms: i64) -> String {
+    jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| format!("{time:.0}"))
+}
+
+fn report(recovery: &Recovery) -> String {
+    let Recovery { cluster_id, version, state_ms, groups, partitions, .. } = recovery;
+    let mut text = format!("cluster {cluster_id}, from version {version} of its namespace\n");
+    let groups = counted(*groups as u64, "consumer group");
+    let _written = match state_ms {
+        Some(ms) => writeln!(
+            text,
+            "topics, users, rules and {groups} as they were at {}; up to a minute may be missing",
+            time(*ms)
+        ),
+        None => writeln!(
+            text,
+            "there is no copy of settings, users, rules or groups: THE NEW CLUSTER IS OPEN TO EVERYBODY"
+        ),
+    };
+    let rows: Vec<Vec<String>> = partitions.iter().map(row).collect();
+    text + "\n" + &table(&["partition", "first offset", "next offset", "what is missing"], &rows) + "\n"
+}
+
+fn row(found: &RecoveredPartition) -> Vec<String> {
+    let mut missing = match found.newest_timestamp {
+        Some(ms) => format!("what came after {}", time(ms)),
+        None if found.is_tiered => "all records: none is in the store".to_string(),
+        None => "all records: it was not tiered".to_string(),
+    };
+    if found.lost_records > 0 {
+        missing += &format!("; a group had read {} more", counted(found.lost_records as u64, "record"));
+    }
+    if found.lacks_settings {
+        missing += "; its settings";
+    }
+    let name = format!("{}/{}", found.topic, found.partition);
+    vec![name, found.start_offset.to_string(), found.next_offset.to_string(), missing]
+}
+
+fn next_steps(Program { name, start, .. }: Program, dir: &Path, store: &StoreOptions) -> String {
+    let mut named = format!("--store {}", store.url);
+    if store.namespace != NAMESPACE {
+        named += &format!(" --store-namespace {}", store.namespace);
+    }
+    format!(
+        "New records get the offsets of the missing ones. Start the node, and let others join with empty directories:\n  \
+         {name} {start} --data-dir {} {named}\n",
+        dir.display()
+    )
+}

@@ -1,0 +1,103 @@
+//! How commands name the store for old records.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lsfs::Env;
+use lsfs_terminal::size::ByteSize;
+use serde::Deserialize;
+
+use super::exit::WrongUsage;
+use crate::tier::{NAMESPACE, OWN_STORE_DIR, StoreOptions, Tier};
+
+/// The folder in the directory of a node for what it has read from its store.
+const CACHE_DIR: &str = "store-cache";
+/// Its own directory is read on this machine only, and takes space from its logs.
+const OWN_GRACE_MINUTES: u32 = 10;
+/// A smaller cache could not hold one answer.
+const CACHE_BYTES_MIN: u64 = 16 << 20;
+
+/// The store of a server.
+#[derive(Clone, Debug, Default, clap::Args, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
+#[command(next_help_heading = "Old records, of topics with remote.storage.enable=true")]
+pub(super) struct StoreArgs {
+    /// Where they go, the same for all nodes: s3://BUCKET, http://HOST:PORT/BUCKET or a directory. Keys come from AWS_ACCESS_KEY_ID and so
+    /// on [default: the folder `objects` in its data, as long as it is the only node]
+    #[arg(long, env = "PROGLOG_STORE", value_name = "URL")]
+    store: Option<String>,
+    /// The namespace there. Each cluster needs its own [default: topics]
+    #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
+    store_namespace: Option<String>,
+    /// Bytes a second that uploads take at most [default: 256MiB]
+    #[arg(long, env = "PROGLOG_STORE_UPLOAD_RATE", value_name = "SIZE")]
+    store_upload_rate: Option<ByteSize>,
+    /// Memory for what was read from there [default: 256MiB]
+    #[arg(long, env = "PROGLOG_STORE_CACHE", value_name = "SIZE")]
+    store_cache: Option<ByteSize>,
+    /// Disk for more of that [default: none]
+    #[arg(long, env = "PROGLOG_STORE_DISK_CACHE", value_name = "SIZE")]
+    store_disk_cache: Option<ByteSize>,
+    /// Files of deleted records stay so long at least, for who still reads them [default: 1440; 10 without --store]
+    #[arg(long, env = "PROGLOG_STORE_GRACE_MINUTES", value_name = "MINUTES")]
+    store_grace_minutes: Option<u32>,
+}
+
+impl StoreArgs {
+    /// These settings, and those of a file where there are none.
+    pub(super) fn or(self, file: StoreArgs) -> StoreArgs {
+        StoreArgs {
+            store: self.store.or(file.store),
+            store_namespace: self.store_namespace.or(file.store_namespace),
+            store_upload_rate: self.store_upload_rate.or(file.store_upload_rate),
+            store_cache: self.store_cache.or(file.store_cache),
+            store_disk_cache: self.store_disk_cache.or(file.store_disk_cache),
+            store_grace_minutes: self.store_grace_minutes.or(file.store_grace_minutes),
+        }
+    }
+
+    /// The store of the node in a directory.
+    pub(super) fn open(&self, data_dir: &Path) -> anyhow::Result<StoreOptions> {
+        let own = data_dir.join(OWN_STORE_DIR).display().to_string();
+        let usual = open(self.store.as_deref().unwrap_or(&own), self.store_namespace.as_deref())?;
+        if self.store_upload_rate.is_some_and(|rate| rate.0 == 0) || self.store_grace_minutes == Some(0) {
+            return Err(
+                WrongUsage("--store-upload-rate and --store-grace-minutes cannot be 0".to_string()).into()
+            );
+        }
+        let minutes = self.store_grace_minutes.or(self.store.is_none().then_some(OWN_GRACE_MINUTES));
+        let disk_bytes = self.store_disk_cache.map(|size| size.0).filter(|bytes| *bytes > 0);
+        Ok(StoreOptions {
+            is_own: self.store.is_none(),
+            cache_bytes: self.store_cache.map_or(usual.cache_bytes, |size| size.0.max(CACHE_BYTES_MIN)),
+            disk_cache: disk_bytes.map(|bytes| (data_dir.join(CACHE_DIR), bytes)),
+            upload_bytes_per_second: self
+                .store_upload_rate
+                .map_or(usual.upload_bytes_per_second, |rate| rate.0),
+            grace: minutes.map_or(usual.grace, |minutes| Duration::from_secs(60) * minutes),
+            ..usual
+        })
+    }
+}
+
+fn open(url: &str, namespace: Option<&str>) -> anyhow::Result<StoreOptions> {
+    let wrong = |error: std::io::Error| WrongUsage(format!("the store cannot be opened: {error}"));
+    let namespace = namespace.unwrap_or(NAMESPACE).to_string();
+    seekfs::layout::check_new_namespace(&namespace).map_err(|fault| WrongUsage(fault.to_string()))?;
+    // Messages name it, also to those who have another working directory.
+    let url = if url.contains("://") {
+        url.to_string()
+    } else {
+        std::path::absolute(url).map_err(wrong)?.display().to_string()
+    };
+    Ok(StoreOptions { namespace, ..StoreOptions::open(&url).map_err(wrong)? })
+}
+
+/// Opens the namespace of any cluster for reading. Nobody is asked yet.
+///
+/// # Errors
+/// If that is no store, or the environment has no keys for it.
+pub fn read_store(url: &str, namespace: Option<&str>) -> anyhow::Result<Arc<Tier>> {
+    Ok(Tier::new(open(url, namespace)?, None, Env::default())?)
+}

@@ -1,0 +1,94 @@
+//! `proglog consume --from-store`: reads a topic from the store, without any node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::bail;
+
+use super::exit::NotThere;
+use crate::client::{Fetched, Start};
+use crate::partition::find_stored_time;
+use crate::tier::{Ends, Folder, StoreOptions, Tier};
+
+/// What is read at a time.
+const READ_BYTES: usize = 4 << 20;
+
+/// Reads the partitions of a topic in turn.
+pub(super) struct StoreConsumer {
+    tier: Arc<Tier>,
+    topic: String,
+    partition: Option<i32>,
+    /// The version that was looked at last.
+    version: u64,
+    /// By partition: its files, the next offset to read, and the offset after the last record.
+    positions: BTreeMap<i32, (Folder, i64, i64)>,
+    /// The partition that was read last.
+    last: i32,
+}
+
+impl StoreConsumer {
+    pub(super) fn new(tier: Arc<Tier>, topic: &str, partition: Option<i32>) -> StoreConsumer {
+        StoreConsumer {
+            tier,
+            topic: topic.to_string(),
+            partition,
+            version: 0,
+            positions: BTreeMap::new(),
+            last: -1,
+        }
+    }
+
+    /// Looks how far the store has the topic now. Partitions that are new begin at `start`.
+    pub(super) async fn look(&mut self, start: Start) -> anyhow::Result<()> {
+        let Some(view) = self.tier.present().await? else { return Ok(()) };
+        let partitions = self.tier.partitions(&view, Some(&self.topic)).await?;
+        self.version = view.version().0;
+        let mut before = std::mem::take(&mut self.positions);
+        for found in partitions {
+            let (number, Ends { topic_id, start_offset: first, next_offset: end, .. }) =
+                (found.number as i32, found.ends);
+            if self.partition.is_some_and(|wanted| wanted != number) {
+                continue;
+            }
+            let folder = self.tier.folder(&self.topic, topic_id, found.number);
+            let known = before.remove(&number).filter(|(known, ..)| known.topic_id() == topic_id);
+            let next = match (known, start) {
+                (Some((_, next, _)), _) | (None, Start::Offset(next)) => next,
+                (None, Start::Beginning) => first,
+                (None, Start::End) => end,
+                (None, Start::Last(count)) => end.saturating_sub(count),
+                (None, Start::Time(_)) if first == end => end,
+                (None, Start::Time(time)) => find_stored_time(&folder, self.version, first..end, time)
+                    .await?
+                    .map_or(end, |found| found.offset),
+            };
+            self.positions.insert(number, (folder, next.clamp(first, end), end));
+        }
+        Ok(())
+    }
+
+    /// Fails if the store has nothing of the topic.
+    pub(super) fn expect_topic(&self) -> anyhow::Result<()> {
+        if self.positions.is_empty() {
+            let (StoreOptions { url, namespace, .. }, topic) = (self.tier.options(), &self.topic);
+            let partition = self.partition.map(|number| format!("/{number}")).unwrap_or_default();
+            bail!(NotThere(format!("the namespace {namespace} in {url} has no files of {topic}{partition}")));
+        }
+        Ok(())
+    }
+
+    /// The next records. `None` at the end of what was looked at.
+    pub(super) async fn fetch(&mut self) -> anyhow::Result<Option<Fetched>> {
+        let in_turn = self.positions.range(self.last + 1..).chain(&self.positions);
+        let Some(number) = in_turn.filter(|(_, (_, next, end))| next < end).map(|(number, _)| *number).next()
+        else {
+            return Ok(None);
+        };
+        self.last = number;
+        let (folder, next, end) = self.positions.get_mut(&number).expect("it was just found");
+        let batches = folder.fetch(self.version, *next..*end, READ_BYTES, READ_BYTES).await?;
+        let fetched = Fetched::of(number, *next, batches);
+        fetched.each_header(|header| *next = header.next_offset())?;
+        Ok(Some(fetched))
+    }
+}

@@ -1,0 +1,256 @@
+//! How the records of one partition move to the store: its leader uploads them, and each replica gives up what it finds there.
+//!
+//! **Invariants.** A leader looks at the store first, and then makes sure that it leads: so its log has all that earlier leaders have
+//! published. It says `Tiered` only in that term, and only after the publication. A replica gives up only what it has applied as
+//! `Tiered`, and has found intact itself.
+
+use std::sync::Arc;
+
+use seekfs::View;
+use seekfs::manifest::File;
+use tokio::task::JoinSet;
+
+use crate::batch::BatchHeader;
+use crate::meta::{MetaLog, TopicSettings};
+use crate::partition::{Partition, PartitionState, ReadError, Tiered};
+use crate::raft::WriteError;
+use crate::tier::{Ends, Folder, Publication, SEGMENT_BYTES_MAX, TierError};
+
+/// One publication has no more files of a partition, and not many more bytes: until then, no replica can give them up.
+const FILES_MAX: usize = 256;
+const PUBLICATION_BYTES: usize = 512 << 20;
+/// The log counts its bytes from place to place, so there may be about as many more than it says.
+const UNCOUNTED_BYTES: u64 = 8 << 20;
+
+/// Why records have not moved.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MoveFault {
+    /// Another node leads, or records were deleted meanwhile. Nothing is wrong.
+    #[error("the partition has changed meanwhile")]
+    Changed,
+    #[error(transparent)]
+    Store(TierError),
+}
+
+impl From<TierError> for MoveFault {
+    fn from(error: TierError) -> Self {
+        if matches!(error, TierError::Overtaken(_)) { MoveFault::Changed } else { MoveFault::Store(error) }
+    }
+}
+
+impl From<WriteError> for MoveFault {
+    fn from(_: WriteError) -> Self {
+        MoveFault::Changed
+    }
+}
+
+/// A partition, and what its topic asks for.
+pub(super) struct Moving {
+    pub(super) partition: Arc<Partition>,
+    pub(super) folder: Folder,
+    pub(super) settings: TopicSettings,
+}
+
+/// The most bytes of a topic's files.
+pub(super) fn file_bytes(settings: &TopicSettings) -> u64 {
+    settings.segment_bytes().min(SEGMENT_BYTES_MAX as u64)
+}
+
+impl Moving {
+    fn state<T>(&self, look: impl FnOnce(&PartitionState) -> T) -> T {
+        self.partition.group().with_state(look)
+    }
+
+    /// Batches from the log of this node. `None` if it begins later.
+    async fn read(&self, offset: i64, bytes: u64) -> Result<Option<bytes::Bytes>, TierError> {
+        let unreadable =
+            |error: ReadError| TierError::Refused(format!("{} cannot be read: {error}", self.folder.name()));
+        self.partition.read_here(offset, bytes as usize, bytes as usize).await.map_err(unreadable)
+    }
+
+    /// As the leader of a term, brings the files in line with the log: it uploads full ones, and all records before `due`, and removes
+    /// those of deleted records. Returns the start offset that the store knows.
+    pub(super) async fn publish(&self, meta: &MetaLog, term: u64, due: i64) -> Result<i64, MoveFault> {
+        let mut publication = self.folder.tier().begin().await?;
+        self.partition.group().confirm_lead().await?;
+        let (found, is_damaged) = match self.folder.ends(&publication.view).await {
+            Err(TierError::Damaged { .. }) => (self.folder.ends_by_index(&publication.view).await?, true),
+            found => (found?, false),
+        };
+        let mut ends = match found {
+            Some(ends) if ends.topic_id == self.folder.topic_id() => {
+                self.take_over(&mut publication, term, ends).await?
+            }
+            Some(Ends { topic_id, .. }) if !meta.read(|state| state.has_deleted(topic_id)) => {
+                let name = self.folder.name();
+                let reason = format!(
+                    "the store has files of another topic {name}, which this cluster never knew: remove them, or the topic"
+                );
+                return Err(TierError::Refused(reason).into());
+            }
+            _ => {
+                publication.remove_all(&self.folder);
+                Ends::default()
+            }
+        };
+        let (start, local_start) = self.state(|state| (state.start_offset(), state.local_start_offset()));
+        let kept = self.folder.base_before(&publication.view, start).filter(|_| start < ends.next_offset);
+        publication.remove(&self.folder, 0..kept.unwrap_or(start.min(ends.next_offset)));
+        if ends.next_offset.max(start) < local_start || ends.start_offset > start {
+            return Err(self
+                .folder
+                .lacks(if ends.start_offset > start { start } else { ends.next_offset.max(start) })
+                .into());
+        }
+        (ends.start_offset, ends.next_offset) = (start, ends.next_offset.max(start));
+        if self.settings.is_tiered() {
+            self.upload(&mut ends, due).await?.into_iter().for_each(|file| publication.put(file));
+        }
+        let version = match publication.is_empty() && !is_damaged && ends == found.unwrap_or_default() {
+            true => publication.view.version().0,
+            false => {
+                publication.put_ends(&self.folder, ends).await?;
+                publication.publish().await?
+            }
+        };
+        if ends.next_offset != self.state(PartitionState::tiered).offset {
+            self.partition.note_tiered(term, Tiered { offset: ends.next_offset, version }).await?;
+        }
+        Ok(start)
+    }
+
+    /// Takes over what an earlier leader has published and not said. Returns what the files hold that stay.
+    async fn take_over(
+        &self,
+        publication: &mut Publication,
+        term: u64,
+        mut ends: Ends,
+    ) -> Result<Ends, MoveFault> {
+        let (tiered, local_start) = self.state(|state| (state.tiered().offset, state.local_start_offset()));
+        if ends.next_offset > tiered.max(local_start) {
+            let last = self.read(ends.next_offset - 1, 0).await?.ok_or(MoveFault::Changed)?;
+            let is_last = |header: BatchHeader| {
+                (header.next_offset(), header.checksum, header.leader_epoch)
+                    == (ends.next_offset, ends.last_checksum, ends.last_epoch)
+            };
+            if BatchHeader::decode(&last).is_ok_and(is_last) {
+                let version = publication.view.version().0;
+                self.partition.note_tiered(term, Tiered { offset: ends.next_offset, version }).await?;
+            } else {
+                // The log was rescued, or put back from a copy, and has given these offsets to other records. The log decides.
+                let (first, pin) = (
+                    self.folder.base_before(&publication.view, tiered).unwrap_or(0),
+                    publication.pin().await?,
+                );
+                let (partition, until) = (self.folder.name(), ends.next_offset);
+                tracing::error!(
+                    partition,
+                    first,
+                    until,
+                    pin,
+                    "the store has records that the log has lost; only the pin keeps them"
+                );
+                publication.remove(&self.folder, first..i64::MAX);
+                (ends.start_offset, ends.next_offset) = (ends.start_offset.min(first), first);
+            }
+        }
+        // For the same reason, the log may not know that records were deleted.
+        let deleted = ends.start_offset.min(self.state(PartitionState::tiered).offset);
+        if deleted > self.partition.start_offset() {
+            self.partition.trim(deleted).await?;
+        }
+        Ok(ends)
+    }
+
+    /// Uploads the files that are due, side by side, and moves the end after them.
+    async fn upload(&self, ends: &mut Ends, due: i64) -> Result<Vec<File>, MoveFault> {
+        let (mut uploads, mut files, mut all_bytes) = (JoinSet::new(), Vec::new(), 0);
+        let file_bytes = file_bytes(&self.settings);
+        for _ in 0..FILES_MAX {
+            let waiting_bytes = self.state(|state| state.bytes_from(ends.next_offset));
+            if all_bytes >= PUBLICATION_BYTES || waiting_bytes < file_bytes && ends.next_offset >= due {
+                break;
+            }
+            let bytes = file_bytes.min(waiting_bytes + UNCOUNTED_BYTES);
+            let memory = self.folder.tier().take_memory(bytes as usize).await;
+            while let Some(uploaded) = uploads.try_join_next() {
+                files.extend(uploaded.map_err(|_| MoveFault::Changed)??);
+            }
+            let batches = self.read(ends.next_offset, bytes).await?.ok_or(MoveFault::Changed)?;
+            all_bytes += batches.len();
+            let Some(segment) = self.folder.segment(ends.next_offset, batches) else { break };
+            (ends.next_offset, (ends.last_checksum, ends.last_epoch)) =
+                (segment.next_offset(), segment.last());
+            let folder = self.folder.clone();
+            uploads.spawn(async move {
+                let _memory = memory;
+                folder.upload(segment).await
+            });
+        }
+        while let Some(uploaded) = uploads.join_next().await {
+            files.extend(uploaded.map_err(|_| MoveFault::Changed)??);
+        }
+        Ok(files)
+    }
+
+    /// Checks the whole files before an offset that this node still has. Returns the offset after them, if its log can begin later then.
+    pub(super) async fn find_stored(&self, wanted: i64) -> Result<Option<i64>, MoveFault> {
+        let (local_start, tiered) = self.state(|state| (state.local_start_offset(), state.tiered()));
+        let tier = self.folder.tier();
+        let view = match tier.known(tiered.version) {
+            Some(view) => view,
+            None => tier.present().await?.ok_or_else(|| self.folder.lacks(local_start))?,
+        };
+        // So a file is here whole, and can be uploaded again, until it has been checked.
+        let end = if wanted >= tiered.offset {
+            Some(tiered.offset)
+        } else {
+            self.folder.base_before(&view, wanted)
+        };
+        let end = end.unwrap_or(wanted);
+        if self.state(|state| state.places().before_offset(end).offset) <= local_start {
+            return Ok(None);
+        }
+        // Files may have been mended, and their first objects collected.
+        let view = tier.present().await?.ok_or_else(|| self.folder.lacks(local_start))?;
+        let mut next = local_start;
+        while next < end {
+            let base = self.folder.base_before(&view, next);
+            let checked = match base {
+                Some(base) => self.check(&view, base).await?,
+                None => next,
+            };
+            if checked <= next {
+                // The store may know of a deletion before this node does.
+                let is_deleted =
+                    |ends: Ends| ends.topic_id == self.folder.topic_id() && ends.start_offset > next;
+                let is_deleted = self.folder.ends(&view).await?.is_some_and(is_deleted);
+                return Err(if is_deleted { MoveFault::Changed } else { self.folder.lacks(next).into() });
+            }
+            next = checked;
+        }
+        Ok(Some(end))
+    }
+
+    /// Checks the file that begins at an offset, and returns the offset after it. A damaged one is uploaded again if this node has its
+    /// records: the next check finds it then.
+    pub(super) async fn check(&self, view: &View, base: i64) -> Result<i64, MoveFault> {
+        let error = match self.folder.check(view, base).await {
+            Ok(next) => return Ok(next),
+            Err(error) => error,
+        };
+        let (TierError::Damaged { path, .. }, Some((_, log))) = (&error, self.folder.logs(view, base).next())
+        else {
+            return Err(error.into());
+        };
+        let _memory = self.folder.tier().take_memory(log.size as usize).await;
+        let segment = self.read(base, log.size).await?.and_then(|batches| self.folder.segment(base, batches));
+        match segment {
+            Some(segment) => match self.folder.mend(path, segment).await? {
+                true => Err(MoveFault::Changed),
+                false => Err(error.into()),
+            },
+            None => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,380 @@
+//! What a node does for its store, turn by turn: it starts the moves that are due, checks some files, and keeps the namespace in
+//! order if it leads the meta log.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use seekfs::View;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::Node;
+use super::moving::{MoveFault, Moving, file_bytes};
+use crate::api::StoreFigures;
+use crate::meta::{MetaState, TopicSettings};
+use crate::partition::{Partition, PartitionState};
+use crate::tier::{Tier, TierError, first_offset_of, topic_of};
+
+/// Turns between two copies of the meta log's state, and between two checks of files. A turn is a second.
+const COPY_EVERY: u32 = 60;
+/// Garbage is collected at least as often as this.
+const COLLECT_EVERY: u32 = 3600;
+/// What has failed waits no more turns.
+const PAUSE_MAX: u32 = 16;
+/// Files that a node checks at a time.
+const CHECKS_MAX: usize = 100;
+/// What troubles are of that are of no partition or file.
+const CLUSTER: &str = "";
+
+/// Work that is started again and again, never twice at the same time, and later each time that it fails.
+struct Job<T> {
+    running: Option<JoinHandle<Result<T, MoveFault>>>,
+    pause: u32,
+    turns_left: u32,
+}
+
+impl<T> Default for Job<T> {
+    fn default() -> Self {
+        Job { running: None, pause: 0, turns_left: 0 }
+    }
+}
+
+impl<T> Drop for Job<T> {
+    fn drop(&mut self) {
+        self.running.iter().for_each(JoinHandle::abort);
+    }
+}
+
+impl<T: Send + 'static> Job<T> {
+    /// Lets a turn pass. Returns what the work has led to, if it has succeeded since the last one.
+    async fn turn(&mut self, tier: &Tier, what: &str) -> Option<T> {
+        self.turns_left = self.turns_left.saturating_sub(1);
+        let ended = self.running.take_if(|running| running.is_finished())?.await.ok()?;
+        match &ended {
+            Err(MoveFault::Store(error)) => {
+                tier.troubles.note(what, error);
+                self.pause = (self.pause * 2).clamp(1, PAUSE_MAX);
+                self.turns_left = self.pause;
+            }
+            Ok(_) | Err(MoveFault::Changed) => self.forget(tier, what),
+        }
+        ended.ok()
+    }
+
+    fn is_free(&self) -> bool {
+        self.running.is_none() && self.turns_left == 0
+    }
+
+    fn start(&mut self, work: impl Future<Output = Result<T, MoveFault>> + Send + 'static) {
+        self.running = Some(tokio::spawn(work));
+    }
+
+    /// What has failed is done, or not needed any more.
+    fn forget(&mut self, tier: &Tier, what: &str) {
+        if std::mem::take(&mut self.pause) > 0 {
+            tier.troubles.end(what);
+        }
+    }
+}
+
+/// What is known of a partition from turn to turn.
+#[derive(Default)]
+struct Followed {
+    /// Its key among the troubles of uploads, and of local retention.
+    names: (String, String),
+    publishing: Job<(u64, i64)>,
+    releasing: Job<()>,
+    /// The term in which this node has last published, and the start offset that the store knows since.
+    published: Option<(u64, i64)>,
+    /// Records before this offset have waited since then. No clock that can be set counts here.
+    waiting: Option<(i64, Instant)>,
+}
+
+impl Followed {
+    async fn turn(&mut self, node: &Arc<Node>, tier: &Tier, moving: impl Fn() -> Moving) {
+        if let Some(published) = self.publishing.turn(tier, &self.names.0).await {
+            self.published = Some(published);
+        }
+        self.releasing.turn(tier, &self.names.1).await;
+        let Moving { partition, settings, .. } = moving();
+        if self.publishing.is_free() {
+            match self.due(&partition, &settings) {
+                Some((term, due)) => {
+                    let (moving, meta) = (moving(), Arc::clone(&node.meta));
+                    self.publishing.start(async move { Ok((term, moving.publish(&meta, term, due).await?)) });
+                }
+                None => self.publishing.forget(tier, &self.names.0),
+            }
+        }
+        if self.releasing.is_free() {
+            let keep_from = settings.local_retention_ms().map(|ms| node.now_ms().saturating_sub(ms));
+            let wanted = partition.group().with_state(|state| {
+                let wanted = state
+                    .retained_offset(settings.local_retention_bytes(), keep_from)
+                    .min(state.tiered().offset);
+                (settings.is_tiered() && wanted > state.local_start_offset()).then_some(wanted)
+            });
+            match wanted {
+                Some(wanted) => self.releasing.start(release(Arc::downgrade(node), moving(), wanted)),
+                None => self.releasing.forget(tier, &self.names.1),
+            }
+        }
+    }
+
+    /// If this node leads and has something to publish: its term, and the offset before which all records are due.
+    fn due(&mut self, partition: &Partition, settings: &TopicSettings) -> Option<(u64, i64)> {
+        let (start, moved, next, waiting_bytes) = partition.group().with_state(|state| {
+            let moved = state.tiered().offset.max(state.start_offset());
+            (state.start_offset(), moved, state.next_offset(), state.bytes_from(moved))
+        });
+        // Followers count, too: a new leader does not begin again.
+        self.waiting.take_if(|(until, _)| *until <= moved);
+        if moved < next {
+            self.waiting.get_or_insert((next, Instant::now()));
+        }
+        let term = partition.group().leading_term().ok()?;
+        let is_late = self.waiting.is_some_and(|(_, since)| since.elapsed() >= settings.remote_delay());
+        let has_files = settings.is_tiered() && (is_late || waiting_bytes >= file_bytes(settings));
+        (has_files || self.published != Some((term, start))).then_some((term, if is_late { next } else { 0 }))
+    }
+
+    fn forget(mut self, tier: &Tier) {
+        self.publishing.forget(tier, &self.names.0);
+        self.releasing.forget(tier, &self.names.1);
+    }
+}
+
+/// Gives up this node's records before an offset, as far as the store has them.
+async fn release(node: Weak<Node>, moving: Moving, wanted: i64) -> Result<(), MoveFault> {
+    let (Some(end), Some(node)) = (moving.find_stored(wanted).await?, node.upgrade()) else { return Ok(()) };
+    let _nobody_joins = node.admitting.lock().await;
+    node.check_reach(moving.folder.tier())?;
+    node.room.need();
+    moving.partition.group().release(|state| state.begin_locally_at(end));
+    Ok(())
+}
+
+/// What the upkeep of the namespace remembers.
+#[derive(Clone, Default)]
+struct Upkeep {
+    /// [`MetaState::changes`] and the term, when this node last copied the state as the leader.
+    copied: Option<(u64, u64)>,
+    /// The last file that was checked.
+    checked: String,
+    done_at: Option<Instant>,
+    collected_at: Option<Instant>,
+}
+
+/// Moves records to the store as long as the node is open.
+pub(super) async fn keep_tiering(node: Weak<Node>, tier: Arc<Tier>) {
+    let mut followed = BTreeMap::<(u32, u32), Followed>::new();
+    let (mut upkeep, mut upkeeping) = (Upkeep::default(), Job::default());
+    loop {
+        sleep(tier.options().pace).await;
+        let Some(node) = node.upgrade() else { return };
+        let mut before = std::mem::take(&mut followed);
+        if node.check_reach(&tier).is_ok() {
+            for (place, partition) in node.partitions.all() {
+                let Some(moving) = node.moving(place, &partition) else { continue };
+                let names =
+                    || (moving().folder.name().to_string(), format!("{} here", moving().folder.name()));
+                let one = before
+                    .remove(&place)
+                    .unwrap_or_else(|| Followed { names: names(), ..Followed::default() });
+                followed.entry(place).or_insert(one).turn(&node, &tier, &moving).await;
+            }
+        }
+        before.into_values().for_each(|gone| gone.forget(&tier));
+        if let Some(done) = upkeeping.turn(&tier, CLUSTER).await {
+            upkeep = done;
+        }
+        let leading = node.meta.leading_term().map(|term| (node.meta.read(MetaState::changes), term));
+        let is_late = upkeep.done_at.is_none_or(|at| at.elapsed() >= tier.options().pace * COPY_EVERY);
+        if upkeeping.is_free()
+            && (is_late || upkeeping.pause > 0 || leading.is_some() && leading != upkeep.copied)
+        {
+            upkeeping.start(keep_up(Arc::clone(&node), Arc::clone(&tier), upkeep.clone(), leading));
+        }
+    }
+}
+
+/// Looks whether the store answers, and checks some files. The leader of the meta log also copies its state, and removes what is not needed.
+async fn keep_up(
+    node: Arc<Node>,
+    tier: Arc<Tier>,
+    mut upkeep: Upkeep,
+    leading: Option<(u64, u64)>,
+) -> Result<Upkeep, MoveFault> {
+    let (options, is_wanted) = (tier.options(), node.has_tiered_topic());
+    let has_changed = std::mem::replace(&mut upkeep.copied, leading) != leading;
+    upkeep.done_at = Some(Instant::now());
+    let seen = match node.check_reach(&tier) {
+        Ok(()) => tier.present().await,
+        Err(error) => Err(error),
+    };
+    let view = match seen {
+        // Nobody has asked for a store.
+        Err(_) if !is_wanted && options.is_own => return Ok(upkeep),
+        Ok(None) if !is_wanted => return Ok(upkeep),
+        seen => seen?,
+    };
+    // Only the node that was rescued or recovered knows that it may take the namespace over.
+    if !node.identity.former_ids.is_empty() {
+        tier.begin().await?;
+    }
+    if leading.is_some() {
+        let collected_at = *upkeep.collected_at.get_or_insert_with(Instant::now);
+        let collects = collected_at.elapsed() >= (options.pace * COLLECT_EVERY).min(options.grace);
+        copy_state(&node, &tier, has_changed || collects).await?;
+        if collects {
+            tier.collect_garbage().await?;
+            upkeep.collected_at = Some(Instant::now());
+        }
+    }
+    if let Some(view) = view {
+        check_files(&node, &tier, &view, &mut upkeep.checked).await?;
+    }
+    Ok(upkeep)
+}
+
+/// Publishes the state of the meta log, and removes the files of topics that were deleted if there may be any.
+async fn copy_state(node: &Node, tier: &Arc<Tier>, looks_for_deleted: bool) -> Result<(), MoveFault> {
+    let mut publication = tier.begin().await?;
+    // Else an older state could replace a newer one.
+    node.meta.group().confirm_lead().await?;
+    publication.put_state(node.meta.read(MetaState::encode), node.now_ms()).await?;
+    if looks_for_deleted {
+        let view = publication.view.clone();
+        for (topic, number, ends) in tier.all_ends(&view, None).await {
+            let is_deleted = |state: &MetaState| match &ends {
+                Ok(ends) => state.has_deleted(ends.topic_id),
+                Err(error) => !matches!(error, TierError::Away { .. }) && state.topic(&topic).is_none(),
+            };
+            if node.meta.read(is_deleted) {
+                publication.remove_all(&tier.folder(&topic, 0, number));
+            } else if let Err(error @ TierError::Away { .. }) = ends {
+                return Err(error.into());
+            }
+        }
+    }
+    if !publication.is_empty() {
+        publication.publish().await?;
+    }
+    Ok(())
+}
+
+/// Checks the files that were found damaged, and the next ones after `checked` of the partitions that this node has.
+async fn check_files(
+    node: &Arc<Node>,
+    tier: &Arc<Tier>,
+    view: &View,
+    checked: &mut String,
+) -> Result<(), MoveFault> {
+    let moving_of = |path: &str| {
+        let (topic, number) = (topic_of(path)?, path.split('/').nth(1)?.parse().ok()?);
+        let place = (node.meta.read(|state| state.topic(topic).map(|topic| topic.id))?, number);
+        let moving = node.moving(place, &node.partitions.opened(place.0, place.1).ok()?)?();
+        let base = first_offset_of(path).filter(|_| view.tree().file(path).is_some())?;
+        Some((moving, base))
+    };
+    let later =
+        view.tree().files_from(checked).filter(|file| *file.path != **checked && file.path.ends_with(".log"));
+    let next: Vec<String> = later.take(CHECKS_MAX).map(|file| file.path.to_string()).collect();
+    *checked = next.get(CHECKS_MAX - 1).cloned().unwrap_or_default();
+    for path in tier.troubles.damaged().into_iter().chain(next) {
+        let checked = match moving_of(&path) {
+            Some((moving, base)) => moving.check(view, base).await.err(),
+            None => None,
+        };
+        match checked {
+            Some(MoveFault::Store(error @ TierError::Away { .. })) => return Err(error.into()),
+            Some(MoveFault::Store(ref error @ TierError::Damaged { ref path, .. })) => {
+                tier.troubles.note(path, error)
+            }
+            _ => tier.troubles.end(&path),
+        }
+    }
+    Ok(())
+}
+
+impl Node {
+    fn has_tiered_topic(&self) -> bool {
+        self.meta.read(|state| state.topics().any(|(_, topic)| topic.settings.is_tiered()))
+    }
+
+    /// What a partition needs to move, if it is tiered or has been.
+    fn moving(
+        &self,
+        (topic, _): (u32, u32),
+        partition: &Arc<Partition>,
+    ) -> Option<impl Fn() -> Moving + use<>> {
+        let has_files = partition.group().with_state(PartitionState::tiered).offset > 0;
+        let settings = self.meta.read(|state| {
+            let settings = &state.topic(state.name_of(topic)?)?.settings;
+            (has_files || settings.is_tiered()).then(|| settings.clone())
+        })?;
+        let (partition, folder) = (Arc::clone(partition), partition.folder().ok()?.clone());
+        Some(move || Moving {
+            partition: Arc::clone(&partition),
+            folder: folder.clone(),
+            settings: settings.clone(),
+        })
+    }
+
+    /// Checks that all nodes can reach the store.
+    fn check_reach(&self, tier: &Tier) -> Result<(), TierError> {
+        match tier.options().is_own && !self.is_only_one() {
+            true => Err(TierError::Refused(
+                "records stay on the nodes, since this one has only its own directory as a store: start all of them with the same --store"
+                    .to_string(),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether a new node could read all records, or why not. `None` if that is not known yet.
+    pub(super) fn check_store_of_new_node(&self, has_store: bool) -> Option<Result<(), String>> {
+        let Some(store) = self.store() else { return Some(Ok(())) };
+        let (url, namespace) = (&store.url, &store.namespace);
+        if !store.is_own {
+            let reason =
+                format!("the cluster has records in a store: start this node with --store {url}, too");
+            return Some(if has_store || !self.has_tiered_topic() { Ok(()) } else { Err(reason) });
+        }
+        let open = self.partitions.all();
+        if let Some((_, partition)) = open.iter().find(|(_, partition)| partition.only_stored().is_some()) {
+            let name = partition.folder().map_or("", |folder| folder.name());
+            return Some(Err(format!(
+                "old records of {name} lie only in {url}, which no other node reaches. Stop the first node, copy them to a store that all \
+                 reach (aws s3 sync {url}/namespaces/{namespace} s3://BUCKET/namespaces/{namespace}), and start all nodes with --store \
+                 s3://BUCKET"
+            )));
+        }
+        (!self.is_only_one() || open.len() + self.partitions.failed() >= self.partitions.count())
+            .then_some(Ok(()))
+    }
+
+    pub(super) fn store_figures(&self) -> Option<StoreFigures> {
+        let tier = self.tier.as_ref()?;
+        let led = self
+            .partitions
+            .all()
+            .into_iter()
+            .filter(|(_, partition)| partition.group().leading_term().is_ok());
+        let tiered = led.filter_map(|(place, partition)| Some(self.moving(place, &partition)?()));
+        let waiting = |state: &PartitionState| {
+            (state.next_offset() - state.tiered().offset.max(state.start_offset())).max(0) as u64
+        };
+        let tiered = tiered.filter(|moving| moving.settings.is_tiered());
+        Some(StoreFigures {
+            url: tier.options().url.clone(),
+            namespace: tier.options().namespace.clone(),
+            is_used: self.has_tiered_topic(),
+            uploaded_bytes: tier.uploaded_bytes(),
+            waiting_records: tiered.map(|moving| moving.partition.group().with_state(waiting)).sum(),
+            reads: tier.stats().requests,
+            read_bytes: tier.stats().requested_bytes,
+            trouble: tier.troubles.oldest(),
+        })
+    }
+}

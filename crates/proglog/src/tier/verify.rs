@@ -1,0 +1,128 @@
+//! Reads all records of a namespace, and says what is damaged.
+
+use std::sync::Arc;
+
+use seekfs::View;
+
+use super::layout::{Index, LOG};
+use super::{Folder, StoredPartition, Tier, TierError};
+use crate::batch::Batches;
+
+/// What was found in a namespace.
+#[derive(Clone, Debug, Default)]
+pub struct StoreVerified {
+    /// Records that verified.
+    pub records: u64,
+    /// Bytes of their files.
+    pub bytes: u64,
+    /// What did not.
+    pub damage: Vec<StoreDamage>,
+}
+
+/// Records that the store has lost.
+#[derive(Clone, Debug)]
+pub struct StoreDamage {
+    /// The key of the object; the folder of the partition if a file is missing.
+    pub object: String,
+    /// Where the damage begins in it.
+    pub position: u64,
+    /// Their offsets, if these are known.
+    pub offsets: Option<std::ops::Range<i64>>,
+    /// What is wrong.
+    pub reason: String,
+}
+
+impl StoreVerified {
+    /// Notes damage. Other errors end the verification.
+    fn note(&mut self, error: TierError, offsets: Option<std::ops::Range<i64>>) -> Result<(), TierError> {
+        let (object, position, reason) = match error {
+            TierError::Damaged { object, position, reason, .. } => (object, position, reason),
+            TierError::Lacks { partition, .. } => (partition, 0, "no file has them".to_string()),
+            error => return Err(error),
+        };
+        self.damage.push(StoreDamage { object, position, offsets, reason });
+        Ok(())
+    }
+}
+
+impl Tier {
+    /// Reads all files of a version. `progress` hears of the bytes that were read.
+    ///
+    /// # Errors
+    /// If the store is away.
+    pub async fn verify(
+        self: &Arc<Self>,
+        view: &View,
+        mut progress: impl FnMut(u64),
+    ) -> Result<StoreVerified, TierError> {
+        let mut found = StoreVerified::default();
+        for (topic, number, ends) in self.all_ends(view, None).await {
+            match ends {
+                Ok(ends) => {
+                    self.verify_partition(
+                        view,
+                        StoredPartition { topic, number, ends },
+                        &mut found,
+                        &mut progress,
+                    )
+                    .await?
+                }
+                Err(error) => found.note(error, None)?,
+            }
+        }
+        Ok(found)
+    }
+
+    async fn verify_partition(
+        self: &Arc<Self>,
+        view: &View,
+        StoredPartition { topic, number, ends }: StoredPartition,
+        found: &mut StoreVerified,
+        progress: &mut impl FnMut(u64),
+    ) -> Result<(), TierError> {
+        let folder = self.folder(&topic, ends.topic_id, number);
+        let logs: Vec<(i64, u64)> = folder.logs(view, 0).map(|(base, file)| (base, file.size)).collect();
+        // The offset that the next file must have.
+        let mut next = ends.start_offset;
+        for (at, (base, bytes)) in logs.iter().copied().enumerate() {
+            if base > next {
+                found.note(folder.lacks(next), Some(next..base))?;
+            }
+            next = logs.get(at + 1).map_or(ends.next_offset, |(base, _)| *base);
+            match folder.verify(view, base, next).await {
+                Ok((records, end)) => {
+                    (found.records, found.bytes, next) = (found.records + records, found.bytes + bytes, end)
+                }
+                Err(error) => found.note(error, Some(base..next))?,
+            }
+            progress(bytes);
+        }
+        match next < ends.next_offset {
+            true => found.note(folder.lacks(next), Some(next..ends.next_offset)),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Folder {
+    /// Reads a file that must not reach beyond an offset. Returns how many records it has, and the offset after them.
+    async fn verify(&self, view: &View, base: i64, until: i64) -> Result<(u64, i64), TierError> {
+        let index = self.index(view, base).await?;
+        let file = view.file(&self.path(base, LOG)).map_err(|_| self.lacks(base))?;
+        let bytes = self.tier.read(&file, 0..index.bytes).await?;
+        let (mut records, mut position, mut next) = (0, 0, base);
+        for batch in Batches::new(&bytes, usize::MAX) {
+            let wrong = |reason: String| self.damaged(file.about(), position as u64, reason);
+            let header = *batch.map_err(|fault| wrong(fault.to_string()))?.header();
+            if header.base_offset < next || header.next_offset() > until {
+                return Err(wrong(format!("offset {} is not within {next} to {until}", header.base_offset)));
+            }
+            records += u64::from(header.record_count);
+            (position, next) = (position + header.batch_bytes, header.next_offset());
+        }
+        match Index::of(self.topic_id, &bytes).is_ok_and(|(right, _)| right == index) {
+            true => Ok((records, next)),
+            false => Err(self.damaged(file.about(), 0, "its index is that of other batches")),
+        }
+    }
+}

@@ -1,0 +1,539 @@
+//! Old records in a store: real nodes, and a directory that goes away, fills up, and is changed by a foreign hand.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use lsfs::Env;
+use proglog::api::{StoreFigures, StoreTrouble};
+use proglog::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
+use proglog::client::Start;
+use proglog::meta::{CommittedOffset, MetaCommand};
+use proglog::node::{Node, Recovery};
+use proglog::partition::{FetchError, Partition, PartitionState};
+use proglog::threads::Threads;
+use proglog::tier::{StoreOptions, Tier};
+use seekfs::View;
+use seekfs::store::Directory;
+use tempfile::TempDir;
+
+use super::running::{Running, until};
+
+const TOPIC: &str = "orders";
+/// All records go to the store at once, and leave the nodes.
+const AT_ONCE: &str = "remote.storage.enable=true remote.storage.delay.ms=0 local.retention.bytes=0";
+/// They go there, and stay on the nodes.
+const COPIED: &str = "remote.storage.enable=true remote.storage.delay.ms=0";
+const RECORD_BYTES: usize = 10_000;
+
+/// The directories of some nodes, and their store.
+struct Site(TempDir);
+
+impl Site {
+    fn new() -> Site {
+        let site = Site(tempfile::tempdir().unwrap());
+        fs::create_dir(site.path("store")).unwrap();
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn options_in(&self, dir: &str) -> StoreOptions {
+        let (dir, pace) = (self.path(dir), Duration::from_millis(10));
+        StoreOptions {
+            pace,
+            ..StoreOptions::new(&dir.display().to_string(), Arc::new(Directory::new(&dir)), Threads::here())
+        }
+    }
+
+    fn options(&self) -> StoreOptions {
+        self.options_in("store")
+    }
+
+    async fn start(&self, name: &str, join: &[&str]) -> Running {
+        Running::with_store(&self.path(name), name, join, Some(self.options())).await.unwrap()
+    }
+
+    fn reader(&self) -> Arc<Tier> {
+        Tier::new(self.options(), None, Env::default()).unwrap()
+    }
+
+    async fn view(&self) -> Option<View> {
+        self.reader().present().await.unwrap()
+    }
+
+    /// The files of the topic with this ending, each with the place of its bytes.
+    async fn files(&self, ending: &str) -> Vec<(String, PathBuf)> {
+        let Some(view) = self.view().await else { return Vec::new() };
+        let files = view
+            .tree()
+            .files_from("")
+            .filter(|file| file.path.starts_with(TOPIC) && file.path.ends_with(ending));
+        files.map(|file| (file.path.to_string(), self.path("store").join(file.key_in("topics")))).collect()
+    }
+
+    /// How many records the store has, and what is damaged there.
+    async fn verify(&self) -> (u64, Vec<String>) {
+        let reader = self.reader();
+        let found = reader.verify(&reader.present().await.unwrap().unwrap(), |_| ()).await.unwrap();
+        (found.records, found.damage.iter().map(|damage| format!("{damage:?}")).collect())
+    }
+}
+
+fn settings(text: &str) -> Vec<(String, String)> {
+    text.split_whitespace()
+        .map(|pair| pair.split_once('=').map(|(name, value)| (name.into(), value.into())).unwrap())
+        .collect()
+}
+
+async fn create(node: &Node, text: &str) -> Arc<Partition> {
+    node.create_topic(TOPIC, 1, settings(text), false).await.unwrap();
+    partition(node).await
+}
+
+async fn partition(node: &Node) -> Arc<Partition> {
+    until("the topic is known", async || node.partition(TOPIC, 0).await.is_ok()).await;
+    node.partition(TOPIC, 0).await.unwrap()
+}
+
+async fn set(node: &Node, text: &str) {
+    let settings = settings(text).into_iter().map(|(name, value)| (name, Some(value))).collect();
+    node.set_topic(TOPIC, settings, false).await.unwrap();
+}
+
+/// The value of a record says its offset, and which life of the topic it is of.
+fn value(life: u8, offset: i64) -> Vec<u8> {
+    let mut value = vec![life; RECORD_BYTES];
+    value[..8].copy_from_slice(&offset.to_le_bytes());
+    value
+}
+
+/// Appends batches of two records, with the timestamps that their offsets have.
+async fn append_timed(node: &Node, life: u8, offsets: std::ops::Range<i64>, time: impl Fn(i64) -> i64) {
+    for first in offsets.step_by(2) {
+        let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+        for offset in [first, first + 1] {
+            let value = value(life, offset);
+            builder
+                .push(&NewRecord { timestamp: time(offset), value: Some(&value), ..NewRecord::default() })
+                .unwrap();
+        }
+        let batch = BytesMut::from(
+            builder.finish(Producer { id: life.into(), epoch: 0, base_sequence: first as i32 }).unwrap(),
+        );
+        until("a batch is taken", async || {
+            node.append_at_leader(TOPIC, 0, batch.clone()).await.is_ok_and(|at| at == first)
+        })
+        .await;
+    }
+}
+
+async fn append(node: &Node, life: u8, offsets: std::ops::Range<i64>) {
+    append_timed(node, life, offsets, |offset| 1000 + offset).await;
+}
+
+async fn read(partition: &Partition, life: u8, offsets: std::ops::Range<i64>) -> Result<(), FetchError> {
+    let (mut next, mut buffer) = (offsets.start, Vec::new());
+    while next < offsets.end {
+        let (batches, before) = (partition.fetch(next, 300_000, 300_000).await?, next);
+        assert!(batches.len() <= 300_000);
+        for batch in Batches::new(&batches, usize::MAX).map(Result::unwrap) {
+            for record in batch.records(usize::MAX, &mut buffer).unwrap().map(Result::unwrap) {
+                if (next..offsets.end).contains(&batch.header().offset_of(&record)) {
+                    assert!(record.value == Some(&value(life, next)), "offset {next} is another record");
+                    next += 1;
+                }
+            }
+        }
+        assert!(next > before, "nothing comes at {next}");
+    }
+    Ok(())
+}
+
+fn local_start(partition: &Partition) -> i64 {
+    partition.group().with_state(PartitionState::local_start_offset)
+}
+
+async fn until_tiered(partition: &Partition, offset: i64) {
+    until("records are in the store", async || {
+        partition.group().with_state(PartitionState::tiered).offset == offset
+    })
+    .await;
+}
+
+async fn until_moved(partition: &Partition, offset: i64) {
+    until("records have left the node", async || local_start(partition) == offset).await;
+}
+
+async fn figures(node: &Arc<Node>) -> StoreFigures {
+    let nodes = node.cluster_figures().await.nodes;
+    nodes.into_iter().find(|figures| figures.id == node.identity().id).unwrap().store.unwrap()
+}
+
+async fn until_trouble(node: &Arc<Node>, words: &str) -> StoreTrouble {
+    let trouble = async || figures(node).await.trouble.filter(|trouble| trouble.reason.contains(words));
+    loop {
+        until(words, async || trouble().await.is_some()).await;
+        if let Some(trouble) = trouble().await {
+            return trouble;
+        }
+    }
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    assert!(std::process::Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_leave_the_disk_and_are_read_as_before_also_after_a_restart() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    let here = create(&running.node, "segment.bytes=1048576").await;
+    // One record is far ahead of its time.
+    let time = |offset| if offset == 501 { 9000 } else { 1000 + offset };
+    append_timed(&running.node, 1, 0..2000, time).await;
+    let (before, first) = (here.stored_bytes().unwrap(), here.fetch(0, 1 << 20, 1 << 20).await.unwrap());
+    set(&running.node, "remote.storage.enable=true remote.storage.delay.ms=0 local.retention.bytes=3000000")
+        .await;
+    until("the disk is freed", async || here.stored_bytes().unwrap() < before / 2).await;
+    assert!((1000..=1600).contains(&local_start(&here)), "{}", local_start(&here));
+    let logs = site.files(".log").await;
+    assert_eq!(logs[0].0, "orders/0/00000000000000000000.log");
+    assert!(fs::read(&logs[0].1).unwrap() == first, "a file is the batches, and nothing else");
+    assert_eq!(site.verify().await, (2000, Vec::new()));
+    drop(here);
+    running.stop().await;
+
+    let running = site.start("a", &[]).await;
+    let here = partition(&running.node).await;
+    assert!(here.start_offset() == 0 && local_start(&here) >= 1000);
+    read(&here, 1, 0..2000).await.unwrap();
+    read(&here, 1, 777..779).await.unwrap();
+    for (time, offset) in
+        [(0, Some(0)), (1333, Some(333)), (1502, Some(501)), (2999, Some(501)), (9001, None)]
+    {
+        assert_eq!(here.find_time(time).await.unwrap().map(|found| found.offset), offset, "{time}");
+    }
+    assert_eq!(here.find_newest().await.unwrap().unwrap().offset, 501);
+    let (_, end) = here.end_of_epoch(0).await.unwrap().unwrap();
+    assert!(end >= local_start(&here), "a consumer of old records must not take them for lost");
+    let place = running.node.explain(TOPIC, 0, 333).await.unwrap().store.unwrap();
+    let object = fs::read(site.path("store").join(&place.object)).unwrap();
+    let batch = Batches::new(&object[place.range.0 as usize..place.range.1 as usize], usize::MAX)
+        .next()
+        .unwrap()
+        .unwrap();
+    assert_eq!((batch.header().base_offset, batch.header().checksum), (332, place.checksum));
+    let mut consumer = running.client().await.consumer(TOPIC, Start::Time(1100)).await.unwrap();
+    assert_eq!(consumer.fetch().await.unwrap().records().unwrap()[0].value, Some(value(1, 100)));
+    // Deleted records are not found, though their file stays.
+    running.node.trim(TOPIC, 0, 502).await.unwrap();
+    assert_eq!(here.find_time(1400).await.unwrap().unwrap().offset, 502);
+    assert!(matches!(here.fetch(501, 1, 1).await, Err(FetchError::OutOfRange { start: 502, .. })));
+    until("their files go", async || site.files(".log").await[0].0 == "orders/0/00000000000000000416.log")
+        .await;
+    read(&here, 1, 502..2000).await.unwrap();
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_old_record_costs_little_and_a_second_reader_nothing() {
+    let site = Site::new();
+    let node = site.start("a", &[]).await.node;
+    let here = create(&node, "").await;
+    append(&node, 1, 0..2000).await;
+    set(&node, AT_ONCE).await;
+    until_moved(&here, 2000).await;
+    let before = figures(&node).await;
+    here.fetch(1234, 1 << 20, 1 << 20).await.unwrap();
+    let after = figures(&node).await;
+    assert!(
+        after.reads - before.reads <= 2 && after.read_bytes - before.read_bytes <= 200 << 10,
+        "{after:?}"
+    );
+    read(&here, 1, 0..2000).await.unwrap();
+    let reads = figures(&node).await.reads;
+    assert!(reads < 40, "{reads} requests for 20 MB");
+    read(&here, 1, 0..2000).await.unwrap();
+    assert_eq!(figures(&node).await.reads, reads);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retention_counts_both_places_together_and_garbage_goes() {
+    let site = Site::new();
+    let options = StoreOptions { grace: Duration::from_millis(500), ..site.options() };
+    let node = Running::with_store(&site.path("a"), "a", &[], Some(options)).await.unwrap().node;
+    let here = create(&node, "segment.bytes=1048576").await;
+    append(&node, 1, 0..1000).await;
+    set(&node, AT_ONCE).await;
+    until_moved(&here, 1000).await;
+    // Files have 104 records, and a little more than a million bytes.
+    assert_eq!(here.end_of_old(Some(20_000_000), Some(1000)), None);
+    assert_eq!(here.end_of_old(Some(3_000_000), None), Some(624));
+    assert_eq!(
+        (here.end_of_old(None, Some(1207)), here.end_of_old(None, Some(1208))),
+        (Some(104), Some(208))
+    );
+    assert_eq!(here.end_of_old(None, Some(5000)), Some(1000));
+    let logs = site.files(".log").await;
+    set(&node, "retention.bytes=3000000").await;
+    until("old objects are removed", async || !logs[0].1.exists() && !logs[5].1.exists()).await;
+    assert_eq!(here.start_offset(), 624);
+    read(&here, 1, 624..1000).await.unwrap();
+    node.delete_topic(TOPIC).await.unwrap();
+    until("all objects are removed", async || logs.iter().all(|(_, object)| !object.exists())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_the_store_is_away_new_records_are_served_and_stay() {
+    let site = Site::new();
+    let node = site.start("a", &[]).await.node;
+    let here = create(&node, AT_ONCE).await;
+    append(&node, 1, 0..100).await;
+    until_moved(&here, 100).await;
+    let left_at = node.now_ms();
+    fs::rename(site.path("store"), site.path("elsewhere")).unwrap();
+    append(&node, 1, 100..200).await;
+    let trouble = until_trouble(&node, "cannot be used now").await;
+    assert!((left_at - 10..=node.now_ms()).contains(&trouble.since_ms));
+    assert_eq!((figures(&node).await.waiting_records, local_start(&here)), (100, 100));
+    read(&here, 1, 100..200).await.unwrap();
+    let Err(FetchError::Read(error)) = read(&here, 1, 0..100).await else { panic!("it was read") };
+    assert!(!error.is_corruption() && error.to_string().contains("is not there"), "{error}");
+    fs::rename(site.path("elsewhere"), site.path("store")).unwrap();
+    until_moved(&here, 200).await;
+    until("all is well", async || figures(&node).await.trouble.is_none()).await;
+    read(&here, 1, 0..200).await.unwrap();
+}
+
+fn damage(number: usize, object: &Path) {
+    let mut bytes = fs::read(object).unwrap();
+    match number % 3 {
+        0 => return fs::remove_file(object).unwrap(),
+        1 => bytes.truncate(bytes.len() / 2),
+        // The offset of the first batch, which its own checksum does not cover.
+        _ => bytes[7] ^= 1,
+    }
+    fs::write(object, bytes).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_objects_are_uploaded_again_while_a_node_has_them_and_named_after_that() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    let here = create(&running.node, "segment.bytes=1048576").await;
+    append(&running.node, 1, 0..1000).await;
+    set(&running.node, COPIED).await;
+    until_tiered(&here, 1000).await;
+    drop(here);
+    running.stop().await;
+    let (logs, indexes) = (site.files(".log").await, site.files(".index").await);
+    logs[..3]
+        .iter()
+        .chain(&indexes[3..6])
+        .enumerate()
+        .for_each(|(number, (_, object))| damage(number, object));
+    assert_eq!(site.verify().await.1.len(), 6);
+    fs::remove_file(&site.files(".json").await[0].1).unwrap();
+
+    let running = site.start("a", &[]).await;
+    set(&running.node, AT_ONCE).await;
+    until_moved(&*partition(&running.node).await, 1000).await;
+    until("all is mended", async || site.verify().await == (1000, Vec::new())).await;
+    running.stop().await;
+
+    let logs = site.files(".log").await;
+    logs[..3].iter().enumerate().for_each(|(number, (_, object))| damage(number, object));
+    let node = site.start("a", &[]).await.node;
+    let here = partition(&node).await;
+    for (first, (path, _)) in (0..).step_by(104).zip(&logs[..3]) {
+        let Err(FetchError::Read(error)) = read(&here, 1, first..first + 104).await else {
+            panic!("{path} was read")
+        };
+        assert!(error.is_corruption() && error.to_string().contains(path), "{error}");
+    }
+    read(&here, 1, 312..1000).await.unwrap();
+    until_trouble(&node, "is damaged in the store").await;
+    node.trim(TOPIC, 0, 312).await.unwrap();
+    until("they are given up", async || figures(&node).await.trouble.is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_topic_that_is_made_again_has_nothing_of_the_first_one() {
+    let site = Site::new();
+    let node = site.start("a", &[]).await.node;
+    for (life, records) in [(1, 300), (2, 20), (3, 100)] {
+        let here = create(&node, AT_ONCE).await;
+        append(&node, life, 0..records).await;
+        until_moved(&here, records).await;
+        read(&here, life, 0..records).await.unwrap();
+        assert_eq!(site.verify().await, (records as u64, Vec::new()));
+        node.delete_topic(TOPIC).await.unwrap();
+    }
+    create(&node, "").await;
+    until("its files go", async || site.files("").await.is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_cluster_uploads_nothing_and_says_whose_the_namespace_is() {
+    let site = Site::new();
+    let (first, second) = (site.start("a", &[]).await.node, site.start("b", &[]).await.node);
+    let here = create(&first, AT_ONCE).await;
+    append(&first, 1, 0..10).await;
+    until_moved(&here, 10).await;
+    let there = create(&second, AT_ONCE).await;
+    append(&second, 2, 0..20).await;
+    until_trouble(&second, &format!("belongs to the cluster {}", first.identity().cluster_id)).await;
+    assert_eq!((figures(&second).await.uploaded_bytes, local_start(&there)), (0, 0));
+    read(&here, 1, 0..10).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_the_wrong_store_keeps_its_records_and_says_what_is_missing() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    let here = create(&running.node, AT_ONCE).await;
+    append(&running.node, 1, 0..10).await;
+    until_moved(&here, 10).await;
+    drop(here);
+    running.stop().await;
+    fs::create_dir(site.path("empty")).unwrap();
+    let node =
+        Running::with_store(&site.path("a"), "a", &[], Some(site.options_in("empty"))).await.unwrap().node;
+    let here = partition(&node).await;
+    append(&node, 1, 10..20).await;
+    until_trouble(&node, "lacks offset 0 of orders/0").await;
+    assert!(read(&here, 1, 0..10).await.is_err() && local_start(&here) == 10);
+    node.trim(TOPIC, 0, 10).await.unwrap();
+    until_moved(&here, 20).await;
+    read(&here, 1, 10..20).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_that_has_lost_its_end_replaces_what_the_store_has_there_and_a_pin_keeps_that() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    let here = create(&running.node, AT_ONCE).await;
+    append(&running.node, 1, 0..10).await;
+    until_moved(&here, 10).await;
+    drop(here);
+    running.stop().await;
+    copy_dir(&site.path("a"), &site.path("b"));
+    let running = site.start("a", &[]).await;
+    append(&running.node, 1, 10..20).await;
+    until_moved(&*partition(&running.node).await, 20).await;
+    running.stop().await;
+
+    // The old copy is rescued, and gives the same offsets to other records before it sees the store.
+    proglog::node::leave_old_cluster(&Env::default(), &site.path("b")).unwrap();
+    let running = Running::with_store(&site.path("b"), "a", &[], None).await.unwrap();
+    append(&running.node, 2, 10..30).await;
+    running.stop().await;
+    let node = Running::with_store(&site.path("b"), "a", &[], Some(site.options())).await.unwrap().node;
+    let here = partition(&node).await;
+    until_moved(&here, 30).await;
+    read(&here, 1, 0..10).await.unwrap();
+    read(&here, 2, 10..30).await.unwrap();
+    assert_eq!(fs::read_dir(site.path("store/namespaces/topics/pins")).unwrap().count(), 1);
+    until_trouble(
+        &site.start("a", &[]).await.node,
+        &format!("belongs to the cluster {}", node.identity().cluster_id),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_node_gets_only_the_local_part_and_needs_a_store_that_all_reach() {
+    let site = Site::new();
+    let own = StoreOptions { is_own: true, ..site.options() };
+    let first = Running::with_store(&site.path("a"), "a", &[], Some(own.clone())).await.unwrap();
+    let here = create(&first.node, AT_ONCE).await;
+    append(&first.node, 1, 0..1000).await;
+    until_moved(&here, 1000).await;
+    let refused = async |first: &Running, store| {
+        let joined = Running::with_store(&site.path("b"), "b", &[&first.nodes_address], store).await;
+        joined.err().expect("it has joined").to_string()
+    };
+    assert!(refused(&first, Some(site.options())).await.contains("aws s3 sync"));
+    drop(here);
+    first.stop().await;
+
+    copy_dir(&site.path("store"), &site.path("shared"));
+    let shared = || Some(site.options_in("shared"));
+    let first = Running::with_store(&site.path("a"), "a", &[], shared()).await.unwrap();
+    assert!(refused(&first, Some(own)).await.contains("start this node with --store"));
+    let second = Running::with_store(&site.path("b"), "b", &[&first.nodes_address], shared()).await.unwrap();
+    let there = partition(&second.node).await;
+    append(&first.node, 1, 1000..1010).await;
+    until_moved(&there, 1010).await;
+    assert!(there.log_bytes() > 10_000_000 && there.stored_bytes().unwrap() < 2_000_000);
+    read(&there, 1, 0..1010).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_do_not_know_stores_keep_a_topic_from_being_tiered() {
+    let site = Site::new();
+    let first = site.start("a", &[]).await;
+    let join = async |name: &str| {
+        Running::join_with_level(2, "127.0.0.1:0", &site.path(name), name, &[&first.nodes_address]).await
+    };
+    let _old = join("b").await.unwrap();
+    let refused = first.node.create_topic(TOPIC, 1, settings(COPIED), false).await.unwrap_err();
+    assert!(refused.to_string().contains("upgrade all nodes"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_cluster_comes_back_with_topics_settings_and_offsets() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    let (node, here) = (&running.node, create(&running.node, "max.message.bytes=777777").await);
+    append(node, 1, 0..100).await;
+    node.trim(TOPIC, 0, 11).await.unwrap();
+    for (group, offset) in [("slow", 50), ("fast", 120)] {
+        let offsets = vec![(1, 0, CommittedOffset { offset, ..CommittedOffset::default() })];
+        let commit =
+            MetaCommand::CommitOffsets { group: group.into(), generation: None, time_ms: 0, offsets };
+        node.meta().write(&commit).await.unwrap();
+    }
+    let (producer, epoch) = (node.producer_id().await.unwrap(), here.leader_epoch().unwrap());
+    set(node, COPIED).await;
+    until_tiered(&here, 100).await;
+    until("the state is copied", async || site.view().await.unwrap().tree().file("@cluster/state").is_some())
+        .await;
+    drop(here);
+    running.stop().await;
+
+    let recovery = Recovery::read(&site.reader()).await.unwrap().unwrap();
+    let found = recovery.partitions.iter().find(|found| found.topic == TOPIC).unwrap();
+    assert_eq!(
+        (found.start_offset, found.next_offset, found.newest_timestamp, found.lost_records),
+        (11, 100, Some(1099), 20)
+    );
+    assert!(
+        recovery
+            .write(&Env::default(), &site.path("a"), None)
+            .unwrap_err()
+            .to_string()
+            .contains("empty directory")
+    );
+    recovery.write(&Env::default(), &site.path("b"), Some("b")).unwrap();
+    let node = site.start("b", &[]).await.node;
+    let here = partition(&node).await;
+    assert!(here.start_offset() == 11 && here.leader_epoch().unwrap() > epoch);
+    assert!(node.producer_id().await.unwrap() >= producer + 1_000_000);
+    node.meta().read(|state| {
+        assert_eq!(state.topic(TOPIC).unwrap().settings.max_message_bytes(), 777_777);
+        assert_eq!(
+            ["slow", "fast"].map(|group| state.group(group).unwrap().offsets[&(1, 0)].offset),
+            [50, 100]
+        );
+    });
+    append(&node, 1, 100..110).await;
+    until_tiered(&here, 110).await;
+    read(&here, 1, 11..110).await.unwrap();
+    assert_eq!(site.verify().await, (100, Vec::new()));
+}
