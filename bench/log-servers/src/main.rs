@@ -5,6 +5,7 @@
 //! Beside them stands the disk: one thread that writes and syncs a record of each producer at once, again and again. Figures are medians of the rounds.
 
 mod admin;
+mod bucket;
 mod disk;
 mod failover;
 mod gathered;
@@ -14,6 +15,7 @@ mod producers;
 mod reading;
 mod secure;
 mod servers;
+mod tiered;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -75,7 +77,7 @@ struct Args {
     sizes: Vec<usize>,
 }
 
-/// What is measured instead of records a second. All but `hostile` have three nodes.
+/// What is measured instead of records a second. The first three have three nodes.
 #[derive(Debug, Subcommand)]
 enum Case {
     /// The longest time without an acknowledgement when the leader is killed, once in each round
@@ -100,6 +102,14 @@ enum Case {
         /// Only attacks with this in their names
         #[arg(long)]
         only: Option<String>,
+    },
+    /// 64 producers of proglog, with and without uploads to a bucket
+    Uploads,
+    /// proglog reads a topic from a bucket that is 20 ms away, and a new node joins
+    Tiered {
+        /// The size of the topic. The disk needs twice as much
+        #[arg(default_value_t = 10.0)]
+        gigabytes: f64,
     },
 }
 
@@ -152,6 +162,8 @@ async fn run(args: &Args) -> Result<()> {
         Some(Case::Failover) => failover::run(&kinds, &args.dir, args.rounds).await,
         Some(Case::CatchUp { gigabytes }) => large::catch_up(&kinds[0], &args.dir, *gigabytes).await,
         Some(Case::Partitions { count }) => large::partitions(&kinds[0], &args.dir, *count).await,
+        Some(Case::Uploads) => tiered::produce(args, &kinds[0]).await,
+        Some(Case::Tiered { gigabytes }) => tiered::read(args, &kinds[0], *gigabytes).await,
         Some(Case::Hostile { connections, only }) => {
             kinds.retain(|kind| matches!(kind, Kind::Proglog(..)));
             hostile::run(&kinds, &args.dir, *connections, only.as_deref()).await

@@ -71,6 +71,8 @@ impl Door {
 pub(crate) struct Running {
     kind: Kind,
     ports: Vec<u16>,
+    /// Those of the first node, at which others join.
+    first: Ports,
     tls: Option<ClientTls>,
     commands: Vec<Command>,
     processes: Vec<Child>,
@@ -101,6 +103,7 @@ fn command(kind: &Kind, dir: &Path, number: usize, all: &[Ports]) -> Result<Comm
         Kind::Proglog(program, _) => {
             let mut command = Command::new(program);
             command.arg("serve").arg("--data-dir").arg(data);
+            command.env("AWS_ACCESS_KEY_ID", "any").env("AWS_SECRET_ACCESS_KEY", "thing");
             command.args(["--node-name", &format!("n{number}"), "--rpc-port", &clients.to_string()]);
             command.args(["--bind-addr", &format!("127.0.0.1:{nodes}")]);
             if number > 0 {
@@ -145,6 +148,11 @@ fn command(kind: &Kind, dir: &Path, number: usize, all: &[Ports]) -> Result<Comm
 impl Running {
     /// Starts a server, and returns when it answers and all its nodes take part.
     pub(crate) async fn start(kind: &Kind, dir: &Path, nodes: usize) -> Result<Running> {
+        Running::start_with(kind, dir, nodes, &[]).await
+    }
+
+    /// The same, with more flags for each node.
+    pub(crate) async fn start_with(kind: &Kind, dir: &Path, nodes: usize, more: &[&str]) -> Result<Running> {
         let ports = (0..nodes).map(|_| Ok(Ports { clients: free_port()?, nodes: free_port()? }));
         let ports = ports.collect::<Result<Vec<_>>>()?;
         let (mut commands, mut processes) = (Vec::new(), Vec::new());
@@ -154,13 +162,13 @@ impl Running {
         };
         for number in 0..nodes {
             let mut command = command(kind, dir, number, &ports)?;
-            command.args(flags.iter().flatten());
+            command.args(flags.iter().flatten()).args(more);
             let process = command.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn();
             processes.push(process.with_context(|| format!("could not start {}", kind.name()))?);
             commands.push(command);
         }
-        let ports = ports.into_iter().map(|ports| ports.clients).collect();
-        let mut server = Running { kind: kind.clone(), ports, tls, commands, processes, leader: 0 };
+        let (first, ports) = (ports[0], ports.into_iter().map(|ports| ports.clients).collect());
+        let mut server = Running { kind: kind.clone(), ports, first, tls, commands, processes, leader: 0 };
         for _ in 0..10_000 {
             if let Ok(leader) = server.find_leader().await {
                 server.leader = leader;
@@ -323,6 +331,17 @@ impl Running {
     /// Starts a node that has ended, and does not wait for it.
     pub(crate) fn start_node(&mut self, node: usize) -> Result<()> {
         self.processes[node] = self.commands[node].spawn()?;
+        Ok(())
+    }
+
+    /// Starts a second node of proglog, which joins the first one, and does not wait for it.
+    pub(crate) fn add_node(&mut self, dir: &Path, more: &[&str]) -> Result<()> {
+        let ports = Ports { clients: free_port()?, nodes: free_port()? };
+        let mut command = command(&self.kind, dir, 1, &[self.first, ports])?;
+        self.processes
+            .push(command.args(more).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()?);
+        self.ports.push(ports.clients);
+        self.commands.push(command);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::http::Extensions;
 use proglog::doors::{FileRights, OtherDoors, Signers};
 use proglog::tier::StoreOptions;
+use seekfs::manifest::Tree;
 use seekfs_server::paths::{PathRules, Paths};
 use seekfs_server::s3::Gate;
 
@@ -33,6 +34,10 @@ impl Gate for Users {
 
     fn paths(&self, request: &Extensions, signer: Option<&str>) -> Paths {
         Paths(Some(Arc::new(Rights(self.0.rights(request, signer)))))
+    }
+
+    fn hides(&self, namespace: &str, version: &Tree) -> bool {
+        self.0.is_of_other_cluster(namespace, version)
     }
 }
 

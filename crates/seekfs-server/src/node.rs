@@ -43,6 +43,8 @@ pub fn doors(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
         open_url(url, None).map_err(io::Error::other)?,
         if url.contains("://") { &usual } else { &of_disk },
     );
+    let hiding = Arc::clone(&gate);
+    fs.hide(move |namespace, tree| hiding.hides(namespace, tree));
     let (store, of_routes) = (NodeStore { url: url.to_string() }, Arc::clone(&gate));
     let with_paths = move |mut request: Request| {
         let paths = of_routes.paths(request.extensions(), None);

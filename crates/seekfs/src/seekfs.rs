@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -91,7 +91,10 @@ struct Inner {
     hints: Arc<Hints>,
     options: Options,
     has_disk_cache: bool,
+    is_hidden: OnceLock<Hiding>,
 }
+
+type Hiding = Box<dyn Fn(&str, &Tree) -> bool + Send + Sync>;
 
 /// A version of a namespace. What it shows never changes.
 #[derive(Clone)]
@@ -179,7 +182,13 @@ impl SeekFs {
             hints: Hints::new(options.memory_bytes),
             options: options.clone(),
             has_disk_cache: dir.is_some(),
+            is_hidden: OnceLock::new(),
         }))
+    }
+
+    /// From now on, versions of which this is true are not there, whoever asks. It is told the namespace, too. The first call counts.
+    pub fn hide(&self, is_hidden: impl Fn(&str, &Tree) -> bool + Send + Sync + 'static) {
+        let _later = self.0.is_hidden.set(Box::new(is_hidden));
     }
 
     /// Its settings.
@@ -270,6 +279,9 @@ impl SeekFs {
                 self.0.versions.version(&namespace, version).await?
             }
         };
+        if self.0.is_hidden.get().is_some_and(|is_hidden| is_hidden(namespace, &version.tree)) {
+            return Err(Error::NotFound(format!("namespace {namespace} here")));
+        }
         Ok(View { fs: self.clone(), version })
     }
 }

@@ -192,6 +192,18 @@ fn old_records_become_files_for_those_who_may_consume_them() {
             "{listed}"
         );
     }
+    // Another cluster in the same store has no rules, and must not show these files.
+    let (other, store) = (scratch.path("other"), data.join("objects"));
+    let (second, at) =
+        wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &other, "--store", &store).spawn());
+    for path in [
+        format!("/topics/{}", file("closed")),
+        "/blob?ns=topics&path=@cluster/state".into(),
+        "/list?ns=topics".into(),
+    ] {
+        assert!(get(&at, &path).starts_with("HTTP/1.1 404"), "{path}");
+    }
+    stop(second);
     stop(running);
 
     lsfs!("verify", &data).run().expect(0);

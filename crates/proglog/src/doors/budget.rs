@@ -44,6 +44,10 @@ impl Part {
         Part { bytes, free: Arc::new(Semaphore::new(bytes)) }
     }
 
+    fn is_short(&self) -> bool {
+        self.free.available_permits() < self.bytes / 2
+    }
+
     async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
         // What is larger than all of it waits until it is alone.
         let count = bytes.min(self.bytes) as u32;
@@ -129,18 +133,18 @@ impl Budget {
 
     /// Whether a stream may have to wait for that.
     pub(crate) fn is_short_of_streams(&self) -> bool {
-        self.streams.free.available_permits() < self.streams.bytes / 2
+        self.streams.is_short() || self.stored.is_short()
     }
 
     /// Whether somebody may have to wait for room for an answer.
     pub(crate) fn is_short(&self) -> bool {
-        self.answers.free.available_permits() < self.answers.bytes / 2
+        self.answers.is_short() || self.stored.is_short()
     }
 
     /// The largest answer that a reader gets, unless a single batch is larger. Many fit at the same time, and more if there is not
     /// much room: some may never take theirs.
     pub(crate) fn answer_bytes_max(&self) -> usize {
-        self.answers.bytes / if self.is_short() { 128 } else { 16 }
+        self.answers.bytes / if self.answers.is_short() { 128 } else { 16 }
     }
 }
 

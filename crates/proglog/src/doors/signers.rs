@@ -11,6 +11,8 @@ use axum::http::{Extensions, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::Response;
 
+use seekfs::manifest::Tree;
+
 use super::guard::{is_grpc, rules_unknown, unknown};
 use super::lobby::Seat;
 use crate::access::{Action, Caller, Denied, Resource, ResourceKind};
@@ -69,6 +71,11 @@ impl Signers {
         let caller = self.caller(request, signer)?;
         let may = |name| self.0.authorize(&caller, Action::Consume, Resource(ResourceKind::Namespace, name));
         namespace.map_or(Ok(()), may)
+    }
+
+    /// Whether a version has the records and secrets of another cluster, for which the rules of this one do not count.
+    pub fn is_of_other_cluster(&self, namespace: &str, version: &Tree) -> bool {
+        self.0.tier().is_none_or(|tier| tier.is_of_other_cluster(namespace, version))
     }
 
     /// Which files a request may read.

@@ -494,6 +494,10 @@ impl Node {
         self.tier.as_ref().map(|tier| tier.options())
     }
 
+    pub(crate) fn tier(&self) -> Option<&Tier> {
+        self.tier.as_deref()
+    }
+
     /// The meta log.
     pub fn meta(&self) -> &MetaLog {
         &self.meta

@@ -18,7 +18,9 @@ use crate::tier::{Ends, Folder, Publication, SEGMENT_BYTES_MAX, TierError};
 
 /// One publication has no more files of a partition, and not many more bytes: until then, no replica can give them up.
 const FILES_MAX: usize = 256;
-const PUBLICATION_BYTES: usize = 512 << 20;
+const PUBLICATION_BYTES: u64 = 512 << 20;
+/// With a small budget, it has what takes this long.
+const PUBLICATION_SECONDS: u64 = 10;
 /// The log counts its bytes from place to place, so there may be about as many more than it says.
 const UNCOUNTED_BYTES: u64 = 8 << 20;
 
@@ -73,10 +75,7 @@ impl Moving {
     pub(super) async fn publish(&self, meta: &MetaLog, term: u64, due: i64) -> Result<i64, MoveFault> {
         let mut publication = self.folder.tier().begin().await?;
         self.partition.group().confirm_lead().await?;
-        let (found, is_damaged) = match self.folder.ends(&publication.view).await {
-            Err(TierError::Damaged { .. }) => (self.folder.ends_by_index(&publication.view).await?, true),
-            found => (found?, false),
-        };
+        let (found, is_damaged) = self.folder.checked_ends(&publication.view).await?;
         let mut ends = match found {
             Some(ends) if ends.topic_id == self.folder.topic_id() => {
                 self.take_over(&mut publication, term, ends).await?
@@ -113,7 +112,9 @@ impl Moving {
                 publication.publish().await?
             }
         };
-        if ends.next_offset != self.state(PartitionState::tiered).offset {
+        let said = self.state(PartitionState::tiered);
+        // In another store, versions begin again.
+        if ends.next_offset != said.offset || version < said.version {
             self.partition.note_tiered(term, Tiered { offset: ends.next_offset, version }).await?;
         }
         Ok(start)
@@ -137,24 +138,10 @@ impl Moving {
                 let version = publication.view.version().0;
                 self.partition.note_tiered(term, Tiered { offset: ends.next_offset, version }).await?;
             } else {
-                // The log was rescued, or put back from a copy, and has given these offsets to other records. The log decides.
-                let (first, pin) = (
-                    self.folder.base_before(&publication.view, tiered).unwrap_or(0),
-                    publication.pin().await?,
-                );
-                let (partition, until) = (self.folder.name(), ends.next_offset);
-                tracing::error!(
-                    partition,
-                    first,
-                    until,
-                    pin,
-                    "the store has records that the log has lost; only the pin keeps them"
-                );
-                publication.remove(&self.folder, first..i64::MAX);
-                (ends.start_offset, ends.next_offset) = (ends.start_offset.min(first), first);
+                self.drop_lost(publication, term, &mut ends).await?;
             }
         }
-        // For the same reason, the log may not know that records were deleted.
+        // A log that has lost its end may not know that records were deleted.
         let deleted = ends.start_offset.min(self.state(PartitionState::tiered).offset);
         if deleted > self.partition.start_offset() {
             self.partition.trim(deleted).await?;
@@ -162,13 +149,48 @@ impl Moving {
         Ok(ends)
     }
 
+    /// Removes what the store has after the records that were said to be there. The log was rescued, or put back from a copy, and gives
+    /// those offsets to other records. The log decides.
+    async fn drop_lost(
+        &self,
+        publication: &mut Publication,
+        term: u64,
+        ends: &mut Ends,
+    ) -> Result<(), TierError> {
+        let (tiered, local_start) = self.state(|state| (state.tiered().offset, state.local_start_offset()));
+        let first = self.folder.base_before(&publication.view, tiered.max(local_start)).unwrap_or(0);
+        let (partition, until, pin) =
+            (self.folder.name(), ends.next_offset, publication.pin(&self.folder, term).await?);
+        tracing::error!(
+            partition,
+            first,
+            until,
+            pin,
+            "the store has records that the log has lost; only the pin keeps them"
+        );
+        publication.remove(&self.folder, first..i64::MAX);
+        (ends.start_offset, ends.next_offset) = (ends.start_offset.min(first), first);
+        if first < local_start && self.partition.only_stored().is_some() {
+            // This node has given up the beginning of that file.
+            let kept = self.folder.batches_before(&publication.view, local_start).await?;
+            let segment = self.folder.segment(first, kept).ok_or_else(|| self.folder.lacks(first))?;
+            (ends.next_offset, ends.last_checksum) = (segment.next_offset(), segment.last().0);
+            self.folder.upload(segment).await?.into_iter().for_each(|file| publication.put(file));
+        }
+        Ok(())
+    }
+
     /// Uploads the files that are due, side by side, and moves the end after them.
     async fn upload(&self, ends: &mut Ends, due: i64) -> Result<Vec<File>, MoveFault> {
         let (mut uploads, mut files, mut all_bytes) = (JoinSet::new(), Vec::new(), 0);
         let file_bytes = file_bytes(&self.settings);
+        let most_bytes =
+            self.folder.tier().options().upload_bytes_per_second.saturating_mul(PUBLICATION_SECONDS);
         for _ in 0..FILES_MAX {
             let waiting_bytes = self.state(|state| state.bytes_from(ends.next_offset));
-            if all_bytes >= PUBLICATION_BYTES || waiting_bytes < file_bytes && ends.next_offset >= due {
+            if all_bytes as u64 >= most_bytes.min(PUBLICATION_BYTES)
+                || waiting_bytes < file_bytes && ends.next_offset >= due
+            {
                 break;
             }
             let bytes = file_bytes.min(waiting_bytes + UNCOUNTED_BYTES);
@@ -201,7 +223,7 @@ impl Moving {
             Some(view) => view,
             None => tier.present().await?.ok_or_else(|| self.folder.lacks(local_start))?,
         };
-        // So a file is here whole, and can be uploaded again, until it has been checked.
+        // So a file is here whole, and can be uploaded again, until it has been checked once.
         let end = if wanted >= tiered.offset {
             Some(tiered.offset)
         } else {

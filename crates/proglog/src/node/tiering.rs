@@ -13,7 +13,7 @@ use super::moving::{MoveFault, Moving, file_bytes};
 use crate::api::StoreFigures;
 use crate::meta::{MetaState, TopicSettings};
 use crate::partition::{Partition, PartitionState};
-use crate::tier::{Tier, TierError, first_offset_of, topic_of};
+use crate::tier::{StoreOptions, Tier, TierError, first_offset_of, topic_of};
 
 /// Turns between two copies of the meta log's state, and between two checks of files. A turn is a second.
 const COPY_EVERY: u32 = 60;
@@ -21,8 +21,9 @@ const COPY_EVERY: u32 = 60;
 const COLLECT_EVERY: u32 = 3600;
 /// What has failed waits no more turns.
 const PAUSE_MAX: u32 = 16;
-/// Files that a node checks at a time.
+/// Files that a node checks at a time, and the turns after which it takes no more.
 const CHECKS_MAX: usize = 100;
+const CHECK_TURNS: u32 = 2;
 /// What troubles are of that are of no partition or file.
 const CLUSTER: &str = "";
 
@@ -49,14 +50,17 @@ impl<T: Send + 'static> Job<T> {
     /// Lets a turn pass. Returns what the work has led to, if it has succeeded since the last one.
     async fn turn(&mut self, tier: &Tier, what: &str) -> Option<T> {
         self.turns_left = self.turns_left.saturating_sub(1);
-        let ended = self.running.take_if(|running| running.is_finished())?.await.ok()?;
+        let ended = self.running.take_if(|running| running.is_finished())?.await;
+        let ended =
+            ended.unwrap_or_else(|panic| Err(TierError::Refused(format!("report this: {panic}")).into()));
         match &ended {
             Err(MoveFault::Store(error)) => {
                 tier.troubles.note(what, error);
                 self.pause = (self.pause * 2).clamp(1, PAUSE_MAX);
                 self.turns_left = self.pause;
             }
-            Ok(_) | Err(MoveFault::Changed) => self.forget(tier, what),
+            Err(MoveFault::Changed) => {}
+            Ok(_) => self.forget(tier, what),
         }
         ended.ok()
     }
@@ -82,26 +86,30 @@ impl<T: Send + 'static> Job<T> {
 struct Followed {
     /// Its key among the troubles of uploads, and of local retention.
     names: (String, String),
-    publishing: Job<(u64, i64)>,
+    publishing: Job<(u64, i64, Instant)>,
     releasing: Job<()>,
-    /// The term in which this node has last published, and the start offset that the store knows since.
-    published: Option<(u64, i64)>,
+    /// The term in which this node has last published, the start offset that the store knows since, and when that was.
+    published: Option<(u64, i64, Instant)>,
     /// Records before this offset have waited since then. No clock that can be set counts here.
     waiting: Option<(i64, Instant)>,
 }
 
 impl Followed {
-    async fn turn(&mut self, node: &Arc<Node>, tier: &Tier, moving: impl Fn() -> Moving) {
+    async fn turn(&mut self, node: &Arc<Node>, tier: &Tier, moving: Arc<Moving>) {
         if let Some(published) = self.publishing.turn(tier, &self.names.0).await {
             self.published = Some(published);
         }
         self.releasing.turn(tier, &self.names.1).await;
-        let Moving { partition, settings, .. } = moving();
+        let Moving { partition, settings, .. } = &*moving;
+        // Now and then a leader looks without a reason: it may find damage.
+        self.published.take_if(|(.., at)| at.elapsed() >= tier.options().pace * COLLECT_EVERY);
         if self.publishing.is_free() {
-            match self.due(&partition, &settings) {
+            match self.due(partition, settings) {
                 Some((term, due)) => {
-                    let (moving, meta) = (moving(), Arc::clone(&node.meta));
-                    self.publishing.start(async move { Ok((term, moving.publish(&meta, term, due).await?)) });
+                    let (moving, meta) = (Arc::clone(&moving), Arc::clone(&node.meta));
+                    self.publishing.start(async move {
+                        Ok((term, moving.publish(&meta, term, due).await?, Instant::now()))
+                    });
                 }
                 None => self.publishing.forget(tier, &self.names.0),
             }
@@ -115,7 +123,9 @@ impl Followed {
                 (settings.is_tiered() && wanted > state.local_start_offset()).then_some(wanted)
             });
             match wanted {
-                Some(wanted) => self.releasing.start(release(Arc::downgrade(node), moving(), wanted)),
+                Some(wanted) => {
+                    self.releasing.start(release(Arc::downgrade(node), Arc::clone(&moving), wanted))
+                }
                 None => self.releasing.forget(tier, &self.names.1),
             }
         }
@@ -135,7 +145,8 @@ impl Followed {
         let term = partition.group().leading_term().ok()?;
         let is_late = self.waiting.is_some_and(|(_, since)| since.elapsed() >= settings.remote_delay());
         let has_files = settings.is_tiered() && (is_late || waiting_bytes >= file_bytes(settings));
-        (has_files || self.published != Some((term, start))).then_some((term, if is_late { next } else { 0 }))
+        (has_files || self.published.is_none_or(|known| (known.0, known.1) != (term, start)))
+            .then_some((term, if is_late { next } else { 0 }))
     }
 
     fn forget(mut self, tier: &Tier) {
@@ -145,7 +156,7 @@ impl Followed {
 }
 
 /// Gives up this node's records before an offset, as far as the store has them.
-async fn release(node: Weak<Node>, moving: Moving, wanted: i64) -> Result<(), MoveFault> {
+async fn release(node: Weak<Node>, moving: Arc<Moving>, wanted: i64) -> Result<(), MoveFault> {
     let (Some(end), Some(node)) = (moving.find_stored(wanted).await?, node.upgrade()) else { return Ok(()) };
     let _nobody_joins = node.admitting.lock().await;
     node.check_reach(moving.folder.tier())?;
@@ -176,12 +187,11 @@ pub(super) async fn keep_tiering(node: Weak<Node>, tier: Arc<Tier>) {
         if node.check_reach(&tier).is_ok() {
             for (place, partition) in node.partitions.all() {
                 let Some(moving) = node.moving(place, &partition) else { continue };
-                let names =
-                    || (moving().folder.name().to_string(), format!("{} here", moving().folder.name()));
+                let names = || (moving.folder.name().to_string(), format!("{} here", moving.folder.name()));
                 let one = before
                     .remove(&place)
                     .unwrap_or_else(|| Followed { names: names(), ..Followed::default() });
-                followed.entry(place).or_insert(one).turn(&node, &tier, &moving).await;
+                followed.entry(place).or_insert(one).turn(&node, &tier, Arc::new(moving)).await;
             }
         }
         before.into_values().for_each(|gone| gone.forget(&tier));
@@ -246,14 +256,19 @@ async fn copy_state(node: &Node, tier: &Arc<Tier>, looks_for_deleted: bool) -> R
     if looks_for_deleted {
         let view = publication.view.clone();
         for (topic, number, ends) in tier.all_ends(&view, None).await {
-            let is_deleted = |state: &MetaState| match &ends {
-                Ok(ends) => state.has_deleted(ends.topic_id),
-                Err(error) => !matches!(error, TierError::Away { .. }) && state.topic(&topic).is_none(),
+            let folder = tier.folder(&topic, 0, number);
+            let ends = match ends {
+                Err(TierError::Damaged { .. } | TierError::Lacks { .. }) => {
+                    folder.ends_by_last_file(&view).await
+                }
+                ends => ends.map(Some),
             };
-            if node.meta.read(is_deleted) {
-                publication.remove_all(&tier.folder(&topic, 0, number));
-            } else if let Err(error @ TierError::Away { .. }) = ends {
-                return Err(error.into());
+            match ends {
+                Ok(Some(ends)) if node.meta.read(|state| state.has_deleted(ends.topic_id)) => {
+                    publication.remove_all(&folder)
+                }
+                Err(error @ TierError::Away { .. }) => return Err(error.into()),
+                _ => {}
             }
         }
     }
@@ -273,26 +288,38 @@ async fn check_files(
     let moving_of = |path: &str| {
         let (topic, number) = (topic_of(path)?, path.split('/').nth(1)?.parse().ok()?);
         let place = (node.meta.read(|state| state.topic(topic).map(|topic| topic.id))?, number);
-        let moving = node.moving(place, &node.partitions.opened(place.0, place.1).ok()?)?();
+        let moving = node.moving(place, &node.partitions.opened(place.0, place.1).ok()?)?;
         let base = first_offset_of(path).filter(|_| view.tree().file(path).is_some())?;
         Some((moving, base))
     };
     let later =
         view.tree().files_from(checked).filter(|file| *file.path != **checked && file.path.ends_with(".log"));
     let next: Vec<String> = later.take(CHECKS_MAX).map(|file| file.path.to_string()).collect();
-    *checked = next.get(CHECKS_MAX - 1).cloned().unwrap_or_default();
-    for path in tier.troubles.damaged().into_iter().chain(next) {
-        let checked = match moving_of(&path) {
+    // After the last file comes the first.
+    let is_last_round = next.len() < CHECKS_MAX;
+    let (damaged, begun) = (tier.troubles.damaged(), Instant::now());
+    for (at, path) in damaged.iter().chain(&next).enumerate() {
+        // In a bucket that was copied, each file must be read to be checked. Consumers need the line, too.
+        if at > damaged.len() && begun.elapsed() > tier.options().pace * CHECK_TURNS {
+            return Ok(());
+        }
+        if at >= damaged.len() {
+            checked.clone_from(path);
+        }
+        let found = match moving_of(path) {
             Some((moving, base)) => moving.check(view, base).await.err(),
             None => None,
         };
-        match checked {
+        match found {
             Some(MoveFault::Store(error @ TierError::Away { .. })) => return Err(error.into()),
             Some(MoveFault::Store(ref error @ TierError::Damaged { ref path, .. })) => {
                 tier.troubles.note(path, error)
             }
-            _ => tier.troubles.end(&path),
+            _ => tier.troubles.end(path),
         }
+    }
+    if is_last_round {
+        checked.clear();
     }
     Ok(())
 }
@@ -303,22 +330,13 @@ impl Node {
     }
 
     /// What a partition needs to move, if it is tiered or has been.
-    fn moving(
-        &self,
-        (topic, _): (u32, u32),
-        partition: &Arc<Partition>,
-    ) -> Option<impl Fn() -> Moving + use<>> {
+    fn moving(&self, (topic, _): (u32, u32), partition: &Arc<Partition>) -> Option<Moving> {
         let has_files = partition.group().with_state(PartitionState::tiered).offset > 0;
         let settings = self.meta.read(|state| {
             let settings = &state.topic(state.name_of(topic)?)?.settings;
             (has_files || settings.is_tiered()).then(|| settings.clone())
         })?;
-        let (partition, folder) = (Arc::clone(partition), partition.folder().ok()?.clone());
-        Some(move || Moving {
-            partition: Arc::clone(&partition),
-            folder: folder.clone(),
-            settings: settings.clone(),
-        })
+        Some(Moving { partition: Arc::clone(partition), folder: partition.folder().ok()?.clone(), settings })
     }
 
     /// Checks that all nodes can reach the store.
@@ -334,12 +352,16 @@ impl Node {
 
     /// Whether a new node could read all records, or why not. `None` if that is not known yet.
     pub(super) fn check_store_of_new_node(&self, has_store: bool) -> Option<Result<(), String>> {
-        let Some(store) = self.store() else { return Some(Ok(())) };
-        let (url, namespace) = (&store.url, &store.namespace);
-        if !store.is_own {
+        let Some(tier) = &self.tier else { return Some(Ok(())) };
+        let StoreOptions { url, namespace, is_own, .. } = tier.options();
+        if !is_own {
             let reason =
                 format!("the cluster has records in a store: start this node with --store {url}, too");
-            return Some(if has_store || !self.has_tiered_topic() { Ok(()) } else { Err(reason) });
+            return Some(if has_store || !self.has_tiered_topic() && tier.known(0).is_none() {
+                Ok(())
+            } else {
+                Err(reason)
+            });
         }
         let open = self.partitions.all();
         if let Some((_, partition)) = open.iter().find(|(_, partition)| partition.only_stored().is_some()) {
@@ -361,7 +383,7 @@ impl Node {
             .all()
             .into_iter()
             .filter(|(_, partition)| partition.group().leading_term().is_ok());
-        let tiered = led.filter_map(|(place, partition)| Some(self.moving(place, &partition)?()));
+        let tiered = led.filter_map(|(place, partition)| self.moving(place, &partition));
         let waiting = |state: &PartitionState| {
             (state.next_offset() - state.tiered().offset.max(state.start_offset())).max(0) as u64
         };

@@ -181,7 +181,8 @@ impl PartitionState {
         let first = self.places.first();
         PartitionState {
             start_offset: self.start_offset,
-            tiered: self.tiered,
+            // Never beyond the log: one that is rescued gives those offsets to other records.
+            tiered: Tiered { offset: self.tiered.offset.min(first.offset), ..self.tiered },
             end: first,
             places: Places::new(first),
             producers: self.producers.before(first.offset),
@@ -351,8 +352,10 @@ mod tests {
                         let checkpoint = state.clone();
                         state.begin_locally_at(state.next_offset() - local_back);
                         prop_assert!(state.local_start_offset() <= offset.max(state.start_offset()));
+                        let snapshot = state.at_first_place();
+                        prop_assert!(snapshot.tiered().offset <= snapshot.next_offset());
                         let mut reopened = checkpoint;
-                        reopened.begin_as(&state.at_first_place());
+                        reopened.begin_as(&snapshot);
                         prop_assert_eq!(&reopened, &state);
                         Some(tiered)
                     }

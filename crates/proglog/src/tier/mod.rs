@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use seekfs::layout::{FileHash, Version};
-use seekfs::manifest::File;
+use seekfs::manifest::{File, Tree};
 use seekfs::{Head, Limits, Namespace, SeekFs, View};
 use tokio::sync::Semaphore;
 
@@ -53,7 +53,9 @@ pub enum TierError {
         reason: String,
     },
     /// A file is not what was uploaded.
-    #[error("{path} is damaged in the store, in the object {object} from byte {position}: {reason}")]
+    #[error(
+        "{path} is damaged in the store, in the object {object} from byte {position}: {reason}; put the object back, or give its records up with `proglog topic trim`"
+    )]
     Damaged {
         /// The file.
         path: String,
@@ -251,7 +253,7 @@ impl Tier {
     /// If it is another one's, or the store is away.
     pub async fn present(self: &Arc<Self>) -> Result<Option<View>, TierError> {
         match self.look().await? {
-            Some(view) if !self.may_read(&view) => Err(self.foreign(&view).await),
+            Some(view) if !self.may_read(view.tree()) => Err(self.foreign(&view).await),
             view => Ok(view),
         }
     }
@@ -260,12 +262,18 @@ impl Tier {
     pub(crate) fn known(&self, least: u64) -> Option<View> {
         let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         let (_, view) = newest.as_ref()?;
-        (view.version() >= Version(least) && self.may_read(view)).then(|| view.clone())
+        (view.version() >= Version(least) && self.may_read(view.tree())).then(|| view.clone())
     }
 
-    fn may_read(&self, view: &View) -> bool {
-        let is_owner = |owner: &Owner| owner.former_ids.iter().chain([&owner.id]).any(|id| is_of(view, id));
+    fn may_read(&self, version: &Tree) -> bool {
+        let is_owner =
+            |owner: &Owner| owner.former_ids.iter().chain([&owner.id]).any(|id| is_of(version, id));
         self.owner.as_ref().is_none_or(is_owner)
+    }
+
+    /// Whether a version of any namespace in the store is that of a cluster, and not the one that this cluster uses.
+    pub(crate) fn is_of_other_cluster(&self, namespace: &str, version: &Tree) -> bool {
+        version.file(OWNER).is_some() && (namespace != self.options.namespace || !self.may_read(version))
     }
 
     /// Says whose a namespace is.
@@ -303,12 +311,22 @@ impl Tier {
     /// # Errors
     /// If the store does not say what the files hold.
     pub async fn partitions(
-        &self,
+        self: &Arc<Self>,
         view: &View,
         topic: Option<&str>,
     ) -> Result<Vec<StoredPartition>, TierError> {
-        let all = self.all_ends(view, topic).await.into_iter();
-        all.map(|(topic, number, ends)| Ok(StoredPartition { topic, number, ends: ends? })).collect()
+        let mut partitions = Vec::new();
+        for (topic, number, ends) in self.all_ends(view, topic).await {
+            let ends = match ends {
+                Err(error @ (TierError::Damaged { .. } | TierError::Lacks { .. })) => {
+                    tracing::warn!(%error, "the last file of {topic}/{number} says where it ends");
+                    self.folder(&topic, 0, number).ends_by_last_file(view).await?
+                }
+                ends => Some(ends?),
+            };
+            partitions.extend(ends.map(|ends| StoredPartition { topic, number, ends }));
+        }
+        Ok(partitions)
     }
 
     /// The same, each with its own error.
@@ -376,8 +394,8 @@ fn owner_text(id: &str) -> Bytes {
 }
 
 /// Whether a version names a cluster as its owner. Its manifest tells, so nobody is asked.
-fn is_of(view: &View, id: &str) -> bool {
-    view.tree().file(OWNER).is_some_and(|file| file.hash == FileHash::of(&owner_text(id)))
+fn is_of(version: &Tree, id: &str) -> bool {
+    version.file(OWNER).is_some_and(|file| file.hash == FileHash::of(&owner_text(id)))
 }
 
 /// Topics and numbers of the partitions that have a folder.
@@ -424,19 +442,6 @@ impl Folder {
     /// What the files hold. They may be of another topic of the same name.
     pub(crate) async fn ends(&self, view: &View) -> Result<Option<Ends>, TierError> {
         self.tier.ends(view, &self.name).await
-    }
-
-    /// What the files hold, if the file that says so is damaged: the last one tells.
-    pub(crate) async fn ends_by_index(&self, view: &View) -> Result<Option<Ends>, TierError> {
-        let Some(base) = self.base_before(view, i64::MAX) else { return Ok(None) };
-        let index = self
-            .tier
-            .whole(view, &self.path(base, INDEX), Index::decode)
-            .await?
-            .ok_or_else(|| self.lacks(base))?;
-        let (topic_id, next_offset) = (index.topic_id, index.next_offset);
-        let start_offset = self.logs(view, 0).next().map_or(base, |(first, _)| first);
-        Ok(Some(Ends { topic_id, start_offset, next_offset, ..Ends::default() }))
     }
 
     /// The offset at which the file begins that would have an offset.

@@ -9,7 +9,7 @@ use seekfs::{OpenFile, View};
 use tokio::time::timeout;
 
 use super::ahead::GROWTH;
-use super::layout::{Index, LOG};
+use super::layout::{Ends, INDEX, Index, LOG};
 use super::{Folder, TierError};
 use crate::api::StoredPlace;
 use crate::batch::{BatchHeader, Batches};
@@ -21,6 +21,9 @@ const SHORT_PATIENCE: Duration = Duration::from_secs(1);
 /// One answer has no more, unless a single batch is larger.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
+/// In place of a version: no known one is new enough.
+const PRESENT: u64 = u64::MAX;
+
 /// Verified batches of a file.
 struct Piece {
     bytes: Bytes,
@@ -30,7 +33,7 @@ struct Piece {
 
 impl Folder {
     /// Whole batches from an offset on, as [`Partition::fetch`](crate::partition::Partition::fetch) gives them, but few at first. The
-    /// version `least` has the offset, and nothing from `until` on is fetched ahead.
+    /// version `least` has the offset, and the log has those from `until` on.
     ///
     /// # Errors
     /// If the store is away, or has not what was uploaded.
@@ -63,7 +66,9 @@ impl Folder {
             };
             let (start, headers) = (piece.headers[first].0, &piece.headers[first..]);
             let fits = |(at, header): &&(usize, BatchHeader)| {
-                at - start < enough_bytes && at + header.batch_bytes - start <= most_bytes
+                at - start < enough_bytes
+                    && at + header.batch_bytes - start <= most_bytes
+                    && header.base_offset < until
             };
             let (at, last) = headers.iter().take_while(fits).last().unwrap_or(&headers[0]);
             let end = at + last.batch_bytes;
@@ -127,7 +132,7 @@ impl Folder {
 
     /// Where the batch with an offset lies in the present version. `None` if that does not have it.
     pub(crate) async fn locate(&self, offset: i64) -> Result<Option<StoredPlace>, TierError> {
-        let located = self.in_time(u64::MAX, offset, move |folder, view| async move {
+        let located = self.in_time(PRESENT, offset, move |folder, view| async move {
             let ends = folder.ends(&view).await?;
             ends.filter(|ends| ends.start_offset <= offset).ok_or_else(|| folder.lacks(offset))?;
             let (_, file, index) = folder.find(&view, offset).await?;
@@ -151,6 +156,32 @@ impl Folder {
             Err(TierError::Lacks { .. }) => Ok(None),
             located => located,
         }
+    }
+
+    /// What the files hold, if the file that says so is damaged: the first and the last one tell.
+    pub(crate) async fn ends_by_last_file(&self, view: &View) -> Result<Option<Ends>, TierError> {
+        let Some(base) = self.base_before(view, i64::MAX) else { return Ok(None) };
+        let index = self.tier.whole(view, &self.path(base, INDEX), Index::decode).await?;
+        let (index, file) =
+            index.zip(view.file(&self.path(base, LOG)).ok()).ok_or_else(|| self.lacks(base))?;
+        let mark = index.marks.len() - 1;
+        let piece = self.piece(&file, &index, mark, index.range(mark, 0)).await?;
+        Ok(piece.headers.last().map(|(_, last)| Ends {
+            topic_id: index.topic_id,
+            start_offset: self.logs(view, 0).next().map_or(base, |(first, _)| first),
+            next_offset: index.next_offset,
+            last_checksum: last.checksum,
+            last_epoch: last.leader_epoch,
+            based_on: 0,
+        }))
+    }
+
+    /// The batches before an offset, of the file that has it.
+    pub(crate) async fn batches_before(&self, view: &View, offset: i64) -> Result<Bytes, TierError> {
+        let (_, file, index) = self.find(view, offset).await?;
+        let piece = self.piece(&file, &index, 0, 0..index.range(index.mark_of(offset), 0).end).await?;
+        let after = piece.headers.iter().find(|(_, header)| header.base_offset >= offset);
+        Ok(piece.bytes.slice(..after.map_or(piece.bytes.len(), |(at, _)| *at)))
     }
 
     /// The offset before which files are old: beyond `keep_bytes` of newer ones, of which `local_bytes` are not in the store yet, or
@@ -212,7 +243,7 @@ impl Folder {
             _ if tier.owner.is_none() => {}
             Err(error @ TierError::Damaged { path, .. }) => tier.troubles.note(path, error),
             // Somebody only asks whether it is there.
-            Err(TierError::Lacks { .. }) if least == u64::MAX => {}
+            Err(TierError::Lacks { .. }) if least == PRESENT => {}
             Err(error) => tier.troubles.log(error),
             Ok(_) => {}
         }

@@ -94,7 +94,7 @@ impl Tier {
     pub(crate) async fn begin(self: &Arc<Self>) -> Result<Publication, TierError> {
         let id = self.owner.as_ref().map_or("", |owner| &owner.id);
         let on = |view| Publication { tier: Arc::clone(self), view, changes: Changes::default() };
-        if let Some(view) = self.look().await?.filter(|view| is_of(view, id)) {
+        if let Some(view) = self.look().await?.filter(|view| is_of(view.tree(), id)) {
             return Ok(on(view));
         }
         let _alone = self.uploads.claiming.lock().await;
@@ -105,10 +105,10 @@ impl Tier {
                 first.map_err(|error| self.away(error))?;
                 continue;
             };
-            if is_of(&view, id) {
+            if is_of(view.tree(), id) {
                 return Ok(on(view));
             }
-            if !self.may_read(&view) && view.tree().files_from("").next().is_some() {
+            if !self.may_read(view.tree()) && view.tree().files_from("").next().is_some() {
                 return Err(self.foreign(&view).await);
             }
             let mut claim = on(view);
@@ -228,9 +228,11 @@ impl Publication {
         }
     }
 
-    /// Keeps the version from garbage collection until somebody removes the pin, whose name is returned.
-    pub(crate) async fn pin(&self) -> Result<String, TierError> {
-        let name = format!("replaced-{}", self.view.version().0);
+    /// Keeps the version from garbage collection until somebody removes the pin, whose name is returned. A leader has one for a
+    /// partition, however often it tries.
+    pub(crate) async fn pin(&self, folder: &Folder, term: u64) -> Result<String, TierError> {
+        let number = folder.name.rsplit('/').next().unwrap_or_default();
+        let name = format!("lost-{}-{number}-{term}", folder.topic_id);
         let pinned = self.tier.uploads.namespace.pin(&name, Some(self.view.version())).await;
         pinned.map(|()| name).map_err(|error| self.tier.away(error))
     }
@@ -269,6 +271,18 @@ impl Folder {
         // So the manifest alone tells which file has a time, and which are old.
         let mtime_ms = Some(index.max_timestamp());
         Ok([File { mtime_ms, ..log }, File { mtime_ms, ..of_index }])
+    }
+
+    /// As [`Folder::ends`], but past all caches, and with whether the file that says so must be written again.
+    pub(crate) async fn checked_ends(&self, view: &View) -> Result<(Option<Ends>, bool), TierError> {
+        let checked = match view.tree().file(&format!("{}/{ENDS}", self.name)) {
+            Some(file) => self.tier.check(file).await,
+            None => return self.ends_by_last_file(view).await.map(|ends| (ends, ends.is_some())),
+        };
+        match checked.and(self.ends(view).await) {
+            Err(TierError::Damaged { .. }) => Ok((self.ends_by_last_file(view).await?, true)),
+            ends => Ok((ends?, false)),
+        }
     }
 
     /// Checks the file that begins at an offset and its index, and returns the offset after it.

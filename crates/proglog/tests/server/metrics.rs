@@ -201,7 +201,11 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     assert!(!top.contains('\x1b'), "there is no terminal");
 
     let constant = ["process_max_fds", "process_start_time_seconds", "proglog_in_flight_limit_bytes"];
-    for name in listed().into_keys().filter(|name| OF_SECURITY.iter().all(|(other, _)| other != name)) {
+    // Those of the store move in its own tests.
+    let is_elsewhere = |name: &str| {
+        name.starts_with("proglog_store_") || OF_SECURITY.iter().any(|(other, _)| *other == name)
+    };
+    for name in listed().into_keys().filter(|name| !is_elsewhere(name)) {
         let last = seen.sum(name, &[]);
         let has_moved = seen.pages.iter().any(|page| page[name].sum(&[]) != last);
         assert!(has_moved || constant.contains(&name) && last > 0.0, "{name} stays {last}");

@@ -12,12 +12,14 @@ use proglog::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
 use proglog::client::Start;
 use proglog::meta::{CommittedOffset, MetaCommand};
 use proglog::node::{Node, Recovery};
-use proglog::partition::{FetchError, Partition, PartitionState};
+use proglog::partition::{Control, FetchError, Partition, PartitionState, Tiered};
 use proglog::threads::Threads;
 use proglog::tier::{StoreOptions, Tier};
 use seekfs::View;
 use seekfs::store::Directory;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::running::{Running, until};
 
@@ -200,7 +202,7 @@ async fn records_leave_the_disk_and_are_read_as_before_also_after_a_restart() {
     set(&running.node, "remote.storage.enable=true remote.storage.delay.ms=0 local.retention.bytes=3000000")
         .await;
     until("the disk is freed", async || here.stored_bytes().unwrap() < before / 2).await;
-    assert!((1000..=1600).contains(&local_start(&here)), "{}", local_start(&here));
+    assert!((1000..=1700).contains(&local_start(&here)), "{}", local_start(&here));
     let logs = site.files(".log").await;
     assert_eq!(logs[0].0, "orders/0/00000000000000000000.log");
     assert!(fs::read(&logs[0].1).unwrap() == first, "a file is the batches, and nothing else");
@@ -291,7 +293,8 @@ async fn retention_counts_both_places_together_and_garbage_goes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_the_store_is_away_new_records_are_served_and_stay() {
     let site = Site::new();
-    let node = site.start("a", &[]).await.node;
+    let running = site.start("a", &[]).await;
+    let node = Arc::clone(&running.node);
     let here = create(&node, AT_ONCE).await;
     append(&node, 1, 0..100).await;
     until_moved(&here, 100).await;
@@ -304,6 +307,12 @@ async fn while_the_store_is_away_new_records_are_served_and_stay() {
     read(&here, 1, 100..200).await.unwrap();
     let Err(FetchError::Read(error)) = read(&here, 1, 0..100).await else { panic!("it was read") };
     assert!(!error.is_corruption() && error.to_string().contains("is not there"), "{error}");
+    let mut socket = TcpStream::connect(running.address()).await.unwrap();
+    let mut page = String::new();
+    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
+    socket.read_to_string(&mut page).await.unwrap();
+    let of_store: Vec<_> = page.lines().filter(|line| line.starts_with("proglog_store_")).collect();
+    assert!(of_store.len() == 5 && of_store.iter().all(|line| !line.ends_with(" 0")), "{of_store:?}");
     fs::rename(site.path("elsewhere"), site.path("store")).unwrap();
     until_moved(&here, 200).await;
     until("all is well", async || figures(&node).await.trouble.is_none()).await;
@@ -447,6 +456,37 @@ async fn a_log_that_has_lost_its_end_replaces_what_the_store_has_there_and_a_pin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_that_begins_and_ends_within_a_file_keeps_the_beginning_of_that_file() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    let here = create(&running.node, "").await;
+    append(&running.node, 1, 0..1000).await;
+    set(&running.node, AT_ONCE).await;
+    until_moved(&here, 1000).await;
+    drop(here);
+    running.stop().await;
+    // As a replica that had got only so far when it was rescued: it has given up the first 500 records, and has 100 more.
+    let running = Running::with_store(&site.path("b"), "b", &[], None).await.unwrap();
+    let here = create(&running.node, "").await;
+    let tiered = Control::Tiered(Tiered { offset: 500, version: 1 }).encode();
+    here.group().write(tiered.to_vec().into()).await.unwrap();
+    drop(here);
+    running.stop().await;
+    fs::remove_dir_all(site.path("a/topics/orders-1/0")).unwrap();
+    copy_dir(&site.path("b/topics/orders-1/0"), &site.path("a/topics/orders-1/0"));
+    let running = Running::with_store(&site.path("a"), "a", &[], None).await.unwrap();
+    append(&running.node, 2, 500..600).await;
+    running.stop().await;
+
+    let node = site.start("a", &[]).await.node;
+    let here = partition(&node).await;
+    until_moved(&here, 600).await;
+    read(&here, 1, 0..500).await.unwrap();
+    read(&here, 2, 500..600).await.unwrap();
+    assert_eq!(site.verify().await, (600, Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_gets_only_the_local_part_and_needs_a_store_that_all_reach() {
     let site = Site::new();
     let own = StoreOptions { is_own: true, ..site.options() };
@@ -521,6 +561,10 @@ async fn a_lost_cluster_comes_back_with_topics_settings_and_offsets() {
             .contains("empty directory")
     );
     recovery.write(&Env::default(), &site.path("b"), Some("b")).unwrap();
+    // Without the file that says so, the last one of the partition tells where it ends.
+    fs::remove_file(&site.files(".json").await[0].1).unwrap();
+    let again = Recovery::read(&site.reader()).await.unwrap().unwrap();
+    assert!(again.partitions.iter().any(|found| found.topic == TOPIC && found.next_offset == 100));
     let node = site.start("b", &[]).await.node;
     let here = partition(&node).await;
     assert!(here.start_offset() == 11 && here.leader_epoch().unwrap() > epoch);

@@ -5,6 +5,8 @@ use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 
+use seekfs::manifest::Tree;
+
 use super::Door;
 use crate::paths::Paths;
 use crate::tokens::Tokens;
@@ -35,6 +37,11 @@ pub trait Gate: Send + Sync + 'static {
     /// Which files of a namespace a request may read, once it may use the bucket.
     fn paths(&self, _request: &Extensions, _signer: Option<&str>) -> Paths {
         Paths::default()
+    }
+
+    /// Whether a version is for nobody, since other rules than this server's are meant for it.
+    fn hides(&self, _namespace: &str, _version: &Tree) -> bool {
+        false
     }
 }
 

@@ -13,12 +13,13 @@ use futures_util::stream::{self, StreamExt};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use crate::chance::random;
 use crate::error::{Error, Result};
 use crate::layout::{self, FileHash, Version};
 use crate::manifest::{File, Tree};
-use crate::namespace::{Namespace, object};
+use crate::namespace::{Namespace, SILENCE_MAX, object};
 
 /// What garbage collection keeps and removes.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +55,7 @@ pub(super) struct Garbage {
     pub(super) keys: BTreeSet<String>,
     /// When it last ran, by the store's clock.
     pub(super) collected_at: Option<i64>,
+    e_tag: Option<String>,
 }
 
 /// See [`Noted`].
@@ -338,8 +340,22 @@ impl Namespace {
 
     pub(super) async fn garbage(&self) -> Result<Garbage> {
         let (noted, meta) = self.noted().await?;
-        let collected_at = meta.map(|meta| meta.last_modified.timestamp_millis());
-        Ok(Garbage { keys: noted.0.into_keys().collect(), collected_at })
+        let (collected_at, e_tag) =
+            meta.map_or((None, None), |meta| (Some(meta.last_modified.timestamp_millis()), meta.e_tag));
+        Ok(Garbage { keys: noted.0.into_keys().collect(), collected_at, e_tag })
+    }
+
+    /// Whether garbage collection has said nothing since. Its list may be long, so it is not read again.
+    pub(super) async fn is_still(&self, garbage: &Garbage) -> Result<bool> {
+        let key = self.key(NOTED);
+        let found = timeout(SILENCE_MAX, self.store().head(&object(&key))).await;
+        match found.map_err(|_| Error::silent(&key))? {
+            Err(object_store::Error::NotFound { .. }) => Ok(garbage.collected_at.is_none()),
+            found => found.map_err(Error::store(key)).map(|meta| {
+                let is_same = meta.e_tag.is_some() && meta.e_tag == garbage.e_tag;
+                is_same && Some(meta.last_modified.timestamp_millis()) == garbage.collected_at
+            }),
+        }
     }
 
     /// Removes what no kept version names, once it was noted for long enough.

@@ -34,6 +34,8 @@ pub use upload::{Content, UploadOptions};
 /// A change with this many paths, or a hundredth of all files if that is more, becomes a complete manifest.
 const CHANGED_MAX: usize = 1000;
 const CHANGED_PART: usize = 100;
+/// So many numbers are tried for a manifest before the store is asked for the greatest one.
+const NUMBERS_TRIED: u32 = 4;
 /// Uploads that are looked for at the same time.
 const CHECKS_AT_ONCE: usize = 16;
 /// A swap is sent again after this time while the store does not say what became of it.
@@ -99,6 +101,8 @@ struct Inner {
     collected_at: Option<i64>,
     /// What uploads must not rely on.
     garbage: Mutex<Arc<Garbage>>,
+    /// Who has it reads that again, for all who wait.
+    reading_garbage: tokio::sync::Mutex<()>,
     waiting: Mutex<Vec<Waiting>>,
     /// The complete manifest of the last version that was seen. The next one probably has the same, and it may be large.
     complete: Mutex<Option<Arc<Manifest>>>,
@@ -121,6 +125,7 @@ impl Publisher {
             namespace,
             collected_at: garbage.collected_at,
             garbage: Mutex::new(Arc::new(garbage)),
+            reading_garbage: tokio::sync::Mutex::default(),
             waiting: Mutex::default(),
             complete: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
@@ -276,11 +281,19 @@ impl Inner {
 
     /// Checks that everything is still there, if garbage was collected since it may have been uploaded.
     async fn check_uploads(&self, changes: &Changes) -> Result<()> {
-        let garbage = Arc::new(self.namespace.garbage().await?);
+        let known = Arc::clone(&self.garbage());
+        if !self.namespace.is_still(&known).await? {
+            let _alone = self.reading_garbage.lock().await;
+            let known = Arc::clone(&self.garbage());
+            if !self.namespace.is_still(&known).await? {
+                let read = Arc::new(self.namespace.garbage().await?);
+                *self.garbage() = read;
+            }
+        }
+        let garbage = Arc::clone(&self.garbage());
         if garbage.collected_at == self.collected_at {
             return Ok(());
         }
-        *self.garbage() = Arc::clone(&garbage);
         let name = self.namespace.name();
         let uploaded =
             changes.paths.values().flatten().map(|file| (file.path.to_string(), file.key_in(name)));
@@ -387,14 +400,16 @@ impl Inner {
         manifest
             .check()
             .map_err(|fault| Error::Manifest { key: format!("the new version of {name}"), fault })?;
+        let mut tries = 0..NUMBERS_TRIED;
         loop {
             let key = layout::manifest_version_key(name, manifest.version);
             let bytes = manifest.encode(name).map_err(|fault| Error::Manifest { key: key.clone(), fault })?;
             if self.namespace.put_if(&key, bytes.into(), PutMode::Create).await?.is_some() {
                 return Ok(());
             }
-            // A publisher that died has left it, or one is at work.
-            manifest.version = Version(self.greatest_version().await?.0.max(manifest.version.0) + 1);
+            // A publisher that died has left it, or one is at work. A busy namespace has many manifests, so they are listed late.
+            let greatest = if tries.next().is_some() { 0 } else { self.greatest_version().await?.0 };
+            manifest.version = Version(greatest.max(manifest.version.0) + 1);
         }
     }
 
