@@ -95,7 +95,7 @@ impl Bucket {
             ("POST", _) => {
                 let asked = io::read_to_string(input.take(bytes))?;
                 let keys = asked.split("<Key>").filter_map(|rest| Some(rest.split_once("</Key>")?.0));
-                let keys = keys.inspect(|key| drop(self.objects.lock().unwrap().remove(*key)));
+                let keys = keys.filter(|key| self.objects.lock().unwrap().remove(*key).is_some());
                 let deleted: String =
                     keys.map(|key| format!("<Deleted><Key>{key}</Key></Deleted>")).collect();
                 ("200 OK", format!("<DeleteResult>{deleted}</DeleteResult>"))

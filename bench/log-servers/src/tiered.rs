@@ -18,6 +18,8 @@ const PRODUCERS: usize = 64;
 /// The topic of `log.v1`.
 const TOPIC: &str = "default";
 const RECORD_BYTES: usize = 4096;
+/// So many records at the beginning of the topic are in small batches: 300 MB.
+const SMALL_RECORDS: i64 = 75_000;
 /// What two readers read one after the other. The cache of the node has room for it.
 const TWICE_BYTES: usize = 100_000_000;
 
@@ -93,22 +95,34 @@ async fn consume(client: &Client, offsets: std::ops::Range<i64>) -> Result<f64> 
     Ok(bytes as f64 / 1e6 / begun.elapsed().as_secs_f64())
 }
 
+/// Empties the cache of the node. It knows the version when this returns.
+async fn restart(server: &mut Running) -> Result<Client> {
+    server.end_node(0, "TERM").await?;
+    server.start_node(0)?;
+    retry(async || offsets(&server.door(0)).await).await?;
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    server.door(0).kafka().await
+}
+
 /// A topic with 100 MB on the disk and the rest in the bucket is read, and gets a new replica.
 pub(crate) async fn read(args: &Args, kind: &Kind, gigabytes: f64) -> Result<()> {
     let dir = tempfile::tempdir_in(&args.dir)?;
+    ensure!(gigabytes >= 1.0, "the topic needs at least 1 GB");
     let bucket = Bucket::start(dir.path(), false)?;
     let mut server = start(kind, dir.path(), 1, &bucket).await?;
     let door = server.door(0);
     let settings = json!({"remote.storage.enable": "true", "remote.storage.delay.ms": "10000", "local.retention.bytes": "100000000"});
     set(&door, settings).await?;
-    // Batches as Java's producer makes them.
-    let options = ProducerOptions { batch_bytes: 16 << 10, ..ProducerOptions::default() };
-    let mut producer = door.kafka().await?.producer(TOPIC, options).await?;
     let (begun, records) = (Instant::now(), (gigabytes * 1e9) as i64 / RECORD_BYTES as i64);
-    for _ in 0..records {
-        producer.send(&record(&[b'x'; RECORD_BYTES])).await?;
+    // The first ones are in batches as Java's producer makes them. Large ones are written faster.
+    for (count, batch_bytes) in [(SMALL_RECORDS, 16 << 10), (records - SMALL_RECORDS, 1 << 20)] {
+        let options = ProducerOptions { batch_bytes, ..ProducerOptions::default() };
+        let mut producer = door.kafka().await?.producer(TOPIC, options).await?;
+        for _ in 0..count {
+            producer.send(&record(&[b'x'; RECORD_BYTES])).await?;
+        }
+        producer.flush().await?;
     }
-    producer.flush().await?;
     let written = begun.elapsed();
     let local_start = retry(async || {
         let (local_start, tiered, next) = offsets(&door).await?;
@@ -127,8 +141,8 @@ pub(crate) async fn read(args: &Args, kind: &Kind, gigabytes: f64) -> Result<()>
     println!("memory of the node: {} MB", server.memory()? / 1_000_000);
     bucket.sync()?;
 
-    let client = door.kafka().await?;
-    let mut consumer = client.consumer(TOPIC, Start::Offset(local_start / 2)).await?;
+    let client = restart(&mut server).await?;
+    let mut consumer = client.consumer(TOPIC, Start::Offset(SMALL_RECORDS * 9 / 10)).await?;
     bucket.take_counts();
     let begun = Instant::now();
     consumer.fetch().await?;
@@ -148,10 +162,7 @@ pub(crate) async fn read(args: &Args, kind: &Kind, gigabytes: f64) -> Result<()>
 
     let (mut cold, mut local) = (Vec::new(), Vec::new());
     for _ in 0..args.rounds {
-        server.end_node(0, "TERM").await?;
-        server.start_node(0)?;
-        retry(async || offsets(&door).await).await?;
-        let client = door.kafka().await?;
+        let client = restart(&mut server).await?;
         cold.push(consume(&client, 0..local_start.min(2_000_000_000 / RECORD_BYTES as i64)).await?);
         local.push(consume(&client, local_start..records).await?);
     }

@@ -32,6 +32,7 @@ for page in s3.get_paginator('list_objects_v2').paginate(Bucket='topics', Prefix
         shutil.copyfileobj(s3.get_object(Bucket='topics', Key=key)['Body'], sys.stdout.buffer, 1 << 20)
 ";
 
+#[allow(clippy::print_stdout, reason = "it says what the harness of other tests says")]
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().collect();
     match arguments[0].as_str() {

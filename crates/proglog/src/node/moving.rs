@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use bytes::{Bytes, BytesMut};
 use seekfs::View;
 use seekfs::manifest::File;
 use tokio::task::JoinSet;
@@ -63,11 +64,14 @@ impl Moving {
         self.partition.group().with_state(look)
     }
 
-    /// Batches from the log of this node. `None` if it begins later.
-    async fn read(&self, offset: i64, bytes: u64) -> Result<Option<bytes::Bytes>, TierError> {
+    /// Batches from the log of this node: as many as the buffer has room for, and at least one. `None` if it begins later.
+    async fn read(&self, offset: i64, buffer: BytesMut) -> Result<Option<Bytes>, TierError> {
         let unreadable =
             |error: ReadError| TierError::Refused(format!("{} cannot be read: {error}", self.folder.name()));
-        self.partition.read_here(offset, bytes as usize, bytes as usize).await.map_err(unreadable)
+        self.partition
+            .read_here(offset, buffer.capacity(), buffer.capacity(), buffer)
+            .await
+            .map_err(unreadable)
     }
 
     /// As the leader of a term, brings the files in line with the log: it uploads full ones, and all records before `due`, and removes
@@ -129,7 +133,7 @@ impl Moving {
     ) -> Result<Ends, MoveFault> {
         let (tiered, local_start) = self.state(|state| (state.tiered().offset, state.local_start_offset()));
         if ends.next_offset > tiered.max(local_start) {
-            let last = self.read(ends.next_offset - 1, 0).await?.ok_or(MoveFault::Changed)?;
+            let last = self.read(ends.next_offset - 1, BytesMut::new()).await?.ok_or(MoveFault::Changed)?;
             let is_last = |header: BatchHeader| {
                 (header.next_offset(), header.checksum, header.leader_epoch)
                     == (ends.next_offset, ends.last_checksum, ends.last_epoch)
@@ -194,11 +198,11 @@ impl Moving {
                 break;
             }
             let bytes = file_bytes.min(waiting_bytes + UNCOUNTED_BYTES);
-            let memory = self.folder.tier().take_memory(bytes as usize).await;
+            let (memory, buffer) = self.folder.tier().take_memory(bytes as usize).await;
             while let Some(uploaded) = uploads.try_join_next() {
                 files.extend(uploaded.map_err(|_| MoveFault::Changed)??);
             }
-            let batches = self.read(ends.next_offset, bytes).await?.ok_or(MoveFault::Changed)?;
+            let batches = self.read(ends.next_offset, buffer).await?.ok_or(MoveFault::Changed)?;
             all_bytes += batches.len();
             let Some(segment) = self.folder.segment(ends.next_offset, batches) else { break };
             (ends.next_offset, (ends.last_checksum, ends.last_epoch)) =
@@ -265,8 +269,9 @@ impl Moving {
         else {
             return Err(error.into());
         };
-        let _memory = self.folder.tier().take_memory(log.size as usize).await;
-        let segment = self.read(base, log.size).await?.and_then(|batches| self.folder.segment(base, batches));
+        let (_memory, buffer) =
+            self.folder.tier().take_memory(SEGMENT_BYTES_MAX.min(log.size as usize)).await;
+        let segment = self.read(base, buffer).await?.and_then(|batches| self.folder.segment(base, batches));
         match segment {
             Some(segment) => match self.folder.mend(path, segment).await? {
                 true => Err(MoveFault::Changed),

@@ -218,6 +218,7 @@ async fn keep_up(
     let (options, is_wanted) = (tier.options(), node.has_tiered_topic());
     let has_changed = std::mem::replace(&mut upkeep.copied, leading) != leading;
     upkeep.done_at = Some(Instant::now());
+    tier.drop_spare_memory();
     let seen = match node.check_reach(&tier) {
         Ok(()) => tier.present().await,
         Err(error) => Err(error),

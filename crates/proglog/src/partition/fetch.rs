@@ -142,18 +142,18 @@ enum Taken {
     Damaged,
 }
 
-/// Reads batches, at least one if there is any. The search begins at `from`, which lies at the offset or before it.
+/// Reads batches into an empty buffer, at least one if there is any. The search begins at `from`, which lies at the offset or before it.
 pub(super) fn read_batches(
     log: &RaftLog,
     (from, open): (Position, Option<OpenRead>),
     wanted: Wanted,
+    mut batches: BytesMut,
 ) -> Result<Fetched, ReadError> {
     let Wanted { offset, end_index, enough_bytes, most_bytes } = wanted;
     let OpenRead { mut entries, mut left_over } = match open {
         Some(open) => open,
         None => OpenRead { entries: log.entries(from.index..end_index)?, left_over: None },
     };
-    let mut batches = BytesMut::new();
     let mut end = from;
     let mut damage = None;
     loop {

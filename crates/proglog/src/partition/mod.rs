@@ -546,7 +546,7 @@ impl Partition {
             }
         };
         check_range()?;
-        let read = match self.read_here(offset, enough_bytes, most_bytes).await.transpose() {
+        let read = match self.read_here(offset, enough_bytes, most_bytes, BytesMut::new()).await.transpose() {
             Some(read) => read,
             None => self.read_stored(offset, enough_bytes, most_bytes).await.map_err(ReadError::Store),
         };
@@ -575,11 +575,12 @@ impl Partition {
         offset: i64,
         enough_bytes: usize,
         most_bytes: usize,
+        buffer: BytesMut,
     ) -> Result<Option<Bytes>, ReadError> {
-        match self.read_once(offset, enough_bytes, most_bytes).await {
+        match self.read_once(offset, enough_bytes, most_bytes, buffer).await {
             // Other nodes may have what is lost here.
             Err(error) if error.is_corruption() && matches!(self.group.restore_lost().await, Ok(1..)) => {
-                self.read_once(offset, enough_bytes, most_bytes).await
+                self.read_once(offset, enough_bytes, most_bytes, BytesMut::new()).await
             }
             read => read,
         }
@@ -590,6 +591,7 @@ impl Partition {
         offset: i64,
         enough_bytes: usize,
         most_bytes: usize,
+        buffer: BytesMut,
     ) -> Result<Option<Bytes>, ReadError> {
         let (end, place) = self.group.with_state(|state| (state.end(), state.places().before_offset(offset)));
         if offset < place.offset {
@@ -608,11 +610,11 @@ impl Partition {
             // Readers of the newest records do not wait for those of many old ones.
             let is_long = end.index - first_index > SHORT_ENTRIES;
             let _turn = if is_long { Some(READS.acquire().await) } else { None };
-            self.read_log(move |log| read_batches(log, from, wanted)).await
+            self.read_log(move |log| read_batches(log, from, wanted, buffer)).await
         };
         // The log may have begun after it meanwhile.
         if self.group.with_state(|state| state.places().first().index) > first_index {
-            return Box::pin(self.read_once(offset, enough_bytes, most_bytes)).await;
+            return Box::pin(self.read_once(offset, enough_bytes, most_bytes, BytesMut::new())).await;
         }
         let fetched = fetched?;
         self.read_ends().keep(fetched.end, fetched.open);

@@ -1,10 +1,10 @@
 //! Changes the namespace: uploads files, publishes and removes them, and puts back what was damaged.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use seekfs::layout::FileHash;
 use seekfs::manifest::File;
 use seekfs::publish::{Changes, Content, GcOptions, Publisher, UploadOptions};
@@ -27,6 +27,8 @@ pub(super) struct Uploads {
     publisher: OnceCell<Publisher>,
     claiming: tokio::sync::Mutex<()>,
     memory: Arc<Semaphore>,
+    /// Buffers of uploads that have ended. Fresh pages would cost as much as both hashes of a file.
+    spare: Mutex<Vec<BytesMut>>,
     /// Up to then, the bytes a second are used up.
     taken_until: Mutex<Instant>,
     bytes: AtomicU64,
@@ -39,6 +41,7 @@ impl Uploads {
             publisher: OnceCell::new(),
             claiming: tokio::sync::Mutex::default(),
             memory: Arc::new(Semaphore::new(MEMORY_BYTES)),
+            spare: Mutex::default(),
             taken_until: Mutex::new(Instant::now()),
             bytes: AtomicU64::new(0),
         }
@@ -79,10 +82,26 @@ impl Tier {
         self.uploads.bytes.load(Ordering::Relaxed)
     }
 
-    /// Waits for memory for a file that is going to be uploaded.
-    pub(crate) async fn take_memory(&self, bytes: usize) -> OwnedSemaphorePermit {
+    fn spare(&self) -> MutexGuard<'_, Vec<BytesMut>> {
+        self.uploads.spare.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for memory for a file that is going to be uploaded. It counts until the permit is dropped.
+    pub(crate) async fn take_memory(&self, bytes: usize) -> (OwnedSemaphorePermit, BytesMut) {
         let taken = Arc::clone(&self.uploads.memory).acquire_many_owned(bytes.min(MEMORY_BYTES) as u32);
-        taken.await.expect("the semaphore is never closed")
+        let permit = taken.await.expect("the semaphore is never closed");
+        let mut spare = self.spare();
+        if let Some(at) = spare.iter().position(|buffer| buffer.capacity() == bytes) {
+            return (permit, spare.swap_remove(at));
+        }
+        // So spare ones never add to the most that uploads take.
+        spare.clear();
+        (permit, BytesMut::with_capacity(bytes))
+    }
+
+    /// Gives back the memory that no upload uses now.
+    pub(crate) fn drop_spare_memory(&self) {
+        self.spare().clear();
     }
 
     async fn publisher(&self) -> Result<&Publisher, TierError> {
@@ -265,9 +284,13 @@ impl Folder {
         let (log_path, index_path) = (self.path(base, LOG), self.path(base, INDEX));
         self.tier.wait_for_budget(batches.len()).await;
         let (log, of_index) = tokio::try_join!(
-            self.tier.upload(&log_path, batches, false),
+            self.tier.upload(&log_path, batches.clone(), false),
             self.tier.upload(&index_path, index.encode().into(), false)
         )?;
+        if let Ok(mut buffer) = batches.try_into_mut() {
+            buffer.clear();
+            self.tier.spare().push(buffer);
+        }
         // So the manifest alone tells which file has a time, and which are old.
         let mtime_ms = Some(index.max_timestamp());
         Ok([File { mtime_ms, ..log }, File { mtime_ms, ..of_index }])
