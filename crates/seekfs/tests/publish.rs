@@ -178,13 +178,15 @@ async fn a_publisher_that_dies_before_its_swap_leaves_a_number_that_nobody_names
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let publisher = publisher(Arc::clone(&store)).await;
     let first = put(&publisher, "a", "1").await.unwrap();
-    for version in [first.0 + 1, first.0 + 5] {
+    for version in [1, 3, 4, 5, 6, 7, 20].map(|later| first.0 + later) {
         let key = seekfs::layout::manifest_version_key("ns", seekfs::layout::Version(version));
         let key = Path::parse(key).unwrap();
         store.put_opts(&key, "left behind".into(), PutMode::Create.into()).await.unwrap();
     }
-    assert_eq!(put(&publisher, "b", "2").await.unwrap().0, first.0 + 6);
-    assert_eq!(read_all(&publisher).await.len(), 2);
+    // The next few numbers are tried, and then one above all.
+    assert_eq!(put(&publisher, "b", "2").await.unwrap().0, first.0 + 2);
+    assert_eq!(put(&publisher, "c", "3").await.unwrap().0, first.0 + 21);
+    assert_eq!(read_all(&publisher).await.len(), 3);
 }
 
 #[tokio::test]
