@@ -287,6 +287,8 @@ pub struct StoreFigures {
     pub url: String,
     /// The namespace of the cluster there.
     pub namespace: String,
+    /// Whether it is a folder of the node, which no other one reaches.
+    pub is_own: bool,
     /// Whether any topic is tiered.
     pub is_used: bool,
     /// Bytes of the files that the node has uploaded.

@@ -171,6 +171,13 @@ impl Error {
         }
     }
 
+    /// Whether the store does not take the keys, or they lack a right.
+    pub fn is_refusal(&self) -> bool {
+        use object_store::Error::{PermissionDenied, Unauthenticated};
+
+        matches!(self, Error::Store { source, .. } if matches!(**source, PermissionDenied { .. } | Unauthenticated { .. }))
+    }
+
     pub(crate) fn local(path: &std::path::Path) -> impl Fn(std::io::Error) -> Error + '_ {
         move |source| Error::Local { path: path.display().to_string(), source: Arc::new(source) }
     }

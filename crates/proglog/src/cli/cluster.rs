@@ -18,6 +18,7 @@ use super::exit::{NotThere, WrongUsage};
 use super::http::{Answer, Unavailable, call, get, in_path};
 use super::runtime;
 use super::server_arg::ServerArg;
+use super::store::store_flags;
 use super::topic::{Out, in_line, table};
 use crate::api::{
     Cluster, ClusterFigures, ClusterPartitions, Explained, NodeInfo, PartitionNodes, Rebalanced, RecordPlace,
@@ -149,6 +150,7 @@ pub(super) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
             }
             ClusterCommand::Add { out } => {
                 let answer = call(&out.server, Method::GET, "/v1/cluster", None::<&()>).await?;
+                let stores = stores(&out.server).await?;
                 out.print(&answer, || {
                     let Cluster { nodes, .. } = answer.read()?;
                     let there =
@@ -156,6 +158,7 @@ pub(super) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
                     how_to_join(
                         &there.map(|node| node.nodes_address).collect::<Vec<_>>(),
                         out.server.security()?.tls.is_some(),
+                        stores.values().find(|store| store.is_used || !store.is_own),
                     )
                 })
             }
@@ -220,11 +223,9 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
         }
         tokio::time::sleep(LOOK_EVERY).await;
     };
-    let ClusterFigures { nodes, .. } = get(&out.server, "/v1/metrics").await?;
-    let stores: BTreeMap<_, _> =
-        nodes.into_iter().filter_map(|node| Some((node.name, node.store?))).collect();
+    let stores = stores(&out.server).await?;
     let answer = Answer::of(&Status { cluster: &cluster, seen: &seen, stores: &stores })?;
-    out.print(&answer, || Ok(status(&cluster, &seen) + &store_status(&stores)))?;
+    out.print(&answer, || Ok(status(&cluster, &seen, &stores)))?;
     missing.map_or(Ok(()), |missing| Err(NotThere(missing.to_string()).into()))
 }
 
@@ -262,12 +263,20 @@ async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
 }
 
 /// How a new node joins those at these addresses.
-fn how_to_join(addresses: &[String], has_tls: bool) -> anyhow::Result<String> {
+fn how_to_join(addresses: &[String], has_tls: bool, store: Option<&StoreFigures>) -> anyhow::Result<String> {
     let is_here = |address: &String| {
         address.parse::<SocketAddr>().map_or(address.starts_with("localhost:"), |at| at.ip().is_loopback())
     };
     let (config, insecure) = if has_tls { ("--config-file FILE_WITH_TLS ", "") } else { ("", " --insecure") };
-    let join = format!("{config}--start-join-addrs {}", addresses.join(","));
+    let shared =
+        store.filter(|store| !store.is_own).map(|store| store_flags(&store.url, &store.namespace) + " ");
+    let join = format!("{config}{}--start-join-addrs {}", shared.unwrap_or_default(), addresses.join(","));
+    let first = match store.filter(|store| store.is_own) {
+        Some(_) => {
+            "First give the cluster a store that all nodes reach, in place of this one's folder: see docs/tiering.md.\n"
+        }
+        None => "",
+    };
     let start = match addresses {
         [] => return Err(NotThere("the server is in no cluster now".to_string()).into()),
         all if all.iter().any(is_here) => format!(
@@ -278,7 +287,8 @@ fn how_to_join(addresses: &[String], has_tls: bool) -> anyhow::Result<String> {
             "On the new machine, with its own address:\n  proglog serve {join} --bind-addr HOST:8401{insecure}\n"
         ),
     };
-    Ok(start
+    Ok(first.to_string()
+        + &start
         + "It gets copies of new topics, and of partitions that have too few. For its share of the others: proglog cluster rebalance\n")
 }
 
@@ -293,8 +303,14 @@ struct Status<'a> {
     stores: &'a BTreeMap<String, StoreFigures>,
 }
 
-/// Where old records go, and what fails there. Nothing for a cluster that has no use for a store.
-fn store_status(stores: &BTreeMap<String, StoreFigures>) -> String {
+/// The stores of the nodes that answer, by the name of the node.
+async fn stores(server: &ServerArg) -> anyhow::Result<BTreeMap<String, StoreFigures>> {
+    let ClusterFigures { nodes, .. } = get(server, "/v1/metrics").await?;
+    Ok(nodes.into_iter().filter_map(|node| Some((node.name, node.store?))).collect())
+}
+
+/// Where old records go. Nothing for a cluster that has no use for a store.
+fn store_table(stores: &BTreeMap<String, StoreFigures>) -> String {
     if !stores.values().any(|store| store.is_used || store.trouble.is_some()) {
         return String::new();
     }
@@ -309,14 +325,21 @@ fn store_status(stores: &BTreeMap<String, StoreFigures>) -> String {
         ]
     };
     let rows: Vec<_> = stores.iter().map(row).collect();
-    let mut text =
-        "\n".to_string() + &table(&["node", "store", "namespace", "uploaded", "records waiting"], &rows);
+    "\n".to_string() + &table(&["node", "store", "namespace", "uploaded", "records waiting"], &rows)
+}
+
+fn store_troubles(stores: &BTreeMap<String, StoreFigures>) -> String {
+    let mut text = String::new();
     for (node, trouble) in stores.iter().filter_map(|(node, store)| Some((node, store.trouble.as_ref()?))) {
         let since = jiff::Timestamp::from_millisecond(trouble.since_ms).unwrap_or_default();
         let more =
             if trouble.count > 1 { format!(" (and {} more)", trouble.count - 1) } else { String::new() };
-        let _written =
-            writeln!(text, "{} FAILS since {since:.0}{more}: {}", in_line(node), in_line(&trouble.reason));
+        let _written = writeln!(
+            text,
+            "THE STORE FAILS for {} since {since:.0}{more}: {}",
+            in_line(node),
+            in_line(&trouble.reason)
+        );
     }
     text
 }
@@ -343,8 +366,8 @@ fn may_fail(seen: &ClusterPartitions) -> String {
     }
 }
 
-fn status(cluster: &Cluster, seen: &ClusterPartitions) -> String {
-    let mut text = may_fail(seen) + "\n\n";
+fn status(cluster: &Cluster, seen: &ClusterPartitions, stores: &BTreeMap<String, StoreFigures>) -> String {
+    let mut text = may_fail(seen) + "\n" + &store_troubles(stores) + "\n";
     let leads = |id| seen.partitions.iter().filter(|partition| partition.leader == Some(id)).count();
     let on_disk = |id| {
         let replicas = seen.partitions.iter().flat_map(|partition| &partition.replicas);
@@ -388,7 +411,7 @@ fn status(cluster: &Cluster, seen: &ClusterPartitions) -> String {
     let names = cluster.nodes.iter().map(|node| (node.id, node.name.as_str())).collect();
     let partitions: Vec<Vec<String>> =
         seen.partitions.iter().map(|partition| row(partition, &names)).collect();
-    text + &table(&["partition", "leader", "term", "nodes"], &partitions)
+    text + &table(&["partition", "leader", "term", "nodes"], &partitions) + &store_table(stores)
 }
 
 fn name_of(partition: &PartitionNodes) -> String {

@@ -13,12 +13,12 @@ use tokio::time::timeout;
 
 use super::exit::{InUse, NotThere};
 use super::serve::close_to_others;
-use super::store::read_store;
+use super::store::{read_store, store_flags};
 use super::topic::{in_line, table};
 use super::{Program, runtime};
 use crate::meta::ClusterNode;
 use crate::node::{RecoveredPartition, Recovery};
-use crate::tier::{NAMESPACE, StoreOptions};
+use crate::tier::StoreOptions;
 
 /// A node that runs takes a connection within this time.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
@@ -135,10 +135,7 @@ fn row(found: &RecoveredPartition) -> Vec<String> {
 }
 
 fn next_steps(Program { name, start, .. }: Program, dir: &Path, store: &StoreOptions) -> String {
-    let mut named = format!("--store {}", store.url);
-    if store.namespace != NAMESPACE {
-        named += &format!(" --store-namespace {}", store.namespace);
-    }
+    let named = store_flags(&store.url, &store.namespace);
     format!(
         "New records get the offsets of the missing ones. Start the node, and let others join with empty directories:\n  \
          {name} {start} --data-dir {} {named}\n",

@@ -94,6 +94,14 @@ fn open(url: &str, namespace: Option<&str>) -> anyhow::Result<StoreOptions> {
     Ok(StoreOptions { namespace, ..StoreOptions::open(&url).map_err(wrong)? })
 }
 
+/// How a node is told of a store.
+pub(super) fn store_flags(url: &str, namespace: &str) -> String {
+    match namespace {
+        NAMESPACE => format!("--store {url}"),
+        _ => format!("--store {url} --store-namespace {namespace}"),
+    }
+}
+
 /// Opens the namespace of any cluster for reading. Nobody is asked yet.
 ///
 /// # Errors

@@ -72,7 +72,9 @@ impl StoreConsumer {
         if self.positions.is_empty() {
             let (StoreOptions { url, namespace, .. }, topic) = (self.tier.options(), &self.topic);
             let partition = self.partition.map(|number| format!("/{number}")).unwrap_or_default();
-            bail!(NotThere(format!("the namespace {namespace} in {url} has no files of {topic}{partition}")));
+            bail!(NotThere(format!(
+                "the namespace {namespace} in {url} has no files of {topic}{partition}: it is not tiered, or its records still wait for remote.storage.delay.ms"
+            )));
         }
         Ok(())
     }

@@ -307,13 +307,23 @@ fn describe(topic: &TopicInfo) -> String {
         &["  partition", "first offset", "next offset", "on disk", "newest record", "nodes", ""],
         &rows,
     );
-    let tiered = topic.partitions.iter().filter(|info| info.tiered_offset > info.start_offset).map(|info| {
-        let stored = format!("{} to {}", info.start_offset, info.tiered_offset - 1);
-        vec![format!("  {}", info.partition), stored, info.local_start_offset.to_string()]
-    });
+    let is_tiered = topic.settings.get("remote.storage.enable").is_some_and(|value| value == "true");
+    let tiered =
+        topic.partitions.iter().filter(|info| is_tiered || info.tiered_offset > info.start_offset).map(
+            |info| {
+                let (start, end) = (info.start_offset, info.tiered_offset.max(info.start_offset));
+                let stored = if start < end { format!("{start} to {}", end - 1) } else { "-".to_string() };
+                vec![
+                    format!("  {}", info.partition),
+                    stored,
+                    (info.next_offset - end).to_string(),
+                    info.local_start_offset.to_string(),
+                ]
+            },
+        );
     match tiered.collect::<Vec<_>>() {
         rows if rows.is_empty() => text,
-        rows => text + "\n" + &table(&["  partition", "in the store", "on disk from"], &rows),
+        rows => text + "\n" + &table(&["  partition", "in the store", "not yet", "on disk from"], &rows),
     }
 }
 

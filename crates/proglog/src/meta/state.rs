@@ -246,9 +246,12 @@ impl MetaState {
 
     /// Whether a topic had this id, and was deleted. One of an entry that was lost may still have it.
     pub fn has_deleted(&self, topic: u32) -> bool {
-        topic < self.next_topic_id
-            && !self.names.contains_key(&topic)
-            && self.skipped.iter().all(|(first, next)| !(*first..*next).contains(&topic))
+        topic < self.next_topic_id && !self.names.contains_key(&topic) && !self.has_skipped(topic)
+    }
+
+    /// Whether an id was left out, since an entry that was lost may have given it to a topic.
+    pub fn has_skipped(&self, topic: u32) -> bool {
+        self.skipped.iter().any(|(first, next)| (*first..*next).contains(&topic))
     }
 
     /// Users and rules.

@@ -59,6 +59,11 @@ pub(super) fn file_bytes(settings: &TopicSettings) -> u64 {
     settings.segment_bytes().min(SEGMENT_BYTES_MAX as u64)
 }
 
+/// Before this offset, what the store has is of this log for sure.
+fn known_end(state: &PartitionState) -> i64 {
+    state.tiered().offset.max(state.local_start_offset())
+}
+
 impl Moving {
     fn state<T>(&self, look: impl FnOnce(&PartitionState) -> T) -> T {
         self.partition.group().with_state(look)
@@ -84,10 +89,20 @@ impl Moving {
             Some(ends) if ends.topic_id == self.folder.topic_id() => {
                 self.take_over(&mut publication, term, ends).await?
             }
+            Some(Ends { topic_id, .. }) if meta.read(|state| state.has_skipped(topic_id)) => {
+                let (partition, pin) = (self.folder.name(), publication.pin(&self.folder, term).await?);
+                tracing::error!(
+                    partition,
+                    pin,
+                    "the store has a topic of this name that the cluster has lost; only the pin keeps it"
+                );
+                publication.remove_all(&self.folder);
+                Ends::default()
+            }
             Some(Ends { topic_id, .. }) if !meta.read(|state| state.has_deleted(topic_id)) => {
                 let name = self.folder.name();
                 let reason = format!(
-                    "the store has files of another topic {name}, which this cluster never knew: remove them, or the topic"
+                    "the store has {name} of a later topic; if this node was put back from a copy, use `proglog cluster rescue`"
                 );
                 return Err(TierError::Refused(reason).into());
             }
@@ -131,8 +146,8 @@ impl Moving {
         term: u64,
         mut ends: Ends,
     ) -> Result<Ends, MoveFault> {
-        let (tiered, local_start) = self.state(|state| (state.tiered().offset, state.local_start_offset()));
-        if ends.next_offset > tiered.max(local_start) {
+        self.follow_deletion(ends.start_offset).await?;
+        if ends.next_offset > self.state(known_end) {
             let last = self.read(ends.next_offset - 1, BytesMut::new()).await?.ok_or(MoveFault::Changed)?;
             let is_last = |header: BatchHeader| {
                 (header.next_offset(), header.checksum, header.leader_epoch)
@@ -145,12 +160,17 @@ impl Moving {
                 self.drop_lost(publication, term, &mut ends).await?;
             }
         }
-        // A log that has lost its end may not know that records were deleted.
-        let deleted = ends.start_offset.min(self.state(PartitionState::tiered).offset);
-        if deleted > self.partition.start_offset() {
-            self.partition.trim(deleted).await?;
-        }
+        self.follow_deletion(ends.start_offset).await?;
         Ok(ends)
+    }
+
+    /// A log that has lost its end may not know that the records before an offset were deleted.
+    async fn follow_deletion(&self, offset: i64) -> Result<(), WriteError> {
+        let offset = offset.min(self.state(known_end));
+        if offset > self.partition.start_offset() {
+            self.partition.trim(offset).await?;
+        }
+        Ok(())
     }
 
     /// Removes what the store has after the records that were said to be there. The log was rescued, or put back from a copy, and gives
@@ -161,8 +181,8 @@ impl Moving {
         term: u64,
         ends: &mut Ends,
     ) -> Result<(), TierError> {
-        let (tiered, local_start) = self.state(|state| (state.tiered().offset, state.local_start_offset()));
-        let first = self.folder.base_before(&publication.view, tiered.max(local_start)).unwrap_or(0);
+        let (known, local_start) = self.state(|state| (known_end(state), state.local_start_offset()));
+        let first = self.folder.base_before(&publication.view, known).unwrap_or(0);
         let (partition, until, pin) =
             (self.folder.name(), ends.next_offset, publication.pin(&self.folder, term).await?);
         tracing::error!(

@@ -68,7 +68,13 @@ impl Recovery {
     pub async fn read(tier: &Arc<Tier>) -> Result<Option<Recovery>, TierError> {
         let Some(view) = tier.present().await? else { return Ok(None) };
         let Some(cluster_id) = tier.owner_of(&view).await? else { return Ok(None) };
-        let (state, state_ms) = tier.state(&view, MetaState::decode).await?.unzip();
+        let (state, state_ms) = match tier.state(&view, MetaState::decode).await {
+            Err(TierError::Damaged { object, reason, .. }) => {
+                tracing::warn!("the copy of the state in {object} cannot be used: {reason}");
+                (None, None)
+            }
+            state => state?.unzip(),
+        };
         let mut state = state.unwrap_or_default();
         let first_unknown = state.next_topic_id();
         let mut stored = tier.partitions(&view, None).await?;
@@ -77,6 +83,12 @@ impl Recovery {
         for found in stored {
             if state.expect_partition(&found.topic, found.ends.topic_id, found.number) {
                 ends.insert((found.ends.topic_id, found.number), found.ends);
+            } else if !state.has_deleted(found.ends.topic_id) {
+                tracing::warn!(
+                    "{}/{} is left out: the cluster had lost that topic before",
+                    found.topic,
+                    found.number
+                );
             }
         }
         let mut read_to = BTreeMap::<(u32, u32), i64>::new();

@@ -184,8 +184,11 @@ pub(super) async fn keep_tiering(node: Weak<Node>, tier: Arc<Tier>) {
         sleep(tier.options().pace).await;
         let Some(node) = node.upgrade() else { return };
         let mut before = std::mem::take(&mut followed);
+        let open = node.partitions.all();
+        let needed = open.iter().filter_map(|(_, partition)| partition.only_stored());
+        tier.set_needed(needed.map(|(_, version)| version).max().unwrap_or(0));
         if node.check_reach(&tier).is_ok() {
-            for (place, partition) in node.partitions.all() {
+            for (place, partition) in open {
                 let Some(moving) = node.moving(place, &partition) else { continue };
                 let names = || (moving.folder.name().to_string(), format!("{} here", moving.folder.name()));
                 let one = before
@@ -238,6 +241,7 @@ async fn keep_up(
         let collects = collected_at.elapsed() >= (options.pace * COLLECT_EVERY).min(options.grace);
         copy_state(&node, &tier, has_changed || collects).await?;
         if collects {
+            check_nothing_lacks(&node, &tier).await?;
             tier.collect_garbage().await?;
             upkeep.collected_at = Some(Instant::now());
         }
@@ -246,6 +250,37 @@ async fn keep_up(
         check_files(&node, &tier, &view, &mut upkeep.checked).await?;
     }
     Ok(upkeep)
+}
+
+/// Checks that HEAD names all that partitions have said to be in the store. If a foreign hand has set it back, records look like garbage.
+async fn check_nothing_lacks(node: &Node, tier: &Arc<Tier>) -> Result<(), TierError> {
+    let mut said = Vec::new();
+    for (name, topic) in node.topics() {
+        for number in 0..topic.partitions {
+            let info = match node.describe(&topic, number).await {
+                Ok(info) if info.tiered_offset > info.start_offset => info,
+                Err(fault) if topic.settings.is_tiered() => {
+                    return Err(TierError::Refused(format!(
+                        "garbage stays in the store as long as {name}/{number} cannot be asked: {fault}"
+                    )));
+                }
+                _ => continue,
+            };
+            said.push((tier.folder(&name, topic.id, number), info.tiered_offset));
+        }
+    }
+    let view = tier.begin().await?.view;
+    for (folder, tiered) in said {
+        let end = folder
+            .ends(&view)
+            .await?
+            .filter(|ends| ends.topic_id == folder.topic_id())
+            .map_or(0, |ends| ends.next_offset);
+        if end < tiered {
+            return Err(folder.lacks(end));
+        }
+    }
+    Ok(())
 }
 
 /// Publishes the state of the meta log, and removes the files of topics that were deleted if there may be any.
@@ -392,6 +427,7 @@ impl Node {
         Some(StoreFigures {
             url: tier.options().url.clone(),
             namespace: tier.options().namespace.clone(),
+            is_own: tier.options().is_own,
             is_used: self.has_tiered_topic(),
             uploaded_bytes: tier.uploaded_bytes(),
             waiting_records: tiered.map(|moving| moving.partition.group().with_state(waiting)).sum(),

@@ -12,13 +12,13 @@ use futures_util::{FutureExt, StreamExt};
 use lsfs_raft::RaftLog;
 use lsfs_raft::openraft::{SnapshotData, SnapshotStore, SnapshotWriter};
 use openraft::ChangeMembers;
-use openraft::alias::{SnapshotMetaOf, SnapshotOf};
+use openraft::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::entry::Types;
+use super::entry::{Types, log_id};
 use super::group::{Raft, write};
 use super::machine::State;
 use super::membership::{confirm_lead, heard};
@@ -187,9 +187,32 @@ impl<S: State> GroupService<S> {
             *receiving = Some((meta, writer));
             return Ok(TakenPart::Next(next));
         }
+        self.drop_entries_against(&meta, vote).await?;
         let snapshot = SnapshotOf::<Types, _> { meta, snapshot: SnapshotData::Received(writer) };
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         installed.map(|response| TakenPart::Installed(response.vote)).map_err(io::Error::other)
+    }
+
+    /// Removes entries that lie before the end of a snapshot and have a later term, and so were never committed. openraft looks for them
+    /// only in a log that reaches the snapshot's end, and takes a shorter one that has them for the newer of both.
+    async fn drop_entries_against(
+        &self,
+        meta: &SnapshotMetaOf<Types>,
+        vote: VoteOf<Types>,
+    ) -> io::Result<()> {
+        let Some(last) = meta.last_log_id else { return Ok(()) };
+        let is_later = |index: &u64| {
+            self.log.id_of(*index).is_ok_and(|id| id.is_some_and(|id| id.term > *last.leader_id))
+        };
+        let end = self.log.next_index().map_err(io::Error::other)?.min(last.index);
+        if let Some(first) = (0..end).rev().take_while(is_later).last() {
+            // openraft cuts the log where it differs from what a leader says.
+            let prev_log_id = Some(log_id(*last.leader_id, first));
+            let request =
+                AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+            self.raft.append_entries(request).await.map_err(io::Error::other)?;
+        }
+        Ok(())
     }
 }
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lsfs::{Env, StreamOptions};
-use lsfs_raft::{LogOptions, RaftLog};
+use lsfs_raft::{EntryKind, LogOptions, NewEntry, RaftLog};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
+use super::membership::put_members;
 use super::{Group, GroupOptions, LocalGroups, Replication, State, WriteError};
 use crate::cluster::memory::Memory;
 use crate::cluster::{Contact, Net, Peers, Tcp, serve};
@@ -390,4 +391,31 @@ async fn many_writers_get_their_answers() {
     for node in nodes {
         node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_replaces_a_short_log_whose_last_entry_has_a_later_term() {
+    let ((_dir, dir), place) = (dirs(), Place::in_memory());
+    // The third node has led for a moment in term 2, without the entries of term 1.
+    for (node, term, commands) in
+        [(1, 1, &["a", "b", "c", "cut"][..]), (2, 1, &["a", "b", "c", "cut"]), (3, 2, &["never"])]
+    {
+        let options = LogOptions { first_index: 0, ..LogOptions::default() };
+        let log = RaftLog::open_in(Env::default(), dir.join(node.to_string()), options).unwrap();
+        log.set_term(2).unwrap();
+        put_members(&log, 0, 1..=3).unwrap();
+        for command in commands.iter().map(|command| command.as_bytes()) {
+            log.append(&NewEntry { term, leader: 0, serial: 0, kind: EntryKind::Command, command }).unwrap();
+        }
+        log.stop().unwrap();
+    }
+    let (nodes, last) = ([open(&place, &dir, 1).await, open(&place, &dir, 2).await], Bytes::from("last"));
+    write(&nodes, &last).await;
+    let begun = Instant::now();
+    while nodes.iter().any(|node| node.group.log().first_index().unwrap() < Some(4)) {
+        assert!(begun.elapsed() < PATIENCE, "the logs are not purged");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let third = open(&place, &dir, 3).await;
+    assert_eq!(words_with(&third, &last).await.words, words_with(&nodes[0], &last).await.words);
 }

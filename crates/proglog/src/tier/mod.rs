@@ -68,8 +68,8 @@ pub enum TierError {
     },
     /// It has no file for records that were moved.
     #[error(
-        "the store {url} lacks offset {offset} of {partition}, which was moved to a store: name the right one with --store, or give the \
-         records up with `proglog topic trim`"
+        "the store {url} lacks offset {offset} of {partition}, which was moved to a store: name the right one with --store, or copy \
+         all of it there. If it is lost for good, give the records up with `proglog topic trim`"
     )]
     Lacks {
         /// The store.
@@ -101,7 +101,20 @@ impl TierError {
                 TierError::damaged(file, namespace, position, "it was cut, or a checksum does not match")
             }
             _ if error.is_damage() => TierError::damaged(file, namespace, 0, "it is gone"),
-            _ => TierError::Away { url: url.to_string(), reason: error.to_string() },
+            _ => TierError::of_store(url, error),
+        }
+    }
+
+    fn of_store(url: &str, error: &seekfs::Error) -> TierError {
+        if let seekfs::Error::NotFound(what) = error {
+            return TierError::Refused(format!(
+                "{url} has lost the manifest of {what}: put it back, or write an earlier version into HEAD"
+            ));
+        }
+        let advice = "it refuses; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and their rights. ";
+        TierError::Away {
+            url: url.to_string(),
+            reason: format!("{}{error}", if error.is_refusal() { advice } else { "" }),
         }
     }
 }
@@ -206,6 +219,10 @@ impl Tier {
         TierError::Away { url: self.options.url.clone(), reason: reason.to_string() }
     }
 
+    fn failed(&self, error: &seekfs::Error) -> TierError {
+        TierError::of_store(&self.options.url, error)
+    }
+
     /// Does something on the thread of readers. It goes on if the caller gives up.
     async fn as_reader<T: Send + 'static>(
         &self,
@@ -225,7 +242,7 @@ impl Tier {
             let mut last = tier.last_look.lock().await;
             if last.0 <= begun_before {
                 let number = tier.looks.fetch_add(1, Ordering::Relaxed) + 1;
-                *last = (number, tier.read_head().await.map_err(|error| tier.away(error)));
+                *last = (number, tier.read_head().await.map_err(|error| tier.failed(&error)));
             }
             last.1.clone()
         })
@@ -293,7 +310,10 @@ impl Tier {
     pub(crate) async fn owner_of(&self, view: &View) -> Result<Option<String>, TierError> {
         let id = self
             .whole(view, OWNER, |bytes| Ok::<_, String>(bytes.trim_ascii_end().escape_ascii().to_string()));
-        Ok(id.await?.map(|id| id.chars().take(100).collect()))
+        match id.await {
+            Err(TierError::Damaged { .. }) => Ok(view.tree().file(OWNER).map(|file| file.hash.to_string())),
+            id => Ok(id?.map(|id| id.chars().take(100).collect())),
+        }
     }
 
     /// The copy of the meta log's state, and when it last changed.
@@ -393,9 +413,11 @@ fn owner_text(id: &str) -> Bytes {
     format!("{id}\n").into()
 }
 
-/// Whether a version names a cluster as its owner. Its manifest tells, so nobody is asked.
+/// Whether a version names a cluster as its owner. Its manifest tells, so nobody is asked. The hash of the file stands for an id that is lost.
 fn is_of(version: &Tree, id: &str) -> bool {
-    version.file(OWNER).is_some_and(|file| file.hash == FileHash::of(&owner_text(id)))
+    version
+        .file(OWNER)
+        .is_some_and(|file| file.hash == id.parse().unwrap_or_else(|_| FileHash::of(&owner_text(id))))
 }
 
 /// Topics and numbers of the partitions that have a folder.

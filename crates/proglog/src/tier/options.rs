@@ -67,6 +67,10 @@ impl StoreOptions {
         }
     }
 
+    pub(super) fn is_directory(&self) -> bool {
+        !self.url.contains("://")
+    }
+
     /// The usual settings for a directory or a URL, with threads of their own. Nobody is asked yet.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use super::layout::{ENDS, Ends, INDEX, Index, LOG, OWNER, SEGMENT_BYTES_MAX, STATE};
-use super::{Folder, Tier, TierError, is_of, owner_text};
+use super::{Folder, StoreOptions, Tier, TierError, is_of, owner_text};
 use crate::batch::BatchHeader;
 
 /// Memory for all files on their way.
@@ -26,6 +26,8 @@ pub(super) struct Uploads {
     /// It tries the store when it is made, so that waits until there is something to publish.
     publisher: OnceCell<Publisher>,
     claiming: tokio::sync::Mutex<()>,
+    /// Records have left this node for this version, so HEAD names it or a later one. 0 if none have.
+    needed: AtomicU64,
     memory: Arc<Semaphore>,
     /// Buffers of uploads that have ended. Fresh pages would cost as much as both hashes of a file.
     spare: Mutex<Vec<BytesMut>>,
@@ -40,6 +42,7 @@ impl Uploads {
             namespace,
             publisher: OnceCell::new(),
             claiming: tokio::sync::Mutex::default(),
+            needed: AtomicU64::new(0),
             memory: Arc::new(Semaphore::new(MEMORY_BYTES)),
             spare: Mutex::default(),
             taken_until: Mutex::new(Instant::now()),
@@ -104,24 +107,47 @@ impl Tier {
         self.spare().clear();
     }
 
+    /// Says which version the records need that have left this node; 0 if none have.
+    pub(crate) fn set_needed(&self, version: u64) {
+        self.uploads.needed.store(version, Ordering::Relaxed);
+    }
+
+    /// The present version, unless the store is not the one that has this node's records. Such a one is left as it is: else records
+    /// would lie in two stores, or in two lines of versions.
+    async fn look_for_change(self: &Arc<Self>) -> Result<Option<View>, TierError> {
+        let needed = self.uploads.needed.load(Ordering::Relaxed);
+        let (view, StoreOptions { url, namespace, .. }) = (self.look().await?, &self.options);
+        let found = match &view {
+            None if needed > 0 => format!("{url} has no namespace {namespace}"),
+            Some(view) if view.version().0 < needed && self.may_read(view.tree()) => {
+                format!("HEAD in {url} has gone back to {}", view.version())
+            }
+            _ => return Ok(view),
+        };
+        Err(TierError::Refused(format!(
+            "records have left this node for version v-{needed} of a store, and {found}: name the right one with --store, or copy all of \
+             it there. If it is lost for good, give them up with `proglog topic trim`"
+        )))
+    }
+
     async fn publisher(&self) -> Result<&Publisher, TierError> {
         let new = || Publisher::new(self.uploads.namespace.clone(), self.options.pace);
-        self.uploads.publisher.get_or_try_init(new).await.map_err(|error| self.away(error))
+        self.uploads.publisher.get_or_try_init(new).await.map_err(|error| self.failed(&error))
     }
 
     /// Begins a change of the present version. A namespace that is new becomes this cluster's, and so does that of a former one.
     pub(crate) async fn begin(self: &Arc<Self>) -> Result<Publication, TierError> {
         let id = self.owner.as_ref().map_or("", |owner| &owner.id);
         let on = |view| Publication { tier: Arc::clone(self), view, changes: Changes::default() };
-        if let Some(view) = self.look().await?.filter(|view| is_of(view.tree(), id)) {
+        if let Some(view) = self.look_for_change().await?.filter(|view| is_of(view.tree(), id)) {
             return Ok(on(view));
         }
         let _alone = self.uploads.claiming.lock().await;
         loop {
-            let Some(view) = self.look().await? else {
+            let Some(view) = self.look_for_change().await? else {
                 // The claim must be a change of something, so that only one of two succeeds.
                 let first = self.publisher().await?.publish(Changes::default(), None).await;
-                first.map_err(|error| self.away(error))?;
+                first.map_err(|error| self.failed(&error))?;
                 continue;
             };
             if is_of(view.tree(), id) {
@@ -146,7 +172,7 @@ impl Tier {
         options.resume_within =
             if replaces { Duration::ZERO } else { options.resume_within.min(self.options.grace / 2) };
         let uploaded = self.publisher().await?.upload(path, Content::Bytes(bytes), None, &options).await;
-        let file = uploaded.map_err(|error| self.away(error))?;
+        let file = uploaded.map_err(|error| self.failed(&error))?;
         self.uploads.bytes.fetch_add(file.size, Ordering::Relaxed);
         Ok(file)
     }
@@ -166,7 +192,13 @@ impl Tier {
     /// Checks that the store has a file, past all caches.
     pub(crate) async fn check(&self, file: &File) -> Result<(), TierError> {
         let (namespace, checked) = (self.namespace.clone(), file.clone());
-        let checked = self.as_reader(async move { Ok(namespace.check(&checked).await) }).await?;
+        let is_directory = self.options.is_directory();
+        let check = async move {
+            namespace.check(&checked).await?;
+            // A file system does not notice if bytes change by themselves.
+            if is_directory { namespace.read_back(&checked).await.map(drop) } else { Ok(()) }
+        };
+        let checked = self.as_reader(async move { Ok(check.await) }).await?;
         checked.map_err(|error| TierError::of_file(&self.options.url, self.namespace.name(), file, &error))
     }
 
@@ -180,8 +212,8 @@ impl Tier {
         let (grace, url) = (self.options.grace, self.options.url.clone());
         // Readers go on with the newest version, and the grace is for the others.
         let collected = self.uploads.namespace.collect_garbage(GcOptions { grace, versions: 0 }).await;
-        collected.map_err(|error| self.away(error))?;
-        if !url.contains("://") {
+        collected.map_err(|error| self.failed(&error))?;
+        if self.options.is_directory() {
             let folder = seekfs::layout::namespace_prefix(self.namespace.name());
             let removed =
                 crate::threads::blocking(move || Directory::new(url).remove_unfinished(&folder, grace));
@@ -253,7 +285,7 @@ impl Publication {
         let number = folder.name.rsplit('/').next().unwrap_or_default();
         let name = format!("lost-{}-{number}-{term}", folder.topic_id);
         let pinned = self.tier.uploads.namespace.pin(&name, Some(self.view.version())).await;
-        pinned.map(|()| name).map_err(|error| self.tier.away(error))
+        pinned.map(|()| name).map_err(|error| self.tier.failed(&error))
     }
 
     /// Returns the first version that has the changes.
@@ -266,7 +298,7 @@ impl Publication {
         match tier.publisher().await?.publish(changes, Some(view.tree().clone())).await {
             Ok(version) => Ok(version.0),
             Err(seekfs::Error::Conflict { path, .. }) => Err(TierError::Overtaken(path)),
-            Err(error) => Err(tier.away(error)),
+            Err(error) => Err(tier.failed(&error)),
         }
     }
 }

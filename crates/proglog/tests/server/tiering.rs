@@ -320,7 +320,7 @@ async fn while_the_store_is_away_new_records_are_served_and_stay() {
 }
 
 fn damage(number: usize, object: &Path) {
-    let mut bytes = fs::read(object).unwrap();
+    let (mut bytes, written) = (fs::read(object).unwrap(), object.metadata().unwrap().modified().unwrap());
     match number % 3 {
         0 => return fs::remove_file(object).unwrap(),
         1 => bytes.truncate(bytes.len() / 2),
@@ -328,6 +328,7 @@ fn damage(number: usize, object: &Path) {
         _ => bytes[7] ^= 1,
     }
     fs::write(object, bytes).unwrap();
+    fs::File::open(object).unwrap().set_modified(written).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -415,11 +416,81 @@ async fn a_node_with_the_wrong_store_keeps_its_records_and_says_what_is_missing(
         Running::with_store(&site.path("a"), "a", &[], Some(site.options_in("empty"))).await.unwrap().node;
     let here = partition(&node).await;
     append(&node, 1, 10..20).await;
-    until_trouble(&node, "lacks offset 0 of orders/0").await;
+    until_trouble(&node, "has no namespace topics").await;
+    assert_eq!(fs::read_dir(site.path("empty")).unwrap().count(), 0, "the right one can be copied there");
     assert!(read(&here, 1, 0..10).await.is_err() && local_start(&here) == 10);
     node.trim(TOPIC, 0, 10).await.unwrap();
     until_moved(&here, 20).await;
     read(&here, 1, 10..20).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_head_has_gone_back_nothing_is_published_or_collected_until_it_is_put_right() {
+    let site = Site::new();
+    let options = StoreOptions { grace: Duration::from_secs(2), ..site.options() };
+    let running = Running::with_store(&site.path("a"), "a", &[], Some(options.clone())).await.unwrap();
+    let (head, here) = (site.path("store/namespaces/topics/HEAD"), create(&running.node, AT_ONCE).await);
+    append(&running.node, 1, 0..10).await;
+    until_moved(&here, 10).await;
+    let old = fs::read(&head).unwrap();
+    append(&running.node, 1, 10..20).await;
+    until_moved(&here, 20).await;
+    drop(here);
+    running.stop().await;
+    let right = fs::read(&head).unwrap();
+    fs::write(&head, &old).unwrap();
+    let node = Running::with_store(&site.path("a"), "a", &[], Some(options)).await.unwrap().node;
+    append(&node, 1, 20..30).await;
+    until("all work fails", async || figures(&node).await.trouble.is_some_and(|trouble| trouble.count >= 2))
+        .await;
+    until_trouble(&node, "has gone back").await;
+    assert_eq!(fs::read(&head).unwrap(), old);
+    fs::write(&head, right).unwrap();
+    let here = partition(&node).await;
+    until_moved(&here, 30).await;
+    read(&here, 1, 0..30).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rescued_node_follows_deletions_and_replaces_topics_that_it_has_missed() {
+    for is_made_again in [false, true] {
+        let site = Site::new();
+        let running = site.start("a", &[]).await;
+        let here = create(&running.node, AT_ONCE).await;
+        append(&running.node, 1, 0..10).await;
+        until_moved(&here, 10).await;
+        drop(here);
+        running.stop().await;
+        copy_dir(&site.path("a"), &site.path("b"));
+        let running = site.start("a", &[]).await;
+        if is_made_again {
+            running.node.delete_topic(TOPIC).await.unwrap();
+            create(&running.node, AT_ONCE).await;
+            append(&running.node, 1, 0..10).await;
+        }
+        for offsets in [10..20, 20..30] {
+            append(&running.node, 1, offsets.clone()).await;
+            until_moved(&*partition(&running.node).await, offsets.end).await;
+        }
+        running.node.trim(TOPIC, 0, 20).await.unwrap();
+        until("files go", async || site.verify().await.0 == 10).await;
+        running.stop().await;
+
+        let running = Running::with_store(&site.path("b"), "a", &[], None).await.unwrap();
+        running.node.meta().write(&MetaCommand::SkipNumbers).await.unwrap();
+        if is_made_again {
+            running.node.delete_topic(TOPIC).await.unwrap();
+            create(&running.node, AT_ONCE).await;
+            append(&running.node, 2, 0..10).await;
+        }
+        append(&running.node, 2, 10..14).await;
+        running.stop().await;
+        let node = Running::with_store(&site.path("b"), "a", &[], Some(site.options())).await.unwrap().node;
+        let here = partition(&node).await;
+        until_moved(&here, 14).await;
+        assert_eq!(here.start_offset(), if is_made_again { 0 } else { 10 });
+        read(&here, 2, here.start_offset()..14).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -565,6 +636,12 @@ async fn a_lost_cluster_comes_back_with_topics_settings_and_offsets() {
     fs::remove_file(&site.files(".json").await[0].1).unwrap();
     let again = Recovery::read(&site.reader()).await.unwrap().unwrap();
     assert!(again.partitions.iter().any(|found| found.topic == TOPIC && found.next_offset == 100));
+    // Nor do the records need the files of the cluster.
+    fs::remove_dir_all(site.path("store/namespaces/topics/files/@cluster")).unwrap();
+    let bare = Recovery::read(&site.reader()).await.unwrap().unwrap();
+    assert!(
+        bare.state_ms.is_none() && bare.partitions[0].lacks_settings && bare.partitions[0].next_offset == 100
+    );
     let node = site.start("b", &[]).await.node;
     let here = partition(&node).await;
     assert!(here.start_offset() == 11 && here.leader_epoch().unwrap() > epoch);
