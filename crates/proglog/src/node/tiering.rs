@@ -13,7 +13,7 @@ use super::moving::{MoveFault, Moving, file_bytes};
 use crate::api::StoreFigures;
 use crate::meta::{MetaState, TopicSettings};
 use crate::partition::{Partition, PartitionState};
-use crate::tier::{StoreOptions, Tier, TierError, first_offset_of, topic_of};
+use crate::tier::{Needed, StoreOptions, Tier, TierError, first_offset_of, topic_of};
 
 /// Turns between two copies of the meta log's state, and between two checks of files. A turn is a second.
 const COPY_EVERY: u32 = 60;
@@ -26,6 +26,7 @@ const CHECKS_MAX: usize = 100;
 const CHECK_TURNS: u32 = 2;
 /// What troubles are of that are of no partition or file.
 const CLUSTER: &str = "";
+const GARBAGE: &str = "garbage";
 
 /// Work that is started again and again, never twice at the same time, and later each time that it fails.
 struct Job<T> {
@@ -155,6 +156,11 @@ impl Followed {
     }
 }
 
+fn needed(partition: &Partition) -> Option<Needed> {
+    let (offsets, version) = partition.only_stored()?;
+    Some(Needed { partition: partition.folder().ok()?.name().to_string(), end: offsets.end, version })
+}
+
 /// Gives up this node's records before an offset, as far as the store has them.
 async fn release(node: Weak<Node>, moving: Arc<Moving>, wanted: i64) -> Result<(), MoveFault> {
     let (Some(end), Some(node)) = (moving.find_stored(wanted).await?, node.upgrade()) else { return Ok(()) };
@@ -179,14 +185,18 @@ struct Upkeep {
 /// Moves records to the store as long as the node is open.
 pub(super) async fn keep_tiering(node: Weak<Node>, tier: Arc<Tier>) {
     let mut followed = BTreeMap::<(u32, u32), Followed>::new();
-    let (mut upkeep, mut upkeeping) = (Upkeep::default(), Job::default());
+    let (mut upkeep, mut upkeeping, mut has_opened) = (Upkeep::default(), Job::default(), false);
     loop {
         sleep(tier.options().pace).await;
         let Some(node) = node.upgrade() else { return };
-        let mut before = std::mem::take(&mut followed);
         let open = node.partitions.all();
-        let needed = open.iter().filter_map(|(_, partition)| partition.only_stored());
-        tier.set_needed(needed.map(|(_, version)| version).max().unwrap_or(0));
+        // Only when they are open is it known which records the store must have.
+        has_opened = has_opened || node.has_opened(open.len());
+        if !has_opened {
+            continue;
+        }
+        tier.set_needed(open.iter().filter_map(|(_, partition)| needed(partition)).collect());
+        let mut before = std::mem::take(&mut followed);
         if node.check_reach(&tier).is_ok() {
             for (place, partition) in open {
                 let Some(moving) = node.moving(place, &partition) else { continue };
@@ -241,10 +251,20 @@ async fn keep_up(
         let collects = collected_at.elapsed() >= (options.pace * COLLECT_EVERY).min(options.grace);
         copy_state(&node, &tier, has_changed || collects).await?;
         if collects {
-            check_nothing_lacks(&node, &tier).await?;
-            tier.collect_garbage().await?;
+            // If it fails, the rest goes on, and it waits for its next time.
+            match async {
+                check_nothing_lacks(&node, &tier).await?;
+                tier.collect_garbage().await
+            }
+            .await
+            {
+                Ok(()) | Err(TierError::Overtaken(_)) => tier.troubles.end(GARBAGE),
+                Err(error) => tier.troubles.note(GARBAGE, &error),
+            }
             upkeep.collected_at = Some(Instant::now());
         }
+    } else {
+        tier.troubles.end(GARBAGE);
     }
     if let Some(view) = view {
         check_files(&node, &tier, &view, &mut upkeep.checked).await?;
@@ -361,6 +381,11 @@ async fn check_files(
 }
 
 impl Node {
+    /// Whether all other partitions than so many open ones have failed.
+    fn has_opened(&self, open: usize) -> bool {
+        open + self.partitions.failed() >= self.partitions.count()
+    }
+
     fn has_tiered_topic(&self) -> bool {
         self.meta.read(|state| state.topics().any(|(_, topic)| topic.settings.is_tiered()))
     }
@@ -408,8 +433,7 @@ impl Node {
                  s3://BUCKET"
             )));
         }
-        (!self.is_only_one() || open.len() + self.partitions.failed() >= self.partitions.count())
-            .then_some(Ok(()))
+        (!self.is_only_one() || self.has_opened(open.len())).then_some(Ok(()))
     }
 
     pub(super) fn store_figures(&self) -> Option<StoreFigures> {

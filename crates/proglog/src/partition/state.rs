@@ -180,8 +180,8 @@ impl PartitionState {
     pub fn at_first_place(&self) -> PartitionState {
         let first = self.places.first();
         PartitionState {
-            start_offset: self.start_offset,
-            // Never beyond the log: one that is rescued gives those offsets to other records.
+            // Neither lies beyond the log: one that is rescued gives those offsets to other records. Later entries say the rest.
+            start_offset: self.start_offset.min(first.offset),
             tiered: Tiered { offset: self.tiered.offset.min(first.offset), ..self.tiered },
             end: first,
             places: Places::new(first),
@@ -353,7 +353,7 @@ mod tests {
                         state.begin_locally_at(state.next_offset() - local_back);
                         prop_assert!(state.local_start_offset() <= offset.max(state.start_offset()));
                         let snapshot = state.at_first_place();
-                        prop_assert!(snapshot.tiered().offset <= snapshot.next_offset());
+                        prop_assert!(snapshot.tiered().offset.max(snapshot.start_offset()) <= snapshot.next_offset());
                         let mut reopened = checkpoint;
                         reopened.begin_as(&snapshot);
                         prop_assert_eq!(&reopened, &state);

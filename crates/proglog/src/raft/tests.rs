@@ -301,8 +301,9 @@ async fn a_leader_that_hears_nobody_lets_no_writer_wait() {
     let leader = nodes.iter().position(|node| node.group.leading_term().is_ok()).expect("one has written");
     let leader = nodes.remove(leader);
     nodes.iter().for_each(|node| node.listening.abort());
-    let written = timeout(PATIENCE, leader.group.write_here(Bytes::from_static(b"lost"))).await;
-    assert!(written.expect("it answers").is_err());
+    // Their connections end a moment later.
+    let refused = async { while leader.group.write_here(Bytes::from_static(b"lost")).await.is_ok() {} };
+    timeout(PATIENCE, refused).await.expect("it answers");
     assert_eq!(leader.group.leader(), None);
     nodes.push(leader);
     for node in nodes {

@@ -30,7 +30,7 @@ pub(crate) use layout::{SEGMENT_BYTES_MAX, first_offset_of};
 pub use options::{NAMESPACE, OWN_STORE_DIR, StoreLink, StoreOptions};
 pub(crate) use troubles::Troubles;
 pub use verify::{StoreDamage, StoreVerified};
-pub(crate) use write::Publication;
+pub(crate) use write::{Needed, Publication};
 
 use ahead::Readers;
 use layout::{ENDS, INDEX, Index, LOG, OWNER, STATE, base_of};

@@ -26,8 +26,7 @@ pub(super) struct Uploads {
     /// It tries the store when it is made, so that waits until there is something to publish.
     publisher: OnceCell<Publisher>,
     claiming: tokio::sync::Mutex<()>,
-    /// Records have left this node for this version, so HEAD names it or a later one. 0 if none have.
-    needed: AtomicU64,
+    needed: Mutex<Arc<[Needed]>>,
     memory: Arc<Semaphore>,
     /// Buffers of uploads that have ended. Fresh pages would cost as much as both hashes of a file.
     spare: Mutex<Vec<BytesMut>>,
@@ -42,13 +41,23 @@ impl Uploads {
             namespace,
             publisher: OnceCell::new(),
             claiming: tokio::sync::Mutex::default(),
-            needed: AtomicU64::new(0),
+            needed: Mutex::default(),
             memory: Arc::new(Semaphore::new(MEMORY_BYTES)),
             spare: Mutex::default(),
             taken_until: Mutex::new(Instant::now()),
             bytes: AtomicU64::new(0),
         }
     }
+}
+
+/// Records of a partition that have left this node.
+pub(crate) struct Needed {
+    /// `TOPIC/NUMBER`
+    pub(crate) partition: String,
+    /// The offset after them.
+    pub(crate) end: i64,
+    /// A version that has them.
+    pub(crate) version: u64,
 }
 
 /// Batches that become a file.
@@ -107,27 +116,37 @@ impl Tier {
         self.spare().clear();
     }
 
-    /// Says which version the records need that have left this node; 0 if none have.
-    pub(crate) fn set_needed(&self, version: u64) {
-        self.uploads.needed.store(version, Ordering::Relaxed);
+    fn needed(&self) -> MutexGuard<'_, Arc<[Needed]>> {
+        self.uploads.needed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Says which records have left this node.
+    pub(crate) fn set_needed(&self, needed: Arc<[Needed]>) {
+        *self.needed() = needed;
     }
 
     /// The present version, unless the store is not the one that has this node's records. Such a one is left as it is: else records
     /// would lie in two stores, or in two lines of versions.
     async fn look_for_change(self: &Arc<Self>) -> Result<Option<View>, TierError> {
-        let needed = self.uploads.needed.load(Ordering::Relaxed);
+        let needed = Arc::clone(&self.needed());
         let (view, StoreOptions { url, namespace, .. }) = (self.look().await?, &self.options);
-        let found = match &view {
-            None if needed > 0 => format!("{url} has no namespace {namespace}"),
-            Some(view) if view.version().0 < needed && self.may_read(view.tree()) => {
-                format!("HEAD in {url} has gone back to {}", view.version())
-            }
-            _ => return Ok(view),
-        };
-        Err(TierError::Refused(format!(
-            "records have left this node for version v-{needed} of a store, and {found}: name the right one with --store, or copy all of \
-             it there. If it is lost for good, give them up with `proglog topic trim`"
-        )))
+        for Needed { partition, end, version } in needed.iter() {
+            let found = match &view {
+                None => format!("{url} has no namespace {namespace}"),
+                Some(view) if view.version().0 >= *version || !self.may_read(view.tree()) => continue,
+                Some(view)
+                    if self.ends(view, partition).await?.is_some_and(|ends| ends.next_offset >= *end) =>
+                {
+                    continue;
+                }
+                Some(view) => format!("HEAD in {url} has gone back to {}", view.version()),
+            };
+            return Err(TierError::Refused(format!(
+                "records of {partition} have left this node for version v-{version} of a store, and {found}: name the right one with \
+                 --store, or copy all of it there. If it is lost for good, give them up with `proglog topic trim`"
+            )));
+        }
+        Ok(view)
     }
 
     async fn publisher(&self) -> Result<&Publisher, TierError> {

@@ -449,6 +449,16 @@ async fn after_head_has_gone_back_nothing_is_published_or_collected_until_it_is_
     let here = partition(&node).await;
     until_moved(&here, 30).await;
     read(&here, 1, 0..30).await.unwrap();
+
+    // An earlier version that has all records that have left is good enough: the rest is uploaded again.
+    node.set_topic(TOPIC, vec![("local.retention.bytes".to_string(), None)], false).await.unwrap();
+    let enough = fs::read(&head).unwrap();
+    append(&node, 1, 30..40).await;
+    until_tiered(&here, 40).await;
+    fs::write(&head, enough).unwrap();
+    append(&node, 1, 40..50).await;
+    until_tiered(&here, 50).await;
+    assert_eq!(site.verify().await, (50, Vec::new()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
