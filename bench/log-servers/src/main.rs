@@ -105,6 +105,12 @@ enum Case {
     },
     /// 64 producers of proglog, with and without uploads to a bucket
     Uploads,
+    /// One consumer reads 1 GB that only a bucket has, in many partitions.
+    TieredPartitions {
+        /// How many.
+        #[arg(default_value_t = 32)]
+        partitions: i32,
+    },
     /// proglog reads a topic from a bucket that is 20 ms away, and a new node joins
     Tiered {
         /// The size of the topic. The disk needs twice as much
@@ -162,6 +168,7 @@ async fn run(args: &Args) -> Result<()> {
         Some(Case::Failover) => failover::run(&kinds, &args.dir, args.rounds).await,
         Some(Case::CatchUp { gigabytes }) => large::catch_up(&kinds[0], &args.dir, *gigabytes).await,
         Some(Case::Partitions { count }) => large::partitions(&kinds[0], &args.dir, *count).await,
+        Some(Case::TieredPartitions { partitions }) => tiered::read_many(args, &kinds[0], *partitions).await,
         Some(Case::Uploads) => tiered::produce(args, &kinds[0]).await,
         Some(Case::Tiered { gigabytes }) => tiered::read(args, &kinds[0], *gigabytes).await,
         Some(Case::Hostile { connections, only }) => {

@@ -104,6 +104,48 @@ async fn restart(server: &mut Running) -> Result<Client> {
     server.door(0).kafka().await
 }
 
+/// A topic with many partitions, all in the bucket, is read by one consumer.
+pub(crate) async fn read_many(args: &Args, kind: &Kind, partitions: i32) -> Result<()> {
+    const RECORDS: i64 = 250_000;
+    let dir = tempfile::tempdir_in(&args.dir)?;
+    let bucket = Bucket::start(dir.path(), false)?;
+    let mut server = start(kind, dir.path(), 1, &bucket).await?;
+    let door = server.door(0);
+    let settings = json!({"remote.storage.enable": "true", "remote.storage.delay.ms": "10000", "local.retention.bytes": "0"});
+    let topic = json!({"name": "many", "partitions": partitions, "settings": settings});
+    ask(&door, "POST /v1/topics", &topic.to_string()).await?;
+    let mut producer = door.kafka().await?.producer("many", ProducerOptions::default()).await?;
+    for _ in 0..RECORDS {
+        producer.send(&record(&[b'x'; RECORD_BYTES])).await?;
+    }
+    producer.flush().await?;
+    retry(async || {
+        let topic: TopicInfo = serde_json::from_str(&ask(&door, "GET /v1/topics/many", "").await?)?;
+        ensure!(
+            topic.partitions.iter().all(|one| one.local_start_offset == one.next_offset),
+            "records have not moved"
+        );
+        Ok(())
+    })
+    .await?;
+    bucket.sync()?;
+    for _ in 0..args.rounds {
+        let mut consumer = restart(&mut server).await?.consumer("many", Start::Offset(0)).await?;
+        bucket.take_counts();
+        let (begun, mut bytes) = (Instant::now(), 0);
+        while consumer.positions().values().sum::<i64>() < RECORDS {
+            consumer.fetch().await?.each_header(|header| bytes += header.batch_bytes)?;
+        }
+        let (rate, (requests, fetched)) =
+            (bytes as f64 / 1e6 / begun.elapsed().as_secs_f64(), bucket.take_counts());
+        let fetched = fetched as f64 / bytes as f64;
+        println!(
+            "{partitions} partitions, cold: {rate:.0} MB/s, {requests} requests, {fetched:.2} bytes fetched for each one read"
+        );
+    }
+    server.stop().await
+}
+
 /// A topic with 100 MB on the disk and the rest in the bucket is read, and gets a new replica.
 pub(crate) async fn read(args: &Args, kind: &Kind, gigabytes: f64) -> Result<()> {
     let dir = tempfile::tempdir_in(&args.dir)?;

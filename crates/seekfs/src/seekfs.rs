@@ -384,6 +384,20 @@ impl OpenFile {
         }
     }
 
+    /// Returns when a cache has a range. That does not count as a read.
+    ///
+    /// # Errors
+    /// If it cannot be had.
+    pub async fn load(&self, range: Range<u64>) -> Result<()> {
+        let _ahead = self.fetch_ahead([range.clone()]);
+        for extent in plan::extents_of(&(range.start..range.end.min(self.source.file.size))) {
+            if !self.fetcher.has(&self.source, extent) {
+                self.fetcher.extent(&self.source, extent).await?;
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) async fn expect(&self, extent: u32, room: OwnedSemaphorePermit) -> Result<Weak<Expected>> {
         self.fetcher.expect(&self.source, extent, room).await
     }

@@ -44,7 +44,7 @@ use crate::batch::{Batch, BatchFault, BatchHeader, Compression};
 use crate::metrics::{Commit, PartitionMetrics, Traffic};
 use crate::raft::{Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing};
 use crate::threads::blocking;
-use crate::tier::{Folder, TierError};
+use crate::tier::{Folder, Preparation, TierError};
 use fetch::{Position, READS, ReadEnds, SHORT_ENTRIES, Wanted, read_batches};
 use search::{end_of_epoch, find_newest, find_time, locate};
 use sequencer::{NEW_LEADER_TIME, OffsetSequencer};
@@ -261,6 +261,13 @@ impl Partition {
     /// Whether an offset is one of them.
     pub(crate) fn is_only_stored(&self, offset: i64) -> bool {
         self.only_stored().is_some_and(|(offsets, _)| offsets.contains(&offset))
+    }
+
+    /// Begins to fetch from the store what a reader of the leader wants next. `None` if a read would not wait for the store.
+    pub(crate) fn prepare(&self, offset: i64, enough_bytes: usize) -> Option<Preparation> {
+        let (_, least) = self.only_stored().filter(|(offsets, _)| offsets.contains(&offset))?;
+        self.group.leading_term().ok()?;
+        Some(self.folder.as_ref()?.prepare(least, offset, enough_bytes))
     }
 
     /// Says how far the store has the partition, but only in this term: a later leader knows more.

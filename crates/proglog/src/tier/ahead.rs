@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seekfs::{Ahead, View};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Folder;
 use super::layout::INDEX;
+use super::{Folder, TierError};
 
 /// A reader gets so many times what it has read in order. One that wants a single record costs little, then.
-pub(super) const GROWTH: u64 = 4;
+const GROWTH: u64 = 4;
 /// The most that is fetched ahead of one reader.
 const AHEAD_BYTES_MAX: u64 = 64 << 20;
 /// It is requested in parts of this size, side by side: one connection to S3 brings less than 100 MB/s.
@@ -34,11 +35,38 @@ pub(super) struct Run {
     parts: VecDeque<(Position, Ahead)>,
 }
 
+impl Run {
+    /// How much of what is asked for its next read gets.
+    pub(super) fn earned(&self, asked_bytes: usize) -> u64 {
+        (self.read_bytes * GROWTH).min(asked_bytes as u64)
+    }
+}
+
+/// What the next read of a run needs is being fetched, while its reader takes other partitions.
+#[derive(Clone)]
+pub(crate) struct Preparation(pub(super) watch::Receiver<Option<Result<(), TierError>>>);
+
+impl Preparation {
+    /// Whether a read would find its bytes in the cache, or why not. `None` while they are on their way.
+    pub(crate) fn outcome(&self) -> Option<Result<(), TierError>> {
+        self.0.borrow().clone()
+    }
+
+    /// Returns when there is an outcome.
+    pub(crate) async fn ended(mut self) {
+        if self.0.wait_for(Option::is_some).await.is_err() {
+            // The node stops.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 struct Waiting {
     folder: Arc<str>,
     next_offset: i64,
     since: Instant,
     run: Run,
+    preparation: Option<Preparation>,
 }
 
 /// The runs that may go on.
@@ -57,25 +85,40 @@ impl Readers {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The run that goes on at an offset, or a new one.
-    pub(super) fn take(&self, folder: &Folder, offset: i64) -> Run {
+    fn remove(&self, folder: &Folder, offset: i64) -> (Run, Option<Preparation>) {
         let mut waiting = self.waiting();
-        waiting.retain(|one| one.since.elapsed() < READING_TIME);
+        let now = Instant::now();
+        waiting.retain(|one| now - one.since < READING_TIME);
         let at = waiting.iter().rposition(|one| one.next_offset == offset && one.folder == folder.name);
-        at.and_then(|at| waiting.remove(at)).map(|one| one.run).unwrap_or_default()
+        at.and_then(|at| waiting.remove(at)).map(|one| (one.run, one.preparation)).unwrap_or_default()
     }
 
-    pub(super) fn keep(&self, folder: &Folder, next_offset: i64, run: Run) {
+    /// The run that goes on at an offset, or a new one.
+    pub(super) fn take(&self, folder: &Folder, offset: i64) -> Run {
+        self.remove(folder, offset).0
+    }
+
+    pub(super) fn keep(&self, folder: &Folder, next_offset: i64, run: Run, preparation: Option<Preparation>) {
         let mut waiting = self.waiting();
         if waiting.len() == READERS_MAX {
             waiting.pop_front();
         }
-        waiting.push_back(Waiting {
-            folder: Arc::clone(&folder.name),
-            next_offset,
-            since: Instant::now(),
-            run,
-        });
+        let (folder, since) = (Arc::clone(&folder.name), Instant::now());
+        waiting.push_back(Waiting { folder, next_offset, since, run, preparation });
+    }
+
+    /// The preparation of the read at an offset, which is begun if there is none. One that has failed is told once.
+    pub(super) fn prepare(
+        &self,
+        folder: &Folder,
+        offset: i64,
+        begin: impl FnOnce(&Run) -> Preparation,
+    ) -> Preparation {
+        let (run, preparation) = self.remove(folder, offset);
+        let preparation = preparation.unwrap_or_else(|| begin(&run));
+        let has_failed = matches!(preparation.outcome(), Some(Err(_)));
+        self.keep(folder, offset, run, (!has_failed).then(|| preparation.clone()));
+        preparation
     }
 
     /// Fetches what follows a position, as far as a run has earned it, from files that begin before `until`.

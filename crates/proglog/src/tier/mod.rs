@@ -25,6 +25,7 @@ use seekfs::manifest::{File, Tree};
 use seekfs::{Head, Limits, Namespace, SeekFs, View};
 use tokio::sync::Semaphore;
 
+pub(crate) use ahead::Preparation;
 pub use layout::{Ends, topic_of};
 pub(crate) use layout::{SEGMENT_BYTES_MAX, first_offset_of};
 pub use options::{NAMESPACE, OWN_STORE_DIR, StoreLink, StoreOptions};
@@ -141,6 +142,8 @@ pub struct Tier {
     looks: AtomicU64,
     last_look: tokio::sync::Mutex<(u64, Result<Option<View>, TierError>)>,
     reads: Arc<Semaphore>,
+    /// Turns of their own, so that what they have brought is read while the next ones wait for the store.
+    preparations: Arc<Semaphore>,
     readers: Readers,
     uploads: Uploads,
     pub(crate) troubles: Troubles,
@@ -193,6 +196,7 @@ impl Tier {
             looks: AtomicU64::new(0),
             last_look: tokio::sync::Mutex::new((0, Ok(None))),
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            preparations: Arc::new(Semaphore::new(READS_MAX)),
             readers: Readers::new(options.cache_bytes),
             uploads: Uploads::new(named(&options.writing)?),
             troubles: Troubles::new(env),
@@ -389,22 +393,23 @@ impl Tier {
 
     /// A range of a file, through the cache.
     async fn read(&self, file: &seekfs::OpenFile, range: std::ops::Range<u64>) -> Result<Bytes, TierError> {
-        let (file, namespace, url) = (file.clone(), self.namespace.clone(), self.options.url.clone());
-        self.as_reader(async move {
-            let error = match file.read_whole(range).await {
-                Ok(bytes) => return Ok(bytes),
-                Err(error) if error.is_damage() => error,
-                // An object that was cut looks like a connection that broke.
-                Err(error) => namespace
-                    .check(file.about())
-                    .await
-                    .err()
-                    .filter(seekfs::Error::is_damage)
-                    .unwrap_or(error),
-            };
-            Err(TierError::of_file(&url, namespace.name(), file.about(), &error))
-        })
-        .await
+        let opened = file.clone();
+        self.blame(file, self.as_reader(async move { Ok(opened.read_whole(range).await) }).await?).await
+    }
+
+    /// Says whether it is the file or the store that has made a read fail.
+    async fn blame<T>(&self, file: &seekfs::OpenFile, read: seekfs::Result<T>) -> Result<T, TierError> {
+        let error = match read {
+            Ok(read) => return Ok(read),
+            Err(error) if error.is_damage() => error,
+            // An object that was cut looks like a connection that broke.
+            Err(error) => {
+                let (namespace, about) = (self.namespace.clone(), file.about().clone());
+                let checked = self.as_reader(async move { Ok(namespace.check(&about).await) }).await?;
+                checked.err().filter(seekfs::Error::is_damage).unwrap_or(error)
+            }
+        };
+        Err(TierError::of_file(&self.options.url, self.namespace.name(), file.about(), &error))
     }
 }
 

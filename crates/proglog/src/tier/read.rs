@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use seekfs::{OpenFile, View};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use super::ahead::GROWTH;
+use super::ahead::Preparation;
 use super::layout::{Ends, INDEX, Index, LOG};
 use super::{Folder, TierError};
 use crate::api::StoredPlace;
@@ -49,7 +50,7 @@ impl Folder {
             let (base, file, index) = folder.find(&view, offset).await?;
             let readers = &folder.tier.readers;
             let mut run = readers.take(&folder, offset);
-            let wanted_bytes = (run.read_bytes * GROWTH).min(enough_bytes.min(most_bytes) as u64);
+            let wanted_bytes = run.earned(enough_bytes.min(most_bytes));
             let mut mark = index.mark_of(offset);
             let (piece, first) = loop {
                 let range = index.range(mark, wanted_bytes);
@@ -73,10 +74,32 @@ impl Folder {
             let (at, last) = headers.iter().take_while(fits).last().unwrap_or(&headers[0]);
             let end = at + last.batch_bytes;
             run.read_bytes += (end - start) as u64;
-            readers.keep(&folder, last.next_offset(), run);
+            readers.keep(&folder, last.next_offset(), run, None);
             Ok(piece.bytes.slice(start..end))
         })
         .await
+    }
+
+    /// Brings into the cache what [`Folder::fetch`] will need, and does not wait for it.
+    pub(crate) fn prepare(&self, least: u64, offset: i64, enough_bytes: usize) -> Preparation {
+        self.tier.readers.prepare(self, offset, |run| {
+            let (folder, wanted_bytes) = (self.clone(), run.earned(enough_bytes.min(ANSWER_BYTES_MAX)));
+            let (outcome, preparation) = watch::channel(None);
+            let load = move |folder: Folder, view| async move {
+                let (_, file, index) = folder.find(&view, offset).await?;
+                let loaded = file.load(index.range(index.mark_of(offset), wanted_bytes)).await;
+                folder.tier.blame(&file, loaded).await
+            };
+            tokio::spawn(async move {
+                tokio::select! {
+                    loaded = folder.in_turn(&folder.tier.preparations, least, offset, load) => {
+                        outcome.send_replace(Some(loaded));
+                    }
+                    () = outcome.closed() => {}
+                }
+            });
+            Preparation(preparation)
+        })
     }
 
     /// The first batch among these offsets that has a record with this timestamp or a later one.
@@ -215,9 +238,23 @@ impl Folder {
         T: Send + 'static,
         F: Future<Output = Result<T, TierError>> + Send,
     {
+        self.in_turn(&self.tier.reads, least, offset, read).await
+    }
+
+    async fn in_turn<T, F>(
+        &self,
+        turns: &Arc<Semaphore>,
+        least: u64,
+        offset: i64,
+        read: impl Fn(Folder, View) -> F + Send + 'static,
+    ) -> Result<T, TierError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, TierError>> + Send,
+    {
         let (tier, folder) = (&self.tier, self.clone());
         let reading = async {
-            let turn = Arc::clone(&tier.reads).acquire_owned().await;
+            let turn = Arc::clone(turns).acquire_owned().await;
             let reading = tier.as_reader(async move {
                 let _turn = turn;
                 if let Some(view) = folder.tier.known(least) {

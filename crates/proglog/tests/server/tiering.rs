@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use lsfs::Env;
+use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use proglog::api::{StoreFigures, StoreTrouble};
 use proglog::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
 use proglog::client::Start;
@@ -262,6 +263,43 @@ async fn one_old_record_costs_little_and_a_second_reader_nothing() {
     assert!(reads < 40, "{reads} requests for 20 MB");
     read(&here, 1, 0..2000).await.unwrap();
     assert_eq!(figures(&node).await.reads, reads);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fetch_asks_the_store_for_its_partitions_side_by_side_and_new_records_do_not_wait_for_it() {
+    const STORED: i32 = 8;
+    let site = Site::new();
+    let store = Arc::new(ThrottledStore::new(Directory::new(site.path("store")), ThrottleConfig::default()));
+    let options = StoreOptions::new("slow", Arc::clone(&store) as _, Threads::here());
+    let options = StoreOptions { pace: site.options().pace, ..options };
+    let running = Running::with_store(&site.path("a"), "a", &[], Some(options)).await.unwrap();
+    let node = &running.node;
+    node.create_topic(TOPIC, STORED as u32 + 1, settings(AT_ONCE), false).await.unwrap();
+    let append = async |number: i32| {
+        let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+        builder.push(&NewRecord { value: Some(&value(number as u8, 0)), ..NewRecord::default() }).unwrap();
+        let batch = BytesMut::from(builder.finish(Producer::NONE).unwrap());
+        until("a batch is taken", async || node.append_at_leader(TOPIC, number, batch.clone()).await.is_ok())
+            .await;
+    };
+    for number in 0..STORED {
+        append(number).await;
+        until_moved(&node.partition(TOPIC, number).await.unwrap(), 1).await;
+    }
+    let before = figures(node).await;
+    store.config_mut(|config| config.wait_get_per_call = Duration::from_secs(8));
+    append(STORED).await;
+    let mut consumer = running.client().await.consumer(TOPIC, Start::Offset(0)).await.unwrap();
+    let records = consumer.fetch().await.unwrap().records().unwrap();
+    assert_eq!(records.iter().map(|record| record.partition).collect::<Vec<_>>(), [STORED]);
+    until("all are asked for", async || figures(node).await.reads - before.reads >= STORED as u64).await;
+    assert!(figures(node).await.read_bytes - before.read_bytes < RECORD_BYTES as u64, "one has come first");
+    store.config_mut(|config| config.wait_get_per_call = Duration::ZERO);
+    while consumer.positions().values().any(|position| *position == 0) {
+        for record in consumer.fetch().await.unwrap().records().unwrap() {
+            assert_eq!(record.value, Some(value(record.partition as u8, 0)));
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

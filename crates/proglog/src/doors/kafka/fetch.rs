@@ -16,10 +16,13 @@ use crate::protocol::records::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };
 use crate::protocol::{ErrorCode, encode_response};
-use crate::tier::TierError;
+use crate::tier::{Preparation, TierError};
 
 /// Nobody waits longer for records.
 const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// The store is asked for so many partitions of a request at the same time. Clients let their partitions take turns.
+const PREPARED_MAX: usize = 32;
 
 /// From this version on, requests name topics by their ids.
 const BY_ID: i16 = 13;
@@ -38,6 +41,18 @@ struct Wanted {
     /// Bytes of the log when it was read last, and the offset after its last record.
     log_bytes: u64,
     next_offset: i64,
+    source: Source,
+}
+
+/// Whether reading a partition would hold up the others.
+enum Source {
+    /// The log has the records, or the cache.
+    AtHand,
+    /// They are on their way from the store.
+    Coming(Preparation),
+    /// They are in the store, and others come first.
+    Later,
+    Failed(TierError),
 }
 
 /// Answers when there are enough records, or the time is over.
@@ -75,7 +90,13 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
                     context.topic_id(id).map(|id| context.node.partition_of(id, asked.partition as u32));
                 by_id.map_or(Ok(by_name), |found| found.map_err(|_| ErrorCode::UNKNOWN_TOPIC_ID))
             });
-            partitions.push(Wanted { partition, asked, log_bytes: 0, next_offset: 0 });
+            partitions.push(Wanted {
+                partition,
+                asked,
+                log_bytes: 0,
+                next_offset: 0,
+                source: Source::AtHand,
+            });
         }
         topics.push(WantedTopic { name, id, partitions });
     }
@@ -86,13 +107,16 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
     loop {
         // Who only waits for news does not wait for those who take their time with old records.
         let (mut has_news, mut has_stored) = (false, false);
+        prepare_stored(&mut topics);
         for wanted in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            let is_at_hand = matches!(wanted.source, Source::AtHand);
             // Before they are read: what comes meanwhile is found at once.
             if let Ok(partition) = &wanted.partition {
                 (wanted.log_bytes, wanted.next_offset) = (partition.log_bytes(), partition.next_offset());
-                has_stored |= partition.is_only_stored(wanted.asked.fetch_offset);
+                has_stored |= is_at_hand && partition.is_only_stored(wanted.asked.fetch_offset);
             }
-            has_news |= wanted.partition.is_err() || wanted.next_offset != wanted.asked.fetch_offset;
+            has_news |=
+                wanted.partition.is_err() || is_at_hand && wanted.next_offset != wanted.asked.fetch_offset;
         }
         let wanted_bytes = if has_news { max_bytes.max(batch_bytes) } else { 0 };
         let mut taken = match has_stored {
@@ -115,6 +139,7 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
         // If the time is over, what is there is read once more, and sent.
         tokio::select! {
             _late = timeout_at(deadline, wait_for_bytes(&topics, missing)) => {}
+            () = wait_for_store(&topics) => {}
             () = stopping(&mut stop) => deadline = Instant::now(),
         }
         // The client may have lost its right while it waited.
@@ -136,16 +161,55 @@ fn name_of(context: &Context, topic: u128) -> Result<String, ErrorCode> {
     name.ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
 }
 
+/// Asks the store for all partitions that need it side by side, so that none waits for another. One alone is simply read.
+fn prepare_stored(topics: &mut [WantedTopic]) {
+    if topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() < 2 {
+        return;
+    }
+    let mut prepared = 0;
+    for Wanted { partition, asked, source, .. } in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        let Ok(partition) = partition else { continue };
+        if prepared == PREPARED_MAX {
+            *source =
+                if partition.is_only_stored(asked.fetch_offset) { Source::Later } else { Source::AtHand };
+            continue;
+        }
+        let preparation = match std::mem::replace(source, Source::AtHand) {
+            // Another client may have been told of its failure already.
+            Source::Coming(waited) if matches!(waited.outcome(), None | Some(Err(_))) => Some(waited),
+            _ => partition.prepare(asked.fetch_offset, asked.partition_max_bytes.max(0) as usize),
+        };
+        let Some(preparation) = preparation else { continue };
+        prepared += 1;
+        *source = match preparation.outcome() {
+            None => Source::Coming(preparation),
+            Some(Ok(())) => Source::AtHand,
+            Some(Err(error)) => Source::Failed(error),
+        };
+    }
+}
+
+/// Returns when the store has answered for one more partition.
+async fn wait_for_store(topics: &[WantedTopic]) {
+    let coming =
+        topics.iter().flat_map(|topic| &topic.partitions).filter_map(|wanted| match &wanted.source {
+            Source::Coming(preparation) => Some(Box::pin(preparation.clone().ended())),
+            _ => None,
+        });
+    match coming.collect::<Vec<_>>() {
+        none if none.is_empty() => std::future::pending().await,
+        coming => drop(select_all(coming).await),
+    }
+}
+
 /// Reads each partition, as long as there is room. Also returns how many bytes that are, and whether something went wrong:
 /// then the client must hear of it now.
 async fn read_all(topics: &[WantedTopic], max_bytes: usize) -> (Vec<FetchableTopicResponse>, usize, bool) {
     let (mut read_bytes, mut has_fault) = (0, false);
-    // Each partition would wait for a store that is away.
-    let mut is_store_away = false;
     let mut responses = Vec::with_capacity(topics.len());
     for topic in topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for Wanted { partition, asked, .. } in &topic.partitions {
+        for Wanted { partition, asked, source, .. } in &topic.partitions {
             let mut data = PartitionData {
                 partition_index: asked.partition,
                 high_watermark: -1,
@@ -159,14 +223,14 @@ async fn read_all(topics: &[WantedTopic], max_bytes: usize) -> (Vec<FetchableTop
                 Ok(partition) if partition.is_stopped() => {
                     data.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER.0;
                 }
-                Ok(partition) if is_store_away && partition.is_only_stored(asked.fetch_offset) => {
-                    data.error_code = ErrorCode::KAFKA_STORAGE_ERROR.0;
-                }
                 Ok(partition) => {
-                    let read = match room == 0 && read_bytes > 0 {
-                        true => Ok(Bytes::new()),
+                    let read = match source {
+                        Source::Failed(error) => Err(FetchError::Read(ReadError::Store(error.clone()))),
                         // At least one batch, however large: else nobody would ever get past it.
-                        false => partition.fetch_from_leader(asked.fetch_offset, enough, room).await,
+                        Source::AtHand if room > 0 || read_bytes == 0 => {
+                            partition.fetch_from_leader(asked.fetch_offset, enough, room).await
+                        }
+                        _ => Ok(Bytes::new()),
                     };
                     data.high_watermark = partition.next_offset();
                     data.last_stable_offset = data.high_watermark;
@@ -177,8 +241,6 @@ async fn read_all(topics: &[WantedTopic], max_bytes: usize) -> (Vec<FetchableTop
                             data.records = Some(batches);
                         }
                         Err(error) => {
-                            is_store_away |=
-                                matches!(error, FetchError::Read(ReadError::Store(TierError::Away { .. })));
                             log_damage(partition, &error);
                             data.error_code = ErrorCode::from(&error).0;
                         }
@@ -201,7 +263,8 @@ fn has_more(topics: &[WantedTopic], responses: &[FetchableTopicResponse]) -> boo
     topics.iter().flat_map(|topic| &topic.partitions).zip(read).any(|(wanted, data)| {
         let batches = Batches::new(data.records.as_deref().unwrap_or_default(), usize::MAX);
         let end = batches.last().and_then(|last| Some(last.ok()?.header().next_offset()));
-        end.unwrap_or(wanted.asked.fetch_offset) < wanted.next_offset
+        matches!(wanted.source, Source::AtHand)
+            && end.unwrap_or(wanted.asked.fetch_offset) < wanted.next_offset
     })
 }
 
