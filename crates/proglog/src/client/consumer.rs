@@ -52,8 +52,8 @@ pub struct Consumer {
     positions: BTreeMap<i32, i64>,
     /// Partitions that the group has given to this member and that were not begun, with the offsets that it has committed.
     assigned: BTreeMap<i32, i64>,
-    /// The partition that is asked for first. They take turns, since an answer may have no room for all.
-    first: i32,
+    /// The number of the answer that last had records of each partition. They take turns, since an answer may have no room for all.
+    served: BTreeMap<i32, u64>,
     /// The node of each partition.
     leaders: BTreeMap<i32, i32>,
     /// The ways to these nodes.
@@ -221,7 +221,7 @@ impl Consumer {
             start,
             positions: BTreeMap::new(),
             assigned: BTreeMap::new(),
-            first: 0,
+            served: BTreeMap::new(),
             lanes: BTreeMap::new(),
             member: None,
             patience: PATIENCE,
@@ -380,14 +380,15 @@ impl Consumer {
         // Only now: nothing is skipped if one of them is damaged.
         let mut positions = self.positions.clone();
         positions.extend(moved);
-        let first = parts.last().map_or(self.first, |part| part.partition + 1);
+        let (mut served, turn) = (self.served.clone(), self.served.values().max().map_or(1, |last| last + 1));
+        served.extend(parts.iter().map(|part| (part.partition, turn)));
         if !parts.is_empty() && self.member.is_none() {
             // The next records come while the caller looks at these.
             // If it cannot be asked, the next call says why.
-            let _asked = self.ask(leader, &self.question(&positions, first, leader)).await;
+            let _asked = self.ask(leader, &self.question(&positions, &served, leader)).await;
         }
         // After the last wait: a caller that gives up there gets these records the next time.
-        (self.positions, self.first) = (positions, first);
+        (self.positions, self.served) = (positions, served);
         Ok(Fetched { parts })
     }
 
@@ -428,20 +429,26 @@ impl Consumer {
         self.leaders.get(&partition).copied().unwrap_or(-1)
     }
 
-    /// What asks a node for records from these positions on. Partitions take turns, beginning with `first`.
-    fn question(&self, positions: &BTreeMap<i32, i64>, first: i32, leader: i32) -> FetchRequest {
+    /// What asks a node for records from these positions on. Those that have waited longest come first.
+    fn question(
+        &self,
+        positions: &BTreeMap<i32, i64>,
+        served: &BTreeMap<i32, u64>,
+        leader: i32,
+    ) -> FetchRequest {
         let fetch_partition = |(partition, fetch_offset): (&i32, &i64)| FetchPartition {
             partition: *partition,
             fetch_offset: *fetch_offset,
             partition_max_bytes: PARTITION_BYTES,
             ..FetchPartition::default()
         };
-        let in_turn = positions.range(first..).chain(positions.range(..first));
-        let in_turn = in_turn.filter(|at| self.leader_of(*at.0) == leader && self.wants_more(*at));
+        let mut in_turn: Vec<_> =
+            positions.iter().filter(|at| self.leader_of(*at.0) == leader && self.wants_more(*at)).collect();
+        in_turn.sort_by_key(|(partition, _)| served.get(partition));
         let topic = FetchTopic {
             topic: self.topic.clone(),
             topic_id: self.topic_id,
-            partitions: in_turn.map(fetch_partition).collect(),
+            partitions: in_turn.into_iter().map(fetch_partition).collect(),
         };
         FetchRequest {
             max_wait_ms: WAIT_MS,
@@ -476,7 +483,8 @@ impl Consumer {
             if self.lanes.get(&leader).is_some_and(|lane| lane.asked.is_some()) {
                 continue;
             }
-            if let Err(error) = self.ask(leader, &self.question(&self.positions, self.first, leader)).await {
+            if let Err(error) = self.ask(leader, &self.question(&self.positions, &self.served, leader)).await
+            {
                 failed = Some(error);
             }
         }

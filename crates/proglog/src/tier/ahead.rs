@@ -20,6 +20,8 @@ const PART_BYTES: u64 = 4 << 20;
 /// Of small files, no more are fetched ahead.
 const FILES_MAX: usize = 16;
 const READERS_MAX: usize = 1024;
+/// With more that go on, what is fetched ahead of one would be evicted before its next turn.
+const AHEAD_READERS_MAX: usize = 64;
 /// A reader that has not come back within this time has stopped.
 const READING_TIME: Duration = Duration::from_secs(10);
 
@@ -31,6 +33,8 @@ type Position = (i64, u64);
 pub(super) struct Run {
     /// Bytes that it has read.
     pub(super) read_bytes: u64,
+    /// Whether it has more than one read.
+    goes_on: bool,
     /// What is on its way or waits in the cache, each with its end. It is fetched as long as it is here.
     parts: VecDeque<(Position, Ahead)>,
 }
@@ -130,9 +134,13 @@ impl Readers {
         from: Position,
         until: i64,
     ) {
-        let others = self.waiting().iter().filter(|one| !one.run.parts.is_empty()).count() as u64;
+        let others = self.waiting().iter().filter(|one| one.run.goes_on).count();
+        run.goes_on = run.read_bytes > 0;
+        if others >= AHEAD_READERS_MAX {
+            return;
+        }
         let mut left =
-            (run.read_bytes * GROWTH).min(self.allowance_bytes / (others + 1)).min(AHEAD_BYTES_MAX);
+            (run.read_bytes * GROWTH).min(self.allowance_bytes / (others as u64 + 1)).min(AHEAD_BYTES_MAX);
         let part_bytes = (left / 2).min(PART_BYTES);
         if part_bytes == 0 {
             return;
