@@ -25,6 +25,9 @@ const AHEAD_READERS_MAX: usize = 64;
 /// A reader that has not come back within this time has stopped.
 const READING_TIME: Duration = Duration::from_secs(10);
 
+/// A preparation that has failed stands for this long.
+const FAILED_TIME: Duration = Duration::from_secs(1);
+
 /// A place in a folder: the first offset of a file, and a position in it.
 type Position = (i64, u64);
 
@@ -48,17 +51,27 @@ impl Run {
 
 /// What the next read of a run needs is being fetched, while its reader takes other partitions.
 #[derive(Clone)]
-pub(crate) struct Preparation(pub(super) watch::Receiver<Option<Result<(), TierError>>>);
+pub(crate) struct Preparation {
+    outcome: watch::Receiver<Option<Result<(), TierError>>>,
+    begun: Instant,
+    /// Whether it was begun just now, for a reader that is not known. The cache may have its bytes, and the reader not come back soon.
+    pub(crate) is_first: bool,
+}
 
 impl Preparation {
     /// Whether a read would find its bytes in the cache, or why not. `None` while they are on their way.
     pub(crate) fn outcome(&self) -> Option<Result<(), TierError>> {
-        self.0.borrow().clone()
+        self.outcome.borrow().clone()
+    }
+
+    /// The same, for who has waited for it before.
+    pub(crate) fn known(self) -> Preparation {
+        Preparation { is_first: false, ..self }
     }
 
     /// Returns when there is an outcome.
     pub(crate) async fn ended(mut self) {
-        if self.0.wait_for(Option::is_some).await.is_err() {
+        if self.outcome.wait_for(Option::is_some).await.is_err() {
             // The node stops.
             std::future::pending::<()>().await;
         }
@@ -111,17 +124,20 @@ impl Readers {
         waiting.push_back(Waiting { folder, next_offset, since, run, preparation });
     }
 
-    /// The preparation of the read at an offset, which is begun if there is none. One that has failed is told once.
+    /// The preparation of the read at an offset, which is begun if there is none. One that has failed is not begun again at once.
     pub(super) fn prepare(
         &self,
         folder: &Folder,
         offset: i64,
-        begin: impl FnOnce(&Run) -> Preparation,
+        begin: impl FnOnce(&Run) -> watch::Receiver<Option<Result<(), TierError>>>,
     ) -> Preparation {
         let (run, preparation) = self.remove(folder, offset);
-        let preparation = preparation.unwrap_or_else(|| begin(&run));
-        let has_failed = matches!(preparation.outcome(), Some(Err(_)));
-        self.keep(folder, offset, run, (!has_failed).then(|| preparation.clone()));
+        let new =
+            || Preparation { outcome: begin(&run), begun: Instant::now(), is_first: run.read_bytes == 0 };
+        let preparation = preparation.unwrap_or_else(new);
+        let is_over =
+            matches!(preparation.outcome(), Some(Err(_))) && preparation.begun.elapsed() > FAILED_TIME;
+        self.keep(folder, offset, run, (!is_over).then(|| preparation.clone().known()));
         preparation
     }
 

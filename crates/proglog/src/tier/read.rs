@@ -98,7 +98,7 @@ impl Folder {
                     () = outcome.closed() => {}
                 }
             });
-            Preparation(preparation)
+            preparation
         })
     }
 

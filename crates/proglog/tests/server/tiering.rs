@@ -300,6 +300,35 @@ async fn a_fetch_asks_the_store_for_its_partitions_side_by_side_and_new_records_
             assert_eq!(record.value, Some(value(record.partition as u8, 0)));
         }
     }
+    // A reader that is not known gets what the cache has with its first answer: its next fetch may be far off.
+    until("a first answer has all", async || {
+        let mut consumer = running.client().await.consumer(TOPIC, Start::Offset(0)).await.unwrap();
+        consumer.fetch().await.unwrap().records().unwrap().len() == STORED as usize + 1
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn garbage_stays_while_a_partition_cannot_say_what_it_has_in_the_store() {
+    let site = Site::new();
+    let start = async |name: &str, join: &[&str]| {
+        let options = StoreOptions { grace: Duration::from_millis(500), ..site.options() };
+        Running::with_store(&site.path(name), name, join, Some(options)).await.unwrap()
+    };
+    let first = start("a", &[]).await;
+    let (second, third) =
+        (start("b", &[&first.nodes_address]).await, start("c", &[&first.nodes_address]).await);
+    until("one node may fail", async || first.node.cluster_partitions().await.may_fail == 1).await;
+    first
+        .node
+        .create_topic(TOPIC, 3, settings(&format!("{AT_ONCE} replication.factor=1")), false)
+        .await
+        .unwrap();
+    third.stop().await;
+    let is_held = async |node| {
+        figures(node).await.trouble.is_some_and(|trouble| trouble.reason.contains("garbage stays"))
+    };
+    until("garbage is held", async || is_held(&first.node).await || is_held(&second.node).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::select_all;
-use tokio::time::{Instant, timeout_at};
+use futures_util::future::{join_all, select_all};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Answer, Asked, Context};
 use crate::access::{Action, Resource};
@@ -23,6 +23,9 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// The store is asked for so many partitions of a request at the same time. Clients let their partitions take turns.
 const PREPARED_MAX: usize = 32;
+
+/// The first read of a stored partition is waited for this long, whatever else there is.
+const FIRST_TIME: Duration = Duration::from_millis(100);
 
 /// From this version on, requests name topics by their ids.
 const BY_ID: i16 = 13;
@@ -107,7 +110,11 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
     loop {
         // Who only waits for news does not wait for those who take their time with old records.
         let (mut has_news, mut has_stored) = (false, false);
-        prepare_stored(&mut topics);
+        if prepare_stored(&mut topics) {
+            // Else a client that fetches rarely would be forgotten each time, and never get them beside new records.
+            let _late = timeout(FIRST_TIME, join_all(coming(&topics).map(Preparation::ended))).await;
+            prepare_stored(&mut topics);
+        }
         for wanted in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             let is_at_hand = matches!(wanted.source, Source::AtHand);
             // Before they are read: what comes meanwhile is found at once.
@@ -161,12 +168,13 @@ fn name_of(context: &Context, topic: u128) -> Result<String, ErrorCode> {
     name.ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
 }
 
-/// Asks the store for all partitions that need it side by side, so that none waits for another. One alone is simply read.
-fn prepare_stored(topics: &mut [WantedTopic]) {
+/// Asks the store for all partitions that need it side by side, so that none waits for another. One alone is simply read. Returns
+/// whether one is asked for the first time.
+fn prepare_stored(topics: &mut [WantedTopic]) -> bool {
     if topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() < 2 {
-        return;
+        return false;
     }
-    let mut prepared = 0;
+    let (mut prepared, mut has_first) = (0, false);
     for Wanted { partition, asked, source, .. } in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         let Ok(partition) = partition else { continue };
         if prepared == PREPARED_MAX {
@@ -176,27 +184,31 @@ fn prepare_stored(topics: &mut [WantedTopic]) {
         }
         let preparation = match std::mem::replace(source, Source::AtHand) {
             // Another client may have been told of its failure already.
-            Source::Coming(waited) if matches!(waited.outcome(), None | Some(Err(_))) => Some(waited),
+            Source::Coming(waited) if matches!(waited.outcome(), None | Some(Err(_))) => Some(waited.known()),
             _ => partition.prepare(asked.fetch_offset, asked.partition_max_bytes.max(0) as usize),
         };
         let Some(preparation) = preparation else { continue };
-        prepared += 1;
+        has_first |= preparation.is_first && preparation.outcome().is_none();
         *source = match preparation.outcome() {
             None => Source::Coming(preparation),
             Some(Ok(())) => Source::AtHand,
             Some(Err(error)) => Source::Failed(error),
         };
+        prepared += usize::from(!matches!(source, Source::Failed(_)));
     }
+    has_first
+}
+
+fn coming(topics: &[WantedTopic]) -> impl Iterator<Item = Preparation> {
+    topics.iter().flat_map(|topic| &topic.partitions).filter_map(|wanted| match &wanted.source {
+        Source::Coming(preparation) => Some(preparation.clone()),
+        _ => None,
+    })
 }
 
 /// Returns when the store has answered for one more partition.
 async fn wait_for_store(topics: &[WantedTopic]) {
-    let coming =
-        topics.iter().flat_map(|topic| &topic.partitions).filter_map(|wanted| match &wanted.source {
-            Source::Coming(preparation) => Some(Box::pin(preparation.clone().ended())),
-            _ => None,
-        });
-    match coming.collect::<Vec<_>>() {
+    match coming(topics).map(|preparation| Box::pin(preparation.ended())).collect::<Vec<_>>() {
         none if none.is_empty() => std::future::pending().await,
         coming => drop(select_all(coming).await),
     }
