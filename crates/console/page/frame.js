@@ -1,0 +1,134 @@
+// What all pages are made of: the address, sheets, tables, questions and commands.
+
+import { h, morph } from './dom.js'
+import { quoted, spaced } from './format.js'
+import { server } from './sources.js'
+
+/**
+ * What a page is drawn from.
+ * @typedef {{ path: string[], query: Record<string, string>, parts: object, live?: object }} View
+ * What it gives: words for its head, its sheets, and what does the same in a shell.
+ * @typedef {{ title: string, isAlarm?: boolean, detail?: any, find?: object, tools?: any, sheets: any[], command?: string }} Page
+ */
+
+/** Whether what moves is held still. */
+export const motion = { isPaused: false }
+export function pause(isPaused = !motion.isPaused) {
+  motion.isPaused = isPaused
+  server.onchange()
+}
+
+/** Page, moment and filter are in the address, so it can be sent to somebody. */
+export function route() {
+  const [path, ...query] = location.hash.replace(/^#\/?/, '').split('?')
+  const decoded = part => { try { return decodeURIComponent(part) } catch { return part } }
+  return { path: path.split('/').filter(Boolean).map(decoded), query: Object.fromEntries(new URLSearchParams(query.join('?'))) }
+}
+
+export function link(path, query = {}) {
+  const rest = new URLSearchParams(Object.entries(query).filter(([, value]) => value != null && value !== ''))
+  return `#/${path.map(encodeURIComponent).join('/')}${rest.size ? '?' : ''}${rest}`
+}
+
+/** The address of this page with some parameters changed. */
+export const changed = changes => link(route().path, { ...route().query, ...changes })
+export const go = changes => { location.hash = changed(changes) }
+/** The same for small steps, which the browser's history need not keep. */
+export const step = changes => location.replace(changed(changes))
+
+/** A field in the head that searches a list at the server. */
+export const searching = (label, name = 'search') =>
+  ({ label, value: route().query[name], oninput: value => step({ [name]: value, skip: null, after: null }) })
+
+export const sheet = (width, title, ...content) => {
+  const [name, ...notes] = [title].flat()
+  return h('section', { style: { '--w': width }, key: name, 'aria-label': name }, h('h2', name, notes.map(note => h('small', note))), content)
+}
+
+export const note = (...text) => h('p.note', text)
+export const problem = text => text && h('p.note.alarm', { role: 'alert' }, sentence(text))
+export const sentence = text => text[0].toUpperCase() + text.slice(1) + (/[.?]$/.test(text) ? '' : '.')
+
+/** What `draw` makes of the data of a source, and why there is none or it is old. */
+export const from = ({ data, error }, draw) => [problem(error), data ? draw(data) : !error && note('Loading…')]
+
+/** @param {Array<[string, string?]|string>} columns names, with classes */
+export function table(columns, rows) {
+  const classOf = at => Array.isArray(columns[at]) && columns[at][1]
+  return h('div.wide', h('table',
+    h('thead', h('tr', columns.map((column, at) => h('th', { class: classOf(at), scope: 'col' }, [column].flat()[0])))),
+    h('tbody', rows.map(([key, ...cells]) => h('tr', { key }, cells.map((cell, at) => h('td', { class: classOf(at) }, cell)))))))
+}
+
+export const facts = pairs => h('dl', pairs.filter(Boolean).map(([name, ...value]) => [h('dt', name), h('dd', value)]))
+
+/** The way to the other pages of a list. */
+export function pages(total, limit, name = 'skip') {
+  const skip = +route().query[name] || 0
+  return (total > limit || skip > 0) && h('div.tools.pages',
+    h('button', { disabled: skip === 0, onclick: () => go({ [name]: Math.max(0, skip - limit) || null }) }, 'Previous'),
+    h('button', { disabled: skip + limit >= total, onclick: () => go({ [name]: skip + limit }) }, 'Next'),
+    h('span.soft', `${spaced(Math.min(total, skip + 1))} to ${spaced(Math.min(total, skip + limit))} of ${spaced(total)}`))
+}
+
+/** The same for lists that say what their next page comes after. */
+export const pagesAfter = next => (next || route().query.after) && h('div.tools.pages',
+  h('button', { disabled: !route().query.after, onclick: () => go({ after: null }) }, 'First'),
+  h('button', { disabled: !next, onclick: () => go({ after: next }) }, 'Next'))
+
+export const select = (label, options, chosen, onchange) => h('select', { 'aria-label': label, onchange: event => onchange(event.target.value) },
+  options.map(([value, text]) => h('option', { value, selected: String(value) === String(chosen ?? '') }, text)))
+
+export const liveButton = (isLive, text, onclick) => h('button.live', { class: isLive && 'on', onclick }, text)
+
+let copied = null
+export function copyButton(label, text) {
+  const onclick = async () => {
+    // Without TLS, only pages of this machine have a clipboard.
+    if (navigator.clipboard) await navigator.clipboard.writeText(text).catch(() => prompt('Copy this:', text))
+    else prompt('Copy this:', text)
+    copied = text
+    setTimeout(() => { copied = null; server.onchange() }, 1500)
+    server.onchange()
+  }
+  return h('button', { type: 'button', onclick }, copied === text ? 'Copied' : label)
+}
+
+/** Adds where the server is to a command of `proglog` or `lsfs`. */
+export function reaching(command) {
+  const address = `${location.hostname}:${location.port || (location.protocol === 'https:' ? 443 : 80)}`
+  if (!/^(proglog|lsfs (consume|produce))\b/.test(command) || command.startsWith('proglog fsck')) return command
+  return command + (/^(127\.0\.0\.1|localhost):8400$/.test(address) ? '' : ` --server ${quoted(address)}`) + (location.protocol === 'https:' ? ' --tls-ca-file CA' : '')
+}
+
+export const command = (...words) => reaching(words.flat().filter(word => word || word === 0).map(quoted).join(' '))
+
+/**
+ * Asks before a change. `draw(redraw)` gives what is shown and whether it may be confirmed; if `act` fails, the question stays.
+ * @param {(redraw: () => void) => { content: any, isReady?: boolean }} draw
+ */
+export function confirm(title, label, draw, act) {
+  const dialog = document.body.appendChild(h('dialog', { 'aria-label': title }))
+  let error = null, isBusy = false
+  const onsubmit = async event => {
+    event.preventDefault()
+    isBusy = true
+    redraw()
+    try {
+      await act(Object.fromEntries(new FormData(event.target)))
+      dialog.close()
+    } catch (failure) {
+      error = failure.status ? failure.message : `${failure.message}; it may have been done all the same`
+    }
+    isBusy = false
+    redraw()
+  }
+  function redraw() {
+    const { content, isReady = true } = draw(redraw)
+    morph(dialog, h('div', h('form', { onsubmit }, h('h2', title), h('div', content), problem(error), h('div.tools',
+      h('button', { type: 'submit', disabled: isBusy || !isReady }, label), h('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel')))))
+  }
+  dialog.onclose = () => dialog.remove()
+  redraw()
+  dialog.showModal()
+}

@@ -1,0 +1,51 @@
+// A record that was opened, and sending it again.
+
+import { h } from './dom.js'
+import { day, exactClock, plural, size, spaced } from './format.js'
+import { confirm, copyButton, facts, from, note, sheet, step } from './frame.js'
+import { change, polled, url } from './sources.js'
+import { HOMES } from './strips.js'
+import { inFull, inLine } from './value.js'
+
+const isWhole = record => record.header_count === record.headers.length && [record.key, record.value, ...record.headers.flat()].every(shown => !shown?.is_cut)
+
+function sendAgain(topic, record) {
+  const field = (name, label, rows) => {
+    const shown = record[name]
+    return h('label', label + (shown?.base64 == null ? '' : ', in base64'), h('textarea', { name, rows, spellcheck: 'false' }, shown?.text ?? shown?.base64 ?? ''))
+  }
+  // A field turns CR LF into LF, so bytes that nobody has changed are sent as they were.
+  const edited = (shown, text) => text.replaceAll('\r\n', '\n') === (shown?.text ?? shown?.base64 ?? '').replace(/\r\n?/g, '\n') ? shown
+    : shown?.base64 == null ? { text } : { base64: text.replace(/\s/g, '') }
+  confirm(`Send a new record to ${topic}?`, 'Send', () => ({
+    content: [field('key', 'Key', 1), field('value', 'Value', 10),
+      note(`It goes to the end of partition ${record.partition}, with ${plural(record.headers.length, 'header')} as before. Every consumer of the topic will read it.`)],
+  }), async ({ key, value }) => {
+    const { partition, headers } = record
+    const sent = await change('POST', url(['topics', topic, 'records']), { partition, headers, key: edited(record.key, key), value: edited(record.value, value) })
+    step({ record: `${sent.partition}/${sent.offset}` })
+  })
+}
+
+/** @param {string} place partition and offset, with a slash between them */
+export function recordSheet(topic, place) {
+  const [partition, offset] = place.split('/').map(Number), path = ['topics', topic, 'records', partition, offset]
+  const shown = sheet(4, [`Record ${spaced(offset)}`, `of partition ${partition}`], from(polled('record', url(path)), record => [
+    facts([
+      ['written', `${day(record.time_ms, 'numeric')}, ${exactClock(record.time_ms)}`],
+      ['key', inLine(record.key)],
+      ['size', size(record.value?.bytes ?? 0)],
+      record.home && ['lives in', h('span.key', { class: record.home }, HOMES[record.home])],
+      record.segment && ['segment', record.segment],
+      record.header_count > 0 && ['headers', record.headers.map(([name, value]) => h('div', h('span.soft', inLine(name)), ' ', inLine(value))),
+        record.header_count > record.headers.length && `and ${spaced(record.header_count - record.headers.length)} more`],
+    ]),
+    inFull(record.value),
+    h('div.tools.pages',
+      record.value?.text != null && !record.value.is_cut && copyButton('Copy', record.value.text),
+      record.value && h('a.button', { href: url([...path, 'value']), download: '' }, 'Save'),
+      isWhole(record) && h('button', { onclick: () => sendAgain(topic, record) }, 'Send again…'),
+      h('button', { onclick: () => step({ record: null }) }, 'Close')),
+  ]))
+  return Object.assign(shown, { key: 'record' })
+}

@@ -1,0 +1,28 @@
+// All topics, a page at a time.
+
+import { h } from './dom.js'
+import { plural, size, spaced, span } from './format.js'
+import { command, from, link, note, pages, searching, sheet, table } from './frame.js'
+import { now, polled, url } from './sources.js'
+import { bytesOf } from './strips.js'
+
+const ROWS = 20
+
+/** @param {import('./frame.js').View} view */
+export function topics({ query: { search, skip } }) {
+  const found = polled('topics', url(['storage'], { search, skip, limit: ROWS }), 2000), { data } = found
+  const row = ({ topic, partitions, copies, records, blocks, fault }) => {
+    const newest = Math.max(...blocks.map(block => block.newest_ms ?? -Infinity))
+    return [topic, h('a', { href: link(['topics', topic]) }, topic), spaced(partitions), copies, spaced(records), size(bytesOf(blocks)),
+      fault ? h('span.alarm', { title: fault }, fault) : records ? `${span(now() - newest)} ago` : '']
+  }
+  const columns = ['topic', ['partitions', 'n more'], ['copies', 'n more'], ['records', 'n'], ['size', 'n'], ['newest record', 'n']]
+  return {
+    title: !data ? 'Topics' : search ? `${plural(data.total, 'topic')} with “${search}” in the name` : plural(data.total, 'topic'),
+    detail: 'Open one to see its records arrive, or to go back in time.',
+    find: { ...searching('Find a topic'), onenter: () => { if (data?.rows.length) location.hash = link(['topics', data.rows[0].topic]) } },
+    sheets: [sheet(12, ['Topics', 'sizes are those of one copy'], from(found, ({ rows, total }) =>
+      [rows.length ? table(columns, rows.map(row)) : note('There is none.'), pages(total, ROWS)]))],
+    command: command('proglog', 'topic', 'list'),
+  }
+}
