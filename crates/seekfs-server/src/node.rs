@@ -51,7 +51,13 @@ pub fn doors(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
         request.extensions_mut().insert(paths);
         std::future::ready(request)
     };
-    let routes = http::router(fs.clone(), Tokens::default()).route_layer(map_request(with_paths));
+    let showing = Arc::clone(&gate);
+    let files = http::files_router(
+        fs.clone(),
+        Arc::new(move |request, name| showing.shows(request.extensions(), None, name)),
+    );
+    let routes =
+        http::router(fs.clone(), Tokens::default()).merge(files).route_layer(map_request(with_paths));
     let routes = routes.route("/store", get(async move || Json(store.clone())));
     let buckets = Buckets { fs, objects: BTreeMap::new(), is_writable: false, of_namespaces: None };
     Ok((routes, s3::router(buckets, gate)))

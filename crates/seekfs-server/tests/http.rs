@@ -61,7 +61,8 @@ impl Running {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let fs = SeekFs::new(store, &Options::default());
-        let router = http::router(fs.clone(), tokens).merge(http::state_router(fs));
+        let router = http::router(fs.clone(), tokens.clone()).merge(http::state_router(fs.clone()));
+        let router = http::with_console(router, axum::Router::new(), fs, tokens);
         tokio::spawn(async move { axum::serve(listener, router).await });
         Running { address, hash }
     }
@@ -310,4 +311,43 @@ async fn a_namespace_is_read_with_its_token() {
     }
     assert_eq!(running.ask("GET", "/blob?ns=ns&path=b", "", "").await.status, 401);
     assert_eq!(running.ask("GET", "/readyz", "", "").await.status, 200);
+}
+
+#[tokio::test]
+async fn the_console_shows_where_the_parts_of_files_lie_to_who_has_their_token() {
+    let by_name = [("ns", "good"), ("other", "of-other")]
+        .map(|(name, token)| (name.to_string(), token.to_string()))
+        .into();
+    let running = Running::start_with(Tokens { by_name, of_peers: None }).await;
+    assert_eq!(running.ask("GET", "/", "Accept: text/html\r\n", "").await.status, 200);
+    for path in ["/v1/parts", "/v1/files", "/v1/files/ns"] {
+        assert_eq!(running.get(path).await.status, 401, "{path}");
+    }
+    let kept = running.ask("PUT", "/console/token", "Authorization: Bearer good\r\n", "").await;
+    let cookie = format!("Cookie: {}\r\n", kept.headers["set-cookie"].split(';').next().unwrap());
+    assert_eq!(running.ask("GET", "/blob?ns=ns&path=a/large&off=0&len=10", &cookie, "").await.body.len(), 10);
+    let files = running.ask("GET", "/v1/files?namespaces=true", &cookie, "").await.json();
+    let heat = files["reading"][0]["heat"].as_str().unwrap();
+    assert!(
+        heat.starts_with('m')
+            && heat.ends_with('s')
+            && files["read_bytes"] == 10
+            && files["namespaces"] == json!(["ns"]),
+        "{files}"
+    );
+    let listing = running.ask("GET", "/v1/files/ns?prefix=a/&versions=true", &cookie, "").await.json();
+    assert_eq!(
+        (listing["files"][1]["path"].as_str(), &listing["versions"]),
+        (Some("a/small"), &json!([[1, ["good"]]]))
+    );
+    let other = "Authorization: Bearer of-other\r\n";
+    let files = running.ask("GET", "/v1/files?namespaces=true", other, "").await.json();
+    assert_eq!((&files["reading"], &files["namespaces"]), (&json!([]), &json!([])));
+    assert_eq!(running.ask("GET", "/v1/files/ns", other, "").await.status, 403);
+    let open = Running::start().await;
+    assert_eq!(
+        open.ask("GET", "/list?ns=ns", "User-Agent: Mozilla/5.0\r\n", "").await.status,
+        403,
+        "x is not its name"
+    );
 }

@@ -52,6 +52,10 @@ impl Advisor {
         }
     }
 
+    pub(crate) fn all_files(&self) -> Vec<FileUse> {
+        self.files().values().cloned().collect()
+    }
+
     pub(crate) fn files_of(&self, namespace: &str) -> Vec<FileUse> {
         self.files().values().filter(|file| file.namespace == namespace).cloned().collect()
     }

@@ -29,7 +29,7 @@ use crate::plan;
 use crate::retries::Retries;
 use crate::runs::Allowance;
 use crate::source::{Origin, Source};
-use crate::stats::{Counters, Stats};
+use crate::stats::{Counters, Residence, Stats};
 use crate::store::Pieces;
 
 /// An answer that takes this many times as long as usual is slow: the same is requested once more, and the first answer counts.
@@ -212,6 +212,19 @@ impl Fetcher {
             old.is_some_and(|(old, (page, _))| old.has(source.origin.name(), &source.file, page))
         };
         self.memory.has(&key) || is_on_disk() || is_in_old_page()
+    }
+
+    pub(crate) fn residence(&self, source: &Source, number: u32) -> Residence {
+        match self.memory.has(&source.extent_key(number)) {
+            true => Residence::Memory,
+            false if self.has(source, number) => Residence::Disk,
+            false => Residence::Store,
+        }
+    }
+
+    pub(crate) fn count_read(&self, bytes: u64) {
+        Counters::add(&self.counters.reads, 1);
+        Counters::add(&self.counters.read_bytes, bytes);
     }
 
     /// Requests the extents that are nowhere yet, given in their order. They are fetched as long as somebody holds `ahead`.

@@ -41,4 +41,4 @@ pub use objects::{Object, Objects, Reply};
 pub use peers::PEER_NAME_HEADER;
 pub use retries::Retries;
 pub use seekfs::{Ahead, OpenFile, Options, SeekFs, View};
-pub use stats::Stats;
+pub use stats::{Residence, Stats};

@@ -30,7 +30,7 @@ use crate::plan;
 use crate::retries::Retries;
 use crate::runs::AHEAD_PART_BYTES;
 use crate::source::{Origin, Source};
-use crate::stats::{Counters, Stats};
+use crate::stats::{Counters, Residence, Stats};
 use crate::versions::{OpenVersion, Versions};
 
 /// A store that does not answer within this time is away.
@@ -229,6 +229,14 @@ impl SeekFs {
         Ok(names)
     }
 
+    /// A namespace, past all caches.
+    ///
+    /// # Errors
+    /// If none can have this name.
+    pub fn namespace(&self, name: &str) -> Result<Namespace> {
+        Namespace::new(Arc::clone(&self.0.store), name)
+    }
+
     pub(crate) fn open(&self, origin: Origin, file: File) -> OpenFile {
         let budget = self.0.budgets.of(origin.name());
         OpenFile { fetcher: Arc::clone(&self.0.fetcher), source: Arc::new(Source::new(origin, file, budget)) }
@@ -255,6 +263,11 @@ impl SeekFs {
         self.0.fetcher.advisor.files_of(namespace)
     }
 
+    /// The same for all namespaces.
+    pub fn all_files_in_use(&self) -> Vec<FileUse> {
+        self.0.fetcher.advisor.all_files()
+    }
+
     /// Asks whether the store answers.
     ///
     /// # Errors
@@ -275,7 +288,7 @@ impl SeekFs {
         let version = match self.0.versions.at_hand(namespace, version) {
             Some(open) => open,
             None => {
-                let namespace = Namespace::new(Arc::clone(&self.0.store), namespace)?;
+                let namespace = self.namespace(namespace)?;
                 self.0.versions.version(&namespace, version).await?
             }
         };
@@ -303,7 +316,7 @@ impl SeekFs {
     /// # Errors
     /// If there is no such pin, or the store does not answer.
     pub async fn pinned(&self, namespace: &str, pin: &str) -> Result<Version> {
-        let namespace = Namespace::new(Arc::clone(&self.0.store), namespace)?;
+        let namespace = self.namespace(namespace)?;
         self.0.versions.pinned(&namespace, pin).await
     }
 }
@@ -384,6 +397,22 @@ impl OpenFile {
         }
     }
 
+    /// Where each of some equal parts of it lies: the nearest place that has any of it. Of a huge file, only samples are looked at.
+    pub fn residences(&self, parts: usize) -> Vec<Residence> {
+        const SAMPLES: u64 = 16;
+
+        let extents = self.source.file.size.div_ceil(EXTENT_BYTES);
+        let of_part = |part: u64| {
+            let (first, end) = (part * extents / parts as u64, ((part + 1) * extents).div_ceil(parts as u64));
+            let samples = (first..end).step_by((end - first).div_ceil(SAMPLES).max(1) as usize);
+            samples
+                .map(|number| self.fetcher.residence(&self.source, number as u32))
+                .min()
+                .unwrap_or(Residence::Store)
+        };
+        (0..parts as u64).map(of_part).collect()
+    }
+
     /// Returns when a cache has a range. That does not count as a read.
     ///
     /// # Errors
@@ -419,6 +448,7 @@ impl OpenFile {
         let Source { file, content, origin, runs, .. } = &*self.source;
         let end = range.end.min(file.size);
         let range = range.start.min(end)..end;
+        self.fetcher.count_read(range.end - range.start);
         self.fetcher.advisor.count_read(*content, origin.name(), &file.path);
         if let Some((next, ahead)) = runs.follow(&range, file.size, &self.fetcher.allowance) {
             for start in next.clone().step_by(AHEAD_PART_BYTES as usize) {

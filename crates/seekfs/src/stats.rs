@@ -2,9 +2,22 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The nearest place that has some bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Residence {
+    /// The cache in memory.
+    Memory,
+    /// The cache on the disk.
+    Disk,
+    /// Only the store.
+    Store,
+}
+
 /// Counters since the start.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
+    pub(crate) reads: AtomicU64,
+    pub(crate) read_bytes: AtomicU64,
     pub(crate) requests: AtomicU64,
     pub(crate) requested_bytes: AtomicU64,
     pub(crate) peer_bytes: AtomicU64,
@@ -35,6 +48,10 @@ impl Counters {
 /// What a [`SeekFs`](crate::SeekFs) has done since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
+    /// Ranges of files that readers have asked for.
+    pub reads: u64,
+    /// Their bytes.
+    pub read_bytes: u64,
     /// Requests to the store for the bytes of files and their checksums.
     pub requests: u64,
     /// Bytes that came from the store.
@@ -69,6 +86,8 @@ impl Counters {
     pub(crate) fn stats(&self) -> Stats {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {
+            reads: count(&self.reads),
+            read_bytes: count(&self.read_bytes),
             requests: count(&self.requests),
             requested_bytes: count(&self.requested_bytes),
             peer_bytes: count(&self.peer_bytes),

@@ -46,7 +46,7 @@ const STOP_TIME: Duration = Duration::from_secs(10);
 /// S3 clients name its address as their endpoint. A bucket is a namespace, and NS.v12 one of its versions; --api-objects adds buckets
 /// of the store as they are. With --api-tokens, the access key names a token and the secret is it.
 ///
-/// What was read stays in memory, and on a disk if --cache-l2-segment-path names a directory. Ctrl-C and SIGTERM stop it in good
+/// A browser finds the console at the same address. What was read stays in memory, and on a disk if --cache-l2-segment-path names a directory. Ctrl-C and SIGTERM stop it in good
 /// order.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
@@ -156,9 +156,8 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
         is_writable: config.api.objects_write,
         of_namespaces: Some(config.bucket().to_string()),
     };
-    let mut router = http::router(fs.clone(), config.tokens())
-        .merge(http::state_router(fs.clone()))
-        .merge(s3::router(buckets.clone(), Arc::new(config.tokens())));
+    let mut router = http::router(fs.clone(), config.tokens()).merge(http::state_router(fs.clone()));
+    let s3 = s3::router(buckets.clone(), Arc::new(config.tokens()));
     if config.api.development {
         router = router.merge(http::development_router(store));
     }
@@ -170,6 +169,7 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
         let is_everywhere = address.ip().is_unspecified();
         fs.serves_at(if is_everywhere { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address });
     }
+    let router = http::with_console(router, s3, fs.clone(), config.tokens());
     let (stopping, stopped) = oneshot::channel::<()>();
     let serving = runtime.spawn(accept(listener, router, stopped));
     let mut more = String::new();

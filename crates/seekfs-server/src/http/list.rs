@@ -3,7 +3,8 @@
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use seekfs::SeekFs;
+use seekfs::manifest::File;
+use seekfs::{SeekFs, View};
 use serde::{Deserialize, Serialize};
 
 use super::{Failed, view};
@@ -43,6 +44,25 @@ struct ListedFile {
     mtime: Option<i64>,
 }
 
+/// Files that the caller may see, and the path that the next page comes after.
+pub(super) fn page<'a>(
+    view: &'a View,
+    paths: &Paths,
+    ns: &str,
+    prefix: &str,
+    after: Option<String>,
+    limit: usize,
+) -> (Vec<&'a File>, Option<String>) {
+    // The first path that is greater.
+    let after = after.map(|after| after + "\0");
+    let from = after.as_deref().unwrap_or_default().max(prefix);
+    let found = view.tree().files_from(from).take_while(|file| file.path.starts_with(prefix));
+    let mut found = found.filter(|file| paths.shows(ns, &file.path));
+    let files: Vec<&File> = found.by_ref().take(limit).collect();
+    let next = found.next().and(files.last()).map(|last| last.path.to_string());
+    (files, next)
+}
+
 pub(super) async fn list(
     State(fs): State<SeekFs>,
     paths: Paths,
@@ -51,14 +71,9 @@ pub(super) async fn list(
     let Query(query) = query?;
     let view = view(&fs, &query.ns, query.v.as_deref()).await?;
     let limit = query.limit.and_then(|limit| limit.parse().ok()).unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
-    // The first path that is greater.
-    let after = query.after.map(|after| after + "\0");
-    let from = after.as_deref().unwrap_or_default().max(query.prefix.as_str());
-    let found = view.tree().files_from(from).take_while(|file| file.path.starts_with(&query.prefix));
-    let mut found = found.filter(|file| paths.shows(&query.ns, &file.path));
-    let files: Vec<ListedFile> = found
-        .by_ref()
-        .take(limit)
+    let (files, next) = page(&view, &paths, &query.ns, &query.prefix, query.after, limit);
+    let files = files
+        .into_iter()
         .map(|file| ListedFile {
             path: file.path.to_string(),
             size: file.size,
@@ -66,6 +81,5 @@ pub(super) async fn list(
             mtime: file.mtime_ms,
         })
         .collect();
-    let next = found.next().and(files.last()).map(|last| last.path.clone());
     Ok(Json(Listed { version: view.version().0, files, next }))
 }

@@ -2,6 +2,7 @@
 
 mod blob;
 mod development;
+mod files;
 mod hints;
 mod list;
 mod peer;
@@ -26,6 +27,7 @@ use crate::paths::Paths;
 use crate::tokens::Tokens;
 
 pub use development::development_router;
+pub use files::{Shows, files_router};
 pub use peer::peer_router;
 
 /// What a request brings, at most, and how long that may take.
@@ -52,6 +54,49 @@ fn with_tokens(routes: Router, tokens: Tokens) -> Router {
     }
 }
 
+/// All routes of a server of its own, with the console, and `buckets` for the paths that are left. No page of another site gets through.
+pub fn with_console(routes: Router, buckets: Router, fs: SeekFs, tokens: Tokens) -> Router {
+    let now_ms = || jiff::Timestamp::now().as_millisecond();
+    let names = tokens.is_open().then(Vec::new);
+    let sites = Arc::new(console::Sites { names, advice: "use its address, or set api.tokens" });
+    let (started_ms, tokens) = (now_ms(), Arc::new(tokens));
+    let known = Arc::clone(&tokens);
+    let check_any_token = move |request: Request, next: Next| {
+        let opens = |given: String| known.by_name.keys().any(|name| known.opens(name, &given));
+        let is_known = known.is_open() || console::token(&request).is_some_and(opens);
+        async move { if is_known { next.run(request).await } else { needs_token() } }
+    };
+    let parts = async move || {
+        let (program, version) = ("seekfs", env!("CARGO_PKG_VERSION"));
+        Json(console::Parts {
+            program,
+            version,
+            node: None,
+            user: None,
+            started_ms,
+            time_ms: now_ms(),
+            parts: vec!["files"],
+        })
+    };
+    let shows: Shows = Arc::new(move |request, name| {
+        tokens.is_open() || console::token(request).is_some_and(|given| tokens.opens(name, &given))
+    });
+    let own = files_router(fs, shows)
+        .route("/v1/parts", get(parts))
+        .route_layer(middleware::from_fn(check_any_token));
+    let admit = move |request: Request, next: Next| {
+        let admitted = sites.admit(&request);
+        async move {
+            match admitted {
+                Ok(()) => next.run(request).await,
+                Err(reason) => Failed(StatusCode::FORBIDDEN, reason).into_response(),
+            }
+        }
+    };
+    let (admit, buckets) = (middleware::from_fn(admit.clone()), buckets.layer(middleware::from_fn(admit)));
+    routes.merge(own).layer(admit).merge(console::router(buckets.clone())).fallback_service(buckets)
+}
+
 /// What a server says about itself.
 pub fn state_router(fs: SeekFs) -> Router {
     Router::new()
@@ -74,17 +119,18 @@ async fn receive(request: Request, next: Next) -> Response {
 
 /// Lets nobody read a namespace without its token.
 async fn check_token(State(tokens): State<Arc<Tokens>>, request: Request, next: Next) -> Response {
-    let header = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let given = header.and_then(|header| header.split_once(' '));
-    let given =
-        given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
-    let is_token = |name: &str| given.is_some_and(|given| tokens.opens(name, given));
+    let given = console::token(&request);
+    let is_token = |name: &str| given.as_ref().is_some_and(|given| tokens.opens(name, given));
     let namespaces = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map(|Query(pairs)| pairs);
     let mut namespaces = namespaces.unwrap_or_default();
     namespaces.retain(|(name, _)| name == "ns");
     if !namespaces.is_empty() && namespaces.iter().all(|(_, name)| is_token(name)) {
         return next.run(request).await;
     }
+    needs_token()
+}
+
+fn needs_token() -> Response {
     let reason = "the namespace needs its token, as in Authorization: Bearer TOKEN";
     ([(header::WWW_AUTHENTICATE, "Bearer")], Failed(StatusCode::UNAUTHORIZED, reason.to_string()))
         .into_response()
@@ -147,6 +193,8 @@ async fn ready(State(fs): State<SeekFs>) -> Result<&'static str, Failed> {
 async fn metrics(State(fs): State<SeekFs>) -> String {
     let stats = fs.stats();
     let counters = [
+        ("reads_total", "Ranges of files that readers asked for", stats.reads),
+        ("read_bytes_total", "Bytes of those ranges", stats.read_bytes),
         ("store_requests_total", "Requests to the store", stats.requests),
         ("store_bytes_total", "Bytes from the store", stats.requested_bytes),
         ("peer_bytes_total", "Bytes from peers", stats.peer_bytes),
