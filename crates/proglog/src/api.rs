@@ -55,8 +55,11 @@ pub struct NodeInfo {
 /// `GET /v1/topics`
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topics {
-    /// All topics, by name.
+    /// The topics that were asked for, by name.
     pub topics: Vec<TopicSummary>,
+    /// How many there are on all pages.
+    #[serde(default)]
+    pub total: usize,
 }
 
 /// A topic in one line.
@@ -346,6 +349,8 @@ pub struct LogFigures {
     pub leaderless: u64,
     /// Those that it leads, and of which a copy is away or lags far.
     pub under_replicated: u64,
+    /// Those of which it knows that entries are lost.
+    pub damaged: u64,
     /// What their logs take on its disk.
     pub stored_bytes: u64,
     /// Their segment files.
@@ -366,6 +371,7 @@ impl LogFigures {
         self.led += other.led;
         self.leaderless += other.leaderless;
         self.under_replicated += other.under_replicated;
+        self.damaged += other.damaged;
         self.stored_bytes += other.stored_bytes;
         self.segments += other.segments;
         self.places += other.places;
@@ -389,8 +395,11 @@ impl NodeFigures {
 pub struct ClusterPartitions {
     /// How many nodes can fail now, whichever they are, without a partition that takes no records.
     pub may_fail: u32,
-    /// All partitions, and the log of the cluster.
+    /// The log of the cluster, and the partitions.
     pub partitions: Vec<PartitionNodes>,
+    /// How many there are on all pages.
+    #[serde(default)]
+    pub total: usize,
 }
 
 /// The nodes of a partition.

@@ -10,6 +10,7 @@
 //! - [`tier`] is where old records go: files in an object store.
 //! - [`cluster`] is how nodes talk to each other: connections, frames, questions and answers.
 //! - [`tls`] and [`access`] say who calls, and what it may do.
+//! - [`filter`] chooses records for people, in the console and in `proglog consume`.
 //! - [`metrics`] is what a node counts while it works.
 //! - [`cli`] is the command `proglog`.
 //!
@@ -29,6 +30,8 @@ pub mod client;
 pub mod cluster;
 #[cfg(feature = "server")]
 pub mod doors;
+#[cfg(feature = "server")]
+pub mod filter;
 #[cfg(feature = "server")]
 mod groups;
 #[cfg(feature = "server")]

@@ -11,7 +11,7 @@ use super::serve::ServeArgs;
 use crate::nearest::nearest;
 
 /// Parts of the file that other commands read.
-const OF_OTHERS: &[&str] = &["api", "cache", "mount", "s3"];
+const OF_OTHERS: &[&str] = &["api", "cache", "keys", "mount", "s3"];
 
 /// Reads the settings of a server. Keys at the top are the node's; other commands have tables of their own.
 pub(super) fn read(path: &Path) -> anyhow::Result<ServeArgs> {

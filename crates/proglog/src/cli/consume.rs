@@ -16,6 +16,7 @@ use super::store::read_store;
 use super::stored::StoreConsumer;
 use super::{ServerArg, runtime, stopped, unless_stopped};
 use crate::client::{Client, ClientError, Consumer, FetchedRecord, Start};
+use crate::filter::{Candidate, Filter, FilterFault};
 use crate::node::DEFAULT_TOPIC;
 
 /// Print the records of a topic, one a line
@@ -30,6 +31,7 @@ Examples:
   proglog consume access --from -10 --follow
   proglog consume access --from 11:40 --count 3
   proglog consume access --json | jq .value
+  proglog consume orders --where 'status==\"failed\"'
   proglog consume access --partition 2 --from -1
   proglog consume --from-store s3://logs access --from 7d
   proglog consume access --group report --format '{offset}\\t{value}\\n'")]
@@ -47,6 +49,10 @@ pub struct ConsumeArgs {
     /// Print at most this many records
     #[arg(long, short = 'n', value_name = "N")]
     count: Option<u64>,
+    /// Only records with these words, or for which this expression in CEL holds. It sees key, value, headers, offset, partition, time,
+    /// and the fields of a value in JSON
+    #[arg(long = "where", value_name = "FILTER")]
+    filter: Option<Filter>,
     /// Only this partition
     #[arg(long, short, value_name = "N", conflicts_with = "group")]
     partition: Option<i32>,
@@ -227,9 +233,46 @@ fn write_json(topic: &str, record: &FetchedRecord, out: &mut impl Write) -> io::
     out.write_all(b"\n")
 }
 
-impl ConsumeArgs {
-    fn write(&self, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
-        if self.json { write_json(&self.topic, record, out) } else { self.format.write(record, out) }
+/// Prints the records that are wanted, until there were enough.
+struct Printer<'a> {
+    args: &'a ConsumeArgs,
+    left: u64,
+    /// Whether it need not be said that the filter does not fit: it was, or it has fitted a record.
+    is_told: bool,
+}
+
+impl Printer<'_> {
+    fn new(args: &ConsumeArgs) -> Printer<'_> {
+        Printer { args, left: args.count.unwrap_or(u64::MAX), is_told: false }
+    }
+
+    fn print(&mut self, record: &FetchedRecord, out: &mut impl Write) -> anyhow::Result<()> {
+        if let Some(filter) = &self.args.filter {
+            let FetchedRecord { partition, offset, timestamp, .. } = *record;
+            let headers =
+                record.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_deref())).collect();
+            let (key, value) = (record.key.as_deref(), record.value.as_deref());
+            match filter.matches(&Candidate { partition, offset, timestamp, key, value, headers }) {
+                Ok(matches) => {
+                    self.is_told = true;
+                    if !matches {
+                        return Ok(());
+                    }
+                }
+                Err(FilterFault::Unfit(reason)) => {
+                    if !std::mem::replace(&mut self.is_told, true) {
+                        tracing::warn!(
+                            "the filter does not fit the first record, and leaves out all like it: {reason}"
+                        );
+                    }
+                    return Ok(());
+                }
+                Err(fault) => return Err(fault).context(format!("offset {offset} of partition {partition}")),
+            }
+        }
+        self.left -= 1;
+        let ConsumeArgs { json, topic, format, .. } = self.args;
+        if *json { write_json(topic, record, out) } else { format.write(record, out) }.context(CANNOT_WRITE)
     }
 }
 
@@ -261,9 +304,9 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
         {
             tracing::warn!("{}: there is no offset {offset} yet; reading begins at the end", args.topic);
         }
-        let mut left = args.count.unwrap_or(u64::MAX);
+        let mut printer = Printer::new(args);
         let printed = loop {
-            let printed = print_records(args, &mut consumer, &mut output, &stop, &mut left).await;
+            let printed = print_records(args, &mut consumer, &mut output, &stop, &mut printer).await;
             let is_gone = |error: &anyhow::Error| {
                 error.downcast_ref::<ClientError>().is_some_and(ClientError::is_not_found)
             };
@@ -296,17 +339,18 @@ async fn print_stored(
     if !args.follow {
         consumer.expect_topic()?;
     }
-    let mut left = args.count.unwrap_or(u64::MAX);
-    while left > 0 && !stop.is_made() {
+    let mut printer = Printer::new(args);
+    while printer.left > 0 && !stop.is_made() {
         match consumer.fetch().await {
             Ok(Some(fetched)) => {
                 let mut written = Ok(());
                 fetched.each(|record| {
-                    if left > 0 && written.is_ok() {
-                        (left, written) = (left - 1, args.write(&record, output));
+                    if printer.left > 0 && written.is_ok() {
+                        written = printer.print(&record, output);
                     }
                 })?;
-                written.and_then(|()| output.flush()).context(CANNOT_WRITE)?;
+                written?;
+                output.flush().context(CANNOT_WRITE)?;
             }
             Ok(None) if args.follow && output::sleep_while_read(output, stop, STORE_LOOK_EVERY)? => {
                 if let Err(error) = consumer.look(Start::Beginning).await {
@@ -352,13 +396,13 @@ async fn print_records(
     consumer: &mut Consumer,
     output: &mut Output,
     stop: &StopRequest,
-    left: &mut u64,
+    printer: &mut Printer<'_>,
 ) -> anyhow::Result<()> {
     // Where a command that does not follow ends, by partition.
     let mut ends = BTreeMap::new();
     // A member of a group has its partitions after the first fetch. Later ones may bring others.
     let mut has_partitions = args.group.is_none();
-    while *left > 0 && !stop.is_made() {
+    while printer.left > 0 && !stop.is_made() {
         if !args.follow && has_partitions {
             if !ends.keys().eq(consumer.positions().keys()) {
                 ends = consumer.ends().await?;
@@ -379,14 +423,13 @@ async fn print_records(
         let (mut written, mut not_printed) = (Ok(()), BTreeMap::new());
         fetched.each(|record| {
             let is_later = ends.get(&record.partition).is_some_and(|end| record.offset >= *end);
-            if *left == 0 || written.is_err() || is_later {
+            if printer.left == 0 || written.is_err() || is_later {
                 not_printed.entry(record.partition).or_insert(record.offset);
                 return;
             }
-            *left -= 1;
-            written = args.write(&record, output);
+            written = printer.print(&record, output);
         })?;
-        written.context(CANNOT_WRITE)?;
+        written?;
         // A group goes on with them.
         not_printed.into_iter().for_each(|(partition, offset)| consumer.seek(partition, offset));
         // Whoever reads this should not wait for the next record.

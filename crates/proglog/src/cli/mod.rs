@@ -60,17 +60,10 @@ pub struct Program {
     pub start: &'static str,
     /// Where a server keeps its data if nobody says.
     pub data_dir: &'static str,
-    /// What else it serves on the same port, from its store.
-    pub doors: fn(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
 }
 
 /// `proglog` itself.
-const PROGLOG: Program = Program {
-    name: "proglog",
-    start: "serve",
-    data_dir: "proglog-data",
-    doors: |_, _| Ok(OtherDoors::default()),
-};
+const PROGLOG: Program = Program { name: "proglog", start: "serve", data_dir: "proglog-data" };
 
 /// What a server logs unless somebody asks for more: nobody else says its errors. openraft tells of what is usual.
 pub const SERVER_LOG: &str = "warn,openraft=off";
@@ -131,7 +124,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Runs a subcommand as part of another program, which has started its log.
 pub fn run_as(program: Program, command: Command) -> ExitCode {
     let result = match command {
-        Command::Serve(args) => serve::run(program, args),
+        Command::Serve(args) => return serve_as(program, args, |_, _| Ok(OtherDoors::default())),
         Command::Produce(args) => produce::run(&args),
         Command::Consume(args) => consume::run(&args),
         Command::Topic(args) => topic::run(&args),
@@ -151,6 +144,15 @@ pub fn run_as(program: Program, command: Command) -> ExitCode {
         Command::Completions(args) => completions::run(&args, &mut Cli::command()),
     };
     lsfs_terminal::exit::report(program.name, result, exit::code_of)
+}
+
+/// Runs a server as part of another program. `doors` makes what else that serves on the same port.
+pub fn serve_as(
+    program: Program,
+    args: ServeArgs,
+    doors: impl FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
+) -> ExitCode {
+    lsfs_terminal::exit::report(program.name, serve::run(program, args, doors), exit::code_of)
 }
 
 /// Who is asked to stop waits so long for a server.

@@ -26,10 +26,11 @@ use super::store::StoreArgs;
 use super::{Program, ServerArg, config, http, stopped};
 use crate::api::Cluster;
 use crate::cluster::{Contact, Tcp, accept};
-use crate::doors::{Server, ServerOptions, Signers};
+use crate::doors::{OtherDoors, Server, ServerOptions, Signers};
 use crate::meta::LEVEL;
 use crate::node::{ClusterOptions, Node, NodeError, NodeOptions, files_of, is_node};
 use crate::threads::Threads;
+use crate::tier::StoreOptions;
 
 /// Where a server with the default settings is reached.
 pub(super) const RPC_PORT: u16 = 8400;
@@ -45,7 +46,7 @@ const YES: &str = "true|false";
 
 /// Start a server
 ///
-/// It speaks Kafka's protocol, gRPC and HTTP on one port. A setting comes from the command line, else from the environment
+/// It speaks Kafka's protocol, gRPC and HTTP on one port, where a browser finds its console. A setting comes from the command line, else from the environment
 /// (PROGLOG_DATA_DIR and so on), else from the configuration file, which has the names of the flags: `rpc-port = 8500`.
 /// Ctrl-C and SIGTERM stop it in good order.
 #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
@@ -78,6 +79,9 @@ pub struct ServeArgs {
     /// The address that clients are told, if they see another one [default: the one they connect to]
     #[arg(long, env = "PROGLOG_ADVERTISE_ADDR", value_name = "HOST[:PORT]")]
     advertise_addr: Option<String>,
+    /// Other names under which browsers may open the console without TLS, as NAME,... Addresses and the node's own names always work
+    #[arg(long, env = "PROGLOG_HTTP_HOSTS", value_name = "NAMES", value_delimiter = ',')]
+    http_hosts: Vec<String>,
     /// Memory for requests and answers on their way [default: 128MiB]
     #[arg(long, env = "PROGLOG_MEMORY", value_name = "SIZE")]
     memory: Option<ByteSize>,
@@ -109,6 +113,11 @@ pub struct ServeArgs {
 }
 
 impl ServeArgs {
+    /// The configuration file, of which other parts of a program may have tables.
+    pub fn config_file(&self) -> Option<&Path> {
+        self.config_file.as_deref()
+    }
+
     /// These settings, and those of a file where there are none.
     fn or(self, file: ServeArgs) -> ServeArgs {
         ServeArgs {
@@ -118,6 +127,7 @@ impl ServeArgs {
             bind_addr: self.bind_addr.or(file.bind_addr),
             rpc_port: self.rpc_port.or(file.rpc_port),
             advertise_addr: self.advertise_addr.or(file.advertise_addr),
+            http_hosts: if self.http_hosts.is_empty() { file.http_hosts } else { self.http_hosts },
             memory: self.memory.or(file.memory),
             auto_create_topics: self.auto_create_topics.or(file.auto_create_topics),
             insecure: self.insecure.or(file.insecure),
@@ -144,7 +154,11 @@ const BACKLOG: i32 = 4096;
 const TIDY_EVERY: Duration = Duration::from_secs(30);
 
 /// Runs a server until somebody stops it.
-pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
+pub(super) fn run(
+    program: Program,
+    args: ServeArgs,
+    doors: impl FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
+) -> anyhow::Result<()> {
     let begun = Instant::now();
     let args = match &args.config_file {
         Some(path) => {
@@ -225,7 +239,9 @@ pub(super) fn run(program: Program, args: ServeArgs) -> anyhow::Result<()> {
     }
     let memory_bytes = args.memory.map_or(ServerOptions::default().memory_bytes, |size| size.0 as usize);
     let options = ServerOptions {
-        others: (program.doors)(&store, Signers::new(node.clone()))?,
+        program: program.name,
+        http_hosts: args.http_hosts,
+        others: doors(&store, Signers::new(node.clone()))?,
         advertised,
         tls: secured.clients.clone(),
         memory_bytes,
@@ -369,6 +385,8 @@ impl fmt::Display for Up<'_> {
         let dot = if data_dir.components().count() == 1 && data_dir.is_relative() { "./" } else { "" };
         writeln!(f, "{name} {version} is up, its data in {dot}{}{state}\n", data_dir.display())?;
         let address = from_here(*address);
+        let (scheme, trust) = if self.has_tls { ("https", " --tls-ca-file CA") } else { ("http", "") };
+        writeln!(f, "  console   {scheme}://{address}")?;
         writeln!(
             f,
             "  records   {address}, for any Kafka or gRPC client{}",
@@ -381,8 +399,7 @@ impl fmt::Display for Up<'_> {
         if let Some(nodes) = self.nodes {
             writeln!(f, "  nodes     {nodes}, for other nodes of a cluster")?;
         }
-        let (scheme, trust) = if self.has_tls { ("https", " --tls-ca-file CA") } else { ("http", "") };
-        writeln!(f, "  state     {scheme}://{address}/v1/topics\n")?;
+        writeln!(f)?;
         let server = if address.port() == RPC_PORT { String::new() } else { format!(" --server {address}") };
         writeln!(f, "In another terminal:")?;
         writeln!(f, "  echo '{{\"hello\": \"world\"}}' | {command} produce{server}{trust} greetings")?;

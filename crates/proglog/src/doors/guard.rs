@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use console::Sites;
 use tonic::Code;
 
 use super::lobby::Seat;
@@ -37,15 +38,24 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         (_, [service, _]) if service.starts_with("grpc.") => Ok(()),
         // Lists leave out what the caller may not see, and the name of a new topic is in the body.
         (_, ["v1", "topics" | "groups"]) => Ok(()),
-        ("GET", ["v1", "topics", _] | ["v1", "topics", _, "explain"]) => may(Describe, topic),
+        ("GET", ["v1", "parts" | "status" | "live" | "lags" | "storage" | "files"]) => Ok(()),
+        (
+            "GET",
+            ["v1", "topics", _] | ["v1", "topics", _, "explain" | "storage" | "timeline" | "offsets"],
+        ) => may(Describe, topic),
+        ("GET", ["v1", "topics", _, "records" | "tail", ..]) => may(Consume, topic),
+        ("POST", ["v1", "topics", _, "records"]) => may(Produce, topic),
         ("PATCH", ["v1", "topics", _]) => may(Alter, topic),
         ("DELETE", ["v1", "topics", _]) | ("POST", ["v1", "topics", _, "trim"]) => may(Delete, topic),
         ("GET", ["v1", "groups", _]) => may(Describe, group),
         ("PATCH", ["v1", "groups", _]) => may(Consume, group),
         ("DELETE", ["v1", "groups", _]) => may(Delete, group),
-        ("GET", ["metrics"] | ["v1", "metrics"] | ["v1", "cluster", ..]) => may(Describe, Resource::CLUSTER),
+        ("GET", ["metrics"] | ["v1", "metrics" | "history"] | ["v1", "cluster", ..]) => {
+            may(Describe, Resource::CLUSTER)
+        }
         ("POST", ["v1", "cluster", ..]) => may(Alter, Resource::CLUSTER),
         // The files of `lsfs up`.
+        ("GET", ["v1", "files", _]) => may(Consume, Resource(ResourceKind::Namespace, name)),
         (_, ["blob" | "readv" | "list" | "hints" | "advisor"]) => {
             let Query(mut named) = Query::<Vec<(String, String)>>::try_from_uri(uri).unwrap_or_default();
             named.retain(|(key, _)| key == "ns");
@@ -59,15 +69,20 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
 }
 
 /// Who has sent a request: the user that it names, else the caller of its connection.
-async fn identify(node: &Node, connected: Arc<Caller>, headers: &HeaderMap) -> Result<Arc<Caller>, Denied> {
+async fn identify(
+    node: &Node,
+    connected: Arc<Caller>,
+    headers: &HeaderMap,
+    token: Option<String>,
+) -> Result<Arc<Caller>, Denied> {
+    if let Some(token) = token {
+        return node.log_in_by_token(&connected, &token);
+    }
     let Some(shown) = headers.get(header::AUTHORIZATION) else {
         node.verify(&connected).map_err(|denied| node.deny(&connected, denied))?;
         return Ok(connected);
     };
     let (scheme, shown) = shown.to_str().unwrap_or_default().split_once(' ').unwrap_or_default();
-    if scheme.eq_ignore_ascii_case("bearer") {
-        return node.log_in_by_token(&connected, shown.trim());
-    }
     let is_private = connected.has_tls || connected.address.ip().to_canonical().is_loopback();
     let pair = BASE64_STANDARD.decode(shown.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
     match pair.as_ref().and_then(|pair| pair.split_once(':')) {
@@ -80,7 +95,7 @@ async fn identify(node: &Node, connected: Arc<Caller>, headers: &HeaderMap) -> R
 
 /// Passes a request on with its caller, or refuses it before its body is read.
 pub(super) async fn guard(
-    State(node): State<Arc<Node>>,
+    State((node, sites)): State<(Arc<Node>, Arc<Sites>)>,
     Extension(connected): Extension<Arc<Caller>>,
     Extension(seat): Extension<Arc<Seat>>,
     names: Result<RawPathParams, RawPathParamsRejection>,
@@ -89,7 +104,10 @@ pub(super) async fn guard(
 ) -> Response {
     let has_streams = request.version() == Version::HTTP_2;
     let name = names.iter().flatten().next().map_or("", |(_, name)| name);
-    let response = pass(&node, connected, &seat, name, request, next).await;
+    let response = match sites.admit(&request) {
+        Ok(()) => pass(&node, connected, &seat, name, request, next).await,
+        Err(reason) => of_other_site(reason),
+    };
     if has_streams {
         seat.count_stream();
     }
@@ -131,7 +149,8 @@ async fn pass(
         Some(Err(_)) => Some(seat.guessing.lock().await),
         turn => turn.and_then(Result::ok),
     };
-    let identified = identify(node, connected, request.headers()).await;
+    let token = console::token(&request);
+    let identified = identify(node, connected, request.headers(), token).await;
     match identified {
         Ok(_) => seat.admit(),
         Err(_) if has_password => tokio::time::sleep(WRONG_PAUSE).await,
@@ -173,6 +192,11 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 pub(super) fn rules_unknown(headers: &HeaderMap) -> Response {
     let reason = "this node does not know yet who may do what: it waits for most nodes of its cluster";
     refusal(headers, (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable), reason.to_string())
+}
+
+/// The answer for a page that is not this server's.
+pub(super) fn of_other_site(error: String) -> Response {
+    (StatusCode::FORBIDDEN, Json(ApiError { error })).into_response()
 }
 
 /// The answer for a path that no door has.

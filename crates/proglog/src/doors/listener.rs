@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::Request;
 use axum::middleware;
+use console::Sites;
 use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -67,6 +68,8 @@ pub struct OtherDoors {
     pub routes: Router,
     /// An S3 door, for all paths that are left. It must ask [`Signers`](super::Signers) before it answers.
     pub buckets: Option<Router>,
+    /// The pages of the console that the routes are for.
+    pub parts: Vec<&'static str>,
 }
 
 /// Settings of a server.
@@ -78,6 +81,10 @@ pub struct ServerOptions {
     pub memory_bytes: usize,
     /// Whether topics are made when they are first used.
     pub creates_topics: bool,
+    /// What the program is called.
+    pub program: &'static str,
+    /// Names under which browsers may reach it without TLS, beside its addresses and its own names.
+    pub http_hosts: Vec<String>,
     /// What else is on the port.
     pub others: OtherDoors,
     /// With it, all doors are inside TLS.
@@ -90,6 +97,8 @@ impl Default for ServerOptions {
             advertised: None,
             memory_bytes: 128 << 20,
             creates_topics: true,
+            program: "proglog",
+            http_hosts: Vec::new(),
             others: OtherDoors::default(),
             tls: None,
         }
@@ -129,17 +138,30 @@ impl Server {
         };
         let shared = Arc::new(context.clone());
         let tells_own_address = options.advertised.is_none();
+        let names = options
+            .http_hosts
+            .into_iter()
+            .chain([context.address.0.clone(), context.node.identity().name.clone()]);
+        let sites = Sites {
+            names: tls.is_none().then(|| names.collect()),
+            advice: "use its address, or allow the name with --http-hosts",
+        };
+        let guarding = (Arc::clone(&context.node), Arc::new(sites));
+        let watching = super::console::routes(Arc::clone(&shared), options.program, options.others.parts)?;
         let mut threads = Vec::new();
         for thread in context.node.threads().all() {
             let grpc = grpc::routes(Arc::clone(&shared), thread).await;
             let own =
                 http::routes(Arc::clone(&shared)).merge(metrics::routes(Arc::clone(&shared))).merge(grpc);
-            let routes = own.merge(options.others.routes.clone()).fallback(unknown);
-            let mut routes = routes.layer(middleware::from_fn_with_state(Arc::clone(&context.node), guard));
-            if let Some(buckets) = options.others.buckets.clone() {
-                let guard = middleware::from_fn_with_state(Arc::clone(&context.node), guard_buckets);
-                routes = routes.fallback_service(buckets.layer(guard));
-            }
+            let guard = middleware::from_fn_with_state(guarding.clone(), guard);
+            let rest = match options.others.buckets.clone() {
+                Some(buckets) => {
+                    buckets.layer(middleware::from_fn_with_state(guarding.clone(), guard_buckets))
+                }
+                None => Router::new().fallback(unknown).layer(guard.clone()),
+            };
+            let routes = own.merge(watching.clone()).merge(options.others.routes.clone()).layer(guard);
+            let routes = routes.merge(console::router(rest.clone())).fallback_service(rest);
             let doors = Doors { context: context.clone(), routes, tells_own_address, tls: tls.clone() };
             threads.push((thread.clone(), Arc::new(doors)));
         }

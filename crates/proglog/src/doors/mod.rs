@@ -8,6 +8,7 @@
 //! Connections that do no work have a limited number of seats in the `Lobby`.
 
 mod budget;
+mod console;
 pub(crate) mod grpc;
 mod guard;
 mod http;

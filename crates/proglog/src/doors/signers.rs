@@ -11,9 +11,10 @@ use axum::http::{Extensions, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::Response;
 
+use console::Sites;
 use seekfs::manifest::Tree;
 
-use super::guard::{is_grpc, rules_unknown, unknown};
+use super::guard::{is_grpc, of_other_site, rules_unknown, unknown};
 use super::lobby::Seat;
 use crate::access::{Action, Caller, Denied, Resource, ResourceKind};
 use crate::node::Node;
@@ -83,6 +84,13 @@ impl Signers {
         FileRights { node: Arc::clone(&self.0), caller: self.caller(request, signer) }
     }
 
+    /// Whether the caller of a request is still an admin of the cluster. A stream asks that again and again.
+    pub fn is_admin(&self, request: &Extensions) -> bool {
+        request
+            .get::<Arc<Caller>>()
+            .is_some_and(|caller| self.0.permits(caller, Action::Admin, Resource::CLUSTER))
+    }
+
     /// Whether it may, without a trace.
     pub fn permits(&self, request: &Extensions, signer: Option<&str>, namespace: &str) -> bool {
         let resource = Resource(ResourceKind::Namespace, namespace);
@@ -126,14 +134,16 @@ impl FileRights {
 
 /// Stands before the S3 door.
 pub(super) async fn guard_buckets(
-    State(node): State<Arc<Node>>,
+    State((node, sites)): State<(Arc<Node>, Arc<Sites>)>,
     Extension(connected): Extension<Arc<Caller>>,
     Extension(seat): Extension<Arc<Seat>>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let has_streams = request.version() == Version::HTTP_2;
-    let response = if is_grpc(request.headers()) || request.uri().path().starts_with("/v1/") {
+    let response = if let Err(reason) = sites.admit(&request) {
+        of_other_site(reason)
+    } else if is_grpc(request.headers()) || request.uri().path().starts_with("/v1/") {
         unknown(request).await
     } else if !node.knows_rules(&connected).await {
         rules_unknown(request.headers())

@@ -220,6 +220,18 @@ impl MetaLog {
         self.read(|state| state.events().have_begun() || is_wanted && state.level() >= ACCESS_LEVEL)
     }
 
+    /// Writes a command that has no event as a client's daily work, but has one when somebody gives it by hand.
+    pub(crate) async fn write_with_event(
+        &self,
+        command: &MetaCommand,
+        event: serde_json::Value,
+    ) -> Result<MetaAnswer, MetaError> {
+        match self.has_events() {
+            true => self.write(&self.audited(event, Some(command))?).await,
+            false => self.write(command).await,
+        }
+    }
+
     /// Writes the event of a change that is no command of this log, if changes have events.
     pub(crate) async fn write_event(&self, event: serde_json::Value) -> Result<(), MetaError> {
         if self.has_events() {

@@ -163,6 +163,7 @@ impl Node {
                 led: led.is_some().into(),
                 leaderless: leader.is_none().into(),
                 under_replicated: is_short.into(),
+                damaged: group.log().lost().is_ok_and(|lost| !lost.is_empty()).into(),
                 stored_bytes,
                 segments,
                 places: places as u64,

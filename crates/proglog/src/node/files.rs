@@ -3,10 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use lsfs::{Env, FinalData};
+use lsfs::{Env, FinalData, RecordStream};
 
 use super::identity::expect_new;
-use super::{CONTACTS_DIR, Identity, META_DIR, NODE_DIR, TOPICS_DIR};
+use super::{CONTACTS_DIR, HISTORY_DIR, Identity, META_DIR, NODE_DIR, TOPICS_DIR};
 
 /// What is in the directory of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +48,8 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     }
     let of_groups = groups.iter().flat_map(|group| [group.clone(), group.join(CHECKPOINT_DIR)]);
     let contacts = Some(dir.join(CONTACTS_DIR)).filter(|contacts| env.disk.exists(contacts));
-    let parts = std::iter::once(dir.join(NODE_DIR)).chain(contacts).chain(of_groups).collect();
+    let history =
+        Some(dir.join(HISTORY_DIR)).filter(|history| RecordStream::is_in(env, history).unwrap_or(false));
+    let parts = std::iter::once(dir.join(NODE_DIR)).chain(contacts).chain(history).chain(of_groups).collect();
     Ok(NodeFiles { identity, parts, logs: groups })
 }

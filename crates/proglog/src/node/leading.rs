@@ -148,7 +148,7 @@ impl Node {
     }
 
     /// Whether others should take what is written, since the disk here has hardly any room.
-    pub(super) fn is_nearly_full(&self) -> bool {
+    pub(crate) fn is_nearly_full(&self) -> bool {
         self.room.is_nearly_full(self.partitions.count())
     }
 

@@ -12,6 +12,7 @@ mod alarms;
 mod audit;
 mod figures;
 mod files;
+mod glance;
 mod identity;
 mod joining;
 mod leading;
@@ -41,6 +42,7 @@ use tokio::time::Instant;
 
 pub(crate) use figures::PartitionFigures;
 pub use files::{NodeFiles, files_of, is_node};
+pub(crate) use glance::{Glance, Pulse};
 pub use identity::{Identity, leave_old_cluster};
 pub use leading::META_VOTERS;
 pub(crate) use reader::Reader;
@@ -80,6 +82,7 @@ const META_DIR: &str = "meta";
 const TOPICS_DIR: &str = "topics";
 const NODE_DIR: &str = "node";
 const CONTACTS_DIR: &str = "contacts";
+pub(crate) const HISTORY_DIR: &str = "history";
 
 /// The number of the meta log among all logs. Those of partitions are greater.
 const META_GROUP: u64 = 0;
@@ -482,6 +485,10 @@ impl Node {
     /// Where its data is.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        &self.env
     }
 
     /// Where its logs and connections do their work.

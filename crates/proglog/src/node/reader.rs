@@ -136,6 +136,14 @@ impl Reader {
         }
     }
 
+    /// The same for somebody who only watches.
+    pub(crate) async fn peek(&self, offset: i64, bytes: usize) -> Result<Bytes, FetchError> {
+        match self {
+            Reader::Local(partition) => partition.peek(offset, bytes, bytes).await,
+            Reader::Remote(remote) => remote.fetch(offset, bytes, bytes).await,
+        }
+    }
+
     /// Returns when there are more than the records before an offset, or nothing can be read any more.
     pub(crate) async fn wait_for(&self, offset: i64) {
         match self {

@@ -33,6 +33,8 @@ pub(super) const EXPLAIN: u8 = 39;
 pub(super) const CHANGES: u8 = 40;
 pub(super) const MEMBERS: u8 = 41;
 pub(super) const FIGURES: u8 = 42;
+pub(super) const GLANCE: u8 = 43;
+pub(super) const PULSE: u8 = 44;
 
 /// The most connections from other nodes.
 const CONNECTIONS_MAX: usize = 512;
@@ -188,6 +190,10 @@ impl Node {
             WAIT => self.wait_for_other(partition_of(group)?, body).await,
             REPORT => json(&self.reports()),
             FIGURES => self.with_figures(|figures, _| json(&figures)).await,
+            GLANCE => {
+                json(&self.glance_here(partition_of(group)?, serde_json::from_slice(&body).ok()?).await)
+            }
+            PULSE => json(&self.pulse()),
             EXPLAIN => {
                 let offset = { body }.try_get_i64_le().ok()?;
                 json(&self.explain_here(partition_of(group)?, offset).await?)

@@ -14,6 +14,7 @@
 
 mod command;
 mod fetch;
+mod outline;
 mod places;
 mod producers;
 mod search;
@@ -29,6 +30,7 @@ use bytes::{Bytes, BytesMut};
 
 pub use command::{CONTROL_BYTES, Command, CommandFault, Control, Refusal, Tiered};
 pub use fetch::ReadError;
+pub(crate) use outline::{Age, Block, Home, Moment, Outline, merge_blocks};
 pub use places::{Place, Places};
 pub use producers::Producers;
 pub(crate) use search::find_stored_time;
@@ -544,6 +546,20 @@ impl Partition {
         enough_bytes: usize,
         most_bytes: usize,
     ) -> Result<Bytes, FetchError> {
+        let batches = self.peek(offset, enough_bytes, most_bytes).await?;
+        if !batches.is_empty() {
+            self.metrics.consumed(&batches);
+        }
+        Ok(batches)
+    }
+
+    /// The same for somebody who is no consumer, and is not counted as one.
+    pub(crate) async fn peek(
+        &self,
+        offset: i64,
+        enough_bytes: usize,
+        most_bytes: usize,
+    ) -> Result<Bytes, FetchError> {
         let check_range = || {
             let (start, next) = self.group.with_state(|state| (state.start_offset(), state.next_offset()));
             if (start..=next).contains(&offset) {
@@ -559,11 +575,7 @@ impl Partition {
         };
         // It may have been deleted meanwhile.
         check_range()?;
-        let batches = read?;
-        if !batches.is_empty() {
-            self.metrics.consumed(&batches);
-        }
-        Ok(batches)
+        Ok(read?)
     }
 
     async fn read_stored(

@@ -138,6 +138,11 @@ impl Places {
         self.0[after.saturating_sub(1)]
     }
 
+    /// The first place at or after an entry.
+    pub(super) fn after_index(&self, index: u64) -> Option<Place> {
+        self.0.get(self.0.partition_point(|place| place.index < index)).copied()
+    }
+
     /// The stretches between places, and the last one up to the log's end.
     pub(super) fn stretches(&self, end: Place) -> impl Iterator<Item = (Place, Place)> {
         self.0.iter().copied().zip(self.0[1..].iter().copied().chain([end]))

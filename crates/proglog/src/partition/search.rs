@@ -24,7 +24,7 @@ pub struct FoundRecord {
 }
 
 /// Hands the batches from a place on over, up to an entry, until `see` breaks off with what it has found.
-fn search<T>(
+pub(super) fn search<T>(
     log: &RaftLog,
     from: Place,
     end_index: u64,

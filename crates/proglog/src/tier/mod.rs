@@ -7,6 +7,7 @@
 //! names changes it. No byte is served that has not been verified.
 
 mod ahead;
+mod files;
 mod layout;
 mod options;
 mod read;
@@ -26,6 +27,7 @@ use seekfs::{Head, Limits, Namespace, SeekFs, View};
 use tokio::sync::Semaphore;
 
 pub(crate) use ahead::Preparation;
+pub(crate) use files::StoredFile;
 pub use layout::{Ends, topic_of};
 pub(crate) use layout::{SEGMENT_BYTES_MAX, first_offset_of};
 pub use options::{NAMESPACE, OWN_STORE_DIR, StoreLink, StoreOptions};
@@ -145,6 +147,7 @@ pub struct Tier {
     /// Turns of their own, so that what they have brought is read while the next ones wait for the store.
     preparations: Arc<Semaphore>,
     readers: Readers,
+    cached_paths: Mutex<files::CachedPaths>,
     uploads: Uploads,
     pub(crate) troubles: Troubles,
 }
@@ -198,6 +201,7 @@ impl Tier {
             reads: Arc::new(Semaphore::new(READS_MAX)),
             preparations: Arc::new(Semaphore::new(READS_MAX)),
             readers: Readers::new(options.cache_bytes),
+            cached_paths: Mutex::default(),
             uploads: Uploads::new(named(&options.writing)?),
             troubles: Troubles::new(env),
             options,

@@ -61,6 +61,11 @@ impl Troubles {
         self.state().all.remove(what);
     }
 
+    /// What is wrong with a partition or a file.
+    pub(super) fn of(&self, what: &str) -> Option<TierError> {
+        self.state().all.get(what).map(|(_, error)| error.clone())
+    }
+
     /// The files that were found damaged.
     pub(crate) fn damaged(&self) -> Vec<String> {
         let state = self.state();

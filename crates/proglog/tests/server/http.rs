@@ -8,7 +8,13 @@ use tokio::net::TcpStream;
 use super::running::Running;
 
 /// Sends a request as a program or a browser does, and returns status and body.
-async fn call(running: &Running, method: &str, path: &str, headers: &str, body: &Value) -> (u16, Value) {
+pub(crate) async fn call(
+    running: &Running,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &Value,
+) -> (u16, Value) {
     let body = if body.is_null() { String::new() } else { body.to_string() };
     let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
     let request = format!(
@@ -24,7 +30,7 @@ async fn call(running: &Running, method: &str, path: &str, headers: &str, body: 
     (status, serde_json::from_str(body).unwrap_or_else(|_| Value::String(body.to_string())))
 }
 
-const JSON: &str = "Content-Type: application/json\r\n";
+pub(crate) const JSON: &str = "Content-Type: application/json\r\n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_are_made_changed_and_deleted() {

@@ -5,6 +5,7 @@ mod clients;
 mod cluster;
 mod command;
 mod connections;
+mod console;
 mod foreign;
 mod golden;
 mod groups;

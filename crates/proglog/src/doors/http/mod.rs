@@ -1,21 +1,24 @@
 //! The door for HTTP: what there is, as JSON, and changes to it. `guard` has checked what each path needs.
 
 mod access;
+mod query;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, Query, Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+
+pub(super) use query::{Asked, Page};
 
 use super::budget::{Budget, Taken};
 use super::guard::codes_of;
@@ -40,7 +43,7 @@ const BODY_TIME: Duration = Duration::from_secs(5);
 
 /// The routes. Those of gRPC are added to them.
 pub(super) fn routes(context: Arc<Context>) -> Router {
-    let guard = middleware::from_fn_with_state(Arc::clone(&context), refuse_web_pages);
+    let guard = middleware::from_fn_with_state(Arc::clone(&context), check_change);
     Router::new()
         .route("/v1/cluster", get(cluster))
         .route("/v1/cluster/partitions", get(cluster_partitions))
@@ -66,7 +69,14 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
 }
 
 /// An answer that is an error.
-struct Failed(StatusCode, String);
+pub(super) struct Failed(pub(super) StatusCode, pub(super) String);
+
+impl Failed {
+    /// One that may pass.
+    pub(super) fn unavailable(reason: impl ToString) -> Failed {
+        Failed(StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
+    }
+}
 
 impl IntoResponse for Failed {
     fn into_response(self) -> Response {
@@ -125,43 +135,32 @@ impl From<TopicFault> for Failed {
     }
 }
 
-type Answer<T> = Result<Json<T>, Failed>;
+pub(super) type Answer<T> = Result<Json<T>, Failed>;
 type Shared = State<Arc<Context>>;
-type Called = Extension<Arc<Caller>>;
+pub(super) type Called = Extension<Arc<Caller>>;
 
 /// The topics that a caller may see.
-fn topics_for(context: &Context, caller: &Caller) -> Vec<(String, Topic)> {
+pub(super) fn topics_for(context: &Context, caller: &Caller) -> Vec<(String, Topic)> {
     let mut topics = context.node.topics();
     topics.retain(|(name, _)| context.node.permits(caller, Action::Describe, Resource::topic(name)));
     topics
 }
 
-/// Refuses changes that a web page could make: browsers send a page's requests to any address, also to this machine.
-async fn refuse_web_pages(State(context): Shared, request: Request, next: Next) -> Response {
+/// A change is JSON. No form can send that, and no script of another site without asking first.
+pub(super) async fn check_change(State(context): Shared, request: Request, next: Next) -> Response {
     if request.method() == Method::GET || request.method() == Method::HEAD {
         return next.run(request).await;
     }
     let headers = request.headers();
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let has_body =
-        !text(header::CONTENT_LENGTH).is_empty() || headers.contains_key(header::TRANSFER_ENCODING);
-    let is_json =
-        text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() == "application/json";
-    let refusal = if !is_json {
+    if text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() != "application/json" {
+        let has_body =
+            !text(header::CONTENT_LENGTH).is_empty() || headers.contains_key(header::TRANSFER_ENCODING);
         let hint = if has_body { "" } else { ", also without a body" };
-        Some((
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            format!("a change needs Content-Type: application/json{hint}"),
-        ))
-    } else if !is_same_origin(headers, &context.address.0) {
-        Some((StatusCode::FORBIDDEN, "pages of other sites cannot change anything here".to_string()))
-    } else {
-        None
-    };
-    match refusal {
-        Some((status, reason)) => Failed(status, reason).into_response(),
-        None => with_body(&context.budget, request, next).await.into_response(),
+        let reason = format!("a change needs Content-Type: application/json{hint}");
+        return Failed(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason).into_response();
     }
+    with_body(&context.budget, request, next).await.into_response()
 }
 
 /// Passes a change on when all of it is there. A caller must not keep one half sent until it has lost its right.
@@ -194,17 +193,6 @@ async fn read_body(budget: &Budget, body: Body) -> Result<(Vec<u8>, Taken), Fail
     Ok((whole, taken))
 }
 
-/// Whether a request comes from no page, or from one of this server. A name that somebody else controls could lead here, so
-/// only addresses and the server's own name count.
-fn is_same_origin(headers: &HeaderMap, own_name: &str) -> bool {
-    let Some(origin) = headers.get(header::ORIGIN) else { return true };
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let origin = origin.to_str().unwrap_or_default();
-    let is_same = origin.split_once("://").is_some_and(|(_, origin)| origin == host);
-    let name = host.rsplit_once(':').map_or(host, |(name, _)| name).trim_matches(['[', ']']);
-    is_same && (name == "localhost" || name == own_name || name.parse::<std::net::IpAddr>().is_ok())
-}
-
 async fn cluster(State(context): Shared, Extension(address): Extension<ToldAddress>) -> Answer<Cluster> {
     let identity = context.node.identity();
     if context.node.has_left() {
@@ -219,8 +207,10 @@ async fn cluster(State(context): Shared, Extension(address): Extension<ToldAddre
     }))
 }
 
-async fn cluster_partitions(State(context): Shared) -> Json<ClusterPartitions> {
-    Json(context.node.cluster_partitions().await)
+async fn cluster_partitions(State(context): Shared, Asked(page): Asked<Page>) -> Json<ClusterPartitions> {
+    let all = context.node.cluster_partitions().await;
+    let (total, partitions) = page.of(all.partitions, |partition| &partition.topic, usize::MAX);
+    Json(ClusterPartitions { partitions, total, ..all })
 }
 
 /// Answers 200 if the node has left, and 202 if it gives up what it has.
@@ -271,8 +261,9 @@ async fn ready(State(context): Shared) -> Result<&'static str, Failed> {
 }
 
 /// The partitions of a topic, also those that cannot be used.
-async fn partitions(context: &Context, name: &str, topic: &Topic) -> Vec<PartitionInfo> {
-    let partitions = stream::iter(0..topic.partitions).map(|number| async move {
+async fn partitions(context: &Context, name: &str, topic: &Topic, page: &Page) -> Vec<PartitionInfo> {
+    let (_, numbers) = page.of((0..topic.partitions).collect(), |_| "", usize::MAX);
+    let partitions = stream::iter(numbers).map(|number| async move {
         let nodes = topic.replicas[number as usize].iter().map(|node| context.node.name_of(*node)).collect();
         match context.node.describe(topic, number).await {
             Ok(info) => PartitionInfo { nodes, ..info },
@@ -293,10 +284,11 @@ async fn partitions(context: &Context, name: &str, topic: &Topic) -> Vec<Partiti
     partitions.buffered(ENDS_AT_ONCE).collect().await
 }
 
-async fn topics(State(context): Shared, Extension(caller): Called) -> Json<Topics> {
-    let mut topics = Vec::new();
-    for (name, topic) in topics_for(&context, &caller) {
-        let partitions = partitions(&context, &name, &topic).await;
+async fn topics(State(context): Shared, Extension(caller): Called, Asked(page): Asked<Page>) -> Json<Topics> {
+    let ((total, wanted), mut topics) =
+        (page.of(topics_for(&context, &caller), |(name, _)| name, usize::MAX), Vec::new());
+    for (name, topic) in wanted {
+        let partitions = partitions(&context, &name, &topic, &Page::default()).await;
         topics.push(TopicSummary {
             name,
             partitions: topic.partitions,
@@ -304,19 +296,23 @@ async fn topics(State(context): Shared, Extension(caller): Called) -> Json<Topic
             stored_bytes: partitions.iter().map(|info| info.stored_bytes).sum(),
         });
     }
-    Json(Topics { topics })
+    Json(Topics { topics, total })
 }
 
-async fn describe(context: &Context, name: String) -> Answer<TopicInfo> {
+async fn describe(context: &Context, name: String, page: &Page) -> Answer<TopicInfo> {
     let topic = context.node.meta().read(|state| state.topic(&name).cloned());
     let topic = topic.ok_or_else(|| MetaError::Refused(Refused::NoTopic(name.clone())))?;
     let settings = topic.settings.explicit().map(|(name, value)| (name.to_string(), value.to_string()));
-    let (settings, partitions) = (settings.collect(), partitions(context, &name, &topic).await);
+    let (settings, partitions) = (settings.collect(), partitions(context, &name, &topic, page).await);
     Ok(Json(TopicInfo { name, id: topic.id, partitions, settings }))
 }
 
-async fn topic(State(context): Shared, Path(name): Path<String>) -> Answer<TopicInfo> {
-    describe(&context, name).await
+async fn topic(
+    State(context): Shared,
+    Path(name): Path<String>,
+    Asked(page): Asked<Page>,
+) -> Answer<TopicInfo> {
+    describe(&context, name, &page).await
 }
 
 async fn create_topic(
@@ -327,7 +323,7 @@ async fn create_topic(
     let Json(NewTopic { name, partitions, settings }) = new?;
     context.node.authorize(&caller, Action::Create, Resource::topic(&name))?;
     context.node.create_topic(&name, partitions, settings.into_iter().collect(), false).await?;
-    Ok((StatusCode::CREATED, describe(&context, name).await?))
+    Ok((StatusCode::CREATED, describe(&context, name, &Page::default()).await?))
 }
 
 async fn change_topic(
@@ -349,7 +345,7 @@ async fn change_topic(
     if let Some(partitions) = partitions {
         context.node.add_partitions(&name, partitions, false).await?;
     }
-    describe(&context, name).await
+    describe(&context, name, &Page::default()).await
 }
 
 async fn delete_topic(State(context): Shared, Path(name): Path<String>) -> Result<StatusCode, Failed> {
@@ -434,6 +430,8 @@ async fn change_group(
     for offset in &offsets {
         context.node.authorize(&caller, Action::Consume, Resource::topic(&offset.topic))?;
     }
+    let topics: BTreeSet<&String> = offsets.iter().map(|offset| &offset.topic).collect();
+    let event = serde_json::json!({"event": "group.reset", "group": name, "topics": topics});
     let known: BTreeMap<String, Topic> = context.node.topics().into_iter().collect();
     let offsets =
         offsets.into_iter().map(|GroupOffset { topic, partition, offset, .. }| match known.get(&topic) {
@@ -450,7 +448,7 @@ async fn change_group(
     let offsets = offsets.collect::<Result<_, _>>()?;
     let time_ms = context.node.now_ms();
     let command = MetaCommand::CommitOffsets { group: name.clone(), generation: None, time_ms, offsets };
-    match context.node.meta().write(&command).await {
+    match context.node.meta().write_with_event(&command, event).await {
         Err(MetaError::Refused(Refused::Generation { .. })) => {
             return Err(MetaError::Refused(Refused::GroupInUse(name)).into());
         }

@@ -1,0 +1,305 @@
+//! Whether all is well, in words. The most important thing comes first.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::lags::{Lag, Trend};
+use crate::api::{ClusterFigures, NodeFigures, NodeInfo};
+
+/// A lag is worth a word from here on.
+const LAG_MS: i64 = 30_000;
+/// Groups that are named.
+const LAGS_MAX: usize = 3;
+
+/// `GET /v1/status`
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Status {
+    /// Whether no finding is an alarm.
+    is_well: bool,
+    headline: String,
+    /// What holds beside it.
+    detail: String,
+    findings: Vec<Finding>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct Finding {
+    text: String,
+    is_alarm: bool,
+    /// What mends it, or tells more.
+    command: String,
+}
+
+/// The cluster at one moment.
+pub(super) struct Survey {
+    pub(super) at: Instant,
+    nodes: Vec<NodeInfo>,
+    figures: ClusterFigures,
+    /// The fewest copies that any partition has.
+    copies: usize,
+    leaderless: u64,
+    /// Whether the survey before had such partitions, too. New ones have no leader for a moment.
+    stays_leaderless: bool,
+    /// The entries that each node lacks, and when it will have them.
+    lacks: BTreeMap<String, (u64, Option<Duration>)>,
+}
+
+fn counted(count: u64, what: &str) -> String {
+    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+}
+
+fn in_words(ms: i64) -> String {
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
+    let (unit_ms, unit) =
+        units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms).unwrap_or((1000, "second"));
+    counted((ms.max(0) / unit_ms) as u64, unit)
+}
+
+/// A name that somebody else has chosen, as a shell takes it.
+fn quoted(name: &str) -> String {
+    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
+        true => name.to_string(),
+        false => format!("'{}'", name.replace(char::is_control, "?").replace('\'', "'\\''")),
+    }
+}
+
+impl Survey {
+    pub(super) fn new(
+        nodes: Vec<NodeInfo>,
+        figures: ClusterFigures,
+        copies: usize,
+        before: Option<&Survey>,
+    ) -> Survey {
+        let mut lacks = BTreeMap::<String, (u64, Option<Duration>)>::new();
+        for (name, entries) in figures.nodes.iter().flat_map(|node| &node.replica_lags) {
+            lacks.entry(name.clone()).or_default().0 += entries;
+        }
+        for (name, (entries, left)) in &mut lacks {
+            *left = before.and_then(|before| {
+                let gained = before.lacks.get(name)?.0.checked_sub(*entries).filter(|gained| *gained > 0)?;
+                Duration::try_from_secs_f64(
+                    before.at.elapsed().as_secs_f64() * *entries as f64 / gained as f64,
+                )
+                .ok()
+            });
+        }
+        let leaderless = figures.nodes.iter().map(|node| node.logs().leaderless).max().unwrap_or(0);
+        let stays_leaderless = before.is_none_or(|before| before.leaderless > 0);
+        Survey { at: Instant::now(), nodes, figures, copies, leaderless, stays_leaderless, lacks }
+    }
+
+    fn away(&self) -> Vec<&str> {
+        self.nodes.iter().filter(|node| !node.is_alive).map(|node| node.name.as_str()).collect()
+    }
+
+    fn findings(&self, now_ms: i64) -> Vec<Finding> {
+        let mut found = Vec::new();
+        let mut say = |is_alarm, text: String, command: &str| {
+            found.push(Finding { text, is_alarm, command: command.to_string() })
+        };
+        let (away, cluster) = (self.away(), "proglog cluster status");
+        if !away.is_empty() {
+            let who = format!("{} {} away", away.join(" and "), if away.len() == 1 { "is" } else { "are" });
+            let has_majority = 2 * away.len() < self.nodes.len();
+            say(
+                true,
+                if has_majority { who } else { format!("{who}, and the rest is no majority") },
+                cluster,
+            );
+        }
+        if self.leaderless > 0 && self.stays_leaderless {
+            say(
+                true,
+                format!(
+                    "No records can be written to {} without a leader",
+                    counted(self.leaderless, "partition")
+                ),
+                cluster,
+            );
+        }
+        for node in self.nodes.iter().filter(|node| node.is_alive && node.is_full) {
+            say(
+                true,
+                format!("The disk of {} is nearly full, and takes no records", node.name),
+                "proglog topic list",
+            );
+        }
+        for node @ NodeFigures { name, stopped_logs, .. } in &self.figures.nodes {
+            if *stopped_logs > 0 {
+                say(true, format!("{name} cannot use {}", counted(*stopped_logs, "log")), cluster);
+            }
+            if let damaged @ 1.. = node.logs().damaged {
+                say(
+                    true,
+                    format!("{name} has lost records of {}", counted(damaged, "partition")),
+                    "proglog fsck DIR",
+                );
+            }
+        }
+        let troubles = self.figures.nodes.iter().filter_map(|node| node.store.as_ref()?.trouble.as_ref());
+        if let Some(trouble) = troubles.min_by_key(|trouble| trouble.since_ms) {
+            say(
+                true,
+                format!("Work with the object store has failed for {}", in_words(now_ms - trouble.since_ms)),
+                cluster,
+            );
+        }
+        let short: u64 = self.figures.nodes.iter().map(|node| node.logs().under_replicated).sum();
+        let lacking =
+            self.lacks.iter().filter(|(name, (entries, _))| *entries > 0 && !away.contains(&name.as_str()));
+        if let Some((name, (_, left))) =
+            lacking.max_by_key(|(_, (entries, _))| *entries).filter(|_| short > 0 && away.is_empty())
+        {
+            let left = left
+                .map(|left| format!(", {} left", in_words(left.as_millis() as i64 + 999)))
+                .unwrap_or_default();
+            say(false, format!("{name} catches up on {}{left}", counted(short, "partition")), cluster);
+        }
+        found
+    }
+
+    fn detail(&self) -> String {
+        let (count, there) = (self.nodes.len(), self.nodes.len() - self.away().len());
+        match (count, self.copies / 2 + 1) {
+            (1, _) => "One node, and every acknowledged record on its disk.".to_string(),
+            _ if there < count => {
+                format!("{there} of {count} nodes {}.", if there == 1 { "answers" } else { "answer" })
+            }
+            (_, 1) => format!("{count} nodes. Some records are on only one disk."),
+            (_, disks) => format!("{count} nodes, every acknowledged record on at least {disks} disks."),
+        }
+    }
+}
+
+impl Status {
+    /// `cluster` is `None` for who may not see it. `lags` have the worst first.
+    pub(super) fn of<'a>(
+        cluster: Option<&Survey>,
+        lags: impl Iterator<Item = &'a Lag>,
+        records_a_second: f32,
+        now_ms: i64,
+    ) -> Status {
+        let mut findings = cluster.map(|cluster| cluster.findings(now_ms)).unwrap_or_default();
+        // A group that was left long ago must not hide one that runs.
+        let mut lags: Vec<_> = lags.take_while(|lag| lag.lag_ms >= LAG_MS).collect();
+        lags.sort_by_key(|lag| lag.members == 0);
+        for Lag { group, topic, members, lag_ms, trend, .. } in lags.into_iter().take(LAGS_MAX) {
+            let (is_alarm, outlook) = match (members, trend) {
+                (_, Trend::Shrinking) => (false, ", and catching up"),
+                (0, _) => (false, ", and has no members"),
+                (_, Trend::Growing) => (true, ", and losing ground"),
+                (_, Trend::Steady) => (false, ""),
+            };
+            let text = format!("{group:.100} is {} behind {topic}{outlook}", in_words(*lag_ms));
+            findings.push(Finding {
+                text,
+                is_alarm,
+                command: format!("proglog group describe {}", quoted(group)),
+            });
+        }
+        findings.sort_by_key(|finding| !finding.is_alarm);
+        let headline = match (findings.first(), cluster, records_a_second.ceil() as u64) {
+            (Some(first), ..) => first.text.clone(),
+            (None, None, _) => "Your consumers keep up".to_string(),
+            (None, Some(_), 0) => "All is well, and no records arrive right now".to_string(),
+            (None, Some(_), 1) => "All is well, and one record arrives each second".to_string(),
+            (None, Some(_), rate @ ..10_000) => format!("All is well, and {rate} records arrive each second"),
+            (None, Some(_), rate) => {
+                format!("All is well, and {} thousand records arrive each second", rate / 1000)
+            }
+        };
+        let detail =
+            cluster.map_or_else(|| "You have no right to see the cluster.".to_string(), Survey::detail);
+        Status { is_well: findings.iter().all(|finding| !finding.is_alarm), headline, detail, findings }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{LogFigures, StoreFigures, StoreTrouble};
+
+    fn survey(away: &[u64], first: NodeFigures, before: Option<&Survey>) -> Survey {
+        let node = |id: u64| {
+            let known =
+                serde_json::json!({"id": id, "name": format!("n{id}"), "address": "", "is_leader": false});
+            NodeInfo { is_alive: !away.contains(&id), ..serde_json::from_value(known).unwrap() }
+        };
+        let figures = ClusterFigures {
+            nodes: vec![NodeFigures { name: "n1".into(), ..first }],
+            ..ClusterFigures::default()
+        };
+        Survey::new((1..=3).map(node).collect(), figures, 3, before)
+    }
+
+    fn with(logs: LogFigures) -> NodeFigures {
+        NodeFigures { topics: [("t".to_string(), logs)].into(), ..NodeFigures::default() }
+    }
+
+    fn said(survey: &Survey, lags: &[Lag]) -> (bool, String) {
+        let status = Status::of(Some(survey), lags.iter(), 12.0, 600_000);
+        (status.is_well, status.headline)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_headline_is_the_most_important_thing() {
+        let lag =
+            |group, members, lag_ms, trend| Lag { lag_ms, trend, ..Lag::new(group, "payments", members) };
+        let lags = [lag("old", 0, 9_000_000, Trend::Growing), lag("fraud-check", 1, 570_000, Trend::Growing)];
+        let well = survey(&[], NodeFigures::default(), None);
+        let trouble = Some(StoreTrouble { since_ms: 0, reason: String::new(), count: 1 });
+        let store = NodeFigures {
+            store: Some(StoreFigures { trouble, ..StoreFigures::default() }),
+            ..NodeFigures::default()
+        };
+        let leaderless = || with(LogFigures { leaderless: 2, ..LogFigures::default() });
+        let lacking = |entries| NodeFigures {
+            replica_lags: [("n3".to_string(), entries)].into(),
+            ..with(LogFigures { under_replicated: 2, ..LogFigures::default() })
+        };
+        let before = survey(&[], lacking(5000), None);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        for (survey, lags, is_well, headline) in [
+            (
+                &well,
+                &[lag("near", 1, 29_000, Trend::Growing)][..],
+                true,
+                "All is well, and 12 records arrive each second",
+            ),
+            (&well, &lags, false, "fraud-check is 9 minutes behind payments, and losing ground"),
+            (&well, &lags[..1], true, "old is 2 hours behind payments, and has no members"),
+            (&survey(&[3], leaderless(), None), &lags, false, "n3 is away"),
+            (
+                &survey(&[2, 3], leaderless(), None),
+                &[],
+                false,
+                "n2 and n3 are away, and the rest is no majority",
+            ),
+            (
+                &survey(&[], leaderless(), None),
+                &[],
+                false,
+                "No records can be written to 2 partitions without a leader",
+            ),
+            (
+                &survey(&[], leaderless(), Some(&well)),
+                &[],
+                true,
+                "All is well, and 12 records arrive each second",
+            ),
+            (&survey(&[], store, None), &lags, false, "Work with the object store has failed for 10 minutes"),
+            (
+                &survey(&[], lacking(4000), Some(&before)),
+                &[],
+                true,
+                "n3 catches up on 2 partitions, 4 seconds left",
+            ),
+        ] {
+            assert_eq!(said(survey, lags), (is_well, headline.to_string()));
+        }
+        assert_eq!(quoted("a'; rm\n"), r"'a'\''; rm?'");
+    }
+}

@@ -1,0 +1,387 @@
+//! Which records somebody wants to see: words, or an expression in CEL. docs/console.md has the language.
+//!
+//! **Invariants.** A filter runs no code of its author's. On one record it takes bounded memory, and is stopped after [`TIME_MAX`].
+
+use std::collections::HashMap;
+use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue, operators};
+use cel::common::types::CelBool;
+use cel::common::value::CowVal;
+use cel::context::VariableResolver;
+use cel::extractors::This;
+use cel::parser::PrattParser;
+use cel::{Context, ExecutionError, IdedExpr, Value};
+use regex::bytes::{Regex, RegexBuilder};
+
+const TEXT_BYTES_MAX: usize = 1000;
+const DEPTH_MAX: u16 = 48;
+/// Each `+` may add a copy of the value.
+const SUMS_MAX: usize = 8;
+/// The fields of a longer value are not looked at: they would take thirty times its memory.
+const JSON_BYTES_MAX: usize = 2 << 20;
+const PATTERN_BYTES_MAX: usize = 256 << 10;
+/// The loops of an expression end after this time with one record.
+const TIME_MAX: Duration = Duration::from_millis(250);
+
+/// Names that no expression can have: the value as JSON, and whether there is time left.
+const JSON: &str = "@json";
+const IN_TIME: &str = "@in_time";
+
+/// A record, as a filter sees it.
+#[derive(Clone, Debug, Default)]
+pub struct Candidate<'a> {
+    /// Its partition.
+    pub partition: i32,
+    /// Its number there.
+    pub offset: i64,
+    /// Milliseconds since 1970.
+    pub timestamp: i64,
+    /// Its key, if it has one.
+    pub key: Option<&'a [u8]>,
+    /// Its value, if it has one.
+    pub value: Option<&'a [u8]>,
+    /// Names and values that go with it.
+    pub headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
+}
+
+/// Why a filter says neither yes nor no.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FilterFault {
+    /// It does not fit this record, which lacks a field or has another type there. Others may match.
+    #[error("{0}")]
+    Unfit(String),
+    /// It must not be tried on more records.
+    #[error("the filter was stopped: it takes more than {} ms for one record", TIME_MAX.as_millis())]
+    TooSlow,
+}
+
+/// A condition on records.
+#[derive(Clone, Debug)]
+pub struct Filter(Kind);
+
+#[derive(Clone, Debug)]
+enum Kind {
+    /// Each must be somewhere in the record.
+    Words(Vec<Regex>),
+    Expression(Arc<Expression>),
+}
+
+#[derive(Debug, Default)]
+struct Expression {
+    tree: IdedExpr,
+    /// The variables that it reads.
+    names: Vec<String>,
+    /// What it gives to `matches`.
+    patterns: Arc<HashMap<String, Regex>>,
+}
+
+impl FromStr for Filter {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Filter, String> {
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(format!("the filter has {} bytes, and may have {TEXT_BYTES_MAX}", text.len()));
+        }
+        let phrase = text.trim().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+        let words = match phrase.filter(|phrase| !phrase.contains('"')) {
+            Some(phrase) => vec![phrase],
+            None if text.contains(['=', '<', '>', '(', '[', '&', '|']) || text.trim().starts_with('!') => {
+                return Ok(Filter(Kind::Expression(Arc::new(Expression::parse(text)?))));
+            }
+            None => text.split_whitespace().collect(),
+        };
+        let pattern = |word| RegexBuilder::new(&regex::escape(word)).case_insensitive(true).build();
+        let words = words.into_iter().map(pattern).collect::<Result<_, _>>();
+        Ok(Filter(Kind::Words(words.map_err(|error| error.to_string())?)))
+    }
+}
+
+impl Filter {
+    /// Whether a record is wanted.
+    ///
+    /// # Errors
+    /// See [`FilterFault`].
+    pub fn matches(&self, record: &Candidate<'_>) -> Result<bool, FilterFault> {
+        let headers = record.headers.iter().flat_map(|(name, value)| [Some(*name), *value]);
+        let parts = [record.value, record.key].into_iter().chain(headers).flatten();
+        match &self.0 {
+            Kind::Words(words) => Ok(words.iter().all(|word| parts.clone().any(|part| word.is_match(part)))),
+            Kind::Expression(expression) => expression.matches(record),
+        }
+    }
+}
+
+/// What is learned of an expression on the way through it.
+#[derive(Default)]
+struct Checked {
+    sums: usize,
+    names: Vec<String>,
+    patterns: HashMap<String, Regex>,
+}
+
+impl Checked {
+    /// Refuses what could take memory without bound, and has each loop ask for the time.
+    fn walk(&mut self, node: &mut IdedExpr, depth: u16) -> Result<(), String> {
+        if depth > DEPTH_MAX {
+            return Err(format!("the filter has more than {DEPTH_MAX} levels"));
+        }
+        let is_constant = |node: &IdedExpr| node.references().variables().is_empty();
+        let inner: Vec<&mut IdedExpr> = match &mut node.expr {
+            Expr::Literal(_) => Vec::new(),
+            Expr::Ident(name) => {
+                self.names.push(name.clone());
+                Vec::new()
+            }
+            Expr::Select(select) => vec![as_json(&mut select.operand)],
+            Expr::Call(call) => {
+                self.note(call)?;
+                call.target.as_deref_mut().into_iter().chain(&mut call.args).collect()
+            }
+            Expr::List(list) if list.elements.iter().all(is_constant) => list.elements.iter_mut().collect(),
+            Expr::Map(map) => {
+                let mut inner = Vec::new();
+                for entry in &mut map.entries {
+                    match &mut entry.expr {
+                        EntryExpr::MapEntry(entry)
+                            if is_constant(&entry.key) && is_constant(&entry.value) =>
+                        {
+                            inner.extend([&mut entry.key, &mut entry.value]);
+                        }
+                        _ => return Err("a map in a filter can have only constants".to_string()),
+                    }
+                }
+                inner
+            }
+            Expr::Comprehension(each) if !matches!(each.accu_init.expr, Expr::List(_)) => {
+                let args = vec![name(IN_TIME), std::mem::take(&mut each.loop_cond)];
+                each.loop_cond.expr =
+                    Expr::Call(CallExpr { func_name: operators::LOGICAL_AND.into(), target: None, args });
+                vec![as_json(&mut each.iter_range), &mut each.loop_step]
+            }
+            Expr::List(_) => return Err("a list in a filter can have only constants".to_string()),
+            Expr::Comprehension(_) => {
+                return Err(
+                    "a filter has no map() and filter(), but exists(), exists_one() and all()".to_string()
+                );
+            }
+            Expr::Struct(_) | Expr::Unspecified => return Err("a filter has no messages".to_string()),
+        };
+        inner.into_iter().try_for_each(|node| self.walk(node, depth + 1))
+    }
+
+    fn note(&mut self, call: &mut CallExpr) -> Result<(), String> {
+        match (call.func_name.as_str(), &mut call.args[..]) {
+            (operators::ADD, _) if self.sums == SUMS_MAX => {
+                return Err(format!("a filter may have {SUMS_MAX} sums"));
+            }
+            (operators::ADD, _) => self.sums += 1,
+            (operators::INDEX, [within, _]) | (operators::IN, [_, within]) => drop(as_json(within)),
+            ("matches", [.., IdedExpr { expr: Expr::Literal(LiteralValue::String(pattern)), .. }]) => {
+                let built = RegexBuilder::new(pattern.inner()).size_limit(PATTERN_BYTES_MAX).build();
+                self.patterns.insert(pattern.inner().to_string(), built.map_err(|error| error.to_string())?);
+            }
+            ("matches", _) => return Err("matches() takes a pattern in quotes".to_string()),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn name(name: &str) -> IdedExpr {
+    IdedExpr { id: 0, expr: Expr::Ident(name.to_string()) }
+}
+
+/// `value` is text, except where something is looked for inside of it.
+fn as_json(node: &mut IdedExpr) -> &mut IdedExpr {
+    if matches!(&node.expr, Expr::Ident(name) if name == "value") {
+        *node = name(JSON);
+    }
+    node
+}
+
+/// Answers the loops of an expression.
+struct Clock {
+    begun: Instant,
+    is_over: AtomicBool,
+}
+
+impl VariableResolver for Clock {
+    fn resolve<'b>(&'b self, variable: &str) -> Option<CowVal<'b, 'b>> {
+        (variable == IN_TIME).then(|| {
+            let is_over = self.begun.elapsed() > TIME_MAX;
+            self.is_over.store(is_over, Ordering::Relaxed);
+            CowVal::owned(CelBool::from(!is_over))
+        })
+    }
+}
+
+impl Expression {
+    fn parse(text: &str) -> Result<Expression, String> {
+        let mut tree = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(text).map_err(|wrong| {
+            let first = wrong.errors.first().map(|error| (error.pos.1.max(1), error.msg.as_str()));
+            let (column, reason) = first.unwrap_or((1, "it is empty"));
+            let reason = reason.trim_start_matches("Syntax error: ");
+            format!("the filter is wrong at character {column}: {reason}. To look for this very text, put it in double quotes")
+        })?;
+        let mut checked = Checked::default();
+        checked.walk(&mut tree, 0)?;
+        checked.names.sort();
+        checked.names.dedup();
+        checked.names.retain(|name| name == JSON || !name.starts_with('@'));
+        Ok(Expression { tree, names: checked.names, patterns: Arc::new(checked.patterns) })
+    }
+
+    fn matches(&self, record: &Candidate<'_>) -> Result<bool, FilterFault> {
+        static FUNCTIONS: LazyLock<Arc<cel::Env>> = LazyLock::new(|| Arc::new(cel::Env::stdlib()));
+
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let json = std::cell::LazyCell::new(|| {
+            let bytes = record.value.filter(|value| value.len() <= JSON_BYTES_MAX)?;
+            serde_json::from_slice::<serde_json::Value>(bytes).ok()
+        });
+        let clock = Clock { begun: Instant::now(), is_over: AtomicBool::new(false) };
+        let mut context = Context::with_env(Arc::clone(&FUNCTIONS));
+        context.set_variable_resolver(&clock);
+        if !self.patterns.is_empty() {
+            // That of the library would compile its pattern for each record.
+            let patterns = Arc::clone(&self.patterns);
+            let matches = move |This(text): This<Arc<String>>, pattern: Arc<String>| {
+                patterns.get(&*pattern).is_some_and(|pattern| pattern.is_match(text.as_bytes()))
+            };
+            context
+                .add_function("matches", matches)
+                .map_err(|error| FilterFault::Unfit(error.to_string()))?;
+        }
+        for name in &self.names {
+            let value: Option<Value> = match name.as_str() {
+                "key" => Some(record.key.map(text).into()),
+                "value" => Some(record.value.map(text).into()),
+                "offset" => Some(record.offset.into()),
+                "partition" => Some(i64::from(record.partition).into()),
+                "time" => Some(record.timestamp.into()),
+                "headers" => {
+                    let pairs = record.headers.iter().map(|(name, value)| (text(name), value.map(text)));
+                    Some(pairs.collect::<HashMap<_, _>>().into())
+                }
+                JSON => json.as_ref().map(value_of),
+                field => json.as_ref().and_then(|json| json.get(field)).map(value_of),
+            };
+            if let Some(value) = value {
+                context.add_variable_from_value(name, value);
+            }
+        }
+        let unfit = |reason: String| Err(FilterFault::Unfit(format!("{reason:.200}")));
+        match context.resolve(&self.tree) {
+            _ if clock.is_over.load(Ordering::Relaxed) => Err(FilterFault::TooSlow),
+            Ok(Value::Bool(matches)) => Ok(matches),
+            Ok(other) => unfit(format!("the filter gives {}, not true or false", other.type_of())),
+            Err(ExecutionError::UndeclaredReference(name)) if name.starts_with(JSON) => {
+                unfit("the value is no JSON".to_string())
+            }
+            Err(ExecutionError::UndeclaredReference(name) | ExecutionError::NoSuchKey(name)) => {
+                unfit(format!("there is no field or function {name}"))
+            }
+            Err(error) => unfit(error.to_string()),
+        }
+    }
+}
+
+/// Its depth is bounded by the parser.
+fn value_of(json: &serde_json::Value) -> Value {
+    use serde_json::Value as Json;
+    match json {
+        Json::Null => Value::Null,
+        Json::Bool(flag) => Value::Bool(*flag),
+        Json::Number(number) => {
+            number.as_i64().map_or_else(|| Value::Float(number.as_f64().unwrap_or(f64::NAN)), Value::Int)
+        }
+        Json::String(text) => text.as_str().into(),
+        Json::Array(items) => Value::List(Arc::new(items.iter().map(value_of).collect())),
+        Json::Object(fields) => fields
+            .iter()
+            .map(|(name, field)| (name.clone(), value_of(field)))
+            .collect::<HashMap<_, _>>()
+            .into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ORDER: &str =
+        r#"{"status": "failed", "amount": 100.5, "items": [{"sku": "A-1", "count": 2}], "a b": 1, "key": 7}"#;
+
+    fn apply(filter: &str, value: &str) -> Result<bool, String> {
+        let headers = vec![(&b"trace"[..], Some(&b"4bf"[..]))];
+        let record = Candidate {
+            partition: 3,
+            offset: 9,
+            timestamp: 1000,
+            key: Some(b"o-1"),
+            value: Some(value.as_bytes()),
+            headers,
+        };
+        filter.parse::<Filter>()?.matches(&record).map_err(|fault| fault.to_string())
+    }
+
+    #[test]
+    fn words_and_expressions_choose_records() {
+        for (filter, is_wanted) in [
+            ("", true),
+            ("FAILED o-1 4bf", true),
+            ("failed paid", false),
+            ("fail.d", false),
+            (r#""[{""#, true),
+            (r#""failed status""#, false),
+            (r#"status == "failed" && amount > 100"#, true),
+            (r#""failed" == status && amount > 101"#, false),
+            (r#"key == "o-1" && value.key == 7 && value["a b"] == 1"#, true),
+            ("offset == 9 && partition == 3 && time < 1001", true),
+            (r#"headers.trace == "4bf" && !("span" in headers)"#, true),
+            (r#"value.contains("A-1") && value.matches("am.unt") && !key.matches("^1")"#, true),
+            ("items.exists(item, item.count > 1) && items.all(item, item.sku in ['A-1'])", true),
+            ("items.exists_one(item, item.count > 2)", false),
+            ("has(value.reason) || 'reason' in value", false),
+            ("missing == 1 || status == 'failed'", true),
+        ] {
+            assert_eq!(apply(filter, ORDER), Ok(is_wanted), "{filter}");
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_is_said() {
+        let (deep, long) =
+            (format!("{}1{} == 1", "(".repeat(400), ")".repeat(400)), format!("a{} > 1", ".b".repeat(400)));
+        for (filter, value, words) in [
+            ("status = 1", ORDER, "at character 8"),
+            ("status == ", ORDER, "at character"),
+            ("state == 1", ORDER, "no field or function state"),
+            ("value.status == 1", "[[[", "no JSON"),
+            ("size(items)", ORDER, "gives int"),
+            ("value.matches('(')", ORDER, "unclosed"),
+            ("value.matches(key)", ORDER, "in quotes"),
+            ("items.map(a, value) == []", ORDER, "no map()"),
+            ("[value, value] == []", ORDER, "only constants"),
+            ("value+value+value+value+value+value+value+value+value+value == ''", ORDER, "8 sums"),
+            (&deep, ORDER, "wrong at"),
+            (&long, ORDER, "levels"),
+            (&"(".repeat(1001), ORDER, "1001 bytes"),
+            ("a == 1", &"[".repeat(100_000), "no field"),
+        ] {
+            let said = apply(filter, value).unwrap_err();
+            assert!(said.contains(words), "{filter:.50}: {said}");
+        }
+    }
+
+    #[test]
+    fn a_filter_that_would_run_for_hours_is_stopped() {
+        let numbers = format!("{{\"n\": {:?}}}", (0..1000).collect::<Vec<_>>());
+        let said = apply("n.all(a, n.all(b, n.all(c, n.all(d, d >= 0))))", &numbers).unwrap_err();
+        assert_eq!(said, FilterFault::TooSlow.to_string());
+    }
+}

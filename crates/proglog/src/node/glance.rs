@@ -1,0 +1,124 @@
+//! Cheap questions of people who watch. Any copy of a partition answers, and nobody confirms who leads: an answer may be a moment old.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::partitions::group_of;
+use super::requests::{GLANCE, PULSE};
+use super::{META_GROUP, Node, PartitionFault};
+use crate::api::Histogram;
+use crate::partition::Partition;
+
+/// A search by time may wait for the store.
+const GLANCE_TIME: Duration = Duration::from_secs(7);
+/// A node that takes longer is counted with its next answer.
+const PULSE_TIME: Duration = Duration::from_millis(400);
+
+/// A question about a partition. Each says of which type its answer is.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Glance {
+    /// `(i64, i64)`: the first offset, and the one after the last.
+    Ends,
+    /// `i64`: the first offset with this time or a later one, or the one after the last.
+    OffsetAt { time_ms: i64 },
+    /// [`Outline`](crate::partition::Outline)
+    Outline,
+    /// `(Vec<Moment>, u64)`
+    Timeline { read_bytes: u64 },
+    /// [`Age`](crate::partition::Age)
+    Age { offset: i64, may_read: bool },
+    /// `Option<(Home, String)>`
+    Home { offset: i64 },
+}
+
+/// The counters of a node that its history is made of.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Pulse {
+    pub(crate) node: u64,
+    pub(crate) produced_records: u64,
+    pub(crate) produced_bytes: u64,
+    pub(crate) consumed_bytes: u64,
+    pub(crate) commit: Histogram,
+}
+
+impl Node {
+    /// Asks about a partition: here if this node has it, else at its leader.
+    ///
+    /// # Errors
+    /// Why there is no answer.
+    pub(crate) async fn glance<T: DeserializeOwned>(
+        &self,
+        place: (u32, u32),
+        question: Glance,
+    ) -> Result<T, String> {
+        let answer = match (self.partition_of(place.0, place.1), self.leader_of(place.0, place.1)) {
+            (Ok(partition), _) => self.look_at(&partition, question).await?,
+            (Err(_), Some((leader, _))) if leader != self.identity.id => {
+                let asked =
+                    self.ask_bytes(leader, GLANCE, group_of(place), json!(question).to_string().into());
+                let answer = timeout(GLANCE_TIME, asked).await.ok().flatten();
+                let answer =
+                    answer.and_then(|answer| serde_json::from_slice::<Result<Value, String>>(&answer).ok());
+                answer.ok_or_else(|| format!("{} does not answer", self.name_of(leader)))??
+            }
+            (Err(PartitionFault::Elsewhere), _) => return Err(PartitionFault::NoLeader.to_string()),
+            (Err(fault), _) => return Err(fault.to_string()),
+        };
+        serde_json::from_value(answer).map_err(|error| error.to_string())
+    }
+
+    /// The same for another node.
+    pub(super) async fn glance_here(
+        &self,
+        (topic, number): (u32, u32),
+        question: Glance,
+    ) -> Result<Value, String> {
+        let partition = self.partition_of(topic, number).map_err(|fault| fault.to_string())?;
+        self.look_at(&partition, question).await
+    }
+
+    async fn look_at(&self, partition: &Partition, question: Glance) -> Result<Value, String> {
+        Ok(match question {
+            Glance::Ends => json!((partition.start_offset(), partition.next_offset())),
+            Glance::OffsetAt { time_ms } => {
+                let next = partition.next_offset();
+                let found = partition.find_time(time_ms).await.map_err(|error| error.to_string())?;
+                json!(found.map_or(next, |found| found.offset))
+            }
+            Glance::Outline => json!(partition.outline()),
+            Glance::Timeline { read_bytes } => json!(partition.timeline(read_bytes).await),
+            Glance::Age { offset, may_read } => {
+                json!(partition.age_of(offset, self.now_ms(), may_read).await)
+            }
+            Glance::Home { offset } => {
+                json!(partition.home_of(offset).await.map_err(|error| error.to_string())?)
+            }
+        })
+    }
+
+    pub(super) fn pulse(&self) -> Pulse {
+        let traffic = &self.metrics.traffic;
+        Pulse {
+            node: self.identity.id,
+            produced_records: traffic.produced_records.get(),
+            produced_bytes: traffic.produced_bytes.get(),
+            consumed_bytes: traffic.consumed_bytes.get(),
+            commit: self.metrics.commit.read(),
+        }
+    }
+
+    /// The pulses of all nodes that answer at once.
+    pub(crate) async fn pulses(&self) -> Vec<Pulse> {
+        let others = self.peers.iter().flat_map(|peers| peers.others()).filter(|node| self.is_alive(*node));
+        let asked =
+            others.map(|node| timeout(PULSE_TIME, self.ask::<Pulse>(node, PULSE, META_GROUP, Bytes::new())));
+        let own = self.pulse();
+        join_all(asked).await.into_iter().flatten().flatten().chain([own]).collect()
+    }
+}
