@@ -6,6 +6,7 @@
 
 mod admin;
 mod bucket;
+mod console;
 mod disk;
 mod failover;
 mod gathered;
@@ -105,6 +106,8 @@ enum Case {
     },
     /// 64 producers of proglog, with and without uploads to a bucket
     Uploads,
+    /// 64 producers of proglog, with and without a client that reads what the console reads
+    Console,
     /// One consumer reads 1 GB that only a bucket has, in many partitions.
     TieredPartitions {
         /// How many.
@@ -169,6 +172,7 @@ async fn run(args: &Args) -> Result<()> {
         Some(Case::CatchUp { gigabytes }) => large::catch_up(&kinds[0], &args.dir, *gigabytes).await,
         Some(Case::Partitions { count }) => large::partitions(&kinds[0], &args.dir, *count).await,
         Some(Case::TieredPartitions { partitions }) => tiered::read_many(args, &kinds[0], *partitions).await,
+        Some(Case::Console) => console::produce(args, &kinds[0]).await,
         Some(Case::Uploads) => tiered::produce(args, &kinds[0]).await,
         Some(Case::Tiered { gigabytes }) => tiered::read(args, &kinds[0], *gigabytes).await,
         Some(Case::Hostile { connections, only }) => {

@@ -56,5 +56,5 @@ impl PathRules for Rights {
 /// The doors to the files in the store of a node.
 pub(crate) fn doors(store: &StoreOptions, signers: Signers) -> anyhow::Result<OtherDoors> {
     let (routes, buckets) = seekfs_server::node::doors(&store.url, Arc::new(Users(signers)))?;
-    Ok(OtherDoors { routes, buckets: Some(buckets) })
+    Ok(OtherDoors { routes, buckets: Some(buckets), parts: vec!["files"] })
 }

@@ -15,6 +15,7 @@ mod exit;
 mod files;
 mod inspect;
 mod inspected;
+mod keys;
 mod kinds;
 mod log_reader;
 mod other_file;
@@ -27,6 +28,7 @@ mod state;
 mod stored;
 mod stream_args;
 mod truncate;
+mod up;
 mod verified;
 mod verify;
 mod wait_for_log;
@@ -60,12 +62,13 @@ enum Command {
     /// setting comes from the command line, else from the environment (PROGLOG_DATA_DIR and so on), else from the
     /// configuration file, which has the names of the flags. Ctrl-C and SIGTERM stop it in good order.
     ///
-    /// The same port serves the files of tiered topics, and what `seekfs publish` has published, over HTTP and to S3 clients.
+    /// A browser finds the console on the same port. That also serves the files of tiered topics, and what `seekfs publish` has published, over HTTP and to S3 clients.
     #[command(after_long_help = "\
 Examples:
   lsfs up
-  lsfs up --data-dir /var/lib/lsfs --rpc-port 9092")]
-    Up(proglog::cli::ServeArgs),
+  lsfs up --data-dir /var/lib/lsfs --rpc-port 9092
+  lsfs up --keys sessions=/var/lib/sessions")]
+    Up(up::UpArgs),
     #[command(after_long_help = "\
 Examples:
   lsfs produce access < /var/log/nginx/access.log
@@ -94,14 +97,14 @@ Examples:
 
 /// What the subcommands of `proglog` call this program.
 const LSFS: proglog::cli::Program =
-    proglog::cli::Program { name: "lsfs", start: "up", data_dir: "lsfs-data", doors: files::doors };
+    proglog::cli::Program { name: "lsfs", start: "up", data_dir: "lsfs-data" };
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let of_server = matches!(cli.command, Command::Up(_)).then_some(proglog::cli::SERVER_LOG);
     let _logging = log::install(cli.log_format, cli.log.as_deref(), of_server);
     exit::report(match cli.command {
-        Command::Up(args) => return proglog::cli::run_as(LSFS, proglog::cli::Command::Serve(args)),
+        Command::Up(args) => return up::run(LSFS, args),
         Command::Produce(args) => return proglog::cli::run_as(LSFS, proglog::cli::Command::Produce(args)),
         Command::Consume(args) => return proglog::cli::run_as(LSFS, proglog::cli::Command::Consume(args)),
         Command::Record(args) => record::run(&args),
