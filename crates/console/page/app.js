@@ -8,7 +8,7 @@ import { clock, spaced, span } from './format.js'
 import { copyButton, link, motion, note, pause, problem, route, sentence, sheet } from './frame.js'
 import { keys } from './keys.js'
 import { overview } from './overview.js'
-import { drawing, follow, heartbeat, now, polled, repeat, server, stopAll, url } from './sources.js'
+import { drawing, follow, heartbeat, now, polled, repeat, server, stopAll, url, within } from './sources.js'
 import { storage } from './storage.js'
 import { topic } from './topic.js'
 import { topics } from './topics.js'
@@ -72,7 +72,7 @@ function screen() {
   const live = beat.data?.status && beat.data, shown = server.refusal ? [] : PAGES.filter(page => parts?.parts.includes(page.part))
   const current = path.length ? shown.find(page => page.path === path[0]) : shown[0]
   const page = server.refusal || isSigningIn ? signIn()
-    : current ? current.draw({ path, query, parts, live })
+    : current ? within(`/${path.join('/')}`, () => current.draw({ path, query, parts, live }))
     : { title: parts ? 'This server has no such page' : beat.error ? 'The server refuses this page' : '', find: false, sheets: [] }
   document.title = `${page.isAlarm ? '! ' : ''}${path[1] ?? current?.name ?? 'Console'} · ${parts?.node ?? parts?.program ?? 'lsfs'}`
   return h('div', navigation(shown, current, live), h('main', { class: server.lostAt && 'away' },

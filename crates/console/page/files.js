@@ -1,16 +1,17 @@
 // Files of seekfs: namespaces, versions, and which parts of each file are cached.
 
 import { h } from './dom.js'
-import { brief, plural, quoted, size, visible } from './format.js'
+import { brief, plural, quoted, size, spaced, visible } from './format.js'
 import { changed, facts, from, link, note, pagesAfter, searching, sheet, table } from './frame.js'
 import { polled, url } from './sources.js'
 import { heat, heatLegend, keys } from './strips.js'
 
 const figures = () => polled('files', url(['files']), 2000)
 
-function saved({ reads, read_bytes: readBytes, store_bytes: storeBytes, store_requests: requests, hits, misses }) {
+function saved({ reads, read_bytes: readBytes, store_bytes: storeBytes, store_requests: requests }) {
+  // By bytes: what was fetched ahead is a hit, and has saved nothing.
   if (!reads) return 'No file has been read since the start.'
-  return `${brief(100 * hits / (hits + misses || 1))} % from the cache. ${size(Math.max(0, readBytes - storeBytes))} and `
+  return `${brief(100 * Math.max(0, 1 - storeBytes / (readBytes || 1)))} % from the cache. ${size(Math.max(0, readBytes - storeBytes))} and `
     + `${plural(Math.max(0, reads - requests), 'request')} saved at the object store since the start.`
 }
 
@@ -55,6 +56,7 @@ export function files({ path: [, name], query }) {
       sheet(3, 'Namespaces', from(names, list)),
       sheet(12, ['Since the start'], from(now, data => facts([
         ['readers asked for', `${size(data.read_bytes)} in ${plural(data.reads, 'read')}`],
+        ['pieces that a cache had', `${spaced(data.hits)} of ${spaced(data.hits + data.misses)}`],
         ['the store was asked for', `${size(data.store_bytes)} in ${plural(data.store_requests, 'request')}`],
       ]))),
     ],

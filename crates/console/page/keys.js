@@ -44,7 +44,7 @@ export function keys({ path, query: { prefix, after, key } }) {
     ],
     sheets: [
       sheet(key ? 7 : 12, ['Keys', 'in their order'], from(listed, ({ keys, next }) => [keys.length ? rows(keys, key) : note('There is none.'), pagesAfter(next)])),
-      key && opened(name, key),
+      key && Object.assign(opened(name, key), { className: 'opened' }),
       sheet(12, ['Changes', 'as they are made, the newest first'], from(changes(name, prefix), ({ list, hasPassed }) =>
         [list.length ? rows(list, key, true) : note('None since this page was opened.'), hasPassed && note('Some were passed over.')])),
     ],

@@ -27,7 +27,7 @@ function dot(pen, x, y, radius) {
 /** The marks of a time axis: round steps, as many as there is room for. */
 function marks(fromMs, toMs, width) {
   const steps = [1, 5, 10, 30, 60, 120, 300, 900, 1800, 3600, 10_800, 21_600, 43_200, 86_400, 172_800, 604_800].map(seconds => seconds * 1000)
-  const least = (toMs - fromMs) / Math.max(2, width / 110), step = steps.find(step => step >= least) ?? least
+  const least = (toMs - fromMs) / Math.max(3, width / 90), step = steps.find(step => step >= least) ?? least
   const zone = new Date(toMs).getTimezoneOffset() * 60_000 || 0, found = []
   const text = ms => step >= 86_400_000 ? day(ms, step > 2e9 ? 'numeric' : undefined) : step >= 60_000 ? clock(ms).slice(0, 5) : clock(ms)
   for (let ms = Math.ceil((fromMs - zone) / step) * step + zone; ms < toMs && found.length < 40; ms += step) found.push([ms, text(ms)])

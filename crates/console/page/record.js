@@ -47,5 +47,5 @@ export function recordSheet(topic, place) {
       isWhole(record) && h('button', { onclick: () => sendAgain(topic, record) }, 'Send again…'),
       h('button', { onclick: () => step({ record: null }) }, 'Close')),
   ]))
-  return Object.assign(shown, { key: 'record' })
+  return Object.assign(shown, { key: 'record', className: 'opened' })
 }

@@ -54,15 +54,16 @@ const sleep = (ms, signal) => new Promise(wake => {
 })
 
 const running = new Map()
-let named = new Set()
+let named = new Set(), scope = ''
 
 /**
  * Runs `work` for as long as pages name it, and again after a failure that may pass.
- * @param {string} slot what it is for. With another `key` it begins again; its data stays meanwhile if the path is the same
+ * @param {string} name what it is for. With another `key` it begins again; its data stays meanwhile if the path is the same
  * @param {(source: Source, publish: (data: any) => void) => Promise<void>} work
  * @returns {Source}
  */
-export function use(slot, key, work) {
+export function use(name, key, work) {
+  const slot = `${scope} ${name}`
   named.add(slot)
   const old = running.get(slot)
   if (old?.key === key && (!old.signal.aborted || document.hidden)) return old
@@ -95,6 +96,12 @@ export function drawing(draw) {
   const drawn = draw()
   for (const [slot, source] of running) if (!named.has(slot)) { source.stop.abort(); running.delete(slot) }
   return drawn
+}
+
+/** Calls `draw` for a page. It gets no data that another page has asked for under the same name. */
+export function within(page, draw) {
+  scope = page
+  try { return draw() } finally { scope = '' }
 }
 
 export const stopAll = () => running.forEach(source => source.stop.abort())
