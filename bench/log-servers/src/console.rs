@@ -20,7 +20,7 @@ const ASKED: [(&str, u64); 14] = [
     ("storage?limit=8", 3000),
     ("lags?limit=6", 1000),
     ("cluster", 700),
-    ("cluster/partitions?limit=48", 700),
+    ("cluster/map?limit=48", 700),
     ("live", 0),
     ("parts", 10_000),
     ("topics/default/tail", 0),

@@ -5,7 +5,7 @@ import { consumers } from './consumers.js'
 import { h, morph } from './dom.js'
 import { files } from './files.js'
 import { clock, spaced, span } from './format.js'
-import { copyButton, link, motion, note, pause, problem, route, sentence, sheet } from './frame.js'
+import { copyButton, link, motion, note, notice, pause, problem, route, sentence, sheet } from './frame.js'
 import { keys } from './keys.js'
 import { overview } from './overview.js'
 import { drawing, follow, heartbeat, now, polled, repeat, server, stopAll, url, within } from './sources.js'
@@ -77,7 +77,7 @@ function screen() {
   document.title = `${page.isAlarm ? '! ' : ''}${path[1] ?? current?.name ?? 'Console'} · ${parts?.node ?? parts?.program ?? 'lsfs'}`
   return h('div', navigation(shown, current, live), h('main', { class: server.lostAt && 'away' },
     h('p.lost', { role: 'alert' }, server.lostAt && `${parts?.node ?? 'The server'} has not answered since ${clock(server.lostAt)}. This is what it said last; the page goes on when it is back.`),
-    head(page), problem(!server.lostAt && beat.error), h('div.grid', { key: path.join('/') }, page.sheets),
+    h('p.notice', { role: 'status' }, notice.text), head(page), problem(!server.lostAt && beat.error), h('div.grid', { key: path.join('/') }, page.sheets),
     page.command && h('div.command', h('code', page.command), copyButton('Copy command', page.command))))
 }
 
@@ -110,7 +110,8 @@ addEventListener('keydown', event => {
     if (key === 'Escape') target.blur()
     if (key !== 'ArrowDown' || !target.matches('#find, .grow')) return
   }
-  if (key === '/') document.getElementById('find')?.select()
+  if (key === 'Escape') document.querySelector('.opened .close')?.click()
+  else if (key === '/') document.getElementById('find')?.select()
   else if (key === ' ' && !target.matches('button') && document.querySelector('.live')) pause()
   else if (!(key === 'ArrowDown' && walk(1) || key === 'ArrowUp' && walk(-1))) return
   event.preventDefault()

@@ -2,7 +2,7 @@
 
 import { h } from './dom.js'
 import { plural, size, spaced, span } from './format.js'
-import { command, confirm, from, link, note, pages, searching, sheet, step, table } from './frame.js'
+import { command, confirm, from, link, note, pages, say, searching, sheet, step, table } from './frame.js'
 import { change, now, polled, url } from './sources.js'
 
 const PARTITIONS = 300
@@ -35,7 +35,7 @@ function timeLeft(node, partitions) {
 
 /** The map, and what it is made of. With `chosen`, which may be empty, it is large and partitions can be chosen. */
 export function nodeMap(page, chosen) {
-  const cluster = polled('nodes', url(['cluster']), 700), all = polled('partitions', url(['cluster', 'partitions'], page), 700)
+  const cluster = polled('nodes', url(['cluster']), 700), all = polled('partitions', url(['cluster', 'map'], page), 700)
   const isLarge = chosen != null, nodes = cluster.data?.nodes ?? [], partitions = all.data?.partitions ?? []
   const row = node => {
     const trouble = !node.is_alive ? 'away' : node.is_full && 'disk full', late = timeLeft(node, partitions)
@@ -66,7 +66,8 @@ function move(partition, node) {
   const words = ['proglog', 'cluster', 'transfer', idOf(partition), node.name]
   confirm(`Let ${node.name} lead ${nameOf(partition)}?`, 'Move the leader', () => ({
     content: [h('p', 'Producers of this partition wait for a moment. No record is lost.'), note(h('code', command(words)))],
-  }), () => change('POST', url(['cluster', 'transfer']), { topic: partition.topic, partition: partition.partition, node: String(node.id) }))
+  }), () => change('POST', url(['cluster', 'transfer']), { topic: partition.topic, partition: partition.partition, node: String(node.id) })
+    .then(() => say(`${node.name} will lead ${nameOf(partition)}.`)))
 }
 
 function copies(partition, nodes) {

@@ -2,7 +2,7 @@
 
 import { h } from './dom.js'
 import { iso, local, plural, spaced, span, visible } from './format.js'
-import { command, confirm, from, link, note, pages, problem, searching, sheet, table } from './frame.js'
+import { command, confirm, from, link, named, note, pages, problem, say, searching, sheet, table } from './frame.js'
 import { spark } from './plot.js'
 import { change, get, now, polled, url } from './sources.js'
 
@@ -59,7 +59,7 @@ function reset({ group, topic, partitions }) {
       table(['partition', ['now at', 'n'], ['then at', 'n'], ['left to read', 'n']], moves.slice(0, 8).map(one =>
         [one.partition, one.partition, one.from == null ? '–' : spaced(one.from), spaced(one.offset), spaced(one.next_offset - one.offset)])),
       moves.length > 8 && note(`And ${plural(moves.length - 8, 'more partition')}.`),
-      note(h('code', command('proglog', 'group', 'reset', group, '--topic', topic, '--to', to))),
+      note(h('code', command('proglog', 'group', 'reset', named(group, `--topic=${topic}`, '--to', to)))),
     ]
   }
   confirm(`Let ${visible(group)} go on elsewhere in ${topic}?`, 'Reset', redraw => {
@@ -75,7 +75,12 @@ function reset({ group, topic, partitions }) {
         problem(error), h('div', preview && shown(preview)),
       ],
     }
-  }, () => change('PATCH', url(['groups', group]), { offsets: preview.offsets.map(({ partition, offset }) => ({ topic, partition, offset })) }))
+  }, async () => {
+    // The end has moved since the preview.
+    const offsets = kind === 'end' ? await offsetsAt(topic, { offset: Number.MAX_SAFE_INTEGER }) : preview.offsets
+    await change('PATCH', url(['groups', group]), { offsets: offsets.map(({ partition, offset }) => ({ topic, partition, offset })) })
+    say(`${visible(group)} was reset.`)
+  })
 }
 
 function headline(lag) {
@@ -100,7 +105,7 @@ function group(name, query) {
     isAlarm: worst && isAlarm(worst),
     detail: 'The time is the age of the oldest record that the group has not committed.',
     sheets: [sheet(12, 'Lag', from(found, () => lagTable(lags))), lags.map(partitions), sheet(12, 'Members', from(info, members))],
-    command: command('proglog', 'group', 'describe', name),
+    command: command('proglog', 'group', 'describe', named(name)),
   }
 }
 
@@ -110,11 +115,11 @@ export function consumers({ path: [, name], query }) {
   const found = polled('lags', url(['lags'], { search: query.search, skip: query.skip, limit: ROWS }), 1000), lags = found.data?.lags
   const worst = lags?.find(isAlarm) ?? lags?.[0], isAll = !query.search && !query.skip
   return {
-    title: !worst || !isAll ? 'Consumers' : worst.lag_ms >= 10_000 ? headline(worst) : 'All consumers keep up',
+    title: !worst || !isAll ? 'Consumers' : worst.lag_ms >= 10_000 ? headline(worst) : 'No consumer is more than 10 seconds behind',
     isAlarm: isAll && worst && isAlarm(worst),
     detail: 'The time is the age of the oldest record that a group has not committed.',
     find: searching('Find a group'),
-    sheets: [sheet(12, ['Groups', 'the worst first'], from(found, ({ total }) => [query.search && !total ? note('None has this in its name.') : lagTable(lags), pages(total, ROWS)]))],
+    sheets: [sheet(12, ['Groups', 'the furthest behind first'], from(found, ({ total }) => [query.search && !total ? note('None has this in its name.') : lagTable(lags), pages(total, ROWS)]))],
     command: command('proglog', 'group', 'list'),
   }
 }

@@ -19,9 +19,9 @@ export const plural = (number, what, many = `${what}s`) => `${number < 100_000 ?
 /** 0.2 s, 9 min, 12 days */
 export function span(ms) {
   const seconds = Math.max(0, ms) / 1000
-  if (seconds < 100) return `${seconds < 10 ? +seconds.toFixed(1) : Math.round(seconds)}\u00a0s`
-  if (seconds < 7200) return `${Math.round(seconds / 60)}\u00a0min`
-  return seconds < 172_800 ? `${Math.round(seconds / 3600)}\u00a0h` : `${Math.round(seconds / 86_400)}\u00a0days`
+  if (seconds < 120) return `${seconds < 10 ? +seconds.toFixed(1) : Math.round(seconds)}\u00a0s`
+  if (seconds < 7200) return `${Math.floor(seconds / 60)}\u00a0min`
+  return seconds < 172_800 ? `${Math.floor(seconds / 3600)}\u00a0h` : `${Math.floor(seconds / 86_400 + .01)}\u00a0days`
 }
 
 // Producers choose timestamps, also ones that no calendar has.

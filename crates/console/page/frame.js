@@ -81,6 +81,21 @@ export const select = (label, options, chosen, onchange) => h('select', { 'aria-
 
 export const liveButton = (isLive, text, onclick) => h('button.live', { class: isLive && 'on', onclick }, text)
 
+/** What was done a moment ago. */
+export const notice = { text: '' }
+export function say(text) {
+  notice.text = text
+  clearTimeout(notice.timer)
+  notice.timer = setTimeout(() => { notice.text = ''; server.onchange() }, 6000)
+  server.onchange()
+}
+
+/** Closes what was opened beside a list, and gives the focus back to that. */
+export function close(parameter) {
+  document.querySelector('.records [aria-current] a, .records a')?.focus({ preventScroll: true })
+  step({ [parameter]: null })
+}
+
 let copied = null
 export function copyButton(label, text) {
   const onclick = async () => {
@@ -98,10 +113,14 @@ export function copyButton(label, text) {
 export function reaching(command) {
   const address = `${location.hostname}:${location.port || (location.protocol === 'https:' ? 443 : 80)}`
   if (!/^(proglog|lsfs (consume|produce))\b/.test(command) || command.startsWith('proglog fsck')) return command
-  return command + (/^(127\.0\.0\.1|localhost):8400$/.test(address) ? '' : ` --server ${quoted(address)}`) + (location.protocol === 'https:' ? ' --tls-ca-file CA' : '')
+  const server = (/^(127\.0\.0\.1|localhost):8400$/.test(address) ? '' : ` --server ${quoted(address)}`) + (location.protocol === 'https:' ? ' --tls-ca-file CA' : '')
+  return command.replace(/( -- ('([^']|'\\'')*'|[^\s']+))?$/, name => server + name)
 }
 
-export const command = (...words) => reaching(words.flat().filter(word => word || word === 0).map(quoted).join(' '))
+export const command = (...words) => reaching(words.flat(Infinity).filter(word => word || word === 0).map(quoted).join(' '))
+
+/** The words for a name and flags. A name that somebody has chosen must not become a flag. */
+export const named = (name, ...flags) => name.startsWith('-') ? [flags, '--', name] : [name, flags]
 
 /**
  * Asks before a change. `draw(redraw)` gives what is shown and whether it may be confirmed; if `act` fails, the question stays.

@@ -2,7 +2,7 @@
 
 import { h } from './dom.js'
 import { clock, quoted, size } from './format.js'
-import { changed, copyButton, facts, from, link, liveButton, motion, note, pagesAfter, pause, searching, select, sheet, step } from './frame.js'
+import { changed, close, copyButton, facts, from, link, liveButton, motion, note, pagesAfter, pause, searching, select, sheet, step } from './frame.js'
 import { follow, now, polled, url, use } from './sources.js'
 import { inFull, inLine } from './value.js'
 
@@ -12,20 +12,20 @@ function changes(name, prefix) {
   const address = url(['keys', name, 'changes'], { prefix })
   return use('changes', address.replace('?', ' '), (source, publish) => follow(address, source.signal, event => {
     const { list = [], hasPassed, count = 0 } = source.data ?? {}, fresh = event.changes.map((change, at) => ({ ...change, ms: now(), number: count + at }))
-    if (source.data && !fresh.length) return
+    if (source.data && !source.error && !fresh.length && !event.has_passed) return
     publish({ list: motion.isPaused ? list : [...fresh.reverse(), ...list].slice(0, CHANGES), hasPassed: hasPassed || event.has_passed || motion.isPaused, count: count + fresh.length })
   }))
 }
 
 const rows = (pairs, chosen, hasTimes) => h('div.list', h('table.records',
   h('thead', h('tr', h('th.long', 'key'), h('th', 'value'), hasTimes && h('th.time', 'seen'))),
-  h('tbody', pairs.map(pair => h('tr', { key: pair.number ?? pair.id, 'aria-current': !hasTimes && pair.id === chosen && 'true', onclick: event => { event.preventDefault(); step({ key: pair.id }) } },
-    h('td', h('a', { href: changed({ key: pair.id }) }, inLine(pair.key))), h('td', pair.value ? inLine(pair.value) : h('span.soft', 'removed')), hasTimes && h('td.soft', clock(pair.ms)))))))
+  h('tbody', pairs.map((pair, at) => h('tr', { key: pair.number ?? pair.id, 'aria-current': !hasTimes && pair.id === chosen && 'true', onclick: event => { event.preventDefault(); step({ key: pair.id }) } },
+    h('td', h('a', { href: changed({ key: pair.id }), tabindex: at === 0 || pair.id === chosen ? 0 : -1 }, inLine(pair.key))), h('td', pair.value ? inLine(pair.value) : h('span.soft', 'removed')), hasTimes && h('td.soft', clock(pair.ms)))))))
 
 const opened = (name, id) => sheet(5, 'Value', from(polled('value', url(['keys', name, 'value'], { id }), 2000), ({ key, value }) => [
   facts([['key', inLine(key)], ['size', size(value.bytes)]]), inFull(value),
   h('div.tools.pages', value.text != null && !value.is_cut && copyButton('Copy', value.text),
-    h('a.button', { href: url(['keys', name, 'value'], { id, save: true }), download: '' }, 'Save'), h('button', { onclick: () => step({ key: null }) }, 'Close')),
+    h('a.button', { href: url(['keys', name, 'value'], { id, save: true }), download: '' }, 'Save'), h('button.close', { onclick: () => close('key') }, 'Close')),
 ]))
 
 /** @param {import('./frame.js').View} view */

@@ -2,7 +2,7 @@
 
 import { h } from './dom.js'
 import { day, exactClock, plural, size, spaced } from './format.js'
-import { confirm, copyButton, facts, from, note, sheet, step } from './frame.js'
+import { close, confirm, copyButton, facts, from, note, say, sheet, step } from './frame.js'
 import { change, polled, url } from './sources.js'
 import { HOMES } from './strips.js'
 import { inFull, inLine } from './value.js'
@@ -19,10 +19,11 @@ function sendAgain(topic, record) {
     : shown?.base64 == null ? { text } : { base64: text.replace(/\s/g, '') }
   confirm(`Send a new record to ${topic}?`, 'Send', () => ({
     content: [field('key', 'Key', 1), field('value', 'Value', 10),
-      note(`It goes to the end of partition ${record.partition}, with ${plural(record.headers.length, 'header')} as before. Every consumer of the topic will read it.`)],
-  }), async ({ key, value }) => {
-    const { partition, headers } = record
-    const sent = await change('POST', url(['topics', topic, 'records']), { partition, headers, key: edited(record.key, key), value: edited(record.value, value) })
+      h('label', 'Partition. It does not follow the key: the records of another key may be in another one', h('input', { name: 'partition', type: 'number', min: 0, required: true, value: record.partition })),
+      note(`It goes to the end, with ${plural(record.headers.length, 'header')} as before. Every consumer of the topic will read it.`)],
+  }), async ({ key, value, partition }) => {
+    const sent = await change('POST', url(['topics', topic, 'records']), { partition: +partition, headers: record.headers, key: edited(record.key, key), value: edited(record.value, value) })
+    say(`Sent: it is record ${spaced(sent.offset)} of partition ${sent.partition}.`)
     step({ record: `${sent.partition}/${sent.offset}` })
   })
 }
@@ -35,7 +36,7 @@ export function recordSheet(topic, place) {
       ['written', `${day(record.time_ms, 'numeric')}, ${exactClock(record.time_ms)}`],
       ['key', inLine(record.key)],
       ['size', size(record.value?.bytes ?? 0)],
-      record.home && ['lives in', h('span.key', { class: record.home }, HOMES[record.home])],
+      record.home && ['lives in', h('span.key', { class: record.home }, record.home === 'writing' ? 'local disk, newest segment' : HOMES[record.home])],
       record.segment && ['segment', record.segment],
       record.header_count > 0 && ['headers', record.headers.map(([name, value]) => h('div', h('span.soft', inLine(name)), ' ', inLine(value))),
         record.header_count > record.headers.length && `and ${spaced(record.header_count - record.headers.length)} more`],
@@ -45,7 +46,7 @@ export function recordSheet(topic, place) {
       record.value?.text != null && !record.value.is_cut && copyButton('Copy', record.value.text),
       record.value && h('a.button', { href: url([...path, 'value']), download: '' }, 'Save'),
       isWhole(record) && h('button', { onclick: () => sendAgain(topic, record) }, 'Send again…'),
-      h('button', { onclick: () => step({ record: null }) }, 'Close')),
+      h('button.close', { onclick: () => close('record') }, 'Close')),
   ]))
   return Object.assign(shown, { key: 'record', className: 'opened' })
 }

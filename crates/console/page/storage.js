@@ -2,7 +2,7 @@
 
 import { h } from './dom.js'
 import { plural, size, span } from './format.js'
-import { command, from, link, note, pages, reaching, searching, sheet } from './frame.js'
+import { command, from, link, named, note, pages, reaching, searching, sheet } from './frame.js'
 import { now, polled, url } from './sources.js'
 import { bytesOf, keys, legend, segments } from './strips.js'
 
@@ -44,9 +44,9 @@ export function storage({ path: [, name], query: { search, skip } }) {
     title: !found.data ? 'Storage' : damaged.length ? `Records of ${damaged[0]} are damaged`
       : `${name ? `${name} has ` : ''}${size(local)} on the disk${stored ? `, and ${size(stored)} only in the object store` : ''}`,
     isAlarm: damaged.length > 0,
-    detail: `Sizes are those of one copy${total > rows.length ? ', and the sums those of this page' : ''}.`,
+    detail: `Sizes are those of one copy${total > rows.length ? ', and the sums those of this page' : ''}. Files take more: each log prepares some space ahead.`,
     find: !name ? searching('Find a topic') : undefined,
     sheets: [sheet(12, ['Segments from cold to hot', keys(legend)], from(found, () => [h('div.strip', rows.map(row)), total === 0 && note('There is no such topic.'), pages(total, ROWS)]))],
-    command: name ? command('proglog', 'topic', 'describe', name) : command('proglog', 'topic', 'list'),
+    command: name ? command('proglog', 'topic', 'describe', named(name)) : command('proglog', 'topic', 'list'),
   }
 }

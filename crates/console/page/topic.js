@@ -3,10 +3,10 @@
 import { lagTable } from './consumers.js'
 import { h } from './dom.js'
 import { count, day, exactClock, iso, local, moment, plural, size, spaced, span } from './format.js'
-import { changed, command, facts, from, go, liveButton, motion, note, pages, pause, problem, select, sheet, step, table } from './frame.js'
+import { changed, command, facts, from, go, liveButton, motion, named, note, pages, pause, problem, select, sheet, step, table } from './frame.js'
 import { life } from './plot.js'
 import { recordSheet } from './record.js'
-import { follow, get, polled, url, use } from './sources.js'
+import { follow, get, now, polled, url, use } from './sources.js'
 import { bytesOf } from './strips.js'
 import { inLine, wordsOf } from './value.js'
 
@@ -15,6 +15,14 @@ const ROWS = 100, PARTITION_ROWS = 16
 const PARTITIONS_MAX = 128
 
 const placeOf = record => `${record.partition}/${record.offset}`
+
+/** The moment that `40s` or `11:41` stands for, as on the command line. */
+function timeOf(text) {
+  const [, ago, unit] = text.match(/^(\d+) ?([smhd])( ago)?$/) ?? [], [, hours, minutes, seconds = 0] = text.match(/^(\d\d?):(\d\d)(?::(\d\d))?$/) ?? []
+  if (ago) return Math.round(now() - ago * { s: 1e3, m: 6e4, h: 36e5, d: 864e5 }[unit])
+  const today = hours && new Date(now()).setHours(hours, minutes, seconds, 0)
+  return today > now() ? today - 864e5 : today
+}
 
 /** The newest records, the newest first. */
 function tail(name, { where, partition }) {
@@ -58,9 +66,9 @@ function list({ records }, query, isLive) {
     step({ record: placeOf(record) })
   }
   return records.length > 0 && h('div.list', h('table.records',
-    h('thead', h('tr', h('th.time', 'time'), h('th.place', 'partition / offset'), h('th.name', 'key'), h('th', 'value'))),
-    h('tbody', records.map(record => h('tr', { key: placeOf(record), 'aria-current': placeOf(record) === query.record && 'true', onclick: event => open(event, record) },
-      h('td.soft', h('a', { href: changed({ record: placeOf(record) }), title: moment(record.time_ms) }, exactClock(record.time_ms))),
+    h('thead', h('tr', h('th.time', isLive ? 'newest first' : 'oldest first'), h('th.place', 'partition / offset'), h('th.name', 'key'), h('th', 'value'))),
+    h('tbody', records.map((record, at) => h('tr', { key: placeOf(record), 'aria-current': placeOf(record) === query.record && 'true', onclick: event => open(event, record) },
+      h('td.soft', h('a', { href: changed({ record: placeOf(record) }), title: moment(record.time_ms), tabindex: at === 0 || placeOf(record) === query.record ? 0 : -1 }, exactClock(record.time_ms))),
       h('td.soft.place', `${record.partition} / ${spaced(record.offset)}`),
       h('td.name', record.key && inLine(record.key, words)),
       h('td', inLine(record.value, words)))))))
@@ -68,11 +76,12 @@ function list({ records }, query, isLive) {
 
 function progress({ records, passed, scanned, reached_ms: reached, is_at_end: isAtEnd, next }, query, isLive) {
   if (isLive) {
-    const waiting = records.length ? '' : query.where ? 'None of the newest records matches. Drag the strip to search older ones. ' : 'Waiting for records. '
+    const waiting = query.where ? `${records.length ? 'These are only' : 'Nothing matches among'} the newest records. ` : records.length ? '' : 'Waiting for records. '
     const skipped = passed ? `${plural(passed, 'record')} passed over${motion.isPaused ? '' : ': at most 100 a second are shown'}.` : ''
-    return note(waiting, motion.isPaused && 'Paused; space goes on. ', skipped)
+    return h('div.tools.pages', query.where && h('button', { onclick: () => go({ offset: 0, record: null }) }, 'Search all records'),
+      h('span.soft', waiting, motion.isPaused && 'Paused; space goes on. ', skipped))
   }
-  const looked = query.where ? `${plural(scanned, 'record')} looked at` : plural(records.length, 'record')
+  const looked = query.where ? `${records.length ? spaced(records.length) : 'None'} found; ${plural(scanned, 'record')} looked at` : plural(records.length, 'record')
   if (isAtEnd) return note(`${looked}, up to the newest.`)
   if (records.length < ROWS) return note(`Searching: ${looked}${reached == null ? '' : `, up to ${moment(reached)}`}…`)
   return h('div.tools.pages', h('button', { onclick: () => go({ next, record: null }) }, 'Later records'), h('span.soft', `${looked}.`))
@@ -101,15 +110,16 @@ export function topic({ path: [, name], query, parts }) {
   const records = isLive ? tail(name, query) : scan(name, query)
   const travel = at => { pause(false); go({ at, offset: null, next: null, record: null }) }
   const find = text => {
+    if (timeOf(text) != null) return travel(timeOf(text))
     const [, partition, offset] = text.replaceAll(/\s/g, '').match(/^(?:(\d+)\/)?(\d+)$/) ?? []
-    if (offset == null) return go({ where: text && `key == ${JSON.stringify(text)}`, at: query.at ?? 0, offset: null, next: null, record: null })
+    if (offset == null) return go({ where: text && `key == ${JSON.stringify(text)}`, at: null, offset: text ? 0 : null, next: null, record: null })
     const only = partition ?? (whole?.partitions === 1 ? 0 : /^\d+$/.test(query.partition) ? query.partition : null)
     go({ offset, partition: partition ?? query.partition, at: null, next: null, where: null, record: only == null ? null : `${only}/${offset}` })
   }
   const onsubmit = event => { event.preventDefault(); pause(false); go({ where: event.target.where.value.trim(), next: null, record: null }) }
   const firstMs = timeline.data?.first_ms, bar = timeline.data && (timeline.data.to_ms - timeline.data.from_ms) / timeline.data.bars.length
   const settings = Object.entries(info.data?.settings ?? {})
-  const start = isLive ? ['--from', '-10', '--follow'] : ['--from', query.offset ?? iso(atMs)]
+  const start = isLive ? ['--from', query.where ? '-10000' : '-100', '--follow'] : ['--from', query.offset ?? iso(atMs)]
   if (info.error && !info.data) return { title: name, sheets: [sheet(12, 'Topic', problem(info.error))] }
   return {
     title: name,
@@ -117,7 +127,7 @@ export function topic({ path: [, name], query, parts }) {
       `${plural(whole.partitions, 'partition')}, ${plural(whole.copies, 'copy', 'copies')}, ${size(bytesOf(whole.blocks))}, ${plural(whole.records, 'record')}`,
       firstMs != null && ` since ${day(firstMs)}`, '. ', records.data?.rate != null && `${count(records.data.rate)} records/s`,
     ],
-    find: { label: 'Find a key or an offset', onenter: find },
+    find: { label: 'Key, offset, 11:41 or 40s', onenter: find },
     tools: liveButton(isLive && !motion.isPaused, !isLive ? 'Back to live' : motion.isPaused ? 'Paused' : 'Live', () => isLive ? pause() : travel(null)),
     sheets: [
       sheet(12, ['Time travel', `records${bar ? ` per ${span(bar)}` : ''}; drag to any moment since the topic began`, atMs == null ? '' : moment(atMs)],
@@ -133,6 +143,6 @@ export function topic({ path: [, name], query, parts }) {
       sheet(5, ['Configuration', 'what differs from the defaults'], from(info, () => settings.length ? facts(settings) : note('All settings are at their defaults.'))),
       sheet(12, 'Consumers', from(polled('lags', url(['lags'], { topic: name }), 2000), ({ lags }) => lagTable(lags))),
     ],
-    command: command(parts.program, 'consume', name, start, query.where && ['--where', query.where], /^\d+$/.test(query.partition) && ['--partition', query.partition]),
+    command: command(parts.program, 'consume', named(name, start, query.where && ['--where', query.where], /^\d+$/.test(query.partition) && ['--partition', query.partition])),
   }
 }

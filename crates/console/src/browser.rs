@@ -36,7 +36,7 @@ pub struct Sites {
 }
 
 impl Sites {
-    /// Checks that no page of another site has sent a request. Other programs than browsers always pass.
+    /// Checks that no page of another site has sent a request. Programs that do not look like browsers pass.
     ///
     /// # Errors
     /// Why it is refused.
@@ -45,9 +45,8 @@ impl Sites {
         let origin = headers.contains_key(header::ORIGIN).then(|| text(headers, header::ORIGIN));
         let is_other_origin =
             origin.is_some_and(|origin| origin.split_once("://").is_none_or(|(_, of)| of != authority));
-        // Images and scripts are asked for without an origin. Links may be followed, and files be shown elsewhere.
+        // Images and frames are asked for without an origin, and how long they take would tell what a filter has found.
         let is_embedded = matches!(text(headers, FETCH_SITE), "cross-site" | "same-site")
-            && text(headers, FETCH_MODE) != "navigate"
             && request.uri().path().starts_with("/v1/");
         if is_other_origin || is_embedded {
             return Err("pages of other sites cannot read or change anything here".to_string());
@@ -56,7 +55,11 @@ impl Sites {
             .iter()
             .any(|name| headers.contains_key(name))
             || text(headers, header::USER_AGENT).starts_with("Mozilla/");
-        let Some(names) = self.names.as_ref().filter(|_| is_browser) else { return Ok(()) };
+        // Browsers send this header only over TLS and to their own machine, and no page can add it. Node.js always does.
+        let Some(names) = self.names.as_ref().filter(|_| is_browser && !headers.contains_key(FETCH_MODE))
+        else {
+            return Ok(());
+        };
         let (host, _) = host_and_port(authority);
         let is_own = host.parse::<IpAddr>().is_ok()
             || host.rsplit('.').next() == Some("localhost")
@@ -130,7 +133,8 @@ mod tests {
             ("/v1/topics", "host: localhost:1|origin: http://localhost:2", false),
             ("/v1/topics", "host: localhost:1|origin: null", false),
             ("/v1/topics", "host: localhost:1|sec-fetch-site: same-site|sec-fetch-mode: no-cors", false),
-            ("/v1/topics", "host: localhost:1|sec-fetch-site: cross-site|sec-fetch-mode: navigate", true),
+            ("/v1/topics", "host: localhost:1|sec-fetch-site: cross-site|sec-fetch-mode: navigate", false),
+            ("/blob", "host: service|accept-language: *|sec-fetch-mode: cors", true),
             ("/blob", "host: localhost:1|sec-fetch-site: cross-site|sec-fetch-mode: no-cors", true),
         ] {
             assert_eq!(sites.admit(&request(path, headers)).is_ok(), is_admitted, "{path} {headers}");

@@ -23,6 +23,7 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 
 const KEYS_MAX: usize = 100;
+const FEEDS_MAX: usize = 16;
 /// What a list shows of a key or a value, and what is shown of one that was opened.
 const LISTED_BYTES: usize = 256;
 const OPENED_BYTES: usize = 256 << 10;
@@ -36,6 +37,7 @@ struct Stores {
     by_name: BTreeMap<String, (PathBuf, Mutex<Option<KvReader>>)>,
     /// One thing is read at a time.
     turn: Arc<Semaphore>,
+    feeds: Arc<Semaphore>,
     signers: Signers,
 }
 
@@ -48,7 +50,12 @@ pub(crate) fn router(stores: BTreeMap<String, PathBuf>, signers: Signers) -> Rou
         .route("/v1/keys/{name}", get(list))
         .route("/v1/keys/{name}/value", get(value))
         .route("/v1/keys/{name}/changes", get(changes))
-        .with_state(Arc::new(Stores { by_name, turn: Arc::new(Semaphore::new(1)), signers }))
+        .with_state(Arc::new(Stores {
+            by_name,
+            turn: Arc::new(Semaphore::new(1)),
+            feeds: Arc::new(Semaphore::new(FEEDS_MAX)),
+            signers,
+        }))
 }
 
 struct Failed(StatusCode, String);
@@ -202,12 +209,16 @@ async fn changes(
     request: Request,
 ) -> Result<Response, Failed> {
     let feed = stores.read(&name, |store| store.changes(FeedStart::Now)).await?;
-    let caller = request.into_parts().0.extensions;
+    let too_many =
+        |_| Failed(StatusCode::TOO_MANY_REQUESTS, format!("{FEEDS_MAX} feeds are open: close some pages"));
+    let (caller, seat) =
+        (request.into_parts().0.extensions, Arc::clone(&stores.feeds).try_acquire_owned().map_err(too_many)?);
     let look = move |feed: Option<Feed>| {
-        let (stores, name, prefix, is_admin) =
-            (Arc::clone(&stores), name.clone(), wanted.prefix.clone(), stores.signers.is_admin(&caller));
+        let _seat = &seat;
+        let (stores, name, prefix, may_go_on) =
+            (Arc::clone(&stores), name.clone(), wanted.prefix.clone(), stores.signers.may_stream(&caller));
         async move {
-            let feed = feed.filter(|_| is_admin)?;
+            let feed = feed.filter(|_| may_go_on)?;
             tokio::time::sleep(LOOK_EVERY).await;
             Some(match stores.read(&name, move |store| news_of(store, feed, prefix.as_bytes())).await {
                 Ok((news, feed)) => (news, Some(feed)),

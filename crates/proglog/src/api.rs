@@ -395,11 +395,8 @@ impl NodeFigures {
 pub struct ClusterPartitions {
     /// How many nodes can fail now, whichever they are, without a partition that takes no records.
     pub may_fail: u32,
-    /// The log of the cluster, and the partitions.
+    /// All partitions, and the log of the cluster.
     pub partitions: Vec<PartitionNodes>,
-    /// How many there are on all pages.
-    #[serde(default)]
-    pub total: usize,
 }
 
 /// The nodes of a partition.

@@ -20,11 +20,16 @@ use regex::bytes::{Regex, RegexBuilder};
 const TEXT_BYTES_MAX: usize = 1000;
 const DEPTH_MAX: u16 = 48;
 /// Each `+` may add a copy of the value.
-const SUMS_MAX: usize = 8;
-/// The fields of a longer value are not looked at: they would take thirty times its memory.
-const JSON_BYTES_MAX: usize = 2 << 20;
+const SUMS_MAX: usize = 4;
+/// An expression works on copies, so it does not see larger records.
+const RECORD_BYTES_MAX: usize = 8 << 20;
+/// Nor the fields of a value that may have more parts: each takes up to 700 bytes.
+const JSON_PARTS_MAX: usize = 20_000;
+const WORDS_MAX: usize = 16;
+/// The size of a compiled pattern. A match cannot be stopped, and at worst takes as long as that size times the length of the text.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
-/// The loops of an expression end after this time with one record.
+const MATCH_WORK_MAX: usize = 1 << 31;
+/// The loops and matches of an expression end after this time with one record.
 const TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Names that no expression can have: the value as JSON, and whether there is time left.
@@ -76,7 +81,27 @@ struct Expression {
     /// The variables that it reads.
     names: Vec<String>,
     /// What it gives to `matches`.
-    patterns: Arc<HashMap<String, Regex>>,
+    patterns: Arc<HashMap<String, Pattern>>,
+}
+
+#[derive(Debug)]
+struct Pattern {
+    regex: Regex,
+    text_bytes_max: usize,
+}
+
+impl Pattern {
+    /// The library does not tell the size of a pattern, but whether it is below a limit.
+    fn new(text: &str) -> Result<Pattern, String> {
+        let mut bytes = 1 << 10;
+        loop {
+            match RegexBuilder::new(text).size_limit(bytes).build() {
+                Ok(regex) => return Ok(Pattern { regex, text_bytes_max: MATCH_WORK_MAX / bytes }),
+                Err(regex::Error::CompiledTooBig(_)) if bytes < PATTERN_BYTES_MAX => bytes *= 4,
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+    }
 }
 
 impl FromStr for Filter {
@@ -94,6 +119,9 @@ impl FromStr for Filter {
             }
             None => text.split_whitespace().collect(),
         };
+        if words.len() > WORDS_MAX {
+            return Err(format!("a filter may have {WORDS_MAX} words; put a longer text in double quotes"));
+        }
         let pattern = |word| RegexBuilder::new(&regex::escape(word)).case_insensitive(true).build();
         let words = words.into_iter().map(pattern).collect::<Result<_, _>>();
         Ok(Filter(Kind::Words(words.map_err(|error| error.to_string())?)))
@@ -110,6 +138,11 @@ impl Filter {
         let parts = [record.value, record.key].into_iter().chain(headers).flatten();
         match &self.0 {
             Kind::Words(words) => Ok(words.iter().all(|word| parts.clone().any(|part| word.is_match(part)))),
+            Kind::Expression(_) if parts.clone().map(<[u8]>::len).sum::<usize>() > RECORD_BYTES_MAX => {
+                Err(FilterFault::Unfit(format!(
+                    "expressions are tried on records of at most {RECORD_BYTES_MAX} bytes"
+                )))
+            }
             Kind::Expression(expression) => expression.matches(record),
         }
     }
@@ -120,7 +153,7 @@ impl Filter {
 struct Checked {
     sums: usize,
     names: Vec<String>,
-    patterns: HashMap<String, Regex>,
+    patterns: HashMap<String, Pattern>,
 }
 
 impl Checked {
@@ -181,8 +214,7 @@ impl Checked {
             (operators::ADD, _) => self.sums += 1,
             (operators::INDEX, [within, _]) | (operators::IN, [_, within]) => drop(as_json(within)),
             ("matches", [.., IdedExpr { expr: Expr::Literal(LiteralValue::String(pattern)), .. }]) => {
-                let built = RegexBuilder::new(pattern.inner()).size_limit(PATTERN_BYTES_MAX).build();
-                self.patterns.insert(pattern.inner().to_string(), built.map_err(|error| error.to_string())?);
+                self.patterns.insert(pattern.inner().to_string(), Pattern::new(pattern.inner())?);
             }
             ("matches", _) => return Err("matches() takes a pattern in quotes".to_string()),
             _ => {}
@@ -209,13 +241,17 @@ struct Clock {
     is_over: AtomicBool,
 }
 
+impl Clock {
+    fn is_in_time(&self) -> bool {
+        let is_over = self.begun.elapsed() > TIME_MAX;
+        self.is_over.store(is_over, Ordering::Relaxed);
+        !is_over
+    }
+}
+
 impl VariableResolver for Clock {
     fn resolve<'b>(&'b self, variable: &str) -> Option<CowVal<'b, 'b>> {
-        (variable == IN_TIME).then(|| {
-            let is_over = self.begun.elapsed() > TIME_MAX;
-            self.is_over.store(is_over, Ordering::Relaxed);
-            CowVal::owned(CelBool::from(!is_over))
-        })
+        (variable == IN_TIME).then(|| CowVal::owned(CelBool::from(self.is_in_time())))
     }
 }
 
@@ -225,7 +261,7 @@ impl Expression {
             let first = wrong.errors.first().map(|error| (error.pos.1.max(1), error.msg.as_str()));
             let (column, reason) = first.unwrap_or((1, "it is empty"));
             let reason = reason.trim_start_matches("Syntax error: ");
-            format!("the filter is wrong at character {column}: {reason}. To look for this very text, put it in double quotes")
+            format!("the filter is wrong at character {column}: {reason}. Expressions have ==, !=, && and ||; to look for this very text, put it in double quotes")
         })?;
         let mut checked = Checked::default();
         checked.walk(&mut tree, 0)?;
@@ -240,18 +276,28 @@ impl Expression {
 
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let json = std::cell::LazyCell::new(|| {
-            let bytes = record.value.filter(|value| value.len() <= JSON_BYTES_MAX)?;
+            let bytes = record.value.filter(|value| {
+                value.iter().filter(|byte| b",[{".contains(byte)).count() <= JSON_PARTS_MAX
+            })?;
             serde_json::from_slice::<serde_json::Value>(bytes).ok()
         });
-        let clock = Clock { begun: Instant::now(), is_over: AtomicBool::new(false) };
+        let clock = Arc::new(Clock { begun: Instant::now(), is_over: AtomicBool::new(false) });
         let mut context = Context::with_env(Arc::clone(&FUNCTIONS));
-        context.set_variable_resolver(&clock);
+        context.set_variable_resolver(&*clock);
         if !self.patterns.is_empty() {
             // That of the library would compile its pattern for each record.
-            let patterns = Arc::clone(&self.patterns);
-            let matches = move |This(text): This<Arc<String>>, pattern: Arc<String>| {
-                patterns.get(&*pattern).is_some_and(|pattern| pattern.is_match(text.as_bytes()))
-            };
+            let (patterns, clock) = (Arc::clone(&self.patterns), Arc::clone(&clock));
+            let matches =
+                move |This(text): This<Arc<String>>, pattern: Arc<String>| match patterns.get(&*pattern) {
+                    Some(Pattern { text_bytes_max: most, .. }) if text.len() > *most => {
+                        Err(ExecutionError::function_error(
+                            "matches",
+                            format!("this pattern is tried on at most {most} bytes"),
+                        ))
+                    }
+                    Some(pattern) if clock.is_in_time() => Ok(pattern.regex.is_match(text.as_bytes())),
+                    _ => Ok(false),
+                };
             context
                 .add_function("matches", matches)
                 .map_err(|error| FilterFault::Unfit(error.to_string()))?;
@@ -283,7 +329,7 @@ impl Expression {
                 unfit("the value is no JSON".to_string())
             }
             Err(ExecutionError::UndeclaredReference(name) | ExecutionError::NoSuchKey(name)) => {
-                unfit(format!("there is no field or function {name}"))
+                unfit(format!("there is no field or function {name}; text needs quotes"))
             }
             Err(error) => unfit(error.to_string()),
         }
@@ -356,7 +402,7 @@ mod tests {
     #[test]
     fn what_is_wrong_is_said() {
         let (deep, long) =
-            (format!("{}1{} == 1", "(".repeat(400), ")".repeat(400)), format!("a{} > 1", ".b".repeat(400)));
+            (format!("{}1{} == 1", "[".repeat(400), "]".repeat(400)), format!("a{} > 1", ".b".repeat(400)));
         for (filter, value, words) in [
             ("status = 1", ORDER, "at character 8"),
             ("status == ", ORDER, "at character"),
@@ -367,8 +413,12 @@ mod tests {
             ("value.matches(key)", ORDER, "in quotes"),
             ("items.map(a, value) == []", ORDER, "no map()"),
             ("[value, value] == []", ORDER, "only constants"),
-            ("value+value+value+value+value+value+value+value+value+value == ''", ORDER, "8 sums"),
+            ("value+value+value+value+value+value+value+value+value+value == ''", ORDER, "4 sums"),
             (&deep, ORDER, "wrong at"),
+            ("size(n) > 0", &format!("{{\"n\": {:?}}}", [0; 30_000]), "no field"),
+            ("value == ''", &"x".repeat(9 << 20), "at most"),
+            (r"value.matches('(?s)e.{200}#')", &"ä".repeat(500_000), "tried on at most"),
+            (&"a ".repeat(17), ORDER, "16 words"),
             (&long, ORDER, "levels"),
             (&"(".repeat(1001), ORDER, "1001 bytes"),
             ("a == 1", &"[".repeat(100_000), "no field"),

@@ -80,12 +80,16 @@ impl Node {
     }
 
     fn ask(&self, request: &str, body: Value) -> Value {
+        self.ask_with(request, "", body)
+    }
+
+    fn ask_with(&self, request: &str, headers: &str, body: Value) -> Value {
         let (mut socket, mut answer, body) =
             (TcpStream::connect(&self.address).unwrap(), Vec::new(), body.to_string());
         let body = if request.starts_with("GET") { "" } else { &body };
         write!(
             socket,
-            "{request} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            "{request} HTTP/1.0\r\n{headers}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         )
         .unwrap();
@@ -183,8 +187,12 @@ async fn records_arrive_are_found_again_and_stay_text_and_the_page_outlives_the_
     tab.write("[name=value]", HOSTILE).await;
     tab.click("dialog button", "Send").await;
     tab.sees("h2", "Record 1 000").await;
+    tab.sees("[role=status]", "Sent: it is record 1 000").await;
     tab.sees("pre", "<img src=x onerror").await;
     tab.click("button", "Back to live").await;
+    tab.write("#find", "10m").await;
+    tab.press("Enter").await;
+    tab.sees(&format!("{ROWS}:first-child"), "order 110 ").await;
     tab.go("#/topics/orders").await;
     tab.sees(&format!("{ROWS}:first-child"), "<img src=x onerror").await;
     for value in [
@@ -377,10 +385,10 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
     let node = Node::up(&Arc::new(tempfile::tempdir().unwrap()), "node-1", "0", "--keys some=where");
     node.produce("orders", (0..3).map(order));
     node.produce("secret", (0..3).map(order));
-    let [_, token] =
+    let [root, token] =
         ["root", "ana"].map(|name| node.ask("POST /v1/users", json!({"name": name}))["token"].clone());
     let rules = [("root", "cluster", "admin"), ("ana", "topic:orders", "consume")];
-    node.ask("PATCH /v1/acls", json!({"add": rules.map(|(principal, resource, action)| json!({"principal": principal, "resource": resource, "action": action}))}));
+    node.ask_with("PATCH /v1/acls", &format!("Authorization: Bearer {}\r\n", root.as_str().unwrap()), json!({"add": rules.map(|(principal, resource, action)| json!({"principal": principal, "resource": resource, "action": action}))}));
     tab.open(&node.address).await;
     tab.sees("h1", "who you are").await;
     tab.picture("sign-in").await;

@@ -51,7 +51,7 @@ pub struct ConsumeArgs {
     count: Option<u64>,
     /// Only records with these words, or for which this expression in CEL holds. It sees key, value, headers, offset, partition, time,
     /// and the fields of a value in JSON
-    #[arg(long = "where", value_name = "FILTER")]
+    #[arg(long = "where", value_name = "FILTER", allow_hyphen_values = true)]
     filter: Option<Filter>,
     /// Only this partition
     #[arg(long, short, value_name = "N", conflicts_with = "group")]

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::http::Request;
 use axum::middleware;
+use axum::{Extension, Router};
 use console::Sites;
 use futures_util::FutureExt;
 use hyper::body::Incoming;
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::guard::{guard, unknown};
 use super::kafka::{Context, connection};
 use super::lobby::{Lobby, Seat};
-use super::signers::guard_buckets;
+use super::signers::{Stopping, guard_buckets};
 use super::{Budget, grpc, http, metrics};
 use crate::access::{Caller, Proof};
 use crate::node::Node;
@@ -148,6 +148,7 @@ impl Server {
         };
         let guarding = (Arc::clone(&context.node), Arc::new(sites));
         let watching = super::console::routes(Arc::clone(&shared), options.program, options.others.parts)?;
+        let others = options.others.routes.layer(Extension(Stopping(stopping.clone())));
         let mut threads = Vec::new();
         for thread in context.node.threads().all() {
             let grpc = grpc::routes(Arc::clone(&shared), thread).await;
@@ -160,7 +161,7 @@ impl Server {
                 }
                 None => Router::new().fallback(unknown).layer(guard.clone()),
             };
-            let routes = own.merge(watching.clone()).merge(options.others.routes.clone()).layer(guard);
+            let routes = own.merge(watching.clone()).merge(others.clone()).layer(guard);
             let routes = routes.merge(console::router(rest.clone())).fallback_service(rest);
             let doors = Doors { context: context.clone(), routes, tells_own_address, tls: tls.clone() };
             threads.push((thread.clone(), Arc::new(doors)));

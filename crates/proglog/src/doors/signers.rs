@@ -28,6 +28,10 @@ pub struct Signers(Arc<Node>);
 #[derive(Clone, Default)]
 struct WasAsked(Arc<AtomicBool>);
 
+/// Says when the server stops. Requests for the routes of other parts have it.
+#[derive(Clone)]
+pub(super) struct Stopping(pub(super) tokio::sync::watch::Receiver<bool>);
+
 impl Signers {
     /// Those of a node.
     pub fn new(node: Arc<Node>) -> Signers {
@@ -84,11 +88,10 @@ impl Signers {
         FileRights { node: Arc::clone(&self.0), caller: self.caller(request, signer) }
     }
 
-    /// Whether the caller of a request is still an admin of the cluster. A stream asks that again and again.
-    pub fn is_admin(&self, request: &Extensions) -> bool {
-        request
-            .get::<Arc<Caller>>()
-            .is_some_and(|caller| self.0.permits(caller, Action::Admin, Resource::CLUSTER))
+    /// Whether a stream for an admin may go on: its caller still is one, and the server does not stop.
+    pub fn may_stream(&self, request: &Extensions) -> bool {
+        let is_admin = |caller: &Arc<Caller>| self.0.permits(caller, Action::Admin, Resource::CLUSTER);
+        request.get().is_some_and(is_admin) && request.get().is_some_and(|Stopping(stop)| !*stop.borrow())
     }
 
     /// Whether it may, without a trace.

@@ -26,6 +26,9 @@ const OUT_OF_RANGE: u8 = 1;
 /// The store has failed, and the rest says how.
 const STORE_FAILED: u8 = 2;
 
+/// The end of a question of somebody who is no consumer.
+const WATCHING: u8 = 1;
+
 /// A way to read a partition.
 #[derive(Clone)]
 pub(crate) enum Reader {
@@ -93,7 +96,11 @@ impl Node {
             (wanted.try_get_i64_le().ok()?, wanted.try_get_u64_le().ok()?, wanted.try_get_u64_le().ok()?);
         let partition = self.partition_here(topic, number).await.ok()?;
         let mut answer = BytesMut::new();
-        match partition.fetch_from_leader(offset, enough as usize, most as usize).await {
+        let read = match wanted.try_get_u8() {
+            Ok(WATCHING) => partition.peek(offset, enough as usize, most as usize).await,
+            _ => partition.fetch_from_leader(offset, enough as usize, most as usize).await,
+        };
+        match read {
             Ok(batches) => {
                 answer.reserve(1 + batches.len());
                 answer.put_u8(BATCHES);
@@ -132,7 +139,7 @@ impl Reader {
     pub(crate) async fn fetch(&self, offset: i64, enough: usize, most: usize) -> Result<Bytes, FetchError> {
         match self {
             Reader::Local(partition) => partition.fetch(offset, enough, most).await,
-            Reader::Remote(remote) => remote.fetch(offset, enough, most).await,
+            Reader::Remote(remote) => remote.fetch(offset, enough, most, false).await,
         }
     }
 
@@ -140,7 +147,7 @@ impl Reader {
     pub(crate) async fn peek(&self, offset: i64, bytes: usize) -> Result<Bytes, FetchError> {
         match self {
             Reader::Local(partition) => partition.peek(offset, bytes, bytes).await,
-            Reader::Remote(remote) => remote.fetch(offset, bytes, bytes).await,
+            Reader::Remote(remote) => remote.fetch(offset, bytes, bytes, true).await,
         }
     }
 
@@ -174,11 +181,18 @@ impl RemotePartition {
         self.node.ask_bytes(leader, kind, group_of((self.topic.id, self.number)), body).await
     }
 
-    async fn fetch(&self, offset: i64, enough: usize, most: usize) -> Result<Bytes, FetchError> {
+    async fn fetch(
+        &self,
+        offset: i64,
+        enough: usize,
+        most: usize,
+        is_watching: bool,
+    ) -> Result<Bytes, FetchError> {
         let mut wanted = BytesMut::new();
         wanted.put_i64_le(offset);
         wanted.put_u64_le(enough as u64);
         wanted.put_u64_le(most as u64);
+        wanted.extend(is_watching.then_some(WATCHING));
         let nobody = || FetchError::Elsewhere("the nodes that have the partition do not answer".to_string());
         let mut answer = self.ask(READ, wanted.freeze()).await.ok_or_else(nobody)?;
         match answer.try_get_u8().map_err(|_| nobody())? {

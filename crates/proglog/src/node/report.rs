@@ -103,7 +103,7 @@ impl Node {
             may_fail = may_fail.min(seen.may_fail);
             partitions.push(PartitionNodes { topic, partition, ..seen });
         }
-        ClusterPartitions { may_fail, total: partitions.len(), partitions }
+        ClusterPartitions { may_fail, partitions }
     }
 
     /// The number of a node that is named by it, or by its name.

@@ -227,7 +227,9 @@ impl Partition {
             return Age { offset, records, time_ms: None, is_read: false, is_exact: false };
         }
         let is_clear = |(earliest, latest): (i64, i64)| {
-            latest.saturating_sub(earliest) <= (now_ms.saturating_sub(latest) / 10).max(1000)
+            // After one record from the future, the time of the log stands still.
+            latest <= now_ms + 1000
+                && latest.saturating_sub(earliest) <= (now_ms.saturating_sub(latest) / 10).max(1000)
         };
         let known_ms = around.map(|(_, latest)| latest).or_else(|| {
             let (_, least) = self.only_stored()?;

@@ -278,6 +278,10 @@ impl Tier {
     /// If it is another one's, or the store is away.
     pub async fn present(self: &Arc<Self>) -> Result<Option<View>, TierError> {
         match self.look().await? {
+            // It is being claimed.
+            Some(view) if !self.may_read(view.tree()) && view.tree().files_from("").next().is_none() => {
+                Ok(None)
+            }
             Some(view) if !self.may_read(view.tree()) => Err(self.foreign(&view).await),
             view => Ok(view),
         }

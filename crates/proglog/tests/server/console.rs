@@ -107,7 +107,7 @@ async fn records_come_by_time_in_parts_and_none_twice() {
         assert_eq!(found, expected, "{query}");
     }
     let misspelt = get(running, "/v1/topics/t/records?where=m==1&time=15990").await;
-    assert_eq!(misspelt["hint"], "there is no field or function m");
+    assert_eq!(misspelt["hint"], "there is no field or function m; text needs quotes");
     for (query, status, words) in [
         ("records?where=n==", 400, "at character"),
         ("records?partition=4", 400, "0 to 3"),
@@ -146,6 +146,15 @@ async fn a_large_value_is_cut_and_saved_whole_and_odd_bytes_are_sent_as_they_are
         (256 << 10, &json!("writing"))
     );
     assert_eq!(get(running, "/v1/topics/default/records/0/0/value").await.as_str().unwrap().len(), 5 << 20);
+    // Who never takes a value holds up others who save one, and nobody else.
+    let mut unread = Vec::new();
+    while let mut saving = Events::open(running, "/v1/topics/default/records/0/0/value", "").await
+        && saving.0.next_line().await.unwrap().unwrap().contains("200")
+    {
+        unread.push(saving);
+        assert!(unread.len() < 100);
+    }
+    get(running, "/v1/topics/default/records").await;
     let send = async |record: Value| call(running, "POST", "/v1/topics/default/records", JSON, &record).await;
     assert_eq!(
         send(json!({"value": listed["records"][0]["value"]})).await.0,
@@ -209,6 +218,10 @@ async fn lag_is_the_age_of_the_first_unread_record_on_whichever_node_that_is() {
     let dir = tempfile::tempdir().unwrap();
     let first = &Running::join(&dir.path().join("a"), "a", &[]).await;
     let second = &Running::join(&dir.path().join("b"), "b", &[&first.nodes_address]).await;
+    until("both have the first topic", async || {
+        get(first, "/v1/topics/default").await["partitions"][0]["nodes"][1].is_string()
+    })
+    .await;
     create(first, "t", 2, &[("replication.factor", "1")]).await;
     let nodes = get(first, "/v1/topics/t").await;
     assert_ne!(nodes["partitions"][0]["nodes"], nodes["partitions"][1]["nodes"]);
@@ -238,6 +251,9 @@ async fn lag_is_the_age_of_the_first_unread_record_on_whichever_node_that_is() {
         assert_eq!([0, 1].map(|at| offsets["offsets"][at]["offset"].as_i64().unwrap()), [2, 1]);
         assert_eq!(times(&get(running, "/v1/topics/t/records").await).len(), 6);
         assert_eq!(get(running, "/v1/storage?search=T&skip=1").await["rows"][0]["records"], 6);
+    }
+    for node in get(first, "/v1/metrics").await["nodes"].as_array().unwrap() {
+        assert_eq!(node["topics"]["t"]["consumed_bytes"], 0, "who watches is no consumer");
     }
     until("history has what another node has taken", async || {
         append(first, "t", 0, [(now, b"x".to_vec())]).await;
@@ -341,6 +357,7 @@ async fn the_page_is_for_browsers_and_its_data_not_for_other_sites() {
     let options =
         proglog::doors::ServerOptions { http_hosts: vec!["logs.example".to_string()], ..Default::default() };
     let running = &Running::start_with(dir.path(), options).await;
+    running.node.wait_until_ready().await.unwrap();
     let page = call(running, "GET", "/", "Accept: text/html\r\n", &Value::Null).await;
     assert!(page.0 == 200 && page.1.as_str().unwrap().contains("/console/app.js"));
     assert_eq!(call(running, "GET", "/", "", &Value::Null).await.0, 404);
@@ -358,4 +375,40 @@ async fn the_page_is_for_browsers_and_its_data_not_for_other_sites() {
             .unwrap();
         assert!(said.contains(status), "{headers}: {said}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_is_marked_where_it_lies_and_the_records_around_it_are_shown() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    for number in 0..300u16 {
+        append(&running, "default", 0, [(number.into(), vec![number as u8; 10_000])]).await;
+    }
+    let place = running.node.explain("default", 0, 20).await.unwrap().nodes.remove(0);
+    running.stop().await;
+    let mut bytes = std::fs::read(&place.file).unwrap();
+    bytes[place.position as usize + 5000] ^= 1;
+    std::fs::write(&place.file, bytes).unwrap();
+    let running = &Running::start(dir.path()).await;
+    running.node.wait_until_ready().await.unwrap();
+    let before = get(running, "/v1/topics/default/records").await;
+    assert!(
+        (18..=20).contains(&times(&before).len())
+            && before["fault"].as_str().unwrap().contains("damaged at offset"),
+        "{}",
+        before["fault"]
+    );
+    assert_eq!(times(&get(running, "/v1/topics/default/records?offset=200&limit=1").await), [200]);
+    let blocks = get(running, "/v1/topics/default/storage").await["rows"][0]["blocks"].clone();
+    assert!(
+        blocks[0]["damage"]["command"].as_str().unwrap().starts_with("lsfs repair /")
+            && blocks[1]["damage"].is_null(),
+        "{blocks}"
+    );
+    let status = get(running, "/v1/status").await;
+    assert!(
+        status["headline"].as_str().unwrap().ends_with("has lost records of 1 partition")
+            && status["is_well"] == false,
+        "{status}"
+    );
 }

@@ -128,7 +128,7 @@ async fn no_web_page_changes_anything() {
     // A browser sends this type without asking first.
     let grpc = "Content-Type: application/grpc\r\nOrigin: http://evil.example\r\n";
     assert_eq!(call(running, "POST", "/log.v1.Log/Produce", grpc, &json!("x")).await.0, 403);
-    let text = "Content-Type: text/plain\r\nOrigin: http://evil.example\r\n";
+    let text = "Content-Type: text/plain\r\n";
     for method in ["Produce", "ProduceStream"] {
         assert_eq!(call(running, "POST", &format!("/log.v1.Log/{method}"), text, &json!("x")).await.0, 415);
     }

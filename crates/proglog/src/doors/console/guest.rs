@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::stream;
 use serde::Serialize;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::doors::http::Failed;
@@ -26,6 +26,8 @@ pub(super) const GLANCE_BYTES: u64 = 2 << 10;
 pub(super) const SEARCH_BYTES: u64 = 256 << 10;
 const NICENESS: i32 = 10;
 const STREAMS_MAX: usize = 64;
+/// Memory for values that are being saved. A larger one takes all of it.
+const HELD_BYTES: usize = 64 << 20;
 /// Requests that are worked on at the same time. Others wait.
 const TURNS: usize = 8;
 
@@ -35,6 +37,7 @@ pub(super) struct Guest {
     paid_until: Mutex<Instant>,
     turns: Semaphore,
     streams: Arc<Semaphore>,
+    held: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
 }
 
@@ -49,6 +52,7 @@ impl Guest {
             paid_until,
             turns: Semaphore::new(TURNS),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            held: Arc::new(Semaphore::new(HELD_BYTES)),
             stop,
         })
     }
@@ -103,6 +107,17 @@ impl Guest {
         Ok(console::events(stream::poll_fn(move |context| events.poll_recv(context))))
     }
 
+    /// Takes memory for an answer. Nobody waits for it: a client may never read what it has asked for.
+    pub(super) fn hold(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failed> {
+        let taken = Arc::clone(&self.held).try_acquire_many_owned(bytes.min(HELD_BYTES) as u32);
+        taken.map_err(|_| {
+            Failed(
+                StatusCode::TOO_MANY_REQUESTS,
+                "other values are being saved: try again when they are".to_string(),
+            )
+        })
+    }
+
     fn paid_until(&self) -> MutexGuard<'_, Instant> {
         self.paid_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -120,7 +135,8 @@ impl Guest {
 
     /// Counts what was read, or the time that it took to look through it, whichever is more.
     pub(super) fn charge(&self, bytes: u64, worked: Duration) {
-        let cost = Duration::from_secs_f64(bytes as f64 / BYTES_A_SECOND).max(worked * PROCESSOR_PARTS);
+        let cost =
+            Duration::from_secs_f64(bytes as f64 / BYTES_A_SECOND).max(worked.min(SAVED) * PROCESSOR_PARTS);
         let mut until = self.paid_until();
         *until = Instant::now().checked_sub(SAVED).map_or(*until, |saved| saved.max(*until)) + cost;
     }

@@ -210,7 +210,7 @@ fn with_stream<T>(
         let done = work(&stream)?;
         stream.close().map(|()| done)
     });
-    if done.as_ref().is_err_and(lsfs::Error::is_corruption) {
+    if matches!(done, Err(lsfs::Error::Corrupt(_) | lsfs::Error::Format { .. })) {
         let _stays_damaged = env.disk.remove_dir_all(dir);
     }
     done
@@ -307,7 +307,8 @@ mod tests {
             bytes.iter_mut().take(6000).for_each(|byte| *byte ^= 1);
             std::fs::write(file, bytes).unwrap();
         }
-        assert!(load(&env, &dir).unwrap_err().is_corruption());
+        let damage = load(&env, &dir).unwrap_err();
+        assert!(!dir.exists(), "{damage:?}");
         save(&env, &dir, &minutes[0]).unwrap();
         assert_eq!(load(&env, &dir).unwrap(), minutes[..1]);
     }

@@ -137,7 +137,10 @@ impl Surveyor {
                 let read = known.get(&key).or(self.times.get(&key)).copied();
                 let may_read = read.is_none() && number >= first_read && reads < READS_MAX;
                 number += 1;
-                guest.wait().await;
+                // Searches must not make lags old, so it waits for them only now and then.
+                if number % 256 == 0 {
+                    guest.wait().await;
+                }
                 let age = node
                     .glance::<Age>((*id, one.partition), Glance::Age { offset: one.offset, may_read })
                     .await;
@@ -155,10 +158,11 @@ impl Surveyor {
                     .filter(|(read_offset, _)| *read_offset == offset)
                     .or(time_ms.filter(|_| is_exact).map(|time_ms| (offset, time_ms)));
                 self.times.extend(read.map(|read| (key, read)));
-                let time_ms = read.map(|(_, time_ms)| time_ms).or(time_ms);
+                // A record without a time has -1.
+                let time_ms = read.map(|(_, time_ms)| time_ms).or(time_ms).filter(|time_ms| *time_ms >= 0);
                 let lag_ms = match records {
                     0 => Some(0),
-                    _ => time_ms.map(|time_ms| node.now_ms().saturating_sub(time_ms).clamp(0, i64::MAX / 4)),
+                    _ => time_ms.map(|time_ms| node.now_ms().saturating_sub(time_ms).max(0)),
                 };
                 (one.records, one.lag_ms) = (Some(records), lag_ms);
                 (lag.records, lag.lag_ms) = (lag.records + records, lag.lag_ms.max(lag_ms.unwrap_or(0)));

@@ -33,6 +33,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::http::{Asked, Called, Failed, Page, check_change};
 use super::kafka::Context;
 use crate::access::{ANONYMOUS, Action, Caller, Resource};
+use crate::api::{ClusterPartitions, PartitionNodes};
 use crate::meta::{MetaError, Refused, Topic};
 use crate::node::{Glance, HISTORY_DIR};
 use crate::threads::blocking;
@@ -46,6 +47,7 @@ const PARTITIONS_MAX: u32 = 128;
 /// All who ask within this time get the same survey of the cluster.
 const SURVEY_EVERY: Duration = Duration::from_millis(500);
 const LAG_ROWS: usize = 50;
+const MAP_PARTITIONS: usize = 1000;
 
 /// What all who watch a node share.
 struct Watcher {
@@ -58,6 +60,7 @@ struct Watcher {
     history: Mutex<History>,
     lags: Lags,
     survey: tokio::sync::Mutex<Option<Arc<Survey>>>,
+    map: tokio::sync::Mutex<Option<(Instant, ClusterPartitions)>>,
 }
 
 type Shared = State<Arc<Watcher>>;
@@ -78,6 +81,7 @@ pub(super) fn routes(
         history: Mutex::default(),
         lags: Lags::default(),
         survey: tokio::sync::Mutex::default(),
+        map: tokio::sync::Mutex::default(),
     });
     let own = Arc::clone(&watcher);
     watcher.guest.spawn(async move {
@@ -87,6 +91,7 @@ pub(super) fn routes(
         watcher.guest.answer(next.run(request)).await.into_response()
     };
     Ok(Router::new()
+        .route("/v1/cluster/map", get(map))
         .route("/v1/storage", get(storage::of_topics))
         .route("/v1/topics/{name}/storage", get(storage::of_partitions))
         .route("/v1/topics/{name}/timeline", get(storage::timeline))
@@ -122,7 +127,7 @@ fn chosen(name: &str, topic: &Topic, named: Option<&str>) -> Result<Range<u32>, 
         _ => {
             let last = topic.partitions - 1;
             let reason = format!(
-                "{name} has the partitions 0 to {last}; name one of them, or up to {PARTITIONS_MAX} as FIRST-LAST"
+                "topic {name} has the partitions 0 to {last}; name one of them, or up to {PARTITIONS_MAX} as FIRST-LAST"
             );
             Err(Failed(StatusCode::BAD_REQUEST, reason))
         }
@@ -252,6 +257,31 @@ async fn parts(State(watcher): Shared, caller: Called) -> Json<Parts> {
         time_ms: node.now_ms(),
         parts,
     })
+}
+
+/// `GET /v1/cluster/map`
+#[derive(Serialize)]
+struct Map<'a> {
+    may_fail: u32,
+    total: usize,
+    partitions: Vec<&'a PartitionNodes>,
+}
+
+/// A part of `/v1/cluster/partitions`, for which all nodes are asked only once, however many look.
+async fn map(State(watcher): Shared, Asked(page): Asked<Page>) -> Response {
+    let mut last = watcher.map.lock().await;
+    let (_, all) = match last.take().filter(|(until, _)| Instant::now() < *until) {
+        Some(known) => last.insert(known),
+        None => {
+            let all = watcher.context.node.cluster_partitions().await;
+            // A millisecond for each partition: large clusters are asked more rarely.
+            let kept = SURVEY_EVERY.max(Duration::from_millis(all.partitions.len() as u64));
+            last.insert((Instant::now() + kept, all))
+        }
+    };
+    let (total, partitions) =
+        page.of(all.partitions.iter().collect(), |partition| &partition.topic, MAP_PARTITIONS);
+    Json(Map { may_fail: all.may_fail, total, partitions }).into_response()
 }
 
 async fn live(State(watcher): Shared, caller: Called) -> Result<Response, Failed> {

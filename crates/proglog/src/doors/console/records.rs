@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use console::Shown;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::guest::{GLANCE_BYTES, SEARCH_BYTES};
@@ -120,6 +120,7 @@ pub(super) struct Records {
     scanned: u64,
     reached_ms: Option<i64>,
     hint: Option<String>,
+    fault: Option<String>,
 }
 
 pub(super) async fn records(
@@ -146,7 +147,7 @@ pub(super) async fn records(
             None => watcher.start_of(&topic, number, &query).await?.0,
         };
         // Each once, whatever it costs: until then nobody knows which record is the first.
-        let mut scan = Scan::new(&watcher, &name, number, next).await?;
+        let mut scan = Scan::new(&name, number, next);
         scan.step(&watcher, &mut sieve, FIRST_STEP_BYTES, take).await?;
         scans.push(scan);
     }
@@ -176,6 +177,8 @@ pub(super) async fn records(
     {
         records.extend(oldest.found.pop_front());
     }
+    // The next request looks at them once more.
+    let again: i64 = scans.iter().filter_map(|scan| Some(scan.next - scan.found.front()?.offset)).sum();
     let next = scans.iter().map(|scan| {
         format!("{}:{}", scan.partition, scan.found.front().map_or(scan.next, |record| record.offset))
     });
@@ -183,9 +186,10 @@ pub(super) async fn records(
         records,
         next: next.collect::<Vec<_>>().join(","),
         is_at_end: scans.iter().all(|scan| scan.is_at_end && scan.found.is_empty()),
-        scanned: sieve.records,
+        scanned: sieve.records.saturating_sub(again as u64),
         reached_ms: reached_ms.filter(|time| *time != i64::MIN),
         hint: sieve.hint(),
+        fault: sieve.damage,
     }))
 }
 
@@ -203,6 +207,8 @@ struct News {
     /// Why the stream ends.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<u16>,
 }
 
 struct Tail {
@@ -235,7 +241,11 @@ impl Tail {
         for tick in 0.. {
             let allowed = RECORDS_MAX - shown.iter().sum::<usize>();
             let news = self.look(allowed, tick == 0).await;
-            let news = news.unwrap_or_else(|Failed(_, error)| News { error: Some(error), ..News::default() });
+            let news = news.unwrap_or_else(|Failed(status, error)| News {
+                error: Some(error),
+                status: Some(status.as_u16()),
+                ..News::default()
+            });
             shown.pop_front();
             // What was there before does not hold up what comes.
             shown.push_back(if tick == 0 { 0 } else { news.records.len() });
@@ -269,41 +279,43 @@ impl Tail {
         }
         // At first each partition shows its last ones, and the newest of all stay.
         let run = (allowed / waiting.len().max(1)).max(RUN_MIN);
-        let (mut turns, bytes_before) = (0, sieve.bytes);
+        let (mut turns, bytes_before, begun) = (0, sieve.bytes, Instant::now());
+        let is_filtered = sieve.filter.is_some();
         for (at, start, end) in waiting {
+            let (number, scan) = &mut partitions[at];
+            let scan = scan.get_or_insert_with(|| Scan::new(name, *number, start));
             let room = if is_first { run } else { run.min(allowed - news.records.len()) };
-            if room == 0 || !is_first && sieve.bytes - bytes_before > STEP_BYTES as u64 {
+            if is_first && begun.elapsed() > ANSWER_TIME {
+                // Its last ones would come late, and look new.
+                scan.next = end;
+                continue;
+            }
+            if room == 0
+                || !is_first
+                    && (sieve.bytes - bytes_before > STEP_BYTES as u64 || begun.elapsed() > ANSWER_TIME)
+            {
                 break;
             }
             turns = at + 1;
-            let (number, scan) = &mut partitions[at];
-            let stepped = async {
-                let scan = match scan {
-                    Some(scan) => scan,
-                    None => scan.insert(Scan::new(watcher, name, *number, start).await?),
-                };
+            let most = match is_filtered {
+                true => FILTERED_MAX,
                 // A short burst is shown whole, and a little later if need be.
-                let most = match sieve.filter {
-                    Some(_) => FILTERED_MAX,
-                    None if is_first || end - scan.next > RECORDS_MAX as i64 => room as i64,
-                    None => RECORDS_MAX as i64,
-                };
-                if end - scan.next > most {
-                    watcher.guest.charge(SEARCH_BYTES, Duration::ZERO);
-                    news.passed += (end - most - std::mem::replace(&mut scan.next, end - most)) as u64;
-                }
-                let (is_filtered, passed) = (sieve.filter.is_some(), &mut news.passed);
-                let take = |found: &mut VecDeque<Record>, record: &Candidate<'_>| {
-                    *passed += u64::from(found.len() == room && found.pop_front().is_some());
-                    found.push_back(Record::listed(record));
-                    is_filtered || found.len() < room
-                };
-                let bytes = if is_filtered { STEP_BYTES } else { STEP_BYTES / 4 };
-                let stepped = scan.step(watcher, sieve, bytes, take).await;
-                news.records.extend(scan.found.drain(..));
-                stepped
+                false if !is_first && end - scan.next <= RECORDS_MAX as i64 => RECORDS_MAX as i64,
+                false => room as i64,
             };
-            match stepped.await {
+            if end - scan.next > most {
+                watcher.guest.charge(SEARCH_BYTES, Duration::ZERO);
+                news.passed += (end - most - std::mem::replace(&mut scan.next, end - most)) as u64;
+            }
+            let take = |found: &mut VecDeque<Record>, record: &Candidate<'_>| {
+                news.passed += u64::from(found.len() == room && found.pop_front().is_some());
+                found.push_back(Record::listed(record));
+                is_filtered || found.len() < room
+            };
+            let stepped =
+                scan.step(watcher, sieve, if is_filtered { STEP_BYTES } else { STEP_BYTES / 4 }, take).await;
+            news.records.extend(scan.found.drain(..));
+            match stepped {
                 Err(Failed(StatusCode::SERVICE_UNAVAILABLE, fault)) => news.fault = Some(fault),
                 stepped => stepped?,
             }
@@ -313,7 +325,12 @@ impl Tail {
             news.records.sort_by_key(|record| record.time_ms);
         }
         news.records.drain(..news.records.len().saturating_sub(allowed));
-        Ok(News { passed: if is_first { 0 } else { news.passed }, hint: sieve.hint(), ..news })
+        Ok(News {
+            passed: if is_first { 0 } else { news.passed },
+            hint: sieve.hint(),
+            fault: sieve.damage.take().or(news.fault),
+            ..news
+        })
     }
 }
 
@@ -335,13 +352,15 @@ impl Watcher {
         (name, partition, offset): &(String, u32, i64),
         look: impl Fn(&Candidate<'_>) -> T,
     ) -> Result<T, Failed> {
-        let (mut scan, mut seen) = (Scan::new(self, name, *partition, *offset).await?, None);
+        let (mut scan, mut seen) = (Scan::new(name, *partition, *offset), None);
         self.guest.charge(SEARCH_BYTES, Duration::ZERO);
         let take = |_: &mut VecDeque<Record>, record: &Candidate<'_>| {
             seen = (record.offset == *offset).then(|| look(record));
             false
         };
-        scan.step(self, &mut Sieve::default(), 1, take).await?;
+        let mut sieve = Sieve::default();
+        scan.step(self, &mut sieve, 1, take).await?;
+        sieve.damage.map_or(Ok(()), |damage| Err(Failed::unavailable(damage)))?;
         seen.ok_or_else(|| {
             Failed(StatusCode::NOT_FOUND, format!("partition {partition} of {name} has no record {offset}"))
         })
@@ -364,8 +383,7 @@ pub(super) async fn record(State(watcher): Shared, Path(place): RecordPath) -> A
 
 pub(super) async fn value(State(watcher): Shared, Path(place): RecordPath) -> Result<Response, Failed> {
     let value = watcher.one(&place, |record| record.value.unwrap_or_default().to_vec()).await?;
-    // It waits in memory for its client, as an answer to a consumer does.
-    let taken = watcher.context.budget.take_stored(value.len()).await;
+    let taken = watcher.guest.hold(value.len())?;
     let (name, partition, offset) = place;
     Ok(console::download(
         &format!("{name}-{partition}-{offset}"),
@@ -373,9 +391,10 @@ pub(super) async fn value(State(watcher): Shared, Path(place): RecordPath) -> Re
     ))
 }
 
+/// A value that waits in memory for its client.
 struct Held {
     value: Vec<u8>,
-    _taken: crate::doors::budget::Taken,
+    _taken: OwnedSemaphorePermit,
 }
 
 impl AsRef<[u8]> for Held {

@@ -12,7 +12,7 @@ use super::guest::GLANCE_BYTES;
 use crate::batch::Batches;
 use crate::doors::http::Failed;
 use crate::filter::{Candidate, Filter, FilterFault};
-use crate::node::Reader;
+use crate::node::TopicFault;
 use crate::partition::{DECOMPRESSED_BYTES_MAX, FetchError};
 
 /// What a list shows of a value. Keys and each header get a quarter.
@@ -70,6 +70,8 @@ pub(super) struct Sieve {
     /// Records that were looked at, and their batches' bytes.
     pub(super) records: u64,
     pub(super) bytes: u64,
+    /// The damage at which a partition has ended.
+    pub(super) damage: Option<String>,
     fitted: bool,
     unfit: Option<String>,
 }
@@ -106,7 +108,7 @@ impl Sieve {
 
 /// A way through a partition.
 pub(super) struct Scan {
-    reader: Reader,
+    topic: String,
     pub(super) partition: u32,
     /// The next offset to look at.
     pub(super) next: i64,
@@ -117,19 +119,15 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    pub(super) async fn new(
-        watcher: &Watcher,
-        topic: &str,
-        partition: u32,
-        next: i64,
-    ) -> Result<Scan, Failed> {
-        let reader = watcher
-            .context
-            .node
-            .reader(topic, partition as i32)
-            .await
-            .map_err(crate::node::TopicFault::from)?;
-        Ok(Scan { reader, partition, next, reached_ms: i64::MIN, is_at_end: false, found: VecDeque::new() })
+    pub(super) fn new(topic: &str, partition: u32, next: i64) -> Scan {
+        Scan {
+            topic: topic.to_string(),
+            partition,
+            next,
+            reached_ms: i64::MIN,
+            is_at_end: false,
+            found: VecDeque::new(),
+        }
     }
 
     /// Reads about `bytes`, and hands over the records that pass, as long as `take` wants more.
@@ -143,7 +141,22 @@ impl Scan {
         let partition = self.partition;
         let unreadable = |reason: String| Failed::unavailable(format!("partition {partition}: {reason}"));
         watcher.guest.wait().await;
-        let batches = match self.reader.peek(self.next, bytes).await {
+        // Each time: the partition may have moved.
+        let reader =
+            watcher.context.node.reader(&self.topic, partition as i32).await.map_err(TopicFault::from)?;
+        let mut read = reader.peek(self.next, bytes).await;
+        if matches!(&read, Err(FetchError::Read(error)) if error.is_corruption()) {
+            // What lies before the damage is shown.
+            read = reader.peek(self.next, 1).await;
+        }
+        let batches = match read {
+            Err(FetchError::Read(error)) if error.is_corruption() => {
+                sieve.damage = Some(format!(
+                    "partition {partition} is damaged at offset {}, and can be read from a later one: {error}",
+                    self.next
+                ));
+                bytes::Bytes::new()
+            }
             Err(FetchError::OutOfRange { start, .. }) if self.next < start => {
                 self.next = start;
                 return Ok(());

@@ -163,7 +163,9 @@ impl Survey {
 
     fn detail(&self) -> String {
         let (count, there) = (self.nodes.len(), self.nodes.len() - self.away().len());
+        let has_lost = self.figures.nodes.iter().any(|node| node.logs().damaged > 0);
         match (count, self.copies / 2 + 1) {
+            _ if has_lost => "The page Storage of that node shows where.".to_string(),
             (1, _) => "One node, and every acknowledged record on its disk.".to_string(),
             _ if there < count => {
                 format!("{there} of {count} nodes {}.", if there == 1 { "answers" } else { "answer" })
@@ -197,7 +199,11 @@ impl Status {
             findings.push(Finding {
                 text,
                 is_alarm,
-                command: format!("proglog group describe {}", quoted(group)),
+                command: format!(
+                    "proglog group describe {}{}",
+                    if group.starts_with('-') { "-- " } else { "" },
+                    quoted(group)
+                ),
             });
         }
         findings.sort_by_key(|finding| !finding.is_alarm);

@@ -161,8 +161,8 @@ struct Bar {
 }
 
 fn bars(partitions: &[Vec<Moment>], now_ms: i64) -> Timeline {
-    let times = || partitions.iter().flatten().map(|moment| moment.time_ms.clamp(0, i64::MAX / 2));
-    let (first_ms, to_ms) = (times().min(), times().fold(now_ms, i64::max));
+    let times = || partitions.iter().flatten().map(|moment| moment.time_ms.min(now_ms).max(0));
+    let (first_ms, to_ms) = (times().min(), now_ms);
     let from_ms = first_ms.unwrap_or(to_ms).min(to_ms - SPAN_MS_MIN);
     let place = |moment: &Moment| {
         (moment.time_ms.clamp(from_ms, to_ms) - from_ms) as f64 / (to_ms - from_ms + 1) as f64 * BARS as f64

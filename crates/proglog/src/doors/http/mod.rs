@@ -207,10 +207,8 @@ async fn cluster(State(context): Shared, Extension(address): Extension<ToldAddre
     }))
 }
 
-async fn cluster_partitions(State(context): Shared, Asked(page): Asked<Page>) -> Json<ClusterPartitions> {
-    let all = context.node.cluster_partitions().await;
-    let (total, partitions) = page.of(all.partitions, |partition| &partition.topic, usize::MAX);
-    Json(ClusterPartitions { partitions, total, ..all })
+async fn cluster_partitions(State(context): Shared) -> Json<ClusterPartitions> {
+    Json(context.node.cluster_partitions().await)
 }
 
 /// Answers 200 if the node has left, and 202 if it gives up what it has.
