@@ -204,37 +204,51 @@ impl Moving {
         Ok(())
     }
 
-    /// Uploads the files that are due, side by side, and moves the end after them.
+    /// Uploads the files that are due, side by side, and moves the end after them. If one fails, those before it count: a store that is
+    /// nearly full would else fill up with files that are never published.
     async fn upload(&self, ends: &mut Ends, due: i64) -> Result<Vec<File>, MoveFault> {
-        let (mut uploads, mut files, mut all_bytes) = (JoinSet::new(), Vec::new(), 0);
+        let (mut uploads, mut ended, mut planned, mut all_bytes) = (JoinSet::new(), Vec::new(), *ends, 0);
         let file_bytes = file_bytes(&self.settings);
         let most_bytes =
             self.folder.tier().options().upload_bytes_per_second.saturating_mul(PUBLICATION_SECONDS);
         for _ in 0..FILES_MAX {
-            let waiting_bytes = self.state(|state| state.bytes_from(ends.next_offset));
+            let waiting_bytes = self.state(|state| state.bytes_from(planned.next_offset));
             if all_bytes as u64 >= most_bytes.min(PUBLICATION_BYTES)
-                || waiting_bytes < file_bytes && ends.next_offset >= due
+                || waiting_bytes < file_bytes && planned.next_offset >= due
             {
                 break;
             }
             let bytes = file_bytes.min(waiting_bytes + UNCOUNTED_BYTES);
             let (memory, buffer) = self.folder.tier().take_memory(bytes as usize).await;
-            while let Some(uploaded) = uploads.try_join_next() {
-                files.extend(uploaded.map_err(|_| MoveFault::Changed)??);
+            while let Some(one) = uploads.try_join_next() {
+                ended.push(one.map_err(|_| MoveFault::Changed)?);
             }
-            let batches = self.read(ends.next_offset, buffer).await?.ok_or(MoveFault::Changed)?;
+            if ended.iter().any(|(_, uploaded): &(Ends, Result<_, _>)| uploaded.is_err()) {
+                break;
+            }
+            let batches = self.read(planned.next_offset, buffer).await?.ok_or(MoveFault::Changed)?;
             all_bytes += batches.len();
-            let Some(segment) = self.folder.segment(ends.next_offset, batches) else { break };
-            (ends.next_offset, (ends.last_checksum, ends.last_epoch)) =
+            let Some(segment) = self.folder.segment(planned.next_offset, batches) else { break };
+            (planned.next_offset, (planned.last_checksum, planned.last_epoch)) =
                 (segment.next_offset(), segment.last());
             let folder = self.folder.clone();
             uploads.spawn(async move {
                 let _memory = memory;
-                folder.upload(segment).await
+                (planned, folder.upload(segment).await)
             });
         }
-        while let Some(uploaded) = uploads.join_next().await {
-            files.extend(uploaded.map_err(|_| MoveFault::Changed)??);
+        while let Some(one) = uploads.join_next().await {
+            ended.push(one.map_err(|_| MoveFault::Changed)?);
+        }
+        ended.sort_by_key(|(after, _)| after.next_offset);
+        let mut files = Vec::new();
+        for (after, uploaded) in ended {
+            match uploaded {
+                Ok(both) => files.extend(both),
+                Err(error) if files.is_empty() => return Err(error.into()),
+                Err(_) => break,
+            }
+            *ends = after;
         }
         Ok(files)
     }

@@ -274,12 +274,17 @@ async fn keep_up(
 
 /// Checks that HEAD names all that partitions have said to be in the store. If a foreign hand has set it back, records look like garbage.
 async fn check_nothing_lacks(node: &Node, tier: &Arc<Tier>) -> Result<(), TierError> {
+    // A later version may have had a sound copy.
+    if let Some(path) = tier.troubles.damaged().first() {
+        return Err(TierError::Refused(format!("garbage stays in the store as long as {path} is damaged")));
+    }
     let mut said = Vec::new();
     for (name, topic) in node.topics() {
         for number in 0..topic.partitions {
             let info = match node.describe(&topic, number).await {
                 Ok(info) if info.tiered_offset > info.start_offset => info,
-                Err(fault) if topic.settings.is_tiered() => {
+                // Also of a topic that is not tiered: it may have been.
+                Err(fault) => {
                     return Err(TierError::Refused(format!(
                         "garbage stays in the store as long as {name}/{number} cannot be asked: {fault}"
                     )));

@@ -324,11 +324,48 @@ async fn garbage_stays_while_a_partition_cannot_say_what_it_has_in_the_store() {
         .create_topic(TOPIC, 3, settings(&format!("{AT_ONCE} replication.factor=1")), false)
         .await
         .unwrap();
+    // What it has in the store stays there.
+    set(&first.node, "remote.storage.enable=false").await;
+    first.node.create_topic("other", 1, settings(AT_ONCE), false).await.unwrap();
     third.stop().await;
     let is_held = async |node| {
         figures(node).await.trouble.is_some_and(|trouble| trouble.reason.contains("garbage stays"))
     };
     until("garbage is held", async || is_held(&first.node).await || is_held(&second.node).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_before_one_that_cannot_be_uploaded_are_published() {
+    let site = Site::new();
+    let node = site.start("a", &[]).await.node;
+    let here = create(&node, "segment.bytes=1048576").await;
+    append(&node, 1, 0..500).await;
+    // A file lies where the folder of the third object must be.
+    let blocked = site.path("store/namespaces/topics/files/orders/0/00000000000000000208.log");
+    fs::create_dir_all(blocked.parent().unwrap()).unwrap();
+    fs::write(&blocked, "").unwrap();
+    set(&node, AT_ONCE).await;
+    until_moved(&here, 208).await;
+    fs::remove_file(blocked).unwrap();
+    until_moved(&here, 500).await;
+    assert_eq!(site.verify().await, (500, Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn garbage_stays_while_a_file_is_damaged() {
+    let site = Site::new();
+    let options = StoreOptions { grace: Duration::from_secs(3), ..site.options() };
+    let node = Running::with_store(&site.path("a"), "a", &[], Some(options)).await.unwrap().node;
+    let here = create(&node, AT_ONCE).await;
+    append(&node, 1, 0..10).await;
+    until_moved(&here, 10).await;
+    fs::write(&site.files(".log").await[0].1, "cut").unwrap();
+    until("the file and the collection fail", async || {
+        figures(&node).await.trouble.is_some_and(|trouble| trouble.count >= 2)
+    })
+    .await;
+    node.trim(TOPIC, 0, 10).await.unwrap();
+    until("all is well", async || figures(&node).await.trouble.is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
