@@ -105,7 +105,7 @@ function walk(by) {
 
 addEventListener('keydown', event => {
   const { key, target } = event
-  if (event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey || target.closest('dialog, select, textarea')) return
+  if (event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey || target.matches('select') || document.querySelector('dialog[open]')) return
   if (target.matches('input')) {
     if (key === 'Escape') target.blur()
     if (key !== 'ArrowDown' || !target.matches('#find, .grow')) return

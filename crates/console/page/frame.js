@@ -141,6 +141,7 @@ export function confirm(title, label, draw, act) {
     }
     isBusy = false
     redraw()
+    dialog.querySelector('[type=submit]').focus()
   }
   function redraw() {
     const { content, isReady = true } = draw(redraw)

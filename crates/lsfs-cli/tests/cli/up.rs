@@ -113,6 +113,32 @@ fn the_first_minute_needs_no_configuration() {
 }
 
 #[test]
+fn records_are_filtered_and_keys_shown_without_a_browser() {
+    let scratch = Scratch::new();
+    let (store, config) = (scratch.path("store"), scratch.path("lsfs.toml"));
+    kvs::KvStore::open(&store).unwrap().put("apples", "3").unwrap();
+    fs::write(&config, format!("data-dir = {:?}\n[keys]\nfruit = {store:?}\n", scratch.path("data")))
+        .unwrap();
+    let (mut running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--config", &config).spawn());
+    lsfs!("produce", "-q", "--server", &address, "t")
+        .input(b"text\n{\"n\": 1}\n{\"n\": 2}\n{\"n\": 3}\n")
+        .expect(0);
+    let filtered =
+        |filter: &str| lsfs!("consume", "--server", &address, "t", "--count", "1", "--where", filter).run();
+    assert_eq!(filtered("n > 1").expect(0).says(&["does not fit the first record"]).text(), "{\"n\": 2}\n");
+    filtered("n >").expect(2).says(&["at character"]);
+    assert!(get(&address, "/v1/keys/fruit?prefix=app").contains("\"text\":\"apples\""));
+    assert!(ask(&address, "GET /", "Accept: text/html\r\n", "").contains("/console/app.js"));
+    assert!(get(&address, "/").contains("ListAllMyBucketsResult"));
+    // A feed of changes does not hold up a stop.
+    let mut feed = TcpStream::connect(&address).unwrap();
+    feed.write_all(b"GET /v1/keys/fruit/changes HTTP/1.0\r\n\r\n").unwrap();
+    feed.read_exact(&mut [0; 12]).unwrap();
+    running.signal(Signal::TERM);
+    assert!(running.wait().success() && !running.said().contains("not finished"), "{}", running.said());
+}
+
+#[test]
 fn the_rules_of_the_node_hold_for_its_files() {
     let scratch = Scratch::new();
     let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));

@@ -140,7 +140,7 @@ impl Partition {
     /// The files with records that only the store has, as far as it was last seen.
     fn stored_files(&self) -> Vec<StoredFile> {
         let stored = self.only_stored().zip(self.folder.as_ref());
-        stored.map(|((offsets, least), folder)| folder.files(least, offsets)).unwrap_or_default()
+        stored.map(|((offsets, _), folder)| folder.files(offsets)).unwrap_or_default()
     }
 
     /// The first entry of the segment that is being written.
@@ -231,10 +231,9 @@ impl Partition {
             latest <= now_ms + 1000
                 && latest.saturating_sub(earliest) <= (now_ms.saturating_sub(latest) / 10).max(1000)
         };
-        let known_ms = around.map(|(_, latest)| latest).or_else(|| {
-            let (_, least) = self.only_stored()?;
-            self.folder.as_ref()?.files(least, offset..offset + 1).first()?.newest_ms
-        });
+        let known_ms = around
+            .map(|(_, latest)| latest)
+            .or_else(|| self.folder.as_ref()?.files(offset..offset + 1).first()?.newest_ms);
         let is_read = may_read && !around.is_some_and(is_clear);
         let read_ms = if is_read {
             timeout(STORE_TIME, self.time_of(offset)).await.ok().and_then(Result::ok)

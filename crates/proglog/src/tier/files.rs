@@ -47,9 +47,9 @@ impl Tier {
 }
 
 impl Folder {
-    /// The files that have these offsets, in the newest version that is known. There are none if that is older than `least`.
-    pub(crate) fn files(&self, least: u64, offsets: Range<i64>) -> Vec<StoredFile> {
-        let Some(view) = self.tier.known(least) else { return Vec::new() };
+    /// The files that have these offsets, in the newest version that is known. A node has seen the files of all records that it has given up.
+    pub(crate) fn files(&self, offsets: Range<i64>) -> Vec<StoredFile> {
+        let Some(view) = self.tier.known(0) else { return Vec::new() };
         let cached = self.tier.cached_paths(&view);
         let mut logs = self.logs(&view, offsets.start).take_while(|(base, _)| *base < offsets.end).peekable();
         let mut files = Vec::new();

@@ -249,9 +249,9 @@ impl Tail {
             shown.pop_front();
             // What was there before does not hold up what comes.
             shown.push_back(if tick == 0 { 0 } else { news.records.len() });
-            let (is_last, is_due) =
-                (news.error.is_some(), !news.records.is_empty() || news.passed > 0 || tick % TICKS == 0);
-            if (is_last || is_due) && events.send(news).await.is_err() || is_last {
+            let is_last = news.error.is_some();
+            let is_due = is_last || !news.records.is_empty() || news.passed > 0 || tick % TICKS == 0;
+            if is_due && events.send(news).await.is_err() || is_last {
                 return;
             }
             sleep(Duration::from_secs(1) / TICKS as u32).await;
