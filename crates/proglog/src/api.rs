@@ -302,6 +302,8 @@ pub struct StoreFigures {
     pub reads: u64,
     /// Their bytes.
     pub read_bytes: u64,
+    /// Files that it has found damaged there.
+    pub damaged_files: u64,
     /// What has failed longest.
     pub trouble: Option<StoreTrouble>,
 }

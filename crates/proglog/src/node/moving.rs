@@ -226,7 +226,11 @@ impl Moving {
             if ended.iter().any(|(_, uploaded): &(Ends, Result<_, _>)| uploaded.is_err()) {
                 break;
             }
-            let batches = self.read(planned.next_offset, buffer).await?.ok_or(MoveFault::Changed)?;
+            let batches = match self.read(planned.next_offset, buffer).await {
+                // The next publication begins here, and says it.
+                Err(_) if all_bytes > 0 => break,
+                read => read?.ok_or(MoveFault::Changed)?,
+            };
             all_bytes += batches.len();
             let Some(segment) = self.folder.segment(planned.next_offset, batches) else { break };
             (planned.next_offset, (planned.last_checksum, planned.last_epoch)) =

@@ -25,6 +25,8 @@ const BATCHES: u8 = 0;
 const OUT_OF_RANGE: u8 = 1;
 /// The store has failed, and the rest says how.
 const STORE_FAILED: u8 = 2;
+/// The same for damage. Only who watches is told.
+const DAMAGED: u8 = 3;
 
 /// The end of a question of somebody who is no consumer.
 const WATCHING: u8 = 1;
@@ -96,9 +98,10 @@ impl Node {
             (wanted.try_get_i64_le().ok()?, wanted.try_get_u64_le().ok()?, wanted.try_get_u64_le().ok()?);
         let partition = self.partition_here(topic, number).await.ok()?;
         let mut answer = BytesMut::new();
-        let read = match wanted.try_get_u8() {
-            Ok(WATCHING) => partition.peek(offset, enough as usize, most as usize).await,
-            _ => partition.fetch_from_leader(offset, enough as usize, most as usize).await,
+        let is_watching = wanted.try_get_u8() == Ok(WATCHING);
+        let read = match is_watching {
+            true => partition.peek(offset, enough as usize, most as usize).await,
+            false => partition.fetch_from_leader(offset, enough as usize, most as usize).await,
         };
         match read {
             Ok(batches) => {
@@ -110,6 +113,10 @@ impl Node {
                 answer.put_u8(OUT_OF_RANGE);
                 answer.put_i64_le(start);
                 answer.put_i64_le(next);
+            }
+            Err(FetchError::Read(error)) if is_watching && error.is_corruption() => {
+                answer.put_u8(DAMAGED);
+                answer.put_slice(error.to_string().as_bytes());
             }
             Err(FetchError::Read(ReadError::Store(error))) => {
                 answer.put_u8(STORE_FAILED);
@@ -139,14 +146,19 @@ impl Reader {
     pub(crate) async fn fetch(&self, offset: i64, enough: usize, most: usize) -> Result<Bytes, FetchError> {
         match self {
             Reader::Local(partition) => partition.fetch(offset, enough, most).await,
-            Reader::Remote(remote) => remote.fetch(offset, enough, most, false).await,
+            Reader::Remote(remote) => {
+                remote.fetch(offset, enough, most, false).await?.map_err(FetchError::Elsewhere)
+            }
         }
     }
 
-    /// The same for somebody who only watches.
-    pub(crate) async fn peek(&self, offset: i64, bytes: usize) -> Result<Bytes, FetchError> {
+    /// The same for somebody who only watches. The inner error says what is damaged.
+    pub(crate) async fn peek(&self, offset: i64, bytes: usize) -> Result<Result<Bytes, String>, FetchError> {
         match self {
-            Reader::Local(partition) => partition.peek(offset, bytes, bytes).await,
+            Reader::Local(partition) => match partition.peek(offset, bytes, bytes).await {
+                Err(FetchError::Read(error)) if error.is_corruption() => Ok(Err(error.to_string())),
+                read => read.map(Ok),
+            },
             Reader::Remote(remote) => remote.fetch(offset, bytes, bytes, true).await,
         }
     }
@@ -187,7 +199,7 @@ impl RemotePartition {
         enough: usize,
         most: usize,
         is_watching: bool,
-    ) -> Result<Bytes, FetchError> {
+    ) -> Result<Result<Bytes, String>, FetchError> {
         let mut wanted = BytesMut::new();
         wanted.put_i64_le(offset);
         wanted.put_u64_le(enough as u64);
@@ -196,7 +208,8 @@ impl RemotePartition {
         let nobody = || FetchError::Elsewhere("the nodes that have the partition do not answer".to_string());
         let mut answer = self.ask(READ, wanted.freeze()).await.ok_or_else(nobody)?;
         match answer.try_get_u8().map_err(|_| nobody())? {
-            BATCHES => Ok(answer),
+            BATCHES => Ok(Ok(answer)),
+            DAMAGED => Ok(Err(String::from_utf8_lossy(&answer).into_owned())),
             STORE_FAILED => Err(FetchError::Elsewhere(String::from_utf8_lossy(&answer).into_owned())),
             _ => {
                 let (start, next) = (answer.try_get_i64_le(), answer.try_get_i64_le());

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Node;
 use super::moving::{MoveFault, Moving, file_bytes};
-use crate::api::StoreFigures;
+use crate::api::{NodeFigures, StoreFigures};
 use crate::meta::{MetaState, TopicSettings};
 use crate::partition::{Partition, PartitionState};
 use crate::tier::{Needed, StoreOptions, Tier, TierError, first_offset_of, topic_of};
@@ -273,10 +273,15 @@ async fn keep_up(
 }
 
 /// Checks that HEAD names all that partitions have said to be in the store. If a foreign hand has set it back, records look like garbage.
-async fn check_nothing_lacks(node: &Node, tier: &Arc<Tier>) -> Result<(), TierError> {
+async fn check_nothing_lacks(node: &Arc<Node>, tier: &Arc<Tier>) -> Result<(), TierError> {
     // A later version may have had a sound copy.
-    if let Some(path) = tier.troubles.damaged().first() {
-        return Err(TierError::Refused(format!("garbage stays in the store as long as {path} is damaged")));
+    let knows_damage =
+        |figures: &NodeFigures| figures.store.as_ref().is_some_and(|store| store.damaged_files > 0);
+    if let Some(NodeFigures { name, .. }) = node.cluster_figures().await.nodes.into_iter().find(knows_damage)
+    {
+        return Err(TierError::Refused(format!(
+            "garbage stays in the store as long as {name} knows a damaged file there"
+        )));
     }
     let mut said = Vec::new();
     for (name, topic) in node.topics() {
@@ -462,6 +467,7 @@ impl Node {
             waiting_records: tiered.map(|moving| moving.partition.group().with_state(waiting)).sum(),
             reads: tier.stats().requests,
             read_bytes: tier.stats().requested_bytes,
+            damaged_files: tier.troubles.damaged().len() as u64,
             trouble: tier.troubles.oldest(),
         })
     }

@@ -399,6 +399,15 @@ async fn damage_is_marked_where_it_lies_and_the_records_around_it_are_shown() {
         before["fault"]
     );
     assert_eq!(times(&get(running, "/v1/topics/default/records?offset=200&limit=1").await), [200]);
+    let mut tail = Events::open(running, "/v1/topics/default/tail?where=new", "").await;
+    let begun = std::time::Instant::now();
+    while tail.next().await.unwrap()["fault"].is_null() {
+        assert!(begun.elapsed() < PATIENCE, "a tail does not tell of damage");
+    }
+    append(running, "default", 0, [(777, b"new".to_vec())]).await;
+    while times(&tail.next().await.unwrap()) != [777] {
+        assert!(begun.elapsed() < PATIENCE, "a tail stays at damage");
+    }
     let blocks = get(running, "/v1/topics/default/storage").await["rows"][0]["blocks"].clone();
     assert!(
         blocks[0]["damage"]["command"].as_str().unwrap().starts_with("lsfs repair /")

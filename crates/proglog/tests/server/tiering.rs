@@ -329,7 +329,10 @@ async fn garbage_stays_while_a_partition_cannot_say_what_it_has_in_the_store() {
     first.node.create_topic("other", 1, settings(AT_ONCE), false).await.unwrap();
     third.stop().await;
     let is_held = async |node| {
-        figures(node).await.trouble.is_some_and(|trouble| trouble.reason.contains("garbage stays"))
+        figures(node)
+            .await
+            .trouble
+            .is_some_and(|trouble| trouble.reason.contains("garbage stays in the store as long as orders/"))
     };
     until("garbage is held", async || is_held(&first.node).await || is_held(&second.node).await).await;
 }

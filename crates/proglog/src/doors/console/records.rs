@@ -315,6 +315,11 @@ impl Tail {
             let stepped =
                 scan.step(watcher, sieve, if is_filtered { STEP_BYTES } else { STEP_BYTES / 4 }, take).await;
             news.records.extend(scan.found.drain(..));
+            if let Some(damage) = sieve.damage.take() {
+                // What comes is sound.
+                news.passed += (end - std::mem::replace(&mut scan.next, end)).max(0) as u64;
+                news.fault = Some(damage);
+            }
             match stepped {
                 Err(Failed(StatusCode::SERVICE_UNAVAILABLE, fault)) => news.fault = Some(fault),
                 stepped => stepped?,
@@ -325,12 +330,7 @@ impl Tail {
             news.records.sort_by_key(|record| record.time_ms);
         }
         news.records.drain(..news.records.len().saturating_sub(allowed));
-        Ok(News {
-            passed: if is_first { 0 } else { news.passed },
-            hint: sieve.hint(),
-            fault: sieve.damage.take().or(news.fault),
-            ..news
-        })
+        Ok(News { passed: if is_first { 0 } else { news.passed }, hint: sieve.hint(), ..news })
     }
 }
 

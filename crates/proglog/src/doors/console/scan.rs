@@ -145,12 +145,13 @@ impl Scan {
         let reader =
             watcher.context.node.reader(&self.topic, partition as i32).await.map_err(TopicFault::from)?;
         let mut read = reader.peek(self.next, bytes).await;
-        if matches!(&read, Err(FetchError::Read(error)) if error.is_corruption()) {
+        if matches!(read, Ok(Err(_))) {
             // What lies before the damage is shown.
             read = reader.peek(self.next, 1).await;
         }
         let batches = match read {
-            Err(FetchError::Read(error)) if error.is_corruption() => {
+            Ok(Ok(batches)) => batches,
+            Ok(Err(error)) => {
                 sieve.damage = Some(format!(
                     "partition {partition} is damaged at offset {}, and can be read from a later one: {error}",
                     self.next
@@ -162,7 +163,7 @@ impl Scan {
                 return Ok(());
             }
             Err(FetchError::OutOfRange { .. }) => bytes::Bytes::new(),
-            read => read.map_err(|error| unreadable(error.to_string()))?,
+            Err(error) => return Err(unreadable(error.to_string())),
         };
         self.is_at_end = batches.is_empty();
         let (begun, mut buffer) = (Instant::now(), Vec::new());
