@@ -331,6 +331,9 @@ async fn exchange_lost(log: &RaftLog, replication: &Replication) -> Result<u64, 
     restored
 }
 
+/// The mark of a log that is going to be copied from other nodes.
+const GIVEN_UP: &str = "it is given up";
+
 /// Opens a log, and brings it in order before openraft sees it: with fewer entries than it had, this node could elect a leader that lacks
 /// some.
 async fn open_in_order<S: State + Default>(
@@ -409,7 +412,7 @@ async fn open_in_order<S: State + Default>(
         "a log is copied from other nodes"
     );
     // If only a part of it is removed, the mark tells.
-    log.set_broken("it is given up")?;
+    log.set_broken(GIVEN_UP)?;
     opened.close()?;
     begin_anew(dir, options, replication).await
 }
@@ -472,11 +475,18 @@ impl<S: State + Default> Group<S> {
                     Some(replication) => exchange_lost(&log, replication).await,
                     None => Ok(0),
                 };
+                // The next open would not know of it either, and end here again.
+                let is_given_up = restored.as_ref().is_err_and(RepairError::is_final)
+                    && replication.as_ref().is_some_and(|replication| replication.has_others);
+                if is_given_up {
+                    tracing::error!(dir = %dir.display(), %error, "a log cannot be repaired, and begins anew");
+                    log.set_broken(GIVEN_UP)?;
+                }
                 checkpoint.close()?;
                 log.stop()?;
-                return match restored? {
-                    0 => Err(raft_fault(error.to_string())),
-                    _ => Box::pin(Self::open(dir, options, replication)).await,
+                return match is_given_up || restored? > 0 {
+                    true => Box::pin(Self::open(dir, options, replication)).await,
+                    false => Err(raft_fault(error.to_string())),
                 };
             }
         };
