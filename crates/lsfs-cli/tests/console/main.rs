@@ -436,6 +436,11 @@ async fn pages_that_are_left_open_for_an_hour_do_not_grow() {
     let mut tabs = Vec::new();
     for place in ["#/", "#/topics/orders"] {
         let Some(tab) = Tab::new().await else { return };
+        // Else the browser keeps all answers for its tools.
+        tab.page
+            .execute(chromiumoxide::cdp::browser_protocol::network::DisableParams::default())
+            .await
+            .unwrap();
         tab.open(&node.address).await;
         tab.go(place).await;
         tabs.push((place, tab, 0));
@@ -448,7 +453,6 @@ async fn pages_that_are_left_open_for_an_hour_do_not_grow() {
         }
         for (place, tab, first) in &mut tabs {
             let (bytes, heap) = memory(tab).await;
-            tab.take_requests();
             *first = if minute == 0 { bytes } else { *first };
             println!("minute {minute}, {place}: {} KiB, {} KiB of them for scripts", bytes >> 10, heap >> 10);
             assert!(

@@ -348,7 +348,7 @@ async fn files_before_one_that_cannot_be_uploaded_are_published() {
     fs::create_dir_all(blocked.parent().unwrap()).unwrap();
     fs::write(&blocked, "").unwrap();
     set(&node, AT_ONCE).await;
-    until_moved(&here, 208).await;
+    until_tiered(&here, 208).await;
     fs::remove_file(blocked).unwrap();
     until_moved(&here, 500).await;
     assert_eq!(site.verify().await, (500, Vec::new()));
