@@ -343,10 +343,10 @@ async fn files_before_one_that_cannot_be_uploaded_are_published() {
     let node = site.start("a", &[]).await.node;
     let here = create(&node, "segment.bytes=1048576").await;
     append(&node, 1, 0..500).await;
-    // A file lies where the folder of the third object must be.
+    // A link that leads nowhere lies where the folder of the third object must be.
     let blocked = site.path("store/namespaces/topics/files/orders/0/00000000000000000208.log");
     fs::create_dir_all(blocked.parent().unwrap()).unwrap();
-    fs::write(&blocked, "").unwrap();
+    std::os::unix::fs::symlink("/proc/none", &blocked).unwrap();
     set(&node, AT_ONCE).await;
     until_tiered(&here, 208).await;
     fs::remove_file(blocked).unwrap();
