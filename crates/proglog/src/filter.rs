@@ -1,6 +1,6 @@
 //! Which records somebody wants to see: words, or an expression in CEL. docs/console.md has the language.
 //!
-//! **Invariants.** A filter runs no code of its author's. On one record it takes bounded memory, and is stopped after [`TIME_MAX`].
+//! **Invariants.** A filter runs no code of its author's. On one record it takes bounded memory, and bounded time.
 
 use std::collections::HashMap;
 use std::str::FromStr;
