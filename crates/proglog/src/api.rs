@@ -470,6 +470,33 @@ pub struct Transfer {
     pub node: String,
 }
 
+/// `POST /v1/cluster/damage`: what `lsfs verify` has found in the files of the node that is asked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Findings {
+    /// All of it, or the first [`Findings::MAX`].
+    pub damage: Vec<Finding>,
+}
+
+impl Findings {
+    /// How many a node keeps.
+    pub const MAX: usize = 1000;
+}
+
+/// One damaged place.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Finding {
+    /// The file, from the node's directory on. In the store: `TOPIC/PARTITION`.
+    pub place: String,
+    /// Whether it is in the store.
+    pub is_stored: bool,
+    /// The first entry that is lost, if that is known. In the store: the first offset.
+    pub first: Option<u64>,
+    /// What is wrong.
+    pub reason: String,
+}
+
 /// `GET /v1/topics/NAME/explain?partition=0&offset=7`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explained {

@@ -410,6 +410,59 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
     tab.close().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_verify_finds_is_marked_where_it_lies_until_it_finds_nothing() {
+    let Some(tab) = Tab::new().await else { return };
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let node = Node::up(&dir, "node-1", "0", "");
+    let tiered = json!({"remote.storage.enable": "true", "remote.storage.delay.ms": "0", "segment.bytes": "1048576", "local.retention.bytes": "1"});
+    node.ask("POST /v1/topics", json!({"name": "clicks", "settings": tiered}));
+    node.ask("POST /v1/topics", json!({"name": "orders", "partitions": 2}));
+    node.produce("clicks", (0..40_000).map(order));
+    // The node has these in memory, and would never see what happens to their file.
+    for number in 0..50 {
+        node.ask("POST /v1/topics/orders/records", json!({"partition": 1, "value": {"text": order(number)}}));
+    }
+    let blocks = |topic: &str, at: usize| {
+        node.get(&format!("/v1/topics/{topic}/storage"))["rows"][at]["blocks"].clone()
+    };
+    wait_until("records are only in the store", || blocks("clicks", 0)[0]["home"] == "store");
+
+    fn first_with(dir: &Path, text: &[u8]) -> Option<(std::path::PathBuf, u64)> {
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).find_map(|path| match path.is_dir() {
+            true => first_with(&path, text),
+            false => fs::read(&path)
+                .ok()?
+                .windows(text.len())
+                .position(|some| some == text)
+                .map(|at| (path, at as u64)),
+        })
+    }
+    let places = ["topics/orders-2", "objects"]
+        .map(|below| first_with(&dir.path().join("node-1").join(below), b"\"order\":7,").unwrap());
+    let verify_with = |byte: &[u8]| {
+        for (file, at) in &places {
+            let file = fs::OpenOptions::new().write(true).open(file).unwrap();
+            std::os::unix::fs::FileExt::write_all_at(&file, byte, *at).unwrap();
+        }
+        lsfs(dir.path(), "verify node-1").status().unwrap().code()
+    };
+    assert_eq!(verify_with(b"?"), Some(4));
+    tab.open(&node.address).await;
+    tab.go("#/storage").await;
+    tab.sees("h1.alarm", "Records of clicks are damaged").await;
+    tab.sees("main", "verify has found damage in \\S+objects.*topic trim clicks.*verify has found damage in \\S+topics.*lsfs repair /\\S+/1 ").await;
+    tab.picture("storage-damaged").await;
+    let marks = |blocks: Value| {
+        blocks.as_array().unwrap().iter().map(|block| block["damage"].is_object()).collect::<Vec<_>>()
+    };
+    assert_eq!((marks(blocks("orders", 0)), marks(blocks("orders", 1))), (vec![false], vec![true]));
+    assert_eq!(marks(blocks("clicks", 0)).iter().rposition(|is_marked| *is_marked), Some(0));
+    assert_eq!(verify_with(b"\""), Some(0));
+    tab.sees("h1", "on the disk").await;
+    tab.close().await;
+}
+
 /// Bytes that the process of the page has in memory, and those of its scripts, after a collection.
 async fn memory(tab: &Tab) -> (u64, u64) {
     use chromiumoxide::cdp::js_protocol::heap_profiler::CollectGarbageParams;

@@ -30,6 +30,7 @@ mod stored;
 mod top;
 mod topic;
 mod user;
+mod verified;
 
 use std::ffi::OsString;
 use std::io;
@@ -47,6 +48,7 @@ pub use produce::ProduceArgs;
 pub use serve::ServeArgs;
 use server_arg::ServerArg;
 pub use store::read_store;
+pub use verified::tell_node;
 
 use crate::doors::{OtherDoors, Signers};
 use crate::tier::StoreOptions;

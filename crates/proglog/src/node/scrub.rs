@@ -6,6 +6,7 @@ use std::time::Duration;
 use lsfs_raft::RaftLog;
 
 use super::Node;
+use crate::api::{Finding, Findings};
 use crate::partition::Partition;
 use crate::threads::blocking;
 
@@ -39,6 +40,34 @@ impl Scrubber {
                 self.at = Some((place, next));
                 return;
             }
+        }
+    }
+}
+
+impl Node {
+    /// Takes what a verification has found. Damaged entries are read, so that they are put back now and not within a week.
+    pub(crate) async fn take_findings(&self, Findings { mut damage }: Findings) {
+        damage.truncate(Findings::MAX);
+        for (_, partition) in self.partitions.all() {
+            let (mut own, entries) = (Vec::new(), partition.dir().join("entries"));
+            for finding in &damage {
+                let file = self.dir().join(&finding.place);
+                if finding.is_stored && partition.folder().is_ok_and(|folder| folder.name() == finding.place)
+                {
+                    own.push(finding.clone());
+                } else if !finding.is_stored && file.starts_with(partition.dir()) {
+                    // Its other streams count their own records.
+                    own.push(Finding {
+                        first: finding.first.filter(|_| file.starts_with(&entries)),
+                        ..finding.clone()
+                    });
+                }
+            }
+            for index in own.iter().filter(|finding| !finding.is_stored).filter_map(|finding| finding.first) {
+                let log = partition.group().log().clone();
+                blocking(move || read_on(&log, index, 1)).await;
+            }
+            partition.set_findings(own);
         }
     }
 }

@@ -41,7 +41,7 @@ use lsfs_raft::RaftLog;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::api::RecordPlace;
+use crate::api::{Finding, RecordPlace};
 use crate::batch::{Batch, BatchFault, BatchHeader, Compression};
 use crate::metrics::{Commit, PartitionMetrics, Traffic};
 use crate::raft::{Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing};
@@ -64,6 +64,8 @@ pub struct Partition {
     metrics: Arc<PartitionMetrics>,
     /// Its files in the store, if the node has one.
     folder: Option<Folder>,
+    /// What the last `lsfs verify` has found in it.
+    findings: Mutex<Vec<Finding>>,
 }
 
 /// Why a batch got no offset.
@@ -234,6 +236,7 @@ impl Partition {
             read_ends: Mutex::default(),
             metrics,
             folder: None,
+            findings: Mutex::default(),
         })
     }
 

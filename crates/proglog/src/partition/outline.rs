@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,7 @@ use tokio::time::timeout;
 use super::places::Place;
 use super::search::search;
 use super::{FetchError, Partition, ReadError};
+use crate::api::Finding;
 use crate::batch::BatchHeader;
 use crate::tier::StoredFile;
 
@@ -148,11 +150,26 @@ impl Partition {
         self.group.log().segments().ok().and_then(|all| Some(all.last()?.base_index)).unwrap_or_default()
     }
 
+    /// Keeps what a verification has found, instead of what the one before has. Its own reads may not meet that: they have caches.
+    pub(crate) fn set_findings(&self, findings: Vec<Finding>) {
+        *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
+    }
+
     /// Its segments, the oldest first.
     pub(crate) fn outline(&self) -> Outline {
-        let mut blocks = Vec::new();
-        for file in self.stored_files() {
-            let damage = file.damage.clone().map(|reason| {
+        let findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        // What has no place is shown at the newest.
+        let found = |is_stored, range: std::ops::Range<u64>, is_newest| {
+            let is_in = |finding: &&Finding| finding.first.map_or(is_newest, |first| range.contains(&first));
+            let finding = findings.iter().filter(|finding| finding.is_stored == is_stored).find(is_in)?;
+            Some(format!("lsfs verify has found {}", finding.reason))
+        };
+        let (mut blocks, files) = (Vec::new(), self.stored_files());
+        for (at, file) in files.iter().enumerate() {
+            let offsets = file.offsets.start as u64..file.offsets.end as u64;
+            let verified = found(true, offsets, at + 1 == files.len())
+                .map(|reason| format!("{reason}; put the object back, or give its records up"));
+            let damage = file.damage.clone().or(verified).map(|reason| {
                 let (topic, number) = file.path.split_once('/').unwrap_or_default();
                 let number = number.split('/').next().unwrap_or_default();
                 Damage {
@@ -165,7 +182,7 @@ impl Partition {
             });
             let (offset, newest_ms) = (file.offsets.start, file.newest_ms);
             blocks.push(Block {
-                home: home_of(&file),
+                home: home_of(file),
                 segments: 1,
                 bytes: file.bytes,
                 offset,
@@ -173,15 +190,26 @@ impl Partition {
                 damage,
             });
         }
+        // The command is run elsewhere than the node was started.
+        let dir = std::path::absolute(self.dir()).unwrap_or_else(|_| self.dir().to_path_buf());
         let log = self.group.log();
         let (segments, lost) = (log.segments().unwrap_or_default(), log.lost().unwrap_or_default());
         self.group.with_state(|state| {
             let places = state.places();
-            for segment in segments.iter().filter(|segment| !segment.is_sealed || segment.next_index > places.first().index) {
-                let is_in = |indexes: &std::ops::Range<u64>| indexes.start < segment.next_index && indexes.end > segment.base_index;
-                let damage = lost.iter().find(|lost| is_in(&lost.indexes)).map(|lost| Damage {
-                    reason: format!("{lost} cannot be read, and no other node has helped; stop the node, and repair its log"),
-                    command: format!("lsfs repair {}", self.dir().display()),
+            for segment in segments
+                .iter()
+                .filter(|segment| !segment.is_sealed || segment.next_index > places.first().index)
+            {
+                let is_in = |indexes: &std::ops::Range<u64>| {
+                    indexes.start < segment.next_index && indexes.end > segment.base_index
+                };
+                let met = lost.iter().find(|lost| is_in(&lost.indexes));
+                let met = met.map(|lost| format!("{lost} cannot be read, and no other node has helped"));
+                let indexes =
+                    segment.base_index..if segment.is_sealed { segment.next_index } else { u64::MAX };
+                let damage = met.or_else(|| found(false, indexes, !segment.is_sealed)).map(|reason| Damage {
+                    reason: format!("{reason}; stop the node, and repair its log"),
+                    command: format!("lsfs repair {}", dir.display()),
                 });
                 let after = places.after_index(segment.next_index).unwrap_or_else(|| state.end());
                 blocks.push(Block {

@@ -22,6 +22,8 @@ pub struct StoreVerified {
 /// Records that the store has lost.
 #[derive(Clone, Debug)]
 pub struct StoreDamage {
+    /// `TOPIC/NUMBER`
+    pub partition: String,
     /// The key of the object; the folder of the partition if a file is missing.
     pub object: String,
     /// Where the damage begins in it.
@@ -34,13 +36,18 @@ pub struct StoreDamage {
 
 impl StoreVerified {
     /// Notes damage. Other errors end the verification.
-    fn note(&mut self, error: TierError, offsets: Option<std::ops::Range<i64>>) -> Result<(), TierError> {
+    fn note(
+        &mut self,
+        partition: &str,
+        error: TierError,
+        offsets: Option<std::ops::Range<i64>>,
+    ) -> Result<(), TierError> {
         let (object, position, reason) = match error {
             TierError::Damaged { object, position, reason, .. } => (object, position, reason),
             TierError::Lacks { partition, .. } => (partition, 0, "no file has them".to_string()),
             error => return Err(error),
         };
-        self.damage.push(StoreDamage { object, position, offsets, reason });
+        self.damage.push(StoreDamage { partition: partition.to_string(), object, position, offsets, reason });
         Ok(())
     }
 }
@@ -67,7 +74,7 @@ impl Tier {
                     )
                     .await?
                 }
-                Err(error) => found.note(error, None)?,
+                Err(error) => found.note(&format!("{topic}/{number}"), error, None)?,
             }
         }
         Ok(found)
@@ -86,19 +93,19 @@ impl Tier {
         let mut next = ends.start_offset;
         for (at, (base, bytes)) in logs.iter().copied().enumerate() {
             if base > next {
-                found.note(folder.lacks(next), Some(next..base))?;
+                found.note(folder.name(), folder.lacks(next), Some(next..base))?;
             }
             next = logs.get(at + 1).map_or(ends.next_offset, |(base, _)| *base);
             match folder.verify(view, base, next).await {
                 Ok((records, end)) => {
                     (found.records, found.bytes, next) = (found.records + records, found.bytes + bytes, end)
                 }
-                Err(error) => found.note(error, Some(base..next))?,
+                Err(error) => found.note(folder.name(), error, Some(base..next))?,
             }
             progress(bytes);
         }
         match next < ends.next_offset {
-            true => found.note(folder.lacks(next), Some(next..ends.next_offset)),
+            true => found.note(folder.name(), folder.lacks(next), Some(next..ends.next_offset)),
             false => Ok(()),
         }
     }

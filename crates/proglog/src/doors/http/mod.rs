@@ -27,9 +27,9 @@ use super::listener::ToldAddress;
 use super::receive::FREE_BYTES;
 use crate::access::{Action, Caller, Denied, Resource};
 use crate::api::{
-    ApiError, Cluster, ClusterPartitions, Explained, GroupChange, GroupInfo, GroupOffset, GroupSummary,
-    Groups, MemberInfo, NewTopic, PartitionInfo, Rebalanced, RemoveNode, TopicChange, TopicInfo,
-    TopicSummary, Topics, Transfer, Trim, Trimmed,
+    ApiError, Cluster, ClusterPartitions, Explained, Findings, GroupChange, GroupInfo, GroupOffset,
+    GroupSummary, Groups, MemberInfo, NewTopic, PartitionInfo, Rebalanced, RemoveNode, TopicChange,
+    TopicInfo, TopicSummary, Topics, Transfer, Trim, Trimmed,
 };
 use crate::meta::{
     AccessRefused, CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaState, Refused, Topic,
@@ -46,6 +46,7 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
     let guard = middleware::from_fn_with_state(Arc::clone(&context), check_change);
     Router::new()
         .route("/v1/cluster", get(cluster))
+        .route("/v1/cluster/damage", post(damage))
         .route("/v1/cluster/partitions", get(cluster_partitions))
         .route("/v1/cluster/rebalance", post(rebalance))
         .route("/v1/cluster/remove", post(remove_node))
@@ -219,6 +220,14 @@ async fn remove_node(
     let Json(RemoveNode { node }) = node?;
     let has_left = context.node.remove_node(&node).await?;
     Ok(if has_left { StatusCode::OK } else { StatusCode::ACCEPTED })
+}
+
+async fn damage(
+    State(context): Shared,
+    findings: Result<Json<Findings>, JsonRejection>,
+) -> Result<(), Failed> {
+    context.node.take_findings(findings?.0).await;
+    Ok(())
 }
 
 async fn rebalance(State(context): Shared) -> Answer<Rebalanced> {

@@ -1,0 +1,35 @@
+//! Tells a running node what `lsfs verify` has found in its files.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Parser;
+use hyper::Method;
+use tokio::time::timeout;
+
+use super::serve::ADDRESS_FILE;
+use super::server_arg::{ServerArg, read_text};
+use super::{http, runtime};
+use crate::api::Findings;
+
+/// A verification does not wait longer for a node that hangs.
+const TELL_TIME: Duration = Duration::from_secs(5);
+
+/// Tokens and certificates come from the environment, as for every client.
+#[derive(Parser)]
+struct Client {
+    #[command(flatten)]
+    server: ServerArg,
+}
+
+/// Tells the node that runs in a directory what is damaged there. It forgets what it was told before.
+///
+/// # Errors
+/// If it does not answer, or refuses.
+pub fn tell_node(dir: &Path, findings: &Findings) -> anyhow::Result<()> {
+    let address = read_text(&dir.join(ADDRESS_FILE))?;
+    let Client { server } = Client::try_parse_from(["", "--server", address.trim()])?;
+    let told = http::call(&server, Method::POST, "/v1/cluster/damage", Some(findings));
+    runtime()?.block_on(async { timeout(TELL_TIME, told).await.context("it does not answer")?.map(drop) })
+}
