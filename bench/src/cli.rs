@@ -47,6 +47,10 @@ pub struct Options {
     #[arg(long, default_value_t = 20.0, value_name = "S", value_parser = positive_seconds)]
     pub cap_seconds: f64,
 
+    /// Seconds of the case `kv-churn`, for each contender.
+    #[arg(long, default_value_t = 600.0, value_name = "S", value_parser = positive_seconds)]
+    pub churn_seconds: f64,
+
     /// Keys of the store that the command `kvs get` is started on.
     #[arg(long, default_value_t = 10_000_000, value_name = "N", value_parser = clap::value_parser!(u64).range(100..))]
     pub command_keys: u64,

@@ -84,6 +84,23 @@ pub fn drop_caches(dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Has all files below `dir` in the page cache, or none.
+pub fn set_cached(dir: &Path, is_cached: bool) -> Result<()> {
+    if is_cached { read_cached(dir).map(drop) } else { drop_caches(dir) }
+}
+
+/// Reads every file below `dir` through the page cache; returns the bytes read.
+pub fn read_cached(dir: &Path) -> Result<u64> {
+    let (mut buffer, mut total) = (vec![0; CHUNK_BYTES], 0);
+    for path in files(dir)? {
+        let mut file = File::open(path)?;
+        while let count @ 1.. = std::io::Read::read(&mut file, &mut buffer)? {
+            total += count as u64;
+        }
+    }
+    Ok(total)
+}
+
 /// Reads every file below `dir` from front to back in direct reads of [`CHUNK_BYTES`]; returns the bytes read.
 pub fn read_direct(dir: &Path) -> Result<u64> {
     let mut buffer = AlignedBuffer::new(CHUNK_BYTES);
@@ -106,6 +123,38 @@ pub fn read_direct(dir: &Path) -> Result<u64> {
 /// Bytes that the file system has allocated for the files below `dir` now; files that vanish meanwhile count nothing.
 pub fn allocated_bytes(dir: &Path) -> Result<u64> {
     Ok(files(dir)?.iter().filter_map(|path| Some(fs::metadata(path).ok()?.blocks() * 512)).sum())
+}
+
+/// What a device has transferred since the machine started.
+#[derive(Debug, Clone, Copy)]
+pub struct Traffic {
+    /// Bytes read.
+    pub read_bytes: u64,
+    /// Bytes written.
+    pub written_bytes: u64,
+}
+
+impl Traffic {
+    /// That of the device below `dir`; nothing if the file system has none.
+    pub fn of(dir: &Path) -> Result<Traffic> {
+        let device = fs::metadata(dir)?.dev();
+        let path = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
+        let text = fs::read_to_string(path).unwrap_or_default();
+        let bytes = |nth| {
+            text.split_whitespace().nth(nth).and_then(|sectors| sectors.parse().ok()).unwrap_or(0) * 512
+        };
+        Ok(Traffic { read_bytes: bytes(2), written_bytes: bytes(6) })
+    }
+
+    /// What it has transferred since, once all that is dirty is written.
+    pub fn since(self, dir: &Path) -> Result<Traffic> {
+        settle(dir)?;
+        let now = Traffic::of(dir)?;
+        Ok(Traffic {
+            read_bytes: now.read_bytes - self.read_bytes,
+            written_bytes: now.written_bytes - self.written_bytes,
+        })
+    }
 }
 
 /// The space a directory takes.

@@ -34,6 +34,8 @@ pub enum Job {
     WriteUntilKilled(Content),
     /// Read the whole store, which must hold exactly this.
     ReadBack(Content),
+    /// The same, with its files in the page cache.
+    ReadCached(Content),
     /// Open the store.
     Open,
     /// Build the index of a store that holds this.
@@ -104,7 +106,8 @@ fn carry_out(order: &Order) -> Result<Sample> {
         Job::Fill(content) => fill(id, dir, content).map(|()| Sample::default()),
         Job::Space(content) => measure_space(id, dir, content),
         Job::WriteUntilKilled(content) => write_until_killed(id, dir, content),
-        Job::ReadBack(content) => measure_read_back(id, dir, content),
+        Job::ReadBack(content) => measure_read_back(id, dir, content, false),
+        Job::ReadCached(content) => measure_read_back(id, dir, content, true),
         Job::Open => measure_open(id, dir),
         Job::BuildIndex(content) => measure_index(id, dir, content),
         Job::ReadRandom { content, reads } => measure_random_reads(id, dir, content, *reads),
@@ -164,10 +167,10 @@ fn write_until_killed(id: ContenderId, dir: &Path, content: &Content) -> Result<
 }
 
 /// Reads the store back and holds it to its content.
-fn measure_read_back(id: ContenderId, dir: &Path, content: &Content) -> Result<Sample> {
+fn measure_read_back(id: ContenderId, dir: &Path, content: &Content, is_cached: bool) -> Result<Sample> {
     machine::reset_peak_rss();
     let cpu = CpuClock::now();
-    let read = contenders::read_back(id, dir)?;
+    let read = contenders::read_back(id, dir, is_cached)?;
     let (cpu_seconds, others_percent) = (cpu.own_seconds_since(), cpu.others_percent_since());
     let is_raw = id == ContenderId::RawRead;
     ensure!(

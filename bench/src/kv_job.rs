@@ -10,8 +10,9 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::contenders::ContenderId;
-use crate::contenders::kv::{self, KeyValue, KvPlan};
-use crate::disk;
+use crate::contenders::kv::{self, KeyValue, KvPlan, Tuning};
+use crate::disk::{self, Traffic};
+use crate::everyday_job::{self, Everyday};
 use crate::kv_data::{self, KEY_BYTES, Random, Zipf};
 use crate::machine::{self, CpuClock};
 use crate::metric::{Metric, Sample, median};
@@ -32,13 +33,13 @@ pub struct KvContent {
     pub keys: u64,
     /// Bytes of each value.
     pub value_bytes: usize,
-    /// Whether the store is told that it will be scanned, where it can be.
-    pub is_scanned: bool,
+    /// What the store is told.
+    pub tuning: Tuning,
 }
 
 impl KvContent {
     /// Bytes of all keys and values.
-    fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.keys * (KEY_BYTES + self.value_bytes) as u64
     }
 }
@@ -108,6 +109,13 @@ pub enum KvJob {
         /// Sets before it is ready.
         sets: u64,
     },
+    /// Something that nobody has tuned a store for.
+    Everyday {
+        /// What the store holds.
+        content: KvContent,
+        /// What is done.
+        job: Everyday,
+    },
     /// Start the command `kvs get` on the store.
     Command {
         /// What the store holds.
@@ -131,18 +139,19 @@ pub fn carry_out(id: ContenderId, dir: &Path, job: &KvJob) -> Result<Sample> {
             overwrite(id, dir, content, *times, *order, *cap_seconds)
         }
         KvJob::SetUntilKilled { content, sets } => set_until_killed(id, dir, content, *sets),
+        KvJob::Everyday { content, job } => everyday_job::carry_out(id, dir, content, job),
         KvJob::Command { content, program, runs } => command(dir, content, program, *runs),
     }
 }
 
 /// Opens the store without a sync for each write.
-fn open(id: ContenderId, dir: &Path, content: &KvContent) -> Result<Box<dyn KeyValue>> {
-    let KvContent { value_bytes, is_scanned, .. } = *content;
-    kv::open(id, dir, &KvPlan { durable: false, value_bytes, is_scanned })
+pub fn open(id: ContenderId, dir: &Path, content: &KvContent) -> Result<Box<dyn KeyValue>> {
+    let KvContent { value_bytes, tuning, .. } = *content;
+    kv::open(id, dir, &KvPlan { durable: false, value_bytes, tuning })
 }
 
 /// Sets keys by their numbers until all are done or the time is up; returns how many.
-fn set_numbers(
+pub fn set_numbers(
     store: &dyn KeyValue,
     numbers: impl Iterator<Item = (u64, u64)>,
     value_bytes: usize,
@@ -176,20 +185,21 @@ fn set_numbers(
 }
 
 /// Fills a store as fast as it can be.
-fn fill(store: &dyn KeyValue, content: &KvContent) -> Result<()> {
+pub fn fill(store: &dyn KeyValue, content: &KvContent) -> Result<()> {
     let batch = (FILL_BATCH * kv_data::VALUE_BYTES / content.value_bytes).max(1);
     set_numbers(store, (0..content.keys).map(|number| (number, 0)), content.value_bytes, batch, None)?;
     store.sync()
 }
 
 /// What is measured beside the time of a part of a run.
-struct Clock {
+pub struct Clock {
     cpu: CpuClock,
     begun: Instant,
 }
 
 impl Clock {
-    fn start() -> Self {
+    /// From now on.
+    pub fn start() -> Self {
         machine::reset_peak_rss();
         Clock { cpu: CpuClock::now(), begun: Instant::now() }
     }
@@ -199,7 +209,7 @@ impl Clock {
     }
 
     /// The figures of `keys` that were written or read since the start.
-    fn stop(&self, keys: u64, value_bytes: usize) -> Sample {
+    pub fn stop(&self, keys: u64, value_bytes: usize) -> Sample {
         let seconds = self.begun.elapsed().as_secs_f64();
         Sample::of([
             (Metric::RecordsPerSecond, keys as f64 / seconds),
@@ -211,14 +221,15 @@ impl Clock {
     }
 }
 
-/// Adds what a finished store wrote for `payload_bytes` of keys and values since the process began.
-fn add_written(sample: &mut Sample, zero_bytes: u64, payload_bytes: u64) {
-    let written = machine::written_bytes().saturating_sub(zero_bytes);
+/// Adds what a finished store wrote for `payload_bytes` of keys and values.
+fn add_written(sample: &mut Sample, written_bytes: u64, zero_bytes: u64, payload_bytes: u64) {
+    let written = written_bytes.saturating_sub(zero_bytes);
     sample.0.insert(Metric::WriteAmplification, written as f64 / payload_bytes as f64);
     sample.0.insert(Metric::ZeroMib, zero_bytes as f64 / f64::from(1 << 20));
 }
 
 fn load(id: ContenderId, dir: &Path, content: &KvContent, batch: usize, cap_seconds: f64) -> Result<Sample> {
+    let before = Traffic::of(dir)?;
     let store = open(id, dir, content)?;
     disk::settle(dir)?;
     let clock = Clock::start();
@@ -229,7 +240,7 @@ fn load(id: ContenderId, dir: &Path, content: &KvContent, batch: usize, cap_seco
     let counters = store.counters();
     store.close()?;
     let payload_bytes = KvContent { keys: set, ..*content }.bytes();
-    add_written(&mut sample, counters.zero_bytes, payload_bytes);
+    add_written(&mut sample, before.since(dir)?.written_bytes, counters.zero_bytes, payload_bytes);
     sample.0.insert(Metric::MillionsWritten, set as f64 / 1e6);
     sample.0.insert(Metric::FinalSpace, disk::allocated_bytes(dir)? as f64 / payload_bytes as f64);
     if let Some(bytes) = counters.index_memory_bytes {
@@ -239,7 +250,7 @@ fn load(id: ContenderId, dir: &Path, content: &KvContent, batch: usize, cap_seco
 }
 
 /// Keys at random, with a version that grows.
-fn random_numbers(content: &KvContent, seed: u64) -> impl Iterator<Item = (u64, u64)> {
+pub fn random_numbers(content: &KvContent, seed: u64) -> impl Iterator<Item = (u64, u64)> {
     let (keys, mut random) = (content.keys, Random::new(seed));
     (1..).map(move |version| (random.below(keys), version))
 }
@@ -371,6 +382,7 @@ fn overwrite(
     order: Rounds,
     cap_seconds: f64,
 ) -> Result<Sample> {
+    let before = Traffic::of(dir)?;
     let store = open(id, dir, content)?;
     let (is_done, peak_bytes) = (AtomicBool::new(false), AtomicU64::new(0));
     let look = || -> Result<()> {
@@ -410,7 +422,7 @@ fn overwrite(
     store.close()?;
     look()?;
     let all = KvContent { keys: content.keys + overwritten, ..*content };
-    add_written(&mut sample, counters.zero_bytes, all.bytes());
+    add_written(&mut sample, before.since(dir)?.written_bytes, counters.zero_bytes, all.bytes());
     let over_live = |bytes: u64| bytes as f64 / content.bytes() as f64;
     sample.0.insert(Metric::MillionsWritten, overwritten as f64 / 1e6);
     sample.0.insert(Metric::PeakSpace, over_live(peak_bytes.load(Ordering::Relaxed)));

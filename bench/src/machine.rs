@@ -123,14 +123,16 @@ pub fn peak_rss_mib() -> f64 {
         .map_or(f64::NAN, |kib| kib / 1024.0)
 }
 
+/// Resident memory of this process in MiB, without mapped files.
+pub fn own_memory_mib() -> f64 {
+    field("/proc/self/status", "RssAnon")
+        .and_then(|value| value.trim_end_matches(" kB").parse::<f64>().ok())
+        .map_or(f64::NAN, |kib| kib / 1024.0)
+}
+
 /// Starts the measurement of peak memory again. Where the kernel refuses, the peak is that of the whole process.
 pub fn reset_peak_rss() {
     let _ = fs::write("/proc/self/clear_refs", "5");
-}
-
-/// Bytes that this process has caused to be written to files so far, whenever the system writes them.
-pub fn written_bytes() -> u64 {
-    field("/proc/self/io", "write_bytes").and_then(|value| value.parse().ok()).unwrap_or_default()
 }
 
 /// Processor time of this process and of the whole machine at one moment.

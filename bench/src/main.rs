@@ -5,6 +5,7 @@ mod cases;
 mod cli;
 mod contenders;
 mod disk;
+mod everyday_job;
 #[cfg(feature = "lsfs")]
 mod executor;
 mod goal;

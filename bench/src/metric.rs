@@ -44,7 +44,7 @@ pub enum Metric {
     Misses,
     /// The same of two threads together.
     Misses2,
-    /// Bytes written to files over bytes of keys and values; zeros written ahead are left out where they are counted.
+    /// Bytes that the device has written, over bytes of keys and values; zeros written ahead are left out where they are counted.
     WriteAmplification,
     /// Zeros written ahead, in MiB, where the contender counts them.
     ZeroMib,
@@ -60,6 +60,30 @@ pub enum Metric {
     CommandMs,
     /// The same with none of the store's files in the page cache.
     ColdCommandMs,
+    /// 99.9th percentile of the time of a get, in microseconds.
+    GetP999Us,
+    /// The same of a set.
+    SetP999Us,
+    /// What the device has read meanwhile, for anybody, in MiB.
+    DeviceReadMib,
+    /// What it has written.
+    DeviceWrittenMib,
+    /// Memory of the process at the end, without mapped files, in MiB.
+    OwnMemoryMib,
+    /// Time of the first short range, in milliseconds.
+    RangeMs,
+    /// By how much it has raised the peak of resident memory, mapped files included, in MiB.
+    RangeMib,
+    /// Pairs per second of the first scan.
+    FirstScan,
+    /// Time of a close, in milliseconds.
+    CloseMs,
+    /// Bytes the file system has allocated for a small store, in KiB.
+    AllocatedKib,
+    /// The rate at the end of a long run over that at its beginning.
+    RateKept,
+    /// The same of the memory.
+    MemoryKept,
 }
 
 impl Metric {
@@ -92,6 +116,18 @@ impl Metric {
             Metric::IndexBytesPerKey => "index B/key",
             Metric::CommandMs => "command ms",
             Metric::ColdCommandMs => "uncached ms",
+            Metric::GetP999Us => "get p99.9 us",
+            Metric::SetP999Us => "set p99.9 us",
+            Metric::DeviceReadMib => "device read MiB",
+            Metric::DeviceWrittenMib => "device written MiB",
+            Metric::OwnMemoryMib => "own MiB",
+            Metric::RangeMs => "first range ms",
+            Metric::RangeMib => "first range MiB",
+            Metric::FirstScan => "first scan/s",
+            Metric::CloseMs => "close ms",
+            Metric::AllocatedKib => "allocated KiB",
+            Metric::RateKept => "rate, end/start",
+            Metric::MemoryKept => "memory, end/start",
         }
     }
 
@@ -108,14 +144,22 @@ impl Metric {
             | Metric::ZipfGets
             | Metric::ZipfGets2
             | Metric::Misses
-            | Metric::Misses2 => 0,
+            | Metric::Misses2
+            | Metric::GetP999Us
+            | Metric::SetP999Us
+            | Metric::DeviceReadMib
+            | Metric::DeviceWrittenMib
+            | Metric::OwnMemoryMib
+            | Metric::FirstScan
+            | Metric::AllocatedKib => 0,
             Metric::MbPerSecond
             | Metric::PeakRssMib
             | Metric::LiveMib
             | Metric::AllocatedMib
             | Metric::ZeroMib
             | Metric::CommandMs
-            | Metric::ColdCommandMs => 1,
+            | Metric::ColdCommandMs
+            | Metric::RangeMib => 1,
             Metric::CpuUsPerRecord
             | Metric::OpenMs
             | Metric::OverheadBytes
@@ -123,7 +167,11 @@ impl Metric {
             | Metric::PeakSpace
             | Metric::FinalSpace
             | Metric::MillionsWritten
-            | Metric::IndexBytesPerKey => 2,
+            | Metric::IndexBytesPerKey
+            | Metric::RangeMs
+            | Metric::CloseMs
+            | Metric::RateKept
+            | Metric::MemoryKept => 2,
         }
     }
 

@@ -91,7 +91,10 @@ pub fn one_writer(name: &'static str, record_bytes: usize, options: &Options) ->
         columns: COLUMNS.into(),
         ratio_metric: Metric::RecordsPerSecond,
         ratio_against: vec!["raw-direct", "raw-dsync +4k", "raft-engine", "raft-engine-warm", "okaywal"],
-        goals: vec![Goal::at_least("lsfs", Metric::RecordsPerSecond, 0.95).against("raw-direct")],
+        goals: vec![
+            Goal::at_least("lsfs", Metric::RecordsPerSecond, 0.95).against("raw-direct"),
+            Goal::at_most("lsfs", Metric::P99Us, 2.0).against("raw-direct"),
+        ],
         is_large: false,
         is_steady: false,
     }

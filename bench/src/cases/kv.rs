@@ -4,6 +4,7 @@ use super::append::{self, COLUMNS};
 use super::{Case, Entry};
 use crate::cli::Options;
 use crate::contenders::ContenderId;
+use crate::contenders::kv::Tuning;
 use crate::goal::Goal;
 use crate::job::Job;
 use crate::kv_data::{KEY_BYTES, VALUE_BYTES};
@@ -40,13 +41,13 @@ fn notes(more: &[&str]) -> Vec<String> {
 }
 
 fn small(options: &Options) -> KvContent {
-    KvContent { keys: options.keys, value_bytes: VALUE_BYTES, is_scanned: false }
+    KvContent { keys: options.keys, value_bytes: VALUE_BYTES, tuning: Tuning::Points }
 }
 
 /// As many large values as make some hundred MiB with the usual number of keys.
 fn large(options: &Options, value_bytes: usize) -> KvContent {
     let share = if value_bytes > 16 << 10 { 128 } else { 16 };
-    KvContent { keys: (options.keys / share).max(16), value_bytes, is_scanned: false }
+    KvContent { keys: (options.keys / share).max(16), value_bytes, tuning: Tuning::Points }
 }
 
 fn fill(content: KvContent) -> Job {
@@ -205,12 +206,12 @@ pub fn get_large(name: &'static str, value_bytes: usize, options: &Options) -> C
 
 /// Everything in order.
 pub fn scan(options: &Options) -> Case {
-    let content = KvContent { is_scanned: true, ..small(options) };
+    let content = KvContent { tuning: Tuning::Scans, ..small(options) };
     let title = format!("ordered scan of {}", described(content));
     let mut case = filled("kv-scan", title, content, &KvJob::Scan(content));
     case.notes.extend([
         "the second scan is measured".to_string(),
-        "kvs is opened with `ordered`: its close leaves a sorted run".to_string(),
+        "kvs is opened with `Sorting::Always`".to_string(),
     ]);
     case.goals = vec![Goal::at_least("kvs", Metric::RecordsPerSecond, 1.0).against("rocksdb")];
     case
@@ -246,9 +247,12 @@ pub fn overwrite(name: &'static str, order: Rounds, options: &Options) -> Case {
     let mut case = fresh(name, title, &STORES, &job);
     case.columns.insert(7, Metric::PeakSpace);
     case.notes.extend([
-        format!("M written: {:.2} if time sufficed; --cap-seconds gives more", (content.keys * TIMES) as f64 / 1e6),
+        format!(
+            "M written: {:.2} if time sufficed; --cap-seconds gives more",
+            (content.keys * TIMES) as f64 / 1e6
+        ),
         "space: allocated bytes over the bytes of the keys and values that are there".to_string(),
-        "write amp: bytes this process caused to be written, without zeros written ahead, over keys and values"
+        "write amp: bytes that the device has written, without zeros written ahead, over keys and values"
             .to_string(),
     ]);
     case.goals = vec![

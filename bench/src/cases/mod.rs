@@ -2,6 +2,7 @@
 
 mod append;
 mod bulk;
+mod everyday;
 mod index;
 mod kv;
 mod open;
@@ -95,6 +96,7 @@ pub fn all(options: &Options) -> Vec<Case> {
         bulk::bulk(options),
         read::read_back("read-256", 256),
         read::read_back("read-4k", 4096),
+        read::cached(),
         index::build("index-100", 100),
         index::build("index-256", 256),
         index::random_reads("random-256", 256),
@@ -132,6 +134,9 @@ pub fn all(options: &Options) -> Vec<Case> {
         kv::get_large("kv-get-64k", 64 << 10, options),
         kv::command(options),
     ]
+    .into_iter()
+    .chain(everyday::all(options))
+    .collect()
 }
 
 /// The cases to run: those named, or all but the large ones; reduced to the contenders asked for.

@@ -48,3 +48,18 @@ pub fn read_back(name: &'static str, record_bytes: usize) -> Case {
         is_steady: false,
     }
 }
+
+/// The same with all files in the page cache.
+pub fn cached() -> Case {
+    let mut case = read_back("read-cached", 256);
+    case.entries.retain(|entry| entry.contender != ContenderId::Okaywal);
+    for entry in &mut case.entries {
+        entry.job = Job::ReadCached(Content::of_bytes(STORE_BYTES, 256, FILL_BATCH));
+    }
+    Case {
+        title: case.title.replace("cold", "in the page cache"),
+        notes: vec!["raw-read: reads of 1 MiB through the page cache, unverified".into()],
+        goals: vec![Goal::at_least("lsfs", Metric::MbPerSecond, 2000.0)],
+        ..case
+    }
+}

@@ -276,9 +276,9 @@ pub fn random_copies(dir: &Path, record_bytes: usize) -> Result<Box<dyn RandomRe
 }
 
 /// Iterates over the whole stream; the cursor verifies every record.
-pub fn read_back(dir: &Path) -> Result<ReadBack> {
-    disk::drop_caches(dir)?;
+pub fn read_back(dir: &Path, is_cached: bool) -> Result<ReadBack> {
     let stream = open_stream(dir)?;
+    disk::set_cached(dir, is_cached)?;
     let mut read = ReadBack { records: 0, payload_bytes: 0, seconds: 0.0 };
     let begun = Instant::now();
     let mut cursor = stream.iter(0..);

@@ -94,6 +94,8 @@ pub enum ContenderId {
     /// kvs with 2 MiB for its index.
     #[serde(rename = "kvs-2mib")]
     KvsSmall,
+    /// kvs on a disk whose syncs take 2 ms longer.
+    KvsSlowSync,
     /// fjall, an LSM tree in Rust.
     Fjall,
     /// redb, a B-tree in Rust.
@@ -111,7 +113,7 @@ pub enum ContenderId {
 
 impl ContenderId {
     /// Every contender, in the order of reports.
-    pub const ALL: [ContenderId; 31] = [
+    pub const ALL: [ContenderId; 32] = [
         ContenderId::RawDirect,
         ContenderId::RawDsync,
         ContenderId::RawBuffered,
@@ -137,6 +139,7 @@ impl ContenderId {
         ContenderId::RawMap,
         ContenderId::Kvs,
         ContenderId::KvsSmall,
+        ContenderId::KvsSlowSync,
         ContenderId::Fjall,
         ContenderId::Redb,
         ContenderId::Sled,
@@ -173,6 +176,7 @@ impl ContenderId {
             ContenderId::RawMap => "raw-map",
             ContenderId::Kvs => "kvs",
             ContenderId::KvsSmall => "kvs-2mib",
+            ContenderId::KvsSlowSync => "kvs-slow-sync",
             ContenderId::Fjall => "fjall",
             ContenderId::Redb => "redb",
             ContenderId::Sled => "sled",
@@ -200,6 +204,7 @@ impl ContenderId {
                 | ContenderId::LsfsSetReader
                 | ContenderId::Kvs
                 | ContenderId::KvsSmall
+                | ContenderId::KvsSlowSync
         )
     }
 
@@ -305,13 +310,14 @@ pub struct ReadBack {
 }
 
 /// Reads everything in `dir` back in order, verified as far as the contender verifies.
-pub fn read_back(id: ContenderId, dir: &Path) -> Result<ReadBack> {
+pub fn read_back(id: ContenderId, dir: &Path, is_cached: bool) -> Result<ReadBack> {
     match id {
+        ContenderId::RawRead if is_cached => raw::read_cached(dir),
         ContenderId::RawRead => raw::read_back(dir),
-        ContenderId::RaftEngine => raft_engine::read_back(dir),
+        ContenderId::RaftEngine => raft_engine::read_back(dir, is_cached),
         ContenderId::Okaywal => okaywal::read_back(dir),
         #[cfg(feature = "lsfs")]
-        ContenderId::Lsfs => lsfs::read_back(dir),
+        ContenderId::Lsfs => lsfs::read_back(dir, is_cached),
         #[cfg(feature = "lsfs")]
         ContenderId::LsfsLogBlock | ContenderId::LsfsLogMmap => lsfs_log::read_back(dir),
         _ => bail!("{} cannot be read back", id.name()),

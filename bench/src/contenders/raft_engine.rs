@@ -106,10 +106,10 @@ impl Producer for RaftProducer<'_> {
 }
 
 /// Fetches all entries of all regions in order. Opening, which reads the whole log once, is not counted.
-pub fn read_back(dir: &Path) -> Result<ReadBack> {
+pub fn read_back(dir: &Path, is_cached: bool) -> Result<ReadBack> {
     let engine = Engine::open(config(dir)?)?;
     // Opening has read every file into the page cache; fetching should start as cold as everybody else.
-    disk::drop_caches(dir)?;
+    disk::set_cached(dir, is_cached)?;
     let mut read = ReadBack { records: 0, payload_bytes: 0, seconds: 0.0 };
     let begun = Instant::now();
     for region in engine.raft_groups() {

@@ -248,3 +248,11 @@ pub fn random_pread(dir: &Path, record_bytes: usize) -> Result<Box<dyn RandomRea
     let files = places.files.iter().map(|(path, _)| File::open(path)).collect::<Result<_, _>>()?;
     Ok(Box::new(RandomPread { places, files, buffer: vec![0; record_bytes] }))
 }
+
+/// Reads the files of another contender, which are in the page cache.
+pub fn read_cached(dir: &Path) -> Result<ReadBack> {
+    disk::read_cached(dir)?;
+    let begun = Instant::now();
+    let payload_bytes = disk::read_cached(dir)?;
+    Ok(ReadBack { records: 0, payload_bytes, seconds: begun.elapsed().as_secs_f64() })
+}

@@ -5,12 +5,15 @@ use std::path::Path;
 use anyhow::Result;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode};
 
-use super::{CACHE_BYTES, KeyReader, KeyValue, KvPlan, ScanTally, copy_into};
+use super::{CACHE_BYTES, KeyReader, KeyValue, KvPlan, ScanTally, Tuning, copy_into};
 use crate::kv_data::Key;
 
 /// Opens it; its build here has no compression. Large values are kept apart from keys.
 pub fn open(dir: &Path, plan: &KvPlan) -> Result<Box<dyn KeyValue>> {
-    let database = Database::builder(dir).cache_size(CACHE_BYTES as u64).open()?;
+    let database = match plan.tuning {
+        Tuning::None => Database::builder(dir).open()?,
+        _ => Database::builder(dir).cache_size(CACHE_BYTES as u64).open()?,
+    };
     let separation = plan.separates_values().then(KvSeparationOptions::default);
     let keyspace =
         database.keyspace("bench", || KeyspaceCreateOptions::default().with_kv_separation(separation))?;
@@ -61,6 +64,18 @@ impl KeyValue for Fjall {
             tally.add(&key, &value);
         }
         Ok(tally.of())
+    }
+
+    fn range(&self, from: &[u8], count: usize) -> Result<usize> {
+        self.keyspace
+            .range(from..)
+            .take(count)
+            .try_fold(0, |found, pair| Ok(pair.into_inner().map(|_| found + 1)?))
+    }
+
+    fn compact(&self) -> Result<()> {
+        self.keyspace.rotate_memtable_and_wait()?;
+        Ok(self.keyspace.major_compact()?)
     }
 
     fn sync(&self) -> Result<()> {

@@ -1,17 +1,32 @@
 //! kvs, through its library.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::Result;
 use kvs::{Batch, Durability, KvStore, Options};
 
-use super::{Counters, KeyReader, KeyValue, KvPlan, ScanTally};
+use super::slow_disk::Slow;
+use super::{Counters, KeyReader, KeyValue, KvPlan, ScanTally, Tuning};
 use crate::kv_data::Key;
 
-/// Opens it with its default options, but for the budget of the index, and that it keeps keys in order if it is scanned.
-pub fn open(dir: &Path, plan: &KvPlan, index_bytes: usize) -> Result<Box<dyn KeyValue>> {
+/// Opens it with its default options, but for the budget of the index, and when it sorts.
+pub fn open(
+    dir: &Path,
+    plan: &KvPlan,
+    index_bytes: usize,
+    has_slow_syncs: bool,
+) -> Result<Box<dyn KeyValue>> {
     let durability = if plan.durable { Durability::Sync } else { Durability::Buffer };
-    let options = Options { durability, index_bytes, ordered: plan.is_scanned, ..Options::default() };
+    let mut options = Options { durability, index_bytes, ..Options::default() };
+    match plan.tuning {
+        Tuning::None => {}
+        Tuning::Points => options.sorting = kvs::Sorting::OnDemand,
+        Tuning::Scans => options.sorting = kvs::Sorting::Always,
+    }
+    if has_slow_syncs {
+        options.env.disk = Arc::new(Slow(options.env.disk));
+    }
     Ok(Box::new(Kvs { store: KvStore::open_with(dir, options)? }))
 }
 
@@ -48,6 +63,14 @@ impl KeyValue for Kvs {
             Ok::<_, kvs::Error>(())
         })?;
         Ok(tally.of())
+    }
+
+    fn range(&self, from: &[u8], count: usize) -> Result<usize> {
+        self.store.range(from.to_vec()..)?.take(count).try_fold(0, |found, pair| Ok(pair.map(|_| found + 1)?))
+    }
+
+    fn compact(&self) -> Result<()> {
+        Ok(self.store.compact(|_| true)?)
     }
 
     fn sync(&self) -> Result<()> {

@@ -83,6 +83,15 @@ impl KeyValue for Lmdb {
         Ok(tally.of())
     }
 
+    fn range(&self, from: &[u8], count: usize) -> Result<usize> {
+        let (begun, bounds) =
+            (self.env.read_txn()?, (std::ops::Bound::Included(from), std::ops::Bound::Unbounded));
+        self.database
+            .range(&begun, &bounds)?
+            .take(count)
+            .try_fold(0, |found, pair| Ok(pair.map(|_| found + 1)?))
+    }
+
     fn sync(&self) -> Result<()> {
         Ok(self.env.force_sync()?)
     }

@@ -8,6 +8,8 @@ mod redb;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
 mod sled;
+#[cfg(feature = "lsfs")]
+mod slow_disk;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,14 +34,25 @@ pub struct KvPlan {
     pub durable: bool,
     /// Bytes of a value: from 1 KiB on, log-structured peers keep values apart from keys.
     pub value_bytes: usize,
-    /// Whether it will be scanned.
-    pub is_scanned: bool,
+    /// What it is told.
+    pub tuning: Tuning,
+}
+
+/// What a store is told about its load.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub enum Tuning {
+    /// Nothing: all options but durability are as they come.
+    None,
+    /// It has [`CACHE_BYTES`], knows the size of values, and is asked for single keys.
+    Points,
+    /// The same, but it will be scanned.
+    Scans,
 }
 
 impl KvPlan {
     /// Whether a store that can keep values apart from keys should.
     fn separates_values(&self) -> bool {
-        self.value_bytes >= 1024
+        self.tuning != Tuning::None && self.value_bytes >= 1024
     }
 }
 
@@ -68,6 +81,16 @@ pub trait KeyValue: Send + Sync {
 
     /// Reads all keys and values in the order of the keys; returns how many there are, and their bytes.
     fn scan(&self) -> Result<(u64, u64)>;
+
+    /// Reads up to `count` keys and values from a key on; returns how many there are.
+    fn range(&self, _from: &[u8], _count: usize) -> Result<usize> {
+        bail!("its adapter reads no ranges")
+    }
+
+    /// Gives back all the space that it can.
+    fn compact(&self) -> Result<()> {
+        bail!("its adapter does not compact")
+    }
 
     /// Returns when everything written before is on the medium.
     fn sync(&self) -> Result<()>;
@@ -115,9 +138,11 @@ impl ScanTally {
 pub fn open(id: ContenderId, dir: &Path, plan: &KvPlan) -> Result<Box<dyn KeyValue>> {
     match id {
         #[cfg(feature = "lsfs")]
-        ContenderId::Kvs => kvs::open(dir, plan, CACHE_BYTES),
+        ContenderId::Kvs => kvs::open(dir, plan, CACHE_BYTES, false),
         #[cfg(feature = "lsfs")]
-        ContenderId::KvsSmall => kvs::open(dir, plan, SMALL_BUDGET_BYTES),
+        ContenderId::KvsSlowSync => kvs::open(dir, plan, CACHE_BYTES, true),
+        #[cfg(feature = "lsfs")]
+        ContenderId::KvsSmall => kvs::open(dir, plan, SMALL_BUDGET_BYTES, false),
         ContenderId::Fjall => fjall::open(dir, plan),
         ContenderId::Redb => redb::open(dir, plan),
         ContenderId::Sled => sled::open(dir, plan),
@@ -141,7 +166,7 @@ const KEYS_TAKEN: u64 = 1 << 32;
 impl KvContender {
     /// Opens the store for durable sets.
     pub fn open(id: ContenderId, dir: &Path) -> Result<Box<dyn Contender>> {
-        let plan = KvPlan { durable: true, value_bytes: kv_data::VALUE_BYTES, is_scanned: false };
+        let plan = KvPlan { durable: true, value_bytes: kv_data::VALUE_BYTES, tuning: Tuning::Points };
         let store = open(id, dir, &plan)?;
         Ok(Box::new(KvContender { store, keys_begun: AtomicU64::new(1) }))
     }

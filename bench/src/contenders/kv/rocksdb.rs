@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Result;
 use rocksdb::{BlockBasedOptions, Cache, DB, Options, ReadOptions, WriteBatch, WriteOptions};
 
-use super::{CACHE_BYTES, KeyReader, KeyValue, KvPlan, ScanTally, copy_into};
+use super::{CACHE_BYTES, KeyReader, KeyValue, KvPlan, ScanTally, Tuning, copy_into};
 use crate::kv_data::Key;
 
 /// Bits for each key in the Bloom filters.
@@ -20,8 +20,11 @@ pub fn open(dir: &Path, plan: &KvPlan) -> Result<Box<dyn KeyValue>> {
     blocks.set_bloom_filter(FILTER_BITS, false);
     let mut options = Options::default();
     options.create_if_missing(true);
-    options.set_block_based_table_factory(&blocks);
-    options.increase_parallelism(std::thread::available_parallelism().map_or(1, |cores| cores.get() as i32));
+    if plan.tuning != Tuning::None {
+        options.set_block_based_table_factory(&blocks);
+        options
+            .increase_parallelism(std::thread::available_parallelism().map_or(1, |cores| cores.get() as i32));
+    }
     if plan.separates_values() {
         options.set_enable_blob_files(true);
         options.set_enable_blob_gc(true);
@@ -70,6 +73,16 @@ impl KeyValue for RocksDb {
         }
         pairs.status()?;
         Ok(tally.of())
+    }
+
+    fn range(&self, from: &[u8], count: usize) -> Result<usize> {
+        let pairs = self.store.iterator(rocksdb::IteratorMode::From(from, rocksdb::Direction::Forward));
+        pairs.take(count).try_fold(0, |found, pair| Ok(pair.map(|_| found + 1)?))
+    }
+
+    fn compact(&self) -> Result<()> {
+        self.store.compact_range(None::<&[u8]>, None::<&[u8]>);
+        Ok(())
     }
 
     fn sync(&self) -> Result<()> {
