@@ -11,11 +11,10 @@ use lsfs::io::{Background, Step};
 use crate::error::{Error, Result};
 use crate::hint;
 use crate::inner::{CallGuard, Inner, Maintenance, Rest};
-use crate::log::LogPlace;
 use crate::policy::{self, Aim};
 
-/// Idle time before a checkpoint is written.
-const IDLE_BEFORE_CHECKPOINT: Duration = Duration::from_secs(1);
+/// Idle time before a checkpoint or a run is written.
+const IDLE_BEFORE_REST: Duration = Duration::from_secs(1);
 /// While one unit is written, writers check this often whether maintenance is due.
 const CHECKS_PER_UNIT: u64 = 4;
 
@@ -71,7 +70,6 @@ impl Inner {
 
     fn maintain_once(&self, maintenance: &mut Maintenance) -> Result<Step> {
         maintenance.check(&self.dir)?;
-        self.load_written(maintenance);
         match self.apply_step() {
             Ok(false) => {}
             Err(error) if error.index_damage().is_some() => drop(self.rebuild_within(maintenance, &error)?),
@@ -82,6 +80,10 @@ impl Inner {
             true => self.write_checkpoint(maintenance),
             false => self.write_hint(maintenance),
         };
+        // A set compares its key with that of the frame which it replaces.
+        if self.log.stats().used_bytes <= lsfs::io::memory_bytes() / 2 && self.log.load_missed() {
+            return recorded.map(|()| Step::Again);
+        }
         // Even if the disk is full, because compaction gives space back.
         if let Some(victim) = self.victim(maintenance, Aim::Usual) {
             self.compact(maintenance, victim)?;
@@ -92,34 +94,13 @@ impl Inner {
         self.rest(maintenance)
     }
 
-    /// Loads what was written since the last step into the page cache. The next set of a key reads the key in its last
-    /// frame.
-    pub(crate) fn load_written(&self, maintenance: &mut Maintenance) {
-        let segments = self.log.segments();
-        let log_bytes: u64 = segments.iter().map(|info| info.total_bytes).sum();
-        let LogPlace { segment: number, position } = maintenance.loaded_to;
-        for info in segments.iter().filter(|info| info.number >= number) {
-            let from = if info.number == number { position } else { 0 };
-            let is_worth_it = log_bytes <= self.options.page_cache_bytes
-                && policy::is_worth_caching(info.entries.into(), info.body_bytes.into());
-            let to = match is_worth_it {
-                true => self.log.load_from(info.number, from).unwrap_or(from),
-                false => info.end,
-            };
-            maintenance.loaded_to = LogPlace::new(info.number, to);
-            if !info.is_sealed {
-                // The rest of a segment that is being sealed is loaded in a later step.
-                break;
-            }
-        }
-    }
-
-    /// When nothing else is due: writes a checkpoint if the store is idle, so that an open after a kill has no log to
-    /// read. Otherwise returns when to check again.
+    /// When nothing else is due and the store is idle: writes a checkpoint, so that an open after a kill has no log to
+    /// read, and sorted runs, so that a scan has none. Otherwise returns when to check again.
     fn rest(&self, maintenance: &mut Maintenance) -> Result<Step> {
         let log_end = self.writer().log_end;
         let (uncovered, index_bytes) = self.uncovered();
-        if !uncovered.is_worth_idle_checkpoint(index_bytes, self.options.unit_bytes()) {
+        let wants_checkpoint = uncovered.is_worth_idle_checkpoint(index_bytes, self.options.unit_bytes());
+        if !wants_checkpoint && self.bytes_to_sort_at_rest()?.is_none() {
             maintenance.rest = None;
             return Ok(Step::Idle);
         }
@@ -129,14 +110,12 @@ impl Inner {
             _ => now,
         };
         maintenance.rest = Some(Rest { log_end, since });
-        match IDLE_BEFORE_CHECKPOINT.checked_sub(now.saturating_sub(since)) {
-            Some(left) if !left.is_zero() => Ok(Step::After(left)),
-            _ => {
-                maintenance.rest = None;
-                self.write_checkpoint(maintenance)?;
-                Ok(Step::Idle)
-            }
+        match IDLE_BEFORE_REST.checked_sub(now.saturating_sub(since)) {
+            Some(left) if !left.is_zero() => return Ok(Step::After(left)),
+            _ if wants_checkpoint => self.write_checkpoint(maintenance)?,
+            _ => self.sort_some(maintenance)?,
         }
+        Ok(Step::Again)
     }
 
     pub(crate) fn close(&self) -> Result<()> {

@@ -10,8 +10,6 @@ use crate::inner::{CallGuard, Inner, Maintenance, Writer};
 use crate::policy::{self, IndexPages, Uncovered};
 use crate::root::{NO_SLOT, Root, RootSegment};
 
-/// Units of the log per hint.
-const HINT_UNITS: u64 = 4;
 /// While the store is open, the index gives back free pages only in stretches of at least this many.
 const RELEASED_PAGES_MIN: usize = 8;
 
@@ -45,7 +43,8 @@ impl Inner {
         let Some(hints) = &mut maintenance.hints else { return Ok(()) };
         let (next_hint, end) = {
             let mut writer = self.writer();
-            if writer.next_hint.frame_bytes() < HINT_UNITS * self.options.unit_bytes() {
+            let (commands, bytes) = writer.next_hint.size();
+            if !policy::is_hint_due(commands, bytes, self.options.unit_bytes()) {
                 return Ok(());
             }
             (writer.next_hint.take(), writer.log_end)

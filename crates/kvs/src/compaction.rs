@@ -164,7 +164,7 @@ impl Inner {
         // The oldest segment that is left when this one is gone. Compacted segments that are not reclaimed yet count.
         let oldest_left = self.log.segments().iter().map(|info| info.number).find(|&other| other != number);
         let mut entries = self.log.iter_from(number, 0);
-        let (mut group, mut group_bytes, mut unloaded_bytes) = (Vec::new(), 0, 0);
+        let (mut group, mut group_bytes) = (Vec::new(), 0);
         let mut is_moved = true;
         loop {
             let entry = match entries.next_entry() {
@@ -200,12 +200,7 @@ impl Inner {
                     }
                 }
                 group.clear();
-                unloaded_bytes += std::mem::take(&mut group_bytes);
-                // Compacting a segment takes long. What was written meanwhile is loaded into the page cache here.
-                if unloaded_bytes as u64 >= self.options.unit_bytes() {
-                    self.load_written(maintenance);
-                    unloaded_bytes = 0;
-                }
+                group_bytes = 0;
             }
             if is_end {
                 break;

@@ -365,8 +365,9 @@ impl NextHint {
         self.is_on
     }
 
-    pub(crate) fn frame_bytes(&self) -> u64 {
-        self.frame_bytes
+    /// The commands, and the bytes of their frames.
+    pub(crate) fn size(&self) -> (u64, u64) {
+        (self.places.len() as u64, self.frame_bytes)
     }
 
     /// Takes the commands so far, and continues empty.

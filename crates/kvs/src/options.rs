@@ -15,12 +15,6 @@ pub struct Options {
     /// Memory for pages of the index, in bytes. With 12 bytes for each key, all of it stays in memory. The least is 64
     /// KiB.
     pub index_bytes: usize,
-    /// Memory for the frames written last, in bytes.
-    pub cache_bytes: usize,
-    /// While the log has at most this many bytes, the background loads what was written into the system's page cache.
-    /// Sets and gets compare keys in the log, and direct I/O leaves nothing in that cache. Default: half of the
-    /// machine's memory.
-    pub page_cache_bytes: u64,
     /// Compaction begins when the stale bytes exceed this percentage of the live bytes plus a 64th of `segment_bytes`.
     /// Files beside the log lower that limit a little. A close compacts to a ninth of it, but writes at most an eighth
     /// of what was written since the open, and a little more. A lower percentage costs more writing
@@ -35,15 +29,28 @@ pub struct Options {
     /// [`KvStore::checkpoint`](crate::KvStore::checkpoint), [`KvStore::compact`](crate::KvStore::compact) and, if much
     /// was written or is stale, by the close.
     pub background: bool,
-    /// Whether the background and the close write sorted runs from the start. Otherwise they begin after the first scan
-    /// or snapshot, and the close also writes one if the store has a run. So a store that is never scanned has no cost
-    /// for sorting.
-    pub ordered: bool,
+    /// When keys are sorted for scans and snapshots.
+    pub sorting: Sorting,
     /// Make a damaged log writable again, rebuild the index from it, and leave out damaged frames. They are named in
     /// [`OpenReport`](crate::OpenReport).
     pub repair: bool,
     /// Disk and threads.
     pub env: Env,
+}
+
+/// When a store writes sorted runs of its keys. A scan first reads and sorts the part of the log that has none.
+///
+/// A run takes the bytes of each key, less what it shares with its neighbour, and about 9 more. After the first scan or
+/// snapshot, a store goes on as with [`Sorting::Always`] until it is closed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Sorting {
+    /// Not before somebody scans. A store that is never scanned spends no time and no space on order.
+    OnDemand,
+    /// When nothing was written for a second, and at the close.
+    #[default]
+    AtRest,
+    /// Also while it is written, in the background. For programs that scan in the middle of long loads.
+    Always,
 }
 
 impl Default for Options {
@@ -52,13 +59,11 @@ impl Default for Options {
             durability: Durability::Sync,
             compression: Compression::None,
             index_bytes: 256 << 20,
-            cache_bytes: 4 << 20,
-            page_cache_bytes: lsfs::io::memory_bytes() / 2,
             stale_percent: 68,
             segment_bytes: SEGMENT_BYTES_MAX,
             create: true,
             background: true,
-            ordered: false,
+            sorting: Sorting::default(),
             repair: false,
             env: Env::default(),
         }

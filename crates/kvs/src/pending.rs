@@ -30,7 +30,7 @@ pub(crate) struct Pending {
     appended_bits: [u64; APPENDED_BITS_WORDS],
 }
 
-/// 1024 bits for some 64 commands: few look-ups of other keys find their bit set.
+/// 1024 bits for some 32 commands: few look-ups of other keys find their bit set.
 const APPENDED_BITS_WORDS: usize = 16;
 
 /// The word and the bit of a hash.
@@ -115,7 +115,7 @@ impl Pending {
 
 /// Commands that are applied together. More would not make their memory reads overlap more, and each look-up walks over
 /// them.
-const QUEUED_MAX: usize = 64;
+const QUEUED_MAX: usize = 32;
 /// The queue is also applied when its keys have this many bytes.
 const KEY_BYTES_MAX: usize = 64 << 10;
 

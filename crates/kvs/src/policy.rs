@@ -17,6 +17,10 @@ const CHECKPOINT_UNITS_MAX: u64 = 128;
 const HINTED_COMMANDS_MAX: u64 = 7 << 19;
 /// An idle store writes a checkpoint from this many units of log on. So does a close without a background.
 const LAST_CHECKPOINT_UNITS: u64 = 1;
+/// A hint is due after this many units of log. It costs three syncs, so large commands get up to four times as many.
+const HINT_UNITS: u64 = 4;
+/// Commands count as large from this size on.
+const LARGE_COMMAND_BYTES: u64 = 256;
 /// Bytes that a command takes in a hint.
 const HINT_BYTES_PER_COMMAND: u64 = 5;
 /// Room for the pages of the next checkpoint is made in this last part of the way to it, in thousandths.
@@ -54,8 +58,6 @@ const RESERVE_BYTES_MAX: u64 = 2 << 20;
 const RESERVE_BYTES_MIN: u64 = 768 << 10;
 /// Its size is one part in this many of the log, within these limits.
 const RESERVE_LOG_SHARE: u64 = 32;
-/// A segment with larger bodies on average is not loaded into the page cache: it has few keys for its size.
-const CACHED_BODY_BYTES_MAX: u64 = 16 << 10;
 
 /// The log after the last checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -160,6 +162,11 @@ impl Allowance {
     }
 }
 
+/// Whether these commands, with frames of these bytes, get a hint.
+pub(crate) fn is_hint_due(commands: u64, bytes: u64, unit_bytes: u64) -> bool {
+    bytes >= HINT_UNITS * unit_bytes * (bytes / commands.max(1) / LARGE_COMMAND_BYTES).clamp(1, 4)
+}
+
 /// Whether a close without a background compacts.
 pub(crate) fn is_close_overdue(live_bytes: u64, stale_bytes: u64, unit_bytes: u64) -> bool {
     stale_bytes > live_bytes + CLOSE_OVERDUE_UNITS * unit_bytes
@@ -233,11 +240,6 @@ pub(crate) fn to_merge(segments: &[SegmentBytes], unit_bytes: u64) -> Vec<u32> {
 pub(crate) fn reserve_bytes(keys: u64, log_bytes: u64, unit_bytes: u64) -> Option<u64> {
     let is_large = keys * RESERVE_PER_KEY_BYTES >= unit_bytes || log_bytes >= RESERVE_LOG_UNITS * unit_bytes;
     is_large.then(|| (log_bytes / RESERVE_LOG_SHARE).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX))
-}
-
-/// Whether a segment with these entries is loaded into the page cache.
-pub(crate) fn is_worth_caching(entries: u64, body_bytes: u64) -> bool {
-    body_bytes <= entries * CACHED_BODY_BYTES_MAX
 }
 
 #[cfg(test)]
@@ -362,7 +364,11 @@ mod tests {
         assert_eq!(reserve_bytes(16_383, 15 * UNIT, UNIT), None);
         assert_eq!(reserve_bytes(16_384, 0, UNIT), Some(RESERVE_BYTES_MIN));
         assert_eq!(reserve_bytes(0, 100 * UNIT, UNIT), Some(RESERVE_BYTES_MAX));
-        assert!(is_worth_caching(10, 163_840) && !is_worth_caching(10, 163_841));
+        let due = |commands, units| is_hint_due(commands, units * UNIT, UNIT);
+        assert_eq!(
+            [due(0, 0), due(30_000, 3), due(40_000, 4), due(15_000, 15), due(9, 16)],
+            [false, false, true, false, true]
+        );
         assert_eq!(moved_by_close(80, 1), 18);
         assert!(!is_worth_sealing(0, 0) && !is_worth_sealing(100, 4) && is_worth_sealing(100, 5));
     }

@@ -1,8 +1,8 @@
 //! Sorted runs of a store that is open for writing: when they are written, and by whom.
 //!
-//! Sets and gets do nothing for runs. The first scan reads the part of the log that no run covers. From then on the
-//! background writes runs, and a scan reads only the rest of the log. The close writes a run if anybody has scanned the
-//! store, now or in an earlier process. `compact` merges everything into one run.
+//! Sets and gets do nothing for runs. They are written when the store is idle or closed ([`Sorting`]). A scan reads the
+//! part of the log that no run covers, and from then on the background writes runs all the time. `compact` merges
+//! everything into one run.
 //!
 //! **Locks.** The lock of [`Runs`](crate::runs::Runs) is taken after that of maintenance and before that of the writer.
 
@@ -12,14 +12,17 @@ use std::sync::atomic::Ordering;
 use crate::error::{Error, Result};
 use crate::inner::{CallGuard, Inner, Maintenance, Owner};
 use crate::log::LogPlace;
+use crate::options::Sorting;
 use crate::runs::{
     Keeper, Part, State, View, end_of, find_runs, gather, mend, merge_into_run, refuse_damage, remove_run,
 };
 
 /// Once anybody scans, the background writes a run after this many units of log.
 const RUN_UNITS: u64 = 16;
-/// A close writes a run from this many units of log on.
-const CLOSE_UNITS: u64 = 1;
+/// A store that is idle or closed writes a run from this many units of log on.
+const REST_UNITS: u64 = 1;
+/// A close may sort this many units of log, however little was written since the open.
+const CLOSE_UNITS: u64 = 16;
 /// A close writes a run of at most this many bytes of log for each byte written since the open.
 const CLOSE_PER_WRITTEN_BYTE: u64 = 64;
 /// At most this many bytes of sorted keys are in memory for each byte of a unit. More go into a run.
@@ -128,16 +131,24 @@ impl Inner {
     fn catch_up_runs(&self, state: &mut State, end: LogPlace) -> Result<()> {
         self.load_runs(state)?;
         while end_of(&state.parts) < end {
-            let from = end_of(&state.parts);
-            let gathered = gather(&self.log, from, Some(end), self.memory_max(), refuse_damage)?;
-            state.parts.push(gathered.part);
-            state.merge_small()?;
-            if !gathered.is_whole {
+            if !self.gather_some(state, end)? {
                 // The rest does not fit into memory, so it is written into a run here.
                 self.write_memory_parts(state);
             }
         }
         Ok(())
+    }
+
+    /// Reads as much of the log up to `end` as fits into memory. Returns whether that was all.
+    fn gather_some(&self, state: &mut State, end: LogPlace) -> Result<bool> {
+        let from = end_of(&state.parts);
+        if from >= end {
+            return Ok(true);
+        }
+        let gathered = gather(&self.log, from, Some(end), self.memory_max(), refuse_damage)?;
+        state.parts.push(gathered.part);
+        state.merge_small()?;
+        Ok(gathered.is_whole)
     }
 
     /// Writes the parts in memory into a run. If that fails, they stay in memory.
@@ -194,33 +205,58 @@ impl Inner {
         Ok(())
     }
 
-    /// At the close: writes a run of what was written since the open, if that is worth it. Only if anybody has scanned
-    /// the store, in this process or in an earlier one that left a run.
+    /// The bytes of the log without a run, if they are worth one when nothing is written.
+    pub(crate) fn bytes_to_sort_at_rest(&self) -> Result<Option<u64>> {
+        let least = REST_UNITS * self.options.unit_bytes();
+        if self.log.stats().used_bytes < least {
+            return Ok(None);
+        }
+        let mut state = self.runs.state();
+        self.load_runs(&mut state)?;
+        // A run shows that somebody has scanned the store in an earlier process.
+        let is_wanted = self.options.sorting != Sorting::OnDemand
+            || state.first_in_memory() > 0
+            || self.runs.is_wanted.load(Ordering::Relaxed);
+        Ok(Some(self.bytes_without_run(&state)).filter(|bytes| is_wanted && *bytes >= least))
+    }
+
+    /// A step of an idle store: writes a run of as much of the log as fits into memory. So writers that come back do not
+    /// wait for all of it.
+    pub(crate) fn sort_some(&self, maintenance: &mut Maintenance) -> Result<()> {
+        {
+            let mut state = self.runs.state();
+            let end = self.writer().log_end;
+            self.gather_some(&mut state, end)?;
+        }
+        self.merge_runs(maintenance, false)?;
+        // The next call of the owner removes the runs that were merged.
+        self.has_reclaimable.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// At the close: writes a run of the log that has none, unless that is far more than was written since the open.
     pub(crate) fn sort_at_close(&self, maintenance: &mut Maintenance) -> Result<()> {
         let written = self.log.stats().appended_bytes;
-        if written < CLOSE_UNITS * self.options.unit_bytes() {
-            return Ok(());
-        }
-        let (has_runs, uncovered) = {
-            let mut state = self.runs.state();
-            self.load_runs(&mut state)?;
-            (state.first_in_memory() > 0, self.bytes_without_run(&state))
-        };
-        let is_wanted = has_runs || self.runs.is_wanted.load(Ordering::Relaxed);
-        let is_worth_it = is_wanted && uncovered >= CLOSE_UNITS * self.options.unit_bytes();
-        match is_worth_it && uncovered <= CLOSE_PER_WRITTEN_BYTE.saturating_mul(written) {
+        let most =
+            CLOSE_PER_WRITTEN_BYTE.saturating_mul(written).max(CLOSE_UNITS * self.options.unit_bytes());
+        match written > 0 && self.bytes_to_sort_at_rest()?.is_some_and(|bytes| bytes <= most) {
             true => self.sort_log(maintenance, false),
             false => Ok(()),
         }
     }
 
     /// Writes a run of the part of the log that has none. Merges small runs, or with `into_one` all of them.
-    pub(crate) fn sort_log(&self, _one_at_a_time: &mut Maintenance, into_one: bool) -> Result<()> {
+    pub(crate) fn sort_log(&self, maintenance: &mut Maintenance, into_one: bool) -> Result<()> {
         {
             let mut state = self.runs.state();
             let end = self.writer().log_end;
             self.catch_up_runs(&mut state, end)?;
         }
+        self.merge_runs(maintenance, into_one)
+    }
+
+    /// Writes the parts in memory into a run, together with small runs or, with `into_one`, with all.
+    fn merge_runs(&self, _one_at_a_time: &mut Maintenance, into_one: bool) -> Result<()> {
         loop {
             let parts = {
                 let mut state = self.runs.state();

@@ -8,7 +8,7 @@ use std::thread;
 
 use kvs::{
     Batch, Compression, Durability, Error, KEY_BYTES_MAX, KvReader, KvStore, KvsEngine, Options, Result,
-    Swap, VALUE_BYTES_MAX,
+    Sorting, Swap, VALUE_BYTES_MAX,
 };
 use lsfs_proof::rename_under_writer;
 use tempfile::TempDir;
@@ -493,7 +493,7 @@ fn a_verify_beside_writes_and_compaction_finds_no_damage() -> Result<()> {
 #[test]
 fn many_threads_scan_while_others_write() -> Result<()> {
     let dir = temporary();
-    let options = Options { segment_bytes: 64 << 10, ordered: true, ..Options::default() };
+    let options = Options { segment_bytes: 64 << 10, sorting: Sorting::Always, ..Options::default() };
     let store = KvStore::open_with(dir.path(), options)?.with_durability(Durability::Buffer);
     // All keys always have one value: a batch sets them.
     let set_all = |round: u32| {
@@ -542,8 +542,8 @@ fn many_threads_scan_while_others_write() -> Result<()> {
 #[test]
 fn a_close_sorts_only_what_somebody_wants_in_order() -> Result<()> {
     let dir = temporary();
-    let close_after = |ordered: bool, round: u8, scan: bool| -> Result<u64> {
-        let options = Options { segment_bytes: 64 << 10, ordered, ..Options::default() };
+    let close_after = |sorting: Sorting, round: u8, scan: bool| -> Result<u64> {
+        let options = Options { segment_bytes: 64 << 10, sorting, ..Options::default() };
         let store = KvStore::open_with(dir.path(), options)?.with_durability(Durability::Buffer);
         let runs = store.stats().sorted_runs;
         (0..2_000u32).try_for_each(|n| store.put(n.to_be_bytes(), [round; 100]))?;
@@ -553,9 +553,9 @@ fn a_close_sorts_only_what_somebody_wants_in_order() -> Result<()> {
         store.close()?;
         Ok(runs)
     };
-    assert_eq!(close_after(false, 0, false)?, 0);
-    assert_eq!(close_after(false, 1, true)?, 0, "nobody asked for order before");
-    assert!(close_after(false, 2, false)? > 0, "a scan did");
+    assert_eq!(close_after(Sorting::OnDemand, 0, false)?, 0);
+    assert_eq!(close_after(Sorting::OnDemand, 1, true)?, 0, "nobody asked for order before");
+    assert!(close_after(Sorting::OnDemand, 2, false)? > 0, "a scan did");
     let store = KvStore::open(dir.path())?;
     assert!(store.stats().sorted_runs > 0);
     assert_eq!(store.stats().unsorted_bytes, 0, "a store that has a run keeps it up to date");
@@ -566,16 +566,48 @@ fn a_close_sorts_only_what_somebody_wants_in_order() -> Result<()> {
             std::fs::remove_file(path).unwrap();
         }
     }
-    assert_eq!(close_after(false, 3, false)?, 0);
-    assert_eq!(close_after(true, 4, false)?, 0);
-    assert!(close_after(false, 5, false)? > 0, "it was opened to be in order");
+    assert_eq!(close_after(Sorting::OnDemand, 3, false)?, 0);
+    assert_eq!(close_after(Sorting::Always, 4, false)?, 0);
+    assert!(close_after(Sorting::OnDemand, 5, false)? > 0, "it was opened to be in order");
+    Ok(())
+}
+
+#[test]
+fn a_store_that_is_idle_or_closed_is_sorted_without_being_asked() -> Result<()> {
+    let dir = temporary();
+    let options =
+        || Options { segment_bytes: 64 << 10, durability: Durability::Buffer, ..Options::default() };
+    let store = KvStore::open_with(dir.path(), options())?;
+    // More than is sorted in one step.
+    (0..9_000u32).try_for_each(|n| store.put(n.to_be_bytes(), [1; 20]))?;
+    let begun = std::time::Instant::now();
+    while store.stats().unsorted_bytes >= 1 << 10 {
+        assert!(begun.elapsed().as_secs() < 60, "an idle store is not sorted: {:?}", store.stats());
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    (5_000..10_000u32).try_for_each(|n| store.put(n.to_be_bytes(), [2; 20]))?;
+    drop(store);
+    let store = KvStore::open_with(dir.path(), options())?;
+    assert_eq!(store.stats().unsorted_bytes, 0);
+    let expected = (0..10_000u32).map(|n| (n.to_be_bytes().to_vec(), vec![1 + u8::from(n >= 5_000); 20]));
+    assert!(store.iter()?.map(Result::unwrap).eq(expected));
+    Ok(())
+}
+
+#[test]
+fn a_store_with_one_key_is_small() -> Result<()> {
+    let dir = temporary();
+    KvStore::open(dir.path())?.put("key", "value")?;
+    let disk = lsfs::Env::default().disk;
+    let files = ["", "log", "checkpoint"].map(|below| disk.list(&dir.path().join(below)).unwrap()).concat();
+    assert!(files.iter().map(|file| file.len).sum::<u64>() <= 112 << 10, "{files:?}");
     Ok(())
 }
 
 #[test]
 fn a_store_whose_directory_is_renamed_goes_on_there() {
     let root = temporary();
-    let options = || Options { segment_bytes: 64 << 10, ordered: true, ..Options::default() };
+    let options = || Options { segment_bytes: 64 << 10, sorting: Sorting::Always, ..Options::default() };
     let open = |dir: &std::path::Path| KvStore::open_with(dir, options()).unwrap();
     let renamed = rename_under_writer(root.path(), open, |store| {
         let round = store.get_bytes("round").unwrap().map_or(0, |round| round[0]) + 1;

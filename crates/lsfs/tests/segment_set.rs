@@ -306,27 +306,88 @@ fn live_bytes_are_counted_and_survive_a_close() {
     assert_eq!(set.stats().live_bytes, 1020);
 }
 
+/// Empties the page cache of the files in a directory. `false` if their file system keeps them.
+fn drop_page_cache(dir: &std::path::Path) -> bool {
+    let disk = Env::default().disk;
+    let is_dropped = |name: &str| {
+        let file = disk.open(&dir.join(name), lsfs::io::OpenMode::Write, 4096).unwrap();
+        !file.map(4096).unwrap().is_cached(0)
+    };
+    disk.list(dir)
+        .unwrap()
+        .iter()
+        .filter(|file| file.name.ends_with(".seg"))
+        .all(|file| is_dropped(&file.name))
+}
+
 #[test]
-fn written_entries_are_read_into_the_page_cache_once() {
-    let dir = tempfile::tempdir().unwrap();
-    // Only the last write stays in the cache.
-    let options = || SetOptions { cache_bytes: 0, ..small_segments() };
-    let set = SegmentSet::open(dir.path(), options()).unwrap();
-    let mut pointers = vec![set.append(0, &body(0, 9_000), Durability::Sync).unwrap()];
-    assert_eq!(set.load_from(1, 0).unwrap(), 0, "all of it is in the memory of the process");
-    pointers.extend((1..5).map(|n| set.append(0, &body(n, 9_000), Durability::Sync).unwrap()));
-    let loaded = set.load_from(1, 0).unwrap();
-    assert!(loaded.is_multiple_of(4096) && loaded > 4096 && loaded <= pointers[4].position, "{loaded}");
-    assert_eq!(set.load_from(1, loaded).unwrap(), loaded);
-    assert_eq!(set.seal().unwrap(), 1);
-    let end = set.segments()[0].end;
-    assert_eq!(set.load_from(1, loaded).unwrap(), end);
-    assert_eq!(set.load_from(1, end).unwrap(), end);
-    for (n, pointer) in pointers.iter().enumerate() {
-        assert!(set.read(*pointer).unwrap().body == body(n as u64, 9_000));
+fn small_entries_stay_in_the_page_cache_and_large_ones_pass_it() {
+    for (body_bytes, is_cached) in [(1000, true), (40_000, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
+        let mut pointers = Vec::new();
+        for n in 0..3_000_000 / body_bytes as u64 {
+            let durability = if n % 50 == 0 { Durability::Sync } else { Durability::Buffer };
+            pointers.push(set.append(0, &body(n, body_bytes), durability).unwrap());
+            // From the buffer, the write under way, the last page and the file.
+            for back in [0, 1, 2, 5, 60, 300].into_iter().filter(|back| *back <= n) {
+                let (pointer, mut found) = (pointers[(n - back) as usize], Vec::new());
+                set.read_at_into(pointer.segment, pointer.position, &mut found).unwrap();
+                assert!(found == body(n - back, body_bytes), "{back} before {n}");
+            }
+        }
+        let access = set.stats().access;
+        set.close().unwrap();
+        drop(set);
+        if drop_page_cache(dir.path()) {
+            assert_eq!(access == lsfs::io::Access::Buffered, is_cached);
+        }
     }
-    set.reclaim(&[1]).unwrap();
-    assert!(matches!(set.load_from(1, 0), Err(Error::Gone { .. })));
+}
+
+#[test]
+fn a_verification_reads_the_device_although_the_page_cache_has_everything() {
+    let dir = tempfile::tempdir().unwrap();
+    let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
+    (0..3000).try_for_each(|n| set.append(0, &body(n, 1000), Durability::Buffer).map(drop)).unwrap();
+    drop(set);
+    let read_bytes = || {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
+    };
+    let before = read_bytes();
+    assert_eq!(SegmentSetReader::open(dir.path()).unwrap().verify(|_| {}, |_| {}).unwrap().records, 3000);
+    match before.zip(read_bytes()).filter(|_| drop_page_cache(dir.path())) {
+        Some((before, after)) => assert!(after - before >= 3_000_000, "{} bytes", after - before),
+        None => eprintln!("SKIPPED the rest: nobody counts what is read from a device"),
+    }
+}
+
+#[test]
+fn a_segment_that_is_often_missed_is_read_as_a_whole_and_only_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
+    let pointers: Vec<_> =
+        (0..400).map(|n| set.append(0, &body(n, 1000), Durability::Buffer).unwrap()).collect();
+    assert_eq!(set.seal().unwrap(), 1);
+    let places = || pointers[..200].iter().step_by(10).map(|pointer| (pointer.segment, pointer.position));
+    set.prefetch(places());
+    assert!(!set.load_missed(), "what was written is there");
+    drop(set);
+    if !drop_page_cache(dir.path()) {
+        return eprintln!("SKIPPED the rest: this file system keeps its files in memory");
+    }
+    let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
+    assert!(!set.load_missed());
+    set.prefetch(places());
+    assert!(set.load_missed() && !set.load_missed());
+    let file =
+        Env::default().disk.open_cached(&dir.path().join("data-00001.seg"), lsfs::io::OpenMode::Read, 4096);
+    let (map, begun) = (file.unwrap().map(pointers[399].end()).unwrap(), std::time::Instant::now());
+    while !map.is_cached(pointers[399].position.into()) {
+        assert!(begun.elapsed().as_secs() < 60, "its end was not read");
+        std::thread::yield_now();
+    }
 }
 
 #[test]
@@ -525,7 +586,7 @@ fn what_is_in_memory_is_read_without_waiting() {
     let dir = tempfile::tempdir().unwrap();
     let buffered = Env { disk: Arc::new(lsfs::io::OsDisk::buffered()), ..Env::default() };
     for (name, env) in [("buffered", buffered), ("direct", Env::default())] {
-        let options = SetOptions { kind: SetKind::Cache, cache_bytes: 0, ..small_segments() };
+        let options = SetOptions { kind: SetKind::Cache, ..small_segments() };
         let set = SegmentSet::open_in(env, dir.path().join(name), options).unwrap();
         let pointers: Vec<_> =
             (0..30).map(|n| set.append(0, &body(n, 100_000), Durability::Buffer).unwrap()).collect();
@@ -534,12 +595,11 @@ fn what_is_in_memory_is_read_without_waiting() {
         assert_eq!(last, body(29, 100_000)[..10]);
         set.sync().unwrap();
         let first = set.try_read_range(pointers[0], 70_000..70_010).unwrap();
-        match set.stats().access {
+        // The first segment is written before anybody knows that entries are large.
+        assert_eq!(first.expect("in the page cache"), body(0, 100_000)[70_000..70_010]);
+        if set.stats().access == Access::Direct {
             // The system has nothing, so another thread should read it.
-            Access::Direct => assert!(first.is_none()),
-            Access::Buffered => {
-                assert_eq!(first.expect("in the page cache"), body(0, 100_000)[70_000..70_010])
-            }
+            assert!(set.try_read_range(pointers[20], 70_000..70_010).unwrap().is_none());
         }
         assert_eq!(set.read_range(pointers[0], 5..9).unwrap(), body(0, 100_000)[5..9]);
     }

@@ -96,7 +96,6 @@ fn run(ops: Vec<Op>, kind: SetKind) {
         frame_layout: [FrameLayout::Packed, FrameLayout::Aligned][opens as usize % 2],
         segment_bytes: 64 << 10,
         in_flight_bytes: 16 << 10,
-        cache_bytes: 32 << 10,
         ..SetOptions::default()
     };
     let mut disk = SimDisk::new(1);

@@ -32,7 +32,7 @@ impl StoreDir {
 
     /// As [`StoreDir::create`], for a command that leaves the keys in order: a later `list` need not sort them.
     pub(crate) fn create_in_order(&self, compression: Compression) -> kvs::Result<KvStore> {
-        self.open_with(|| Options { compression, ordered: true, ..options() })
+        self.open_with(|| Options { compression, sorting: kvs::Sorting::Always, ..options() })
     }
 
     /// Opens the store that is there; `None` if the directory is empty.

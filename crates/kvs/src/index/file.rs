@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use lsfs::Env;
 use lsfs::codec::crc32c;
-use lsfs::io::{AlignedBuf, File, FileMap, MapAdvice, OpenMode, WriteSync};
+use lsfs::io::{AlignedBuf, File, FileMap, OpenMode, WriteSync};
 
 use super::page::{ExpectedPage, PAGE_BYTES, Page};
 use crate::error::{Error, Result};
@@ -84,7 +84,7 @@ impl PageFile {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
         let newer = self.file.len().and_then(|len| self.file.map(len));
         if let Ok(newer) = newer {
-            newer.advise(MapAdvice::Random);
+            // The system reads around a missing page. Who needs one page soon needs most.
             *map = Some(newer);
         }
         read(&map, image)

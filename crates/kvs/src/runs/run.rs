@@ -193,7 +193,7 @@ impl Run {
         let path = path_of(dir, id);
         let file = env
             .disk
-            .open(&path, OpenMode::Read, HEADER_BYTES)
+            .open_cached(&path, OpenMode::Read, HEADER_BYTES)
             .map_err(|error| Error::io("open", &path, 0, error))?;
         let mut image = AlignedBuf::zeroed(HEADER_BYTES);
         let count = file.read_full_at(&mut image, 0).map_err(|error| Error::io("read", &path, 0, error))?;
@@ -560,7 +560,7 @@ impl RunWriter {
         let path = path_of(dir, id);
         let file = env
             .disk
-            .open(&path, OpenMode::CreateNew, HEADER_BYTES)
+            .open_cached(&path, OpenMode::CreateNew, HEADER_BYTES)
             .map_err(|error| Error::io("create", &path, HEADER_BYTES as u64, error))?;
         Ok(RunWriter {
             env: env.clone(),
@@ -618,6 +618,7 @@ impl RunWriter {
         self.file
             .write_all_at(&self.pending[..bytes], self.written, WriteSync::Later)
             .map_err(|error| Error::io("write", &self.path, bytes as u64, error))?;
+        self.file.start_writing(self.written..self.written + bytes as u64);
         self.written += self.filled as u64;
         self.filled = 0;
         Ok(())

@@ -81,7 +81,7 @@ fn sum_in_another_process(dir: &Path) -> Option<i64> {
 fn transfers_change_no_sum_that_anybody_sees() {
     let wanted = std::env::var("KVS_TRANSFERS").ok().and_then(|n| n.parse().ok()).unwrap_or(4_000);
     let dir = tempfile::tempdir().unwrap();
-    let options = Options { segment_bytes: 256 << 10, ordered: true, ..Options::default() };
+    let options = Options { segment_bytes: 256 << 10, sorting: kvs::Sorting::Always, ..Options::default() };
     let store = KvStore::open_with(dir.path(), options).unwrap();
     (0..ACCOUNTS).for_each(|n| store.put(account(n), value(0, 0)).unwrap());
     let locks: Vec<Mutex<()>> = (0..ACCOUNTS).map(|_| Mutex::new(())).collect();

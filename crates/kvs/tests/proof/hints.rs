@@ -464,8 +464,9 @@ fn a_store_that_comes_to_rest_makes_one_checkpoint_and_no_more() {
         tail_bytes = store.stats().tail_bytes;
     }
     let write = |rounds: u64| (0..rounds).for_each(|n| store.put(key(n % 10), [1; 20]).unwrap());
-    write(1_500);
-    assert!(store.stats().tail_bytes > 40 << 10, "{:?}", store.stats());
+    // Compaction writes, too, so a checkpoint may come due on the way.
+    let is_enough = |_: &u32| (40 << 10..100 << 10).contains(&store.stats().tail_bytes);
+    assert!((0..100).inspect(|_| write(100)).any(|round| is_enough(&round)), "{:?}", store.stats());
     pass(600);
     write(20);
     pass(600);

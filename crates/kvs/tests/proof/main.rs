@@ -24,14 +24,7 @@ pub(crate) type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Small segments and little memory, so that a short run rotates, spills and compacts.
 pub(crate) fn options(env: Env) -> Options {
-    Options {
-        segment_bytes: 32 << 10,
-        index_bytes: 64 << 10,
-        cache_bytes: 16 << 10,
-        stale_percent: 20,
-        env,
-        ..Options::default()
-    }
+    Options { segment_bytes: 32 << 10, index_bytes: 64 << 10, stale_percent: 20, env, ..Options::default() }
 }
 
 /// All keys that tests use.

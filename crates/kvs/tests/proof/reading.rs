@@ -133,7 +133,7 @@ fn a_segment_whose_file_vanishes_is_damage_and_not_taken_for_one_that_is_gone() 
 fn a_snapshot_whose_run_is_damaged_is_outdated_where_the_log_has_gone_on() {
     const KEYS: u64 = 300;
     let disk = SimDisk::new(6);
-    let in_order = Options { ordered: true, ..at_rest(&disk, 13) };
+    let in_order = Options { sorting: kvs::Sorting::Always, ..at_rest(&disk, 13) };
     let store = KvStore::open_with(DIR, in_order).unwrap();
     (0..KEYS).for_each(|n| store.put(n.to_be_bytes(), vec![1; 300]).unwrap());
     store.close().unwrap();

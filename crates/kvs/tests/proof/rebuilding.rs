@@ -261,12 +261,12 @@ fn where_the_log_is_damaged_too_the_error_is_the_logs_and_repair_mends_both() {
     let (disk, model) = filled(6);
     let store = KvStore::open_with(DIR, small_cache(&disk, 9)).unwrap();
     damage_all(&disk);
-    let segment = disk.paths().into_iter().find(|path| path.ends_with("data-00001.seg")).unwrap();
+    let segment = disk.paths().into_iter().find(|path| path.ends_with("data-00002.seg")).unwrap();
     disk.flip_bit(&segment, 6_000 * 8).unwrap();
     let says_what_to_do = |error: Error| {
         assert!(error.is_corruption(), "{error:?}");
         let said = error.to_string();
-        assert!(said.contains("data-00001.seg") && said.contains("repair"), "{said}");
+        assert!(said.contains("data-00002.seg") && said.contains("repair"), "{said}");
     };
     let errors: Vec<Error> = (0..KEYS).filter_map(|n| store.get_bytes(key(n)).err()).collect();
     assert!(errors.len() > 100, "{}", errors.len());
@@ -434,7 +434,7 @@ fn threads_that_meet_the_same_damage_rebuild_it_once() {
 #[test]
 fn damaged_runs_are_named_by_verify_and_rebuilt_by_who_scans() {
     let disk = SimDisk::new(30);
-    let in_order = Options { ordered: true, ..options(sim_env(&disk, 30)) };
+    let in_order = Options { sorting: kvs::Sorting::Always, ..options(sim_env(&disk, 30)) };
     let store = KvStore::open_with(DIR, in_order).unwrap();
     let mut model = Model::new();
     for n in 0..600 {

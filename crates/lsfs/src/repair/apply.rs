@@ -18,7 +18,7 @@ use crate::stream::recovery::clean_end;
 use crate::stream::segment::{Segment, read_file_header};
 use crate::stream::writer::new_segment::{NewSegment, create_segment};
 use crate::stream::{MANIFEST_LIMIT_BLOCKS, MANIFEST_STEM};
-use crate::write_path::space::Space;
+use crate::write_path::space::{INITIAL_SEGMENT_BYTES, Space};
 use lsfs_io::{ANY_UNIT_BYTES, AlignedBuf, File, OpenMode, WriteSync};
 
 /// Carries out the steps of a plan, in order, in the environment of the lock.
@@ -170,7 +170,7 @@ fn begin_segment(env: &Env, dir: &Path, header: &FileHeader) -> Result<u64> {
         record_limit_bytes: header.record_limit_bytes,
         ..StreamOptions::default()
     };
-    let spare = Space::new(env, dir, options.space()).first()?;
+    let spare = Space::new(env, dir, options.space()).first(INITIAL_SEGMENT_BYTES)?;
     let FileHeader { stream_id, base_index, epoch, .. } = *header;
     let new = NewSegment { stream_id, base_index, epoch, files: Default::default() };
     Ok(create_segment(env, dir, &options, new, &spare)?.0.segment_id)
@@ -185,7 +185,7 @@ fn begin_set_segment(env: &Env, dir: &Path, header: &FileHeader) -> Result<u64> 
     };
     let place =
         SegmentPlace { env: env.clone(), dir: dir.to_path_buf(), mode: OpenMode::Write, is_cache: false };
-    let spare = Space::new(env, dir, options.space()).first()?;
+    let spare = Space::new(env, dir, options.space()).first(INITIAL_SEGMENT_BYTES)?;
     // The list has the number of the segment before it.
     let numbers = Numbers { number: header.base_index as u32, previous: 0 };
     let made = segment_set::writer::new_segment::create_segment(

@@ -1,6 +1,6 @@
 //! Copies entries into a buffer of the caller, from the mapping of their segment if there is one.
 //!
-//! A mapping may show other bytes than the entry's, if the file was recycled or the page cache lags a direct write. So
+//! A mapping may show other bytes than the entry's, if the file was recycled. So
 //! an entry that does not verify there is read again with `read_frame`, which can tell why.
 
 use crate::codec::{FRAME_HEADER_BYTES_MAX, FrameFault, FrameHeader, Pointer, check_pieces};
@@ -63,6 +63,22 @@ const PEEKED_BYTES: u64 = FRAME_HEADER_BYTES_MAX as u64 + 128;
 pub(super) fn prefetch(segment: &Segment, position: u32) {
     if let Some(map) = segment.map_if_there() {
         map.prefetch(position.into(), PEEKED_BYTES);
+    }
+}
+
+/// Whether the frame at a position is in memory. `false` if its segment was not even mapped yet.
+pub(super) fn is_cached(segment: &Segment, position: u32) -> bool {
+    segment.map_if_there().is_some()
+        && segment.mapped_part(position.into()).is_none_or(|part| part.map.is_cached(position.into()))
+}
+
+/// Lets the disk begin to read the beginning of the frame at a position, if that is not in memory.
+pub(super) fn fetch(segment: &Segment, position: u32) {
+    if let Some(part) =
+        segment.mapped_part(position.into()).filter(|part| !part.map.is_cached(position.into()))
+    {
+        segment.count_miss();
+        part.map.fetch(position.into()..(u64::from(position) + FETCHED_BYTES).min(part.end));
     }
 }
 

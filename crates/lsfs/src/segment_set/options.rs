@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::codec::{FRAME_BODY_BYTES_MAX, FrameLayout};
 use crate::error::{Error, Result};
-use crate::write_path::space::{READY_PART, SpaceOptions, SpacePolicy};
+use crate::write_path::space::{INITIAL_SEGMENT_BYTES, READY_PART, SpaceOptions, SpacePolicy};
 
 /// What a set guarantees. Fixed at its creation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Durability {
     #[default]
     Sync,
     /// At once, while the entry may only be in the memory of this process. It is written to the system after 100 ms or
-    /// 1 MiB, and becomes durable with the next synced append, `sync`, seal or close.
+    /// 256 KiB, and becomes durable with the next synced append, `sync`, seal or close.
     Buffer,
 }
 
@@ -46,17 +46,17 @@ pub struct SetOptions {
     /// on. But reading the start of an entry below 1 KiB then reads all of it. Programs before format version 2 refuse
     /// such segments. Fixed per segment.
     pub frame_layout: FrameLayout,
-    /// Largest size of a segment, up to 2 GiB. Segments begin at half a MiB and grow with the live bytes.
+    /// Largest size of a segment, up to 2 GiB. Segments grow with the live bytes.
     pub segment_bytes: u64,
     /// Most bytes in one write, unless a single batch is larger. Fixed per segment.
     pub in_flight_bytes: usize,
-    /// Memory for recent entries, in bytes.
-    pub cache_bytes: usize,
+    /// Size of the first segment, from 32 KiB on. It is not larger than `segment_bytes`.
+    pub first_segment_bytes: u64,
     /// How space is prepared for new entries.
     pub space: SpacePolicy,
     /// One part in this many of the used bytes, plus 1 MiB, limits the size of a new segment and of the prepared space.
     /// 4 means a quarter. An owner that compacts frees space by whole segments, so with a greater value less space is
-    /// wasted. If entries have 2 KiB or more on average, the limit is at least a sixteenth.
+    /// wasted. The limit is raised, up to an eighth, so that a segment takes 32,768 entries.
     pub ready_part: u64,
     /// Whether spare segments are prepared in the background. Turn it off in a program that writes a little and exits.
     pub spares: bool,
@@ -74,7 +74,7 @@ impl Default for SetOptions {
             frame_layout: FrameLayout::default(),
             segment_bytes: 64 << 20,
             in_flight_bytes: 2 << 20,
-            cache_bytes: 4 << 20,
+            first_segment_bytes: INITIAL_SEGMENT_BYTES,
             space: SpacePolicy::default(),
             ready_part: READY_PART,
             spares: true,
@@ -92,7 +92,7 @@ impl fmt::Debug for SetOptions {
             .field("frame_layout", &self.frame_layout)
             .field("segment_bytes", &self.segment_bytes)
             .field("in_flight_bytes", &self.in_flight_bytes)
-            .field("cache_bytes", &self.cache_bytes)
+            .field("first_segment_bytes", &self.first_segment_bytes)
             .field("space", &self.space)
             .field("ready_part", &self.ready_part)
             .field("spares", &self.spares)
@@ -141,6 +141,7 @@ impl SetOptions {
         let page = PAGE_BYTES as u64;
         within("body_limit_bytes", self.body_limit_bytes.into(), page, FRAME_BODY_BYTES_MAX.into())?;
         within("segment_bytes", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
+        within("first_segment_bytes", self.first_segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         within("in_flight_bytes", self.in_flight_bytes as u64, 2 * page, 1 << 30)?;
         if self.ready_part == 0 {
             return Err(Error::InvalidOption {

@@ -32,7 +32,7 @@ use crate::env::Env;
 use crate::error::{Error, Result};
 use crate::final_data::StatePair;
 use crate::metrics::{Counter, Histogram};
-use crate::segment_set::image::{Image, OpenBuffer, RecentImages};
+use crate::segment_set::image::{Image, OpenBuffer};
 use crate::segment_set::options::{Durability, PAGE_BYTES, SEGMENT_BYTES_MAX, SetKind, SetOptions};
 use crate::segment_set::segment::{FrameSource, Segment, SegmentPlace, Window, segment_name};
 use crate::segment_set::writer::new_entry::{NewEntry, end_of};
@@ -46,7 +46,9 @@ use lsfs_io::{Access, File, SharedPage, Step, WriteSync};
 /// Longest time before buffered entries are written, if nobody waits for them.
 const BUFFERED_FOR_MAX: Duration = Duration::from_millis(100);
 /// Buffered bytes that are written at once, without waiting for more.
-const BUFFERED_BYTES_MAX: usize = 1 << 20;
+const BUFFERED_BYTES_MAX: usize = 256 << 10;
+/// The device gets a write of this size at once, even if nobody waits for it.
+const EARLY_WRITE_BYTES_MIN: u64 = 64 << 10;
 /// Bytes kept free in every segment for a footer without user data.
 const FOOTER_RESERVE_BYTES: u64 = (FRAME_HEADER_BYTES_MAX + FOOTER_BYTES) as u64;
 
@@ -117,7 +119,8 @@ pub(crate) struct WriteState {
     buffered_since: Option<Duration>,
     /// The committer sleeps until buffered entries are old enough, and then writes them without being woken.
     committer_pauses: bool,
-    recent: RecentImages,
+    /// The buffer that was taken last. It may not be in the file yet.
+    last_image: Option<Arc<Image>>,
     average_write_bytes: u64,
     failure: Option<Failure>,
     closed: bool,
@@ -177,7 +180,7 @@ impl SetWriter {
             .disk
             .shared_page(&live_path, true)
             .map_err(|error| Error::write("create", &live_path, 4096, error))?;
-        let mut state = WriteState::on(&active, tally, epoch, RecentImages::new(options.cache_bytes))?;
+        let mut state = WriteState::on(&active, tally, epoch)?;
         state.next_number = next_number;
         // An open after a crash leaves a number out.
         state.may_have_lost = next_number > state.active.number + 1;
@@ -215,7 +218,7 @@ impl SetWriter {
         Ok(writer)
     }
 
-    /// Frames that were appended not long ago.
+    /// Frames that may not be in the file yet.
     fn recent_window(&self, segment: &Segment, range: &Range<u64>) -> Option<Window> {
         if segment.sealed().is_some() {
             return None;
@@ -229,7 +232,10 @@ impl SetWriter {
         {
             return Some(Window::copied(bytes.into()));
         }
-        let image = state.recent.find(segment.number, range.start)?;
+        let has_it = |image: &&Arc<Image>| {
+            image.segment == segment.number && (image.start..image.end).contains(&range.start)
+        };
+        let image = state.last_image.as_ref().filter(has_it)?;
         Some(Window::written(image, range.start..range.end.min(image.end)))
     }
 
@@ -414,6 +420,10 @@ impl SetWriter {
                     self.space.expect_entries_of(state.counted.1.checked_div(state.counted.0).unwrap_or(0));
                 }
                 state.written = written;
+                // A direct write of the last page may leave an older one in the page cache, if that is read meanwhile.
+                let last_page =
+                    if file.access() == Access::Direct { written.end % PAGE_BYTES as u32 } else { 0 };
+                segment.set_mappable_end((written.end - last_page).into());
                 if sync || !self.is_durable() {
                     state.durable = written;
                     self.publish(&state);
@@ -445,6 +455,10 @@ impl SetWriter {
             let how = if sync && !unsynced { WriteSync::Durable } else { WriteSync::Later };
             file.write_all_at(pages, image.start, how)
                 .map_err(|error| Error::write("write", path, pages.len() as u64, error))?;
+            if !sync && self.is_durable() && image.end - image.start >= EARLY_WRITE_BYTES_MIN {
+                // The last page will be written again.
+                file.start_writing(image.start..image.start + (pages.len() - PAGE_BYTES) as u64);
+            }
             self.metrics.writes.add(1);
             self.metrics.written_bytes.add(pages.len() as u64);
         }
@@ -494,7 +508,7 @@ impl SetWriter {
         let path = state.listed_as_active().0.path().to_path_buf();
         tracing::error!(path = %path.display(), %cause, ?positions, "segment set stopped by a failure");
         state.failure = Some(Failure { cause, batch, path, positions });
-        state.recent.clear();
+        state.last_image = None;
         state.appended = state.durable;
         if let Some(sealing) = &mut state.sealing {
             sealing.tally = sealing.durable;
@@ -638,7 +652,8 @@ impl SetWriter {
             used_bytes: state.used_bytes(),
             unused_bytes: state.unused_bytes(),
             next_bytes: state.next.as_ref().map_or(0, |next| next.capacity_bytes),
-            memory_bytes: (state.recent.memory_bytes() + state.buffer.memory_bytes()) as u64,
+            memory_bytes: (state.last_image.as_deref().map_or(0, Image::memory_bytes)
+                + state.buffer.memory_bytes()) as u64,
             access: state.file.access(),
             epoch: self.epoch,
             appended_entries: state.counted.0,

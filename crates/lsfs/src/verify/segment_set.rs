@@ -7,7 +7,7 @@ use crate::segment_set::{Entry, SegmentSetReader, SkippedDamage, segment_name};
 use crate::verify::{Progress, VerifyReport};
 
 impl SegmentSetReader {
-    /// Reads and verifies every entry, and calls `see` with the valid ones, oldest first.
+    /// Reads every entry from the device and verifies it, and calls `see` with the valid ones, oldest first.
     ///
     /// Damage does not stop it. The report names each damaged place, and the bytes whose entries are lost. Segments
     /// that a writer reclaims meanwhile are ignored.
@@ -21,7 +21,7 @@ impl SegmentSetReader {
     ) -> Result<VerifyReport> {
         let total_bytes = self.segments()?.iter().map(|info| info.total_bytes).sum();
         let (mut report, mut done_bytes) = (VerifyReport::default(), 0);
-        let mut entries = self.iter();
+        let mut entries = self.iter_on_device();
         loop {
             match entries.next_entry() {
                 Ok(Some(entry)) => {

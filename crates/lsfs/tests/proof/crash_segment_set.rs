@@ -15,7 +15,6 @@ fn options(seed: u64) -> SetOptions {
     SetOptions {
         segment_bytes: (32 << 10) << choices.below(2),
         in_flight_bytes: (8 << 10) << choices.below(2),
-        cache_bytes: 16 << 10,
         space: [SpacePolicy::Adaptive, SpacePolicy::Allocate][choices.below(2) as usize],
         footer: (choices.below(2) == 0).then(|| Arc::new(|number: u32| vec![number as u8; 300]) as _),
         frame_layout: [FrameLayout::Aligned, FrameLayout::Packed][choices.below(2) as usize],

@@ -275,7 +275,6 @@ impl Shared {
             kind: SetKind::Cache,
             frame_layout: FrameLayout::Packed,
             segment_bytes: self.segment_bytes(),
-            cache_bytes: 0,
             // Zeros make syncs shorter, and nobody waits for one.
             space: SpacePolicy::Allocate,
             footer: Some(footer),

@@ -100,8 +100,6 @@ impl SetWriter {
             state.sealing = None;
             // The list says so before a frame is written into the segment.
             state.frames_limit = self.options.frames_limit(state.buffer.end());
-            let active = state.active.number;
-            state.recent.forget_before(active);
         }
         // Nothing may be written into the next segment before the list names it.
         if !mutant::is(Mutant::NextBeforeList) {

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::segment_set::options::{PAGE_BYTES, SetOptions};
 use crate::segment_set::segment::{OpenSegment, Segment, SegmentPlace};
 use crate::write_path::space::Spare;
-use lsfs_io::{AlignedBuf, WriteSync};
+use lsfs_io::{AlignedBuf, OpenMode, WriteSync};
 
 /// A spare that has become a segment before it is needed. Its header is durable.
 pub(crate) struct NextSegment {
@@ -62,6 +62,14 @@ impl NextSegment {
         let segment = Arc::new(Segment::created(place, spare.file, header, numbers.previous));
         let open = segment.open()?;
         Ok(NextSegment { segment, open, capacity_bytes: spare.len, spare_path: Some(spare.path) })
+    }
+
+    /// The same segment, written through the page cache.
+    pub(super) fn cached(self, place: &SegmentPlace) -> Result<NextSegment> {
+        let file = place.env.disk.open_cached(self.path(), OpenMode::Write, PAGE_BYTES);
+        let file = file.map_err(|error| Error::io("open", self.path(), error))?;
+        let segment = Arc::new(Segment::created(place, file, self.open.header, self.segment.previous));
+        Ok(NextSegment { open: segment.open()?, segment, ..self })
     }
 
     /// The segment and the present name of its file, if that must still be renamed. Only the first call returns it.

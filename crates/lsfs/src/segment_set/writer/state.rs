@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::codec::{Footer, FrameHeader, Pointer, Tally, piece_checksums};
 use crate::error::{Error, Result};
-use crate::segment_set::image::{Image, OpenBuffer, RecentImages};
+use crate::segment_set::image::{Image, OpenBuffer};
 use crate::segment_set::options::PAGE_BYTES;
 use crate::segment_set::segment::Segment;
 use crate::segment_set::writer::new_entry::{NewEntry, end_of};
@@ -15,12 +15,7 @@ use lsfs_io::mutant::{self, Mutant};
 
 impl WriteState {
     /// The state at the end of a recovered segment.
-    pub(super) fn on(
-        active: &Arc<Segment>,
-        tally: Tally,
-        epoch: u32,
-        recent: RecentImages,
-    ) -> Result<WriteState> {
+    pub(super) fn on(active: &Arc<Segment>, tally: Tally, epoch: u32) -> Result<WriteState> {
         let open = active.open()?;
         let capacity_bytes =
             open.file.len().map_err(|error| Error::io("read the length of", active.path(), error))?;
@@ -31,6 +26,7 @@ impl WriteState {
             true => OpenBuffer::new(end, &active.read_window(page..end)?),
             false => OpenBuffer::new(end, &[]),
         };
+        let open = active.use_page_cache()?;
         active.set_mappable_end(end);
         let frame_epoch = u16::try_from(epoch.saturating_sub(open.header.epoch)).unwrap_or(u16::MAX);
         Ok(WriteState {
@@ -53,7 +49,7 @@ impl WriteState {
             turns: Turns::default(),
             buffered_since: None,
             committer_pauses: false,
-            recent,
+            last_image: None,
             average_write_bytes: 0,
             failure: None,
             closed: false,
@@ -195,14 +191,11 @@ impl WriteState {
         self.turns.next_batch();
         self.buffered_since = None;
         let is_sync_marker = self.durable == self.written || mutant::is(Mutant::SyncMarkerTooEarly);
-        let spare = self.recent.take_spare();
+        // Buffers are written one at a time, so the last one is in the file.
+        let spare = self.last_image.take().and_then(Arc::into_inner).and_then(Image::into_spare);
         let (identity, segment) = (self.identity, self.active.number);
         let image = Arc::new(self.buffer.take(&identity, segment, is_sync_marker, spare));
-        self.recent.push(Arc::clone(&image));
-        // Buffers are written one at a time, so everything before the oldest one in memory is in the file.
-        if let Some(start) = self.recent.start_of(self.active.number) {
-            self.active.set_mappable_end(start);
-        }
+        self.last_image = Some(Arc::clone(&image));
         image
     }
 
