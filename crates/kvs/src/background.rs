@@ -11,6 +11,7 @@ use lsfs::io::{Background, Step};
 use crate::error::{Error, Result};
 use crate::hint;
 use crate::inner::{CallGuard, Inner, Maintenance, Rest};
+use crate::options::Sorting;
 use crate::policy::{self, Aim};
 
 /// Idle time before a checkpoint or a run is written.
@@ -28,7 +29,7 @@ impl Inner {
         let task = Box::new(move || weak.upgrade().map_or(Step::Idle, |inner| inner.maintain()));
         let spawned = self.options.env.runtime.spawn("kvs", task);
         let background = spawned.map_err(|error| Error::io("start a thread for", &self.dir, 0, error))?;
-        if self.has_opened.load(Ordering::Relaxed) {
+        if self.has_opened.load(Ordering::Relaxed) || self.options.sorting != Sorting::OnDemand {
             background.wake();
         }
         Ok(Some(background))
@@ -100,7 +101,7 @@ impl Inner {
         let log_end = self.writer().log_end;
         let (uncovered, index_bytes) = self.uncovered();
         let wants_checkpoint = uncovered.is_worth_idle_checkpoint(index_bytes, self.options.unit_bytes());
-        if !wants_checkpoint && self.bytes_to_sort_at_rest()?.is_none() {
+        if !wants_checkpoint && self.bytes_to_sort_at_rest(maintenance)?.is_none() {
             maintenance.rest = None;
             return Ok(Step::Idle);
         }

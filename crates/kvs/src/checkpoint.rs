@@ -101,8 +101,15 @@ impl Inner {
             }
             (frozen, root, uncovered)
         };
+        let final_data = maintenance.check(&self.dir)?;
         let written =
             self.log.sync().map_err(Error::from).and_then(|()| frozen.write(&self.options.env, &self.dir));
+        let written = written.and_then(|()| Ok(final_data.set(&root.encode())?));
+        // If there was only no room for the root, nothing of it was written.
+        if let Some(error) = written.as_ref().err().filter(|_| final_data.failure().is_some()) {
+            maintenance.in_doubt = Some(error.clone());
+            return Err(error.clone());
+        }
         if let Err(error) = written {
             self.table.write().index.checkpoint_failed(frozen);
             let mut writer = self.writer();
@@ -110,11 +117,6 @@ impl Inner {
             writer.uncovered_bytes += uncovered_bytes;
             writer.uncovered_commands += uncovered_commands;
             writer.next_hint.put_back(next_hint);
-            return Err(error);
-        }
-        if let Err(error) = maintenance.check(&self.dir)?.set(&root.encode()) {
-            let error = Error::from(error);
-            maintenance.in_doubt = Some(error.clone());
             return Err(error);
         }
         tracing::debug!(pages = frozen.dirty_pages(), keys = root.keys, log_end = ?root.log_end, "checkpoint");

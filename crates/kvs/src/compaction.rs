@@ -15,6 +15,7 @@ use crate::inner::{CallGuard, Inner, Maintenance, Writer, release};
 use crate::log::{LogPlace, command_of};
 use crate::pending::Replaces;
 use crate::policy::{self, Aim, Allowance, SegmentBytes};
+use crate::runs::Merging;
 use crate::segments::Hit;
 
 /// Bytes of frames that are moved each time the writer's lock is taken.
@@ -372,7 +373,7 @@ impl Inner {
             }
         }
         self.checkpoint()?;
-        let sorted = self.sort_log(&mut self.maintenance(), true);
+        let sorted = self.sort_log(&mut self.maintenance(), Merging::All);
         self.remove_obsolete_runs();
         match sorted {
             // Scans report this damage when they meet it.

@@ -9,12 +9,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use lsfs::SetStats;
+
 use crate::error::{Error, Result};
 use crate::inner::{CallGuard, Inner, Maintenance, Owner};
 use crate::log::LogPlace;
 use crate::options::Sorting;
 use crate::runs::{
-    Keeper, Part, State, View, end_of, find_runs, gather, mend, merge_into_run, refuse_damage, remove_run,
+    Keeper, Merging, Part, State, View, end_of, find_runs, gather, mend, merge_into_run, refuse_damage,
+    remove_run,
 };
 
 /// Once anybody scans, the background writes a run after this many units of log.
@@ -25,6 +28,12 @@ const REST_UNITS: u64 = 1;
 const CLOSE_UNITS: u64 = 16;
 /// A close writes a run of at most this many bytes of log for each byte written since the open.
 const CLOSE_PER_WRITTEN_BYTE: u64 = 64;
+/// Larger commands, on average, would have to be read from the disk again. A close does that only if somebody scans.
+const CLOSE_BODY_BYTES_MAX: u64 = 16 << 10;
+/// A step of an idle store reads about this many units of log.
+const STEP_UNITS: u64 = 256;
+/// Runs are written at rest only if the disk has this much room for each key.
+const ROOM_PER_KEY_BYTES: u64 = 64;
 /// At most this many bytes of sorted keys are in memory for each byte of a unit. More go into a run.
 const MEMORY_PER_UNIT_BYTE: u64 = 64;
 
@@ -93,6 +102,7 @@ pub(crate) fn view_of(owner: &Arc<Owner>) -> Result<Arc<View>> {
     let _call = CallGuard::enter();
     let inner = owner.inner();
     inner.runs.is_wanted.store(true, Ordering::Relaxed);
+    inner.remove_obsolete_runs();
     let mut pin = Pin::all(inner);
     let (parts, end) = {
         let mut state = inner.runs.state();
@@ -198,7 +208,7 @@ impl Inner {
             self.bytes_without_run(&state) >= RUN_UNITS * self.options.unit_bytes()
         };
         if is_due {
-            self.sort_log(maintenance, false)?;
+            self.sort_log(maintenance, Merging::Small)?;
             // The next call of the owner removes the runs that were merged.
             self.has_reclaimable.store(true, Ordering::Relaxed);
         }
@@ -206,61 +216,90 @@ impl Inner {
     }
 
     /// The bytes of the log without a run, if they are worth one when nothing is written.
-    pub(crate) fn bytes_to_sort_at_rest(&self) -> Result<Option<u64>> {
+    pub(crate) fn bytes_to_sort_at_rest(&self, maintenance: &Maintenance) -> Result<Option<u64>> {
         let least = REST_UNITS * self.options.unit_bytes();
-        if self.log.stats().used_bytes < least {
+        if maintenance.has_given_up_sorting || self.log.stats().used_bytes < least {
             return Ok(None);
         }
         let mut state = self.runs.state();
         self.load_runs(&mut state)?;
-        // A run shows that somebody has scanned the store in an earlier process.
-        let is_wanted = self.options.sorting != Sorting::OnDemand
-            || state.first_in_memory() > 0
-            || self.runs.is_wanted.load(Ordering::Relaxed);
-        Ok(Some(self.bytes_without_run(&state)).filter(|bytes| is_wanted && *bytes >= least))
+        // The last room on the disk is for removes and compaction.
+        let needed = ROOM_PER_KEY_BYTES * self.writer().keys + least;
+        let has_room = || self.options.env.disk.free_bytes(&self.dir).ok().is_none_or(|free| free >= needed);
+        let is_wanted = self.options.sorting == Sorting::AtRest || self.is_scanned(&state);
+        Ok(Some(self.bytes_without_run(&state)).filter(|bytes| is_wanted && *bytes >= least && has_room()))
     }
 
-    /// A step of an idle store: writes a run of as much of the log as fits into memory. So writers that come back do not
-    /// wait for all of it.
+    /// Whether somebody has asked for order. A run shows that for an earlier process.
+    fn is_scanned(&self, state: &State) -> bool {
+        state.first_in_memory() > 0 || self.runs.is_wanted.load(Ordering::Relaxed)
+    }
+
+    /// A step of an idle store: writes a run of a part of the log. So a close, and writers that come back, do not wait for
+    /// all of it. Only the last step merges runs, since their files stay until the next call of the owner.
     pub(crate) fn sort_some(&self, maintenance: &mut Maintenance) -> Result<()> {
-        {
+        let (gathered, log_end) = {
             let mut state = self.runs.state();
-            let end = self.writer().log_end;
-            self.gather_some(&mut state, end)?;
-        }
-        self.merge_runs(maintenance, false)?;
-        // The next call of the owner removes the runs that were merged.
+            let log_end = self.writer().log_end;
+            let end = self.end_of_step(end_of(&state.parts)).map_or(log_end, |end| end.min(log_end));
+            (self.gather_some(&mut state, end).map(|_| end_of(&state.parts)), log_end)
+        };
+        let sorted = gathered.and_then(|end| {
+            self.merge_runs(maintenance, if end < log_end { Merging::None } else { Merging::Small })
+        });
         self.has_reclaimable.store(true, Ordering::Relaxed);
-        Ok(())
+        if sorted.is_err() {
+            maintenance.has_given_up_sorting = true;
+            let mut state = self.runs.state();
+            let runs = state.first_in_memory();
+            state.parts.truncate(runs);
+        }
+        sorted
+    }
+
+    /// The end of the sealed segment in which a step from this place has read enough.
+    fn end_of_step(&self, from: LogPlace) -> Option<LogPlace> {
+        let mut bytes = 0;
+        let last =
+            self.log.segments().into_iter().filter(|info| info.number > from.segment).find(|info| {
+                bytes += info.total_bytes;
+                info.is_sealed && bytes >= STEP_UNITS * self.options.unit_bytes()
+            })?;
+        Some(LogPlace::new(last.number, last.end))
     }
 
     /// At the close: writes a run of the log that has none, unless that is far more than was written since the open.
     pub(crate) fn sort_at_close(&self, maintenance: &mut Maintenance) -> Result<()> {
-        let written = self.log.stats().appended_bytes;
-        let most =
-            CLOSE_PER_WRITTEN_BYTE.saturating_mul(written).max(CLOSE_UNITS * self.options.unit_bytes());
-        match written > 0 && self.bytes_to_sort_at_rest()?.is_some_and(|bytes| bytes <= most) {
-            true => self.sort_log(maintenance, false),
+        let SetStats { appended_entries, appended_bytes, .. } = self.log.stats();
+        if appended_entries == 0 {
+            return Ok(());
+        }
+        let Some(bytes) = self.bytes_to_sort_at_rest(maintenance)? else { return Ok(()) };
+        let is_cheap = appended_bytes / appended_entries <= CLOSE_BODY_BYTES_MAX;
+        let per_byte =
+            if is_cheap || self.runs.is_wanted.load(Ordering::Relaxed) { CLOSE_PER_WRITTEN_BYTE } else { 0 };
+        match bytes <= per_byte.saturating_mul(appended_bytes).max(CLOSE_UNITS * self.options.unit_bytes()) {
+            true => self.sort_log(maintenance, Merging::Small),
             false => Ok(()),
         }
     }
 
-    /// Writes a run of the part of the log that has none. Merges small runs, or with `into_one` all of them.
-    pub(crate) fn sort_log(&self, maintenance: &mut Maintenance, into_one: bool) -> Result<()> {
+    /// Writes a run of the part of the log that has none.
+    pub(crate) fn sort_log(&self, maintenance: &mut Maintenance, merging: Merging) -> Result<()> {
         {
             let mut state = self.runs.state();
             let end = self.writer().log_end;
             self.catch_up_runs(&mut state, end)?;
         }
-        self.merge_runs(maintenance, into_one)
+        self.merge_runs(maintenance, merging)
     }
 
-    /// Writes the parts in memory into a run, together with small runs or, with `into_one`, with all.
-    fn merge_runs(&self, _one_at_a_time: &mut Maintenance, into_one: bool) -> Result<()> {
+    /// Writes the parts in memory into a run, together with some runs.
+    fn merge_runs(&self, _one_at_a_time: &mut Maintenance, merging: Merging) -> Result<()> {
         loop {
             let parts = {
                 let mut state = self.runs.state();
-                let first = state.first_to_merge(into_one);
+                let first = state.first_to_merge(merging);
                 let parts = state.parts[first..].to_vec();
                 if parts.is_empty() || (parts.len() == 1 && parts[0].is_run()) {
                     return Ok(());

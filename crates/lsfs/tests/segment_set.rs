@@ -345,16 +345,65 @@ fn small_entries_stay_in_the_page_cache_and_large_ones_pass_it() {
     }
 }
 
+/// Bytes that devices have read for this thread.
+fn read_bytes() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
+}
+
+#[test]
+fn an_open_after_a_kill_reads_the_end_from_the_device() {
+    let (dir, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
+    (0..400).try_for_each(|n| set.append(0, &body(n, 1000), Durability::Buffer).map(drop)).unwrap();
+    set.sync().unwrap();
+    for file in std::fs::read_dir(dir.path()).unwrap().map(Result::unwrap) {
+        std::fs::copy(file.path(), killed.path().join(file.file_name())).unwrap();
+    }
+    let before = read_bytes();
+    assert_eq!(SegmentSet::open(killed.path(), SetOptions::default()).unwrap().stats().entries, 400);
+    match before.zip(read_bytes()).filter(|_| drop_page_cache(killed.path())) {
+        Some((before, after)) => assert!(after - before >= 400_000, "{} bytes", after - before),
+        None => eprintln!("SKIPPED the rest: nobody counts what is read from a device"),
+    }
+}
+
+#[test]
+fn a_cursor_that_meets_pages_which_cannot_be_read_returns_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
+    let first = set.append(0, &body(0, 100_000), Durability::Buffer).unwrap();
+    set.seal().unwrap();
+    set.read(first).unwrap();
+    // To touch a mapped page after the end of its file raises the same signal as one that the medium has lost.
+    std::fs::File::options()
+        .write(true)
+        .open(dir.path().join("data-00001.seg"))
+        .unwrap()
+        .set_len(8192)
+        .unwrap();
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    if kernel.split('.').map_while(|part| part.parse::<u32>().ok()).lt([5, 14]) {
+        return eprintln!("SKIPPED the rest: Linux {kernel} cannot tell beforehand");
+    }
+    assert!(set.iter().next_entry().unwrap_err().is_corruption());
+}
+
+#[test]
+fn small_entries_after_large_ones_are_written_through_the_page_cache_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let set = SegmentSet::open(dir.path(), small_segments()).unwrap();
+    let mut sizes = [60_000; 500].into_iter().chain([1000; 1000]);
+    sizes.try_for_each(|bytes| set.append(0, &body(0, bytes), Durability::Buffer).map(drop)).unwrap();
+    assert_eq!(set.stats().access, Access::Buffered);
+}
+
 #[test]
 fn a_verification_reads_the_device_although_the_page_cache_has_everything() {
     let dir = tempfile::tempdir().unwrap();
     let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
     (0..3000).try_for_each(|n| set.append(0, &body(n, 1000), Durability::Buffer).map(drop)).unwrap();
     drop(set);
-    let read_bytes = || {
-        let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
-        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
-    };
     let before = read_bytes();
     assert_eq!(SegmentSetReader::open(dir.path()).unwrap().verify(|_| {}, |_| {}).unwrap().records, 3000);
     match before.zip(read_bytes()).filter(|_| drop_page_cache(dir.path())) {

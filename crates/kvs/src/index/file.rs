@@ -21,8 +21,8 @@ const RUN_PAGES: usize = 64;
 
 /// An open index file.
 ///
-/// Pages are written with direct I/O and read through the page cache. Each write drops the old page from the cache. No
-/// page is read while it is written, because it is still in memory then.
+/// Pages are written with direct I/O and read through the page cache. Each write drops the old page from the cache, also
+/// one that the system has read ahead meanwhile.
 #[derive(Debug)]
 pub(crate) struct PageFile {
     pub(crate) id: u64,

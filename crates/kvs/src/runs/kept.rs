@@ -29,6 +29,14 @@ pub(crate) struct State {
     pub(crate) frozen_to: LogPlace,
 }
 
+/// Which runs are merged with the parts in memory.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Merging {
+    None,
+    Small,
+    All,
+}
+
 impl Runs {
     pub(crate) fn new(is_wanted: bool) -> Runs {
         Runs { is_wanted: AtomicBool::new(is_wanted), ..Runs::default() }
@@ -72,12 +80,13 @@ impl State {
     }
 
     /// The first of the parts to merge into one run. The merge goes up to the last part.
-    pub(crate) fn first_to_merge(&self, into_one: bool) -> usize {
+    pub(crate) fn first_to_merge(&self, merging: Merging) -> usize {
         let in_memory = self.first_in_memory();
         let should_be = self.parts.len() - parts_to_merge(&self.parts).max(1).min(self.parts.len());
-        match into_one {
-            true => 0,
-            false => in_memory.min(should_be),
+        match merging {
+            Merging::None => in_memory,
+            Merging::Small => in_memory.min(should_be),
+            Merging::All => 0,
         }
     }
 

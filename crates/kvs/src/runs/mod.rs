@@ -29,7 +29,7 @@ use crate::log::{Log, LogPlace};
 
 pub(crate) use self::damage::LookUp;
 pub(crate) use self::gather::{gather, refuse_damage};
-pub(crate) use self::kept::{Runs, State};
+pub(crate) use self::kept::{Merging, Runs, State};
 pub(crate) use self::merge::{Direction, Merge};
 pub(crate) use self::reading::ReaderRuns;
 #[cfg(test)]
@@ -105,11 +105,11 @@ const MERGE_SHARE: u64 = 2;
 pub(crate) fn parts_to_merge(parts: &[Part]) -> usize {
     let (mut count, mut keys) = (0, 0);
     for (n, part) in parts.iter().rev().enumerate() {
-        if n > 0 && part.len() > MERGE_SHARE * keys {
-            break;
+        // A small last part does not hide large ones that were never merged.
+        if n == 0 || part.len() <= MERGE_SHARE * keys {
+            count = n + 1;
         }
         keys += part.len();
-        count = n + 1;
     }
     count
 }

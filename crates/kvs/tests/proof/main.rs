@@ -10,6 +10,7 @@ mod hints;
 mod model;
 mod reading;
 mod rebuilding;
+mod resting;
 mod runs;
 
 use std::collections::BTreeMap;

@@ -64,10 +64,11 @@ impl NextSegment {
         Ok(NextSegment { segment, open, capacity_bytes: spare.len, spare_path: Some(spare.path) })
     }
 
-    /// The same segment, written through the page cache.
+    /// The same segment, written through the page cache. It stays as it is if the process has no descriptor for that.
     pub(super) fn cached(self, place: &SegmentPlace) -> Result<NextSegment> {
-        let file = place.env.disk.open_cached(self.path(), OpenMode::Write, PAGE_BYTES);
-        let file = file.map_err(|error| Error::io("open", self.path(), error))?;
+        let Ok(file) = place.env.disk.open_cached(self.path(), OpenMode::Write, PAGE_BYTES) else {
+            return Ok(self);
+        };
         let segment = Arc::new(Segment::created(place, file, self.open.header, self.segment.previous));
         Ok(NextSegment { open: segment.open()?, segment, ..self })
     }

@@ -6,7 +6,7 @@ use crate::codec::{FOOTER_BYTES, Footer, Tally};
 use crate::directory;
 use crate::error::{Error, Result};
 use crate::segment_set::options::PAGE_BYTES;
-use crate::segment_set::segment::Segment;
+use crate::segment_set::segment::{Segment, is_worth_caching};
 use crate::segment_set::writer::list::ListChange;
 use crate::segment_set::writer::new_entry::NewEntry;
 use crate::segment_set::writer::new_segment::{NextSegment, Numbers, give_name};
@@ -14,10 +14,6 @@ use crate::segment_set::writer::{FOOTER_RESERVE_BYTES, Sealing, SetWriter, State
 use crate::write_path::group_commit::WritePath;
 use crate::write_path::space::Spare;
 use lsfs_io::File;
-
-/// Larger entries, on average, are written past the page cache. That is twice as fast, and to read one from the disk takes
-/// not much longer than to copy it.
-const CACHED_BODY_BYTES_MAX: u64 = 16 << 10;
 
 impl SetWriter {
     /// Begins a new segment, because `entries` do not fit the active one. If the next segment is ready, the old one is
@@ -146,8 +142,7 @@ impl SetWriter {
     pub(super) fn make_next(&self, spare: Spare, numbers: Numbers) -> Result<NextSegment> {
         let spare_path = spare.path.clone();
         let made = NextSegment::make(&self.place, &self.options, self.set_id, self.epoch, numbers, spare);
-        let (entries, body_bytes) = self.state().counted;
-        let is_cached = body_bytes <= entries * CACHED_BODY_BYTES_MAX;
+        let is_cached = is_worth_caching(&self.state().appended);
         let made = made.and_then(|next| if is_cached { next.cached(&self.place) } else { Ok(next) });
         made.inspect_err(|_| self.space.remove(&spare_path))
     }

@@ -1,0 +1,93 @@
+//! What an idle store does, and what it leaves alone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvs::{KvStore, Options, Sorting};
+use lsfs::Env;
+use lsfs::io::{DiskFault, FaultKind, SimDisk, SimRuntime};
+use lsfs_proof::sim_env;
+
+use crate::{DIR, buffered, options};
+
+const KEYS: u64 = 8_000;
+
+/// A closed store that has no run, and is sorted in several steps.
+fn unsorted(seed: u64) -> SimDisk {
+    let disk = SimDisk::new(seed);
+    let options = Options { sorting: Sorting::OnDemand, ..options(sim_env(&disk, seed)) };
+    let store = buffered(&KvStore::open_with(DIR, options).unwrap());
+    (0..KEYS).for_each(|n| store.put(n.to_le_bytes(), [1; 100]).unwrap());
+    disk
+}
+
+/// The store, and what lets it rest.
+fn open(disk: &SimDisk) -> (KvStore, impl Fn()) {
+    let runtime = SimRuntime::always_inline(1);
+    let env = Env { disk: Arc::new(disk.clone()), runtime: Arc::new(runtime.clone()) };
+    let rest = move || {
+        for _ in 0..3 {
+            runtime.advance(Duration::from_secs(2));
+            runtime.run_outstanding();
+        }
+    };
+    (KvStore::open_with(DIR, options(env)).unwrap(), rest)
+}
+
+fn run_bytes(disk: &SimDisk) -> usize {
+    let runs = disk.paths().into_iter().filter(|path| path.to_string_lossy().contains("/run-"));
+    runs.map(|path| disk.contents(&path).unwrap().len()).sum()
+}
+
+#[test]
+fn a_store_that_is_only_read_is_sorted_and_its_keys_are_written_twice_at_most() {
+    let disk = unsorted(1);
+    let (store, rest) = open(&disk);
+    rest();
+    let (stats, with_merged) = (store.stats(), disk.paths().len());
+    assert!(stats.unsorted_bytes == 0 && stats.sorted_runs <= 2, "{stats:?}");
+    let steps = stats.log_bytes as usize / (4 << 10);
+    assert!(run_bytes(&disk) <= steps * (8 << 10) + 40 * KEYS as usize, "{}", run_bytes(&disk));
+    assert_eq!(store.iter().unwrap().count() as u64, KEYS);
+    assert!(
+        disk.paths().len() < with_merged && run_bytes(&disk) < 20 * KEYS as usize,
+        "a scan removes what was merged"
+    );
+}
+
+#[test]
+fn the_last_room_on_the_disk_is_not_taken_for_runs() {
+    let disk = unsorted(2);
+    disk.set_capacity(disk.used_bytes() + 300_000);
+    let (store, rest) = open(&disk);
+    rest();
+    store.delete(7u64.to_le_bytes()).unwrap();
+    store.close().unwrap();
+    assert_eq!(run_bytes(&disk), 0);
+}
+
+#[test]
+fn damage_ends_sorting_at_rest_and_is_not_read_again_and_again() {
+    let disk = unsorted(3);
+    let first = disk.paths().into_iter().find(|path| path.ends_with("data-00001.seg")).unwrap();
+    disk.flip_bit(&first, 4_200 * 8).unwrap();
+    let (store, rest) = open(&disk);
+    rest();
+    // If it were tried again, it would succeed now.
+    disk.flip_bit(&first, 4_200 * 8).unwrap();
+    (KEYS..KEYS + 50).for_each(|n| store.put(n.to_le_bytes(), [2; 100]).unwrap());
+    rest();
+    assert_eq!(run_bytes(&disk), 0);
+    assert_eq!(store.iter().unwrap().count() as u64, KEYS + 50, "a scan tries for itself");
+}
+
+#[test]
+fn a_root_that_finds_no_room_stops_nothing() {
+    let disk = SimDisk::new(4);
+    let store = KvStore::open_with(DIR, Options { background: false, ..options(sim_env(&disk, 4)) }).unwrap();
+    store.put("key", "value").unwrap();
+    disk.inject(DiskFault::nth(0, "state.a", FaultKind::Enospc).only(lsfs::io::OpKind::Write));
+    assert!(matches!(store.checkpoint(), Err(kvs::Error::Engine(lsfs::Error::NoSpace { .. }))));
+    store.checkpoint().unwrap();
+    assert_eq!(store.stats().tail_bytes, 0);
+}
