@@ -12,9 +12,10 @@ import { server } from './sources.js'
  */
 
 /** Whether what moves is held still. */
-export const motion = { isPaused: false }
+export const motion = { resumes: 0, isPaused: false }
 export function pause(isPaused = !motion.isPaused) {
   motion.isPaused = isPaused
+  if (!isPaused) motion.resumes++
   server.onchange()
 }
 

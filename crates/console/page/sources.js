@@ -36,7 +36,7 @@ async function ask(address, options) {
   const text = await answer.text()
   let said = text
   try { said = JSON.parse(text).error } catch { /* It is a sentence already. */ }
-  if (answer.status === 401) server.refusal = said
+  if (answer.status === 401) Object.assign(server, { refusal: said, lostAt: null })
   throw new Refused(answer.status, said || `the server answers ${answer.status}`)
 }
 

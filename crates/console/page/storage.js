@@ -1,7 +1,7 @@
 // Segments from cold to hot, what happens to them next, and damage where it lies.
 
 import { h } from './dom.js'
-import { plural, size, span } from './format.js'
+import { plural, size, span, visible } from './format.js'
 import { command, from, link, named, note, pages, reaching, searching, sheet } from './frame.js'
 import { now, polled, url } from './sources.js'
 import { bytesOf, keys, legend, segments } from './strips.js'
@@ -37,7 +37,7 @@ export function storage({ path: [, name], query: { search, skip } }) {
   const row = one => [
     name ? h('span', `partition ${one.partition}`) : h('a', { href: link(['storage', one.topic]) }, one.topic), segments(one.blocks), h('em', size(bytesOf(one.blocks))),
     one.fault && h('p.note.alarm', one.fault),
-    one.blocks.filter(block => block.damage).slice(0, 3).map(({ damage }) => h('p.note', h('span.alarm', damage.reason), h('br'), h('code', reaching(damage.command)))),
+    one.blocks.filter(block => block.damage).slice(0, 3).map(({ damage }) => h('p.note', h('span.alarm', visible(damage.reason)), h('br'), h('code', reaching(damage.command)))),
     note(outlook(one)),
   ]
   return {

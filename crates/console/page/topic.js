@@ -27,7 +27,8 @@ function timeOf(text) {
 /** The newest records, the newest first. */
 function tail(name, { where, partition }) {
   const address = url(['topics', name, 'tail'], { where, partition })
-  return use('records', address.replace('?', ' '), async (source, publish) => {
+  // After a pause the stream begins again, and so brings the last of those that were not shown.
+  return use('records', `${address.replace('?', ' ')}?${motion.resumes}`, async (source, publish) => {
     const written = []
     let isFirst = true
     await follow(address, source.signal, event => {
@@ -38,7 +39,7 @@ function tail(name, { where, partition }) {
       const state = { rate, hint: event.hint, fault: event.fault }
       if (motion.isPaused && source.data) return publish({ ...state, records, passed: passed + event.passed + (isFirst ? 0 : event.records.length) })
       // Each stream begins with the last ones.
-      publish({ ...state, records: [...event.records.reverse(), ...isFirst ? [] : records].slice(0, ROWS), passed: passed + event.passed })
+      publish({ ...state, records: [...event.records.reverse(), ...isFirst ? [] : records].slice(0, ROWS), passed: (isFirst ? 0 : passed) + event.passed })
       isFirst = false
     })
   })

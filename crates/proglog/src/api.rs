@@ -476,11 +476,21 @@ pub struct Transfer {
 pub struct Findings {
     /// All of it, or the first [`Findings::MAX`].
     pub damage: Vec<Finding>,
+    /// Whether the store was read, too. If not, what was found there before stays.
+    pub has_read_store: bool,
 }
 
 impl Findings {
     /// How many a node keeps.
     pub const MAX: usize = 1000;
+}
+
+/// A name that somebody else has chosen, as a shell takes it. For the commands in answers.
+pub(crate) fn quoted(name: &str) -> String {
+    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte)) {
+        true => name.to_string(),
+        false => format!("'{}'", name.replace(char::is_control, "?").replace('\'', "'\\''")),
+    }
 }
 
 /// One damaged place.

@@ -218,6 +218,7 @@ async fn records_arrive_are_found_again_and_stay_text_and_the_page_outlives_the_
     node.produce("orders", (2000..2003).map(order));
     tab.sees("main", "Paused; space goes on. 3 records passed over").await;
     tab.press(" ").await;
+    tab.sees(&format!("{ROWS}:first-child"), "order 2002 ").await;
 
     let consumer = Process(node.command("consume orders --group mailer --follow").spawn().unwrap());
     tab.click("nav a", "Consumers").await;
@@ -407,6 +408,17 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
     tab.press("Escape").await;
     tab.click("nav button", "Sign out").await;
     tab.sees("h1", "who you are").await;
+
+    // A token that is taken back is no outage.
+    tab.write("[name=token]", token.as_str().unwrap()).await;
+    tab.press("Enter").await;
+    tab.sees(ROWS, "order 2 ").await;
+    node.ask_with(
+        "DELETE /v1/users/ana",
+        &format!("Authorization: Bearer {}\r\n", root.as_str().unwrap()),
+        Value::Null,
+    );
+    tab.sees("main:not(.away) h1", "who you are").await;
     tab.close().await;
 }
 
@@ -449,17 +461,59 @@ async fn what_verify_finds_is_marked_where_it_lies_until_it_finds_nothing() {
     };
     assert_eq!(verify_with(b"?"), Some(4));
     tab.open(&node.address).await;
+    tab.sees("h1.alarm", "^lsfs verify has found damage in 2 places$").await;
     tab.go("#/storage").await;
     tab.sees("h1.alarm", "Records of clicks are damaged").await;
-    tab.sees("main", "verify has found damage in \\S+objects.*topic trim clicks.*verify has found damage in \\S+topics.*lsfs repair /\\S+/1 ").await;
+    tab.sees("main", "verify has found damage in \\S+objects.*deletes all \\d+ records.*topic trim clicks.*verify has found damage in \\S+topics.*lsfs repair /\\S+/1 ").await;
     tab.picture("storage-damaged").await;
     let marks = |blocks: Value| {
         blocks.as_array().unwrap().iter().map(|block| block["damage"].is_object()).collect::<Vec<_>>()
     };
     assert_eq!((marks(blocks("orders", 0)), marks(blocks("orders", 1))), (vec![false], vec![true]));
     assert_eq!(marks(blocks("clicks", 0)).iter().rposition(|is_marked| *is_marked), Some(0));
+    node.ask("POST /v1/cluster/damage", json!({"damage": [], "has_read_store": false}));
+    assert!(
+        marks(blocks("clicks", 0))[0] && !marks(blocks("orders", 1))[0],
+        "nobody has looked at the store"
+    );
     assert_eq!(verify_with(b"\""), Some(0));
     tab.sees("h1", "on the disk").await;
+    tab.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_are_shown_once_and_sent_again_as_they_were_and_a_link_runs_no_command() {
+    let Some(tab) = Tab::new().await else { return };
+    let node = Node::up(&Arc::new(tempfile::tempdir().unwrap()), "node-1", "0", "");
+    node.produce("orders", (0..3).map(order));
+    let record = json!({"key": {"base64": "AP8="}, "value": {"text": "a\r\nb"}, "headers": [[{"text": "from"}, {"base64": "/w=="}]]});
+    node.ask("POST /v1/topics/orders/records", record);
+    tab.open(&node.address).await;
+    tab.go("#/topics/orders?record=0/3").await;
+    tab.click("button", "Send again").await;
+    tab.click("dialog button", "Send").await;
+    tab.sees("h2", "Record 4").await;
+    let [first, again] = [3, 4].map(|offset| node.get(&format!("/v1/topics/orders/records/0/{offset}")));
+    assert!(["key", "value", "headers"].iter().all(|part| first[part] == again[part]), "{first} {again}");
+
+    tab.go("#/topics/orders").await;
+    tab.until(&format!("document.querySelectorAll('{ROWS}').length === 5")).await;
+    tab.ask("document.activeElement.blur()").await;
+    tab.press(" ").await;
+    node.produce("orders", [order(77)].into_iter());
+    tab.sees("main", "1 record passed over").await;
+    tab.press(" ").await;
+    tab.sees(ROWS, "order 77 ").await;
+    assert_eq!(tab.ask(&format!("document.querySelectorAll('{ROWS}').length")).await, 6);
+
+    tab.go("#/topics/orders?offset=0&where=x';touch%20owned;'").await;
+    tab.sees(".command", "touch owned").await;
+    let shown = tab.ask("document.querySelector('.command code').textContent").await;
+    let in_shell = shown.as_str().unwrap().replacen("lsfs", env!("CARGO_BIN_EXE_lsfs"), 1);
+    assert!(
+        Command::new("sh").args(["-c", &in_shell]).current_dir(node.dir.path()).status().unwrap().success()
+    );
+    assert!(!node.dir.path().join("owned").exists());
     tab.close().await;
 }
 

@@ -354,7 +354,7 @@ fn is_locked(error: &NodeError) -> bool {
 }
 
 /// Where a server on this machine is reached that listens there.
-fn from_here(address: SocketAddr) -> SocketAddr {
+pub(super) fn from_here(address: SocketAddr) -> SocketAddr {
     match address.ip().is_unspecified() {
         true => SocketAddr::new(IpAddr::from([127, 0, 0, 1]), address.port()),
         false => address,

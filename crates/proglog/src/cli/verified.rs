@@ -8,7 +8,7 @@ use clap::Parser;
 use hyper::Method;
 use tokio::time::timeout;
 
-use super::serve::ADDRESS_FILE;
+use super::serve::{ADDRESS_FILE, from_here};
 use super::server_arg::{ServerArg, read_text};
 use super::{http, runtime};
 use crate::api::Findings;
@@ -23,13 +23,17 @@ struct Client {
     server: ServerArg,
 }
 
-/// Tells the node that runs in a directory what is damaged there. It forgets what it was told before.
+/// Tells the node that runs in a directory what is damaged there. It forgets what it was told before. `server` is
+/// its address, if that in the directory will not do.
 ///
 /// # Errors
 /// If it does not answer, or refuses.
-pub fn tell_node(dir: &Path, findings: &Findings) -> anyhow::Result<()> {
-    let address = read_text(&dir.join(ADDRESS_FILE))?;
-    let Client { server } = Client::try_parse_from(["", "--server", address.trim()])?;
+pub fn tell_node(dir: &Path, server: Option<&str>, findings: &Findings) -> anyhow::Result<()> {
+    let address = match server {
+        Some(server) => server.to_string(),
+        None => from_here(read_text(&dir.join(ADDRESS_FILE))?.trim().parse()?).to_string(),
+    };
+    let Client { server } = Client::try_parse_from(["", "--server", &address])?;
     let told = http::call(&server, Method::POST, "/v1/cluster/damage", Some(findings));
     runtime()?.block_on(async { timeout(TELL_TIME, told).await.context("it does not answer")?.map(drop) })
 }

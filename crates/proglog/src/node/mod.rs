@@ -271,6 +271,8 @@ pub struct Node {
     peers: Option<Arc<Peers>>,
     peer_states: Arc<PeerStates>,
     partitions: Arc<Partitions>,
+    /// What `lsfs verify` has found last.
+    findings: Mutex<Vec<crate::api::Finding>>,
     /// Where old records go.
     tier: Option<Arc<Tier>>,
     /// Held while a node is taken in, and while records leave this one for a store that only it reaches.
@@ -395,6 +397,7 @@ impl Node {
         let node = Arc::new(Node {
             is_new_member: meta.read(|state| !state.nodes().contains_key(&identity.id)),
             lacks_policy: AtomicBool::new(false),
+            findings: Mutex::default(),
             hashing: Arc::default(),
             denials: audit::Denials::default(),
             room,

@@ -1,6 +1,6 @@
 //! Reads everything once in a while, so that damage is found while other nodes still have what is lost.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use lsfs_raft::RaftLog;
@@ -45,9 +45,19 @@ impl Scrubber {
 }
 
 impl Node {
+    /// The number of places that a verification has found damaged.
+    pub(crate) fn count_findings(&self) -> u64 {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).len() as u64
+    }
+
     /// Takes what a verification has found. Damaged entries are read, so that they are put back now and not within a week.
-    pub(crate) async fn take_findings(&self, Findings { mut damage }: Findings) {
-        damage.truncate(Findings::MAX);
+    pub(crate) async fn take_findings(&self, Findings { mut damage, has_read_store }: Findings) {
+        {
+            let mut kept = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+            damage.extend(kept.drain(..).filter(|finding| finding.is_stored && !has_read_store));
+            damage.truncate(Findings::MAX);
+            kept.clone_from(&damage);
+        }
         for (_, partition) in self.partitions.all() {
             let (mut own, entries) = (Vec::new(), partition.dir().join("entries"));
             for finding in &damage {
@@ -56,9 +66,11 @@ impl Node {
                 {
                     own.push(finding.clone());
                 } else if !finding.is_stored && file.starts_with(partition.dir()) {
-                    // Its other streams count their own records.
+                    // Its other files count their own records.
                     own.push(Finding {
-                        first: finding.first.filter(|_| file.starts_with(&entries)),
+                        first: finding
+                            .first
+                            .filter(|_| file.starts_with(&entries) && finding.place.ends_with(".seg")),
                         ..finding.clone()
                     });
                 }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::places::Place;
 use super::search::search;
 use super::{FetchError, Partition, ReadError};
-use crate::api::Finding;
+use crate::api::{Finding, quoted};
 use crate::batch::BatchHeader;
 use crate::tier::StoredFile;
 
@@ -168,12 +168,13 @@ impl Partition {
         for (at, file) in files.iter().enumerate() {
             let offsets = file.offsets.start as u64..file.offsets.end as u64;
             let verified = found(true, offsets, at + 1 == files.len())
-                .map(|reason| format!("{reason}; put the object back, or give its records up"));
+                .map(|reason| format!("{reason}; put the object back"));
             let damage = file.damage.clone().or(verified).map(|reason| {
                 let (topic, number) = file.path.split_once('/').unwrap_or_default();
                 let number = number.split('/').next().unwrap_or_default();
+                let records = file.offsets.end - self.start_offset();
                 Damage {
-                    reason,
+                    reason: format!("{reason}. The last way out deletes all {records} records up to there, intact ones too:"),
                     command: format!(
                         "proglog topic trim {topic} --partition {number} --before {}",
                         file.offsets.end
@@ -209,7 +210,7 @@ impl Partition {
                     segment.base_index..if segment.is_sealed { segment.next_index } else { u64::MAX };
                 let damage = met.or_else(|| found(false, indexes, !segment.is_sealed)).map(|reason| Damage {
                     reason: format!("{reason}; stop the node, and repair its log"),
-                    command: format!("lsfs repair {}", dir.display()),
+                    command: format!("lsfs repair {}", quoted(&dir.to_string_lossy())),
                 });
                 let after = places.after_index(segment.next_index).unwrap_or_else(|| state.end());
                 blocks.push(Block {

@@ -211,7 +211,8 @@ impl Watcher {
             .meta()
             .read(|state| state.topics().flat_map(|(_, topic)| &topic.replicas).map(Vec::len).min());
         let before = last.as_deref().filter(|before| before.at.elapsed() < 10 * SURVEY_EVERY);
-        let survey = Survey::new(node.nodes(""), figures, copies.unwrap_or(1), before);
+        let mut survey = Survey::new(node.nodes(""), figures, copies.unwrap_or(1), before);
+        survey.damaged_places = node.count_findings();
         Arc::clone(last.insert(Arc::new(survey)))
     }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::lags::{Lag, Trend};
-use crate::api::{ClusterFigures, NodeFigures, NodeInfo};
+use crate::api::{ClusterFigures, NodeFigures, NodeInfo, quoted};
 
 /// A lag is worth a word from here on.
 const LAG_MS: i64 = 30_000;
@@ -40,6 +40,8 @@ pub(super) struct Survey {
     figures: ClusterFigures,
     /// The fewest copies that any partition has.
     copies: usize,
+    /// Places that `lsfs verify` has found damaged on the node that is asked.
+    pub(super) damaged_places: u64,
     leaderless: u64,
     /// Whether the survey before had such partitions, too. New ones have no leader for a moment.
     stays_leaderless: bool,
@@ -56,14 +58,6 @@ fn in_words(ms: i64) -> String {
     let (unit_ms, unit) =
         units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms).unwrap_or((1000, "second"));
     counted((ms.max(0) / unit_ms) as u64, unit)
-}
-
-/// A name that somebody else has chosen, as a shell takes it.
-fn quoted(name: &str) -> String {
-    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
-        true => name.to_string(),
-        false => format!("'{}'", name.replace(char::is_control, "?").replace('\'', "'\\''")),
-    }
 }
 
 impl Survey {
@@ -88,7 +82,16 @@ impl Survey {
         }
         let leaderless = figures.nodes.iter().map(|node| node.logs().leaderless).max().unwrap_or(0);
         let stays_leaderless = before.is_none_or(|before| before.leaderless > 0);
-        Survey { at: Instant::now(), nodes, figures, copies, leaderless, stays_leaderless, lacks }
+        Survey {
+            at: Instant::now(),
+            nodes,
+            figures,
+            copies,
+            damaged_places: 0,
+            leaderless,
+            stays_leaderless,
+            lacks,
+        }
     }
 
     fn away(&self) -> Vec<&str> {
@@ -139,6 +142,13 @@ impl Survey {
                 );
             }
         }
+        if self.damaged_places > 0 {
+            say(
+                true,
+                format!("lsfs verify has found damage in {}", counted(self.damaged_places, "place")),
+                "lsfs verify DIR",
+            );
+        }
         let troubles = self.figures.nodes.iter().filter_map(|node| node.store.as_ref()?.trouble.as_ref());
         if let Some(trouble) = troubles.min_by_key(|trouble| trouble.since_ms) {
             say(
@@ -166,6 +176,7 @@ impl Survey {
         let has_lost = self.figures.nodes.iter().any(|node| node.logs().damaged > 0);
         match (count, self.copies / 2 + 1) {
             _ if has_lost => "The page Storage of that node shows where.".to_string(),
+            _ if self.damaged_places > 0 => "The page Storage shows those in topics.".to_string(),
             (1, _) => "One node, and every acknowledged record on its disk.".to_string(),
             _ if there < count => {
                 format!("{there} of {count} nodes {}.", if there == 1 { "answers" } else { "answer" })
