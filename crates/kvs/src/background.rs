@@ -16,6 +16,8 @@ use crate::policy::{self, Aim};
 
 /// Idle time before a checkpoint or a run is written.
 const IDLE_BEFORE_REST: Duration = Duration::from_secs(1);
+/// Between two steps of an idle store. A close that waits for the lock gets it then.
+const PAUSE_AT_REST: Duration = Duration::from_millis(2);
 /// While one unit is written, writers check this often whether maintenance is due.
 const CHECKS_PER_UNIT: u64 = 4;
 
@@ -116,7 +118,7 @@ impl Inner {
             _ if wants_checkpoint => self.write_checkpoint(maintenance)?,
             _ => self.sort_some(maintenance)?,
         }
-        Ok(Step::Again)
+        Ok(Step::After(PAUSE_AT_REST))
     }
 
     pub(crate) fn close(&self) -> Result<()> {

@@ -373,7 +373,7 @@ impl Inner {
             }
         }
         self.checkpoint()?;
-        let sorted = self.sort_log(&mut self.maintenance(), Merging::All);
+        let sorted = self.sort_log(&mut self.maintenance(), Merging { is_of_all: true, keys_max: u64::MAX });
         self.remove_obsolete_runs();
         match sorted {
             // Scans report this damage when they meet it.

@@ -30,6 +30,8 @@ const CLOSE_UNITS: u64 = 16;
 const CLOSE_PER_WRITTEN_BYTE: u64 = 64;
 /// Larger commands, on average, would have to be read from the disk again. A close does that only if somebody scans.
 const CLOSE_BODY_BYTES_MAX: u64 = 16 << 10;
+/// A close merges one key of a run for this many bytes of log that it may read.
+const MERGED_KEY_BYTES: u64 = 32;
 /// A step of an idle store reads about this many units of log.
 const STEP_UNITS: u64 = 256;
 /// Runs are written at rest only if the disk has this much room for each key.
@@ -143,7 +145,9 @@ impl Inner {
         while end_of(&state.parts) < end {
             if !self.gather_some(state, end)? {
                 // The rest does not fit into memory, so it is written into a run here.
-                self.write_memory_parts(state);
+                if let Err(error) = self.write_memory_parts(state) {
+                    tracing::warn!(dir = %self.dir.display(), %error, "no sorted run was written");
+                }
             }
         }
         Ok(())
@@ -162,24 +166,24 @@ impl Inner {
     }
 
     /// Writes the parts in memory into a run. If that fails, they stay in memory.
-    fn write_memory_parts(&self, state: &mut State) {
+    fn write_memory_parts(&self, state: &mut State) -> Result<()> {
         let first = state.first_in_memory();
-        if first == state.parts.len() || state.frozen_to > LogPlace::START {
-            return;
+        if first < state.parts.len() && state.frozen_to == LogPlace::START {
+            self.log.sync()?;
+            let run = self.write_run(&state.parts[first..])?;
+            state.parts.truncate(first);
+            state.parts.push(run);
         }
-        let written =
-            self.log.sync().map_err(Into::into).and_then(|()| self.write_run(&state.parts[first..]));
-        match written {
-            Ok(run) => {
-                state.parts.truncate(first);
-                state.parts.push(run);
-            }
-            Err(error) => tracing::warn!(dir = %self.dir.display(), %error, "no sorted run was written"),
-        }
+        Ok(())
     }
 
     /// Writes parts into a run. Their part of the log must be durable.
     fn write_run(&self, parts: &[Part]) -> Result<Part> {
+        // The last room on the disk is for removes and compaction.
+        let needed_bytes = 2 * parts.iter().map(Part::bytes).sum::<u64>();
+        if self.options.env.disk.free_bytes(&self.dir).is_ok_and(|free| free < needed_bytes) {
+            return Err(lsfs::Error::NoSpace { path: self.dir.clone(), needed_bytes }.into());
+        }
         let numbers: Vec<u32> = self.log.segments().iter().map(|info| info.number).collect();
         let is_dead = |segment| numbers.binary_search(&segment).is_err();
         merge_into_run(&self.options.env, &self.dir, self.run_owner(), parts, is_dead)
@@ -208,26 +212,37 @@ impl Inner {
             self.bytes_without_run(&state) >= RUN_UNITS * self.options.unit_bytes()
         };
         if is_due {
-            self.sort_log(maintenance, Merging::Small)?;
+            self.sort_log(maintenance, self.merging(u64::MAX))?;
             // The next call of the owner removes the runs that were merged.
             self.has_reclaimable.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// The bytes of the log without a run, if they are worth one when nothing is written.
+    /// The bytes of the log without a run, if runs are worth writing when nothing else is written.
     pub(crate) fn bytes_to_sort_at_rest(&self, maintenance: &Maintenance) -> Result<Option<u64>> {
-        let least = REST_UNITS * self.options.unit_bytes();
-        if maintenance.has_given_up_sorting || self.log.stats().used_bytes < least {
+        if maintenance.has_given_up_sorting {
             return Ok(None);
         }
         let mut state = self.runs.state();
         self.load_runs(&mut state)?;
-        // The last room on the disk is for removes and compaction.
+        let (bytes, least) = (self.bytes_without_run(&state), REST_UNITS * self.options.unit_bytes());
+        let is_wanted = self.options.sorting == Sorting::AtRest || self.is_scanned(&state);
         let needed = ROOM_PER_KEY_BYTES * self.writer().keys + least;
         let has_room = || self.options.env.disk.free_bytes(&self.dir).ok().is_none_or(|free| free >= needed);
-        let is_wanted = self.options.sorting == Sorting::AtRest || self.is_scanned(&state);
-        Ok(Some(self.bytes_without_run(&state)).filter(|bytes| is_wanted && *bytes >= least && has_room()))
+        let is_due = bytes >= least
+            || (self.are_most_keys_gone(&state) && end_of(&state.parts) < self.writer().log_end);
+        Ok((is_wanted && is_due && has_room()).then_some(bytes))
+    }
+
+    /// Whether the runs have far more keys than the store. Compaction drops removes, so no later run shows that.
+    fn are_most_keys_gone(&self, state: &State) -> bool {
+        state.keys_in_runs(0) > 4 * self.writer().keys + self.options.unit_bytes() / MERGED_KEY_BYTES
+    }
+
+    /// Which runs to merge, if they may have this many keys.
+    fn merging(&self, keys_max: u64) -> Merging {
+        Merging { is_of_all: self.are_most_keys_gone(&self.runs.state()), keys_max }
     }
 
     /// Whether somebody has asked for order. A run shows that for an earlier process.
@@ -238,14 +253,20 @@ impl Inner {
     /// A step of an idle store: writes a run of a part of the log. So a close, and writers that come back, do not wait for
     /// all of it. Only the last step merges runs, since their files stay until the next call of the owner.
     pub(crate) fn sort_some(&self, maintenance: &mut Maintenance) -> Result<()> {
-        let (gathered, log_end) = {
+        let step = || {
             let mut state = self.runs.state();
             let log_end = self.writer().log_end;
             let end = self.end_of_step(end_of(&state.parts)).map_or(log_end, |end| end.min(log_end));
-            (self.gather_some(&mut state, end).map(|_| end_of(&state.parts)), log_end)
+            self.gather_some(&mut state, end)?;
+            match end_of(&state.parts) < log_end {
+                // Under the lock: a scan would have to keep all the rest in memory meanwhile.
+                true => self.write_memory_parts(&mut state).map(|()| false),
+                false => Ok(true),
+            }
         };
-        let sorted = gathered.and_then(|end| {
-            self.merge_runs(maintenance, if end < log_end { Merging::None } else { Merging::Small })
+        let sorted = step().and_then(|is_last| match is_last {
+            true => self.merge_runs(maintenance, self.merging(u64::MAX)),
+            false => Ok(()),
         });
         self.has_reclaimable.store(true, Ordering::Relaxed);
         if sorted.is_err() {
@@ -278,8 +299,9 @@ impl Inner {
         let is_cheap = appended_bytes / appended_entries <= CLOSE_BODY_BYTES_MAX;
         let per_byte =
             if is_cheap || self.runs.is_wanted.load(Ordering::Relaxed) { CLOSE_PER_WRITTEN_BYTE } else { 0 };
-        match bytes <= per_byte.saturating_mul(appended_bytes).max(CLOSE_UNITS * self.options.unit_bytes()) {
-            true => self.sort_log(maintenance, Merging::Small),
+        let most = per_byte.saturating_mul(appended_bytes).max(CLOSE_UNITS * self.options.unit_bytes());
+        match bytes <= most {
+            true => self.sort_log(maintenance, self.merging(most / MERGED_KEY_BYTES)),
             false => Ok(()),
         }
     }
@@ -327,7 +349,9 @@ impl Inner {
                 self.runs.obsolete().extend(unused.run_id());
                 return Ok(());
             }
+            // Parts that scans have added meanwhile wait for the next time. There may always be some.
             self.runs.obsolete().extend(parts.iter().filter_map(Part::run_id));
+            return Ok(());
         }
     }
 

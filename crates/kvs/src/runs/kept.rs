@@ -31,10 +31,11 @@ pub(crate) struct State {
 
 /// Which runs are merged with the parts in memory.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Merging {
-    None,
-    Small,
-    All,
+pub(crate) struct Merging {
+    /// All of them, and not only the small ones.
+    pub(crate) is_of_all: bool,
+    /// But only the newest that have this many keys together.
+    pub(crate) keys_max: u64,
 }
 
 impl Runs {
@@ -83,11 +84,13 @@ impl State {
     pub(crate) fn first_to_merge(&self, merging: Merging) -> usize {
         let in_memory = self.first_in_memory();
         let should_be = self.parts.len() - parts_to_merge(&self.parts).max(1).min(self.parts.len());
-        match merging {
-            Merging::None => in_memory,
-            Merging::Small => in_memory.min(should_be),
-            Merging::All => 0,
-        }
+        let first = if merging.is_of_all { 0 } else { should_be };
+        (first..in_memory).find(|&first| self.keys_in_runs(first) <= merging.keys_max).unwrap_or(in_memory)
+    }
+
+    /// The keys of the runs from this one on.
+    pub(crate) fn keys_in_runs(&self, first: usize) -> u64 {
+        self.parts[first..self.first_in_memory()].iter().map(Part::len).sum()
     }
 
     /// Replaces the `count` parts that a run was made of by the run. Returns the run if these parts are gone.

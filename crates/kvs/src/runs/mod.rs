@@ -64,6 +64,14 @@ impl Part {
         }
     }
 
+    /// About the bytes that its keys take in a run, or more.
+    pub(crate) fn bytes(&self) -> u64 {
+        match &self.keys {
+            Keys::Memory(keys) => (0..keys.len()).map(|n| keys.key(n).len() as u64 + 12).sum(),
+            Keys::Run(run) => run.bytes(),
+        }
+    }
+
     /// The last command of a key in this part.
     fn find(&self, key: &[u8]) -> Result<Option<LastCommand>> {
         match &self.keys {

@@ -276,6 +276,11 @@ impl Run {
         Ok(())
     }
 
+    /// The bytes of its blocks.
+    pub(super) fn bytes(&self) -> u64 {
+        self.header.root.position.saturating_add(self.header.root.bytes.into())
+    }
+
     pub(super) fn is_at(&self, path: &Path) -> bool {
         self.path == path
     }

@@ -26,7 +26,7 @@ fn open(disk: &SimDisk) -> (KvStore, impl Fn()) {
     let runtime = SimRuntime::always_inline(1);
     let env = Env { disk: Arc::new(disk.clone()), runtime: Arc::new(runtime.clone()) };
     let rest = move || {
-        for _ in 0..3 {
+        for _ in 0..40 {
             runtime.advance(Duration::from_secs(2));
             runtime.run_outstanding();
         }
@@ -79,6 +79,49 @@ fn damage_ends_sorting_at_rest_and_is_not_read_again_and_again() {
     rest();
     assert_eq!(run_bytes(&disk), 0);
     assert_eq!(store.iter().unwrap().count() as u64, KEYS + 50, "a scan tries for itself");
+}
+
+#[test]
+fn the_runs_of_keys_that_were_removed_go_too() {
+    let disk = unsorted(5);
+    let (store, rest) = open(&disk);
+    rest();
+    (3..KEYS).for_each(|n| assert!(buffered(&store).delete(n.to_le_bytes()).unwrap()));
+    rest();
+    assert_eq!(store.iter().unwrap().count(), 3);
+    assert!(run_bytes(&disk) <= 8 << 10, "{}", run_bytes(&disk));
+}
+
+#[test]
+fn closes_after_little_work_never_write_the_large_run_again() {
+    let disk = unsorted(6);
+    let open = |seed| {
+        KvStore::open_with(DIR, Options { background: false, ..options(sim_env(&disk, seed)) }).unwrap()
+    };
+    open(0).compact(|_| true).unwrap();
+    let large = disk.paths().into_iter().find(|path| path.to_string_lossy().contains("/run-")).unwrap();
+    for round in 1..100 {
+        let store = buffered(&open(round));
+        (0..50).for_each(|n| store.put((KEYS + round * 50 + n).to_le_bytes(), []).unwrap());
+    }
+    let stats = open(100).stats();
+    assert!(
+        disk.paths().contains(&large) && stats.unsorted_bytes < 512 && stats.sorted_runs < 10,
+        "{stats:?}"
+    );
+}
+
+#[test]
+fn long_keys_leave_room_too() {
+    let disk = SimDisk::new(7);
+    let store = KvStore::open_with(DIR, Options { sorting: Sorting::OnDemand, ..options(sim_env(&disk, 7)) })
+        .unwrap();
+    (0..200u8).for_each(|n| store.put([n; 500], []).unwrap());
+    drop(store);
+    disk.set_capacity(disk.used_bytes() + 130_000);
+    let (_store, rest) = open(&disk);
+    rest();
+    assert!(run_bytes(&disk) <= 100_000, "{}", run_bytes(&disk));
 }
 
 #[test]
