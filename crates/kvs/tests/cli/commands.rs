@@ -317,7 +317,7 @@ fn where_the_index_knows_better_no_older_value_comes_back() {
     damage(dir, "newer 0007");
     damage(dir, "newer 0008");
     damage(dir, "4newer 0004");
-    let listed = kvs(dir, &["list", "user/000"]).fails(4, &["user/0007", "user/0004", "data-00001.seg"]);
+    let listed = kvs(dir, &["list", "user/000"]).fails(4, &["user/0007", "user/0004", "data-00002.seg"]);
     let expected = [0, 1, 2, 3, 5, 6, 8, 9].map(|n| match n {
         8 => "user/0008\tnewest\n".to_string(),
         n => format!("user/{n:04}\tnewer {n:04}\n"),

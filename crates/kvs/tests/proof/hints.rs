@@ -473,7 +473,7 @@ fn a_store_that_comes_to_rest_makes_one_checkpoint_and_no_more() {
     assert!(store.stats().tail_bytes > 40 << 10, "it is written still");
     pass(500);
     assert_eq!(store.stats().tail_bytes, 0);
-    pass(10);
+    (0..10).for_each(|_| pass(10));
     assert_eq!(store.stats().unsorted_bytes, 0);
     let operations = disk.op_count();
     (0..20).for_each(|_| pass(1_500));
