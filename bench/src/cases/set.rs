@@ -57,7 +57,8 @@ pub fn cache(options: &Options) -> Case {
         title: format!("segment set, one producer, {} KiB entries, no sync", LARGE_BYTES >> 10),
         notes: vec![
             append::UNSYNCED_NOTE.into(),
-            "raw-buffered and the cache only write into the page cache; lsfs-set also has the device begin".into(),
+            "raw-buffered and the cache only write into the page cache; lsfs-set also has the device begin"
+                .into(),
         ],
         entries: vec![
             Entry::fresh(ContenderId::RawBuffered, job.clone()).labelled("raw-buffered, no sync"),

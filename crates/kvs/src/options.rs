@@ -46,7 +46,7 @@ pub struct Options {
 pub enum Sorting {
     /// Not before somebody scans. A store that is never scanned spends no time and no space on order.
     OnDemand,
-    /// When nothing was written for a second, and at the close.
+    /// The default: when nothing was written for a second, and at the close.
     #[default]
     AtRest,
     /// Also while it is written, in the background. For programs that scan in the middle of long loads.

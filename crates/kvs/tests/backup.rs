@@ -186,3 +186,14 @@ fn a_renamed_store_is_backed_up_to_the_directory_that_was_named() -> Result<()> 
     assert!(!moved.join("copy").exists());
     Ok(())
 }
+
+#[test]
+fn a_restored_store_is_sorted() {
+    let dir = tempfile::tempdir().unwrap();
+    let [own, backup, restored] = ["own", "backup", "restored"].map(|name| dir.path().join(name));
+    let store = KvStore::open(own).unwrap().with_durability(kvs::Durability::Buffer);
+    (0..20_000u32).for_each(|n| store.put(n.to_be_bytes(), [1; 100]).unwrap());
+    store.backup(&backup).unwrap();
+    kvs::restore(backup, &restored).unwrap();
+    assert_eq!(KvStore::open(restored).unwrap().stats().unsorted_bytes, 0);
+}
