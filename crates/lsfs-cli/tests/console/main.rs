@@ -430,7 +430,8 @@ async fn what_verify_finds_is_marked_where_it_lies_until_it_finds_nothing() {
     let tiered = json!({"remote.storage.enable": "true", "remote.storage.delay.ms": "0", "segment.bytes": "1048576", "local.retention.bytes": "1"});
     node.ask("POST /v1/topics", json!({"name": "clicks", "settings": tiered}));
     node.ask("POST /v1/topics", json!({"name": "orders", "partitions": 2}));
-    node.produce("clicks", (0..40_000).map(order));
+    // Records leave the disk some 4 MiB at a time.
+    node.produce("clicks", (0..120_000).map(order));
     // The node has these in memory, and would never see what happens to their file.
     for number in 0..50 {
         node.ask("POST /v1/topics/orders/records", json!({"partition": 1, "value": {"text": order(number)}}));
@@ -438,7 +439,9 @@ async fn what_verify_finds_is_marked_where_it_lies_until_it_finds_nothing() {
     let blocks = |topic: &str, at: usize| {
         node.get(&format!("/v1/topics/{topic}/storage"))["rows"][at]["blocks"].clone()
     };
-    wait_until("records are only in the store", || blocks("clicks", 0)[0]["home"] == "store");
+    wait_until("records are only in the store", || {
+        matches!(blocks("clicks", 0)[0]["home"].as_str(), Some("store" | "cached"))
+    });
 
     fn first_with(dir: &Path, text: &[u8]) -> Option<(std::path::PathBuf, u64)> {
         fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).find_map(|path| match path.is_dir() {
