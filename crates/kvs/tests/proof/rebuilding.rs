@@ -281,9 +281,9 @@ fn where_the_log_is_damaged_too_the_error_is_the_logs_and_repair_mends_both() {
     drop(store);
     let reader = KvReader::open_with(DIR, small_cache(&disk.new_process(), 10)).unwrap();
     assert_eq!(reader.get_bytes(key(1)).unwrap().as_ref(), model.get(&key(1)), "it was set after the damage");
-    says_what_to_do(
-        (2..KEYS).find_map(|n| reader.get_bytes(key(n)).err()).expect("most keys are before the damage"),
-    );
+    let errors: Vec<Error> = (2..KEYS).filter_map(|n| reader.get_bytes(key(n)).err()).collect();
+    assert_eq!(errors.len(), 61, "the keys whose last command is the damaged one, or lies before it");
+    errors.into_iter().for_each(says_what_to_do);
     let repaired = Options { repair: true, ..small_cache(&disk, 11) };
     let store = KvStore::open_with(DIR, repaired).unwrap();
     assert_eq!(store.open_report().left_out.len(), 1);
