@@ -304,7 +304,13 @@ async fn a_leader_that_hears_nobody_lets_no_writer_wait() {
     // Their connections end a moment later.
     let refused = async { while leader.group.write_here(Bytes::from_static(b"lost")).await.is_ok() {} };
     timeout(PATIENCE, refused).await.expect("it answers");
-    assert_eq!(leader.group.leader(), None);
+    // A write is refused once the lease has ended, which may be before the leader gives the others up.
+    let given_up = async {
+        while leader.group.leader().is_some() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, given_up).await.expect("it stops saying that it leads");
     nodes.push(leader);
     for node in nodes {
         node.stop().await;
