@@ -171,7 +171,8 @@ impl Inner {
         if first < state.parts.len() && state.frozen_to == LogPlace::START {
             self.log.sync()?;
             let run = self.write_run(&state.parts[first..])?;
-            state.parts.truncate(first);
+            // Runs may follow a damaged one that was rebuilt in memory.
+            self.runs.obsolete().extend(state.parts.drain(first..).filter_map(|part| part.run_id()));
             state.parts.push(run);
         }
         Ok(())
@@ -203,7 +204,7 @@ impl Inner {
 
     /// The part of a background step that writes runs: if anybody scans the store, and enough was written.
     pub(crate) fn tend_runs(&self, maintenance: &mut Maintenance) -> Result<()> {
-        if !self.runs.is_wanted.load(Ordering::Relaxed) {
+        if !self.runs.is_wanted.load(Ordering::Relaxed) || maintenance.has_met_unsortable_log {
             return Ok(());
         }
         let is_due = {
@@ -212,7 +213,9 @@ impl Inner {
             self.bytes_without_run(&state) >= RUN_UNITS * self.options.unit_bytes()
         };
         if is_due {
-            self.sort_log(maintenance, self.merging(u64::MAX))?;
+            let sorted = self.sort_log(maintenance, self.merging(u64::MAX));
+            maintenance.has_met_unsortable_log = sorted.as_ref().is_err_and(Error::is_corruption);
+            sorted?;
             // The next call of the owner removes the runs that were merged.
             self.has_reclaimable.store(true, Ordering::Relaxed);
         }
@@ -221,7 +224,7 @@ impl Inner {
 
     /// The bytes of the log without a run, if runs are worth writing when nothing else is written.
     pub(crate) fn bytes_to_sort_at_rest(&self, maintenance: &Maintenance) -> Result<Option<u64>> {
-        if maintenance.has_given_up_sorting {
+        if maintenance.has_given_up_sorting || maintenance.has_met_unsortable_log {
             return Ok(None);
         }
         let mut state = self.runs.state();
@@ -273,7 +276,7 @@ impl Inner {
             maintenance.has_given_up_sorting = true;
             let mut state = self.runs.state();
             let runs = state.first_in_memory();
-            state.parts.truncate(runs);
+            self.runs.obsolete().extend(state.parts.drain(runs..).filter_map(|part| part.run_id()));
         }
         sorted
     }

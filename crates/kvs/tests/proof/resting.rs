@@ -134,3 +134,46 @@ fn a_root_that_finds_no_room_stops_nothing() {
     store.checkpoint().unwrap();
     assert_eq!(store.stats().tail_bytes, 0);
 }
+
+#[test]
+fn a_close_does_not_read_large_values_again_to_sort_them() {
+    for (value_bytes, is_sorted) in [(15_000, true), (17_000, false)] {
+        let disk = SimDisk::new(9);
+        let options = Options { background: false, segment_bytes: 256 << 10, ..options(sim_env(&disk, 9)) };
+        let store = KvStore::open_with(DIR, options).unwrap();
+        (0..20u8).for_each(|n| store.put([n], vec![n; value_bytes]).unwrap());
+        store.close().unwrap();
+        assert_eq!(run_bytes(&disk) > 0, is_sorted, "values of {value_bytes} bytes");
+    }
+}
+
+#[test]
+fn damage_that_a_scan_has_met_is_not_read_again_and_again() {
+    let disk = unsorted(10);
+    let first = disk.paths().into_iter().find(|path| path.ends_with("data-00001.seg")).unwrap();
+    disk.flip_bit(&first, 4_200 * 8).unwrap();
+    let (store, rest) = open(&disk);
+    assert!(store.iter().is_err());
+    rest();
+    // If it were tried again, it would succeed now.
+    disk.flip_bit(&first, 4_200 * 8).unwrap();
+    (KEYS..KEYS + 50).for_each(|n| store.put(n.to_le_bytes(), [2; 100]).unwrap());
+    rest();
+    assert_eq!(run_bytes(&disk), 0);
+}
+
+#[test]
+fn runs_behind_a_damaged_one_are_removed_when_they_are_merged() {
+    let disk = unsorted(12);
+    let runs = || disk.paths().into_iter().filter(|path| path.to_string_lossy().contains("/run-"));
+    let options = Options { background: false, ..options(sim_env(&disk, 12)) };
+    let store = buffered(&KvStore::open_with(DIR, options).unwrap());
+    assert_eq!(store.iter().unwrap().count() as u64, KEYS);
+    let old: Vec<_> = runs().collect();
+    let starts_log = |path: &&std::path::PathBuf| disk.contents(path).unwrap()[32..36] <= [1, 0, 0, 0][..];
+    disk.flip_bit(old.iter().find(starts_log).unwrap(), 4_200 * 8).unwrap();
+    assert_eq!(store.iter().unwrap().count() as u64, KEYS);
+    (KEYS..2 * KEYS).for_each(|n| store.put(n.to_le_bytes(), []).unwrap());
+    (0..2).for_each(|_| assert_eq!(store.iter().unwrap().count() as u64, 2 * KEYS));
+    assert_eq!(runs().count() as u64, store.stats().sorted_runs, "{} before", old.len());
+}
