@@ -54,4 +54,17 @@ fn a_moment_without_descriptors_stops_nothing() {
     }
     assert!((1..next).all(|index| stream.read(index).is_ok()));
     assert!(pointers.iter().all(|pointer| set.read(*pointer).is_ok()));
+
+    drop((stream, set));
+    one_descriptor_is_enough_for_a_new_segment(&dir.path().join("one"));
+}
+
+/// Without a second one, the segment is written past the page cache.
+fn one_descriptor_is_enough_for_a_new_segment(dir: &std::path::Path) {
+    let set = SegmentSet::open(dir, SetOptions::default()).unwrap();
+    set.append(1, b"before", Durability::Sync).unwrap();
+    let mut taken = take_all();
+    taken.pop();
+    assert_eq!(set.seal().unwrap(), 1);
+    assert_eq!(set.append(1, b"after", Durability::Sync).unwrap().segment, 2);
 }

@@ -9,7 +9,7 @@ use crate::codec::{FrameHeader, Pointer, check_pieces};
 use crate::error::{Error, Result};
 use crate::segment_set::options::PAGE_BYTES;
 use crate::segment_set::segment::{MappedPart, fetch_if_long};
-use crate::segment_set::{EntryHead, SegmentHandle};
+use crate::segment_set::{EntryHead, PLACES_PER_PROBE, SegmentHandle};
 
 /// Entries that are prefetched before the first of them is read, so that their memory accesses overlap.
 const PREFETCH_ENTRIES: usize = 12;
@@ -48,8 +48,8 @@ const FAILED: usize = usize::MAX;
 
 impl EntryBuffer {
     /// Reads these entries in this order, and forgets those of an earlier call. Each entry is given by the number of
-    /// its segment in `segments` and its pointer. If the segments are mapped, there is no system call or allocation for
-    /// an entry.
+    /// its segment in `segments` and its pointer. If the segments are mapped, there is no allocation for an entry, and
+    /// no system call for most.
     ///
     /// # Panics
     /// If a number is not in `segments`.
@@ -59,6 +59,10 @@ impl EntryBuffer {
         self.errors.clear();
         self.entries.reserve(wanted.len());
         let mut parts = Parts { segments, known: segments.iter().map(|_| None).collect() };
+        // Page faults would ask the disk for one entry at a time.
+        if !wanted.iter().step_by(PLACES_PER_PROBE).all(|one| parts.is_cached(one)) {
+            wanted.iter().for_each(|one| parts.fetch(one));
+        }
         wanted.iter().take(PREFETCH_ENTRIES).for_each(|one| parts.ask_for(one));
         for (n, one) in wanted.iter().enumerate() {
             if let Some(ahead) = wanted.get(n + PREFETCH_ENTRIES) {
@@ -143,6 +147,17 @@ impl<'a> Parts<'a> {
         let segment = &self.segments[nth].segment;
         let part = self.known[nth].get_or_insert_with(|| segment.mapped_part(PAGE_BYTES as u64));
         part.as_ref().filter(|_| segment.number == pointer.segment)
+    }
+
+    fn is_cached(&mut self, (nth, pointer): &(u32, Pointer)) -> bool {
+        self.of(*nth as usize, pointer).is_none_or(|part| part.map.is_cached(pointer.position.into()))
+    }
+
+    fn fetch(&mut self, (nth, pointer): &(u32, Pointer)) {
+        if let Some(part) = self.of(*nth as usize, pointer) {
+            let start = u64::from(pointer.position);
+            part.map.fetch(start..(start + pointer.frame_bytes()).min(part.end));
+        }
     }
 
     fn ask_for(&mut self, (nth, pointer): &(u32, Pointer)) {
