@@ -261,3 +261,30 @@ fn a_state_set_after_a_kill_survives_a_power_failure() {
         }
     }
 }
+
+/// A rewritten segment may end before its last index. One that had lost its last blocks was taken for such a one.
+#[test]
+fn a_rewritten_segment_that_is_cut_short_is_damaged_and_has_no_gap() {
+    let disk = SimDisk::new(1);
+    let stream = RecordStream::open_in(sim_env(&disk, 1), DIR, small()).unwrap();
+    stream.append_batch(&[(0, [7; 2000]); 20]).unwrap();
+    stream.rotate().unwrap();
+    let kept: Vec<_> = (0..20).step_by(2).map(|index| stream.read(index)).collect();
+    stream.replace_sealed(0..20, &mut kept.into_iter()).unwrap();
+    let (path, _) = stream.file_of(0).unwrap();
+    stream.close().unwrap();
+    for blocks in 1..disk.contents(&path).unwrap().len() as u64 / 4096 {
+        let disk = disk.power_fail(CrashStyle::NothingUnsynced, 1);
+        disk.truncate_raw(&path, blocks * 4096).unwrap();
+        let reader = Reader::open_in(sim_env(&disk, 2), DIR).unwrap();
+        if reader.read(18).is_ok() {
+            continue;
+        }
+        assert!(reader.read(18).is_err_and(|error| error.is_corruption()), "{blocks}: {:?}", reader.read(18));
+        let mut cursor = reader.iter(..).unwrap();
+        let end = std::iter::from_fn(|| cursor.next_record().map(|record| record.map(drop)).transpose())
+            .find(Result::is_err);
+        assert!(end.is_some_and(|end| end.unwrap_err().is_corruption()), "{blocks}");
+        assert!(!verify(&sim_env(&disk, 3), DIR.as_ref(), |_| {}).unwrap().damage.is_empty(), "{blocks}");
+    }
+}
