@@ -58,6 +58,14 @@ pub enum Error {
         /// The commit index, if there is one.
         commit: Option<u64>,
     },
+    /// Only committed entries are rewritten, and they keep their ids.
+    #[error("entry {index} cannot be rewritten: {reason}")]
+    NotRewritten {
+        /// The entry.
+        index: u64,
+        /// Why not.
+        reason: String,
+    },
     /// Only applied entries are purged.
     #[error("entry {index} cannot be purged: only entries up to {} are applied", Shown(applied))]
     NotApplied {

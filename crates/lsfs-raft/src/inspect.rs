@@ -86,6 +86,7 @@ pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
 /// The entry at this index, if the state has another term or leader for it. `None` if it does not verify.
 fn unknown(reader: &Reader, state: &State, index: u64) -> Result<Option<EntryId>> {
     let record = match reader.read(index) {
+        Err(lsfs::Error::LeftOut { .. }) => return Ok(None),
         Err(error) if error.is_corruption() => return Ok(None),
         other => other?,
     };

@@ -244,6 +244,11 @@ impl Overrides {
         self.current.keys().copied()
     }
 
+    /// The indexes of a range that have an override.
+    pub(crate) fn within(&self, range: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
+        self.current.range(range).map(|(index, _)| *index)
+    }
+
     /// Lowest and highest index with an override.
     pub(crate) fn reach_of(&self) -> Option<(u64, u64)> {
         let (low, _) = self.current.first_key_value()?;

@@ -22,6 +22,11 @@ impl Progress {
         }
     }
 
+    /// The same progress at another time.
+    pub(crate) fn at(self, ms: u64) -> Progress {
+        Progress { ms, ..self }
+    }
+
     /// Appends the header of an entry.
     pub(crate) fn put_header(&self, out: &mut Vec<u8>, index: u64, (term, leader): (u64, u64), serial: u64) {
         let commit_next = self.commit_next.min(index);

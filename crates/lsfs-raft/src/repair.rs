@@ -83,6 +83,7 @@ fn catch_up(env: &Env, dir: &Path, state_dir: &Path, is_mended: bool) -> Result<
     for index in known..held.end {
         let id = match entries.read(index) {
             Ok(record) => EntryRef::decode(index, record.type_code, &record.payload)?.id(),
+            Err(lsfs::Error::LeftOut { .. }) => continue,
             Err(error) if error.is_corruption() => continue,
             Err(error) => return Err(error.into()),
         };
