@@ -662,3 +662,62 @@ pub struct AclChange {
     /// Rules that go.
     pub remove: Vec<RuleInfo>,
 }
+
+/// `GET /v1/observers`
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observers {
+    /// Those of the node that was asked, by name.
+    pub observers: Vec<ObserverInfo>,
+}
+
+/// `GET /v1/observers/NAME`. Its figures are those of the observer's last save.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObserverInfo {
+    /// Its name.
+    pub name: String,
+    /// Its topic.
+    pub topic: String,
+    /// Whether it gets on.
+    pub state: ObserverState,
+    /// Why not.
+    pub reason: Option<String>,
+    /// The next offset in each partition.
+    pub offsets: Vec<i64>,
+    /// Offsets after those, if the ends are known.
+    pub lag: Option<u64>,
+    /// Records that it was shown since it began, or was replayed.
+    pub observed: u64,
+    /// Offsets that were deleted before it came to them, or were more than its `max-lag`.
+    pub skipped: u64,
+    /// Failures since the server started.
+    pub restarts: u64,
+    /// What the observer says itself.
+    #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
+    pub report: serde_json::Value,
+}
+
+/// Whether an observer gets on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ObserverState {
+    /// It does.
+    Running,
+    /// Its topic is not there, or a partition cannot be read.
+    Waiting,
+    /// It has failed, and has not worked since.
+    Failing,
+}
+
+impl std::fmt::Display for ObserverState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// `PATCH /v1/observers/NAME`
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Replay {
+    /// `"beginning"`, `"end"`, `{"offset": N}`, `{"last": N}` or `{"time": MILLISECONDS}`.
+    pub from: crate::client::Start,
+}

@@ -65,8 +65,17 @@ pub enum FilterFault {
 }
 
 /// A condition on records.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Deserialize)]
+#[serde(try_from = "String")]
 pub struct Filter(Kind);
+
+impl TryFrom<String> for Filter {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Filter, String> {
+        text.parse()
+    }
+}
 
 #[derive(Clone, Debug)]
 enum Kind {

@@ -11,6 +11,7 @@
 //! - [`cluster`] is how nodes talk to each other: connections, frames, questions and answers.
 //! - [`tls`] and [`access`] say who calls, and what it may do.
 //! - [`filter`] chooses records for people, in the console and in `proglog consume`.
+//! - [`observers`] are consumers inside the server: alerts, backups, views.
 //! - [`metrics`] is what a node counts while it works.
 //! - [`cli`] is the command `proglog`.
 //!
@@ -42,6 +43,8 @@ pub mod metrics;
 mod nearest;
 #[cfg(feature = "server")]
 pub mod node;
+#[cfg(feature = "server")]
+pub mod observers;
 #[cfg(feature = "server")]
 pub mod partition;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "a client needs only some of it"))]

@@ -2,7 +2,7 @@
 
 use super::header::{stated_bytes, verify_checksum};
 use super::{
-    BATCH_HEADER_BYTES, BatchFault, BatchHeader, Compression, DecompressFault, RecordFault, Records,
+    BATCH_HEADER_BYTES, BatchFault, BatchHeader, Compression, DecompressFault, Record, RecordFault, Records,
 };
 
 /// A batch whose length and checksum are verified.
@@ -55,9 +55,19 @@ impl<'a> Batch<'a> {
 
     /// Decodes all records, as [`Batch::records`] does, and checks that their offsets follow one another without gaps.
     pub fn check_records(&self, limit_bytes: usize, buffer: &mut Vec<u8>) -> Result<(), BatchFault> {
+        self.check_each(limit_bytes, buffer, |_| Ok(()))
+    }
+
+    /// The same, and each record must also pass `check`.
+    pub fn check_each(
+        &self,
+        limit_bytes: usize,
+        buffer: &mut Vec<u8>,
+        check: impl Fn(&Record<'_>) -> Result<(), RecordFault>,
+    ) -> Result<(), BatchFault> {
         for (index, record) in (0..).zip(self.records(limit_bytes, buffer)?) {
             let is_next = record.and_then(|record| match record.offset_delta == index {
-                true => Ok(()),
+                true => check(&record),
                 false => Err(RecordFault::OffsetDelta { found: record.offset_delta, expected: index }),
             });
             is_next.map_err(|fault| BatchFault::Record { index, fault })?;

@@ -25,6 +25,7 @@
 
 mod batches;
 mod builder;
+mod compacted;
 mod compression;
 mod fault;
 mod header;

@@ -50,6 +50,9 @@ pub enum RecordFault {
     /// Bytes are left where a record or the batch should end.
     #[error("{0} bytes follow the end")]
     Trailing(usize),
+    /// It has no key, and needs one.
+    #[error("it has no key, and the topic is compacted: it keeps the last record of each key")]
+    NoKey,
     /// The offsets have a gap, or are out of order.
     #[error("offset delta is {found}, expected {expected}")]
     OffsetDelta {
@@ -72,6 +75,11 @@ impl<'a> Records<'a> {
     /// The records of an uncompressed `body`, whose batch says that there are `count`.
     pub fn new(body: &'a [u8], count: u32) -> Records<'a> {
         Records { input: Input(body), left: count }
+    }
+
+    /// Bytes of the records that are still to come.
+    pub fn bytes(&self) -> usize {
+        self.input.0.len()
     }
 }
 
@@ -132,6 +140,23 @@ impl<'a> Record<'a> {
             0 => Ok(Record { attributes, timestamp_delta, offset_delta, key, value, headers }),
             more => Err(RecordFault::Trailing(more)),
         }
+    }
+}
+
+impl Record<'_> {
+    /// Appends the record's bytes, with its time counted from another base.
+    pub(super) fn encode(&self, timestamp_delta: i64, out: &mut Vec<u8>) {
+        let RecordHeaders { input: Input(headers), left: count } = self.headers;
+        let numbers = [timestamp_delta, self.offset_delta.into(), count.into()].map(number_bytes);
+        let fields = [self.key, self.value].map(nullable_bytes);
+        put_number(out, (1 + numbers.iter().chain(&fields).sum::<usize>() + headers.len()) as i64);
+        out.push(self.attributes);
+        put_number(out, timestamp_delta);
+        put_number(out, self.offset_delta.into());
+        put_nullable(out, self.key);
+        put_nullable(out, self.value);
+        put_number(out, count.into());
+        out.extend_from_slice(headers);
     }
 }
 

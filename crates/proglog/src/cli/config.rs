@@ -7,27 +7,30 @@ use clap::Args;
 use toml::{Table, Value};
 
 use super::exit::WrongUsage;
+use super::observer_config::{self, Configured};
 use super::serve::ServeArgs;
 use crate::nearest::nearest;
 
 /// Parts of the file that other commands read.
 const OF_OTHERS: &[&str] = &["api", "cache", "keys", "mount", "s3"];
 
-/// Reads the settings of a server. Keys at the top are the node's; other commands have tables of their own.
-pub(super) fn read(path: &Path) -> anyhow::Result<ServeArgs> {
+/// Reads the settings of a server, and its observers. Keys at the top are the node's; other commands have tables of their own.
+pub(super) fn read(path: &Path) -> anyhow::Result<(ServeArgs, Vec<Configured>)> {
     let shown = path.display();
     let text = std::fs::read_to_string(path).with_context(|| format!("could not read {shown}"))?;
     let wrong = |reason: String| WrongUsage(format!("{shown}: {}", reason.trim_end()));
     let mut table: Table = text.parse().map_err(|error: toml::de::Error| wrong(error.to_string()))?;
     table.retain(|key, _| !OF_OTHERS.contains(&key));
+    let observers = table.remove("observers").map(observer_config::read).transpose().map_err(wrong)?;
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
     let known: Vec<&str> = command.get_arguments().filter_map(|argument| argument.get_long()).collect();
     for key in table.keys() {
         if !known.contains(&key.as_str()) || key == "config-file" {
-            let hint =
-                nearest(key, known.iter().copied()).map(|nearest| format!("; the nearest is {nearest}"));
+            let hint = nearest(key, known.iter().copied().chain(["observers"]))
+                .map(|nearest| format!("; the nearest is {nearest}"));
             return Err(wrong(format!("there is no setting {key:?}{}", hint.unwrap_or_default())).into());
         }
     }
-    Ok(Value::Table(table).try_into().map_err(|error: toml::de::Error| wrong(error.to_string()))?)
+    let args = Value::Table(table).try_into().map_err(|error: toml::de::Error| wrong(error.to_string()))?;
+    Ok((args, observers.unwrap_or_default()))
 }

@@ -2,24 +2,33 @@
 
 use std::path::PathBuf;
 
+use hyper::Method;
 use lsfs_log::{Log, LogRecords};
 use lsfs_terminal::progress;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs};
 
+use super::http::call;
 use super::produce::Summary;
 use super::{ServerArg, runtime};
-use crate::batch::{NewRecord, RecordHeader};
+use crate::api::NewTopic;
+use crate::batch::{Compression, NewRecord, RecordHeader};
 use crate::client::ProducerOptions;
 use crate::node::DEFAULT_TOPIC;
+use crate::observers::{BackupReader, ObserverError};
+use crate::partition::DECOMPRESSED_BYTES_MAX;
 
 /// Append the records of a log on this machine to a topic
 ///
 /// DIR holds a log in plain, memory-mapped frames, or a record stream of lsfs; nothing in it is changed. A type code other
 /// than 0 becomes the record header `type`.
+///
+/// If DIR holds the backup of an observer, records get their keys, headers, times and partitions back. A new topic gets as many
+/// partitions as the old one had.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
-  proglog import /var/lib/old-log orders")]
+  proglog import /var/lib/old-log orders
+  proglog import /mnt/backups/orders orders")]
 pub struct ImportArgs {
     /// The log's directory
     dir: PathBuf,
@@ -34,6 +43,11 @@ pub struct ImportArgs {
 
 pub(super) fn run(args: &ImportArgs) -> anyhow::Result<()> {
     let stopwatch = Stopwatch::start();
+    if let Some(backup) = BackupReader::open(&args.dir).map_err(typed)? {
+        let (records, bytes) = runtime()?.block_on(restore(args, backup))?;
+        args.summary.print(&Summary { topic: &args.topic, records, bytes, seconds: stopwatch.seconds() });
+        return Ok(());
+    }
     let log = Log::open_read_only(&args.dir)?;
     let bar = progress::bar("importing", log.total_bytes()?);
     let mut records: Box<dyn LogRecords> = log.iter(..)?;
@@ -57,4 +71,43 @@ pub(super) fn run(args: &ImportArgs) -> anyhow::Result<()> {
     let seconds = stopwatch.seconds();
     args.summary.print(&Summary { topic: &args.topic, records: produced, bytes, seconds });
     Ok(())
+}
+
+/// The exit code goes by the type of an error.
+fn typed(error: ObserverError) -> anyhow::Error {
+    error.downcast::<lsfs::Error>().map_or_else(anyhow::Error::from_boxed, |error| (*error).into())
+}
+
+/// Appends the records of a backup. Returns how many, and their bytes.
+async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<(u64, u64)> {
+    let (client, partitions) = (args.server.client().await?, backup.partitions());
+    let new = NewTopic {
+        name: args.topic.clone(),
+        partitions: partitions.max(1) as u32,
+        settings: backup.settings().clone(),
+    };
+    if let Err(error) = call(&args.server, Method::POST, "/v1/topics", Some(&new)).await {
+        tracing::debug!(%error, "no topic was made; it may be there");
+    }
+    // A large record may have fitted into its topic only so.
+    let options = ProducerOptions { compression: Compression::Zstd, ..ProducerOptions::default() };
+    let mut producer = client.producer(&args.topic, options).await?;
+    let keeps_partitions = producer.partitions() == partitions;
+    if !keeps_partitions {
+        let (topic, found) = (&args.topic, producer.partitions());
+        tracing::warn!(
+            "{topic} has {found} partitions, and the backup {partitions}: only records of one key keep their order"
+        );
+    }
+    let mut decompressed = Vec::new();
+    while let Some((partition, batch)) = backup.next_batch().map_err(typed)? {
+        for record in batch.records(2 * DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
+            let record = record?;
+            let (timestamp, headers) = (batch.header().timestamp_of(&record), Vec::from_iter(record.headers));
+            let record = NewRecord { timestamp, key: record.key, value: record.value, headers: &headers };
+            producer.send_to(keeps_partitions.then_some(partition), &record).await?;
+        }
+    }
+    producer.flush().await?;
+    Ok((producer.records(), producer.bytes()))
 }

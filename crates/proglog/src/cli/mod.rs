@@ -17,6 +17,8 @@ mod fsck;
 mod group;
 mod http;
 mod import;
+mod observer;
+mod observer_config;
 mod port_owner;
 mod produce;
 mod recover;
@@ -96,6 +98,7 @@ pub enum Command {
     Consume(ConsumeArgs),
     Topic(topic::TopicArgs),
     Group(group::GroupArgs),
+    Observer(observer::ObserverArgs),
     Servers(servers::ServersArgs),
     Cluster(cluster::ClusterArgs),
     Explain(cluster::ExplainArgs),
@@ -131,6 +134,7 @@ pub fn run_as(program: Program, command: Command) -> ExitCode {
         Command::Consume(args) => consume::run(&args),
         Command::Topic(args) => topic::run(&args),
         Command::Group(args) => group::run(&args),
+        Command::Observer(args) => observer::run(&args),
         Command::Servers(args) => servers::run(&args),
         Command::Cluster(args) => cluster::run(&args),
         Command::Explain(args) => cluster::explain(&args),

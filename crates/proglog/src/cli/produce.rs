@@ -44,6 +44,9 @@ pub struct ProduceArgs {
     /// What is before this text in a line is the record's key; `\t` is a tab. Lines without it have none
     #[arg(long, short = 'K', value_name = "TEXT", value_parser = unescape)]
     key_delimiter: Option<String>,
+    /// A key with nothing after its delimiter gets no value: that removes the key from a compacted topic
+    #[arg(long, short = 'Z', requires = "key_delimiter")]
+    tombstones: bool,
     /// Read a file instead of standard input
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -172,7 +175,8 @@ impl Appending<'_> {
         });
         let (key, value) = split.map_or((None, line), |(key, value)| (Some(key), value));
         let timestamp = jiff::Timestamp::now().as_millisecond();
-        let record = NewRecord { timestamp, key, value: Some(value), headers: &[] };
+        let is_tombstone = self.args.tombstones && key.is_some() && value.is_empty();
+        let record = NewRecord { timestamp, key, value: (!is_tombstone).then_some(value), headers: &[] };
         // Mostly there is room, and then nothing waits.
         match self.producer.send(&record).now_or_never() {
             Some(sent) => sent?,

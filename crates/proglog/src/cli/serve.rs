@@ -29,6 +29,7 @@ use crate::cluster::{Contact, Tcp, accept};
 use crate::doors::{OtherDoors, Server, ServerOptions, Signers};
 use crate::meta::LEVEL;
 use crate::node::{ClusterOptions, Node, NodeError, NodeOptions, files_of, is_node};
+use crate::observers::LogEventPublisher;
 use crate::threads::Threads;
 use crate::tier::StoreOptions;
 
@@ -48,6 +49,7 @@ const YES: &str = "true|false";
 ///
 /// It speaks Kafka's protocol, gRPC and HTTP on one port, where a browser finds its console. A setting comes from the command line, else from the environment
 /// (PROGLOG_DATA_DIR and so on), else from the configuration file, which has the names of the flags: `rpc-port = 8500`.
+/// That file also has the observers: see `proglog observer --help`.
 /// Ctrl-C and SIGTERM stop it in good order.
 #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
@@ -160,13 +162,8 @@ pub(super) fn run(
     doors: impl FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
-    let args = match &args.config_file {
-        Some(path) => {
-            let file = config::read(path)?;
-            args.or(file)
-        }
-        None => args,
-    };
+    let (file, configured) = args.config_file.as_deref().map(config::read).transpose()?.unwrap_or_default();
+    let args = args.or(file);
     if std::env::var_os(ENDS_WITH_PARENT).is_some() {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?;
     }
@@ -238,7 +235,9 @@ pub(super) fn run(
         tracing::error!(%fault, "the default topic cannot be used");
     }
     let memory_bytes = args.memory.map_or(ServerOptions::default().memory_bytes, |size| size.0 as usize);
+    let observers = LogEventPublisher::new(node.clone());
     let options = ServerOptions {
+        observers: Some(observers.clone()),
         program: program.name,
         http_hosts: args.http_hosts,
         others: doors(&store, Signers::new(node.clone()))?,
@@ -249,6 +248,7 @@ pub(super) fn run(
     };
     secured.follow(&runtime, &node);
     let server = runtime.block_on(Server::start(node.clone(), listener, options))?;
+    configured.into_iter().try_for_each(|observer| observer.start(&node, &observers))?;
     let address_file = data_dir.join(ADDRESS_FILE);
     std::fs::write(&address_file, format!("{}\n", server.address()))
         .with_context(|| format!("could not write {}", address_file.display()))?;
@@ -273,6 +273,7 @@ pub(super) fn run(
     let fault = watch(&node, &stop, memory_bytes as u64)?;
     tracing::info!("the server stops");
     let stopped = runtime.block_on(async {
+        observers.stop().await;
         node.hand_over().await;
         server.stop().await;
         node.stop().await

@@ -1,6 +1,5 @@
 //! `proglog topic`: what topics there are, and changes to them.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use hyper::Method;
@@ -169,13 +168,9 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
     runtime()?.block_on(async {
         match &args.command {
             TopicCommand::Create { name, partitions, settings, out } => {
-                let settings: BTreeMap<_, _> = settings.iter().cloned().collect();
-                let new =
-                    NewTopic { name: name.clone(), partitions: *partitions, settings: settings.clone() };
+                let settings = settings.iter().cloned().collect();
+                let new = NewTopic { name: name.clone(), partitions: *partitions, settings };
                 let answer = call(&out.server, Method::POST, "/v1/topics", Some(&new)).await?;
-                if settings.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
-                    tracing::warn!("nothing is compacted yet: {name} keeps all records");
-                }
                 out.print(&answer, || Ok(describe(&answer.read()?)))
             }
             TopicCommand::List { out } => {

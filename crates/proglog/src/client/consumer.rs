@@ -29,6 +29,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 
 /// Where reading begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "server", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "lowercase"))]
 pub enum Start {
     /// With the first record that is there.
     Beginning,

@@ -405,6 +405,15 @@ impl Client {
         Ok((id, partitions.map(|partition| (partition.partition_index, partition.leader_id)).collect()))
     }
 
+    /// The id of the cluster, if it has one.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn cluster_id(&self) -> Result<Option<String>, ClientError> {
+        let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+        Ok(self.ask("the cluster", &request, |_| (0, None)).await?.cluster_id)
+    }
+
     /// The largest batch that a topic takes, if the server says.
     async fn batch_bytes_max(&self, topic: &str) -> Option<usize> {
         const TOPIC: i8 = 2;

@@ -191,11 +191,32 @@ impl Producer {
     /// # Errors
     /// If it does not fit into a batch, or an earlier one could not be appended.
     pub async fn send(&mut self, record: &NewRecord<'_>) -> Result<(), ClientError> {
-        self.put(record).await.map(drop)
+        self.send_to(None, record).await
+    }
+
+    /// The same, to this partition if one is given.
+    ///
+    /// # Errors
+    /// Also if there is no such partition.
+    pub async fn send_to(
+        &mut self,
+        partition: Option<usize>,
+        record: &NewRecord<'_>,
+    ) -> Result<(), ClientError> {
+        if let Some(partition) = partition.filter(|partition| *partition >= self.partitions()) {
+            let what = format!("{} partition {partition}", self.topic);
+            return Err(ClientError::refused(what, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.0, None));
+        }
+        self.put(partition, record).await.map(drop)
+    }
+
+    /// How many partitions the topic has, as far as the producer knows.
+    pub fn partitions(&self) -> usize {
+        self.lanes.len()
     }
 
     /// Puts a record into a batch of the lane whose number it returns.
-    async fn put(&mut self, record: &NewRecord<'_>) -> Result<usize, ClientError> {
+    async fn put(&mut self, partition: Option<usize>, record: &NewRecord<'_>) -> Result<usize, ClientError> {
         if self.looked_at.elapsed() > LOOK_EVERY {
             // Without an answer it goes on with those that it knows.
             if let Ok(Ok(leaders)) = timeout(TOLD_AFTER, self.client.leaders(&self.topic, false)).await {
@@ -203,9 +224,10 @@ impl Producer {
             }
             self.looked_at = Instant::now();
         }
-        let lane = match record.key {
-            Some(key) => (murmur2(key) & 0x7FFF_FFFF) as usize % self.lanes.len(),
-            None => {
+        let lane = match (partition, record.key) {
+            (Some(partition), _) => partition,
+            (None, Some(key)) => (murmur2(key) & 0x7FFF_FFFF) as usize % self.lanes.len(),
+            (None, None) => {
                 if self.lanes[self.present].taken() != self.present_taken {
                     self.next_lane();
                 }
@@ -282,7 +304,7 @@ impl Producer {
     /// If it could not be appended.
     pub async fn append(&mut self, record: &NewRecord<'_>) -> Result<Place, ClientError> {
         self.flush().await?;
-        let lane = self.put(record).await?;
+        let lane = self.put(None, record).await?;
         self.flush().await?;
         let lane = &self.lanes[lane];
         Ok(Place { partition: lane.partition, offset: lane.shared.done.borrow().last_offset })

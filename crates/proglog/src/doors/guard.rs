@@ -50,7 +50,7 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ("GET", ["v1", "groups", _]) => may(Describe, group),
         ("PATCH", ["v1", "groups", _]) => may(Consume, group),
         ("DELETE", ["v1", "groups", _]) => may(Delete, group),
-        ("GET", ["metrics"] | ["v1", "metrics" | "history"] | ["v1", "cluster", ..]) => {
+        ("GET", ["metrics"] | ["v1", "metrics" | "history"] | ["v1", "cluster" | "observers", ..]) => {
             may(Describe, Resource::CLUSTER)
         }
         ("POST", ["v1", "cluster", ..]) => may(Alter, Resource::CLUSTER),

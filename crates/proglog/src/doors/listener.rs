@@ -29,6 +29,7 @@ use super::signers::{Stopping, guard_buckets};
 use super::{Budget, grpc, http, metrics};
 use crate::access::{Caller, Proof};
 use crate::node::Node;
+use crate::observers::LogEventPublisher;
 use crate::socket::BoxStream;
 use crate::threads::Threads;
 use crate::tls::{ALERT, ServerTls, certified_name};
@@ -87,6 +88,8 @@ pub struct ServerOptions {
     pub http_hosts: Vec<String>,
     /// What else is on the port.
     pub others: OtherDoors,
+    /// The observers that it shows.
+    pub observers: Option<Arc<LogEventPublisher>>,
     /// With it, all doors are inside TLS.
     pub tls: Option<Arc<ServerTls>>,
 }
@@ -100,6 +103,7 @@ impl Default for ServerOptions {
             program: "proglog",
             http_hosts: Vec::new(),
             others: OtherDoors::default(),
+            observers: None,
             tls: None,
         }
     }
@@ -129,6 +133,7 @@ impl Server {
             tls = Some((certificates, handshakes));
         }
         let context = Context {
+            observers: options.observers.unwrap_or_else(|| LogEventPublisher::new(Arc::clone(&node))),
             node,
             budget: Budget::new(options.memory_bytes),
             address: options.advertised.clone().unwrap_or_else(|| (address.ip().to_string(), address.port())),

@@ -40,8 +40,12 @@ const fn one_of(name: &'static str, default: &'static str, words: &'static [&'st
 
 /// What a setting is called that the server itself reads.
 const CLEANUP_POLICY: &str = "cleanup.policy";
+const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
 const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 const LOCAL_RETENTION_MS: &str = "local.retention.ms";
+const MAX_LAG_MS: &str = "max.compaction.lag.ms";
+const MIN_LAG_MS: &str = "min.compaction.lag.ms";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const TIMESTAMP_AFTER_MAX_MS: &str = "message.timestamp.after.max.ms";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
@@ -51,13 +55,14 @@ const REPLICATION_FACTOR: &str = "replication.factor";
 const RETENTION_BYTES: &str = "retention.bytes";
 const RETENTION_MS: &str = "retention.ms";
 const SEGMENT_BYTES: &str = "segment.bytes";
+const SEGMENT_MS: &str = "segment.ms";
 
 /// All settings, by name. Most of them change nothing here, whatever their value.
 pub const SETTINGS: &[Setting] = &[
     Setting { name: CLEANUP_POLICY, default: "delete", values: Values::SomeOf(&["delete", "compact"]) },
     // Batches are stored as producers send them.
     one_of("compression.type", "producer", &["producer"]),
-    number("delete.retention.ms", "86400000", 0, i64::MAX),
+    number(DELETE_RETENTION_MS, "86400000", 0, i64::MAX),
     number("file.delete.delay.ms", "60000", 0, i64::MAX),
     number("flush.messages", "1", 1, i64::MAX),
     number("flush.ms", "0", 0, i64::MAX),
@@ -65,13 +70,13 @@ pub const SETTINGS: &[Setting] = &[
     // Both say with -2, as in Kafka, that nodes keep all that the topic keeps.
     number(LOCAL_RETENTION_BYTES, "-2", -2, i64::MAX),
     number(LOCAL_RETENTION_MS, "-2", -2, i64::MAX),
-    number("max.compaction.lag.ms", "9223372036854775807", 1, i64::MAX),
+    number(MAX_LAG_MS, "9223372036854775807", 1, i64::MAX),
     number(MAX_MESSAGE_BYTES, "8388608", 1024, 64 << 20),
     number(TIMESTAMP_AFTER_MAX_MS, "3600000", 0, i64::MAX),
     number("message.timestamp.before.max.ms", "9223372036854775807", i64::MAX, i64::MAX),
     one_of(TIMESTAMP_TYPE, "CreateTime", &["CreateTime", "LogAppendTime"]),
-    Setting { name: "min.cleanable.dirty.ratio", default: "0.5", values: Values::Share },
-    number("min.compaction.lag.ms", "0", 0, i64::MAX),
+    Setting { name: DIRTY_RATIO, default: "0.5", values: Values::Share },
+    number(MIN_LAG_MS, "0", 0, i64::MAX),
     // Acknowledged always means durable on a quorum.
     number("min.insync.replicas", "1", 1, i32::MAX as i64),
     one_of("preallocate", "false", &["false", "true"]),
@@ -84,7 +89,7 @@ pub const SETTINGS: &[Setting] = &[
     number(SEGMENT_BYTES, "67108864", 1 << 20, 1 << 30),
     number("segment.index.bytes", "10485760", 0, i64::MAX),
     number("segment.jitter.ms", "0", 0, i64::MAX),
-    number("segment.ms", "604800000", 1, i64::MAX),
+    number(SEGMENT_MS, "604800000", 1, i64::MAX),
     one_of("unclean.leader.election.enable", "false", &["false"]),
 ];
 
@@ -257,6 +262,31 @@ impl TopicSettings {
     /// Whether records may be deleted because of their age or the size of the topic.
     pub fn deletes(&self) -> bool {
         self.text(CLEANUP_POLICY).split(',').any(|word| word.trim() == "delete")
+    }
+
+    /// Whether only the last record of each key is kept.
+    pub fn compacts(&self) -> bool {
+        self.text(CLEANUP_POLICY).split(',').any(|word| word.trim() == "compact")
+    }
+
+    /// The share of new bytes at which a compaction begins.
+    pub fn dirty_ratio(&self) -> f64 {
+        self.text(DIRTY_RATIO).parse().expect("a number was checked when it was set")
+    }
+
+    /// How long a record waits for its compaction at least and at most, in milliseconds.
+    pub fn compaction_lag_ms(&self) -> (i64, i64) {
+        (self.number(MIN_LAG_MS), self.number(MAX_LAG_MS))
+    }
+
+    /// How long a tombstone stays after the earlier records of its key have gone, in milliseconds.
+    pub fn delete_retention_ms(&self) -> i64 {
+        self.number(DELETE_RETENTION_MS)
+    }
+
+    /// The age at which the active segment of a compacted topic is sealed, in milliseconds.
+    pub fn segment_ms(&self) -> i64 {
+        self.number(SEGMENT_MS)
     }
 
     /// How far a timestamp may lie in the future, in milliseconds.

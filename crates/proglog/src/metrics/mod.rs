@@ -38,6 +38,7 @@ pub struct Metrics {
     pub(crate) elections: Counter,
     /// The sum over all partitions, also those that are gone.
     pub(crate) traffic: Traffic,
+    pub(crate) compaction: CompactionMetrics,
     /// From handing entries to a log until they are on this node's disk.
     pub(crate) sync: Latency,
     /// From handing a batch to its log until a quorum has it on its disks.
@@ -58,6 +59,15 @@ pub(crate) struct RefusedConnections {
     pub(crate) slow: Counter,
     /// The server had no memory or no file for it.
     pub(crate) busy: Counter,
+}
+
+/// Passes over compacted partitions.
+#[derive(Debug, Default)]
+pub(crate) struct CompactionMetrics {
+    /// Those that have come to their end.
+    pub(crate) passes: Counter,
+    pub(crate) failures: Counter,
+    pub(crate) read_bytes: Counter,
 }
 
 impl Metrics {

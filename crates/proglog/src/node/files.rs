@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use lsfs::{Env, FinalData, RecordStream};
 
 use super::identity::expect_new;
-use super::{CONTACTS_DIR, HISTORY_DIR, Identity, META_DIR, NODE_DIR, TOPICS_DIR};
+use super::{CONTACTS_DIR, HISTORY_DIR, Identity, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR};
 
 /// What is in the directory of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +50,16 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     let contacts = Some(dir.join(CONTACTS_DIR)).filter(|contacts| env.disk.exists(contacts));
     let history =
         Some(dir.join(HISTORY_DIR)).filter(|history| RecordStream::is_in(env, history).unwrap_or(false));
-    let parts = std::iter::once(dir.join(NODE_DIR)).chain(contacts).chain(history).chain(of_groups).collect();
+    let observers = dir.join(OBSERVERS_DIR);
+    let mut names = if env.disk.exists(&observers) { env.disk.list_dirs(&observers)? } else { Vec::new() };
+    names.sort_unstable();
+    let observers = names.into_iter().map(|name| observers.join(name));
+    let observers = observers.filter(|observer| FinalData::is_in(env, observer).unwrap_or(false));
+    let parts = std::iter::once(dir.join(NODE_DIR))
+        .chain(contacts)
+        .chain(history)
+        .chain(observers)
+        .chain(of_groups)
+        .collect();
     Ok(NodeFiles { identity, parts, logs: groups })
 }

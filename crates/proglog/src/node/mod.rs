@@ -10,6 +10,7 @@
 mod access;
 mod alarms;
 mod audit;
+mod compacting;
 mod figures;
 mod files;
 mod glance;
@@ -83,6 +84,7 @@ const TOPICS_DIR: &str = "topics";
 const NODE_DIR: &str = "node";
 const CONTACTS_DIR: &str = "contacts";
 pub(crate) const HISTORY_DIR: &str = "history";
+pub(crate) const OBSERVERS_DIR: &str = "observers";
 
 /// The number of the meta log among all logs. Those of partitions are greater.
 const META_GROUP: u64 = 0;
@@ -434,6 +436,7 @@ impl Node {
         let mut tasks = node.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.spawn(retain(Arc::downgrade(&node), scrub_days));
         tasks.spawn(audit::keep_audit(Arc::downgrade(&node)));
+        tasks.spawn(compacting::keep_compacting(Arc::downgrade(&node)));
         if let Some(tier) = &node.tier {
             let tiering = tiering::keep_tiering(Arc::downgrade(&node), Arc::clone(tier));
             tasks.spawn_on(tiering, tier.options().writing.threads.next());
@@ -624,9 +627,10 @@ impl Node {
         let look = |topic: &Topic| {
             let settings = &topic.settings;
             let time = (settings.timestamp_type(), settings.timestamp_after_max_ms());
-            (topic.id, settings.max_message_bytes(), time)
+            (topic.id, settings.max_message_bytes(), settings.compacts(), time)
         };
-        let ((id, limit, (timestamp_type, limit_ms)), number) = self.find(topic, partition, look)?;
+        let ((id, limit, needs_keys, (timestamp_type, limit_ms)), number) =
+            self.find(topic, partition, look)?;
         if batch.len() > limit {
             return Err(AppendFault::TooLarge { found: batch.len(), limit });
         }
@@ -647,7 +651,7 @@ impl Node {
         if !self.room.take(batch.len(), || self.partitions.count()) {
             return Err(AppendFault::DiskFull);
         }
-        Ok(partition.put(batch, append_time).await?)
+        Ok(partition.put(batch, append_time, needs_keys).await?)
     }
 
     /// The largest batch that a topic takes.
@@ -793,6 +797,10 @@ async fn retain(node: std::sync::Weak<Node>, scrub_days: u32) {
                 if partition.group().leading_term().is_err() {
                     continue;
                 }
+                let keep_bytes = match topic.settings.compacts() {
+                    true => keep_bytes.map(|bytes| partition.written_bytes_of(bytes)),
+                    false => keep_bytes,
+                };
                 let Some(end) = partition.end_of_old(keep_bytes, keep_from) else { continue };
                 node.room.need();
                 if let Err(error) = partition.trim(end).await {

@@ -11,9 +11,9 @@ use seekfs::View;
 use seekfs::manifest::File;
 use tokio::task::JoinSet;
 
-use crate::batch::BatchHeader;
+use crate::batch::{BatchHeader, Batches};
 use crate::meta::{MetaLog, TopicSettings};
-use crate::partition::{Partition, PartitionState, ReadError, Tiered};
+use crate::partition::{Partition, PartitionState, ReadError, Reupload, Tiered};
 use crate::raft::WriteError;
 use crate::tier::{Ends, Folder, Publication, SEGMENT_BYTES_MAX, TierError};
 
@@ -62,6 +62,23 @@ pub(super) fn file_bytes(settings: &TopicSettings) -> u64 {
 /// Before this offset, what the store has is of this log for sure.
 fn known_end(state: &PartitionState) -> i64 {
     state.tiered().offset.max(state.local_start_offset())
+}
+
+/// The batches before an offset at which a file ends. If compaction has left out the last ones, an empty batch takes their place: the
+/// next file begins there.
+fn cut_at(batches: Bytes, end: i64) -> Option<Bytes> {
+    let (mut length, mut next) = (0, i64::MIN);
+    for batch in Batches::new(&batches, usize::MAX) {
+        let header = *batch.ok()?.header();
+        if next == end {
+            break;
+        }
+        if header.next_offset() > end {
+            return Some([&batches[..length], &header.empty_until(end)].concat().into());
+        }
+        (length, next) = (length + header.batch_bytes, header.next_offset());
+    }
+    Some(batches.slice(..length))
 }
 
 impl Moving {
@@ -121,16 +138,28 @@ impl Moving {
                 .into());
         }
         (ends.start_offset, ends.next_offset) = (start, ends.next_offset.max(start));
+        let before = self.partition.reupload(term);
+        let mut reupload = before;
         if self.settings.is_tiered() {
+            if found.is_some_and(|found| found.topic_id == self.folder.topic_id()) {
+                reupload = self.upload_again(&mut publication, &ends, before).await?;
+            } else {
+                reupload.done = self.partition.compacted();
+            }
             self.upload(&mut ends, due).await?.into_iter().for_each(|file| publication.put(file));
         }
-        let version = match publication.is_empty() && !is_damaged && ends == found.unwrap_or_default() {
+        // With a new version, what an earlier leader has prepared from its own log cannot be published any more.
+        let is_same = publication.is_empty() && reupload == before;
+        let version = match is_same && !is_damaged && ends == found.unwrap_or_default() {
             true => publication.view.version().0,
             false => {
                 publication.put_ends(&self.folder, ends).await?;
                 publication.publish().await?
             }
         };
+        if reupload != before {
+            self.partition.set_reupload(reupload);
+        }
         let said = self.state(PartitionState::tiered);
         // In another store, versions begin again.
         if ends.next_offset != said.offset || version < said.version {
@@ -257,6 +286,54 @@ impl Moving {
         Ok(files)
     }
 
+    /// Replaces files by what compaction has left of their records, as many as one publication takes. Returns how far that has come.
+    async fn upload_again(
+        &self,
+        publication: &mut Publication,
+        ends: &Ends,
+        before: Reupload,
+    ) -> Result<Reupload, MoveFault> {
+        let (goal, from) = before.begun.unwrap_or((self.partition.compacted(), 0));
+        if goal == before.done {
+            return Ok(before);
+        }
+        // A file of which the log has only the end stays as it is.
+        let first = self.partition.only_stored().map_or(0, |(offsets, _)| offsets.end);
+        let (view, until) = (publication.view.clone(), goal.offset.min(ends.next_offset));
+        let (mut bases, mut bytes) = (None, 0);
+        let mut end = ends.next_offset;
+        let files = self.folder.logs(&view, from.max(ends.start_offset)).filter(|(base, _)| *base >= first);
+        for (count, (base, file)) in files.take_while(|(base, _)| *base < ends.next_offset).enumerate() {
+            if base >= until || count == FILES_MAX || bytes >= PUBLICATION_BYTES {
+                end = base;
+                break;
+            }
+            (bases, bytes) = (bases.or(Some(base)), bytes + file.size);
+        }
+        if let Some(base) = bases.filter(|_| ends.start_offset < end) {
+            publication.remove(&self.folder, base..end);
+            let mut next = base.max(ends.start_offset);
+            while next < end {
+                let waiting_bytes = self.partition.stored_bytes().unwrap_or(u64::MAX);
+                let bytes = file_bytes(&self.settings).min(waiting_bytes);
+                let (_memory, buffer) = self.folder.tier().take_memory(bytes as usize).await;
+                let batches = self.read(next, buffer).await?.and_then(|batches| cut_at(batches, end));
+                let segment = batches.and_then(|batches| self.folder.segment(next, batches));
+                let segment = segment.ok_or(MoveFault::Changed)?;
+                next = segment.next_offset();
+                self.folder
+                    .upload_unless_there(&view, segment)
+                    .await?
+                    .into_iter()
+                    .for_each(|file| publication.put(file));
+            }
+        }
+        Ok(match end < until {
+            true => Reupload { begun: Some((goal, end)), ..before },
+            false => Reupload { done: goal, begun: None, ..before },
+        })
+    }
+
     /// Checks the whole files before an offset that this node still has. Returns the offset after them, if its log can begin later then.
     pub(super) async fn find_stored(&self, wanted: i64) -> Result<Option<i64>, MoveFault> {
         let (local_start, tiered) = self.state(|state| (state.local_start_offset(), state.tiered()));
@@ -313,7 +390,11 @@ impl Moving {
         match segment {
             Some(segment) => match self.folder.mend(path, segment).await? {
                 true => Err(MoveFault::Changed),
-                false => Err(error.into()),
+                false => {
+                    // The log may be more compacted than the file. Then its leader replaces all files again.
+                    self.partition.set_reupload(Reupload::default());
+                    Err(error.into())
+                }
             },
             None => Err(error.into()),
         }

@@ -166,6 +166,11 @@ impl Partitions {
         self.slots().remove(&place);
     }
 
+    /// Whether a partition is here, open or not.
+    pub(super) fn has(&self, place: (u32, u32)) -> bool {
+        self.slots().contains_key(&place)
+    }
+
     /// How many partitions there are.
     pub(super) fn count(&self) -> usize {
         self.slots().len()

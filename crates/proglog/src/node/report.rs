@@ -13,6 +13,7 @@ use super::requests::{EXPLAIN, REPORT};
 use super::{META_GROUP, Node, PartitionFault, TopicFault};
 use crate::api::{ClusterPartitions, Explained, PartitionNodes, RecordPlace, Replica};
 use crate::meta::{MetaAnswer, MetaCommand, MetaError, Refused, Topic};
+use crate::partition::Digests;
 use crate::raft::{GroupStatus, LAG_MAX};
 
 /// The others have new leaders within this time, if they can.
@@ -25,17 +26,9 @@ pub(super) struct Report {
     group: u64,
     status: GroupStatus,
     stored_bytes: u64,
-    /// Sums over the log up to some entries, the last one first.
-    digests: Vec<(u64, u64)>,
+    #[serde(flatten)]
+    digests: Digests,
     fault: Option<String>,
-}
-
-impl Report {
-    /// Whether two logs that should be equal are not, as far as their sums go to the same entry.
-    fn differs(&self, other: &Report) -> bool {
-        let of_other: BTreeMap<u64, u64> = other.digests.iter().copied().collect();
-        self.digests.iter().any(|(index, digest)| of_other.get(index).is_some_and(|known| known != digest))
-    }
 }
 
 impl Node {
@@ -272,7 +265,7 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> Partition
             Some(_) => "learner",
         };
         let (digest_index, digest) =
-            report.and_then(|report| report.digests.first().copied()).unwrap_or_default();
+            report.and_then(|report| report.digests.sums.first().copied()).unwrap_or_default();
         Replica {
             node: *node,
             role: role.to_string(),
@@ -280,7 +273,7 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> Partition
             stored_bytes: report.map_or(0, |report| report.stored_bytes),
             digest,
             digest_index,
-            differs: report.is_some_and(|report| report.differs(led)),
+            differs: report.is_some_and(|report| report.digests.differ(&led.digests)),
             fault: report.and_then(|report| report.fault.clone()),
         }
     };
@@ -316,7 +309,9 @@ mod tests {
             lags: BTreeMap::from([(2, 0), (3, 7)]),
             ..GroupStatus::default()
         };
-        Report { status, digests: vec![(90, digest), (50, 1)], ..Report::default() }
+        let mut digests = Digests::default();
+        digests.sums = vec![(90, digest), (50, 1)];
+        Report { status, digests, ..Report::default() }
     }
 
     #[test]

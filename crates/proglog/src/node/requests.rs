@@ -35,6 +35,8 @@ pub(super) const MEMBERS: u8 = 41;
 pub(super) const FIGURES: u8 = 42;
 pub(super) const GLANCE: u8 = 43;
 pub(super) const PULSE: u8 = 44;
+pub(super) const CLEAN: u8 = 45;
+pub(super) const CLEAN_EVERYWHERE: u8 = 46;
 
 /// The most connections from other nodes.
 const CONNECTIONS_MAX: usize = 512;
@@ -194,6 +196,8 @@ impl Node {
                 json(&self.glance_here(partition_of(group)?, serde_json::from_slice(&body).ok()?).await)
             }
             PULSE => json(&self.pulse()),
+            CLEAN => json(&self.clean_here(partition_of(group)?)),
+            CLEAN_EVERYWHERE => json(&self.clean_everywhere(partition_of(group)?).await?),
             EXPLAIN => {
                 let offset = { body }.try_get_i64_le().ok()?;
                 json(&self.explain_here(partition_of(group)?, offset).await?)

@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use lsfs_raft::RaftLog;
+use lsfs_raft::{Entries, RaftLog};
 
 use super::Node;
 use crate::api::{Finding, Findings};
@@ -98,7 +98,7 @@ fn anywhere(node: &Node, partitions: &[((u32, u32), Arc<Partition>)]) -> ((u32, 
 /// Reads entries until they have this many bytes. Returns the next one, if there are more.
 fn read_on(log: &RaftLog, from: u64, most: u64) -> (Option<u64>, u64) {
     let first = log.first_index().ok().flatten().unwrap_or_default();
-    let Ok(mut entries) = log.entries(from.max(first)..) else { return (None, 0) };
+    let Ok(mut entries) = log.entries(from.max(first)..).map(Entries::skip_gaps) else { return (None, 0) };
     let mut bytes = 0;
     while bytes < most {
         match entries.lend_next(|entry| entry.command.len() as u64) {

@@ -121,7 +121,9 @@ impl Followed {
                 let wanted = state
                     .retained_offset(settings.local_retention_bytes(), keep_from)
                     .min(state.tiered().offset);
-                (settings.is_tiered() && wanted > state.local_start_offset()).then_some(wanted)
+                // The store's files are compacted from the log, so the log has all records.
+                (settings.is_tiered() && !settings.compacts() && wanted > state.local_start_offset())
+                    .then_some(wanted)
             });
             match wanted {
                 Some(wanted) => {
@@ -146,7 +148,8 @@ impl Followed {
         let term = partition.group().leading_term().ok()?;
         let is_late = self.waiting.is_some_and(|(_, since)| since.elapsed() >= settings.remote_delay());
         let has_files = settings.is_tiered() && (is_late || waiting_bytes >= file_bytes(settings));
-        (has_files || self.published.is_none_or(|known| (known.0, known.1) != (term, start)))
+        let has_compacted = settings.is_tiered() && partition.reupload(term).done != partition.compacted();
+        (has_files || has_compacted || self.published.is_none_or(|known| (known.0, known.1) != (term, start)))
             .then_some((term, if is_late { next } else { 0 }))
     }
 
@@ -411,7 +414,7 @@ impl Node {
     }
 
     /// Checks that all nodes can reach the store.
-    fn check_reach(&self, tier: &Tier) -> Result<(), TierError> {
+    pub(super) fn check_reach(&self, tier: &Tier) -> Result<(), TierError> {
         match tier.options().is_own && !self.is_only_one() {
             true => Err(TierError::Refused(
                 "records stay on the nodes, since this one has only its own directory as a store: start all of them with the same --store"

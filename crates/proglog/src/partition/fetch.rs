@@ -10,7 +10,7 @@ use super::command::{Command, CommandFault};
 use crate::tier::TierError;
 
 /// A place between two entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
     /// Index of the entry that follows.
     pub(super) index: u64,
@@ -152,7 +152,7 @@ pub(super) fn read_batches(
     let Wanted { offset, end_index, enough_bytes, most_bytes } = wanted;
     let OpenRead { mut entries, mut left_over } = match open {
         Some(open) => open,
-        None => OpenRead { entries: log.entries(from.index..end_index)?, left_over: None },
+        None => OpenRead { entries: log.entries(from.index..end_index)?.skip_gaps(), left_over: None },
     };
     let mut end = from;
     let mut damage = None;
@@ -207,14 +207,14 @@ pub(super) fn read_batches(
             }
             // What is kept of an earlier read ends where the log ended then.
             None if end.index < end_index && entries.next_index() < end_index => {
-                entries = log.entries(end.index..end_index)?;
+                entries = log.entries(end.index..end_index)?.skip_gaps();
                 continue;
             }
             Some(Ok(Taken::Damaged)) | None => match damage.filter(|_| batches.is_empty()) {
                 Some(error) => return Err(error.into()),
                 None => None,
             },
-            Some(Err(fault)) => return Err(ReadError::Command { index: end.index, fault }),
+            Some(Err(fault)) => return Err(ReadError::Command { index: entries.next_index() - 1, fault }),
         };
         return Ok(Fetched { batches: batches.freeze(), end, open });
     }

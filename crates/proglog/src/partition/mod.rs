@@ -8,18 +8,24 @@
 //! [`PartitionState::apply`]). And back: [`Partition::fetch`] → `fetch` (a place, then the entries after it), or the
 //! [`Folder`] in the store for records that this node has given up.
 //!
-//! **Invariants.** Offsets are dense, from 0 on. [`PartitionState::apply`] depends on nothing but the state and the
+//! In a compacted topic, a [`Pass`] takes out the records that later ones replace.
+//!
+//! **Invariants.** Offsets are given without gaps, from 0 on, and never change. [`PartitionState::apply`] depends on nothing but the state and the
 //! entry, so every replica and every restart comes to the same state. Only where its log begins, each replica decides alone,
 //! and never after what the store has.
 
 mod command;
+mod compaction;
+mod digests;
 mod fetch;
+mod keys;
 mod outline;
 mod places;
 mod producers;
 mod search;
 mod sequencer;
 mod state;
+mod sweep;
 
 use std::io;
 use std::ops::Range;
@@ -29,6 +35,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::{Bytes, BytesMut};
 
 pub use command::{CONTROL_BYTES, Command, CommandFault, Control, Refusal, Tiered};
+pub(crate) use compaction::Reupload;
+pub use compaction::{Compacted, CompactionError, CompactionOptions, Pass};
+pub(crate) use digests::Digests;
 pub use fetch::ReadError;
 pub(crate) use outline::{Age, Block, Home, Moment, Outline, merge_blocks};
 pub use places::{Place, Places};
@@ -42,7 +51,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use crate::api::{Finding, RecordPlace};
-use crate::batch::{Batch, BatchFault, BatchHeader, Compression};
+use crate::batch::{Batch, BatchFault, BatchHeader, Compression, RecordFault};
 use crate::metrics::{Commit, PartitionMetrics, Traffic};
 use crate::raft::{Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing};
 use crate::threads::blocking;
@@ -56,6 +65,7 @@ pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// A partition that is open on this node.
 pub struct Partition {
+    env: lsfs::Env,
     group: Group<PartitionState>,
     /// The sequencer of the term in which this node leads.
     sequencer: Mutex<Option<Arc<OffsetSequencer>>>,
@@ -66,6 +76,8 @@ pub struct Partition {
     folder: Option<Folder>,
     /// What the last `lsfs verify` has found in it.
     findings: Mutex<Vec<Finding>>,
+    /// How far it is compacted here.
+    compaction: Arc<Mutex<compaction::Progress>>,
 }
 
 /// Why a batch got no offset.
@@ -153,10 +165,13 @@ impl State for PartitionState {
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn check_batch(bytes: &[u8]) -> Result<(), BatchFault> {
+pub fn check_batch(bytes: &[u8], needs_keys: bool) -> Result<(), BatchFault> {
     let batch = Batch::decode(bytes, usize::MAX)?;
     batch.header().check_produced()?;
-    batch.check_records(DECOMPRESSED_BYTES_MAX, &mut Vec::new())?;
+    batch.check_each(DECOMPRESSED_BYTES_MAX, &mut Vec::new(), |record| match record.key {
+        None if needs_keys => Err(RecordFault::NoKey),
+        _ => Ok(()),
+    })?;
     match bytes.len() - batch.bytes().len() {
         0 => Ok(()),
         rest => Err(BatchFault::Rest(rest)),
@@ -164,11 +179,11 @@ pub fn check_batch(bytes: &[u8]) -> Result<(), BatchFault> {
 }
 
 /// Checks a batch. A compressed one takes longer, and memory.
-async fn check(batch: BytesMut) -> Result<BytesMut, BatchFault> {
+async fn check(batch: BytesMut, needs_keys: bool) -> Result<BytesMut, BatchFault> {
     if BatchHeader::decode(&batch).is_ok_and(|header| header.compression == Compression::None) {
-        return check_batch(&batch).map(|()| batch);
+        return check_batch(&batch, needs_keys).map(|()| batch);
     }
-    look_into(move || check_batch(&batch).map(|()| batch)).await
+    look_into(move || check_batch(&batch, needs_keys).map(|()| batch)).await
 }
 
 /// Does something with decompressed records. Only a few are looked into at the same time.
@@ -229,14 +244,17 @@ impl Partition {
         replication: Option<Replication>,
     ) -> Result<Partition, GroupError> {
         let metrics = PartitionMetrics::new(Arc::clone(&options.metrics), options.env.clone());
+        let env = options.env.clone();
         let group = Group::open(dir, options, replication).await?;
         Ok(Partition {
+            env,
             group,
             sequencer: Mutex::default(),
             read_ends: Mutex::default(),
             metrics,
             folder: None,
             findings: Mutex::default(),
+            compaction: Arc::default(),
         })
     }
 
@@ -297,7 +315,7 @@ impl Partition {
     /// See [`ProduceError`]. Unless the answer is [`WriteError::Unknown`] or [`WriteError::Stopped`], the batch is not in
     /// the log.
     pub async fn produce(&self, batch: BytesMut) -> Result<i64, ProduceError> {
-        self.put(batch, None).await?.offset().await
+        self.put(batch, None, false).await?.offset().await
     }
 
     /// Puts a batch into the log, after those that were put in before. [`Producing::offset`] waits for the rest. With an
@@ -305,8 +323,13 @@ impl Partition {
     ///
     /// # Errors
     /// See [`Partition::produce`].
-    pub async fn put(&self, batch: BytesMut, append_time: Option<i64>) -> Result<Producing, ProduceError> {
-        let mut batch = check(batch).await?;
+    pub async fn put(
+        &self,
+        batch: BytesMut,
+        append_time: Option<i64>,
+        needs_keys: bool,
+    ) -> Result<Producing, ProduceError> {
+        let mut batch = check(batch, needs_keys).await?;
         if let Some(now) = append_time {
             BatchHeader::set_log_append_time(&mut batch, now);
         }
@@ -480,12 +503,10 @@ impl Partition {
         blocking(move || read(&log)).await
     }
 
-    /// Sums over the log up to its end and some places before, each with the index of the entry after it.
-    pub(crate) fn digests(&self) -> Vec<(u64, u64)> {
-        self.group.with_state(|state| {
-            let places = [state.end(), state.places().last(), state.places().before_last()];
-            places.iter().map(|place| (place.index, place.digest)).collect()
-        })
+    /// Sums over the log, by which copies are compared.
+    pub(crate) fn digests(&self) -> Digests {
+        let has_compacted = self.compacted().sweeps > 0;
+        self.group.with_state(|state| state.digests(has_compacted))
     }
 
     /// Where the batch lies that has an offset. `None` if there is no such record.

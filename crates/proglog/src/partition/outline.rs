@@ -133,8 +133,8 @@ fn home_of(file: &StoredFile) -> Home {
 /// About when the record at an offset was made: a header has the times of the first and of the youngest.
 fn time_in(header: &BatchHeader, offset: i64) -> i64 {
     let part = (offset - header.base_offset).max(0) as f64 / f64::from(header.last_offset_delta.max(1));
-    let span_ms =
-        if header.log_append_time { 0 } else { header.max_timestamp.saturating_sub(header.base_timestamp) };
+    let has_first = !header.log_append_time && !header.delete_horizon;
+    let span_ms = if has_first { header.max_timestamp.saturating_sub(header.base_timestamp) } else { 0 };
     header.max_timestamp.saturating_sub((span_ms as f64 * (1.0 - part)) as i64)
 }
 

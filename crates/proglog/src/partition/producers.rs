@@ -89,6 +89,11 @@ impl Producers {
         }
     }
 
+    /// The base offsets of the batches that are remembered.
+    pub(super) fn base_offsets(&self) -> impl Iterator<Item = i64> {
+        self.0.values().flat_map(|known| &known.batches).map(|sent| sent.base_offset)
+    }
+
     /// Whether a producer has sent anything lately.
     pub(super) fn knows(&self, id: i64) -> bool {
         self.0.contains_key(&id)

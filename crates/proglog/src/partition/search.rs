@@ -2,11 +2,12 @@
 
 use std::ops::{ControlFlow, Range};
 
-use lsfs_raft::{EntryKind, RaftLog};
+use lsfs_raft::{EntryId, EntryKind, RaftLog};
 
 use super::command::Command;
 use super::fetch::ReadError;
 use super::places::{Place, Places};
+use super::sweep::batch_of;
 use super::{DECOMPRESSED_BYTES_MAX, look_into};
 use crate::api::RecordPlace;
 use crate::batch::{Batch, BatchHeader};
@@ -30,22 +31,15 @@ pub(super) fn search<T>(
     end_index: u64,
     mut see: impl FnMut(&Batch<'_>) -> ControlFlow<T>,
 ) -> Result<Option<T>, ReadError> {
-    let mut entries = log.entries(from.index..end_index)?;
+    let mut entries = log.entries(from.index..end_index)?.skip_gaps();
     loop {
-        let index = entries.next_index();
         let seen = entries.lend_next(|entry| {
-            if entry.kind != EntryKind::Command {
-                return Ok(ControlFlow::Continue(()));
-            }
-            match Command::decode(entry.command)? {
-                Command::Batch(_) => Ok(see(&Batch::decode(entry.command, entry.command.len())?)),
-                Command::Control(_) => Ok(ControlFlow::Continue(())),
-            }
+            Ok(batch_of(&entry)?.map_or(ControlFlow::Continue(()), |batch| see(&batch)))
         })?;
         match seen {
             Some(Ok(ControlFlow::Continue(()))) => {}
             Some(Ok(ControlFlow::Break(found))) => return Ok(Some(found)),
-            Some(Err(fault)) => return Err(ReadError::Command { index, fault }),
+            Some(Err(fault)) => return Err(ReadError::Command { index: entries.next_index() - 1, fault }),
             None => return Ok(None),
         }
     }
@@ -78,17 +72,19 @@ pub(super) fn locate(
     end_index: u64,
     offset: i64,
 ) -> Result<Option<RecordPlace>, ReadError> {
-    let mut entries = log.entries(from.index..end_index)?;
+    let mut entries = log.entries(from.index..end_index)?.skip_gaps();
     loop {
-        let index = entries.next_index();
         let seen = entries.lend_next(|entry| match (entry.kind, Command::decode(entry.command)) {
             (EntryKind::Command, Ok(Command::Batch(header))) if header.next_offset() > offset => {
-                Some((entry.id().term, header))
+                Some((entry.id(), header))
             }
             _ => None,
         })?;
         let Some(seen) = seen else { return Ok(None) };
-        let Some((term, header)) = seen else { continue };
+        let Some((EntryId { index, term, .. }, header)) = seen else { continue };
+        if header.base_offset > offset {
+            return Ok(None);
+        }
         let (file, position) = log.file_of(index)?;
         return Ok(Some(RecordPlace {
             term,
@@ -184,7 +180,12 @@ pub(super) fn find_newest(
             newest = (from, timestamp);
         }
     }
-    find_time(log, newest.0, start, end.index, newest.1)
+    if let Some(found) = find_time(log, newest.0, start, end.index, newest.1)? {
+        return Ok(Some(found));
+    }
+    // Compaction has taken the record that the places know of.
+    let timestamp = newest_timestamp(log, places.first(), start, end.index)?;
+    find_time(log, places.first(), start, end.index, timestamp)
 }
 
 /// The greatest timestamp of the records from `start` on, in the entries from a place on.
@@ -192,7 +193,7 @@ fn newest_timestamp(log: &RaftLog, from: Place, start: i64, end_index: u64) -> R
     let (mut newest, mut buffer) = (i64::MIN, Vec::new());
     search(log, from, end_index, |batch| {
         let header = batch.header();
-        if header.base_offset >= start {
+        if header.base_offset >= start && header.record_count > 0 {
             newest = newest.max(header.max_timestamp);
         } else if header.next_offset() > start
             && let Ok(records) = batch.records(DECOMPRESSED_BYTES_MAX, &mut buffer)

@@ -43,12 +43,14 @@ pub(super) const NEW_LEADER_TIME: Duration = Duration::from_millis(500);
 
 impl OffsetSequencer {
     pub(super) fn new(term: u64, applied: &PartitionState, has_others: bool) -> Self {
-        let ahead = Ahead {
+        let mut ahead = Ahead {
             next_offset: applied.next_offset(),
             log_time: applied.end().log_time,
             producers: applied.producers().clone(),
             forget_in: FORGET_EVERY,
         };
+        // Of a compacted log, this copy may have seen only an early batch of a producer that the others have forgotten.
+        ahead.producers.forget_old(ahead.log_time);
         OffsetSequencer { term, since: Instant::now(), has_others, ahead: Mutex::new(ahead) }
     }
 

@@ -3,12 +3,15 @@
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::command::{Command, CommandFault, Control, Tiered};
+use super::digests::{Digests, RoundSums};
 use super::places::{Place, Places};
 use super::producers::Producers;
 use crate::batch::BatchHeader;
 
 /// The layout of an encoded state.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
+/// It is written until a compacted batch is applied.
+const VERSION_WITHOUT_GAPS: u32 = 2;
 /// It is written until the store has a record: older nodes read it.
 const VERSION_WITHOUT_STORE: u32 = 1;
 
@@ -20,6 +23,9 @@ pub struct PartitionState {
     end: Place,
     places: Places,
     producers: Producers,
+    /// Entries before this index were not all applied as they were written. 0 if all were.
+    compacted_before: u64,
+    round_sums: RoundSums,
 }
 
 /// Why an entry does not follow the ones before it.
@@ -53,6 +59,8 @@ impl Default for PartitionState {
             end: Place::START,
             places: Places::new(Place::START),
             producers: Producers::default(),
+            compacted_before: 0,
+            round_sums: RoundSums::default(),
         }
     }
 }
@@ -111,6 +119,14 @@ impl PartitionState {
         &self.places
     }
 
+    /// Sums up to the end and the last places. Copies of a compacted log need more to have two in common.
+    pub(super) fn digests(&self, has_compacted: bool) -> Digests {
+        let places = [self.end, self.places.last(), self.places.before_last()];
+        let round = self.round_sums.all().filter(|_| has_compacted || self.compacted_before > 0);
+        let sums = places.iter().map(|place| (place.index, place.digest)).chain(round).collect();
+        Digests { sums, compacted_before: self.compacted_before }
+    }
+
     /// The idempotent producers.
     pub fn producers(&self) -> &Producers {
         &self.producers
@@ -124,10 +140,13 @@ impl PartitionState {
         let decoded = Command::decode(command).map_err(|fault| ApplyFault::Command { index, fault })?;
         match &decoded {
             Command::Batch(header) => {
-                // Records that were lost, and that no other node had, leave a gap.
+                // Compaction leaves gaps, and so do records that were lost and that no other node had.
                 if header.base_offset < self.end.offset {
                     let (found, expected) = (header.base_offset, self.end.offset);
                     return Err(ApplyFault::Offset { index, found, expected });
+                }
+                if header.base_offset > self.end.offset || header.is_compacted() {
+                    self.compacted_before = index + 1;
                 }
                 self.note(header);
             }
@@ -138,6 +157,7 @@ impl PartitionState {
             Command::Control(Control::Tiered(tiered)) => self.tiered = *tiered,
             Command::Control(Control::Repeated { .. } | Control::Refused(_)) => {}
         }
+        self.round_sums.note(index, self.end.digest);
         self.end.index = index + 1;
         self.end.bytes += command.len() as u64;
         self.end.digest = self.end.digest.wrapping_add(digest_of(index, &decoded));
@@ -186,15 +206,24 @@ impl PartitionState {
             end: first,
             places: Places::new(first),
             producers: self.producers.before(first.offset),
+            compacted_before: self.compacted_before.min(first.index),
+            round_sums: RoundSums::default(),
         }
     }
 
     /// The state's bytes, for checkpoints and snapshots.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
-        let has_store = self.tiered != Tiered::default();
-        out.put_u32(if has_store { VERSION } else { VERSION_WITHOUT_STORE });
-        if has_store {
+        let version = match self.compacted_before {
+            0 if self.tiered == Tiered::default() => VERSION_WITHOUT_STORE,
+            0 => VERSION_WITHOUT_GAPS,
+            _ => VERSION,
+        };
+        out.put_u32(version);
+        if version == VERSION {
+            out.put_u64(self.compacted_before);
+        }
+        if version != VERSION_WITHOUT_STORE {
             out.put_u64(self.tiered.offset as u64);
             out.put_u64(self.tiered.version);
         }
@@ -211,8 +240,10 @@ impl PartitionState {
     /// If a later version has written it, or these are not the bytes of a state.
     pub fn decode(bytes: &[u8]) -> Result<PartitionState, StateFault> {
         let mut fields = FieldReader::new(bytes);
-        let tiered = match fields.u32("version of a partition's state")? {
-            VERSION => {
+        let version = fields.u32("version of a partition's state")?;
+        let compacted_before = if version == VERSION { fields.u64("end of compacted entries")? } else { 0 };
+        let tiered = match version {
+            VERSION | VERSION_WITHOUT_GAPS => {
                 Tiered { offset: fields.u64("tiered offset")? as i64, version: fields.u64("tiered version")? }
             }
             VERSION_WITHOUT_STORE => Tiered::default(),
@@ -224,6 +255,8 @@ impl PartitionState {
             end: Place::decode(&mut fields)?,
             places: Places::decode(&mut fields)?,
             producers: Producers::decode(&mut fields)?,
+            compacted_before,
+            round_sums: RoundSums::default(),
         };
         fields.end()?;
         Ok(state)

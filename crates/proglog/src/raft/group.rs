@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -161,6 +162,7 @@ pub struct Group<S: State> {
     log: RaftLog,
     shared: Arc<Shared<S>>,
     replication: Option<Replication>,
+    restores: AtomicU64,
     /// `None` once the group is stopped.
     upkeep: Mutex<Option<(oneshot::Sender<()>, JoinHandle<Checkpoint>)>>,
 }
@@ -507,7 +509,7 @@ impl<S: State + Default> Group<S> {
             metrics: options.metrics,
         };
         let upkeep = Mutex::new(Some((stop_upkeep, tokio::spawn(upkeep.run(stop)))));
-        let group = Group { raft, changing, log, shared, replication, upkeep };
+        let group = Group { raft, changing, log, shared, replication, restores: AtomicU64::new(0), upkeep };
         if let Err(error) = group.begin(is_new).await {
             // Its files must be free when it is opened again.
             let _known = group.stop().await;
@@ -646,9 +648,17 @@ impl<S: State> Group<S> {
     /// If no other node has them now.
     pub async fn restore_lost(&self) -> Result<u64, RepairError> {
         match &self.replication {
-            Some(Replication { group, peers, .. }) => restore(&self.log, *group, peers).await,
-            None => Ok(0),
+            Some(Replication { group, peers, .. }) if !self.log.lost()?.is_empty() => {
+                self.restores.fetch_add(1, Ordering::SeqCst);
+                restore(&self.log, *group, peers).await
+            }
+            _ => Ok(0),
         }
+    }
+
+    /// How often other nodes were asked for lost entries since the group was opened.
+    pub(crate) fn restores(&self) -> u64 {
+        self.restores.load(Ordering::SeqCst)
     }
 
     /// Looks at the state.

@@ -7,6 +7,7 @@
 //! `PROGLOG_SIM_SEEDS=2000 PROGLOG_SIM_SEED=1 cargo test --release -p proglog --lib sim:: -- --nocapture` tries more, from a seed on.
 
 mod clients;
+mod compacted;
 mod machine;
 mod net;
 mod store;

@@ -331,12 +331,16 @@ impl Folder {
 
     /// Uploads the batches and their index. Nobody sees them yet.
     pub(crate) async fn upload(&self, segment: Segment) -> Result<[File; 2], TierError> {
+        self.upload_as(segment, false).await
+    }
+
+    async fn upload_as(&self, segment: Segment, replaces: bool) -> Result<[File; 2], TierError> {
         let Segment { base, batches, index, .. } = segment;
         let (log_path, index_path) = (self.path(base, LOG), self.path(base, INDEX));
         self.tier.wait_for_budget(batches.len()).await;
         let (log, of_index) = tokio::try_join!(
-            self.tier.upload(&log_path, batches.clone(), false),
-            self.tier.upload(&index_path, index.encode().into(), false)
+            self.tier.upload(&log_path, batches.clone(), replaces),
+            self.tier.upload(&index_path, index.encode().into(), replaces)
         )?;
         if let Ok(mut buffer) = batches.try_into_mut() {
             buffer.clear();
@@ -345,6 +349,22 @@ impl Folder {
         // So the manifest alone tells which file has a time, and which are old.
         let mtime_ms = Some(index.max_timestamp());
         Ok([File { mtime_ms, ..log }, File { mtime_ms, ..of_index }])
+    }
+
+    /// The same, unless a version has these very files, and nobody has found them damaged.
+    pub(crate) async fn upload_unless_there(
+        &self,
+        view: &View,
+        segment: Segment,
+    ) -> Result<[File; 2], TierError> {
+        let paths = [LOG, INDEX].map(|kind| self.path(segment.base, kind));
+        let is_sound = paths.iter().all(|path| self.tier.troubles.of(path).is_none());
+        match paths.map(|path| view.tree().file(&path).cloned()) {
+            [Some(log), Some(index)] if is_sound && log.hash == FileHash::of(&segment.batches) => {
+                Ok([log, index])
+            }
+            _ => self.upload_as(segment, !is_sound).await,
+        }
     }
 
     /// As [`Folder::ends`], but past all caches, and with whether the file that says so must be written again.

@@ -201,9 +201,10 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     assert!(!top.contains('\x1b'), "there is no terminal");
 
     let constant = ["process_max_fds", "process_start_time_seconds", "proglog_in_flight_limit_bytes"];
-    // Those of the store move in its own tests.
+    // Those of the store, of compaction and of observers need tests of their own.
     let is_elsewhere = |name: &str| {
-        name.starts_with("proglog_store_") || OF_SECURITY.iter().any(|(other, _)| *other == name)
+        ["store", "compaction", "observer"].iter().any(|part| name.starts_with(&format!("proglog_{part}_")))
+            || OF_SECURITY.iter().any(|(other, _)| *other == name)
     };
     for name in listed().into_keys().filter(|name| !is_elsewhere(name)) {
         let last = seen.sum(name, &[]);

@@ -775,3 +775,28 @@ async fn a_lost_cluster_comes_back_with_topics_settings_and_offsets() {
     read(&here, 1, 11..110).await.unwrap();
     assert_eq!(site.verify().await, (100, Vec::new()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_files_of_a_compacted_topic_are_uploaded_again() {
+    let site = Site::new();
+    let running = site.start("one", &[]).await;
+    let eager = "cleanup.policy=compact segment.ms=1 min.cleanable.dirty.ratio=0 delete.retention.ms=0";
+    let partition = create(&running.node, &format!("{AT_ONCE} {eager}")).await;
+    for round in 0..6u8 {
+        let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+        for key in round..10 {
+            // The last round removes its keys.
+            let value = (round < 5).then_some(&[7; 1000][..]);
+            builder.push(&NewRecord { timestamp: 1, key: Some(&[key]), value, headers: &[] }).unwrap();
+        }
+        let batch = BytesMut::from(builder.finish(Producer::NONE).unwrap());
+        running.node.append_at_leader(TOPIC, 0, batch).await.unwrap();
+        let tiered = || partition.group().with_state(PartitionState::tiered).offset;
+        until("the store has the batch", async || tiered() == partition.next_offset()).await;
+    }
+    until("the store has only the last values", async || site.verify().await == (5, Vec::new())).await;
+    let mut consumer = running.client().await.consumer(TOPIC, Start::Beginning).await.unwrap();
+    let records = consumer.fetch().await.unwrap().records().unwrap();
+    assert_eq!(records.iter().map(|record| record.offset).collect::<Vec<_>>(), [0, 10, 19, 27, 34]);
+    running.stop().await;
+}

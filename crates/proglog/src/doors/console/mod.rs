@@ -213,6 +213,7 @@ impl Watcher {
         let before = last.as_deref().filter(|before| before.at.elapsed() < 10 * SURVEY_EVERY);
         let mut survey = Survey::new(node.nodes(""), figures, copies.unwrap_or(1), before);
         survey.damaged_places = node.count_findings();
+        survey.failing_observers = self.context.observers.failing();
         Arc::clone(last.insert(Arc::new(survey)))
     }
 

@@ -42,6 +42,8 @@ pub(super) struct Survey {
     copies: usize,
     /// Places that `lsfs verify` has found damaged on the node that is asked.
     pub(super) damaged_places: u64,
+    /// Observers of the node that is asked.
+    pub(super) failing_observers: Vec<String>,
     leaderless: u64,
     /// Whether the survey before had such partitions, too. New ones have no leader for a moment.
     stays_leaderless: bool,
@@ -88,6 +90,7 @@ impl Survey {
             figures,
             copies,
             damaged_places: 0,
+            failing_observers: Vec::new(),
             leaderless,
             stays_leaderless,
             lacks,
@@ -148,6 +151,9 @@ impl Survey {
                 format!("lsfs verify has found damage in {}", counted(self.damaged_places, "place")),
                 "lsfs verify DIR",
             );
+        }
+        if let Some(name) = self.failing_observers.first() {
+            say(true, format!("The observer {name} fails"), "proglog observer list");
         }
         let troubles = self.figures.nodes.iter().filter_map(|node| node.store.as_ref()?.trouble.as_ref());
         if let Some(trouble) = troubles.min_by_key(|trouble| trouble.since_ms) {

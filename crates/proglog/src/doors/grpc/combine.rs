@@ -219,6 +219,7 @@ mod tests {
         };
         let node = Node::open(options).await.unwrap();
         let context = Context {
+            observers: crate::observers::LogEventPublisher::new(Arc::clone(&node)),
             node: Arc::clone(&node),
             budget: Budget::new(1 << 20),
             address: ("localhost".to_string(), 1),

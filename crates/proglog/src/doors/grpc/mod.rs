@@ -152,7 +152,9 @@ async fn use_default_topic(context: &Context, caller: &Arc<Caller>) -> Result<()
 
 fn status_of(fault: &AppendFault) -> Status {
     let code = match fault {
-        AppendFault::TooLarge { .. } | AppendFault::Timestamp { .. } => Code::InvalidArgument,
+        AppendFault::TooLarge { .. }
+        | AppendFault::Timestamp { .. }
+        | AppendFault::Produce(ProduceError::Batch(_)) => Code::InvalidArgument,
         AppendFault::DiskFull => Code::ResourceExhausted,
         AppendFault::Refused(_) => Code::FailedPrecondition,
         AppendFault::Partition(_)
@@ -239,10 +241,22 @@ impl Log for LogDoor {
             true => budget.take_stored(bytes).await,
             false => budget.take_answer(bytes).await,
         };
-        let batches = partition.fetch(offset, 0, 0).await.map_err(|error| fetch_status(&error))?;
-        match subscriber::records_of(batches, offset).await?.0.into_iter().next() {
-            Some(record) => Ok(Response::new(record)),
-            None => Err(out_of_range(&FetchError::OutOfRange { offset, start: offset, next: offset })),
+        // In a gap that compaction has left, the answer is the next record.
+        let mut from = offset;
+        loop {
+            let batches = partition.fetch(from, 0, 0).await.map_err(|error| fetch_status(&error))?;
+            let (records, next) = subscriber::records_of(batches, from).await?;
+            match records.into_iter().next() {
+                Some(record) => return Ok(Response::new(record)),
+                None if next > from => from = next,
+                None => {
+                    return Err(out_of_range(&FetchError::OutOfRange {
+                        offset,
+                        start: offset,
+                        next: offset,
+                    }));
+                }
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! The door for HTTP: what there is, as JSON, and changes to it. `guard` has checked what each path needs.
 
 mod access;
+mod observers;
 mod query;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,11 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/topics/{name}/explain", get(explain))
         .route("/v1/groups", get(groups))
         .route("/v1/groups/{name}", get(group).patch(change_group).delete(delete_group))
+        .route("/v1/observers", get(observers::list))
+        .route(
+            "/v1/observers/{name}",
+            get(observers::describe).patch(observers::replay).delete(observers::remove),
+        )
         .route("/v1/users", get(access::users).post(access::add_secret))
         .route("/v1/users/{name}", delete(access::remove_user))
         .route("/v1/users/{name}/older", delete(access::remove_older_secrets))

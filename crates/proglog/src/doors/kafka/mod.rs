@@ -29,6 +29,7 @@ use crate::access::{Action, Caller, Denied, Resource, ResourceKind};
 use crate::meta::{MetaError, on_behalf_of};
 use crate::metrics::{Door, Kind, TimedRequest};
 use crate::node::Node;
+use crate::observers::LogEventPublisher;
 use crate::parts::Parts;
 use crate::protocol::cluster::{
     ApiVersionsRequest, ApiVersionsResponse, DescribeLogDirsRequest, MetadataRequest,
@@ -43,6 +44,7 @@ use crate::protocol::{access as a, cluster as c, groups as g, records as r, topi
 #[derive(Clone)]
 pub(super) struct Context {
     pub(super) node: Arc<Node>,
+    pub(super) observers: Arc<LogEventPublisher>,
     pub(super) budget: Budget,
     /// The address that clients are told, as host and port.
     pub(super) address: (String, u16),

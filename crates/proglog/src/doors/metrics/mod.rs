@@ -38,9 +38,10 @@ enum By {
 }
 
 async fn of_node(State(context): State<Arc<Context>>, Query(wanted): Query<Wanted>) -> impl IntoResponse {
-    let node = Arc::clone(&context.node);
+    let (node, observers) = (Arc::clone(&context.node), context.observers.list().await);
     let text = node.with_figures(move |figures, partitions| {
-        Scrape { context, figures, partitions: wanted.by.map(|By::Partition| partitions) }.into_text()
+        Scrape { context, figures, observers, partitions: wanted.by.map(|By::Partition| partitions) }
+            .into_text()
     });
     ([(header::CONTENT_TYPE, OPEN_METRICS)], text.await)
 }

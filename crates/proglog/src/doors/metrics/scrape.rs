@@ -13,15 +13,16 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::Registry;
 
 use super::process::Process;
-use crate::api::{Histogram, NodeFigures};
+use crate::api::{Histogram, NodeFigures, ObserverInfo, ObserverState};
 use crate::doors::kafka::Context;
-use crate::metrics::{BOUNDS_US, RefusedConnections};
+use crate::metrics::{BOUNDS_US, CompactionMetrics, RefusedConnections};
 use crate::node::PartitionFigures;
 
 /// One answer to Prometheus.
 pub(super) struct Scrape {
     pub(super) context: Arc<Context>,
     pub(super) figures: NodeFigures,
+    pub(super) observers: Vec<ObserverInfo>,
     /// `None` unless they were asked for.
     pub(super) partitions: Option<Vec<PartitionFigures>>,
 }
@@ -39,6 +40,8 @@ impl Collector for Scrape {
         self.connections(out)?;
         self.records(out)?;
         self.logs(out)?;
+        self.compaction(out)?;
+        self.observers(out)?;
         self.store(out)?;
         self.access(out)?;
         process(out)?;
@@ -118,6 +121,33 @@ impl Scrape {
         out.one("proglog_elections", "Elections that this node has won.", counter(figures.elections))?;
         let lags = figures.replica_lags.iter().map(|(node, lag)| ([("replica", node)], gauge(*lag)));
         out.many("proglog_replica_lag_entries", "What a node lacks of partitions led here.", lags)
+    }
+
+    fn compaction(&self, out: &mut Out) -> fmt::Result {
+        let CompactionMetrics { passes, failures, read_bytes } = &self.context.node.metrics().compaction;
+        out.one("proglog_compaction_passes", "Passes that have come to their end.", passes.clone())?;
+        out.one("proglog_compaction_failures", "Passes that have failed.", failures.clone())?;
+        out.one("proglog_compaction_read_bytes", "Bytes that passes have read.", read_bytes.clone())
+    }
+
+    fn observers(&self, out: &mut Out) -> fmt::Result {
+        let all = || self.observers.iter().map(|one| ([("observer", &one.name)], one));
+        let lags = all().filter_map(|(name, one)| Some((name, gauge(one.lag?))));
+        out.many("proglog_observer_lag_records", "Offsets after its saved cursor.", lags)?;
+        let failing = all().map(|(name, one)| (name, gauge((one.state == ObserverState::Failing).into())));
+        out.many("proglog_observer_failing", "1 if it has failed, and not worked since.", failing)?;
+        out.many(
+            "proglog_observer_restarts",
+            "Its failures.",
+            all().map(|(name, one)| (name, counter(one.restarts))),
+        )?;
+        let skipped = all().map(|(name, one)| (name, counter(one.skipped)));
+        out.many("proglog_observer_skipped_records", "Offsets that it was not shown.", skipped)?;
+        let series = self.context.observers.series();
+        let counts = series.iter().flat_map(|(name, counts)| {
+            counts.iter().map(move |(value, count)| ([("observer", name), ("value", value)], counter(*count)))
+        });
+        out.many("proglog_observer_counted_records", "Records by the value of a field.", counts)
     }
 
     fn store(&self, out: &mut Out) -> fmt::Result {

@@ -1,0 +1,119 @@
+//! `proglog observer`: the observers of a node, and how far they have come.
+
+use hyper::Method;
+
+use super::http::{call, in_path};
+use super::start::StartArg;
+use super::topic::{Out, in_line, table};
+use super::{ServerArg, runtime};
+use crate::api::{ObserverInfo, Observers, Replay};
+
+/// Show, replay and remove the observers of a server
+///
+/// Observers are consumers inside the server: analytics, alerts, backup, metrics and forward. Each is a table in its configuration file:
+///
+///   [observers.traffic]
+///   kind = "analytics"
+///   topic = "access"
+#[derive(Debug, clap::Args)]
+#[command(verbatim_doc_comment)]
+#[allow(rustdoc::broken_intra_doc_links, reason = "it is a help text")]
+pub struct ObserverArgs {
+    #[command(subcommand)]
+    command: ObserverCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ObserverCommand {
+    /// Show all observers
+    #[command(
+        visible_alias = "ls",
+        after_long_help = "\
+Examples:
+  proglog observer list"
+    )]
+    List {
+        #[command(flatten)]
+        out: Out,
+    },
+    /// Show where an observer is, and what it reports
+    #[command(after_long_help = "\
+Examples:
+  proglog observer describe traffic")]
+    Describe {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        out: Out,
+    },
+    /// Let an observer forget what it has counted, and go on elsewhere
+    #[command(after_long_help = "\
+Examples:
+  proglog observer replay traffic --from beginning
+  proglog observer replay pager --from 11:40")]
+    Replay {
+        /// Its name
+        name: String,
+        /// Where it goes on: as with `consume --from`
+        #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
+        from: StartArg,
+        #[command(flatten)]
+        out: Out,
+    },
+    /// Stop an observer and delete its cursor. If it stays in the configuration, it is new at the next start
+    #[command(
+        visible_alias = "rm",
+        after_long_help = "\
+Examples:
+  proglog observer remove traffic"
+    )]
+    Remove {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        server: ServerArg,
+    },
+}
+
+pub(super) fn run(args: &ObserverArgs) -> anyhow::Result<()> {
+    let path = |name| format!("/v1/observers/{}", in_path(name));
+    runtime()?.block_on(async {
+        match &args.command {
+            ObserverCommand::List { out } => {
+                let answer = call(&out.server, Method::GET, "/v1/observers", None::<&()>).await?;
+                out.print(&answer, || Ok(list(&answer.read::<Observers>()?.observers)))
+            }
+            ObserverCommand::Describe { name, out } => {
+                let answer = call(&out.server, Method::GET, &path(name), None::<&()>).await?;
+                out.print(&answer, || Ok(describe(answer.read()?)))
+            }
+            ObserverCommand::Replay { name, from, out } => {
+                let answer =
+                    call(&out.server, Method::PATCH, &path(name), Some(&Replay { from: from.0 })).await?;
+                out.print(&answer, || Ok(describe(answer.read()?)))
+            }
+            ObserverCommand::Remove { name, server } => {
+                call(server, Method::DELETE, &path(name), None::<&()>).await.map(drop)
+            }
+        }
+    })
+}
+
+fn list(observers: &[ObserverInfo]) -> String {
+    let row = |ObserverInfo { name, topic, state, lag, observed, skipped, restarts, .. }: &ObserverInfo| {
+        let lag = lag.map_or("-".to_string(), |lag| lag.to_string());
+        let counts = [observed, skipped, restarts].map(u64::to_string);
+        [name.clone(), topic.clone(), state.to_string(), lag].into_iter().chain(counts).collect()
+    };
+    let rows: Vec<Vec<String>> = observers.iter().map(row).collect();
+    let reasons =
+        observers.iter().filter_map(|one| Some(format!("{}: {}\n", one.name, in_line(one.reason.as_ref()?))));
+    table(&["observer", "topic", "state", "lag", "observed", "skipped", "restarts"], &rows)
+        + &reasons.collect::<String>()
+}
+
+fn describe(observer: ObserverInfo) -> String {
+    let offsets: Vec<String> = observer.offsets.iter().map(i64::to_string).collect();
+    let report = if observer.report.is_null() { String::new() } else { format!("{:#}\n", observer.report) };
+    format!("{}next offsets: {}\n{report}", list(&[observer]), offsets.join(" "))
+}

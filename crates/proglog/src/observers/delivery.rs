@@ -1,0 +1,91 @@
+//! The ways on which an alert leaves the server.
+
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::runtime::{Builder, Runtime};
+
+use super::progress::ObserverError;
+
+pub(super) enum Delivery {
+    Log,
+    Webhook { url: reqwest::Url, client: reqwest::Client, runtime: Runtime },
+    Command { words: Vec<String>, patience: Duration },
+}
+
+/// The address of a webhook. Errors never show it: it is often a secret.
+pub(super) fn parse_url(text: &str) -> Result<reqwest::Url, &'static str> {
+    let url = reqwest::Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.ok_or("webhook must be a URL that begins with http:// or https://")
+}
+
+impl Delivery {
+    pub(super) fn webhook(url: &str, patience: Duration) -> Result<Delivery, ObserverError> {
+        seekfs::store::install_cryptography();
+        let url = parse_url(url)?;
+        // After a redirection, the alert would be left out of a request that succeeds.
+        let mut client =
+            reqwest::Client::builder().timeout(patience).redirect(reqwest::redirect::Policy::none());
+        if url.scheme() == "http" {
+            client = client.tls_certs_only([]);
+        }
+        // Nobody looks after a connection between two alerts.
+        let client = client.pool_max_idle_per_host(0).build()?;
+        Ok(Delivery::Webhook { url, client, runtime: Builder::new_current_thread().enable_all().build()? })
+    }
+
+    /// Returns when the receiver has the alert, which is JSON.
+    pub(super) fn send(&self, id: &str, alert: &str) -> Result<(), ObserverError> {
+        match self {
+            Delivery::Log => {
+                tracing::warn!(id, alert, "an alert");
+                Ok(())
+            }
+            Delivery::Webhook { url, client, runtime } => {
+                let request = client
+                    .post(url.clone())
+                    .header("Content-Type", "application/json")
+                    .header("Idempotency-Key", id);
+                match runtime.block_on(async { request.body(alert.to_string()).send().await }) {
+                    Ok(answer) if answer.status().is_success() => Ok(()),
+                    Ok(answer) => {
+                        Err(format!("the webhook refuses alert {id} with {}", answer.status()).into())
+                    }
+                    Err(error) => Err(format!(
+                        "the webhook does not take alert {id}: {}",
+                        root_cause(&error.without_url())
+                    )
+                    .into()),
+                }
+            }
+            Delivery::Command { words, patience } => run(words, alert, *patience)
+                .map_err(|error| format!("{} does not take alert {id}: {error}", words[0]).into()),
+        }
+    }
+}
+
+fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}
+
+fn run(words: &[String], alert: &str, patience: Duration) -> Result<(), ObserverError> {
+    let mut command = Command::new(&words[0]);
+    let mut child =
+        command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::null()).process_group(0).spawn()?;
+    // An alert fits into a pipe. The command need not read it.
+    let _unread = child.stdin.take().map(|mut input| input.write_all(format!("{alert}\n").as_bytes()));
+    let begun = Instant::now();
+    while begun.elapsed() < patience {
+        match child.try_wait()? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(format!("it has ended with {status}").into()),
+            None => std::thread::sleep(Duration::from_millis(2).max(begun.elapsed() / 16)),
+        }
+    }
+    kill_process_group(Pid::from_child(&child), Signal::KILL)?;
+    child.wait()?;
+    Err(format!("it was killed after {patience:?}").into())
+}
