@@ -685,9 +685,9 @@ pub struct ObserverInfo {
     pub offsets: Vec<i64>,
     /// Offsets after those, if the ends are known.
     pub lag: Option<u64>,
-    /// Records that it was shown since it began, or was replayed.
+    /// Records that it was shown since it began, or was replayed. Of one that keeps its own cursor, a crash loses some.
     pub observed: u64,
-    /// Offsets that were deleted before it came to them, or were more than its `max-lag`.
+    /// Offsets that were deleted or compacted before it came to them, or were more than its `max-lag`.
     pub skipped: u64,
     /// Failures since the server started.
     pub restarts: u64,

@@ -280,6 +280,23 @@ async fn a_full_disk_ends_a_pass_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batches_without_keys_stay_between_those_that_go() {
+    let (mut choices, mut model, partition) =
+        (Choices::new(1), Model::default(), open(&SimDisk::new(1)).await);
+    model.produce(&partition, &mut choices).await;
+    let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+    for key in [None].into_iter().chain([Some(&b"key"[..]); 3]) {
+        builder.push(&NewRecord { key, value: Some(b"value"), ..NewRecord::default() }).unwrap();
+        partition.produce(builder.finish(Producer::NONE).unwrap().into()).await.unwrap();
+    }
+    compact(&partition, &ROOMY).unwrap();
+    let keyless = model.records.len() as i64;
+    let fetched = partition.fetch(keyless, 1 << 20, 1 << 20).await.unwrap();
+    let left = Batches::new(&fetched, usize::MAX).map(|batch| *batch.unwrap().header());
+    assert!(left.map(|header| (header.base_offset - keyless, header.record_count)).eq([(0, 1), (3, 1)]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_and_other_copies_hold_a_pass_back() {
     let (mut choices, mut model, partition) =
         (Choices::new(1), Model::default(), open(&SimDisk::new(1)).await);

@@ -7,10 +7,10 @@ use lsfs_log::{Log, LogRecords};
 use lsfs_terminal::progress;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs};
 
-use super::http::call;
+use super::http::{call, in_path};
 use super::produce::Summary;
 use super::{ServerArg, runtime};
-use crate::api::NewTopic;
+use crate::api::{NewTopic, TopicChange};
 use crate::batch::{Compression, NewRecord, RecordHeader};
 use crate::client::ProducerOptions;
 use crate::node::DEFAULT_TOPIC;
@@ -81,14 +81,13 @@ fn typed(error: ObserverError) -> anyhow::Error {
 /// Appends the records of a backup. Returns how many, and their bytes.
 async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<(u64, u64)> {
     let (client, partitions) = (args.server.client().await?, backup.partitions());
-    let new = NewTopic {
-        name: args.topic.clone(),
-        partitions: partitions.max(1) as u32,
-        settings: backup.settings().clone(),
-    };
-    if let Err(error) = call(&args.server, Method::POST, "/v1/topics", Some(&new)).await {
-        tracing::debug!(%error, "no topic was made; it may be there");
-    }
+    // Old records may have no keys, so the topic is compacted only afterwards.
+    let mut settings = backup.settings().clone();
+    let policy = settings.remove_entry("cleanup.policy");
+    let new = NewTopic { name: args.topic.clone(), partitions: partitions.max(1) as u32, settings };
+    let created = call(&args.server, Method::POST, "/v1/topics", Some(&new)).await;
+    let is_new =
+        created.inspect_err(|error| tracing::debug!(%error, "no topic was made; it may be there")).is_ok();
     // A large record may have fitted into its topic only so.
     let options = ProducerOptions { compression: Compression::Zstd, ..ProducerOptions::default() };
     let mut producer = client.producer(&args.topic, options).await?;
@@ -109,5 +108,10 @@ async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<
         }
     }
     producer.flush().await?;
+    if let Some((name, value)) = policy.filter(|_| is_new) {
+        let change = TopicChange { partitions: None, settings: [(name, Some(value))].into() };
+        call(&args.server, Method::PATCH, &format!("/v1/topics/{}", in_path(&args.topic)), Some(&change))
+            .await?;
+    }
     Ok((producer.records(), producer.bytes()))
 }

@@ -45,7 +45,11 @@ struct Settings {
 }
 
 fn parse<T: DeserializeOwned>(value: impl Into<Value>) -> Result<T, ObserverError> {
-    Ok(value.into().try_into()?)
+    value.into().try_into().map_err(|error: toml::de::Error| {
+        let text = error.to_string().trim_end().replace('\n', " ");
+        let common = "; all kinds have `topic`, `node`, `from`, `max-lag` and `patience`";
+        format!("{text}{}", if text.starts_with("unknown field") { common } else { "" }).into()
+    })
 }
 
 /// Reads and checks all observers, before anything is started.
@@ -93,6 +97,12 @@ impl Configured {
             Kind::Alerts(alerts) => alerts.check()?,
             Kind::Backup(_) if max_lag.is_some() => {
                 return Err("a backup must not skip records: take max-lag out".into());
+            }
+            Kind::Backup(Backup { dir }) if dir.starts_with("~") => {
+                return Err("only a shell knows ~: write the whole path".into());
+            }
+            Kind::Forward(Forward { server, .. }) if server.contains("://") => {
+                return Err("server is HOST:PORT, and no URL".into());
             }
             Kind::Forward(forward) => drop(forward.security()?),
             _ => {}

@@ -82,6 +82,9 @@ struct RuleState {
     suppressed: u64,
     /// Those of them that no alert has told of yet.
     untold: u64,
+    /// Records that its filter does not fit, and why the last one does not. A misspelt field shows here.
+    unfit: u64,
+    unfit_reason: String,
     alerts_by_minute: Windows<u64>,
     records_by_window: Windows<u64>,
     /// When the last record was seen, and whether the silence since has had its alert.
@@ -152,7 +155,11 @@ impl Rule {
         state.slow = if matches == Err(FilterFault::TooSlow) { state.slow + 1 } else { 0 };
         match matches {
             Ok(true) => {}
-            Ok(false) | Err(FilterFault::Unfit(_)) => return None,
+            Ok(false) => return None,
+            Err(FilterFault::Unfit(reason)) => {
+                (state.unfit, state.unfit_reason) = (state.unfit + 1, reason);
+                return None;
+            }
             Err(fault) if state.slow < SLOW_MAX => return Some(fault.to_string()),
             Err(fault) => {
                 state.rests_until_ms = now_ms + Period::MINUTE.ms();
@@ -274,8 +281,8 @@ impl LogObserver for Alerting {
     }
 
     fn report(&self) -> Value {
-        let rules = self.state.rules.iter().map(|(name, RuleState { raised, suppressed, is_silent, .. })| {
-            (name, json!({"raised": raised, "suppressed": suppressed, "is_silent": is_silent}))
+        let rules = self.state.rules.iter().map(|(name, RuleState { raised, suppressed, unfit, unfit_reason, is_silent, .. })| {
+            (name, json!({"raised": raised, "suppressed": suppressed, "unfit": unfit, "unfit_reason": unfit_reason, "is_silent": is_silent}))
         });
         json!({"rules": rules.collect::<BTreeMap<_, _>>()})
     }

@@ -38,6 +38,8 @@ pub struct Backup {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct End {
     cursor: Cursor,
+    /// Of the topic, in the batches before it.
+    records: u64,
     settings: BTreeMap<String, String>,
 }
 
@@ -77,12 +79,12 @@ impl Backup {
             )
             .into());
         }
-        let (End { cursor: kept, settings }, index) = last_cursor(stream.iter_reverse(..))?;
+        let (End { cursor: kept, records, settings }, index) = last_cursor(stream.iter_reverse(..))?;
         if index + 1 < stream.next_index() {
             stream.truncate_after(index)?;
         }
         let batch = BatchBuilder::new(Compression::Lz4, BATCH_BYTES);
-        Ok(Copying { dir: self.dir.clone(), stream, kept, settings, batch, partition: 0 })
+        Ok(Copying { dir: self.dir.clone(), stream, kept, records, settings, batch, partition: 0 })
     }
 }
 
@@ -91,6 +93,7 @@ struct Copying {
     stream: RecordStream,
     /// The last cursor in the stream.
     kept: Cursor,
+    records: u64,
     settings: BTreeMap<String, String>,
     /// Records of one partition that are not in the stream yet.
     batch: BatchBuilder,
@@ -139,6 +142,7 @@ impl LogObserver for Copying {
         {
             return Ok(());
         }
+        self.records += 1;
         as_new(record, |new| {
             if record.partition != self.partition || self.batch.push(new).is_err() {
                 self.write_batch()?;
@@ -152,6 +156,10 @@ impl LogObserver for Copying {
     }
 
     fn flush(&mut self, progress: &mut Progress) -> Result<(), ObserverError> {
+        // The system goes on writing to files that have no name any more.
+        if !RecordStream::is_in(&Env::default(), &self.dir)? {
+            return Err(format!("{} was removed; a new backup begins there", self.dir.display()).into());
+        }
         let mut cursor = progress.cursor().clone();
         self.check_topic(progress)?;
         let has = self.offsets_in(&cursor);
@@ -163,7 +171,7 @@ impl LogObserver for Copying {
                 let settings = topic.settings.explicit().filter(|(name, _)| SETTINGS.contains(name));
                 self.settings = settings.map(|(name, value)| (name.to_string(), value.to_string())).collect();
             }
-            let end = End { cursor, settings: self.settings.clone() };
+            let end = End { cursor, records: self.records, settings: self.settings.clone() };
             self.stream.append(CURSOR, &serde_json::to_vec(&end)?)?;
             self.kept = end.cursor;
         }
@@ -181,7 +189,7 @@ impl LogObserver for Copying {
     }
 
     fn report(&self) -> serde_json::Value {
-        serde_json::json!({"dir": self.dir.display().to_string(), "stored_bytes": self.stream.stats().live_bytes})
+        serde_json::json!({"dir": self.dir.display().to_string(), "records": self.records, "stored_bytes": self.stream.stats().live_bytes})
     }
 }
 

@@ -277,6 +277,7 @@ impl Life<'_> {
                 }
                 let headers = record.headers.map(|header| (header.key, header.value)).collect();
                 let (key, value) = (record.key, record.value);
+                self.progress.now.skipped += (offset - next) as u64;
                 self.show_one(&Candidate {
                     partition: partition as i32,
                     offset,
@@ -287,6 +288,7 @@ impl Life<'_> {
                 })?;
                 next = offset + 1;
             }
+            self.progress.now.skipped += (header.next_offset() - next).max(0) as u64;
             next = next.max(header.next_offset());
             self.progress.now.cursor.offsets[partition] = next;
         }

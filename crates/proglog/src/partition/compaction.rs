@@ -21,6 +21,8 @@ use crate::batch::BatchFault;
 
 /// A new segment leaves this much of the disk to the logs. It looks after each quarter of that.
 const FREE_BYTES_MIN: u64 = 24 << 20;
+/// Keys are given to the map in such groups.
+const NOTED_AT_ONCE: usize = 256;
 
 /// When a partition is compacted, and how. Most are settings of its topic.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -261,7 +263,10 @@ impl Pass {
             let next = segments.iter().find(|segment| segment.next_index > self.mapped.index);
             match next.map(|segment| segment.next_index) {
                 Some(end_index) if self.map(end_index)? => {}
-                end_index => self.sweeping = Some(0..end_index.unwrap_or(self.end_index)),
+                end_index => {
+                    self.rules.keys.sort();
+                    self.sweeping = Some(0..end_index.unwrap_or(self.end_index));
+                }
             }
             return Ok(true);
         };
@@ -294,12 +299,15 @@ impl Pass {
             let Some(batch) = batch_of(&entry)? else { return Ok(true) };
             let records =
                 batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed).map_err(BatchFault::from)?;
-            for record in numbered(records) {
-                let record = record?;
-                let offset = batch.header().offset_of(&record);
-                if offset >= self.mapped.offset
-                    && record.key.is_some_and(|key| !self.rules.keys.note(key, offset))
-                {
+            let (mut records, mut some) = (numbered(records).peekable(), Vec::new());
+            while records.peek().is_some() {
+                some.clear();
+                for record in records.by_ref().take(NOTED_AT_ONCE) {
+                    let record = record?;
+                    let offset = batch.header().offset_of(&record);
+                    some.extend((offset >= self.mapped.offset).then_some((record.key, offset)));
+                }
+                if let Err(offset) = self.rules.keys.note(&some) {
                     self.mapped = Position { index: entry.index, offset };
                     return Ok(false);
                 }

@@ -150,8 +150,12 @@ impl Sieve<'_> {
         let horizon_ms = header.delete_horizon_ms().or(is_clean.then_some(rules.horizon_ms));
         let is_over = horizon_ms.is_some_and(|horizon_ms| horizon_ms <= rules.now_ms);
 
-        let records =
-            batch.records(DECOMPRESSED_BYTES_MAX, &mut self.decompressed).map_err(BatchFault::from)?;
+        let records = match rules.keys.replaces_all(header.base_offset..header.next_offset()) {
+            true => Records::new(&[], 0),
+            false => {
+                batch.records(DECOMPRESSED_BYTES_MAX, &mut self.decompressed).map_err(BatchFault::from)?
+            }
+        };
         let (mut kept, mut has_tombstones) = (0, false);
         self.stays.clear();
         for record in numbered(records.clone()) {

@@ -393,6 +393,12 @@ async fn the_five_kinds_are_exact_after_kills() {
     }
     assert!(copy == source);
 
+    assert_eq!(describe(&serving, "safe").report["records"], RECORDS);
+    assert_eq!(
+        describe(&serving, "pager").report["rules"]["error"]["unfit"],
+        RECORDS / 100,
+        "those without a value"
+    );
     let backup = dir.path().join("backup");
     pipe(&["import", backup.to_str().unwrap(), "restored", "--server", &other.server], b"");
     assert!(records_of(&other.server, "restored").await == source);
@@ -457,6 +463,32 @@ fn alerts_tell_of_silence_of_floods_and_of_rules_that_do_not_end() {
 }
 
 #[test]
+fn a_backup_notices_that_it_is_gone_and_restores_a_topic_that_became_compacted() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(
+        dir.path().join("config.toml"),
+        "observers.safe = { kind = 'backup', topic = 'default', dir = 'backup' }",
+    )
+    .unwrap();
+    let (serving, backup) = (serve(dir.path()), dir.path().join("backup"));
+    let call = |line: &str, input: &str| {
+        pipe(&line.split(' ').chain(["--server", &serving.server]).collect::<Vec<_>>(), input.as_bytes())
+    };
+    call("produce -K :", "no key\na:1\na:2\n");
+    call("topic alter default -c cleanup.policy=compact -c segment.ms=1", "");
+    wait("the compaction", || call("consume", "") == "no key\n2\n");
+    wait("the backup", || describe(&serving, "safe").lag == Some(0));
+    fs::rename(&backup, dir.path().join("moved")).unwrap();
+    wait("another one", || {
+        let safe = describe(&serving, "safe");
+        safe.restarts > 0 && safe.report["records"] == 2 && safe.skipped > 0
+    });
+    call(&format!("import {} restored", backup.display()), "");
+    assert_eq!(call("consume restored", ""), "no key\n2\n");
+    assert!(call("topic describe restored --json", "").contains("compact"));
+}
+
+#[test]
 fn wrong_observers_are_refused_before_the_start() {
     let dir = tempfile::tempdir().unwrap();
     for (settings, hint) in [
@@ -465,6 +497,9 @@ fn wrong_observers_are_refused_before_the_start() {
         ("kind = 'analytics', window = '0s'", "no length of time"),
         ("kind = 'analytics', from = 'yesterday'", "expected beginning, end"),
         ("kind = 'backup', dir = 'b', max-lag = 1", "must not skip"),
+        ("kind = 'backup', dir = '~/b'", "only a shell knows"),
+        ("kind = 'forward', server = 'http://a:1'", "no URL"),
+        ("kind = 'analytics', form = 'end'", "`from`"),
         ("kind = 'metrics'", "missing field `by`"),
         ("kind = 'alerts', rules = [{ name = 'a', match = 'status >' }]", "the filter is wrong"),
         ("kind = 'alerts', rules = [{ name = 'a' }, { name = 'a' }]", "rule a is there twice"),
