@@ -16,6 +16,7 @@ mod producers;
 mod reading;
 mod secure;
 mod servers;
+mod state;
 mod tiered;
 
 use std::num::NonZeroUsize;
@@ -108,6 +109,14 @@ enum Case {
     Uploads,
     /// 64 producers of proglog, with and without a client that reads what the console reads
     Console,
+    /// proglog compacts updates of 100,000 keys, alone and beside 64 producers
+    Compaction {
+        /// How many
+        #[arg(default_value_t = 10_000_000)]
+        updates: u64,
+    },
+    /// 64 producers of proglog, with and without five observers
+    Observers,
     /// One consumer reads 1 GB that only a bucket has, in many partitions.
     TieredPartitions {
         /// How many.
@@ -173,6 +182,8 @@ async fn run(args: &Args) -> Result<()> {
         Some(Case::Partitions { count }) => large::partitions(&kinds[0], &args.dir, *count).await,
         Some(Case::TieredPartitions { partitions }) => tiered::read_many(args, &kinds[0], *partitions).await,
         Some(Case::Console) => console::produce(args, &kinds[0]).await,
+        Some(Case::Compaction { updates }) => state::compaction(args, &kinds[0], *updates).await,
+        Some(Case::Observers) => state::observers(args, &kinds[0]).await,
         Some(Case::Uploads) => tiered::produce(args, &kinds[0]).await,
         Some(Case::Tiered { gigabytes }) => tiered::read(args, &kinds[0], *gigabytes).await,
         Some(Case::Hostile { connections, only }) => {
