@@ -3,9 +3,10 @@
 use std::str::FromStr;
 
 use jiff::civil::{DateTime, Time};
-use jiff::{Span, SpanRelativeTo, Timestamp, Unit, ZonedDateTime};
+use jiff::{Timestamp, ZonedDateTime};
 
 use crate::client::Start;
+use crate::observers::milliseconds;
 
 /// `beginning`, `end`, an offset, a number before the end, or a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +53,7 @@ fn time_of(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
         let zoned = local.to_zoned_datetime(now.time_zone().clone());
         return zoned.map(|zoned| zoned.timestamp().as_millisecond()).map_err(|error| error.to_string());
     }
-    match text.parse().ok().and_then(milliseconds) {
+    match milliseconds(text) {
         // `15m ago` is negative already.
         Some(ago) => Ok(now.timestamp().as_millisecond() - ago.abs() as i64),
         None => {
@@ -61,11 +62,6 @@ fn time_of(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
                 .to_string())
         }
     }
-}
-
-/// Milliseconds of a span whose days have 24 hours. `None` if it has months or years.
-pub(super) fn milliseconds(span: Span) -> Option<f64> {
-    span.total((Unit::Millisecond, SpanRelativeTo::days_are_24_hours())).ok()
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ fn setting(text: &str) -> Result<(String, String), String> {
 
 /// What Kafka's plain number is for `7d` or `90 min`. What is neither goes to the server, which says what it expects.
 fn milliseconds(value: &str) -> Option<String> {
-    Some(format!("{:.0}", super::start::milliseconds(value.parse().ok()?)?))
+    Some(format!("{:.0}", crate::observers::milliseconds(value)?))
 }
 
 /// The same for `10GiB`.

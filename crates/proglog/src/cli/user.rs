@@ -87,7 +87,7 @@ Examples:
 }
 
 fn milliseconds(text: &str) -> Result<u64, &'static str> {
-    let time = text.parse().ok().and_then(super::start::milliseconds).filter(|time| *time >= 1.0);
+    let time = crate::observers::milliseconds(text).filter(|time| *time >= 1.0);
     time.map(|time| time as u64).ok_or("expected a time such as 90s, 12h or 30d")
 }
 

@@ -77,6 +77,7 @@ struct State {
 }
 
 #[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 struct RuleState {
     raised: u64,
     suppressed: u64,
@@ -285,5 +286,23 @@ impl LogObserver for Alerting {
             (name, json!({"raised": raised, "suppressed": suppressed, "unfit": unfit, "unfit_reason": unfit_reason, "is_silent": is_silent}))
         });
         json!({"rules": rules.collect::<BTreeMap<_, _>>()})
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_counts_the_records_of_partitions_that_are_read_long_after_each_other() {
+        let rule: Rule = serde_json::from_value(json!({"name": "flood", "more-than": 1})).unwrap();
+        let (mut state, minutes) = (RuleState::default(), 0..3 * WINDOWS_AT_END as i64);
+        for (partition, alerts) in [(0, 0), (1, minutes.end)] {
+            let raised = minutes.clone().filter_map(|minute| {
+                let record = Candidate { partition, timestamp: minute * 60_000, ..Candidate::default() };
+                rule.judge(&mut state, &record, i64::MAX)
+            });
+            assert_eq!(raised.count() as i64, alerts);
+        }
     }
 }

@@ -30,3 +30,5 @@ pub use life::LogObserver;
 pub use progress::{Cursor, ObserverError, ObserverOptions, Progress};
 pub use publisher::{LogEventPublisher, PublisherError};
 pub use windows::Period;
+#[cfg(feature = "cli")]
+pub(crate) use windows::milliseconds;

@@ -24,12 +24,16 @@ impl Period {
     }
 }
 
+/// Milliseconds of a length of time whose days have 24 hours. `None` if it is none, or has months or years.
+pub(crate) fn milliseconds(text: &str) -> Option<f64> {
+    text.parse::<Span>().ok()?.total((Unit::Millisecond, SpanRelativeTo::days_are_24_hours())).ok()
+}
+
 impl TryFrom<String> for Period {
     type Error = String;
 
     fn try_from(text: String) -> Result<Period, String> {
-        let in_ms = |span: Span| span.total((Unit::Millisecond, SpanRelativeTo::days_are_24_hours())).ok();
-        let ms = text.parse().ok().and_then(in_ms).filter(|ms| *ms >= 1.0);
+        let ms = milliseconds(&text).filter(|ms| *ms >= 1.0);
         ms.map(|ms| Period(ms as i64))
             .ok_or_else(|| format!("{text:?} is no length of time, such as 30s, 5m or 2h"))
     }

@@ -103,3 +103,22 @@ impl Ahead {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::state::tests::{batch, produce};
+    use super::*;
+    use crate::batch::Producer;
+
+    /// So it is on a new copy of a compacted log, which has lost the later batches of that producer.
+    #[test]
+    fn a_new_leader_forgets_a_producer_of_long_ago() {
+        let of_producer = |base_sequence| batch(Producer { id: 1, epoch: 0, base_sequence }, 1, 0, b"a");
+        let mut state = PartitionState::default();
+        produce(&mut state, of_producer(0));
+        produce(&mut state, batch(Producer::NONE, 1, 2 * 24 * 60 * 60 * 1000, b"two days later"));
+        let entry = OffsetSequencer::new(2, &state, false).place(of_producer(9)[..].into());
+        state.apply(2, &entry).unwrap();
+        assert_eq!(state.next_offset(), 3);
+    }
+}

@@ -280,7 +280,7 @@ fn digest_of(index: u64, command: &Command) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::*;
@@ -295,7 +295,7 @@ mod tests {
         builder.finish(producer).unwrap().to_vec()
     }
 
-    fn produce(state: &mut PartitionState, mut batch: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn produce(state: &mut PartitionState, mut batch: Vec<u8>) -> Vec<u8> {
         let header = BatchHeader::decode(&batch).unwrap();
         let entry = match state.producers().check(&header) {
             Ok(None) => {

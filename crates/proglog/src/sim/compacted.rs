@@ -11,13 +11,15 @@ use std::time::Duration;
 use bytes::BytesMut;
 use lsfs_proof::budget;
 use tokio::task::spawn_local;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::machine::{Shared, ask, start};
+use super::machine::{Shared, ask};
 use super::store::SimStore;
-use super::{NODES, PARTITIONS, PATIENCE, TOPIC, TROUBLE, replace, run_with, supervise, tell, trouble};
+use super::{
+    NODES, PARTITIONS, PATIENCE, TOPIC, TROUBLE, begin, heal, replace, run_with, supervise, tell, trouble,
+};
 use crate::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
-use crate::partition::Partition;
+use crate::partition::{Partition, PartitionState};
 
 /// Keys and values by offset.
 type Records = BTreeMap<i64, (Vec<u8>, Option<Vec<u8>>)>;
@@ -112,29 +114,19 @@ async fn are_compacted(world: &Shared, known: &[Records]) -> bool {
     are_all
 }
 
+/// Compacts at once, and keeps no tombstone longer than it must.
+const EAGER: [(&str, &str); 4] = [
+    ("cleanup.policy", "compact"),
+    ("segment.ms", "200"),
+    ("min.cleanable.dirty.ratio", "0"),
+    ("delete.retention.ms", "0"),
+];
+const TIERED: [(&str, &str); 2] = [("remote.storage.enable", "true"), ("remote.storage.delay.ms", "100")];
+
 async fn live(world: Shared, seed: u64) {
     let store = seed.is_multiple_of(4).then(|| SimStore::new(seed));
     world.borrow_mut().store.clone_from(&store);
-    for number in 1..=NODES {
-        start(&world, number).await;
-    }
-    let settings = [
-        ("cleanup.policy", "compact"),
-        ("segment.ms", "200"),
-        ("min.cleanable.dirty.ratio", "0"),
-        ("delete.retention.ms", "0"),
-        ("remote.storage.enable", "true"),
-        ("remote.storage.delay.ms", "100"),
-    ];
-    let settings = settings[..if store.is_some() { 6 } else { 4 }]
-        .iter()
-        .map(|(name, value)| (name.to_string(), value.to_string()));
-    let settings = settings.collect();
-    ask(&world, Some(1), async |node| {
-        node.create_topic(TOPIC, PARTITIONS as u32, settings, false).await.unwrap()
-    })
-    .await
-    .unwrap();
+    begin(&world, &[&EAGER[..], if store.is_some() { &TIERED } else { &[] }].concat()).await;
 
     // Tombstones go only while all is well, so that is how it begins.
     let (known, quiet) = (Rc::new(RefCell::new(vec![Records::new(); PARTITIONS as usize])), TROUBLE / 2);
@@ -148,12 +140,7 @@ async fn live(world: Shared, seed: u64) {
     }
     let supervising = spawn_local(supervise(Rc::clone(&world)));
     trouble(&world, end).await;
-    store.iter().for_each(|store| store.heal());
-    world.borrow().net.heal();
-    world.borrow().machines.iter().for_each(|machine| machine.disk.clear_faults());
-    for client in clients {
-        timeout(PATIENCE, client).await.expect("the cluster recovers").unwrap();
-    }
+    heal(&world, clients).await;
     let (known, healed) = (known.take(), Instant::now());
     while !are_compacted(&world, &known).await {
         if healed.elapsed() > PATIENCE * 2 {
@@ -180,4 +167,64 @@ fn all_copies_of_a_compacted_topic_end_with_the_last_values() {
         eprintln!("seed {seed}");
         run_with(seed, NODES + u64::from(!seed.is_multiple_of(3)), move |world| live(world, seed));
     }
+}
+
+/// Gives one key of the first partition a value, or a tombstone.
+async fn set(world: &Shared, value: Option<&[u8]>) {
+    let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+    builder.push(&NewRecord { timestamp: 1, key: Some(b"key"), value, headers: &[] }).unwrap();
+    let batch = BytesMut::from(builder.finish(Producer::NONE).unwrap());
+    ask(world, None, async |node| node.append_at_leader(TOPIC, 0, batch).await.unwrap()).await.unwrap();
+}
+
+/// The offsets in each copy of the first partition, after the nodes have had time for several passes.
+async fn offsets_later(world: &Shared) -> Vec<Vec<i64>> {
+    sleep(Duration::from_secs(20)).await;
+    let mut copies = Vec::new();
+    for number in 1..=NODES {
+        let copy = ask(world, Some(number), async |node| read(&*node.partition(TOPIC, 0).await.ok()?).await);
+        copies.push(copy.await.flatten().expect("it is well").0.into_keys().collect());
+    }
+    copies
+}
+
+#[test]
+fn a_tombstone_stays_while_any_copy_has_the_value() {
+    run_with(1, NODES, async |world| {
+        begin(&world, &[&EAGER[..], &[("min.compaction.lag.ms", "3600000")]].concat()).await;
+        set(&world, Some(b"value")).await;
+        set(&world, None).await;
+        sleep(Duration::from_secs(3)).await;
+        // Records are old enough only for a node whose clock has leapt.
+        let leap = |number| world.borrow_mut().machine(number).leap(Duration::from_secs(7200));
+        (1..NODES).for_each(leap);
+        assert_eq!(offsets_later(&world).await, [vec![1], vec![1], vec![0, 1]]);
+        leap(NODES);
+        assert!(offsets_later(&world).await.concat().is_empty());
+    });
+}
+
+#[test]
+fn a_tombstone_stays_while_the_store_has_the_value() {
+    run_with(1, NODES, async |world| {
+        world.borrow_mut().store.insert(SimStore::new(1)).heal();
+        begin(&world, &TIERED).await;
+        set(&world, Some(b"value")).await;
+        sleep(Duration::from_secs(3)).await;
+        let change = async |settings: &[(&str, &str)]| {
+            let settings =
+                settings.iter().map(|(name, value)| (name.to_string(), Some(value.to_string()))).collect();
+            let changing = ask(&world, Some(1), async |node| {
+                let partition = node.partition(TOPIC, 0).await.unwrap();
+                assert_eq!(partition.group().with_state(PartitionState::tiered).offset, 1);
+                node.set_topic(TOPIC, settings, false).await.unwrap();
+            });
+            changing.await.unwrap();
+        };
+        change(&[&EAGER[..], &[("remote.storage.enable", "false")]].concat()).await;
+        set(&world, None).await;
+        assert_eq!(offsets_later(&world).await, [[1]; 3]);
+        change(&TIERED).await;
+        assert!(offsets_later(&world).await.concat().is_empty());
+    });
 }

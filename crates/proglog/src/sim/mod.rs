@@ -25,7 +25,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use lsfs::io::{Disk, DiskFault, FaultKind, SimDisk};
 use lsfs_proof::{Choices, budget};
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::meta::MetaCommand;
@@ -261,26 +261,40 @@ fn run_with<F: Future + 'static>(seed: u64, machines: u64, live: impl FnOnce(Sha
     local.block_on(&clients, living).unwrap()
 }
 
+/// Starts the members, and makes the topic.
+async fn begin(world: &Shared, settings: &[(&str, &str)]) {
+    for number in 1..=NODES {
+        start(world, number).await;
+    }
+    let settings = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    let created = ask(world, Some(1), async |node| {
+        node.create_topic(TOPIC, PARTITIONS as u32, settings, false).await.unwrap();
+    });
+    created.await.expect("a node that is up answers");
+}
+
+/// Ends all trouble, and waits for the clients.
+async fn heal(world: &Shared, clients: Vec<JoinHandle<()>>) {
+    world.borrow().store.iter().for_each(|store| store.heal());
+    world.borrow().net.heal();
+    world.borrow().machines.iter().for_each(|machine| machine.disk.clear_faults());
+    for client in clients {
+        if timeout(PATIENCE, client).await.map(Result::unwrap).is_err() {
+            tell(world).await;
+            panic!("the cluster does not recover");
+        }
+    }
+}
+
 async fn live(world: Shared, seed: u64) -> u64 {
     let store = seed.is_multiple_of(2).then(|| SimStore::new(seed));
     world.borrow_mut().store.clone_from(&store);
-    for number in 1..=NODES {
-        start(&world, number).await;
-    }
     let tiered = [
         ("remote.storage.enable", "true"),
         ("remote.storage.delay.ms", "100"),
         ("local.retention.bytes", "0"),
     ];
-    let settings = tiered
-        .map(|(name, value)| (name.to_string(), value.to_string()))
-        .into_iter()
-        .filter(|_| store.is_some())
-        .collect();
-    let created = ask(&world, Some(1), async |node| {
-        node.create_topic(TOPIC, PARTITIONS as u32, settings, false).await.unwrap();
-    });
-    created.await.expect("a node that is up answers");
+    begin(&world, if store.is_some() { &tiered } else { &[] }).await;
     let known = SharedKnown::default();
     let end = Instant::now() + TROUBLE;
     let producers =
@@ -305,16 +319,7 @@ async fn live(world: Shared, seed: u64) -> u64 {
     }
     let supervising = spawn_local(supervise(Rc::clone(&world)));
     trouble(&world, end).await;
-
-    store.iter().for_each(|store| store.heal());
-    world.borrow().net.heal();
-    world.borrow().machines.iter().for_each(|machine| machine.disk.clear_faults());
-    for client in clients {
-        if timeout(PATIENCE, client).await.map(Result::unwrap).is_err() {
-            tell(&world).await;
-            panic!("the cluster does not recover");
-        }
-    }
+    heal(&world, clients).await;
     let healed = Instant::now();
     while world.borrow().nodes().len() < NODES as usize
         || store.is_some() && !store::have_moved(&world)
