@@ -29,6 +29,9 @@ const SUBTRACT: i8 = 3;
 /// A setting whose value is text: clients need no more.
 const TEXT: i8 = 2;
 
+/// How long a node waits for the newest settings before it says those that it knows.
+const CATCH_UP_TIME: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// The error and its message for a client that may not.
 const DENIED: (i16, Option<String>) = (ErrorCode::TOPIC_AUTHORIZATION_FAILED.0, None);
 
@@ -183,6 +186,8 @@ pub(super) async fn describe_settings(
     _: &Asked,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
+    // A client may have changed them through another node a moment ago. Without a leader, what is here is better than nothing.
+    let _late = tokio::time::timeout(CATCH_UP_TIME, context.node.hear_present_rules()).await;
     let resources =
         once(request.resources, |resource| (resource.resource_type, resource.resource_name.clone()));
     let results = resources.into_iter().map(|resource| {
