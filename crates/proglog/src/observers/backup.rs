@@ -68,7 +68,11 @@ impl Backup {
     pub fn open(&self) -> Result<impl LogObserver + use<>, ObserverError> {
         let options =
             StreamOptions { record_limit_bytes: RECORD_BYTES_MAX as u32, ..StreamOptions::default() };
-        let stream = RecordStream::open(&self.dir, options)?;
+        let stream = RecordStream::open(&self.dir, options).map_err(|error| match error.is_corruption() {
+            // So it is, too, after somebody has emptied the directory beside the writer.
+            true => format!("{error}; for a new backup, move {} away", self.dir.display()).into(),
+            false => ObserverError::from(error),
+        })?;
         if stream.next_index() == 0 {
             stream.append(FIRST, MARK)?;
         }

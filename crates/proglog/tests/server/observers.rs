@@ -486,6 +486,13 @@ fn a_backup_notices_that_it_is_gone_and_restores_a_topic_that_became_compacted()
     call(&format!("import {} restored", backup.display()), "");
     assert_eq!(call("consume restored", ""), "no key\n2\n");
     assert!(call("topic describe restored --json", "").contains("compact"));
+
+    drop(serving);
+    fs::remove_file(backup.join("00000000000000000000.seg")).unwrap();
+    let serving = serve(dir.path());
+    wait("advice", || {
+        describe(&serving, "safe").reason.is_some_and(|reason| reason.contains("for a new backup"))
+    });
 }
 
 #[test]
