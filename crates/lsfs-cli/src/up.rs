@@ -6,17 +6,23 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use proglog::cli::{Program, ServeArgs, serve_as};
+use serde::de::DeserializeOwned;
 
 use crate::exit::WrongUsage;
-use crate::{exit, files, keys};
+use crate::kinds::NODE;
+use crate::{exit, files, keys, place};
+
+/// What the subcommands of `proglog` call this program.
+pub(crate) const LSFS: Program =
+    Program { name: "lsfs", start: "up", data_dir: "lsfs-data", has_files: true };
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct UpArgs {
     #[command(flatten)]
-    serve: ServeArgs,
+    pub(crate) serve: ServeArgs,
     /// Stores of `kvs` that the console shows to admins, as NAME=DIR,... In the configuration file they are the table `keys`
     #[arg(long, env = "LSFS_KEYS", value_name = "STORES", value_delimiter = ',', value_parser = named_store)]
-    keys: Vec<(String, PathBuf)>,
+    pub(crate) keys: Vec<(String, PathBuf)>,
 }
 
 fn named_store(text: &str) -> Result<(String, PathBuf), &'static str> {
@@ -30,20 +36,32 @@ struct File {
     keys: BTreeMap<String, PathBuf>,
 }
 
-fn stores_in(path: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
+/// Reads the configuration file, or a part of it.
+pub(crate) fn read_file<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
     let text = std::fs::read_to_string(path).with_context(|| format!("could not read {}", path.display()))?;
-    let file = toml::from_str::<File>(&text)
-        .map_err(|error| WrongUsage(format!("{}: {}", path.display(), error.to_string().trim_end())))?;
-    Ok(file.keys)
+    Ok(toml::from_str(&text)
+        .map_err(|error| WrongUsage(format!("{}: {}", path.display(), error.message())))?)
 }
 
-pub(crate) fn run(program: Program, UpArgs { serve, keys }: UpArgs) -> ExitCode {
-    let stores = match serve.config_file().filter(|_| keys.is_empty()).map(stores_in) {
-        Some(Ok(stores)) => stores,
-        Some(Err(error)) => return exit::report(Err(error)),
-        None => keys.into_iter().collect(),
+impl UpArgs {
+    pub(crate) fn stores(&self) -> anyhow::Result<BTreeMap<String, PathBuf>> {
+        match self.serve.config_file().filter(|_| self.keys.is_empty()) {
+            Some(path) => Ok(read_file::<File>(&path)?.keys),
+            None => Ok(self.keys.iter().cloned().collect()),
+        }
+    }
+}
+
+pub(crate) fn run(args: UpArgs) -> ExitCode {
+    let serve = match args.serve.clone().with_file() {
+        Ok(serve) => serve,
+        refused => return proglog::cli::report(LSFS, refused.map(drop)),
     };
-    serve_as(program, serve, |store, signers| {
+    let stores = match place::refuse_other(&serve.data_dir(LSFS), &NODE).and_then(|()| args.stores()) {
+        Ok(stores) => stores,
+        Err(error) => return exit::report(Err(error)),
+    };
+    serve_as(LSFS, serve, |store, signers| {
         let mut doors = files::doors(store, signers.clone())?;
         if !stores.is_empty() {
             doors.routes = doors.routes.merge(keys::router(stores, signers));

@@ -1,7 +1,6 @@
 //! Three nodes and a real S3 server: a topic that is far larger than their share of the disk is read by kcat while its leader is killed,
 //! then without any node by a mount, boto3 and `consume --from-store`, and at last from a node that was recovered.
 //!
-//! It needs the commands of three packages, so this program is `proglog` and `mount.seekfs`, too, when it is started by those names.
 //! `LSFS_TIERED_MB=200 cargo test -p lsfs-cli --test tiered` takes less than the usual 2,000 MB.
 
 #[path = "../../seekfs/tests/support/s3.rs"]
@@ -10,15 +9,14 @@ mod s3;
 use std::fs;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use proglog::batch::Batch;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-const NAME: &str = "tiered::a_topic_in_a_bucket_is_read_through_every_door";
 const LINE_BYTES: usize = 1000;
 /// Nothing here takes longer, unless it hangs.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -31,24 +29,6 @@ for page in s3.get_paginator('list_objects_v2').paginate(Bucket='topics', Prefix
     for key in (found['Key'] for found in page['Contents'] if found['Key'].endswith('.log')):
         shutil.copyfileobj(s3.get_object(Bucket='topics', Key=key)['Body'], sys.stdout.buffer, 1 << 20)
 ";
-
-#[allow(clippy::print_stdout, reason = "it says what the harness of other tests says")]
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().collect();
-    match arguments[0].as_str() {
-        "proglog" => return proglog::cli::run(std::env::args_os()),
-        "seekfs" | "mount.seekfs" => return seekfs_server::cli::run(std::env::args_os()),
-        _ => {}
-    }
-    let mut filters = arguments[1..].iter().filter(|argument| !argument.starts_with('-')).peekable();
-    if arguments.iter().any(|argument| argument == "--list") {
-        println!("{NAME}: test");
-    } else if filters.peek().is_none() || filters.any(|filter| NAME.contains(filter)) {
-        a_topic_in_a_bucket_is_read_through_every_door();
-        println!("test {NAME} ... ok");
-    }
-    ExitCode::SUCCESS
-}
 
 /// A process that ends with the test, in good order if it can: a mount must not stay.
 struct Process(Child);
@@ -77,9 +57,8 @@ impl Site {
     fn command(&self, line: &str) -> Command {
         let (name, arguments) = line.split_once(' ').unwrap();
         let mut command = Command::new(match name {
-            "lsfs" => env!("CARGO_BIN_EXE_lsfs").into(),
-            "proglog" | "seekfs" | "mount.seekfs" => std::env::current_exe().unwrap(),
-            other => PathBuf::from(other),
+            "lsfs" | "proglog" | "seekfs" | "mount.seekfs" => env!("CARGO_BIN_EXE_lsfs"),
+            other => other,
         });
         command.arg0(name).args(arguments.split(' ')).current_dir(self.dir.path()).stdout(Stdio::piped());
         command.env("AWS_ACCESS_KEY_ID", s3::KEYS.0).env("AWS_SECRET_ACCESS_KEY", s3::KEYS.1);
@@ -176,7 +155,7 @@ fn has(check: &str, install: &str) -> bool {
     let is_there =
         Command::new("sh").args(["-c", &script]).output().is_ok_and(|output| output.status.success());
     if !is_there {
-        eprintln!("SKIPPED: a part of {NAME}, since `{check}` fails, also after `{install}`");
+        eprintln!("SKIPPED: a part of the test tiered, since `{check}` fails, also after `{install}`");
     }
     is_there
 }
@@ -185,6 +164,7 @@ fn from_debian(package: &str) -> String {
     format!("apt-get install -y -qq {package} || (apt-get update -qq && apt-get install -y -qq {package})")
 }
 
+#[test]
 fn a_topic_in_a_bucket_is_read_through_every_door() {
     let megabytes = lsfs_proof::budget("LSFS_TIERED_MB", 2000);
     let (dir, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());

@@ -2,7 +2,7 @@
 //!
 //! [`input`] and [`lines`] read standard input, [`output`] writes standard output, [`progress`] and [`log`] say on standard
 //! error what is going on, and [`summary`] what was done. [`size`] reads and shows numbers of bytes, [`stop`] turns Ctrl-C into a request to stop in good
-//! order, and [`exit`] has the exit codes.
+//! order, and [`exit`] has the exit codes. [`node`] finds the node on this machine.
 
 #![forbid(unsafe_code)]
 
@@ -10,6 +10,7 @@ pub mod exit;
 pub mod input;
 pub mod lines;
 pub mod log;
+pub mod node;
 pub mod output;
 pub mod progress;
 pub mod size;

@@ -56,6 +56,24 @@ pub fn bytes_in_time(bytes: u64, seconds: f64) -> String {
     format!("{} in {seconds:.2} s, {rate}/s", ByteSize(bytes))
 }
 
+/// "1 204 118".
+pub fn spaced(number: u64) -> String {
+    match number {
+        ..1000 => number.to_string(),
+        _ => format!("{} {:03}", spaced(number / 1000), number % 1000),
+    }
+}
+
+/// "access  1 204 118 records  231 MiB  ━━━━━━━━━━━━━━━━━━━━  412 MiB/s". The bar is there only if a terminal has room for it.
+pub fn transferred(name: &str, count: u64, noun: &str, bytes: u64, seconds: f64) -> String {
+    const BAR: &str = "━━━━━━━━━━━━━━━━━━━━  ";
+    let count = counted(count, noun).replacen(&count.to_string(), &spaced(count), 1);
+    let amount = format!("{name}  {count}  {}  ", ByteSize(bytes));
+    let rate = format!("{}/s", ByteSize((bytes as f64 / seconds) as u64));
+    let has_room = [amount.as_str(), BAR, &rate].concat().chars().count() <= crate::progress::columns();
+    [amount.as_str(), if has_room { BAR } else { "" }, &rate].concat()
+}
+
 /// "1 record", "2 records", "3 entries".
 pub fn counted(count: u64, noun: &str) -> String {
     match (count, noun.strip_suffix('y')) {

@@ -73,6 +73,64 @@ pub struct TopicSummary {
     pub records: u64,
     /// What its logs take on the disk.
     pub stored_bytes: u64,
+    /// Why a partition cannot be used. Its figures may be missing then.
+    #[serde(default)]
+    pub fault: Option<String>,
+    /// Only with `usage=true`, since records may have to be read for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<TopicUsage>,
+}
+
+/// How large, how busy and how old a topic is. Partitions that do not answer are left out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicUsage {
+    /// Bytes of one copy, on the nodes and in the store.
+    pub bytes: u64,
+    /// By the times of the records of the last five seconds.
+    pub records_a_second: u64,
+    /// The time of the oldest first record of a partition, in milliseconds since 1970.
+    pub oldest_ms: Option<i64>,
+}
+
+/// `GET /v1/status`
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// Whether no finding is an alarm.
+    pub is_well: bool,
+    /// The most important thing.
+    pub headline: String,
+    /// What holds beside it.
+    pub detail: String,
+    /// Alarms come first.
+    pub findings: Vec<StatusFinding>,
+    /// `None` for who may not see the cluster.
+    pub cluster: Option<ClusterSize>,
+}
+
+/// Something that people should know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatusFinding {
+    /// What it is.
+    pub text: String,
+    /// Whether somebody should act.
+    pub is_alarm: bool,
+    /// What mends it, or tells more.
+    pub command: String,
+}
+
+/// A cluster in a few numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterSize {
+    /// Its nodes.
+    pub nodes: u64,
+    /// Its topics. `default` counts once it has records.
+    pub topics: u64,
+    /// What their logs take on the disks of all nodes that answer.
+    pub stored_bytes: u64,
+    /// Each acknowledged record is on at least this many.
+    pub disks: u64,
+    /// Or it is in a store that is not on those.
+    pub uses_store: bool,
 }
 
 /// `GET /v1/topics/NAME`
@@ -294,6 +352,8 @@ pub struct StoreFigures {
     pub is_own: bool,
     /// Whether any topic is tiered.
     pub is_used: bool,
+    /// Whether uploads wait for room in its own folder.
+    pub is_paused: bool,
     /// Bytes of the files that the node has uploaded.
     pub uploaded_bytes: u64,
     /// Records of the tiered partitions that it leads which are not in the store yet.

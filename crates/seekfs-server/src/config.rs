@@ -20,6 +20,8 @@ use crate::tokens::Tokens;
 
 /// How long a read of a mount waits for the store, if nobody says.
 pub const DEADLINE: Duration = Duration::from_secs(30);
+/// Tables of the file that a node reads.
+const OF_OTHERS: [&str; 2] = ["keys", "observers"];
 const GIB: f64 = (1u64 << 30) as f64;
 
 /// All settings.
@@ -333,8 +335,13 @@ pub fn variable(key: &str) -> String {
     format!("SEEKFS_{}", key.replace('.', "_").to_uppercase())
 }
 
+/// Whether the value of a key must never be shown.
+pub fn is_secret(key: &str) -> bool {
+    key.contains("secret") || key.contains("token")
+}
+
 /// A text as the value that it is in a file, if its key wants such a one: a name may well be a number.
-fn value_of(key: &str, text: &str) -> Option<Value> {
+pub fn value_of(key: &str, text: &str) -> Option<Value> {
     let parsed = format!("value = {text}").parse::<Table>().ok().and_then(|mut table| table.remove("value"));
     let is_wanted = |value: &Value| {
         let mut alone = Table::new();
@@ -369,7 +376,7 @@ impl Config {
             ConfigFault(place.unwrap_or_default() + error.message())
         };
         let mut table: Table = file.parse().map_err(fault)?;
-        table.retain(|key, value| value.is_table() || key == "mount");
+        table.retain(|key, value| value.is_table() && !OF_OTHERS.contains(&key) || key == "mount");
         for (key, text) in settings {
             // Not the value itself: it may be a secret.
             let help = KEYS.iter().find(|(known, _)| known == key).map_or("", |(_, help)| help);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kvs::BackupReport;
+use crate::BackupReport;
 use serde_json::json;
 
 use super::exit::Outcome;

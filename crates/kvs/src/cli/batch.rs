@@ -2,8 +2,8 @@
 
 use std::io;
 
+use crate::{Batch, Compression, JsonLines, KeyChange};
 use anyhow::Context;
-use kvs::{Batch, Compression, JsonLines, KeyChange};
 
 use super::CommandResult;
 use super::exit::{Outcome, WrongInput};
@@ -38,7 +38,7 @@ pub(crate) fn run(store_dir: &StoreDir, _args: &BatchArgs) -> CommandResult {
 pub(crate) fn next_line(lines: &mut JsonLines<impl io::BufRead>) -> anyhow::Result<Option<KeyChange>> {
     match lines.next_change() {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(WrongInput(error.to_string()).into()),
-        Err(error) => match error.downcast::<kvs::Error>() {
+        Err(error) => match error.downcast::<crate::Error>() {
             // While `load` waits for input, it writes.
             Ok(error) => Err(error.into()),
             Err(error) => Err(error).context("could not read standard input"),

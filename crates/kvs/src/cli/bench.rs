@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::{Durability, KvStore};
 use anyhow::{Context, ensure};
-use kvs::{Durability, KvStore};
 use serde_json::json;
 
 use super::exit::Outcome;
@@ -75,7 +75,7 @@ pub(crate) fn run(store_dir: &StoreDir, args: &BenchArgs) -> CommandResult {
     Ok(Outcome::Done)
 }
 
-fn measure(dir: &Path, args: &BenchArgs) -> kvs::Result<Vec<Case>> {
+fn measure(dir: &Path, args: &BenchArgs) -> crate::Result<Vec<Case>> {
     let store = KvStore::open(dir)?;
     let buffered = store.with_durability(Durability::Buffer);
     let share = Duration::from_secs(args.seconds) / CASES;
@@ -106,10 +106,10 @@ fn repeat(
     name: &'static str,
     duration: Duration,
     threads: u64,
-    work: impl Fn(u64) -> kvs::Result<()> + Sync,
-) -> kvs::Result<Case> {
+    work: impl Fn(u64) -> crate::Result<()> + Sync,
+) -> crate::Result<Case> {
     let started = Instant::now();
-    let one_thread = || -> kvs::Result<Vec<u64>> {
+    let one_thread = || -> crate::Result<Vec<u64>> {
         let mut latencies = Vec::new();
         while started.elapsed() < duration && !stop::is_asked() {
             let before = Instant::now();
@@ -119,7 +119,7 @@ fn repeat(
         Ok(latencies)
     };
     let mut latencies = Vec::new();
-    thread::scope(|scope| -> kvs::Result<()> {
+    thread::scope(|scope| -> crate::Result<()> {
         let handles: Vec<_> = (0..threads).map(|_| scope.spawn(one_thread)).collect();
         for handle in handles {
             let of_one = handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));

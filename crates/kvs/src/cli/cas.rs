@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use kvs::{Compression, Swap};
+use crate::{Compression, Swap};
 
 use super::CommandResult;
 use super::exit::Outcome;

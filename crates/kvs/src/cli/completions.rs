@@ -1,6 +1,5 @@
 //! `kvs completions`.
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 
 use super::exit::Outcome;
@@ -20,7 +19,7 @@ pub(crate) struct CompletionsArgs {
 pub(crate) fn run(args: &CompletionsArgs) -> CommandResult {
     // The generator panics when it cannot write, so it writes to memory.
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut super::Cli::command(), "kvs", &mut script);
+    clap_complete::generate(args.shell, &mut super::command(), "kvs", &mut script);
     output::print(&script)?;
     Ok(Outcome::Done)
 }

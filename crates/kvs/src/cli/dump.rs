@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
+use crate::write_json_line;
 use anyhow::Context;
-use kvs::write_json_line;
 
 use super::exit::{self, Outcome};
 use super::store_dir::StoreDir;

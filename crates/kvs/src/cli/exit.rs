@@ -55,7 +55,7 @@ fn message(error: &anyhow::Error) -> String {
 
 /// What to do where there is no store.
 fn advice(error: &anyhow::Error) -> String {
-    let Some(kvs::Error::NotAStore { path, .. }) = error.downcast_ref() else { return String::new() };
+    let Some(crate::Error::NotAStore { path, .. }) = error.downcast_ref() else { return String::new() };
     let shown = path.display();
     match path.read_dir().map(|mut entries| entries.next().is_some()) {
         Ok(true) => format!("; choose another directory, or look at it with: lsfs inspect {shown}"),
@@ -72,7 +72,7 @@ pub(crate) fn say(what: &dyn std::fmt::Display) {
 fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let exported = match cause.downcast_ref() {
-            Some(kvs::Error::Export(error)) => Some(&**error),
+            Some(crate::Error::Export(error)) => Some(&**error),
             _ => None,
         };
         let error = cause.downcast_ref::<io::Error>().or(exported);
@@ -85,11 +85,11 @@ fn code(error: &anyhow::Error) -> u8 {
         if cause.is::<WrongInput>() {
             return USAGE;
         }
-        match cause.downcast_ref::<kvs::Error>() {
+        match cause.downcast_ref::<crate::Error>() {
             Some(error) if error.is_corruption() => return CORRUPTION,
             Some(error) if error.is_locked() => return LOCKED,
-            Some(kvs::Error::TooLarge { .. } | kvs::Error::WrongPosition { .. }) => return USAGE,
-            Some(kvs::Error::PositionGone { .. }) => return NO,
+            Some(crate::Error::TooLarge { .. } | crate::Error::WrongPosition { .. }) => return USAGE,
+            Some(crate::Error::PositionGone { .. }) => return NO,
             _ => {}
         }
     }
@@ -106,20 +106,20 @@ mod tests {
     fn each_cause_is_said_once() {
         let source = std::sync::Arc::new(io::Error::from(io::ErrorKind::PermissionDenied));
         let error = lsfs::Error::Io { action: "open", path: "d/lock".into(), source };
-        let error = Err::<(), _>(kvs::Error::from(error)).context("cannot set").unwrap_err();
+        let error = Err::<(), _>(crate::Error::from(error)).context("cannot set").unwrap_err();
         assert_eq!(message(&error), "cannot set: could not open d/lock: permission denied");
     }
 
     #[test]
     fn each_kind_of_error_has_its_code() {
-        let wrapped = |error: kvs::Error| code(&Err::<(), _>(error).context("opening").unwrap_err());
+        let wrapped = |error: crate::Error| code(&Err::<(), _>(error).context("opening").unwrap_err());
         let locked = lsfs::Error::Locked { path: "d".into(), pid: None };
         assert_eq!(wrapped(locked.into()), LOCKED);
-        let damaged = kvs::Error::BadCommand { segment: 1, position: 2, reason: "x".to_string() };
-        assert_eq!(wrapped(kvs::Error::LogAndIndexDamaged { log: Box::new(damaged) }), CORRUPTION);
+        let damaged = crate::Error::BadCommand { segment: 1, position: 2, reason: "x".to_string() };
+        assert_eq!(wrapped(crate::Error::LogAndIndexDamaged { log: Box::new(damaged) }), CORRUPTION);
         let full = lsfs::Error::NoSpace { path: "d".into(), needed_bytes: 1 };
         assert_eq!(wrapped(full.into()), FAILURE);
-        assert_eq!(wrapped(kvs::Error::TooLarge { what: "key", size_bytes: 2, limit_bytes: 1 }), USAGE);
+        assert_eq!(wrapped(crate::Error::TooLarge { what: "key", size_bytes: 2, limit_bytes: 1 }), USAGE);
         assert_eq!(code(&WrongInput("no".to_string()).into()), USAGE);
         assert_eq!(code(&anyhow::anyhow!("anything else")), FAILURE);
     }

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
 
+use crate::{Error, Range, end_of_prefix, write_json_line};
 use anyhow::Context;
-use kvs::{Error, Range, end_of_prefix, write_json_line};
 
 use super::exit::{self, Outcome};
 use super::store_dir::StoreDir;
@@ -103,9 +103,9 @@ fn bounds(args: &ListArgs) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     (lower.map_or(Bound::Unbounded, Bound::Included), upper.map_or(Bound::Unbounded, Bound::Excluded))
 }
 
-fn pairs(args: &ListArgs, range: Range) -> Box<dyn Iterator<Item = kvs::Result<Pair>>> {
-    let with_value = |pair: kvs::Result<(Vec<u8>, Vec<u8>)>| pair.map(|(key, value)| (key, Some(value)));
-    let without = |key: kvs::Result<Vec<u8>>| key.map(|key| (key, None));
+fn pairs(args: &ListArgs, range: Range) -> Box<dyn Iterator<Item = crate::Result<Pair>>> {
+    let with_value = |pair: crate::Result<(Vec<u8>, Vec<u8>)>| pair.map(|(key, value)| (key, Some(value)));
+    let without = |key: crate::Result<Vec<u8>>| key.map(|key| (key, None));
     match (args.keys, args.reverse) {
         (false, false) => Box::new(range.map(with_value)),
         (false, true) => Box::new(range.rev().map(with_value)),

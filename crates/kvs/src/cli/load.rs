@@ -6,8 +6,8 @@ use std::io::{self, BufReader, Read};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use crate::{Batch, Compression, JsonLines, KvStore};
 use anyhow::Context;
-use kvs::{Batch, Compression, JsonLines, KvStore};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::batch::next_line;
@@ -50,7 +50,7 @@ struct Loading {
 
 impl Loading {
     /// Makes the lines durable that were read so far.
-    fn write(&mut self) -> kvs::Result<()> {
+    fn write(&mut self) -> crate::Result<()> {
         if let Some(store) = &self.store
             && !self.batch.is_empty()
         {

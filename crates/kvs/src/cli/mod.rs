@@ -1,7 +1,10 @@
-//! Arguments, and what each command does with the store.
+//! The command `kvs`: a key-value store in the directory it is started in.
 //!
-//! Each command has a module of its own, with its arguments (whose doc comments are the help text) and a `run` function.
-//! [`exit`] says which error gives which exit code, [`store_dir`] opens the store, [`output`] writes to standard output.
+//! Each command opens the store, does its work, closes the store and ends. It ends only when everything it wrote is
+//! durable, and it starts no background work.
+//!
+//! Each has a module of its own, with its arguments (whose doc comments are the help text) and a `run` function.
+//! `exit` says which error gives which exit code, `store_dir` opens the store, `output` writes to standard output.
 
 mod backup;
 mod batch;
@@ -25,9 +28,10 @@ mod store_dir;
 mod verify;
 mod watch;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use self::exit::Outcome;
 use self::store_dir::StoreDir;
@@ -37,7 +41,7 @@ use self::store_dir::StoreDir;
 /// Exit codes: 0 done, 1 the answer is no, 2 wrong usage, 3 error, 4 corruption, 5 locked by another process.
 #[derive(Debug, Parser)]
 #[command(name = "kvs", version, max_term_width = 100)]
-pub(crate) struct Cli {
+struct Cli {
     #[command(flatten)]
     store_dir: StoreDir,
     #[command(subcommand)]
@@ -70,8 +74,14 @@ enum Command {
     Completions(completions::CompletionsArgs),
 }
 
-/// Runs the command.
-pub(crate) fn run(cli: Cli) -> ExitCode {
+/// The definition of the command line.
+pub fn command() -> clap::Command {
+    Cli::command()
+}
+
+/// Runs the command with these arguments, of which the first is its name.
+pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let cli = Cli::parse_from(arguments);
     install_log();
     let store_dir = &cli.store_dir;
     exit::report(match cli.command {

@@ -1,6 +1,6 @@
 //! `kvs repair`.
 
-use kvs::{LeftOut, Remains, plan_repair, write_json_line};
+use crate::{LeftOut, Remains, plan_repair, write_json_line};
 use lsfs::Corruption;
 use serde_json::{Map, Value, json};
 

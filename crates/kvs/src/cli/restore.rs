@@ -26,9 +26,9 @@ pub(crate) struct RestoreArgs {
 
 /// Restores.
 pub(crate) fn run(store_dir: &StoreDir, args: &RestoreArgs) -> CommandResult {
-    let report = match kvs::restore(&args.backup, store_dir.dir()) {
+    let report = match crate::restore(&args.backup, store_dir.dir()) {
         // Advice to begin a store there would be wrong.
-        Err(error @ kvs::Error::NotAStore { .. }) => anyhow::bail!("{error}"),
+        Err(error @ crate::Error::NotAStore { .. }) => anyhow::bail!("{error}"),
         other => other?,
     };
     output::print(shown(&report, args.json).as_bytes())?;

@@ -6,8 +6,8 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
+use crate::{Compression, Error, VALUE_BYTES_MAX};
 use anyhow::Context;
-use kvs::{Compression, Error, VALUE_BYTES_MAX};
 
 use super::CommandResult;
 use super::exit::Outcome;

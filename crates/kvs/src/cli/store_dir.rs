@@ -4,7 +4,7 @@ use std::fs::DirEntry;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvs::{Compression, Error, KvReader, KvStore, Options};
+use crate::{Compression, Error, KvReader, KvStore, Options};
 
 /// How long a command waits for another writer.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
@@ -26,17 +26,17 @@ impl StoreDir {
     }
 
     /// Opens the store for a command that sets keys: creates it, with missing parents.
-    pub(crate) fn create(&self, compression: Compression) -> kvs::Result<KvStore> {
+    pub(crate) fn create(&self, compression: Compression) -> crate::Result<KvStore> {
         self.open_with(|| Options { compression, ..options() })
     }
 
     /// As [`StoreDir::create`], for a command that leaves the keys in order: a later `list` need not sort them.
-    pub(crate) fn create_in_order(&self, compression: Compression) -> kvs::Result<KvStore> {
-        self.open_with(|| Options { compression, sorting: kvs::Sorting::Always, ..options() })
+    pub(crate) fn create_in_order(&self, compression: Compression) -> crate::Result<KvStore> {
+        self.open_with(|| Options { compression, sorting: crate::Sorting::Always, ..options() })
     }
 
     /// Opens the store that is there; `None` if the directory is empty.
-    pub(crate) fn open(&self) -> kvs::Result<Option<KvStore>> {
+    pub(crate) fn open(&self) -> crate::Result<Option<KvStore>> {
         match self.open_with(|| Options { create: false, ..options() }) {
             Err(Error::NotAStore { .. }) if self.is_empty() => Ok(None),
             other => other.map(Some),
@@ -44,7 +44,7 @@ impl StoreDir {
     }
 
     /// Opens the store that is there for reading, without a lock; `None` if the directory is empty.
-    pub(crate) fn read(&self) -> kvs::Result<Option<KvReader>> {
+    pub(crate) fn read(&self) -> crate::Result<Option<KvReader>> {
         match KvReader::open(&self.dir) {
             Err(Error::NotAStore { .. }) if self.is_empty() => Ok(None),
             other => other.map(Some),
@@ -52,17 +52,17 @@ impl StoreDir {
     }
 
     /// Opens the store that is there for reading, without a lock, for a command that needs one.
-    pub(crate) fn read_existing(&self) -> kvs::Result<KvReader> {
+    pub(crate) fn read_existing(&self) -> crate::Result<KvReader> {
         KvReader::open(&self.dir)
     }
 
     /// Opens the store that is there, for a command that needs one.
-    pub(crate) fn open_existing(&self) -> kvs::Result<KvStore> {
+    pub(crate) fn open_existing(&self) -> crate::Result<KvStore> {
         self.open_with(|| Options { create: false, ..options() })
     }
 
     /// Opens the store that is there, leaving out what is damaged.
-    pub(crate) fn repair(&self) -> kvs::Result<KvStore> {
+    pub(crate) fn repair(&self) -> crate::Result<KvStore> {
         self.open_with(|| Options { create: false, repair: true, ..options() })
     }
 
@@ -74,7 +74,7 @@ impl StoreDir {
         self.dir.read_dir().is_ok_and(|mut entries| !entries.any(is_file))
     }
 
-    fn open_with(&self, options: impl Fn() -> Options) -> kvs::Result<KvStore> {
+    fn open_with(&self, options: impl Fn() -> Options) -> crate::Result<KvStore> {
         let started = Instant::now();
         loop {
             match KvStore::open_with(&self.dir, options()) {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kvs::VerifyReport;
+use crate::VerifyReport;
 use serde_json::json;
 
 use super::exit::Outcome;

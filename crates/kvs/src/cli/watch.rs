@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
+use crate::{FeedStart, Position};
 use anyhow::Context;
-use kvs::{FeedStart, Position};
 
 use super::exit::Outcome;
 use super::store_dir::StoreDir;
@@ -42,7 +42,7 @@ pub(crate) struct WatchArgs {
     no_wait: bool,
 }
 
-fn parse_start(text: &str) -> kvs::Result<FeedStart> {
+fn parse_start(text: &str) -> crate::Result<FeedStart> {
     match text {
         "first" => Ok(FeedStart::First),
         "now" => Ok(FeedStart::Now),

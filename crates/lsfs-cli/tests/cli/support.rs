@@ -46,6 +46,24 @@ impl Lsfs {
         self
     }
 
+    /// Starts it by another name, as a link does.
+    pub(crate) fn named(mut self, name: &str) -> Lsfs {
+        std::os::unix::process::CommandExt::arg0(&mut self.0, name);
+        self
+    }
+
+    /// Sets a variable of its environment.
+    pub(crate) fn with(mut self, name: &str, value: impl AsRef<OsStr>) -> Lsfs {
+        self.0.env(name, value);
+        self
+    }
+
+    /// Starts it without any variable: no home, no path, no terminal.
+    pub(crate) fn without_environment(mut self) -> Lsfs {
+        self.0.env_clear();
+        self
+    }
+
     /// Lets it have at most this many files open.
     pub(crate) fn with_open_files_max(self, count: u32) -> Lsfs {
         let mut command = Command::new("sh");

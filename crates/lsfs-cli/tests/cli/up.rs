@@ -16,14 +16,14 @@ use seekfs::store::Directory;
 
 use crate::damage::flip_bit;
 use crate::lsfs;
-use crate::support::{Running, Scratch, wait_until};
+use crate::support::{Lsfs, Running, Scratch, wait_until};
 
 /// Starts a server in a directory, and returns it with its address.
-fn up(dir: &Path) -> (Running, String) {
+pub(crate) fn up(dir: &Path) -> (Running, String) {
     wait_until_up(lsfs!("up", "--rpc-port", "0").in_dir(dir).spawn())
 }
 
-fn wait_until_up(mut running: Running) -> (Running, String) {
+pub(crate) fn wait_until_up(mut running: Running) -> (Running, String) {
     let mut address = None;
     loop {
         let line = running.next_line().unwrap_or_else(|| panic!("{}", running.said()));
@@ -37,7 +37,7 @@ fn wait_until_up(mut running: Running) -> (Running, String) {
     }
 }
 
-fn stop(mut running: Running) {
+pub(crate) fn stop(mut running: Running) {
     running.signal(Signal::TERM);
     assert!(running.wait().success(), "{}", running.said());
 }
@@ -308,4 +308,162 @@ fn damage_in_a_node_is_found_and_led_to_its_repair() {
     assert!(found.text().contains("greetings-1/0"), "{}", found.text());
     let part = partition.display().to_string();
     lsfs!("repair", &dir).run().expect(2).says(&[&format!("lsfs repair {part}")]);
+}
+
+#[test]
+fn new_topics_are_tiered_where_that_can_work() {
+    let scratch = Scratch::new();
+    fs::create_dir(scratch.path("store")).unwrap();
+    let tiered = "true 1073741824";
+    for (number, (flags, asked, expected)) in [
+        ("", "retention.ms=1", tiered),
+        ("", "local.retention.bytes=7", "true 7"),
+        ("", "remote.storage.enable=false", "false -"),
+        ("", "cleanup.policy=compact", "- -"),
+        ("--tier-new-topics=false", "retention.ms=1", "- -"),
+        ("--bind-addr=127.0.0.1:0", "retention.ms=1", "- -"),
+        ("--bind-addr=127.0.0.1:0 --store=store", "retention.ms=1", tiered),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let line = format!("up --rpc-port 0 --data-dir {number} {flags}");
+        let command = Lsfs::new(&line.split_whitespace().map(AsRef::as_ref).collect::<Vec<_>>());
+        let (_running, address) = wait_until_up(command.in_dir(&scratch.path("")).spawn());
+        let made = lsfs!("topics", "create", "t", "-c", asked, "--json", "--server", &address)
+            .run()
+            .expect(0)
+            .json();
+        let names = ["remote.storage.enable", "local.retention.bytes"];
+        let settings = names.map(|name| made["settings"][name].as_str().unwrap_or("-"));
+        assert_eq!(settings.join(" "), expected, "{flags} {asked}");
+    }
+}
+
+#[test]
+fn a_node_needs_no_environment_and_its_directory_can_be_moved() {
+    let scratch = Scratch::new();
+    let start = |name| {
+        wait_until_up(
+            lsfs!("up", "--rpc-port", "0", "--data-dir", &scratch.path(name)).without_environment().spawn(),
+        )
+    };
+    let (mut running, address) = start("here");
+    let node = |command: Lsfs| command.with("PROGLOG_SERVER", &address);
+    node(lsfs!("topics", "create", "t", "-c", "remote.storage.delay.ms=0", "-c", "local.retention.ms=0"))
+        .run()
+        .expect(0);
+    node(lsfs!("produce", "t")).input(b"a record\n").expect(0);
+    wait_until("it has left the node", || {
+        get(&address, "/v1/topics/t").contains(r#""local_start_offset":1"#)
+    });
+    running.signal(Signal::HUP);
+    assert!(running.wait().success() && !scratch.path("here/address").exists(), "{}", running.said());
+    fs::rename(scratch.path("here"), scratch.path("there")).unwrap();
+    let (running, address) = start("there");
+    assert_eq!(lsfs!("consume", "t", "--server", &address).run().expect(0).text(), "a record\n");
+    drop(running);
+    lsfs!("status", "--server", &address).run().expect(3).says(&["is the server running?"]);
+
+    // After a kill, it does not reassure if the store is gone.
+    fs::remove_dir_all(scratch.path("there/objects")).unwrap();
+    let mut running = lsfs!("up", "--rpc-port", "0", "--data-dir", &scratch.path("there")).spawn();
+    let greeting = String::from_utf8(running.next_line().unwrap()).unwrap();
+    assert!(
+        greeting.contains("not stopped cleanly") && !greeting.contains("nothing acknowledged"),
+        "{greeting}"
+    );
+}
+
+#[test]
+fn a_directory_of_another_program_is_named_and_left_alone() {
+    let scratch = Scratch::new();
+    let dir = scratch.path("data");
+    lsfs!("kvs", "--dir", &dir, "set", "a", "b").run().expect(0);
+    let refused = lsfs!("up", "--rpc-port", "0", "--data-dir", &dir).run().expect(3);
+    refused.says(&["not a node", &format!("kvs --dir {}", dir.display())]);
+    assert!(!dir.join("node").exists());
+}
+
+#[test]
+fn status_says_what_is_not_well_and_where_to_look() {
+    let scratch = Scratch::new();
+    let config = scratch.path("lsfs.toml");
+    fs::write(&config, "observers.broken = { kind = 'backup', topic = 't', dir = '/dev/null/backup' }")
+        .unwrap();
+    let start = lsfs!("up", "--rpc-port", "0").in_dir(&scratch.path("")).with("LSFS_CONFIG", &config);
+    let (_running, address) = wait_until_up(start.spawn());
+    lsfs!("produce", "t", "--server", &address).input(b"a record\n").expect(0);
+    wait_until("an alarm", || lsfs!("status", "--server", &address).run().code == Some(1));
+    let said = lsfs!("status", "--server", &address).run().expect(1);
+    let (first, command) = (said.text().lines().next().unwrap(), said.text().lines().last().unwrap());
+    assert_eq!(first, "not well: The observer broken fails");
+    let told = std::process::Command::new("sh").args(["-c", command]).output().unwrap();
+    assert!(String::from_utf8_lossy(&told.stdout).contains("broken"), "{command}: {told:?}");
+    let json = lsfs!("status", "--server", &address, "--json").run().expect(1).json();
+    assert_eq!((&json["is_well"], &json["cluster"]["topics"]), (&false.into(), &1.into()));
+}
+
+#[test]
+fn a_node_whose_directory_is_moved_stops_and_acknowledges_nothing_elsewhere() {
+    let scratch = Scratch::new();
+    let (here, there) = (scratch.path("lsfs-data"), scratch.path("there"));
+    let (mut running, address) = up(&scratch.path(""));
+    fs::rename(&here, &there).unwrap();
+    // It may have stopped already.
+    lsfs!("topics", "create", "new", "--server", &address).run();
+    assert!(running.wait().code() == Some(3) && !here.join("topics").exists());
+    wait_until("its reason", || running.said().contains("was moved or removed while"));
+}
+
+#[test]
+fn a_second_start_tells_the_truth_about_tls() {
+    let scratch = Scratch::new();
+    let here = |line: &str| {
+        Lsfs::new(&line.split(' ').map(AsRef::as_ref).collect::<Vec<_>>()).in_dir(&scratch.path(""))
+    };
+    here("proglog cert ca --out .").run().expect(0);
+    here("proglog cert server --out . --name n").run().expect(0);
+    let (plain, secure) =
+        ("up --rpc-port 0", "up --rpc-port 0 --server-tls-cert-file n.pem --server-tls-key-file n-key.pem");
+    let (running, _) = wait_until_up(here(plain).spawn());
+    here(secure).run().expect(5).says(&["stop it first"]);
+    stop(running);
+    let (running, address) = wait_until_up(here(secure).spawn());
+    assert!(here(plain).run().expect(0).text().contains(&format!("https://{address}")));
+    stop(running);
+}
+
+#[test]
+fn root_writes_nothing_into_the_node_of_another_user() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("SKIPPED: only root can give a directory away");
+    }
+    let scratch = Scratch::new();
+    let (running, address) = up(&scratch.path(""));
+    std::os::unix::fs::chown(scratch.path("lsfs-data"), Some(65534), None).unwrap();
+    lsfs!("publish", &scratch.path("lsfs-data/address"), "--ns", "a", "--server", &address)
+        .run()
+        .expect(3)
+        .says(&["sudo -u '#65534'"]);
+    stop(running);
+    lsfs!("up", "--rpc-port", "0").in_dir(&scratch.path("")).run().expect(3).says(&["sudo -u '#65534'"]);
+}
+
+#[test]
+fn a_partition_of_a_later_version_is_named_and_not_shown_as_empty() {
+    let scratch = Scratch::new();
+    let dir = scratch.path("node");
+    make_node(&dir);
+    let state = dir.join("topics/greetings-1/0/state/state.a");
+    let mut bytes = fs::read(&state).unwrap();
+    bytes[8..16].copy_from_slice(&[9, 0, 0, 0, 1, 2, 3, 4]);
+    fs::write(state, bytes).unwrap();
+    let (_running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &dir).spawn());
+    let listed = lsfs!("topics", "--server", &address).run().expect(0);
+    assert!(
+        listed.text().contains("greetings: partition 0: ") && listed.text().contains("version"),
+        "{}",
+        listed.text()
+    );
 }

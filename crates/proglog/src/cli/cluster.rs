@@ -524,6 +524,7 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
     }
     let mut text = format!("node {} of cluster {}\n", in_line(&identity.name), identity.cluster_id);
     if yes {
+        lsfs_terminal::node::refuse_root_in(dir)?;
         // First: if this is interrupted, the others must not meet a node that has gone on alone.
         leave_old_cluster(&env, dir)?;
     }

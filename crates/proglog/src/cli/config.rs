@@ -19,7 +19,11 @@ pub(super) fn read(path: &Path) -> anyhow::Result<(ServeArgs, Vec<Configured>)> 
     let shown = path.display();
     let text = std::fs::read_to_string(path).with_context(|| format!("could not read {shown}"))?;
     let wrong = |reason: String| WrongUsage(format!("{shown}: {}", reason.trim_end()));
-    let mut table: Table = text.parse().map_err(|error: toml::de::Error| wrong(error.to_string()))?;
+    let mut table: Table = text.parse().map_err(|error: toml::de::Error| {
+        // Not the line itself: it may have a secret.
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        wrong(format!("line {}: {}", before.matches('\n').count() + 1, error.message()))
+    })?;
     table.retain(|key, _| !OF_OTHERS.contains(&key));
     let observers = table.remove("observers").map(observer_config::read).transpose().map_err(wrong)?;
     let command = ServeArgs::augment_args(clap::Command::new("serve"));

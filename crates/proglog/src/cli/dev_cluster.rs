@@ -1,6 +1,7 @@
 //! `proglog dev-cluster`: three nodes on this machine.
 
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -76,7 +77,8 @@ impl Node {
             add("--start-join-addrs", join.to_string());
         }
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(&arguments);
+        // One file may answer to several names.
+        command.arg0(program.name).args(&arguments);
         // An older process with this file may have been killed.
         let _missing = std::fs::remove_file(dir.join(ADDRESS_FILE));
         let process = command.env(ENDS_WITH_PARENT, "yes").stdin(Stdio::null()).stdout(Stdio::null()).spawn();
@@ -152,7 +154,7 @@ pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()>
         }
     }
     let all = addresses.join(",");
-    let command = std::env::args().next().unwrap_or_else(|| program.name.to_string());
+    let command = program.as_typed();
     let text = format!(
         "Three nodes are up, their data in {}\n\n  records   {all}, for any Kafka or gRPC client\n\nIn another terminal:\n  \
          kcat -b {all} -L\n  {command} cluster status --server {all}\n  kill -9 {}   # the others go on\n  {command} {}   # it comes back\n\n\

@@ -7,13 +7,22 @@ use super::http::{call, get, in_path};
 use super::start::StartArg;
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
-use crate::api::{GroupChange, GroupInfo, GroupOffset, Groups};
+use crate::api::{GroupChange, GroupInfo, GroupOffset, GroupSummary, Groups};
 
-/// Show, move and delete consumer groups
+/// Show consumer groups; move and delete them
 #[derive(Debug, clap::Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_long_help = "\
+Examples:
+  proglog group
+  proglog group describe report"
+)]
 pub struct GroupArgs {
     #[command(subcommand)]
-    command: GroupCommand,
+    command: Option<GroupCommand>,
+    #[command(flatten)]
+    out: Out,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -73,11 +82,9 @@ Examples:
 
 pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
     runtime()?.block_on(async {
-        match &args.command {
-            GroupCommand::List { out } => {
-                let answer = call(&out.server, Method::GET, "/v1/groups", None::<&()>).await?;
-                out.print(&answer, || Ok(list(&answer.read()?)))
-            }
+        let Some(command) = &args.command else { return list(&args.out).await };
+        match command {
+            GroupCommand::List { out } => list(out).await,
             GroupCommand::Describe { name, out } => {
                 let path = format!("/v1/groups/{}", in_path(name));
                 let answer = call(&out.server, Method::GET, &path, None::<&()>).await?;
@@ -113,15 +120,14 @@ pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
     })
 }
 
-fn list(groups: &Groups) -> String {
-    let rows: Vec<Vec<String>> = groups
-        .groups
-        .iter()
-        .map(|group| {
-            vec![group.name.clone(), group.state.clone(), group.members.to_string(), group.lag.to_string()]
-        })
-        .collect();
-    table(&["group", "state", "members", "lag"], &rows)
+async fn list(out: &Out) -> anyhow::Result<()> {
+    let answer = call(&out.server, Method::GET, "/v1/groups", None::<&()>).await?;
+    let row =
+        |group: GroupSummary| vec![group.name, group.state, group.members.to_string(), group.lag.to_string()];
+    out.print(&answer, || {
+        let Groups { groups } = answer.read()?;
+        Ok(table(&["group", "state", "members", "lag"], &groups.into_iter().map(row).collect::<Vec<_>>()))
+    })
 }
 
 fn describe(group: &GroupInfo) -> String {

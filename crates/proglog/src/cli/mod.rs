@@ -17,6 +17,7 @@ mod fsck;
 mod group;
 mod http;
 mod import;
+mod names;
 mod observer;
 mod observer_config;
 mod port_owner;
@@ -27,6 +28,7 @@ mod serve;
 mod server_arg;
 mod servers;
 mod start;
+mod status;
 mod store;
 mod stored;
 mod top;
@@ -45,11 +47,17 @@ use clap::{CommandFactory, Parser, Subcommand};
 use lsfs_terminal::stop::StopRequest;
 use tokio::net::unix::pipe;
 
+pub use cluster::ClusterArgs;
 pub use consume::ConsumeArgs;
+pub use group::GroupArgs;
+pub use names::{group_names, topic_names};
 pub use produce::ProduceArgs;
+pub use recover::RecoverArgs;
 pub use serve::ServeArgs;
 use server_arg::ServerArg;
+pub use status::StatusArgs;
 pub use store::read_store;
+pub use topic::TopicArgs;
 pub use verified::tell_node;
 
 use crate::doors::{OtherDoors, Signers};
@@ -64,10 +72,27 @@ pub struct Program {
     pub start: &'static str,
     /// Where a server keeps its data if nobody says.
     pub data_dir: &'static str,
+    /// Whether its server also serves files. New topics are tiered then, unless somebody says no.
+    pub has_files: bool,
+}
+
+impl Program {
+    /// What starts it again in another terminal, for commands that people copy.
+    pub fn as_typed(self) -> String {
+        let (own, path) = (std::env::current_exe().ok(), std::env::var_os("PATH").unwrap_or_default());
+        let found = std::env::split_paths(&path).find_map(|dir| dir.join(self.name).canonicalize().ok());
+        let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+        match (words.next(), words.next()) {
+            (Some(first), Some(second)) if second == self.name => format!("{first} {second}"),
+            (Some(first), _) if found != own => first,
+            _ => self.name.to_string(),
+        }
+    }
 }
 
 /// `proglog` itself.
-const PROGLOG: Program = Program { name: "proglog", start: "serve", data_dir: "proglog-data" };
+const PROGLOG: Program =
+    Program { name: "proglog", start: "serve", data_dir: "proglog-data", has_files: false };
 
 /// What a server logs unless somebody asks for more: nobody else says its errors. openraft tells of what is usual.
 pub const SERVER_LOG: &str = "warn,openraft=off";
@@ -94,13 +119,16 @@ struct Cli {
 #[allow(clippy::large_enum_variant, reason = "there is one in a process")]
 pub enum Command {
     Serve(ServeArgs),
+    Status(StatusArgs),
     Produce(ProduceArgs),
     Consume(ConsumeArgs),
-    Topic(topic::TopicArgs),
-    Group(group::GroupArgs),
+    #[command(alias = "topics")]
+    Topic(TopicArgs),
+    #[command(alias = "groups")]
+    Group(GroupArgs),
     Observer(observer::ObserverArgs),
     Servers(servers::ServersArgs),
-    Cluster(cluster::ClusterArgs),
+    Cluster(ClusterArgs),
     Explain(cluster::ExplainArgs),
     Top(top::TopArgs),
     DevCluster(dev_cluster::DevClusterArgs),
@@ -108,10 +136,15 @@ pub enum Command {
     User(user::UserArgs),
     Acl(acl::AclArgs),
     Fsck(fsck::FsckArgs),
-    Recover(recover::RecoverArgs),
+    Recover(RecoverArgs),
     Bench(bench::BenchArgs),
     Import(import::ImportArgs),
     Completions(completions::CompletionsArgs),
+}
+
+/// The definition of the command line.
+pub fn command() -> clap::Command {
+    Cli::command()
 }
 
 /// Runs the command with these arguments, of which the first is its name.
@@ -129,7 +162,10 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Runs a subcommand as part of another program, which has started its log.
 pub fn run_as(program: Program, command: Command) -> ExitCode {
     let result = match command {
-        Command::Serve(args) => return serve_as(program, args, |_, _| Ok(OtherDoors::default())),
+        Command::Serve(args) => {
+            args.with_file().and_then(|args| serve::run(program, args, |_, _| Ok(OtherDoors::default())))
+        }
+        Command::Status(args) => return status::run(program, &args),
         Command::Produce(args) => produce::run(&args),
         Command::Consume(args) => consume::run(&args),
         Command::Topic(args) => topic::run(&args),
@@ -149,16 +185,22 @@ pub fn run_as(program: Program, command: Command) -> ExitCode {
         Command::Import(args) => import::run(&args),
         Command::Completions(args) => completions::run(&args, &mut Cli::command()),
     };
+    report(program, result)
+}
+
+/// Says the error of a subcommand, if there is one, and returns the exit code.
+pub fn report(program: Program, result: anyhow::Result<()>) -> ExitCode {
     lsfs_terminal::exit::report(program.name, result, exit::code_of)
 }
 
-/// Runs a server as part of another program. `doors` makes what else that serves on the same port.
+/// Runs a server as part of another program, with the settings of [`ServeArgs::with_file`]. `doors` makes what else that serves on the
+/// same port.
 pub fn serve_as(
     program: Program,
     args: ServeArgs,
     doors: impl FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
 ) -> ExitCode {
-    lsfs_terminal::exit::report(program.name, serve::run(program, args, doors), exit::code_of)
+    report(program, serve::run(program, args, doors))
 }
 
 /// Who is asked to stop waits so long for a server.

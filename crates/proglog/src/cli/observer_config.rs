@@ -21,6 +21,13 @@ pub(super) struct Configured {
     kind: Kind,
 }
 
+/// Its settings may hold secrets.
+impl std::fmt::Debug for Configured {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
 #[derive(Clone)]
 enum Kind {
     Alerts(Alerts),

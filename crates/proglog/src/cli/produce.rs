@@ -13,7 +13,7 @@ use lsfs_terminal::input::{Input, Readiness, Wait};
 use lsfs_terminal::lines::LineReader;
 use lsfs_terminal::progress;
 use lsfs_terminal::stop::StopRequest;
-use lsfs_terminal::summary::{Stopwatch, SummaryArgs, bytes_in_time, counted};
+use lsfs_terminal::summary::{Stopwatch, SummaryArgs, transferred};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
@@ -78,7 +78,7 @@ pub(super) struct Summary<'a> {
 impl fmt::Display for Summary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Summary { topic, records, bytes, seconds } = self;
-        write!(f, "{topic}: {}, {}", counted(*records, "record"), bytes_in_time(*bytes, *seconds))
+        f.write_str(&transferred(topic, *records, "record", *bytes, *seconds))
     }
 }
 

@@ -32,7 +32,7 @@ const CONNECT_TIME: Duration = Duration::from_secs(2);
 #[command(after_long_help = "\
 Examples:
   proglog recover --from s3://logs --dry-run
-  proglog recover --from s3://logs --data-dir /var/lib/proglog")]
+  proglog recover --from s3://logs --data-dir /srv/node")]
 pub struct RecoverArgs {
     /// The store: s3://BUCKET, http://HOST:PORT/BUCKET or a directory
     #[arg(long, value_name = "URL")]
@@ -40,7 +40,7 @@ pub struct RecoverArgs {
     /// The namespace of the cluster there [default: topics]
     #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
     store_namespace: Option<String>,
-    /// An empty directory for the node [default: proglog-data]
+    /// An empty directory for the node [default: proglog-data, or lsfs-data for `lsfs recover`]
     #[arg(long, env = "PROGLOG_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Its name [default: that of the machine]
@@ -73,6 +73,7 @@ pub(super) fn run(program: Program, args: &RecoverArgs) -> anyhow::Result<()> {
             );
             return Err(InUse(reason).into());
         }
+        lsfs_terminal::node::refuse_root_in(&dir)?;
         let is_new = !dir.exists();
         recovery.write(&Env::default(), &dir, args.node_name.as_deref())?;
         if is_new {
@@ -134,7 +135,8 @@ fn row(found: &RecoveredPartition) -> Vec<String> {
     vec![name, found.start_offset.to_string(), found.next_offset.to_string(), missing]
 }
 
-fn next_steps(Program { name, start, .. }: Program, dir: &Path, store: &StoreOptions) -> String {
+fn next_steps(program: Program, dir: &Path, store: &StoreOptions) -> String {
+    let (name, start) = (program.as_typed(), program.start);
     let named = store_flags(&store.url, &store.namespace);
     format!(
         "New records get the offsets of the missing ones. Start the node, and let others join with empty directories:\n  \

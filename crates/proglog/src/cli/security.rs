@@ -97,7 +97,7 @@ fn read_policy(path: &Path) -> anyhow::Result<Policy> {
 pub(super) struct Secured {
     pub(super) clients: Option<Arc<ServerTls>>,
     pub(super) nodes: Option<Arc<ServerTls>>,
-    policy: Option<Policy>,
+    pub(super) policy: Option<Policy>,
     args: SecurityArgs,
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,30 +21,27 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::exit::{InUse, WrongUsage};
+use super::observer_config::Configured;
 use super::port_owner::port_owner;
 use super::security::{Secured, SecurityArgs};
-use super::store::StoreArgs;
-use super::{Program, ServerArg, config, http, stopped};
-use crate::api::Cluster;
+use super::store::{StoreArgs, YES};
+use super::{Program, config, stopped};
 use crate::cluster::{Contact, Tcp, accept};
 use crate::doors::{OtherDoors, Server, ServerOptions, Signers};
 use crate::meta::LEVEL;
-use crate::node::{ClusterOptions, Node, NodeError, NodeOptions, files_of, is_node};
+use crate::node::{ClusterOptions, Node, NodeOptions, is_in_use, is_node};
 use crate::observers::LogEventPublisher;
 use crate::threads::Threads;
 use crate::tier::StoreOptions;
 
 /// Where a server with the default settings is reached.
-pub(super) const RPC_PORT: u16 = 8400;
+pub(super) const RPC_PORT: u16 = lsfs_terminal::node::PORT;
 const BIND_ADDR: &str = "127.0.0.1:8401";
 /// A server says where it can be reached in this file, as long as it runs.
 pub(super) const ADDRESS_FILE: &str = "address";
 
 /// With this in its environment, a server stops when the process ends that has started it.
 pub(super) const ENDS_WITH_PARENT: &str = "PROGLOG_ENDS_WITH_PARENT";
-
-/// What a flag that can be turned off takes.
-const YES: &str = "true|false";
 
 /// Start a server
 ///
@@ -62,8 +60,8 @@ Examples:
   proglog serve --bind-addr 0.0.0.0 --insecure
   proglog serve --start-join-addrs node-1:8401 --bind-addr 10.0.0.2 --insecure")]
 pub struct ServeArgs {
-    /// A configuration file in TOML
-    #[arg(long, alias = "config", env = "PROGLOG_CONFIG_FILE", value_name = "FILE")]
+    /// A configuration file in TOML [default: LSFS_CONFIG]
+    #[arg(long, visible_alias = "config", env = "PROGLOG_CONFIG_FILE", value_name = "FILE")]
     #[serde(skip)]
     config_file: Option<PathBuf>,
     /// Where its data is [default: proglog-data, or lsfs-data for `lsfs up`]
@@ -90,7 +88,7 @@ pub struct ServeArgs {
     /// Whether topics are made when they are first used [default: true]
     #[arg(long, env = "PROGLOG_AUTO_CREATE_TOPICS", value_name = YES, value_parser = BoolishValueParser::new())]
     auto_create_topics: Option<bool>,
-    /// Serve others than this machine without TLS
+    /// Serve others than this machine without TLS [default: false]
     #[arg(long, env = "PROGLOG_INSECURE", value_name = YES, num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = BoolishValueParser::new())]
     insecure: Option<bool>,
@@ -112,12 +110,40 @@ pub struct ServeArgs {
     #[command(flatten)]
     #[serde(flatten)]
     store: StoreArgs,
+    #[arg(skip)]
+    #[serde(skip)]
+    observers: Vec<Configured>,
 }
 
 impl ServeArgs {
     /// The configuration file, of which other parts of a program may have tables.
-    pub fn config_file(&self) -> Option<&Path> {
-        self.config_file.as_deref()
+    pub fn config_file(&self) -> Option<PathBuf> {
+        lsfs_terminal::node::config_file(self.config_file.as_deref())
+    }
+
+    /// These settings together with those of the configuration file.
+    ///
+    /// # Errors
+    /// If that cannot be read, or is wrong.
+    pub fn with_file(mut self) -> anyhow::Result<ServeArgs> {
+        let (file, observers) =
+            self.config_file().as_deref().map(config::read).transpose()?.unwrap_or_default();
+        self.observers = observers;
+        Ok(self.or(file))
+    }
+
+    /// Where its data is.
+    pub fn data_dir(&self, program: Program) -> PathBuf {
+        self.data_dir.clone().unwrap_or_else(|| program.data_dir.into())
+    }
+
+    /// Whether new topics are tiered.
+    pub fn tiers_new_topics(&self, program: Program) -> bool {
+        self.store.tiers_new_topics(program, self.expects_others())
+    }
+
+    fn expects_others(&self) -> bool {
+        self.bind_addr.is_some() || !self.start_join_addrs.is_empty()
     }
 
     /// These settings, and those of a file where there are none.
@@ -142,6 +168,7 @@ impl ServeArgs {
             remove_after_minutes: self.remove_after_minutes.or(file.remove_after_minutes),
             security: self.security.or(file.security),
             store: self.store.or(file.store),
+            observers: self.observers,
         }
     }
 }
@@ -150,20 +177,22 @@ impl ServeArgs {
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time for a question to a node that does not serve yet.
 const PUT_OFF_TIME: Duration = Duration::from_secs(1);
+/// A server that was killed has its port and its directory for a moment longer. One that starts needs a moment to answer.
+const DYING_TIME: Duration = Duration::from_secs(2);
+/// After a crash, the greeting waits this long to say whether all is there. Clients are served meanwhile.
+const RECOVERY_TIME: Duration = Duration::from_secs(3);
 /// Connections that the system keeps until the server takes them. With the usual 128, a crowd has to try again after seconds.
 const BACKLOG: i32 = 4096;
 /// How often freed memory goes back to the system. What is needed again is slower at first.
 const TIDY_EVERY: Duration = Duration::from_secs(30);
 
-/// Runs a server until somebody stops it.
+/// Runs a server until somebody stops it. The settings are those of [`ServeArgs::with_file`].
 pub(super) fn run(
     program: Program,
     args: ServeArgs,
     doors: impl FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
-    let (file, configured) = args.config_file.as_deref().map(config::read).transpose()?.unwrap_or_default();
-    let args = args.or(file);
     if std::env::var_os(ENDS_WITH_PARENT).is_some() {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?;
     }
@@ -171,26 +200,39 @@ pub(super) fn run(
     raise_open_files_limit();
     let threads = Threads::start()?;
     let runtime = threads.next().clone();
-    let data_dir = args.data_dir.clone().unwrap_or_else(|| program.data_dir.into());
+    let data_dir = args.data_dir(program);
     let secured = args.security.read()?;
-    let store = args.store.open(&data_dir)?;
+    let store =
+        StoreOptions { tiers_new_topics: args.tiers_new_topics(program), ..args.store.open(&data_dir)? };
     let has_tls = secured.clients.is_some();
     let address = client_address(&args, has_tls)?;
     let advertised =
         args.advertise_addr.as_deref().map(|text| host_and_port(text, address.port())).transpose()?;
     // First the port: its owner is not disturbed, and no data is made in vain.
-    let listener = match runtime.block_on(TcpListener::bind(address)) {
-        Ok(listener) => listener,
-        Err(error) => {
-            return match running_server(&runtime, &data_dir) {
-                Some(running) => running.say(program, &data_dir, args.rpc_port),
-                None => Err(explain_port(program, address, &error)),
-            };
+    let listener = loop {
+        if let Some(running) = running_server(&data_dir) {
+            return running.say(program, &data_dir, args.rpc_port, &secured);
+        }
+        let (is_used, is_early) = (is_in_use(&Env::default(), &data_dir), begun.elapsed() < DYING_TIME);
+        match runtime.block_on(TcpListener::bind(address)) {
+            Ok(listener) if !is_used || !is_early => break listener,
+            Err(_) if is_used && !is_early => {
+                let reason = format!(
+                    "another process uses {}, and does not serve now: it may be starting",
+                    data_dir.display()
+                );
+                return Err(InUse(reason).into());
+            }
+            Err(error) if !is_used && (!is_early || !data_dir.join(ADDRESS_FILE).exists()) => {
+                return Err(explain_port(program, address, &error));
+            }
+            _ => std::thread::sleep(Duration::from_millis(5)),
         }
     };
     rustix::net::listen(&listener, BACKLOG)?;
+    lsfs_terminal::node::refuse_root_in(&data_dir)?;
     let cluster = cluster_options(&runtime, &args, &secured, listener.local_addr()?, advertised.as_ref())?;
-    let nodes_address = cluster.contact.nodes.clone();
+    let (nodes_address, expects_others) = (cluster.contact.nodes.clone(), args.expects_others());
     let was_there = is_node(&Env::default(), &data_dir)?;
     let is_new_dir = !data_dir.exists();
     let was_running = data_dir.join(ADDRESS_FILE).exists();
@@ -211,17 +253,8 @@ pub(super) fn run(
             () = put_off(&listener, has_tls) => None,
         }
     });
-    let Some(node) = node else { return Ok(()) };
-    let node = match node {
-        Ok(node) => node,
-        Err(error) if is_locked(&error) => {
-            return match running_server(&runtime, &data_dir) {
-                Some(running) => running.say(program, &data_dir, args.rpc_port),
-                None => Err(error.into()),
-            };
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let Some(node) = node.transpose()? else { return Ok(()) };
+    let inode = inode_of(&data_dir);
     if is_new_dir {
         close_to_others(&data_dir)?;
     }
@@ -248,7 +281,7 @@ pub(super) fn run(
     };
     secured.follow(&runtime, &node);
     let server = runtime.block_on(Server::start(node.clone(), listener, options))?;
-    configured.into_iter().try_for_each(|observer| observer.start(&node, &observers))?;
+    args.observers.into_iter().try_for_each(|observer| observer.start(&node, &observers))?;
     let address_file = data_dir.join(ADDRESS_FILE);
     std::fs::write(&address_file, format!("{}\n", server.address()))
         .with_context(|| format!("could not write {}", address_file.display()))?;
@@ -256,11 +289,16 @@ pub(super) fn run(
         (false, _) => " (new)".to_string(),
         (true, false) => String::new(),
         (true, true) => {
-            format!(" (was not stopped cleanly; recovered in {} ms)", begun.elapsed().as_millis())
+            let opened = runtime.block_on(async { timeout(RECOVERY_TIME, node.has_lost_nothing()).await });
+            let outcome = match opened {
+                Ok(true) => format!("nothing acknowledged was lost; {} ms", begun.elapsed().as_millis()),
+                Ok(false) => format!("some records cannot be read: see {} status", program.as_typed()),
+                Err(_) => format!("not all is checked yet: see {} status", program.as_typed()),
+            };
+            format!(" (was not stopped cleanly; {outcome})")
         }
     };
-    let is_asked = args.bind_addr.is_some() || !args.start_join_addrs.is_empty();
-    let nodes = Some(nodes_address.as_str()).filter(|_| is_asked);
+    let nodes = Some(nodes_address.as_str()).filter(|_| expects_others);
     let up =
         Up { program, data_dir: &data_dir, state, address: server.address(), nodes, has_tls, is_here: true };
     output::print(up.to_string().as_bytes())?;
@@ -270,7 +308,7 @@ pub(super) fn run(
         );
     }
     tracing::info!(address = %server.address(), dir = %data_dir.display(), "the server is up");
-    let fault = watch(&node, &stop, memory_bytes as u64)?;
+    let fault = watch(&node, inode, &stop, memory_bytes as u64)?;
     tracing::info!("the server stops");
     let stopped = runtime.block_on(async {
         observers.stop().await;
@@ -301,12 +339,29 @@ pub(super) fn close_to_others(dir: &Path) -> anyhow::Result<()> {
     closed.with_context(|| format!("could not close {} to other users", dir.display()))
 }
 
+/// Which directory lies at a path now.
+fn inode_of(dir: &Path) -> Option<(u64, u64)> {
+    dir.metadata().map(|about| (about.dev(), about.ino())).ok()
+}
+
 /// Returns when the node should stop, and why if nobody has asked for it. Gives freed memory back to the system meanwhile.
-fn watch(node: &Node, stop: &StopRequest, memory_bytes: u64) -> anyhow::Result<Option<String>> {
+fn watch(
+    node: &Node,
+    inode: Option<(u64, u64)>,
+    stop: &StopRequest,
+    memory_bytes: u64,
+) -> anyhow::Result<Option<String>> {
     let (mut tidied_at, mut least_bytes) = (Instant::now(), 0);
     while !node.has_left() && !stop.wait(LOOK_EVERY)? {
         if let Some(fault) = node.fault() {
             return Ok(Some(fault));
+        }
+        // Its files are found by their paths, so what it wrote from now on would be lost.
+        if inode_of(node.dir()) != inode {
+            let dir = node.dir().display();
+            return Ok(Some(format!(
+                "{dir} was moved or removed while the server ran; start it again with the new --data-dir"
+            )));
         }
         // Readers of large batches leave holes, and much grows within seconds.
         let has_grown = lsfs::io::resident_bytes().is_some_and(|bytes| bytes > least_bytes + memory_bytes);
@@ -350,10 +405,6 @@ fn raise_open_files_limit() {
     }
 }
 
-fn is_locked(error: &NodeError) -> bool {
-    matches!(error, NodeError::Engine(lsfs::Error::Locked { .. }))
-}
-
 /// Where a server on this machine is reached that listens there.
 pub(super) fn from_here(address: SocketAddr) -> SocketAddr {
     match address.ip().is_unspecified() {
@@ -377,10 +428,8 @@ struct Up<'a> {
 
 impl fmt::Display for Up<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Up { program: Program { name, .. }, data_dir, state, address, .. } = self;
-        // As it was started, so that the commands below can be copied.
-        let command = std::env::args().next().filter(|command| command.contains('/'));
-        let command = command.as_deref().unwrap_or(name);
+        let Up { program: Program { name, has_files, .. }, data_dir, state, address, .. } = self;
+        let command = self.program.as_typed();
         let version = env!("CARGO_PKG_VERSION");
         // A relative path is shown as one, so that it can be copied.
         let dot = if data_dir.components().count() == 1 && data_dir.is_relative() { "./" } else { "" };
@@ -393,6 +442,9 @@ impl fmt::Display for Up<'_> {
             "  records   {address}, for any Kafka or gRPC client{}",
             if self.has_tls { ", with TLS" } else { "" }
         )?;
+        if *has_files {
+            writeln!(f, "  files     {scheme}://{address}/blob, or S3 at the same address")?;
+        }
         if !self.has_tls && !self.address.ip().is_loopback() {
             let port = address.port();
             writeln!(f, "            open to all machines that reach port {port} here, without TLS")?;
@@ -401,7 +453,11 @@ impl fmt::Display for Up<'_> {
             writeln!(f, "  nodes     {nodes}, for other nodes of a cluster")?;
         }
         writeln!(f)?;
-        let server = if address.port() == RPC_PORT { String::new() } else { format!(" --server {address}") };
+        let server = if address == ([127, 0, 0, 1], RPC_PORT).into() {
+            String::new()
+        } else {
+            format!(" --server {address}")
+        };
         writeln!(f, "In another terminal:")?;
         writeln!(f, "  echo '{{\"hello\": \"world\"}}' | {command} produce{server}{trust} greetings")?;
         writeln!(f, "  {command} consume{server}{trust} greetings --follow\n")?;
@@ -415,32 +471,53 @@ impl fmt::Display for Up<'_> {
 /// A server that has the directory already.
 struct Running {
     address: SocketAddr,
+    has_tls: bool,
 }
 
-/// Asks the server that uses a directory, if there is one.
-fn running_server(runtime: &Handle, data_dir: &Path) -> Option<Running> {
+/// The server that uses a directory, if there is one.
+fn running_server(data_dir: &Path) -> Option<Running> {
     let address: SocketAddr =
         std::fs::read_to_string(data_dir.join(ADDRESS_FILE)).ok()?.trim().parse().ok()?;
-    let reached = ServerArg::plain(from_here(address));
-    let cluster = runtime.block_on(http::get::<Cluster>(&reached, "/v1/cluster")).ok()?;
-    let identity = files_of(&Env::default(), data_dir).ok()?.identity?;
-    (cluster.cluster_id == identity.cluster_id).then_some(Running { address })
+    if !is_in_use(&Env::default(), data_dir) {
+        return None;
+    }
+    let mut stream = std::net::TcpStream::connect_timeout(&from_here(address), DYING_TIME).ok()?;
+    stream.set_read_timeout(Some(DYING_TIME)).ok()?;
+    io::Write::write_all(&mut stream, b"GET /healthz HTTP/1.0\r\n\r\n").ok()?;
+    // With TLS or rules, the answer is a refusal, and the connection may end rudely after it. 503 is that of a server that starts.
+    let mut answer = Vec::new();
+    let _ended = io::Read::read_to_end(&mut io::Read::take(stream, 1024), &mut answer);
+    let answer = String::from_utf8_lossy(&answer);
+    (answer.split(' ').nth(1)? != "503").then(|| Running { address, has_tls: answer.contains("only TLS") })
 }
 
 impl Running {
-    /// Says where the server is. A wish for another port is not met then.
-    fn say(self, program: Program, data_dir: &Path, rpc_port: Option<u16>) -> anyhow::Result<()> {
-        let address = self.address;
-        if rpc_port.is_some_and(|port| port != 0 && port != address.port()) {
+    /// Says where the server is. A wish for another port, or for TLS, is not met then.
+    fn say(
+        self,
+        program: Program,
+        data_dir: &Path,
+        rpc_port: Option<u16>,
+        wanted: &Secured,
+    ) -> anyhow::Result<()> {
+        let Running { address, has_tls } = self;
+        if rpc_port.is_some_and(|port| port != 0 && port != address.port())
+            || wanted.clients.is_some() && !has_tls
+        {
             let dir = data_dir.display();
             let reason = format!(
                 "a server on {address} uses {dir} already; stop it first, or choose another directory"
             );
             return Err(InUse(reason).into());
         }
+        if wanted.policy.is_some() {
+            tracing::warn!(
+                "the server keeps the rules that it was started with; stop it first to give it others"
+            );
+        }
         let state = " (it was already)".to_string();
         output::print(
-            Up { program, data_dir, state, address, nodes: None, has_tls: false, is_here: false }
+            Up { program, data_dir, state, address, nodes: None, has_tls, is_here: false }
                 .to_string()
                 .as_bytes(),
         )
@@ -505,6 +582,7 @@ fn cluster_options(
             since_ms: 0,
         },
         join: args.start_join_addrs.clone(),
+        may_be_missed: args.expects_others(),
         remove_after: args
             .remove_after_minutes
             .filter(|minutes| *minutes > 0)

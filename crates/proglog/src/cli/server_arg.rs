@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
+use lsfs_terminal::node;
 
 use super::exit::WrongUsage;
 use crate::client::{Client, Credentials, Security};
@@ -15,7 +16,7 @@ pub(super) const SECURITY: &str = "Security";
 #[derive(Clone, Default, clap::Args)]
 pub(super) struct ServerArg {
     /// The server, as host and port, or several nodes of a cluster with commas between them
-    #[arg(long, env = "PROGLOG_SERVER", value_name = "HOST:PORT", default_value = "127.0.0.1:8400", value_parser = servers)]
+    #[arg(long, env = "PROGLOG_SERVER", value_name = "HOST:PORT", default_value_t = node::address(None), value_parser = servers)]
     pub(super) server: String,
     /// Use TLS, and trust the servers of this CA
     #[arg(long, env = "PROGLOG_TLS_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
@@ -100,24 +101,6 @@ impl ServerArg {
     }
 }
 
-fn servers(text: &str) -> Result<String, String> {
-    let addresses: Result<Vec<String>, String> =
-        text.split(',').map(|address| server(address.trim())).collect();
-    Ok(addresses?.join(","))
-}
-
-/// An address as people write it: without the usual port, or as a URL.
-fn server(text: &str) -> Result<String, String> {
-    let address = text.trim_start_matches("http://").trim_end_matches('/');
-    match address.rsplit_once(':') {
-        _ if address.starts_with("https://") => {
-            Err("expected HOST:PORT; --tls-ca-file turns TLS on".to_string())
-        }
-        _ if address.is_empty() => Err("expected HOST:PORT".to_string()),
-        Some((_, port)) if port.parse::<u16>().is_ok() => Ok(address.to_string()),
-        Some(_) if !address.ends_with(']') => {
-            Err("expected HOST:PORT, with a port from 1 to 65535".to_string())
-        }
-        _ => Ok(format!("{address}:8400")),
-    }
+fn servers(text: &str) -> Result<String, &'static str> {
+    Ok(text.split(',').map(node::parse_address).collect::<Result<Vec<_>, _>>()?.join(","))
 }

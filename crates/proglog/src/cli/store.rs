@@ -4,13 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::builder::BoolishValueParser;
 use lsfs::Env;
 use lsfs_terminal::size::ByteSize;
 use serde::Deserialize;
 
+use super::Program;
 use super::exit::WrongUsage;
 use crate::tier::{NAMESPACE, OWN_STORE_DIR, StoreOptions, Tier};
 
+/// What a flag that can be turned off takes.
+pub(super) const YES: &str = "true|false";
 /// The folder in the directory of a node for what it has read from its store.
 const CACHE_DIR: &str = "store-cache";
 /// Its own directory is read on this machine only, and takes space from its logs.
@@ -27,6 +31,9 @@ pub(super) struct StoreArgs {
     /// on [default: the folder `objects` in its data, as long as it is the only node]
     #[arg(long, env = "PROGLOG_STORE", value_name = "URL")]
     store: Option<String>,
+    /// Whether new topics are tiered unless they say no [default: true for `lsfs up`, but in a cluster only with --store]
+    #[arg(long, env = "PROGLOG_TIER_NEW_TOPICS", value_name = YES, value_parser = BoolishValueParser::new())]
+    tier_new_topics: Option<bool>,
     /// The namespace there. Each cluster needs its own [default: topics]
     #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
     store_namespace: Option<String>,
@@ -49,12 +56,18 @@ impl StoreArgs {
     pub(super) fn or(self, file: StoreArgs) -> StoreArgs {
         StoreArgs {
             store: self.store.or(file.store),
+            tier_new_topics: self.tier_new_topics.or(file.tier_new_topics),
             store_namespace: self.store_namespace.or(file.store_namespace),
             store_upload_rate: self.store_upload_rate.or(file.store_upload_rate),
             store_cache: self.store_cache.or(file.store_cache),
             store_disk_cache: self.store_disk_cache.or(file.store_disk_cache),
             store_grace_minutes: self.store_grace_minutes.or(file.store_grace_minutes),
         }
+    }
+
+    /// Whether new topics are tiered. `expects_others` says that the node is meant for a cluster, which cannot use its own folder.
+    pub(super) fn tiers_new_topics(&self, program: Program, expects_others: bool) -> bool {
+        self.tier_new_topics.unwrap_or(program.has_files && (self.store.is_some() || !expects_others))
     }
 
     /// The store of the node in a directory.

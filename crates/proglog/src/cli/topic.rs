@@ -5,19 +5,30 @@ use std::fmt::Write;
 use hyper::Method;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
+use lsfs_terminal::summary::spaced;
 
 use super::exit::{NotThere, WrongUsage};
 use super::http::{Answer, call, in_path};
 use super::start::StartArg;
 use super::{ServerArg, runtime};
-use crate::api::{NewTopic, TopicChange, TopicInfo, Topics, Trim, Trimmed};
+use crate::api::{NewTopic, TopicChange, TopicInfo, TopicSummary, Topics, Trim, Trimmed};
 use crate::client::Start;
+use crate::node::DEFAULT_TOPIC;
 
-/// Make, show, change and delete topics
+/// Show topics; make, change and delete them
 #[derive(Debug, clap::Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_long_help = "\
+Examples:
+  proglog topic
+  proglog topic create orders --partitions 3"
+)]
 pub struct TopicArgs {
     #[command(subcommand)]
-    command: TopicCommand,
+    command: Option<TopicCommand>,
+    #[command(flatten)]
+    out: Out,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -40,6 +51,9 @@ Examples:
         out: Out,
     },
     /// Show all topics
+    ///
+    /// The size is that of one copy, on the nodes and in the store. "in now" is records a second, by the times of those of the last
+    /// five seconds. The topic `default` is shown once it has records.
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -66,6 +80,7 @@ Examples:
     /// retention.ms deletes records by their time, and retention.bytes the oldest of each partition.
     #[command(after_long_help = "\
 Examples:
+  proglog topic alter logs --config retention.ms=7d
   proglog topic alter logs --config retention.bytes=10GiB
   proglog topic alter logs -c remote.storage.enable=true
   proglog topic alter logs -c local.retention.ms=6h
@@ -166,17 +181,15 @@ fn bytes(key: &str, value: &str) -> Option<String> {
 
 pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
     runtime()?.block_on(async {
-        match &args.command {
+        let Some(command) = &args.command else { return list(&args.out).await };
+        match command {
             TopicCommand::Create { name, partitions, settings, out } => {
                 let settings = settings.iter().cloned().collect();
                 let new = NewTopic { name: name.clone(), partitions: *partitions, settings };
                 let answer = call(&out.server, Method::POST, "/v1/topics", Some(&new)).await?;
                 out.print(&answer, || Ok(describe(&answer.read()?)))
             }
-            TopicCommand::List { out } => {
-                let answer = call(&out.server, Method::GET, "/v1/topics", None::<&()>).await?;
-                out.print(&answer, || Ok(list(&answer.read()?)))
-            }
+            TopicCommand::List { out } => list(out).await,
             TopicCommand::Describe { name, out } => {
                 let path = format!("/v1/topics/{}", in_path(name));
                 let answer = call(&out.server, Method::GET, &path, None::<&()>).await?;
@@ -265,16 +278,30 @@ pub(super) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-fn list(topics: &Topics) -> String {
-    let rows: Vec<Vec<String>> = topics
-        .topics
-        .iter()
-        .map(|topic| {
-            let size = ByteSize(topic.stored_bytes).to_string();
-            vec![topic.name.clone(), topic.partitions.to_string(), topic.records.to_string(), size]
-        })
-        .collect();
-    table(&["topic", "partitions", "records", "on disk"], &rows)
+async fn list(out: &Out) -> anyhow::Result<()> {
+    let answer = call(&out.server, Method::GET, "/v1/topics?usage=true", None::<&()>).await?;
+    let now_ms = jiff::Timestamp::now().as_millisecond();
+    let row = |TopicSummary { name, partitions, records, usage, .. }: TopicSummary| {
+        let usage = usage.unwrap_or_default();
+        let oldest = usage.oldest_ms.map_or("-".to_string(), |time_ms| age(now_ms.saturating_sub(time_ms)));
+        let size = ByteSize(usage.bytes).to_string();
+        vec![name, partitions.to_string(), spaced(records), size, spaced(usage.records_a_second), oldest]
+    };
+    out.print(&answer, || {
+        let Topics { mut topics, .. } = answer.read()?;
+        topics.retain(|topic| topic.name != DEFAULT_TOPIC || topic.records > 0 || topic.fault.is_some());
+        let head = ["topic", "partitions", "records", "size", "in now", "oldest"];
+        let fault =
+            |topic: &TopicSummary| Some(format!("\n{}: {}\n", topic.name, in_line(topic.fault.as_ref()?)));
+        let faults: String = topics.iter().filter_map(fault).collect();
+        Ok(table(&head, &topics.into_iter().map(row).collect::<Vec<_>>()) + &faults)
+    })
+}
+
+fn age(ms: i64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min")];
+    let (unit_ms, unit) = units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms).unwrap_or((1000, "s"));
+    format!("{} {unit}", ms.max(0) / unit_ms)
 }
 
 fn describe(topic: &TopicInfo) -> String {

@@ -20,6 +20,7 @@ pub use audit::{AUDIT_TOPIC, Events};
 pub use command::{ClusterNode, CommittedOffset, Generation, GroupMember, MetaCommand};
 pub use log::{MetaError, MetaLog};
 pub use placement::FIRST_NODE;
+pub(crate) use settings::tiered_by_default;
 pub use settings::{SETTINGS, Setting, SettingFault, TimestampType, TopicSettings};
 pub use state::{
     ConsumerGroup, HEARTBEAT_MS, LEVEL, MetaAnswer, MetaState, PARTITIONS_MAX, PRODUCER_IDS_IN_BLOCK,

@@ -98,6 +98,20 @@ pub(super) fn is_of_store(name: &str) -> bool {
     [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_DELAY_MS, REMOTE_ENABLE].contains(&name)
 }
 
+/// The settings of a new topic, and those that tier it, unless it has decided that itself. A compacted one would gain nothing: nodes keep
+/// all of it.
+pub(crate) fn tiered_by_default(mut settings: Vec<(String, String)>) -> Vec<(String, String)> {
+    let decides = |(name, value): &(String, String)| {
+        name == REMOTE_ENABLE || name == CLEANUP_POLICY && value.contains("compact")
+    };
+    if !settings.iter().any(decides) {
+        // Later ones count. Without a local retention, a node's own folder would take as much again for ever.
+        let usual = [(REMOTE_ENABLE, "true"), (LOCAL_RETENTION_BYTES, "1073741824")];
+        settings.splice(..0, usual.map(|(name, value)| (name.to_string(), value.to_string())));
+    }
+    settings
+}
+
 /// Why a setting was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingFault {
@@ -245,8 +259,13 @@ impl TopicSettings {
     }
 
     /// Records wait no longer for enough others to fill a file.
-    pub fn remote_delay(&self) -> Duration {
-        Duration::from_millis(self.number(REMOTE_DELAY_MS) as u64)
+    ///
+    /// A node's own folder is lost with it, so small files there would save nothing. But a compaction waits for its upload.
+    pub fn remote_delay(&self, is_own_store: bool) -> Duration {
+        match is_own_store && !self.0.contains_key(REMOTE_DELAY_MS) && !self.compacts() {
+            true => Duration::from_secs(24 * 60 * 60),
+            false => Duration::from_millis(self.number(REMOTE_DELAY_MS) as u64),
+        }
     }
 
     /// How many bytes of the newest records a node keeps at least, though the store has them; `None` for all.

@@ -63,3 +63,8 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
         .collect();
     Ok(NodeFiles { identity, parts, logs: groups })
 }
+
+/// Whether a process has the node in this directory open.
+pub fn is_in_use(env: &Env, dir: &Path) -> bool {
+    env.disk.is_locked(&dir.join(NODE_DIR).join("lock")).unwrap_or(false)
+}

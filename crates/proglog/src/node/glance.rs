@@ -12,11 +12,13 @@ use tokio::time::timeout;
 use super::partitions::group_of;
 use super::requests::{GLANCE, PULSE};
 use super::{META_GROUP, Node, PartitionFault};
-use crate::api::Histogram;
-use crate::partition::Partition;
+use crate::api::{Histogram, PartitionInfo, TopicUsage};
+use crate::partition::{Age, Outline, Partition};
 
 /// A search by time may wait for the store.
 const GLANCE_TIME: Duration = Duration::from_secs(7);
+/// The rate of a topic is taken over this time.
+const RATE_SECONDS: u64 = 5;
 /// A node that takes longer is counted with its next answer.
 const PULSE_TIME: Duration = Duration::from_millis(400);
 
@@ -27,11 +29,11 @@ pub(crate) enum Glance {
     Ends,
     /// `i64`: the first offset with this time or a later one, or the one after the last.
     OffsetAt { time_ms: i64 },
-    /// [`Outline`](crate::partition::Outline)
+    /// [`Outline`]
     Outline,
     /// `(Vec<Moment>, u64)`
     Timeline { read_bytes: u64 },
-    /// [`Age`](crate::partition::Age)
+    /// [`Age`]
     Age { offset: i64, may_read: bool },
     /// `Option<(Home, String)>`
     Home { offset: i64 },
@@ -73,7 +75,28 @@ impl Node {
         serde_json::from_value(answer).map_err(|error| error.to_string())
     }
 
-    /// The same for another node.
+    /// How large, how busy and how old these partitions of a topic are.
+    pub(crate) async fn usage(&self, topic: u32, partitions: &[PartitionInfo]) -> TopicUsage {
+        let time_ms = self.now_ms() - 1000 * RATE_SECONDS as i64;
+        let (mut usage, mut recent) = (TopicUsage::default(), 0);
+        for info in partitions.iter().filter(|info| info.start_offset < info.next_offset) {
+            let place = (topic, info.partition);
+            // Who does not answer once is not waited for again.
+            let Ok(outline) = self.glance::<Outline>(place, Glance::Outline).await else { continue };
+            usage.bytes += outline.blocks.iter().map(|block| block.bytes).sum::<u64>();
+            let age =
+                self.glance::<Age>(place, Glance::Age { offset: info.start_offset, may_read: true }).await;
+            usage.oldest_ms = usage.oldest_ms.into_iter().chain(age.ok().and_then(|age| age.time_ms)).min();
+            if info.newest_timestamp >= Some(time_ms)
+                && let Ok(first) = self.glance::<i64>(place, Glance::OffsetAt { time_ms }).await
+            {
+                recent += (info.next_offset - first).max(0) as u64;
+            }
+        }
+        TopicUsage { records_a_second: recent.div_ceil(RATE_SECONDS), ..usage }
+    }
+
+    /// Answers the question of another node.
     pub(super) async fn glance_here(
         &self,
         (topic, number): (u32, u32),

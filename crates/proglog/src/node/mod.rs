@@ -42,7 +42,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub(crate) use figures::PartitionFigures;
-pub use files::{NodeFiles, files_of, is_node};
+pub use files::{NodeFiles, files_of, is_in_use, is_node};
 pub(crate) use glance::{Glance, Pulse};
 pub use identity::{Identity, leave_old_cluster};
 pub use leading::META_VOTERS;
@@ -113,6 +113,8 @@ pub struct ClusterOptions {
     pub contact: Contact,
     /// Where some nodes of the cluster may be. A new node asks them to take it in.
     pub join: Vec<String>,
+    /// Whether a new node listens for a moment before it begins a cluster: one may miss it. Else it stops only once that calls.
+    pub may_be_missed: bool,
     /// A node that is away for this long is removed, if three others are there and nothing is lost.
     pub remove_after: Option<Duration>,
 }
@@ -343,7 +345,7 @@ impl Node {
                 Identity { id: joined.id, name: joined.name, cluster_id: joined.cluster_id, ..asking }
             }
             (_, cluster) => {
-                if let Some(cluster) = cluster {
+                if let Some(cluster) = cluster.as_mut().filter(|cluster| cluster.may_be_missed) {
                     joining::check_new(&mut cluster.accepted).await?;
                 }
                 is_new = true;
@@ -696,6 +698,27 @@ impl Node {
             }
             Err(fault) => Err(fault),
         }
+    }
+
+    /// Waits until its partitions are open, and returns whether none has failed or lost entries, and the store has what has left them.
+    pub async fn has_lost_nothing(&self) -> bool {
+        for (_, topic) in self.topics() {
+            for number in 0..topic.partitions {
+                let partition = match self.partition_here(topic.id, number).await {
+                    Ok(partition) if partition.group().log().lost().is_ok_and(|lost| lost.is_empty()) => {
+                        partition
+                    }
+                    Err(PartitionFault::Elsewhere) => continue,
+                    _ => return false,
+                };
+                if let Some((stored, _)) = partition.only_stored()
+                    && partition.peek(stored.end - 1, 1, 1).await.is_err()
+                {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     /// Opens again what has failed. The node does so every ten seconds.

@@ -52,6 +52,8 @@ pub(super) struct Moving {
     pub(super) partition: Arc<Partition>,
     pub(super) folder: Folder,
     pub(super) settings: TopicSettings,
+    /// No new file is begun once uploads have taken this much.
+    pub(super) room_bytes: u64,
 }
 
 /// The most bytes of a topic's files.
@@ -242,7 +244,7 @@ impl Moving {
             self.folder.tier().options().upload_bytes_per_second.saturating_mul(PUBLICATION_SECONDS);
         for _ in 0..FILES_MAX {
             let waiting_bytes = self.state(|state| state.bytes_from(planned.next_offset));
-            if all_bytes as u64 >= most_bytes.min(PUBLICATION_BYTES)
+            if all_bytes as u64 >= most_bytes.min(PUBLICATION_BYTES).min(self.room_bytes)
                 || waiting_bytes < file_bytes && planned.next_offset >= due
             {
                 break;

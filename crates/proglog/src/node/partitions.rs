@@ -10,7 +10,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::PartitionFault;
+use super::{NODE_DIR, PartitionFault};
 use crate::cluster::Peers;
 use crate::meta::{MetaState, Topic};
 use crate::metrics::Metrics;
@@ -205,7 +205,7 @@ impl Partitions {
                 local_groups: Arc::clone(local_groups),
             }
         });
-        let is_running = self.is_running.subscribe();
+        let (is_running, identity_dir) = (self.is_running.subscribe(), self.dir.with_file_name(NODE_DIR));
         let folder = self.tier.as_ref().map(|tier| tier.folder(name, topic.id, number));
         self.threads.next().spawn(async move {
             let begun = Instant::now();
@@ -213,6 +213,11 @@ impl Partitions {
                 let turn = turns.acquire().await;
                 if !*is_running.borrow() {
                     return;
+                }
+                // Else a new log would be made where the node's directory was, and be missing where it is.
+                if !options.env.disk.exists(&identity_dir) {
+                    let source = std::io::Error::other("the directory of the node was moved or removed");
+                    break Err(GroupError::State { dir: dir.clone(), source });
                 }
                 match Partition::open(&dir, options.clone(), replication.clone()).await {
                     // There may be a leader in a moment, who can help.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::Node;
 use super::moving::{MoveFault, Moving, file_bytes};
 use crate::api::{NodeFigures, StoreFigures};
-use crate::meta::{MetaState, TopicSettings};
+use crate::meta::MetaState;
 use crate::partition::{Partition, PartitionState};
 use crate::tier::{Needed, StoreOptions, Tier, TierError, first_offset_of, topic_of};
 
@@ -24,6 +24,8 @@ const PAUSE_MAX: u32 = 16;
 /// Files that a node checks at a time, and the turns after which it takes no more.
 const CHECKS_MAX: usize = 100;
 const CHECK_TURNS: u32 = 2;
+/// A node's own folder leaves this much of the disk to its logs. They give space back at once, and a store only after its grace.
+const OWN_FREE_BYTES_MIN: u64 = 512 << 20;
 /// What troubles are of that are of no partition or file.
 const CLUSTER: &str = "";
 const GARBAGE: &str = "garbage";
@@ -105,7 +107,7 @@ impl Followed {
         // Now and then a leader looks without a reason: it may find damage.
         self.published.take_if(|(.., at)| at.elapsed() >= tier.options().pace * COLLECT_EVERY);
         if self.publishing.is_free() {
-            match self.due(partition, settings) {
+            match self.due(&moving) {
                 Some((term, due)) => {
                     let (moving, meta) = (Arc::clone(&moving), Arc::clone(&node.meta));
                     self.publishing.start(async move {
@@ -135,7 +137,7 @@ impl Followed {
     }
 
     /// If this node leads and has something to publish: its term, and the offset before which all records are due.
-    fn due(&mut self, partition: &Partition, settings: &TopicSettings) -> Option<(u64, i64)> {
+    fn due(&mut self, Moving { partition, folder, settings, room_bytes }: &Moving) -> Option<(u64, i64)> {
         let (start, moved, next, waiting_bytes) = partition.group().with_state(|state| {
             let moved = state.tiered().offset.max(state.start_offset());
             (state.start_offset(), moved, state.next_offset(), state.bytes_from(moved))
@@ -146,9 +148,11 @@ impl Followed {
             self.waiting.get_or_insert((next, Instant::now()));
         }
         let term = partition.group().leading_term().ok()?;
-        let is_late = self.waiting.is_some_and(|(_, since)| since.elapsed() >= settings.remote_delay());
-        let has_files = settings.is_tiered() && (is_late || waiting_bytes >= file_bytes(settings));
-        let has_compacted = settings.is_tiered() && partition.reupload(term).done != partition.compacted();
+        let delay = settings.remote_delay(folder.tier().options().is_own);
+        let is_late = self.waiting.is_some_and(|(_, since)| since.elapsed() >= delay);
+        let uploads = settings.is_tiered() && *room_bytes > 0;
+        let has_files = uploads && (is_late || waiting_bytes >= file_bytes(settings));
+        let has_compacted = uploads && partition.reupload(term).done != partition.compacted();
         (has_files || has_compacted || self.published.is_none_or(|known| (known.0, known.1) != (term, start)))
             .then_some((term, if is_late { next } else { 0 }))
     }
@@ -410,7 +414,22 @@ impl Node {
             let settings = &state.topic(state.name_of(topic)?)?.settings;
             (has_files || settings.is_tiered()).then(|| settings.clone())
         })?;
-        Some(Moving { partition: Arc::clone(partition), folder: partition.folder().ok()?.clone(), settings })
+        let folder = partition.folder().ok()?.clone();
+        // A compaction waits for the upload, and gives room back.
+        let room_bytes = if settings.compacts() { u64::MAX } else { self.room_in_store() };
+        Some(Moving { partition: Arc::clone(partition), room_bytes, folder, settings })
+    }
+
+    /// Bytes that uploads may take now.
+    fn room_in_store(&self) -> u64 {
+        let own = self.tier.as_ref().map(|tier| tier.options()).filter(|options| options.is_own);
+        let free_bytes = own.and_then(|own| self.env.disk.free_bytes(own.url.as_ref()).ok());
+        free_bytes.map_or(u64::MAX, |bytes| bytes.saturating_sub(OWN_FREE_BYTES_MIN))
+    }
+
+    /// Whether its store is a folder of its own.
+    pub(crate) fn has_own_store(&self) -> bool {
+        self.tier.as_ref().is_some_and(|tier| tier.options().is_own)
     }
 
     /// Checks that all nodes can reach the store.
@@ -466,6 +485,7 @@ impl Node {
             namespace: tier.options().namespace.clone(),
             is_own: tier.options().is_own,
             is_used: self.has_tiered_topic(),
+            is_paused: self.room_in_store() == 0,
             uploaded_bytes: tier.uploaded_bytes(),
             waiting_records: tiered.map(|moving| moving.partition.group().with_state(waiting)).sum(),
             reads: tier.stats().requests,

@@ -2,7 +2,7 @@
 
 use super::{Node, PartitionFault};
 use crate::api::PartitionInfo;
-use crate::meta::{MetaAnswer, MetaCommand, MetaError, Refused, Topic};
+use crate::meta::{MetaAnswer, MetaCommand, MetaError, Refused, Topic, tiered_by_default};
 use crate::raft::WriteError;
 
 /// The longest value of a setting. Zeros before a number would fill the meta state and hide the event of a change.
@@ -104,6 +104,12 @@ impl Node {
     ) -> Result<Topic, TopicFault> {
         self.check_room(partitions as usize)?;
         settings.iter().try_for_each(|(name, value)| check_length(name, value))?;
+        let settings = match &self.tier {
+            Some(tier) if tier.options().tiers_new_topics && self.check_reach(tier).is_ok() => {
+                tiered_by_default(settings)
+            }
+            _ => settings,
+        };
         let command = MetaCommand::CreateTopic { name: name.to_string(), partitions, settings };
         self.change(name, command, only_check).await?;
         let topic = self.meta.read(|state| state.topic(name).cloned());

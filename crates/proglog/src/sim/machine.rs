@@ -197,6 +197,7 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
         let join = (1..=others).filter(|other| *other != number).map(address);
         let work = SimRuntime::new(seed);
         let cluster = ClusterOptions {
+            may_be_missed: true,
             net: Arc::new(net),
             accepted,
             contact: Contact { nodes: address(number), level: LEVEL, ..Contact::default() },

@@ -314,7 +314,7 @@ impl Tier {
         };
         let StoreOptions { url, namespace, .. } = &self.options;
         TierError::Refused(format!(
-            "the namespace {namespace} in {url} {whose}; choose another one with --store-namespace"
+            "the namespace {namespace} in {url} {whose}; if all its nodes are lost, `lsfs recover` brings it back; else choose another one with --store-namespace"
         ))
     }
 

@@ -37,6 +37,8 @@ pub struct StoreOptions {
     pub writing: StoreLink,
     /// Whether it is a folder of this node, which no other one reaches.
     pub is_own: bool,
+    /// Whether a new topic is tiered if it says nothing of that.
+    pub tiers_new_topics: bool,
     /// Memory for what was read.
     pub cache_bytes: u64,
     /// A directory for more of that, and how many bytes it may take.
@@ -59,6 +61,7 @@ impl StoreOptions {
             reading: link.clone(),
             writing: link,
             is_own: false,
+            tiers_new_topics: false,
             cache_bytes: 256 << 20,
             disk_cache: None,
             upload_bytes_per_second: 256 << 20,

@@ -87,6 +87,7 @@ impl Running {
             ..Contact::default()
         };
         let cluster = ClusterOptions {
+            may_be_missed: true,
             net: Arc::new(Tcp(None)),
             accepted: accept(nodes, None),
             contact,

@@ -3,7 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args_os();
-    let name = arguments.next();
-    seekfs_server::cli::run(name.into_iter().chain(["serve".into()]).chain(arguments))
+    seekfs_server::cli::run(std::env::args_os())
 }

@@ -26,6 +26,7 @@ mod verify;
 mod versions;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -120,18 +121,27 @@ async fn version_of(namespace: &Namespace, at: &str) -> seekfs::Result<Version> 
     }
 }
 
+/// The definition of the command line.
+pub fn command() -> clap::Command {
+    // They are understood everywhere, but would drown the help of most commands.
+    Cli::command().mut_args(Settings::hide_most)
+}
+
 /// Runs the command with these arguments, of which the first is its name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    run_as("seekfs", arguments)
+}
+
+/// The same as part of another program, which has this name.
+pub fn run_as(program: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
-    let is_helper = arguments.first().is_some_and(|name| mount::is_helper(name));
-    if is_helper {
-        arguments.splice(..1, ["seekfs".into(), "mount".into()]);
+    let is_named = |name: &str| arguments.first().is_some_and(|path| Path::new(path).ends_with(name));
+    let (is_helper, is_daemon) = (is_named(mount::HELPER), is_named("seekfs-daemon"));
+    if is_helper || is_daemon {
+        arguments.splice(..1, ["seekfs", if is_helper { "mount" } else { "serve" }].map(OsString::from));
     }
-    let mut command = Cli::command();
-    if !arguments.iter().any(|argument| argument == "serve") {
-        // They are understood everywhere, but would drown the help of most commands.
-        command = command.mut_args(Settings::hide_most);
-    }
+    let command =
+        if arguments.iter().any(|argument| argument == "serve") { Cli::command() } else { command() };
     let parse = |arguments: &[OsString]| {
         let parsed = command.clone().try_get_matches_from(arguments);
         parsed.and_then(|matches| Cli::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())
@@ -143,7 +153,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     let _logging =
         lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, cli.log.as_deref(), Some("warn"));
-    lsfs_terminal::exit::report("seekfs", run_command(&cli.settings, cli.command), exit::code_of)
+    lsfs_terminal::exit::report(program, run_command(&cli.settings, cli.command), exit::code_of)
 }
 
 fn run_command(settings: &Settings, command: Command) -> anyhow::Result<()> {

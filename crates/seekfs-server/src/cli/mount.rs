@@ -1,6 +1,6 @@
 //! `seekfs mount`, and `mount.seekfs` for mount(8).
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
@@ -254,9 +254,4 @@ fn detach() -> anyhow::Result<()> {
     // The exit code says whether it is mounted.
     let _unheard = output::print(&said);
     Ok(())
-}
-
-/// Whether the command was started by the name that mount(8) uses.
-pub(super) fn is_helper(started_as: &OsStr) -> bool {
-    Path::new(started_as).file_name() == Some(OsStr::new(HELPER))
 }

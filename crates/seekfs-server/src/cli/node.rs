@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
+use lsfs_terminal::node::parse_address;
 
 use super::exit::WrongUsage;
 use crate::node::NodeStore;
 
-/// Where a node is that was started without settings.
-const ADDRESS: &str = "127.0.0.1:8400";
-
-/// The directory or the bucket with the objects of the node.
-pub(super) async fn objects() -> anyhow::Result<String> {
-    let address = std::env::var("PROGLOG_SERVER").unwrap_or_else(|_| ADDRESS.to_string());
+/// The directory or the bucket with the objects of the first of these nodes.
+pub(super) async fn objects(servers: &str) -> anyhow::Result<String> {
+    let address = parse_address(servers.split(',').next().unwrap_or_default());
+    let address = address.map_err(|reason| WrongUsage(format!("--server {servers}: {reason}")))?;
     seekfs::store::install_cryptography();
-    let client = reqwest::Client::builder().timeout(Duration::from_secs(10)).no_proxy().build()?;
+    // It speaks no TLS, so it must work on a system without certificates.
+    let client = reqwest::Client::builder().tls_certs_only([]);
+    let client = client.timeout(Duration::from_secs(10)).no_proxy().build()?;
     let mut request = client.get(format!("http://{address}/store"));
     let of_file = std::env::var_os("PROGLOG_TOKEN_FILE").and_then(|file| std::fs::read_to_string(file).ok());
     if let Some(token) = of_file.or_else(|| std::env::var("PROGLOG_TOKEN").ok()) {
@@ -36,5 +37,10 @@ pub(super) async fn objects() -> anyhow::Result<String> {
         anyhow!("what runs on {address} has no objects; name a store with --s3-endpoint DIRECTORY or URL")
     })?;
     let NodeStore { url } = serde_json::from_slice(&answer.bytes().await?)?;
+    if std::fs::metadata(&url).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
+        anyhow::bail!(
+            "the node keeps its files in {url}, which only its own user may enter; run this as that user, or give the node a --store"
+        );
+    }
     Ok(url)
 }

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
-use lsfs_terminal::size::ByteSize;
-use lsfs_terminal::summary::{SummaryArgs, counted};
+use lsfs_terminal::node::refuse_root_in;
+use lsfs_terminal::summary::{Stopwatch, SummaryArgs, transferred};
 use lsfs_terminal::{output, progress};
 use seekfs::layout::{self, Version};
 use seekfs::manifest::{File, Tree};
@@ -59,22 +59,27 @@ pub(super) struct PublishArgs {
 /// What was published.
 #[derive(Debug, Serialize)]
 struct Published {
+    namespace: String,
     version: Version,
     added: u64,
     changed: u64,
     removed: u64,
     unchanged: u64,
     bytes: u64,
+    seconds: f64,
     /// Where it is.
     store: String,
 }
 
 impl fmt::Display for Published {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Published { version, added, changed, removed, unchanged, bytes, store } = self;
-        let files = counted(added + changed + unchanged, "file");
-        let size = ByteSize(*bytes);
-        write!(f, "{version}: {files}, {size}; {added} new, {changed} changed, {removed} removed; in {store}")
+        let Published { namespace, version, added, changed, removed, unchanged, bytes, seconds, .. } = self;
+        let files = added + changed + unchanged;
+        f.write_str(&transferred(&format!("{namespace} {version}"), files, "file", *bytes, *seconds))?;
+        match changed + removed + unchanged {
+            0 => Ok(()),
+            _ => write!(f, "\n{added} new, {changed} changed, {removed} removed"),
+        }
     }
 }
 
@@ -170,10 +175,14 @@ impl Uploads<'_> {
 }
 
 pub(super) async fn run(settings: &Settings, args: &PublishArgs) -> anyhow::Result<()> {
-    let config = settings.config()?;
+    let (config, stopwatch) = (settings.config()?, Stopwatch::start());
     // Nothing may fail once the version is there.
     let place = settings.place().await?;
     let store = settings.directory().await?.and_then(|store| store.canonicalize().ok());
+    if config.store_directory().is_none() {
+        // The store of a node lies in its directory.
+        store.as_deref().and_then(Path::parent).map(refuse_root_in).transpose()?;
+    }
     let (files, folder) = find_files(args, store.as_deref())?;
     let page_bytes = config.cache.slab_size_mib << 20;
     // Only here: for who reads, a directory that is not there is a store that is away.
@@ -226,7 +235,21 @@ pub(super) async fn run(settings: &Settings, args: &PublishArgs) -> anyhow::Resu
     }
     let version = publisher.publish(changes, base.clone()).await?;
     let [added, changed, removed, unchanged] = published;
-    output::print(format!("{version}\n").as_bytes())?;
-    args.summary.print(&Published { version, added, changed, removed, unchanged, bytes, store: place });
+    // For scripts. People have it in the summary.
+    if !io::stdout().is_terminal() {
+        output::print(format!("{version}\n").as_bytes())?;
+    }
+    let (namespace, seconds) = (args.namespace.ns.clone(), stopwatch.seconds());
+    args.summary.print(&Published {
+        namespace,
+        version,
+        added,
+        changed,
+        removed,
+        unchanged,
+        bytes,
+        seconds,
+        store: place,
+    });
     Ok(())
 }

@@ -49,7 +49,8 @@ struct Server {
 impl Server {
     fn new(settings: &Settings) -> anyhow::Result<Server> {
         seekfs::store::install_cryptography();
-        let client = Client::builder().no_proxy().read_timeout(Duration::from_secs(60)).build()?;
+        let client =
+            Client::builder().tls_certs_only([]).no_proxy().read_timeout(Duration::from_secs(60)).build()?;
         Ok(Server { client, config: settings.config()? })
     }
 

@@ -5,17 +5,20 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
+use lsfs_terminal::node::{address, config_file};
 use seekfs::store::{ObjectStore, open_url};
 use seekfs::{Namespace, Options, Retries, SeekFs};
 
 use super::exit::WrongUsage;
 use super::node;
-use crate::config::{Config, KEYS, variable};
+use crate::config::{Config, KEYS, is_secret, variable};
 
 /// What was said on the command line and in the environment.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     file: Option<PathBuf>,
+    /// The node whose store is used if none is named.
+    server: String,
     keys: Vec<(&'static str, String)>,
 }
 
@@ -31,7 +34,12 @@ impl Args for Settings {
             .env("SEEKFS_CONFIG")
             .value_name("FILE")
             .value_parser(value_parser!(PathBuf))
-            .help("A configuration file in TOML, with the sections [cache], [s3], [api] and [[mount]]");
+            .help("A configuration file in TOML, with the sections [cache], [s3], [api] and [[mount]] [default: LSFS_CONFIG]");
+        let server = Arg::new("server")
+            .long("server")
+            .env("PROGLOG_SERVER")
+            .value_name("HOST:PORT")
+            .help("The node on this machine whose store is used, if none is named [default: that of the file, else 127.0.0.1:8400]");
         // The names live as long as the program.
         let leak = |text: String| -> &'static str { text.leak() };
         let keys = KEYS.map(|(key, help)| {
@@ -40,10 +48,10 @@ impl Args for Settings {
                 .env(leak(variable(key)))
                 .value_name("VALUE")
                 .help(help)
-                .hide_env_values(key.contains("secret") || key.contains("token"))
+                .hide_env_values(is_secret(key))
                 .hide_short_help(true)
         });
-        let all = std::iter::once(file).chain(keys);
+        let all = [file, server].into_iter().chain(keys);
         command.args(all.map(|arg| arg.global(true).help_heading("Configuration")))
     }
 
@@ -55,8 +63,9 @@ impl Args for Settings {
 impl FromArgMatches for Settings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Settings, clap::Error> {
         let given = |(key, _)| matches.get_one::<String>(key).map(|value| (key, value.clone()));
-        let file = matches.get_one::<PathBuf>("config").cloned();
-        Ok(Settings { file, keys: KEYS.into_iter().filter_map(given).collect() })
+        let file = config_file(matches.get_one::<PathBuf>("config").map(PathBuf::as_path));
+        let server = matches.get_one::<String>("server").cloned().unwrap_or_else(|| address(file.as_deref()));
+        Ok(Settings { file, server, keys: KEYS.into_iter().filter_map(given).collect() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -98,9 +107,9 @@ impl Settings {
         let config = self.config()?;
         match config.store_directory() {
             Some(directory) => Ok(Some(directory.to_path_buf())),
-            None if config.open_store(false)?.is_none() => {
-                Ok(Some(node::objects().await?).filter(|url| !url.contains("://")).map(PathBuf::from))
-            }
+            None if config.open_store(false)?.is_none() => Ok(Some(node::objects(&self.server).await?)
+                .filter(|url| !url.contains("://"))
+                .map(PathBuf::from)),
             None => Ok(None),
         }
     }
@@ -133,7 +142,7 @@ impl Settings {
     async fn open_store(&self, repeats: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
         match self.config()?.open_store(repeats)? {
             Some(store) => Ok(store),
-            None => Ok(open_url(&node::objects().await?, repeats.then(Retries::default))?),
+            None => Ok(open_url(&node::objects(&self.server).await?, repeats.then(Retries::default))?),
         }
     }
 

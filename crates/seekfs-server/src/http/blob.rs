@@ -85,7 +85,10 @@ pub(super) async fn blob(
     query: Result<Query<BlobQuery>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result<Response, Failed> {
-    let Query(query) = query?;
+    let with_example = |wrong: QueryRejection| {
+        Failed(wrong.status(), format!("{}; a file is /blob?ns=NAME&path=FILE", wrong.body_text()))
+    };
+    let Query(query) = query.map_err(with_example)?;
     admit(&paths, &query.ns, &query.path)?;
     let view = view(&fs, &query.ns, query.v.as_deref()).await?;
     let file = view.file(&query.path)?;

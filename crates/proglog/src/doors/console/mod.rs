@@ -28,19 +28,19 @@ use axum::{Json, Router};
 use console::Parts;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::http::{Asked, Called, Failed, Page, check_change};
 use super::kafka::Context;
 use crate::access::{ANONYMOUS, Action, Caller, Resource};
-use crate::api::{ClusterPartitions, PartitionNodes};
+use crate::api::{ClusterPartitions, PartitionNodes, Status};
 use crate::meta::{MetaError, Refused, Topic};
-use crate::node::{Glance, HISTORY_DIR};
+use crate::node::{DEFAULT_TOPIC, Glance, HISTORY_DIR};
 use crate::threads::blocking;
 use guest::Guest;
 use history::{History, Sample, Samples};
 use lags::{Lag, Lags, PartitionLag};
-use status::{Status, Survey};
+use status::Survey;
 
 /// Partitions that one request reads together.
 const PARTITIONS_MAX: u32 = 128;
@@ -212,9 +212,18 @@ impl Watcher {
             .read(|state| state.topics().flat_map(|(_, topic)| &topic.replicas).map(Vec::len).min());
         let before = last.as_deref().filter(|before| before.at.elapsed() < 10 * SURVEY_EVERY);
         let mut survey = Survey::new(node.nodes(""), figures, copies.unwrap_or(1), before);
+        survey.topics = self.count_topics().await;
         survey.damaged_places = node.count_findings();
         survey.failing_observers = self.context.observers.failing();
         Arc::clone(last.insert(Arc::new(survey)))
+    }
+
+    /// Each cluster has the default topic, so that counts only if somebody uses it.
+    async fn count_topics(&self) -> u64 {
+        let all = self.context.node.meta().read(|state| state.topics().count() as u64);
+        let Ok(default) = self.topic(DEFAULT_TOPIC) else { return all };
+        let ends = timeout(SURVEY_EVERY, self.glance::<(i64, i64)>(&default, 0, Glance::Ends)).await;
+        all.saturating_sub(u64::from(!matches!(ends, Ok(Ok((start, next))) if start < next)))
     }
 
     async fn live(&self, caller: &Caller) -> Live {

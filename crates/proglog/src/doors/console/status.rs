@@ -3,35 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::lags::{Lag, Trend};
-use crate::api::{ClusterFigures, NodeFigures, NodeInfo, quoted};
+use crate::api::{ClusterFigures, ClusterSize, NodeFigures, NodeInfo, Status, StatusFinding, quoted};
 
 /// A lag is worth a word from here on.
 const LAG_MS: i64 = 30_000;
 /// Groups that are named.
 const LAGS_MAX: usize = 3;
-
-/// `GET /v1/status`
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Status {
-    /// Whether no finding is an alarm.
-    is_well: bool,
-    headline: String,
-    /// What holds beside it.
-    detail: String,
-    findings: Vec<Finding>,
-}
-
-#[derive(Clone, Debug, Serialize)]
-struct Finding {
-    text: String,
-    is_alarm: bool,
-    /// What mends it, or tells more.
-    command: String,
-}
 
 /// The cluster at one moment.
 pub(super) struct Survey {
@@ -40,6 +20,7 @@ pub(super) struct Survey {
     figures: ClusterFigures,
     /// The fewest copies that any partition has.
     copies: usize,
+    pub(super) topics: u64,
     /// Places that `lsfs verify` has found damaged on the node that is asked.
     pub(super) damaged_places: u64,
     /// Observers of the node that is asked.
@@ -89,6 +70,7 @@ impl Survey {
             nodes,
             figures,
             copies,
+            topics: 0,
             damaged_places: 0,
             failing_observers: Vec::new(),
             leaderless,
@@ -101,10 +83,10 @@ impl Survey {
         self.nodes.iter().filter(|node| !node.is_alive).map(|node| node.name.as_str()).collect()
     }
 
-    fn findings(&self, now_ms: i64) -> Vec<Finding> {
+    fn findings(&self, now_ms: i64) -> Vec<StatusFinding> {
         let mut found = Vec::new();
         let mut say = |is_alarm, text: String, command: &str| {
-            found.push(Finding { text, is_alarm, command: command.to_string() })
+            found.push(StatusFinding { text, is_alarm, command: command.to_string() })
         };
         let (away, cluster) = (self.away(), "proglog cluster status");
         if !away.is_empty() {
@@ -129,13 +111,20 @@ impl Survey {
         for node in self.nodes.iter().filter(|node| node.is_alive && node.is_full) {
             say(
                 true,
-                format!("The disk of {} is nearly full, and takes no records", node.name),
+                format!(
+                    "The disk of {} is nearly full: with less than 48 MiB free, it takes no records",
+                    node.name
+                ),
                 "proglog topic list",
             );
         }
         for node @ NodeFigures { name, stopped_logs, .. } in &self.figures.nodes {
             if *stopped_logs > 0 {
-                say(true, format!("{name} cannot use {}", counted(*stopped_logs, "log")), cluster);
+                say(
+                    true,
+                    format!("{name} cannot use {}", counted(*stopped_logs, "log")),
+                    "proglog topic list",
+                );
             }
             if let damaged @ 1.. = node.logs().damaged {
                 say(
@@ -155,13 +144,26 @@ impl Survey {
         if let Some(name) = self.failing_observers.first() {
             say(true, format!("The observer {name} fails"), "proglog observer list");
         }
-        let troubles = self.figures.nodes.iter().filter_map(|node| node.store.as_ref()?.trouble.as_ref());
-        if let Some(trouble) = troubles.min_by_key(|trouble| trouble.since_ms) {
-            say(
-                true,
-                format!("Work with the object store has failed for {}", in_words(now_ms - trouble.since_ms)),
-                cluster,
-            );
+        let stores = || self.figures.nodes.iter().filter_map(|node| node.store.as_ref());
+        let trouble =
+            stores().filter_map(|store| store.trouble.as_ref()).min_by_key(|trouble| trouble.since_ms);
+        match trouble {
+            // A node that began alone has tiered topics. Others could join only since it had all their records.
+            Some(_) if self.nodes.len() > 1 && stores().all(|store| store.is_own) => {
+                say(false, "Old records stay on the nodes, since these share no store".to_string(), cluster);
+            }
+            Some(trouble) => {
+                let time = in_words(now_ms - trouble.since_ms);
+                say(true, format!("Work with the object store has failed for {time}"), cluster);
+            }
+            None if stores().any(|store| store.is_used && store.is_paused) => {
+                say(
+                    false,
+                    "Uploads pause, since the disk has less than 512 MiB free".to_string(),
+                    "proglog topic list",
+                );
+            }
+            None => {}
         }
         let short: u64 = self.figures.nodes.iter().map(|node| node.logs().under_replicated).sum();
         let lacking =
@@ -177,10 +179,25 @@ impl Survey {
         found
     }
 
+    fn size(&self) -> ClusterSize {
+        ClusterSize {
+            nodes: self.nodes.len() as u64,
+            topics: self.topics,
+            stored_bytes: self.figures.nodes.iter().map(|node| node.logs().stored_bytes).sum(),
+            disks: self.copies as u64 / 2 + 1,
+            uses_store: self
+                .figures
+                .nodes
+                .iter()
+                .flat_map(|node| &node.store)
+                .any(|store| store.is_used && !store.is_own),
+        }
+    }
+
     fn detail(&self) -> String {
         let (count, there) = (self.nodes.len(), self.nodes.len() - self.away().len());
         let has_lost = self.figures.nodes.iter().any(|node| node.logs().damaged > 0);
-        match (count, self.copies / 2 + 1) {
+        match (count, self.size().disks) {
             _ if has_lost => "The page Storage of that node shows where.".to_string(),
             _ if self.damaged_places > 0 => "The page Storage shows those in topics.".to_string(),
             (1, _) => "One node, and every acknowledged record on its disk.".to_string(),
@@ -213,7 +230,7 @@ impl Status {
                 (_, Trend::Steady) => (false, ""),
             };
             let text = format!("{group:.100} is {} behind {topic}{outlook}", in_words(*lag_ms));
-            findings.push(Finding {
+            findings.push(StatusFinding {
                 text,
                 is_alarm,
                 command: format!(
@@ -236,7 +253,8 @@ impl Status {
         };
         let detail =
             cluster.map_or_else(|| "You have no right to see the cluster.".to_string(), Survey::detail);
-        Status { is_well: findings.iter().all(|finding| !finding.is_alarm), headline, detail, findings }
+        let is_well = findings.iter().all(|finding| !finding.is_alarm);
+        Status { is_well, headline, detail, findings, cluster: cluster.map(Survey::size) }
     }
 }
 
@@ -278,6 +296,8 @@ mod tests {
             store: Some(StoreFigures { trouble, ..StoreFigures::default() }),
             ..NodeFigures::default()
         };
+        let mut own = store.clone();
+        own.store.iter_mut().for_each(|store| store.is_own = true);
         let leaderless = || with(LogFigures { leaderless: 2, ..LogFigures::default() });
         let lacking = |entries| NodeFigures {
             replica_lags: [("n3".to_string(), entries)].into(),
@@ -313,6 +333,7 @@ mod tests {
                 true,
                 "All is well, and 12 records arrive each second",
             ),
+            (&survey(&[], own, None), &[], true, "Old records stay on the nodes, since these share no store"),
             (&survey(&[], store, None), &lags, false, "Work with the object store has failed for 10 minutes"),
             (
                 &survey(&[], lacking(4000), Some(&before)),

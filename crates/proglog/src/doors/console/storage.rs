@@ -78,7 +78,7 @@ impl Watcher {
             ms: settings.retention_ms().filter(|_| deletes),
             bytes: settings.retention_bytes().filter(|_| deletes),
             is_tiered: settings.is_tiered(),
-            upload_after_ms: settings.remote_delay().as_millis() as u64,
+            upload_after_ms: settings.remote_delay(self.context.node.has_own_store()).as_millis() as u64,
             local_ms: settings.local_retention_ms(),
             local_bytes: settings.local_retention_bytes(),
         };

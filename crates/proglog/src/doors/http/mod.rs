@@ -297,7 +297,18 @@ async fn partitions(context: &Context, name: &str, topic: &Topic, page: &Page) -
     partitions.buffered(ENDS_AT_ONCE).collect().await
 }
 
-async fn topics(State(context): Shared, Extension(caller): Called, Asked(page): Asked<Page>) -> Json<Topics> {
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Details {
+    usage: bool,
+}
+
+async fn topics(
+    State(context): Shared,
+    Extension(caller): Called,
+    Asked(page): Asked<Page>,
+    Asked(details): Asked<Details>,
+) -> Json<Topics> {
     let ((total, wanted), mut topics) =
         (page.of(topics_for(&context, &caller), |(name, _)| name, usize::MAX), Vec::new());
     for (name, topic) in wanted {
@@ -307,6 +318,10 @@ async fn topics(State(context): Shared, Extension(caller): Called, Asked(page): 
             partitions: topic.partitions,
             records: partitions.iter().map(|info| (info.next_offset - info.start_offset) as u64).sum(),
             stored_bytes: partitions.iter().map(|info| info.stored_bytes).sum(),
+            fault: partitions
+                .iter()
+                .find_map(|info| Some(format!("partition {}: {}", info.partition, info.fault.as_ref()?))),
+            usage: if details.usage { Some(context.node.usage(topic.id, &partitions).await) } else { None },
         });
     }
     Json(Topics { topics, total })

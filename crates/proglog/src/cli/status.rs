@@ -1,0 +1,68 @@
+//! `proglog status`: whether all is well.
+
+use std::process::ExitCode;
+
+use hyper::Method;
+use lsfs_terminal::exit::NO;
+use lsfs_terminal::size::ByteSize;
+use lsfs_terminal::summary::counted;
+
+use super::http::call;
+use super::topic::{Out, in_line};
+use super::{PROGLOG, Program, report, runtime};
+use crate::api::{ClusterSize, Status, StatusFinding};
+
+/// Say whether all is well
+///
+/// Below that stands what is not, each with the command that mends it or tells more. The exit code is 0 if all is well, 1 if not,
+/// and 3 if no node answers.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  proglog status
+  proglog status --server 10.0.0.7:8400 --json")]
+pub struct StatusArgs {
+    #[command(flatten)]
+    out: Out,
+}
+
+pub(super) fn run(program: Program, StatusArgs { out }: &StatusArgs) -> ExitCode {
+    let ask = || {
+        let answer = runtime()?.block_on(call(&out.server, Method::GET, "/v1/status", None::<&()>))?;
+        let status: Status = answer.read()?;
+        out.print(&answer, || Ok(in_words(program, &out.server.server, &status)))?;
+        anyhow::Ok(status.is_well)
+    };
+    match ask() {
+        Ok(false) => NO.into(),
+        asked => report(program, asked.map(drop)),
+    }
+}
+
+fn in_words(program: Program, server: &str, status: &Status) -> String {
+    let mut text = match &status.cluster {
+        _ if !status.is_well => format!("not well: {}\n", in_line(&status.headline)),
+        Some(ClusterSize { nodes, topics, stored_bytes, disks, uses_store }) => {
+            let (nodes, topics, disks) =
+                (counted(*nodes, "node"), counted(*topics, "topic"), counted(*disks, "disk"));
+            let (size, store) = (ByteSize(*stored_bytes), if *uses_store { ", or in the store" } else { "" });
+            format!(
+                "well: {nodes}, {topics}, {size}; every acknowledged record is on {disks} ({nodes}){store}\n"
+            )
+        }
+        None => "well, as far as you may see: you have no right to see the cluster\n".to_string(),
+    };
+    for StatusFinding { text: found, command, .. } in &status.findings {
+        text += &format!("\n  {}\n    {}\n", in_line(found), in_line(&to_copy(program, server, command)));
+    }
+    text
+}
+
+/// A command of the server's, as it works here.
+fn to_copy(program: Program, server: &str, command: &str) -> String {
+    let Some(words) = command.strip_prefix("proglog ") else { return command.to_string() };
+    let product = if program.name == PROGLOG.name { "" } else { " proglog" };
+    let is_usual = server == lsfs_terminal::node::address(None);
+    let named = if is_usual { String::new() } else { format!("PROGLOG_SERVER={server} ") };
+    format!("{named}{}{product} {words}", program.as_typed())
+}

@@ -1,0 +1,99 @@
+//! `cargo xtask dist`: all packages, a bill of materials and checksums, in `target/packages`. docs/install.md says what each holds.
+//!
+//! The system's own tools pack them. What cannot be made here is named, with what it needs.
+
+mod materials;
+mod packages;
+mod system;
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::{env, fs};
+
+use packages::Packer;
+use system::{Result, has, run};
+
+const USAGE: &str =
+    "usage: cargo xtask dist [--binary FILE]\n\n  --binary FILE  pack this build of lsfs, and build none";
+/// As Rust calls them, and as Debian does.
+const PROCESSORS: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let made = match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["dist"] => dist(None),
+        ["dist", "--binary", file] => dist(Some(Path::new(file))),
+        _ => {
+            eprintln!("{USAGE}");
+            return ExitCode::from(2);
+        }
+    };
+    made.inspect_err(|error| eprintln!("xtask: {error}")).map_or(ExitCode::from(3), |()| ExitCode::SUCCESS)
+}
+
+fn dist(given: Option<&Path>) -> Result<()> {
+    let given = given.map(std::path::absolute).transpose()?;
+    env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))?;
+    let target = std::path::absolute(env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()))?;
+    let out = target.join("packages");
+    // First, since it also writes the man pages and the completions of all.
+    let own = given.clone().map_or_else(|| build(&target, env::consts::ARCH), Ok)?;
+    if out.exists() {
+        fs::remove_dir_all(&out)?;
+    }
+    let mut left_out = Vec::new();
+    for (processor, in_debian) in PROCESSORS {
+        let binary = match lacks(processor) {
+            _ if processor == env::consts::ARCH => own.clone(),
+            _ if given.is_some() => continue,
+            Some(reason) => {
+                left_out.push(format!("{in_debian}: {reason}"));
+                continue;
+            }
+            None => build(&target, processor)?,
+        };
+        let packer = Packer::new(&out, &own, &binary, processor)?;
+        packer.archive()?;
+        match has("dpkg-deb") {
+            true => packer.debian(in_debian)?,
+            false => left_out.push(format!("the Debian package for {in_debian}: it needs dpkg-deb")),
+        }
+        match has("rpmbuild") {
+            true => packer.rpm()?,
+            false => left_out.push(format!("the RPM package for {processor}: it needs rpmbuild")),
+        }
+        packer.finish(&materials::of(&triple(processor))?)?;
+    }
+    let mut names = fs::read_dir(&out)?.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
+    names.sort();
+    fs::write(out.join("SHA256SUMS"), run(Command::new("sha256sum").args(&names).current_dir(&out))?)?;
+    names.iter().for_each(|name| eprintln!("made      {}", out.join(name).display()));
+    left_out.iter().for_each(|what| eprintln!("left out  {what}"));
+    Ok(())
+}
+
+fn triple(processor: &str) -> String {
+    format!("{processor}-unknown-linux-gnu")
+}
+
+/// What keeps this machine from building for another processor.
+fn lacks(processor: &str) -> Option<String> {
+    let (triple, compiler) = (triple(processor), format!("{processor}-linux-gnu-gcc"));
+    let library = run(Command::new("rustc").args(["--print", "target-libdir", "--target", &triple]));
+    match library.is_ok_and(|dir| Path::new(dir.trim()).exists()) {
+        false => Some(format!("it needs `rustup target add {triple}`, and {compiler}")),
+        true => (!has(&compiler)).then(|| format!("it needs {compiler}")),
+    }
+}
+
+/// Builds a static binary. From version 2.34 on, glibc looks up hosts in files and by DNS without loading anything.
+fn build(target: &Path, processor: &str) -> Result<PathBuf> {
+    let (triple, mut cargo) = (triple(processor), Command::new(env!("CARGO")));
+    cargo.args(["build", "--locked", "--profile", "dist", "--package", "lsfs-cli", "--target", &triple]);
+    if processor != env::consts::ARCH {
+        let variable = format!("CARGO_TARGET_{}_LINKER", triple.to_uppercase().replace('-', "_"));
+        cargo.env(variable, format!("{processor}-linux-gnu-gcc"));
+    }
+    run(cargo.env("RUSTFLAGS", "-C target-feature=+crt-static"))?;
+    Ok(target.join(triple).join("dist/lsfs"))
+}
