@@ -12,10 +12,13 @@ namespace := env("SEEKFS_NS", "demo")
 default:
     @just --list --unsorted
 
-# Build all commands
+# Build the command that is all of them
 build:
-    cargo build --release --bins
-    ln -sf seekfs "${CARGO_TARGET_DIR:-target}/release/mount.seekfs"
+    cargo build --release --bin lsfs
+
+# Static archives, and packages for Debian and RPM
+dist:
+    cargo xtask dist
 
 # All tests
 test:

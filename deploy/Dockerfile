@@ -1,18 +1,25 @@
-# All commands in one small image: docker build -f deploy/Dockerfile -t lsfs .
+# One file: docker build -f deploy/Dockerfile -t lsfs .
+# With a shell and fusermount3, for the manifests of seekfs: docker build -f deploy/Dockerfile --target with-shell -t lsfs:with-shell .
 FROM rust:1-slim-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked --bin lsfs --bin proglog --bin seekfs --bin kvs
+RUN cargo xtask dist && mkdir /opt/lsfs /opt/data && tar -xzf target/packages/*.tar.gz --strip-components=1 -C /opt/lsfs
 
-FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates fuse3 && rm -rf /var/lib/apt/lists/* \
-    && useradd --system --home /data lsfs && install -d -o lsfs -g lsfs /data
-COPY --from=build /src/target/release/lsfs /src/target/release/proglog /src/target/release/seekfs /src/target/release/kvs /usr/local/bin/
-RUN ln -s /usr/local/bin/seekfs /sbin/mount.seekfs
+FROM debian:bookworm-slim AS with-shell
+COPY --from=build /src/target/packages/*.deb /tmp/
+RUN apt-get update && apt-get install -y /tmp/*.deb && rm -rf /tmp/*.deb /var/lib/apt/lists/*
 USER lsfs
-WORKDIR /data
+ENTRYPOINT ["lsfs"]
+
+FROM scratch
+COPY --from=build /opt/lsfs/lsfs /lsfs
+# For buckets and webhooks with TLS.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build --chown=65532:65532 /opt/data /data
+USER 65532:65532
 VOLUME /data
-EXPOSE 8400 7070
-# Only this container reaches it so. To serve others: lsfs up --bind-addr 0.0.0.0 --insecure, behind a network that you trust.
-CMD ["lsfs", "up"]
+EXPOSE 8400 8401
+HEALTHCHECK CMD ["/lsfs", "status"]
+ENTRYPOINT ["/lsfs"]
+# Everybody who reaches the ports may do all: publish them only to a network that you trust.
+CMD ["up", "--data-dir", "/data", "--bind-addr", "0.0.0.0:8401", "--insecure"]

@@ -37,7 +37,7 @@ spec:
     spec:
       containers:
         - name: seekfs
-          image: lsfs:latest
+          image: lsfs:with-shell
           # mkdir fails on a mount that a killed server has left; the next one removes that.
           command: [sh, -c, "mkdir -p /mnt/seekfs/all; exec seekfs --log info serve --config /etc/seekfs/seekfs.toml"]
           envFrom:

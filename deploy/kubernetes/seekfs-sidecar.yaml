@@ -10,7 +10,7 @@ spec:
       restartPolicy: Never
       initContainers:
         - name: seekfs
-          image: lsfs:latest
+          image: lsfs:with-shell
           restartPolicy: Always
           command: [sh, -c, "mkdir -p /data/training; exec seekfs mount training /data/training --version 1 --allow-other"]
           envFrom:

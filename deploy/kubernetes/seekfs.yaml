@@ -27,7 +27,7 @@ spec:
       securityContext: {fsGroup: 1000, runAsUser: 1000}
       containers:
         - name: seekfs
-          image: lsfs:latest
+          image: lsfs:with-shell
           command: [seekfs, --log, info, serve]
           envFrom:
             - secretRef: {name: seekfs}
