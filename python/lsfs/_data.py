@@ -5,10 +5,12 @@ from __future__ import annotations
 import io
 import operator
 import sys
+import threading
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from . import _lsfs
-from ._directory import Path, Reopening, Writer, absolute
+from ._directory import Path, Reopening, T, Writer, absolute
 from ._errors import Closed
 from ._records import settings
 from ._values import Mark, StreamOptions
@@ -20,8 +22,8 @@ if TYPE_CHECKING:
 class DataStream(Writer, io.RawIOBase):
     """A file that is only appended to. After a crash it ends at its last mark, never in the middle of something.
 
-    `close` marks. A `with` block that ends by an exception does not, so what it wrote since the last mark is dropped.
-    (A buffer around it, such as `io.BufferedWriter`, calls `close` in either case.)
+    `close` marks, and so does a stream that was never closed. A `with` block marks only if it ends without an
+    exception; else what it wrote since the last mark is dropped.
 
     >>> import pickle
     >>> with lsfs.DataStream("checkpoints") as data:
@@ -35,21 +37,30 @@ class DataStream(Writer, io.RawIOBase):
 
     def __init__(self, path: Path, **options: Unpack[StreamOptions]) -> None:
         self._native = _lsfs.DataStream(path := absolute(path), settings(options))
+        self._lock = threading.RLock()
         self._opened(path)
 
     def _writing(self) -> _lsfs.DataStream:
         return self._native
+
+    def _alone(self, call: Callable[..., T], *arguments: object) -> T:
+        """A large write goes in pieces, and no other thread may come between them."""
+        # In a forked child, the thread that has the lock is gone.
+        if not self._native.is_open:
+            return call(*arguments)
+        with self._lock:
+            return call(*arguments)
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: Buffer, /) -> int:
         """Takes all bytes. Only a mark makes them durable; `flush` does not."""
-        return self._native.write(data)
+        return self._alone(self._native.write, data)
 
     def tell(self) -> int:
         """The number of bytes, marked or not."""
-        return self._native.position()
+        return self._alone(self._native.position)
 
     def mark(self) -> Mark:
         """Makes all bytes so far durable, and shows them to readers. Flush a buffer around this stream first.
@@ -58,26 +69,34 @@ class DataStream(Writer, io.RawIOBase):
         ...     data.write(b"abc"), data.mark()
         (3, Mark(number=1, position=3))
         """
-        return Mark(*self._native.mark())
+        return Mark(*self._alone(self._native.mark))
 
     @property
     def last_mark(self) -> Mark | None:
         """None before the first."""
         return Mark(*mark) if (mark := self._native.last_mark()) else None
 
+    def close(self) -> None:
+        """Marks, and gives the directory free. In a `with` block of this stream, that is left to the end of the block.
+
+        A buffer around the stream calls this also after an exception, and when it is collected.
+        """
+        if not self._is_in_block:
+            self._alone(self._native.close)
+
     def __enter__(self) -> Self:
         self._is_in_block = True
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._native.close(marks=exception[0] is None)
+        self._alone(self._native.close, exception[0] is None)
 
     def _at_exit(self) -> None:
         # A daemon thread may be in its block, and an exception may have ended the program.
         if self._is_in_block or (hasattr(sys, "last_value") and not hasattr(sys, "ps1")):
             self._native.close(marks=False)
         else:
-            self._native.sync()
+            self._alone(self._native.sync)
 
     def __del__(self) -> None:
         try:

@@ -258,6 +258,14 @@ class KvStore(Writer, _Changing[T], MutableMapping[T, T]):
 
     _writing = _keys
 
+    def __del__(self) -> None:
+        try:
+            super().__del__()
+        finally:
+            # A snapshot may keep the engine open until the exit, and nobody syncs it then.
+            if not self.closed:
+                self._native.sync()
+
     def __len__(self) -> int:
         return self._native.count()
 

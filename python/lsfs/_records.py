@@ -49,8 +49,8 @@ def settings(options: StreamOptions) -> _lsfs.Settings:
 
 def as_index(index: SupportsIndex) -> int:
     """Refuses a number that no log can have."""
-    if not 0 <= (index := operator.index(index)) < 1 << 63:
-        raise IndexError(f"there is no index {index}: they go from 0 to 2**63 - 1")
+    if not 0 <= (index := operator.index(index)) < (1 << 64) - 1:
+        raise IndexError(f"there is no index {index}: they go from 0 to 2**64 - 2")
     return index
 
 
@@ -243,7 +243,8 @@ class RecordStream(_Records, Writer):
         """
         if isinstance(payloads, (bytes, bytearray, str)):
             raise TypeError("extend takes several payloads; append takes one")
-        if isinstance(payloads, list) and len(payloads) <= CHUNK_RECORDS:
+        # A subclass may lie about its length.
+        if payloads.__class__ is list and len(payloads) <= CHUNK_RECORDS:
             return range(*self._native.extend(payloads, type, sync))
         chunks = _chunks(payloads)
         first, end = self._native.extend(next(chunks, []), type, False)

@@ -18,7 +18,7 @@ import asyncio
 import time
 from asyncio import Future, get_running_loop
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Generator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterable, Mapping
 from functools import partial, wraps
 from inspect import signature
 from itertools import count
@@ -127,7 +127,9 @@ def _fixed(argument: T) -> T:
         fixed = fixed_entry(argument)
     elif isinstance(argument, lsfs.ClusterConfig):
         fixed = argument._replace(nodes=list(argument.nodes), settings=dict(argument.settings))
-    elif type(argument) in (list, tuple):
+    elif isinstance(argument, lsfs.RaftSnapshot):
+        fixed = argument._replace(about=_lsfs.frozen(argument.about))
+    elif isinstance(argument, Collection) and not isinstance(argument, str):
         fixed = list(map(_lsfs.frozen, fixed))
     return fixed  # type: ignore[no-any-return]
 
@@ -484,7 +486,8 @@ class _Keys(_Twin[K], Generic[K, V]):
         self, start: Data | None = None, stop: Data | None = None, *, reverse: bool = False
     ) -> AsyncIterator[tuple[V, V]]:
         """The keys from `start` on and before `stop`, with their values."""
-        return self._each(partial(self.blocking.range, start, stop, reverse=reverse), _size_of_pair)
+        first, end = (None if bound is None else frozen(bound) for bound in (start, stop))
+        return self._each(partial(self.blocking.range, first, end, reverse=reverse), _size_of_pair)
 
     def prefix(self, prefix: Data, *, reverse: bool = False) -> AsyncIterator[tuple[V, V]]:
         """The keys that begin with a prefix, with their values."""

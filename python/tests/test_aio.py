@@ -3,6 +3,7 @@ import contextlib
 import errno
 import os
 import threading
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 
 import lsfs
@@ -209,6 +210,23 @@ def test_iterators_marks_and_buffers_are_of_their_call(loop):
             await asyncio.gather(*calls)
             assert await log.read_snapshot() == b"new" and log.cluster_config.nodes
             assert [entry.command async for entry in log.entries()] == [b"old", b"new"] and log.commit_index == 2
+
+    loop(main())
+
+
+def test_snapshots_and_bounds_have_the_bytes_of_their_call(loop):
+    async def main():
+        async with lsfs.aio.RaftLog("raft") as log, lsfs.aio.KvStore("keys") as keys:
+            await keys.set("old", "")
+            buffer, busy = bytearray(b"old"), threading.Event()
+            log._call(busy.wait), keys._call(busy.wait)
+            installed = log.install_snapshot(lsfs.RaftSnapshot(5, 1, buffer), deque([buffer]))
+            pairs = keys.range(buffer)
+            buffer[:] = b"zzz"
+            busy.set()
+            await installed
+            assert log.snapshot.about == await log.read_snapshot() == b"old"
+            assert [key async for key, _ in pairs] == [b"old"]
 
     loop(main())
 

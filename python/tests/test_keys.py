@@ -52,6 +52,18 @@ def test_a_store_is_a_sorted_dictionary(choices):
     store.close()
 
 
+def test_a_dropped_store_is_durable_though_its_snapshot_lives(run):
+    run("""
+        import ctypes, warnings
+        warnings.simplefilter("ignore", ResourceWarning)
+        keys = lsfs.KvStore("keys", durability="buffer")
+        keys["a"] = "1"
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(keys.snapshot()))
+        del keys
+    """)
+    assert dict(lsfs.KvReader("keys")) == {b"a": b"1"}
+
+
 def test_a_shelf_keeps_objects():
     with shelve.Shelf(lsfs.KvStore("objects")) as shelf:
         shelf["größe"] = {"a": [1, 2]}

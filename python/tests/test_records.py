@@ -28,6 +28,9 @@ def log():
         yield opened
 
 
+WRITERS = (lsfs.RecordStream, lsfs.DataStream, lsfs.FinalData, lsfs.KvStore, lsfs.RaftLog)
+
+
 def payloads(records):
     return [record.payload for record in records]
 
@@ -115,11 +118,11 @@ def test_bad_input_changes_nothing():
             (ValueError, "101 bytes is over the limit of 100", lambda: log.append(bytes(101))),
             (IndexError, "holds 0 to 1", lambda: log[1]),
             (IndexError, "no record -2", lambda: log[-2]),
-            (IndexError, "2\\*\\*63", lambda: log[1 << 70]),
+            (IndexError, "2\\*\\*64", lambda: log[1 << 70]),
             (TypeError, "", lambda: log["0"]),
             (IndexError, "", lambda: log.truncate_after(-1)),
             (IndexError, "", lambda: log.purge_before(5)),
-            (IndexError, "", lambda: log.reset_to(1 << 63)),
+            (ValueError, r"below 2\^63", lambda: log.reset_to(1 << 63)),
             (ValueError, "0 records", lambda: log.batches(size=0)),
             (lsfs.Locked, f"process {os.getpid()}", lambda: lsfs.RecordStream("events")),
             (lsfs.Error, "file", lambda: lsfs.RecordStream("file")),
@@ -161,6 +164,35 @@ def test_a_writer_ends_once_and_says_if_it_was_never_closed(of, use):
         of("directory")
         gc.collect()
     of("directory").close()
+
+
+@pytest.mark.parametrize("first, second", itertools.permutations(WRITERS, 2))
+def test_no_writer_opens_the_directory_of_another(first, second):
+    with first("directory") as writer:
+        if first is lsfs.FinalData:
+            writer.state = b"set"
+    names = sorted(os.listdir("directory"))
+    with pytest.raises(lsfs.Error):
+        second("directory")
+    assert sorted(os.listdir("directory")) == names
+
+
+def test_a_stream_that_begins_at_the_highest_index_goes_on(log):
+    log.reset_to(index := (1 << 63) - 1)
+    log.extend([b"a", b"b", b"c"])
+    log.truncate_after(index + 1)
+    assert log[-1] == (index + 1, 0, b"b") and payloads(log.follow(index + 1, timeout=0)) == [b"b"]
+
+
+def test_a_list_is_not_believed_its_length(run):
+    run("""
+        class Liar(list):
+            lengths = iter([1])
+            def __len__(self):
+                return next(self.lengths, 1 << 44)
+        with lsfs.RecordStream("events") as log:
+            assert log.extend(Liar([b"a"])) == range(1)
+    """)
 
 
 def test_what_was_never_closed_is_durable(run):
@@ -278,6 +310,28 @@ def test_arrow_readers_take_batches_without_a_copy(log):
     assert pyarrow.table(log.batches(5, 5)).shape == (0, 3)
 
 
+def test_a_buffer_around_a_data_stream_marks_nothing_after_an_exception():
+    with lsfs.DataStream("data") as data, io.BufferedWriter(data) as file:
+        file.write(b"whole")
+    with pytest.raises(KeyError), lsfs.DataStream("data") as data, io.BufferedWriter(data) as file:
+        file.write(b"half")
+        raise KeyError
+    assert lsfs.DataReader("data").read() == b"whole"
+
+
+@pytest.mark.parametrize("beside", [lambda data: data.write(b"!"), lsfs.DataStream.mark, lsfs.DataStream.close])
+def test_other_threads_wait_for_a_large_write(beside):
+    data, large = lsfs.DataStream("data"), bytes(40 << 20)
+    with ThreadPoolExecutor() as pool:
+        writing = pool.submit(data.write, large)
+        while not data._native.position():
+            pass
+        beside(data)
+        assert writing.result() == len(large)
+    data.close()
+    assert lsfs.DataReader("data").read().rstrip(b"!") == large
+
+
 def test_a_data_stream_is_a_file(choices):
     content = choices.randbytes(3_000_000)
     with io.BufferedWriter(lsfs.DataStream("data")) as file:
@@ -302,7 +356,7 @@ def test_a_data_stream_is_a_file(choices):
 
 
 def test_inspect_gives_what_the_command_prints(command):
-    for of in (lsfs.RecordStream, lsfs.DataStream, lsfs.FinalData, lsfs.KvStore, lsfs.RaftLog):
+    for of in WRITERS:
         with of(name := of.__name__) as writer:
             if of is lsfs.FinalData:
                 writer.state = b"set"

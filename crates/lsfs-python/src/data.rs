@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use lsfs::codec::Mark;
 use lsfs::{DataStreamOptions, FinalDataOptions, State};
+use lsfs_tools::kinds::{DATA_STREAM, FINAL_DATA};
 use pyo3::prelude::*;
 
 use crate::buffer::{Bytes, Target};
 use crate::failure::{Poisoned, Result};
-use crate::handle::{Handle, Noun};
+use crate::handle::{Handle, Noun, refuse_other};
 use crate::settings::Settings;
 
 /// Bytes between two looks for signals.
@@ -49,6 +50,7 @@ pub(crate) struct DataStream(Handle<Writing>);
 impl DataStream {
     #[new]
     fn new(py: Python<'_>, path: PathBuf, settings: &Settings) -> Result<DataStream> {
+        refuse_other(py, &path, &DATA_STREAM)?;
         let options = DataStreamOptions { compression: settings.0.compression, stream: settings.0.clone() };
         let stream = py.detach(|| lsfs::DataStream::open(&path, options))?;
         Ok(DataStream(Handle::new(Noun("stream", "a DataReader"), &path, Writing(stream, false))))
@@ -154,6 +156,7 @@ pub(crate) struct FinalData(Handle<lsfs::FinalData>);
 impl FinalData {
     #[new]
     fn new(py: Python<'_>, path: PathBuf) -> Result<FinalData> {
+        refuse_other(py, &path, &FINAL_DATA)?;
         let data = py.detach(|| lsfs::FinalData::open(&path, FinalDataOptions::default()))?;
         Ok(FinalData(Handle::new(Noun("final data", "it with FinalData.read"), &path, data)))
     }

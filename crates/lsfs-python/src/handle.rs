@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use lsfs_tools::kinds::{self, Kind, RAFT_LOG};
+use lsfs_tools::place;
 use pyo3::Python;
 
-use crate::failure::{Closed, ForkedError, Result};
+use crate::failure::{Closed, Error, ForkedError, Result};
 
 /// What it is called, and what a child can open in its place.
 #[derive(Clone, Copy)]
@@ -25,6 +27,16 @@ pub(crate) struct Handle<T> {
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Keeps Raft logs and other kinds out of each other's directories. The engine sees the rest by itself, but a Raft log has its
+/// files one level deeper.
+pub(crate) fn refuse_other(py: Python<'_>, path: &Path, wanted: &Kind) -> Result<()> {
+    let checked = py.detach(|| match *wanted == RAFT_LOG || kinds::of(path).ok() == Some(Some(&RAFT_LOG)) {
+        true => place::refuse_other(path, wanted),
+        false => Ok(()),
+    });
+    Ok(checked.map_err(|error| Error::new_err(error.to_string()))?)
 }
 
 impl<T> Handle<T> {

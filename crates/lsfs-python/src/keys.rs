@@ -4,12 +4,13 @@ use std::ops::Bound as End;
 use std::path::PathBuf;
 
 use kvs::{Batch, Durability, FeedStart, KvReader, KvStore, Options, Snapshot, Swap};
+use lsfs_tools::kinds::KVS_STORE;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 
 use crate::buffer::TextOrBytes;
 use crate::failure::{Failure, Result};
-use crate::handle::{Handle, Noun};
+use crate::handle::{Handle, Noun, refuse_other};
 use crate::records::{CHUNK_BYTES, CHUNK_ITEMS, ITERATOR, fill_chunk};
 use crate::settings::compression_named;
 use crate::signals::interruptible;
@@ -73,6 +74,7 @@ impl Keys {
         index_bytes: Option<usize>,
         create: bool,
     ) -> Result<Keys> {
+        refuse_other(py, &path, &KVS_STORE)?;
         let usual = Options::default();
         let index_bytes = index_bytes.unwrap_or(usual.index_bytes);
         let (options, dir) = (

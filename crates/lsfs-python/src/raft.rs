@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use lsfs_raft::{ClusterConfig, ClusterNode, EntryId, EntryKind, LogOptions, NewEntry, SnapshotMeta};
+use lsfs_tools::kinds::RAFT_LOG;
 use pyo3::exceptions::{PyIndexError, PyOverflowError, PyValueError};
 use pyo3::prelude::*;
 
 use crate::buffer::Bytes;
 use crate::failure::Result;
-use crate::handle::{Handle, Noun};
+use crate::handle::{Handle, Noun, refuse_other};
 use crate::lane::{Lane, Port, Promise};
 use crate::records::{CHUNK_BYTES, CHUNK_ITEMS, fill_chunk};
 use crate::settings::Settings;
@@ -27,11 +28,11 @@ impl FromPyObject<'_, '_> for Index {
     const INPUT_TYPE: pyo3::inspect::PyStaticExpr = <u64 as FromPyObject>::INPUT_TYPE;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Index> {
-        match object.extract::<i64>() {
-            Ok(index @ 0..) => Ok(Index(index as u64)),
+        match object.extract::<u64>() {
+            Ok(index @ ..u64::MAX) => Ok(Index(index)),
             Err(error) if !error.is_instance_of::<PyOverflowError>(object.py()) => Err(error),
             _ => Err(PyIndexError::new_err(format!(
-                "there is no index {}: they go from 0 to 2**63 - 1",
+                "there is no index {}: they go from 0 to 2**64 - 2",
                 &*object
             ))),
         }
@@ -102,6 +103,7 @@ impl RaftLog {
 impl RaftLog {
     #[new]
     fn new(py: Python<'_>, path: PathBuf, settings: &Settings, first_index: u64) -> Result<RaftLog> {
+        refuse_other(py, &path, &RAFT_LOG)?;
         let options = LogOptions { first_index, stream: settings.0.clone(), ..LogOptions::default() };
         let log = py.detach(|| lsfs_raft::RaftLog::open(&path, options))?;
         Ok(RaftLog(Handle::new(Noun("Raft log", "another"), &path, log)))

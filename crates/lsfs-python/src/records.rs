@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lsfs::codec::Compression;
 use lsfs::{Env, Reader, RecordStream};
+use lsfs_tools::kinds::RECORD_STREAM;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -12,7 +13,7 @@ use pyo3::types::PyBytes;
 use crate::arrow::BatchCursor;
 use crate::buffer::Bytes;
 use crate::failure::{Failure, Result};
-use crate::handle::{Handle, Noun};
+use crate::handle::{Handle, Noun, refuse_other};
 use crate::lane::{Lane, Port, Promise};
 use crate::settings::Settings;
 use crate::signals::{self, interruptible};
@@ -72,6 +73,7 @@ impl Records {
 impl Records {
     #[staticmethod]
     fn write(py: Python<'_>, path: PathBuf, settings: &Settings) -> Result<Records> {
+        refuse_other(py, &path, &RECORD_STREAM)?;
         let stream = py.detach(|| RecordStream::open(&path, settings.0.clone()))?;
         let handle = Handle::new(Noun("stream", "a Reader"), &path, Source::Writer(stream));
         Ok(Records { handle, compresses: settings.0.compression != Compression::None })

@@ -19,7 +19,8 @@ use crate::planned::{Planned, RepairReport};
 use crate::report::{Damage, Health, field};
 use crate::verified::{Verified, showing_progress};
 
-pub(crate) static KVS_STORE: Kind = Kind {
+/// What `kvs::KvStore` writes.
+pub static KVS_STORE: Kind = Kind {
     name: "key-value store",
     id: "kvs_store",
     look_with: "kvs --dir {} stats",

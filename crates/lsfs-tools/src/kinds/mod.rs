@@ -22,11 +22,11 @@ use lsfs::dump::Part;
 use lsfs::repair::RepairMode;
 
 pub use final_data::FINAL_DATA;
-use kvs_store::KVS_STORE;
+pub use kvs_store::KVS_STORE;
 pub use mapped_log::MAPPED_LOG;
 #[cfg(feature = "node")]
 pub use node::NODE;
-use raft_log::RAFT_LOG;
+pub use raft_log::RAFT_LOG;
 pub use record_stream::{DATA_STREAM, RECORD_STREAM};
 use segment_set::SEGMENT_SET;
 

@@ -16,7 +16,8 @@ use crate::planned::Planned;
 use crate::report::{Damage, Health, field, range_in_words};
 use crate::verified::Verified;
 
-pub(crate) static RAFT_LOG: Kind = Kind {
+/// What `lsfs_raft::RaftLog` writes.
+pub static RAFT_LOG: Kind = Kind {
     name: "Raft log",
     id: "raft_log",
     look_with: "lsfs inspect {}",
