@@ -82,6 +82,9 @@ pub enum Error {
         /// The current term.
         current: u64,
     },
+    /// No term can follow the current one.
+    #[error("term {} is the last that there is: some node has sent a wrong one", u64::MAX)]
+    TermsUsedUp,
     /// A vote is given once in a term.
     #[error("the vote of term {term} was given to {voted_for}, it cannot go to {candidate}")]
     AlreadyVoted {

@@ -125,6 +125,14 @@ fn fill(log: &RaftLog) -> u64 {
     }
 }
 
+#[test]
+fn the_last_term_is_not_followed_by_the_first() {
+    let log = RaftLog::open_in(sim_env(&SimDisk::new(1), 1), DIR, small_options(1)).unwrap();
+    log.set_term(u64::MAX).unwrap();
+    assert!(matches!(log.increment_term(), Err(Error::TermsUsedUp)));
+    log.vote_for(1).unwrap();
+}
+
 /// On a full disk an append fails alone: the log still votes, and a purge makes room for the next entries.
 #[test]
 fn a_log_on_a_full_disk_votes_and_makes_room() {
