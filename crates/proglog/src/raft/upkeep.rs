@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lsfs_raft::RaftLog;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -37,12 +38,13 @@ impl<S: State> Upkeep<S> {
         let mut progress = self.shared.progress.subscribe();
         let mut purged_at = None::<Instant>;
         let mut may_vote = may_vote(&self.log);
-        let mut led_term = None;
+        let (mut role, mut led_term) = (self.raft.server_metrics(), None);
         loop {
-            // A new leader applies an entry, which wakes this loop.
-            if let Ok(term) = self.raft.as_leader().map(|leader| leader.term())
-                && led_term.replace(term) != Some(term)
-            {
+            let (state, term) = {
+                let role = role.borrow_watched();
+                (role.state, role.vote.leader_id().term)
+            };
+            if state.is_leader() && led_term.replace(term) != Some(term) {
                 self.metrics.elections.inc();
             }
             let is_worth_waiting = !may_vote
@@ -52,6 +54,8 @@ impl<S: State> Upkeep<S> {
                 biased;
                 _stopped = &mut stop => return self.checkpoint,
                 _changed = progress.changed() => false,
+                // A new leader may have applied its first entry before openraft says that it leads.
+                Ok(()) = role.changed() => false,
                 () = tokio::time::sleep(IDLE_AFTER), if is_worth_waiting => true,
             };
             if !may_vote {
