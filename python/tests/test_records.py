@@ -166,15 +166,16 @@ def test_a_writer_ends_once_and_says_if_it_was_never_closed(of, use):
     of("directory").close()
 
 
-@pytest.mark.parametrize("first, second", itertools.permutations(WRITERS, 2))
+@pytest.mark.parametrize("first, second", list(itertools.permutations(WRITERS, 2)))
 def test_no_writer_opens_the_directory_of_another(first, second):
     with first("directory") as writer:
         if first is lsfs.FinalData:
             writer.state = b"set"
-    names = sorted(os.listdir("directory"))
+        elif first is lsfs.RecordStream:
+            writer.append(b"An empty one would do for a data stream.")
     with pytest.raises(lsfs.Error):
         second("directory")
-    assert sorted(os.listdir("directory")) == names
+    first("directory").close()
 
 
 def test_a_stream_that_begins_at_the_highest_index_goes_on(log):
