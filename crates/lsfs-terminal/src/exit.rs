@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 use std::fmt;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 /// The answer is no: not found, or different.
@@ -65,8 +66,16 @@ pub fn report(
         return ExitCode::SUCCESS;
     }
     // Nothing is left to do when standard error is closed, too.
-    let _closed = writeln!(io::stderr(), "{program}: {}", message(&error));
+    let _closed = writeln!(io::stderr(), "{program}: {}", with_own_commands(message(&error)));
     error.chain().find_map(code_of).unwrap_or(FAILURE).into()
+}
+
+/// Advice names the commands of the products. Who has started `lsfs` may have no links of those names.
+fn with_own_commands(message: String) -> String {
+    match std::env::args_os().next().is_some_and(|path| Path::new(&path).ends_with("lsfs")) {
+        true => message.replace("`proglog ", "`lsfs proglog ").replace("`seekfs ", "`lsfs seekfs "),
+        false => message,
+    }
 }
 
 /// Whether a pipe was closed by its reader.

@@ -28,6 +28,14 @@ fn it_is_what_it_is_called() {
 }
 
 #[test]
+fn advice_names_a_command_that_is_installed() {
+    let scratch = Scratch::new();
+    let out = scratch.path("certs");
+    lsfs!("proglog", "cert", "server", "--name", "a", "--out", &out).run().says(&["`lsfs proglog cert ca "]);
+    lsfs!("cert", "server", "--name", "a", "--out", &out).named("proglog").run().says(&["`proglog cert ca "]);
+}
+
+#[test]
 fn the_help_is_short_and_fits_a_narrow_terminal() {
     assert!(lsfs!("-h").run().expect(0).text().lines().count() < 45);
     let narrow = lsfs!("-h").with("COLUMNS", "40").run().expect(0);
