@@ -21,7 +21,7 @@ pub(crate) struct ConfigArgs {
     #[command(flatten)]
     up: UpArgs,
     /// One JSON object for each setting
-    #[arg(long)]
+    #[arg(long, help_heading = None)]
     json: bool,
 }
 

@@ -188,6 +188,9 @@ fn files_with_the_same_bytes_are_verified_each() {
     fs::remove_dir_all(shell.path("store/namespaces/data/files/b")).unwrap();
     let (code, out, _) = shell.run("verify");
     assert!(code == 4 && out.contains("files/b/") && !out.contains("files/a/"), "{code} {out}");
+    let (code, json, _) = shell.run("verify --json");
+    let expected = serde_json::json!({"version": 1, "files": 2, "damage": [out.trim_end()]});
+    assert_eq!((code, serde_json::from_str::<serde_json::Value>(&json).unwrap()), (4, expected));
 }
 
 #[test]

@@ -162,7 +162,7 @@ pub struct Version(pub u64);
 
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "v-{}", self.0)
+        f.pad(&format!("v-{}", self.0))
     }
 }
 
@@ -328,7 +328,7 @@ mod tests {
         for text in ["", "v-", "v--1", "-1", "+1", "v-1.0", "99999999999999999999", "HEAD"] {
             assert!(text.parse::<Version>().is_err(), "{text:?}");
         }
-        assert_eq!(Version(12).to_string(), "v-12");
+        assert_eq!(format!("{} {:<5}!", Version(12), Version(9)), "v-12 v-9  !");
     }
 
     #[test]

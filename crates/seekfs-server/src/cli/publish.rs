@@ -133,7 +133,7 @@ fn find_files(args: &PublishArgs, store: Option<&Path>) -> anyhow::Result<(Files
         files_in(path, &folder, store, &mut files)?;
         if files.is_empty() {
             return Err(WrongUsage(format!(
-                "there are no files in {}; seekfs delete removes a namespace",
+                "there are no files in {}; `seekfs delete` removes a namespace",
                 path.display()
             ))
             .into());

@@ -22,6 +22,9 @@ Examples:
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     view: ViewArgs,
+    /// One JSON object: the version, the number of files, and the damage
+    #[arg(long)]
+    json: bool,
 }
 
 /// What is wrong with a file, if something is.
@@ -47,9 +50,19 @@ pub(super) async fn run(settings: &Settings, args: &VerifyArgs) -> anyhow::Resul
         stream::iter(checks).buffered(AT_ONCE).filter_map(async |fault| fault).collect().await;
     bar.finish_and_clear();
     let (version, checked) = (view.version(), counted(files.len() as u64, "file"));
-    if faults.is_empty() {
-        return output::print(format!("{version}: {checked} as published\n").as_bytes());
+    if args.json {
+        output::print_json(&serde_json::json!({"version": version, "files": files.len(), "damage": faults}))?;
+    } else if faults.is_empty() {
+        output::print(format!("{version}: {checked} as published\n").as_bytes())?;
+    } else {
+        output::print((faults.join("\n") + "\n").as_bytes())?;
     }
-    output::print((faults.join("\n") + "\n").as_bytes())?;
-    Err(DamageFound(format!("{version}: {} of {checked} cannot be read as published; seekfs publish --again uploads everything anew", faults.len())).into())
+    let advice = "`seekfs publish --again` uploads everything again";
+    match faults.len() {
+        0 => Ok(()),
+        count => {
+            Err(DamageFound(format!("{version}: {count} of {checked} cannot be read as published; {advice}"))
+                .into())
+        }
+    }
 }
