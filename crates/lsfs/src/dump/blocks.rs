@@ -1,6 +1,6 @@
 //! Files of blocks: segments of streams, and the two files of final data.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use crate::codec::{
     BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, BLOCK_HEADER_LAYOUT, BLOCK_TAILER_BYTES, BLOCK_TAILER_LAYOUT,
@@ -10,13 +10,13 @@ use crate::codec::{
     SLICE_HEADER_LAYOUT, SLICE_OVERHEAD_BYTES, SLICE_TAILER_BYTES, SLICE_TAILER_LAYOUT, SliceView,
     is_block_size,
 };
-use crate::error::{Error, Result};
+use crate::error::Error;
 use lsfs_io::ANY_UNIT_BYTES;
 
-use super::{Dump, Part, RUN_BYTES, See, laid_out, noted, raw, verdict};
+use super::{Dump, Part, RUN_BYTES, See, Shown, Stop, laid_out, noted, raw, verdict};
 
 impl Dump<'_> {
-    pub(super) fn block_file(&self, only: Option<u32>, see: &mut See<'_>) -> Result<ControlFlow<()>> {
+    pub(super) fn block_file(&self, only: Option<u32>, see: &mut See<'_>) -> Shown {
         let head = self.read(0, BLOCK_BYTES_MAX)?;
         let header = FileHeader::decode(&head);
         let claimed =
@@ -31,7 +31,7 @@ impl Dump<'_> {
             let mut part = raw("bytes", 0, &head);
             part.bytes = self.len;
             part.notes.push(note);
-            return Ok(see(part));
+            return see(part);
         }
         let block_bytes = if is_block_size(block_bytes) {
             block_bytes
@@ -40,11 +40,11 @@ impl Dump<'_> {
         };
         let blocks = u32::try_from(self.len.div_ceil(block_bytes as u64)).unwrap_or(u32::MAX);
         if let Some(number) = only.filter(|number| *number >= blocks) {
-            return Err(Error::InvalidOption {
+            return Err(Stop::Failed(Error::InvalidOption {
                 option: "block",
                 value: number.to_string(),
                 expected: format!("below {blocks}, the blocks of {}", self.path.display()),
-            });
+            }));
         }
         if only.is_none_or(|number| number == 0) {
             let mut part = laid_out(&FILE_HEADER_LAYOUT, 0, &head[..head.len().min(FILE_HEADER_BYTES)]);
@@ -53,21 +53,19 @@ impl Dump<'_> {
                 part.notes.push(verdict("checksum", stored.into(), Checksum::Crc32c.of(0, covered).into()));
             }
             part.notes.extend(header.as_ref().err().map(ToString::to_string));
-            if see(part).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            see(part)?;
         }
         if let Ok(header) = &header
             && header.kind == FileKind::SetSegment
         {
             return match only {
-                Some(number) if number > 0 => Err(Error::InvalidOption {
+                Some(number) if number > 0 => Err(Stop::Failed(Error::InvalidOption {
                     option: "block",
                     value: number.to_string(),
                     expected: "0: after its file header, a segment of a set has frames, not blocks"
                         .to_string(),
-                }),
-                Some(_) => Ok(ControlFlow::Continue(())),
+                })),
+                Some(_) => Ok(()),
                 None => self.set_frames(header, see),
             };
         }
@@ -94,17 +92,13 @@ impl Dump<'_> {
                     unwritten = Some(start..position + image.len() as u64);
                     continue;
                 }
-                if let Some(range) = unwritten.take()
-                    && see(never_written(&range)).is_break()
-                {
-                    return Ok(ControlFlow::Break(()));
+                if let Some(range) = unwritten.take() {
+                    see(never_written(&range))?;
                 }
-                if walk.block(image, number - 1, position, see).is_break() {
-                    return Ok(ControlFlow::Break(()));
-                }
+                walk.block(image, number - 1, position, see)?;
             }
         }
-        Ok(unwritten.map_or(ControlFlow::Continue(()), |range| see(never_written(&range))))
+        unwritten.map_or(Ok(()), |range| see(never_written(&range)))
     }
 }
 
@@ -120,7 +114,7 @@ struct BlockWalk {
 }
 
 impl BlockWalk {
-    fn block(&self, image: &[u8], number: u32, position: u64, see: &mut See<'_>) -> ControlFlow<()> {
+    fn block(&self, image: &[u8], number: u32, position: u64, see: &mut See<'_>) -> Shown {
         if image.len() < self.block_bytes {
             return see(raw(&format!("a part of block {number}"), position, image));
         }
@@ -181,7 +175,7 @@ impl BlockWalk {
         checksum: Checksum,
         position: u64,
         see: &mut See<'_>,
-    ) -> ControlFlow<()> {
+    ) -> Shown {
         let used = usize::from(header.used_bytes);
         let mut start = BLOCK_HEADER_BYTES;
         while start < used {
@@ -201,7 +195,7 @@ impl BlockWalk {
                 }
             }
         }
-        ControlFlow::Continue(())
+        Ok(())
     }
 
     fn slice(
@@ -212,7 +206,7 @@ impl BlockWalk {
         checksum: Checksum,
         position: u64,
         see: &mut See<'_>,
-    ) -> ControlFlow<()> {
+    ) -> Shown {
         let start = usize::from(slice.start);
         let at = position + start as u64;
         let mut part = laid_out(&SLICE_HEADER_LAYOUT, at, &image[start..start + SLICE_HEADER_BYTES]);
@@ -256,7 +250,7 @@ impl BlockWalk {
     }
 
     /// A payload. A manifest or a mark is shown field by field.
-    fn payload(&self, note: &str, at: u64, payload: &[u8], see: &mut See<'_>) -> ControlFlow<()> {
+    fn payload(&self, note: &str, at: u64, payload: &[u8], see: &mut See<'_>) -> Shown {
         let count = |offset: usize| {
             let bytes = payload.get(offset..offset + 4);
             bytes.map_or(0, |bytes| u32::from_le_bytes(bytes.try_into().expect("four bytes")) as usize)
@@ -275,7 +269,7 @@ impl BlockWalk {
                 see(laid_out(&LOST_RANGE_LAYOUT, at + end as u64, range))?;
                 end += range.len();
             }
-            return ControlFlow::Continue(());
+            return Ok(());
         }
         if is_final_data && payload.starts_with(b"LMRK") && payload.len() == MARK_BYTES {
             return see(laid_out(&MARK_LAYOUT, at, payload));

@@ -1,16 +1,15 @@
 //! Derived files, and the live page: each is one table of fields, or a list of equal items.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use crate::codec::layout::field;
 use crate::codec::{
     Checksum, SEGMENT_STATISTICS_LAYOUT, SPARSE_OFFSET_LAYOUT, SPARSE_TABLE_LAYOUT, SegmentStatistics,
     SparseTable, TYPE_COUNT_LAYOUT,
 };
-use crate::error::Result;
 use lsfs_io::ANY_UNIT_BYTES;
 
-use super::{Dump, Layout, RUN_BYTES, See, Show, laid_out, noted, raw, verdict};
+use super::{Dump, Layout, RUN_BYTES, See, Show, Shown, laid_out, noted, raw, verdict};
 
 pub(super) const LIVE_PAGE: Layout = Layout {
     name: "live page",
@@ -30,7 +29,7 @@ pub(super) const LIVE_PAGE: Layout = Layout {
 const SPARSE_CHECKED_BYTES_MAX: u64 = 64 << 20;
 
 impl Dump<'_> {
-    pub(super) fn live_page(&self, see: &mut See<'_>) -> Result<ControlFlow<()>> {
+    pub(super) fn live_page(&self, see: &mut See<'_>) -> Shown {
         let bytes = self.read(0, ANY_UNIT_BYTES)?;
         let mut part = laid_out(&LIVE_PAGE, 0, &bytes);
         match bytes.get(..LIVE_PAGE.bytes()) {
@@ -46,7 +45,7 @@ impl Dump<'_> {
                 part.notes.push(verdict("check", stored, computed));
             }
         }
-        Ok(see(part))
+        see(part)
     }
 
     /// Shows the items in a range of positions. With `zeros_are_free`, an item of zeros after the first one ends them.
@@ -56,7 +55,7 @@ impl Dump<'_> {
         layout: &Layout,
         zeros_are_free: bool,
         see: &mut See<'_>,
-    ) -> Result<ControlFlow<()>> {
+    ) -> Shown {
         let item_bytes = layout.bytes();
         let (mut at, mut number) = (range.start, 0u64);
         while at < range.end {
@@ -70,52 +69,46 @@ impl Dump<'_> {
                     break;
                 }
                 if item.len() < item_bytes {
-                    return Ok(see(raw(&format!("a part of {} {number}", layout.name), at, item)));
+                    return see(raw(&format!("a part of {} {number}", layout.name), at, item));
                 }
                 if zeros_are_free && number > 0 && item.iter().all(|&byte| byte == 0) {
                     let note = "zeros from here on are free space";
-                    return Ok(see(noted("free", at, range.end - at, note)));
+                    return see(noted("free", at, range.end - at, note));
                 }
                 let mut part = laid_out(layout, at, item);
                 part.name = format!("{} {number}", layout.name);
-                if see(part).is_break() {
-                    return Ok(ControlFlow::Break(()));
-                }
+                see(part)?;
                 number += 1;
                 at += item_bytes as u64;
             }
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
-    pub(super) fn statistics(&self, see: &mut See<'_>) -> Result<ControlFlow<()>> {
+    pub(super) fn statistics(&self, see: &mut See<'_>) -> Shown {
         let bytes = self.read(0, ANY_UNIT_BYTES)?;
         let mut part = laid_out(&SEGMENT_STATISTICS_LAYOUT, 0, &bytes);
         if let Err(fault) = SegmentStatistics::decode(&bytes) {
             part.notes.push(format!("ignored: {fault}"));
         }
         part.notes.extend(checksum_of_rest(&bytes));
-        if see(part).is_break() {
-            return Ok(ControlFlow::Break(()));
-        }
+        see(part)?;
         let types =
             bytes.get(100..104).map_or(0, |count| u32::from_le_bytes(count.try_into().expect("four")));
         let mut at = SEGMENT_STATISTICS_LAYOUT.bytes().min(bytes.len());
         for (number, item) in bytes[at..].chunks_exact(16).take(types as usize).enumerate() {
             let mut part = laid_out(&TYPE_COUNT_LAYOUT, at as u64, item);
             part.name = format!("type {number}");
-            if see(part).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            see(part)?;
             at += item.len();
         }
         match self.len.saturating_sub(at as u64) {
-            0 => Ok(ControlFlow::Continue(())),
-            rest => Ok(see(noted("free", at as u64, rest, "room for more types"))),
+            0 => Ok(()),
+            rest => see(noted("free", at as u64, rest, "room for more types")),
         }
     }
 
-    pub(super) fn sparse_table(&self, see: &mut See<'_>) -> Result<ControlFlow<()>> {
+    pub(super) fn sparse_table(&self, see: &mut See<'_>) -> Shown {
         let head = self.read(0, SPARSE_TABLE_LAYOUT.bytes())?;
         let mut part = laid_out(&SPARSE_TABLE_LAYOUT, 0, &head);
         let frames = head.get(40..48).map_or(0, |count| u64::from_le_bytes(count.try_into().expect("eight")));
@@ -128,12 +121,11 @@ impl Dump<'_> {
             part.notes.extend(SparseTable::decode(&bytes).err().map(|fault| format!("ignored: {fault}")));
             part.notes.extend(checksum_of_rest(&bytes));
         }
-        if see(part).is_break() || self.items(start..end, &SPARSE_OFFSET_LAYOUT, false, see)?.is_break() {
-            return Ok(ControlFlow::Break(()));
-        }
+        see(part)?;
+        self.items(start..end, &SPARSE_OFFSET_LAYOUT, false, see)?;
         match self.len - end {
-            0 => Ok(ControlFlow::Continue(())),
-            rest => Ok(see(noted("free", end, rest, "after the table"))),
+            0 => Ok(()),
+            rest => see(noted("free", end, rest, "after the table")),
         }
     }
 }

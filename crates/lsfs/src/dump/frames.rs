@@ -1,21 +1,18 @@
 //! Frames of segment sets and of the mapped store.
 
-use std::ops::ControlFlow;
-
 use crate::codec::layout::field;
 use crate::codec::{
     FOOTER_BYTES, FOOTER_LAYOUT, FRAME_PIECE_BYTES, FileHeader, Footer, FrameFault, FrameHeader,
     FrameIdentity, FrameLayout, MAPPED_FRAME_LAYOUT, MappedFrameLook, NARROW_FRAME_LAYOUT, SET_FRAME_LAYOUT,
     check_pieces,
 };
-use crate::error::Result;
 use lsfs_io::ANY_UNIT_BYTES;
 
-use super::{Dump, See, Show, fields_of, laid_out, noted, raw};
+use super::{Dump, See, Show, Shown, fields_of, laid_out, noted, raw};
 
 impl Dump<'_> {
     /// The frames of a mapped log, up to the first bytes that are not a frame.
-    pub(super) fn frames(&self, see: &mut See<'_>) -> Result<ControlFlow<()>> {
+    pub(super) fn frames(&self, see: &mut See<'_>) -> Shown {
         let (mut at, mut number) = (0u64, 0u64);
         while at < self.len {
             let page = at / ANY_UNIT_BYTES as u64 * ANY_UNIT_BYTES as u64;
@@ -27,7 +24,7 @@ impl Dump<'_> {
             let (name, end, note) = match MappedFrameLook::at(header, at, self.len, u64::MAX) {
                 MappedFrameLook::Frame { end, .. } => (format!("frame {number}"), end, None),
                 MappedFrameLook::Free => {
-                    return Ok(see(noted("free", at, self.len - at, "zeros: free space")));
+                    return see(noted("free", at, self.len - at, "zeros: free space"));
                 }
                 MappedFrameLook::Torn { payload_bytes } => {
                     let note = format!("torn: {payload_bytes} bytes reach beyond the file");
@@ -45,16 +42,14 @@ impl Dump<'_> {
             let mut shown = raw("payload", at + 8, payload).fields;
             part.fields.append(&mut shown);
             part.notes.extend(note);
-            if see(part).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            see(part)?;
             (at, number) = (end, number + 1);
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     /// The frames of a segment of a set, up to the first bytes that are not a frame.
-    pub(super) fn set_frames(&self, header: &FileHeader, see: &mut See<'_>) -> Result<ControlFlow<()>> {
+    pub(super) fn set_frames(&self, header: &FileHeader, see: &mut See<'_>) -> Shown {
         let identity = FrameIdentity::of(header);
         let (mut at, mut number) = (u64::from(header.block_bytes), 0u64);
         while at < self.len {
@@ -63,14 +58,14 @@ impl Dump<'_> {
                 Ok(frame) => frame,
                 Err(FrameFault::Empty) => {
                     let note = "no frame begins here: zeros, perhaps followed by leftovers";
-                    return Ok(see(noted("free", at, self.len - at, note)));
+                    return see(noted("free", at, self.len - at, note));
                 }
                 Err(fault) => {
                     let mut part =
                         raw("no frame", at, &bytes[..bytes.len().min(identity.layout.header_bytes_min())]);
                     part.bytes = self.len - at;
                     part.notes.push(fault.to_string());
-                    return Ok(see(part));
+                    return see(part);
                 }
             };
             let header_bytes = identity.layout.header_bytes(frame.body_bytes);
@@ -96,19 +91,15 @@ impl Dump<'_> {
                 (frame.footer, "footer"),
             ];
             part.notes.extend(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_string()));
-            if see(part).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            see(part)?;
             let (start, body) = (at + header_bytes as u64, identity.body_position(at, frame.body_bytes));
-            if body > start && see(noted("gap", start, body - start, "before an aligned body")).is_break() {
-                return Ok(ControlFlow::Break(()));
+            if body > start {
+                see(noted("gap", start, body - start, "before an aligned body"))?;
             }
-            if self.set_body(&frame, number, body, checksums, see)?.is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            self.set_body(&frame, number, body, checksums, see)?;
             (at, number) = (identity.frame_end(at, frame.body_bytes), number + 1);
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     /// The body of a frame. Each piece is compared with its checksum.
@@ -119,7 +110,7 @@ impl Dump<'_> {
         position: u64,
         checksums: &[u8],
         see: &mut See<'_>,
-    ) -> Result<ControlFlow<()>> {
+    ) -> Shown {
         let (len, first) = (frame.body_bytes as usize, self.read_at(position, FRAME_PIECE_BYTES)?);
         let first = &first[..first.len().min(len)];
         let mut fault = None;
@@ -144,19 +135,17 @@ impl Dump<'_> {
             let mut part = laid_out(&FOOTER_LAYOUT, position, first);
             part.notes.push(verified.clone());
             part.notes.extend(Footer::decode(first).err().map(|fault| fault.to_string()));
-            if see(part).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            see(part)?;
             FOOTER_BYTES
         } else {
             0
         };
         if rest == len {
-            return Ok(ControlFlow::Continue(()));
+            return Ok(());
         }
         let mut part = raw(&format!("frame {number}: body"), position + rest as u64, &first[rest..]);
         part.bytes = (len - rest) as u64;
         part.notes.push(verified);
-        Ok(see(part))
+        see(part)
     }
 }

@@ -76,10 +76,25 @@ pub struct Field {
     pub meaning: String,
 }
 
-/// Receives each part. [`ControlFlow::Break`] ends the dump.
-type See<'a> = dyn FnMut(Part) -> ControlFlow<()> + 'a;
+/// Why a dump ends before the file does.
+enum Stop {
+    /// The receiver has seen enough.
+    Enough,
+    Failed(Error),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        Stop::Failed(error)
+    }
+}
+
+type Shown = std::result::Result<(), Stop>;
+/// Receives each part.
+type See<'a> = dyn FnMut(Part) -> Shown + 'a;
 
 /// Splits the file at `path` into parts, in the order of its bytes. `block` selects one block; 0 is the file header.
+/// [`ControlFlow::Break`] from `see` ends the dump.
 ///
 /// # Errors
 /// If the file cannot be read, or has no such block. Damage is not an error: it is shown.
@@ -96,17 +111,20 @@ pub fn dump(
     let len = file.len().map_err(|error| Error::io("read the length of", path, error))?;
     let dump = Dump { path, file: &*file, len };
     let name = path.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
-    // Whether the receiver ended the dump does not matter here.
-    let _ended = match name.rsplit('.').next() {
-        _ if name == LOCK_NAME => dump.text(&mut see)?,
-        _ if name == LIVE_NAME => dump.live_page(&mut see)?,
-        Some("idx") => dump.items(0..len, &INDEX_ENTRY_LAYOUT, true, &mut see)?,
-        Some("stats") => dump.statistics(&mut see)?,
-        Some("sparse") => dump.sparse_table(&mut see)?,
-        Some("log") => dump.frames(&mut see)?,
-        _ => dump.block_file(block, &mut see)?,
+    let mut see = |part: Part| -> Shown { see(part).continue_value().ok_or(Stop::Enough) };
+    let shown = match name.rsplit('.').next() {
+        _ if name == LOCK_NAME => dump.text(&mut see),
+        _ if name == LIVE_NAME => dump.live_page(&mut see),
+        Some("idx") => dump.items(0..len, &INDEX_ENTRY_LAYOUT, true, &mut see),
+        Some("stats") => dump.statistics(&mut see),
+        Some("sparse") => dump.sparse_table(&mut see),
+        Some("log") => dump.frames(&mut see),
+        _ => dump.block_file(block, &mut see),
     };
-    Ok(())
+    match shown {
+        Ok(()) | Err(Stop::Enough) => Ok(()),
+        Err(Stop::Failed(error)) => Err(error),
+    }
 }
 
 struct Dump<'a> {
@@ -139,9 +157,9 @@ impl Dump<'_> {
         Ok(bytes)
     }
 
-    fn text(&self, see: &mut See<'_>) -> Result<ControlFlow<()>> {
+    fn text(&self, see: &mut See<'_>) -> Shown {
         let bytes = self.read(0, ANY_UNIT_BYTES)?;
-        Ok(see(raw("process id of the last writer", 0, &bytes)))
+        see(raw("process id of the last writer", 0, &bytes))
     }
 }
 
