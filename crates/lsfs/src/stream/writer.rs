@@ -664,51 +664,6 @@ impl StreamWriter {
         state.sealed.get(at).cloned().unwrap_or_else(|| state.active_extent())
     }
 
-    /// The sealed segment that holds the record; `None` if it is in the active one or out of bounds.
-    pub(crate) fn sealed_extent_of(&self, index: u64) -> Option<Extent> {
-        let state = self.state();
-        let at = state.sealed.partition_point(|extent| extent.next_index <= index);
-        state.sealed.get(at).filter(|_| index >= state.first_index).cloned()
-    }
-
-    /// The block of the segment in which the record begins, if that block is in memory.
-    pub(crate) fn block_in_memory(&self, segment: &Segment, index: u64) -> Option<u32> {
-        let state = self.state();
-        if state.active.segment_id == segment.segment_id
-            && let Some(block) = state.blocks.block_of(index)
-        {
-            return Some(block);
-        }
-        state.cache.block_of(segment.base_index, index)
-    }
-
-    /// Fills `target` with blocks of the segment from `first` on. Blocks that are not in memory come from the disk.
-    pub(crate) fn fetch(&self, extent: &Extent, first: u32, target: &mut [u8]) -> Result<usize> {
-        let segment = &extent.segment;
-        let mut end = extent.last_block() + 1;
-        {
-            let state = self.state();
-            if state.active.segment_id == segment.segment_id && state.failure.is_none() {
-                end = state.blocks.first_block();
-                if first >= end {
-                    return Ok(state.blocks.copy_blocks(first, target));
-                }
-            }
-            let copied = state.cache.copy_blocks(segment.base_index, first, end, target);
-            if copied > 0 {
-                return Ok(copied);
-            }
-            if let Some(cached) = state.cache.first_block(segment.base_index)
-                && cached > first
-            {
-                end = end.min(cached);
-            }
-        }
-        let wanted = end.saturating_sub(first) as usize * segment.block_bytes;
-        let len = wanted.min(target.len());
-        segment.read_blocks(first, &mut target[..len])
-    }
-
     pub(crate) fn facts(&self) -> Facts {
         let state = self.state();
         let (live_bytes, unused_bytes, _) = state.space_facts();
@@ -736,13 +691,45 @@ impl Source for StreamWriter {
         Ok(self.extent_of(index))
     }
     fn sealed_extent_of(&self, index: u64) -> Result<Option<Extent>> {
-        Ok(self.sealed_extent_of(index))
+        let state = self.state();
+        let at = state.sealed.partition_point(|extent| extent.next_index <= index);
+        Ok(state.sealed.get(at).filter(|_| index >= state.first_index).cloned())
     }
+    /// Fills `target` with blocks of the segment from `first` on. Blocks that are not in memory come from the disk.
     fn fetch(&self, extent: &Extent, first: u32, target: &mut [u8]) -> Result<usize> {
-        self.fetch(extent, first, target)
+        let segment = &extent.segment;
+        let mut end = extent.last_block() + 1;
+        {
+            let state = self.state();
+            if state.active.segment_id == segment.segment_id && state.failure.is_none() {
+                end = state.blocks.first_block();
+                if first >= end {
+                    return Ok(state.blocks.copy_blocks(first, target));
+                }
+            }
+            let copied = state.cache.copy_blocks(segment.base_index, first, end, target);
+            if copied > 0 {
+                return Ok(copied);
+            }
+            if let Some(cached) = state.cache.first_block(segment.base_index)
+                && cached > first
+            {
+                end = end.min(cached);
+            }
+        }
+        let wanted = end.saturating_sub(first) as usize * segment.block_bytes;
+        let len = wanted.min(target.len());
+        segment.read_blocks(first, &mut target[..len])
     }
+    /// The block of the segment in which the record begins, if that block is in memory.
     fn block_in_memory(&self, segment: &Segment, index: u64) -> Option<u32> {
-        self.block_in_memory(segment, index)
+        let state = self.state();
+        if state.active.segment_id == segment.segment_id
+            && let Some(block) = state.blocks.block_of(index)
+        {
+            return Some(block);
+        }
+        state.cache.block_of(segment.base_index, index)
     }
     fn runtime(&self) -> Arc<dyn Runtime> {
         Arc::clone(&self.env.runtime)
