@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use lsfs_proof::format_examples;
+
 use crate::command::{Action, Command, encode_moved, encode_remove, encode_set};
 use crate::hint::HashedPlace;
 use crate::index::IndexRoot;
@@ -46,27 +48,9 @@ fn written() -> BTreeMap<&'static str, Vec<u8>> {
     ])
 }
 
-fn examples() -> BTreeMap<String, Vec<u8>> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/format.md");
-    let document = std::fs::read_to_string(path).unwrap();
-    let parts = document.split("<!-- kvs example: ").skip(1);
-    let example = |part: &str| {
-        let (name, rest) = part.split_once(" -->\n```text\n").expect("a text block follows");
-        let (body, _) = rest.split_once("\n```").expect("the block ends");
-        let words = body.lines().flat_map(|line| line.split('#').next().unwrap_or("").split_whitespace());
-        let bytes = words.flat_map(|word| {
-            let (hex, count) = word.split_once('*').unwrap_or((word, "1"));
-            let byte = u8::from_str_radix(hex, 16).unwrap_or_else(|_| panic!("example {name}: {word:?}"));
-            std::iter::repeat_n(byte, count.parse().expect("a count"))
-        });
-        (name.to_string(), bytes.collect())
-    };
-    parts.map(example).collect()
-}
-
 #[test]
 fn every_example_is_what_the_code_writes() {
-    let (written, examples) = (written(), examples());
+    let (written, examples) = (written(), format_examples("kvs example"));
     for (name, bytes) in &written {
         assert_eq!(examples.get(*name).map(Vec::as_slice), Some(&bytes[..]), "example {name}: {bytes:02x?}");
     }
@@ -75,7 +59,7 @@ fn every_example_is_what_the_code_writes() {
 
 #[test]
 fn commands_and_root_are_read_back() {
-    let examples = examples();
+    let examples = format_examples("kvs example");
     assert_eq!(Root::decode(&examples["root"]), Ok(root()));
     let set = Command::decode(0x81, &examples["set"]).unwrap();
     assert!(set.key == b"key" && matches!(set.action, Action::Set(value) if value.stored == b"value"));

@@ -1,17 +1,12 @@
 //! `dump` shows every file and any bytes, in the terms of docs/format.md.
 
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use lsfs::dump::{LAYOUTS, Part, dump};
 use lsfs::io::SimDisk;
 use lsfs::{Env, RecordStream, StreamOptions};
-use lsfs_proof::{Choices, sim_env};
-
-fn document() -> String {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/format.md");
-    std::fs::read_to_string(path).unwrap()
-}
+use lsfs_proof::{Choices, format_document, sim_env};
 
 /// Offset, length and name of each row of the first table after a heading. Rows without a fixed offset are skipped.
 fn rows(document: &str, heading: &str) -> Vec<(usize, usize, String)> {
@@ -31,7 +26,7 @@ fn rows(document: &str, heading: &str) -> Vec<(usize, usize, String)> {
 
 #[test]
 fn its_tables_are_those_of_the_document() {
-    let document = document();
+    let document = format_document();
     for layout in LAYOUTS {
         let fields: Vec<_> =
             layout.fields.iter().map(|field| (field.offset, field.bytes, field.name.to_string())).collect();

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
 
 use lsfs::codec::{
     BLOCK_HEADER_BYTES, BLOCK_TAILER_BYTES, BlockHeader, BlockTailer, Checksum, Compression,
@@ -18,6 +17,7 @@ use lsfs::codec::{
 };
 use lsfs::{RecordStream, StreamOptions};
 use lsfs_log::{Log, LogOptions, StoreKind};
+use lsfs_proof::{format_document, format_examples};
 
 const STREAM_ID: StreamId = StreamId(*b"0123456789abcdef");
 const SEGMENT_ID: u64 = 0x1122_3344_5566_7788;
@@ -285,38 +285,6 @@ fn live_page() -> Vec<u8> {
     page[..56].to_vec()
 }
 
-fn document() -> String {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/format.md");
-    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-/// The examples of the document, by name.
-fn examples() -> BTreeMap<String, Vec<u8>> {
-    let document = document();
-    let mut found = BTreeMap::new();
-    for part in document.split("<!-- example: ").skip(1) {
-        let (name, rest) = part
-            .split_once(" -->\n```text\n")
-            .unwrap_or_else(|| panic!("example {:?} is not followed by a text block", part.lines().next()));
-        let (body, _) = rest.split_once("\n```").expect("the block ends");
-        let earlier = found.insert(name.to_string(), bytes_of(name, body));
-        assert!(earlier.is_none(), "example {name} occurs twice");
-    }
-    found
-}
-
-fn bytes_of(name: &str, body: &str) -> Vec<u8> {
-    let words = body.lines().flat_map(|line| line.split('#').next().unwrap_or("").split_whitespace());
-    words
-        .flat_map(|word| {
-            let (hex, count) = word.split_once('*').unwrap_or((word, "1"));
-            assert_eq!(hex.len(), 2, "example {name}: {word:?}");
-            let byte = u8::from_str_radix(hex, 16).unwrap_or_else(|_| panic!("example {name}: {word:?}"));
-            std::iter::repeat_n(byte, count.parse().expect("a count"))
-        })
-        .collect()
-}
-
 fn hex(bytes: &[u8]) -> String {
     let line = |line: &[u8]| line.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ");
     bytes.chunks(16).map(line).collect::<Vec<_>>().join("\n")
@@ -324,7 +292,7 @@ fn hex(bytes: &[u8]) -> String {
 
 #[test]
 fn every_example_is_what_the_codec_writes() {
-    let (written, examples) = (written(), examples());
+    let (written, examples) = (written(), format_examples("example"));
     for (name, bytes) in &written {
         let example =
             examples.get(*name).unwrap_or_else(|| panic!("example {name} is missing:\n{}", hex(bytes)));
@@ -342,7 +310,7 @@ fn every_example_is_what_the_codec_writes() {
 
 #[test]
 fn every_example_is_read_back_as_the_values_it_shows() {
-    let examples = examples();
+    let examples = format_examples("example");
     assert_eq!(FileHeader::decode(&examples["file_header"]), Ok(FILE_HEADER));
     let block = &examples["block"];
     assert_eq!(BlockHeader::decode(block, SEGMENT_ID, 1, Checksum::Crc32c), Ok(BLOCK_HEADER));
@@ -388,7 +356,7 @@ fn every_example_is_read_back_as_the_values_it_shows() {
 /// The live page has no public codec, so this test applies the rules of the document itself.
 #[test]
 fn the_live_page_follows_the_rules_of_the_document() {
-    let page = &examples()["live_page"];
+    let page = &format_examples("example")["live_page"];
     let words: Vec<u64> = page.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word)).collect();
     let (check, stated) = words.split_last().unwrap();
     let hash = stated
@@ -401,7 +369,7 @@ fn the_live_page_follows_the_rules_of_the_document() {
 
 #[test]
 fn sizes_stated_in_the_document_are_the_codecs() {
-    let document = document();
+    let document = format_document();
     for (what, bytes) in [
         ("File header", FILE_HEADER_BYTES),
         ("Block header", BLOCK_HEADER_BYTES),
@@ -424,7 +392,7 @@ fn sizes_stated_in_the_document_are_the_codecs() {
 
 #[test]
 fn limits_stated_in_the_document_are_the_defaults() {
-    let document = document();
+    let document = format_document();
     let defaults = StreamOptions::default();
     for (what, bytes) in [
         ("| payload of a record |", u64::from(defaults.record_limit_bytes)),
@@ -451,7 +419,7 @@ fn the_stated_overhead_of_256_byte_records_is_measured() {
     let stats = stream.stats();
     let blocks_bytes = stats.live_bytes - stats.segments * 4096;
     let overhead = blocks_bytes as f64 / RECORDS as f64 - 256.0;
-    let stated = document()
+    let stated = format_document()
         .lines()
         .find_map(|line| line.strip_prefix("Measured overhead of a 256-byte record: ")?.split(' ').next())
         .and_then(|number| number.parse::<f64>().ok())

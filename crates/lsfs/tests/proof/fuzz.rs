@@ -21,7 +21,7 @@ use lsfs::codec::{
 };
 use lsfs::io::SimDisk;
 use lsfs::{DataReader, Error, FinalData, RecordStream, StreamOptions};
-use lsfs_proof::{Choices, budget, sim_env};
+use lsfs_proof::{Choices, budget, format_examples, sim_env};
 
 use crate::golden::{DIR, Golden};
 
@@ -119,18 +119,7 @@ impl Fuzz {
 
 /// All worked examples of docs/format.md.
 fn examples() -> Vec<Vec<u8>> {
-    let document = include_str!("../../../../docs/format.md");
-    let blocks = document.split("<!-- example: ").skip(1).filter_map(|part| {
-        let (_, rest) = part.split_once("```text\n")?;
-        Some(rest.split_once("\n```")?.0)
-    });
-    let word = |word: &str| {
-        let (hex, count) = word.split_once('*').unwrap_or((word, "1"));
-        std::iter::repeat_n(u8::from_str_radix(hex, 16).unwrap(), count.parse().unwrap())
-    };
-    let line =
-        |line: &str| line.split('#').next().unwrap().split_whitespace().flat_map(word).collect::<Vec<_>>();
-    blocks.map(|block| block.lines().flat_map(line).collect()).collect()
+    format_examples("example").into_values().collect()
 }
 
 /// The blocks of the golden segments.
