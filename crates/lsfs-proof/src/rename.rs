@@ -28,7 +28,8 @@ pub fn rename_under_writer<W>(root: &Path, open: impl Fn(&Path) -> W, work: impl
     renamed
 }
 
-fn files_below(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// All files below a directory of the real disk, with their bytes.
+pub fn files_below(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         match path.is_dir() {

@@ -5,8 +5,7 @@ use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
-use crate::faults::copy;
-use crate::support::{command, kvs, kvs_with_input, spawn};
+use crate::support::{command, copy, damage, kvs, kvs_with_input, spawn};
 
 const NOT_FOUND: &str = "Key not found\n";
 
@@ -245,19 +244,6 @@ fn a_large_list_needs_no_lock_and_is_read_from_runs() {
     assert_eq!(kvs(dir, &["list", "key 00432", "-k"]).stdout().lines().count(), 10, "no value is read");
     let dump = kvs(dir, &["dump"]).fails(4, &["data-", "key 004321"]).stdout();
     assert_eq!(dump.lines().count(), 29_999, "all others");
-}
-
-/// Changes a byte in the last place where the log has this text.
-fn damage(dir: &Path, text: &str) {
-    let segments = fs::read_dir(dir.join("log")).unwrap().map(|entry| entry.unwrap().path());
-    let found = segments.filter(|path| path.extension().is_some_and(|is| is == "seg")).filter_map(|path| {
-        let bytes = fs::read(&path).unwrap();
-        let at = bytes.windows(text.len()).rposition(|window| window == text.as_bytes())?;
-        Some((path, bytes, at))
-    });
-    let (path, mut bytes, at) = found.max().expect("the text lies there");
-    bytes[at] ^= 1;
-    fs::write(path, bytes).unwrap();
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use crate::support::{command, kvs, spawn};
+use crate::support::{command, damage, kvs, spawn};
 
 /// Code, meaning and example of each row; a row's cells are code, meaning, `lsfs`, `kvs`, what to do.
 fn rows() -> Vec<(i32, String, String)> {
@@ -18,17 +18,6 @@ fn rows() -> Vec<(i32, String, String)> {
     rows.collect()
 }
 
-/// Changes a byte of the value in the log's only segment.
-fn damage(dir: &Path) {
-    let log = dir.join("log");
-    let names = fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().path());
-    let segment = names.into_iter().find(|path| path.extension().is_some_and(|end| end == "seg")).unwrap();
-    let mut bytes = fs::read(&segment).unwrap();
-    let at = bytes.windows(5).position(|bytes| bytes == b"hello").expect("the value lies there as it is");
-    bytes[at] ^= 1;
-    fs::write(segment, bytes).unwrap();
-}
-
 #[test]
 fn every_example_of_the_table_ends_as_it_says() {
     let scratch = tempfile::tempdir().unwrap();
@@ -38,7 +27,7 @@ fn every_example_of_the_table_ends_as_it_says() {
         // What comes after damage tells it from a torn write.
         kvs(dir, &["--dir", name, "set", "other", "value"]).expect(0, "");
     }
-    damage(&dir.join("damaged"));
+    damage(&dir.join("damaged"), "hello");
     let _writer = kvs::KvStore::open(dir.join("busy")).unwrap();
     let rows = rows();
     assert_eq!(rows.iter().map(|(code, ..)| *code).collect::<Vec<_>>(), [0, 1, 2, 3, 4, 5]);

@@ -10,7 +10,7 @@ use std::process::{Command, Output, Stdio};
 
 use kvs::{KvReader, KvStore, Options};
 
-use crate::support::{command, skipped};
+use crate::support::{command, copy, skipped};
 
 /// Calls by which bytes, names and locks reach the disk or come from there.
 const CALLS: [&str; 17] = [
@@ -121,17 +121,6 @@ fn sites(dir: &Path, case: &Case) -> Option<Vec<Site>> {
         }
     }
     Some(sites)
-}
-
-pub(crate) fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &target),
-            false => drop(std::fs::copy(entry.path(), target).unwrap()),
-        }
-    }
 }
 
 /// Fails each site of the command in turn; returns how many runs failed and how many succeeded all the same.

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kvs::{KvStore, Options};
+use lsfs_proof::files_below;
 
-use crate::support::kvs;
+use crate::support::{copy, kvs};
 
 const KEYS: usize = 300;
 
@@ -32,29 +33,10 @@ fn killed(dir: &Path) {
     copy(living.path(), dir);
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let path = entry.unwrap().path();
-        let target = to.join(path.file_name().unwrap());
-        match path.is_dir() {
-            true => copy(&path, &target),
-            false => drop(fs::copy(&path, target).unwrap()),
-        }
-    }
-}
-
 /// All files below a directory but locks.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(contents(&path));
-        } else if !path.ends_with("lock") {
-            found.insert(path.clone(), fs::read(path).unwrap());
-        }
-    }
+    let mut found = files_below(dir);
+    found.retain(|path, _| !path.ends_with("lock"));
     found
 }
 

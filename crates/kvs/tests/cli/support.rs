@@ -1,6 +1,7 @@
-//! Running the command.
+//! Running the command, and copying and damaging its stores.
 
 use std::ffi::OsStr;
+use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -42,6 +43,30 @@ pub(crate) fn skipped<T>(reason: &str) -> Option<T> {
     let mut stderr = std::io::stderr().lock();
     writeln!(stderr, "SKIPPED: {reason}").unwrap();
     None
+}
+
+pub(crate) fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let target = to.join(entry.file_name());
+        match entry.file_type().unwrap().is_dir() {
+            true => copy(&entry.path(), &target),
+            false => drop(fs::copy(entry.path(), target).unwrap()),
+        }
+    }
+}
+
+/// Changes a byte in the last place where the log has this text.
+pub(crate) fn damage(dir: &Path, text: &str) {
+    let segments = fs::read_dir(dir.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    let found = segments.filter(|path| path.extension().is_some_and(|is| is == "seg")).filter_map(|path| {
+        let bytes = fs::read(&path).unwrap();
+        let at = bytes.windows(text.len()).rposition(|window| window == text.as_bytes())?;
+        Some((path, bytes, at))
+    });
+    let (path, mut bytes, at) = found.max().expect("the text lies there");
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
 }
 
 impl Finished {

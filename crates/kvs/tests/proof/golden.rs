@@ -11,7 +11,7 @@ use std::sync::Arc;
 use kvs::{Batch, Compression, KvReader, KvStore, Options};
 use lsfs::Env;
 use lsfs::io::{SimDisk, SimRuntime};
-use lsfs_proof::sim_env;
+use lsfs_proof::{files_below, sim_env};
 
 use crate::runs::scan;
 use crate::{DIR, Model, buffered, difference, options};
@@ -40,20 +40,15 @@ impl Golden {
         let mut all = Vec::new();
         for version in sorted(&root()) {
             for listing in sorted(&version).iter().filter(|path| path.extension().is_some()) {
-                let mut golden = Golden {
-                    name: listing.with_extension("").strip_prefix(root()).unwrap().display().to_string(),
-                    listing: fs::read_to_string(listing).unwrap(),
-                    files: Vec::new(),
-                };
                 let dir = listing.with_extension("");
-                for path in sorted(&dir) {
-                    let files = if path.is_dir() { sorted(&path) } else { vec![path] };
-                    for file in files {
-                        let bytes = fs::read(&file).unwrap();
-                        golden.files.push((file.strip_prefix(&dir).unwrap().to_path_buf(), bytes));
-                    }
-                }
-                all.push(golden);
+                let files = files_below(&dir).into_iter();
+                all.push(Golden {
+                    name: dir.strip_prefix(root()).unwrap().display().to_string(),
+                    listing: fs::read_to_string(listing).unwrap(),
+                    files: files
+                        .map(|(path, bytes)| (path.strip_prefix(&dir).unwrap().to_path_buf(), bytes))
+                        .collect(),
+                });
             }
         }
         all
