@@ -179,12 +179,19 @@ fn look<W: Workload>(
 ///
 /// `LSFS_CRASH_IMAGES` replaces `wanted`, `LSFS_CRASH_SEED` the first seed.
 pub fn crash_images<W: Workload>(what: &str, wanted: u64) {
-    let wanted = budget("LSFS_CRASH_IMAGES", wanted);
-    let first_seed = budget("LSFS_CRASH_SEED", 1);
+    let (first_seed, wanted) = (budget("LSFS_CRASH_SEED", 1), budget("LSFS_CRASH_IMAGES", wanted));
+    rising_seeds(&format!("crash images of {what}"), first_seed, wanted, |seed, _missing| {
+        crash_everywhere::<W>(seed).unwrap_or_else(|finding| panic!("{what}: {finding}"))
+    });
+}
+
+/// Calls `check` with rising seeds until it has checked `wanted` disks. It gets the seed and the number that is still
+/// missing, and returns how many it has checked.
+pub fn rising_seeds(what: &str, first_seed: u64, wanted: u64, check: impl Fn(u64, u64) -> u64) {
     let (mut images, mut seed) = (0, first_seed);
     while images < wanted {
-        images += crash_everywhere::<W>(seed).unwrap_or_else(|finding| panic!("{what}: {finding}"));
+        images += check(seed, wanted - images);
         seed += 1;
     }
-    eprintln!("{images} crash images of {what}, seeds {first_seed}..{seed}");
+    eprintln!("{images} {what}, seeds {first_seed}..{seed}");
 }

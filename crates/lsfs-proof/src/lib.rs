@@ -28,7 +28,7 @@ use lsfs::Env;
 use lsfs::io::{SimDisk, SimRuntime};
 
 pub use close::close_at_once;
-pub use crash::{Workload, crash_everywhere, crash_images};
+pub use crash::{Workload, crash_everywhere, crash_images, rising_seeds};
 pub use faults::{Strike, strike_everywhere};
 pub use format::{format_document, format_examples};
 pub use rename::{files_below, rename_under_writer};

@@ -11,7 +11,7 @@
 mod support;
 
 use lsfs::io::{CrashStyle, SimDisk, Trace};
-use lsfs_proof::{Choices, budget, sim_env};
+use lsfs_proof::{Choices, budget, rising_seeds, sim_env};
 use lsfs_raft::RaftLog;
 use support::small_options;
 use support::workload::{self, Call, Model, Run};
@@ -59,9 +59,8 @@ fn judge(calls: &[Call], point: usize, found: &Model) -> Result<(), String> {
 #[test]
 fn what_was_read_after_a_kill_survives_a_power_failure() {
     let wanted = budget("LSFS_RAFT_CRASH_IMAGES", 12_000) / 4;
-    let first_seed = budget("LSFS_RAFT_CRASH_SEED", 1);
-    let (mut images, mut seed) = (0, first_seed);
-    while images < wanted {
+    rising_seeds("kills", budget("LSFS_RAFT_CRASH_SEED", 1), wanted, |seed, _missing| {
+        let mut images = 0;
         let disk = SimDisk::new(seed);
         let (_calls, trace) = run(&disk, seed, 0, Model::empty());
         let (mut kills, mut choices) = (trace.images(), Choices::new(seed));
@@ -86,24 +85,16 @@ fn what_was_read_after_a_kill_survives_a_power_failure() {
             drop(without_power.restart());
             images += 1;
             if !kills.advance() {
-                break;
+                return images;
             }
         }
-        seed += 1;
-    }
-    eprintln!("{images} kills, seeds {first_seed}..{seed}");
+    });
 }
 
 #[test]
 fn no_crash_loses_or_reorders_what_was_acknowledged() {
     let wanted = budget("LSFS_RAFT_CRASH_IMAGES", 12_000);
-    let first_seed = budget("LSFS_RAFT_CRASH_SEED", 1);
-    let (mut images, mut seed) = (0, first_seed);
-    while images < wanted {
-        images += crash_everywhere(seed);
-        seed += 1;
-    }
-    eprintln!("{images} crash images, seeds {first_seed}..{seed}");
+    rising_seeds("crash images", budget("LSFS_RAFT_CRASH_SEED", 1), wanted, |seed, _| crash_everywhere(seed));
 }
 
 fn crash_everywhere(seed: u64) -> u64 {

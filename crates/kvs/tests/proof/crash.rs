@@ -6,7 +6,7 @@
 
 use kvs::{Error, KvReader, KvStore, Options, Snapshot};
 use lsfs::io::{CrashStyle, SimDisk};
-use lsfs_proof::{Choices, budget, sim_env};
+use lsfs_proof::{Choices, budget, rising_seeds, sim_env};
 
 use crate::runs::{check_snapshot, check_store, scan};
 use crate::{Command, DIR, Model, buffered, contents, difference, key, options};
@@ -229,12 +229,7 @@ fn crash_everywhere(seed: u64, images_wanted: u64) -> u64 {
 #[test]
 fn no_crash_loses_or_revives_a_key() {
     let wanted = budget("KVS_CRASH_IMAGES", 6_000);
-    let (mut images, mut seed) = (0, budget("KVS_CRASH_SEED", 1));
-    while images < wanted {
-        images += crash_everywhere(seed, wanted - images);
-        seed += 1;
-    }
-    eprintln!("{images} crash images, seeds up to {seed}");
+    rising_seeds("crash images", budget("KVS_CRASH_SEED", 1), wanted, crash_everywhere);
 }
 
 /// The process is killed at operations of a run, the next one opens the store and reads it, and then power fails: what it has
@@ -279,12 +274,7 @@ fn kill_then_fail(seed: u64, images_wanted: u64) -> u64 {
 #[test]
 fn what_a_store_says_after_a_kill_survives_a_power_failure() {
     let wanted = budget("KVS_KILL_IMAGES", 1_000);
-    let (mut images, mut seed) = (0, budget("KVS_CRASH_SEED", 1));
-    while images < wanted {
-        images += kill_then_fail(seed, wanted - images);
-        seed += 1;
-    }
-    eprintln!("{images} kills, seeds up to {seed}");
+    rising_seeds("kills", budget("KVS_CRASH_SEED", 1), wanted, kill_then_fail);
 }
 
 /// Each life ends with a kill, and leaves a segment of a few bytes.
