@@ -1,6 +1,5 @@
 //! The index file. A *place* is the number of a page in the file. [`Places`] knows which ones are free.
 
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -184,12 +183,7 @@ pub(crate) fn remove_others(env: &Env, dir: &Path, keep: Option<u64>) -> Result<
     for entry in env.disk.list(dir).map_err(|error| Error::io("list", dir, 0, error))? {
         let path = dir.join(&entry.name);
         if is_index_file(&entry.name) && Some(&path) != kept.as_ref() {
-            match env.disk.remove(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(Error::io("remove", &path, 0, error));
-                }
-                _ => {}
-            }
+            env.disk.remove_if_there(&path).map_err(|error| Error::io("remove", &path, 0, error))?;
         }
     }
     Ok(())

@@ -248,10 +248,7 @@ pub(super) fn read_sparse(env: &Env, dir: &Path, base: u64) -> Result<Option<Spa
 /// Writes a whole file. Its bytes are durable on return, its name is not.
 pub(super) fn write_whole(env: &Env, path: &Path, bytes: &[u8]) -> Result<()> {
     let failed = |error| Error::write("write", path, bytes.len() as u64, error);
-    match env.disk.remove(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
-        _ => {}
-    }
+    env.disk.remove_if_there(path).map_err(failed)?;
     let file = env.disk.open(path, OpenMode::CreateNew, ANY_UNIT_BYTES).map_err(failed)?;
     let mut buf = AlignedBuf::zeroed(bytes.len().next_multiple_of(ANY_UNIT_BYTES));
     buf[..bytes.len()].copy_from_slice(bytes);

@@ -63,10 +63,7 @@ pub(super) fn create_segment(env: &Env, dir: &Path, base: u64) -> Result<Active>
 }
 
 pub(super) fn remove_if_there(env: &Env, path: &Path) -> Result<()> {
-    match env.disk.remove(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", path, error)),
-        _ => Ok(()),
-    }
+    env.disk.remove_if_there(path).map_err(|error| Error::io("remove", path, error))
 }
 
 /// Recovers the log for writing. The caller holds the lock.

@@ -229,8 +229,6 @@ fn replace_state(env: &Env, dir: &Path, stem: &str, bytes: Vec<u8>, workplace: &
 }
 
 fn remove(env: &Env, path: &Path) -> Result<()> {
-    match env.disk.remove(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", path, error)),
-        _ => directory::sync_parent(env, path),
-    }
+    env.disk.remove_if_there(path).map_err(|error| Error::io("remove", path, error))?;
+    directory::sync_parent(env, path)
 }
