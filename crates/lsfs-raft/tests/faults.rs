@@ -7,8 +7,10 @@
 
 mod support;
 
-use lsfs::io::{CrashStyle, DiskFault, FaultKind, SimDisk};
-use lsfs_proof::{budget, sim_env};
+use std::cell::Cell;
+
+use lsfs::io::{CrashStyle, SimDisk};
+use lsfs_proof::{Strike, budget, sim_env, strike_everywhere};
 use lsfs_raft::{Error, NewEntry, RaftLog};
 use support::small_options;
 use support::workload::{self, Call, Model, Run};
@@ -29,16 +31,16 @@ struct Outcome {
     told: Vec<u64>,
 }
 
-fn opening(before: &Model, after: &Model) -> Call {
-    Call { name: "open".to_string(), start: 0, end: 0, before: before.clone(), after: after.clone() }
+fn opening(model: &Model) -> Call {
+    Call { name: "open".to_string(), start: 0, end: 0, before: model.clone(), after: model.clone() }
 }
 
 /// Opens the log several times and works on it, until something fails for good.
 fn run_workload(disk: &SimDisk, seed: u64) -> Outcome {
     let mut model = Model::empty();
-    let mut outcome = Outcome { last: opening(&model, &model), failed: None, survived: 0, told: Vec::new() };
+    let mut outcome = Outcome { last: opening(&model), failed: None, survived: 0, told: Vec::new() };
     for generation in 0..OPENS {
-        outcome.last = opening(&model, &model);
+        outcome.last = opening(&model);
         let log = match RaftLog::open_in(sim_env(disk, seed * 31 + generation), DIR, small_options(1)) {
             Ok(log) => log,
             Err(error) => {
@@ -91,7 +93,6 @@ fn check_stopped(log: &RaftLog, error: &lsfs_raft::Error) {
 
 /// Opens what the failure left, on a disk that is good again.
 fn check(disk: &SimDisk, outcome: &Outcome, style: Option<CrashStyle>, context: &str) {
-    disk.clear_faults();
     let disk = match style {
         None => disk.restart(),
         Some(style) => disk.power_fail(style, 7),
@@ -176,44 +177,27 @@ fn a_replacement_without_room_fails_alone() {
 
 #[test]
 fn every_fault_at_every_operation_is_reported_and_loses_nothing() {
-    let kinds = [
-        FaultKind::Eio,
-        FaultKind::Enospc,
-        FaultKind::ShortWrite,
-        FaultKind::SyncError,
-        FaultKind::PartialSyncError,
-    ];
-    let (mut fired, mut reported, mut survived) = (0, 0, 0);
+    let (mut fired, reported, survived) = (0, Cell::new(0), Cell::new(0));
     for seed in 1..=budget("LSFS_RAFT_FAULT_SEEDS", 1) {
-        let disk = SimDisk::new(seed);
-        let plain = run_workload(&disk, seed);
-        assert!(plain.failed.is_none() && plain.survived == 0, "without faults: {:?}", plain.failed);
-        let operations = disk.op_count();
-        for kind in kinds {
-            for (at, forever) in (0..operations).flat_map(|at| [(at, false), (at, true)]) {
-                let disk = SimDisk::new(seed * 1000 + at);
-                let fault = DiskFault::at_op(at, kind);
-                disk.inject(if forever { fault.forever() } else { fault });
-                let outcome = run_workload(&disk, seed);
-                if disk.faults_fired() == 0 {
-                    continue;
-                }
-                fired += 1;
-                reported += usize::from(outcome.failed.is_some());
-                survived += outcome.survived;
-                let context = format!(
-                    "seed {seed}, {kind:?} at operation {at}, forever {forever}, last call {}, failed {:?}",
-                    outcome.last.name, outcome.failed
-                );
-                if kind == FaultKind::ShortWrite && !forever {
-                    assert!(outcome.failed.is_none(), "{context}: a short write is continued");
-                }
-                let styles = [None, Some(CrashStyle::ALL[at as usize % CrashStyle::ALL.len()])];
-                check(&disk, &outcome, styles[(at % 2) as usize], &context);
+        let judge = |disk: &SimDisk, outcome: Outcome, strike: Option<&Strike>| -> Result<(), String> {
+            let Outcome { last, failed, .. } = &outcome;
+            let Some(strike) = strike else {
+                assert!(failed.is_none() && outcome.survived == 0, "without faults: {failed:?}");
+                return Ok(());
+            };
+            reported.set(reported.get() + usize::from(failed.is_some()));
+            survived.set(survived.get() + outcome.survived);
+            let context = format!("{strike}, last call {}, failed {failed:?}", last.name);
+            if strike.is_harmless() {
+                assert!(failed.is_none(), "{context}: a short write is continued");
             }
-        }
-        eprintln!("seed {seed}: {operations} operations");
+            let styles = [None, Some(CrashStyle::ALL[strike.at as usize % CrashStyle::ALL.len()])];
+            check(disk, &outcome, styles[(strike.at % 2) as usize], &context);
+            Ok(())
+        };
+        fired += strike_everywhere(seed, 1, |disk| Ok(run_workload(disk, seed)), judge).unwrap();
     }
+    let (reported, survived) = (reported.get(), survived.get());
     eprintln!("{fired} faults, {reported} reported, {survived} survived by the log");
     assert!(fired > 500 && reported > 500, "{fired} {reported}");
 }
