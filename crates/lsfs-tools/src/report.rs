@@ -69,39 +69,6 @@ pub(crate) struct Report {
     pub(crate) health: Health,
 }
 
-/// What is known of a log in memory-mapped frames, which has neither identity nor checksums.
-#[derive(Debug, Serialize)]
-pub(crate) struct MappedReport {
-    /// The path asked for.
-    pub(crate) path: PathBuf,
-    /// What lies there, in words.
-    #[serde(skip)]
-    pub(crate) name: &'static str,
-    /// What lies there.
-    pub(crate) kind: &'static str,
-    /// What it holds.
-    #[serde(flatten)]
-    pub(crate) contents: Contents,
-    /// Its condition.
-    pub(crate) health: Health,
-}
-
-impl fmt::Display for MappedReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}: {}", self.path.display(), self.name)?;
-        field(f, "format", "plain frames and index entries, no checksums")?;
-        field(f, "access", "memory-mapped")?;
-        match &self.contents {
-            Contents::Stream(stream) => {
-                stream.fmt_fields(f)?;
-                field(f, "health", &self.health)?;
-                stream.fmt_segments(f)
-            }
-            Contents::State(_) | Contents::File(_) => field(f, "health", &self.health),
-        }
-    }
-}
-
 /// What a path holds, by kind.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
@@ -446,7 +413,7 @@ impl fmt::Display for Report {
 }
 
 impl StreamContents {
-    fn fmt_fields(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub(crate) fn fmt_fields(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let records = range_in_words(self.first_index, self.next_index);
         match self.byte_count {
             Some(bytes) => {
@@ -494,7 +461,7 @@ impl StreamContents {
         field(f, "by type", format_args!("{}{rest}", listed.join(", ")))
     }
 
-    fn fmt_segments(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub(crate) fn fmt_segments(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let titles = ["segment", "first", "next", "used", "file", "allocated"];
         writeln!(f)?;
         fmt_row(f, titles.map(String::from), "")?;
