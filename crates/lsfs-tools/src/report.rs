@@ -266,9 +266,7 @@ impl Damage {
     pub(crate) fn names_no_records(&self) -> bool {
         self.first_index.is_none()
     }
-}
 
-impl Damage {
     /// Adds damage that is not known yet by its place.
     pub(crate) fn add_new(known: &mut Vec<Damage>, found: impl IntoIterator<Item = Damage>) {
         for damage in found {
@@ -299,9 +297,7 @@ impl Segment {
             statistics: info.statistics.as_ref().map(Statistics::of),
         }
     }
-}
 
-impl Segment {
     /// From the engine's description of a mapped log.
     pub(crate) fn mapped(info: &MmapSegmentInfo) -> Segment {
         Segment {

@@ -22,7 +22,7 @@ pub(crate) fn showing_progress<T>(what: &'static str, work: impl FnOnce(&mut dyn
 }
 
 /// What was verified.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Verified {
     /// The directory.
     pub path: PathBuf,
@@ -48,17 +48,28 @@ pub struct Verified {
 impl Verified {
     /// Nothing yet.
     pub fn new(dir: &Path) -> Verified {
-        Verified {
-            path: dir.to_path_buf(),
-            noun: "record",
-            records: 0,
-            stored_bytes: 0,
-            blocks: 0,
-            seconds: 0.0,
-            damage: Vec::new(),
-            lost: Vec::new(),
-            index: None,
-        }
+        Verified { path: dir.to_path_buf(), noun: "record", ..Verified::default() }
+    }
+
+    /// Calls a verification of the engine, with a progress bar.
+    pub(crate) fn with_bar(
+        dir: &Path,
+        verify: impl FnOnce(&mut dyn FnMut(Progress)) -> lsfs::Result<VerifyReport>,
+    ) -> anyhow::Result<Verified> {
+        let report = showing_progress("verifying", verify);
+        let VerifyReport { records, stored_bytes, blocks, damage, lost, .. } = report?;
+        let damage = damage.iter().map(Damage::from).collect();
+        let lost = lost.iter().map(Records::from).collect();
+        Ok(Verified { records, stored_bytes, blocks, damage, lost, ..Verified::new(dir) })
+    }
+
+    /// Takes what was found in a part of the directory into account.
+    pub fn add(&mut self, part: Verified) {
+        self.records += part.records;
+        self.stored_bytes += part.stored_bytes;
+        self.blocks += part.blocks;
+        self.damage.extend(part.damage);
+        self.lost.extend(part.lost);
     }
 }
 
@@ -110,29 +121,6 @@ impl fmt::Display for IndexVerified {
             0 => writeln!(f, "; none wrong"),
             count => writeln!(f, "; wrong in {}", counted(count, "place")),
         }
-    }
-}
-
-impl Verified {
-    /// Calls a verification of the engine, with a progress bar.
-    pub(crate) fn with_bar(
-        dir: &Path,
-        verify: impl FnOnce(&mut dyn FnMut(Progress)) -> lsfs::Result<VerifyReport>,
-    ) -> anyhow::Result<Verified> {
-        let report = showing_progress("verifying", verify);
-        let VerifyReport { records, stored_bytes, blocks, damage, lost, .. } = report?;
-        let damage = damage.iter().map(Damage::from).collect();
-        let lost = lost.iter().map(Records::from).collect();
-        Ok(Verified { records, stored_bytes, blocks, damage, lost, ..Verified::new(dir) })
-    }
-
-    /// Takes what was found in a part of the directory into account.
-    pub fn add(&mut self, part: Verified) {
-        self.records += part.records;
-        self.stored_bytes += part.stored_bytes;
-        self.blocks += part.blocks;
-        self.damage.extend(part.damage);
-        self.lost.extend(part.lost);
     }
 }
 
