@@ -56,6 +56,10 @@ impl Place {
     fn start(self) -> u32 {
         self.position & !WAS_READ
     }
+
+    fn pointer(self, entry_bytes: u32) -> Pointer {
+        Pointer::new(self.segment, self.start(), entry_bytes, FrameLayout::Packed)
+    }
 }
 
 /// The keys are hashes already.
@@ -210,7 +214,7 @@ impl DiskCache {
         };
         let set = self.shared.set()?;
         let entry_bytes = (length + OWNER_BYTES) as u32;
-        let pointer = Pointer::new(place.segment, place.start(), entry_bytes, FrameLayout::Packed);
+        let pointer = place.pointer(entry_bytes);
         // Mostly the system has it in memory, and another thread would only take longer.
         let entry = match set.try_read_range(pointer, 0..entry_bytes) {
             Ok(Some(entry)) => Ok(entry),
@@ -374,26 +378,16 @@ impl Shared {
 
     fn write(&self, set: &SegmentSet, key: &ExtentKey, extent: &[u8]) -> lsfs::Result<()> {
         let short = short(key);
-        let is_there = |place: &Place| {
-            set.try_read_range(
-                Pointer::new(
-                    place.segment,
-                    place.start(),
-                    (extent.len() + OWNER_BYTES) as u32,
-                    FrameLayout::Packed,
-                ),
-                0..0,
-            )
-            .is_ok()
-        };
+        let entry_bytes = (extent.len() + OWNER_BYTES) as u32;
+        let is_there = |place: &Place| set.try_read_range(place.pointer(entry_bytes), 0..0).is_ok();
         if self.index.shard(short).get(&short).copied().as_ref().is_some_and(is_there) {
             return Ok(());
         }
         self.make_room(set)?;
-        self.append(set, key, extent, 0)
+        self.append(set, key, extent)
     }
 
-    fn append(&self, set: &SegmentSet, key: &ExtentKey, extent: &[u8], flag: u32) -> lsfs::Result<()> {
+    fn append(&self, set: &SegmentSet, key: &ExtentKey, extent: &[u8]) -> lsfs::Result<()> {
         let owner = owner_of(key, extent.len());
         let pointer = match set.append_parts(0, [extent, &owner], Durability::Buffer) {
             Err(lsfs::Error::NoSpace { .. }) => {
@@ -408,7 +402,7 @@ impl Shared {
         };
         let short = short(key);
         list(&mut self.listed(), short, pointer.position);
-        self.index.insert(short, Place { segment: pointer.segment, position: pointer.position | flag });
+        self.index.insert(short, Place { segment: pointer.segment, position: pointer.position });
         Ok(())
     }
 
@@ -453,7 +447,7 @@ impl Shared {
         set.reclaim(&[oldest.number])?;
         Counters::add(&self.counters.evicted_segments, 1);
         for (key, entry) in kept {
-            self.append(set, &key, &entry[..entry.len() - OWNER_BYTES], 0)?;
+            self.append(set, &key, &entry[..entry.len() - OWNER_BYTES])?;
         }
         Ok(true)
     }
