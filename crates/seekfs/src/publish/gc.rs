@@ -491,6 +491,6 @@ impl Namespace {
 }
 
 /// The version that a manifest is of.
-fn version_of(meta: &ObjectMeta) -> Option<Version> {
+pub(super) fn version_of(meta: &ObjectMeta) -> Option<Version> {
     meta.location.filename()?.strip_suffix(".json.gz")?.parse().ok()
 }

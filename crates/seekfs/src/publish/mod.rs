@@ -416,9 +416,7 @@ impl Inner {
         let prefix = layout::manifests_prefix(self.namespace.name());
         let listed = self.namespace.store().list(Some(&object(&prefix)));
         let greatest = listed.try_fold(0, async |greatest, meta| {
-            let name = meta.location.filename().and_then(|name| name.strip_suffix(".json.gz"));
-            let version = name.and_then(|name| name.parse::<Version>().ok());
-            Ok(version.map_or(greatest, |version| greatest.max(version.0)))
+            Ok(gc::version_of(&meta).map_or(greatest, |version| greatest.max(version.0)))
         });
         greatest.await.map(Version).map_err(Error::store(prefix))
     }
