@@ -1,6 +1,5 @@
 //! `seekfs gc`: removes from the store what no version needs.
 
-use std::fmt;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -38,21 +37,12 @@ pub(super) struct GcArgs {
     json: bool,
 }
 
-struct Shown(GcReport);
-
-impl fmt::Display for Shown {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let GcReport { kept, noted, removed, removed_bytes } = &self.0;
-        let objects = |count: &usize| counted(*count as u64, "object");
-        let versions = counted(kept.len() as u64, "version");
-        let freed = ByteSize(*removed_bytes);
-        write!(
-            f,
-            "{versions} kept; {} removed ({freed}), {} to be removed by a run after the grace time",
-            objects(removed),
-            objects(noted)
-        )
-    }
+fn in_words(GcReport { kept, noted, removed, removed_bytes }: &GcReport) -> String {
+    let (versions, freed) = (counted(kept.len() as u64, "version"), ByteSize(*removed_bytes));
+    let (removed, noted) = (counted(*removed as u64, "object"), counted(*noted as u64, "object"));
+    format!(
+        "{versions} kept; {removed} removed ({freed}), {noted} to be removed by a run after the grace time\n"
+    )
 }
 
 pub(super) async fn run(settings: &Settings, args: &GcArgs) -> anyhow::Result<()> {
@@ -65,6 +55,6 @@ pub(super) async fn run(settings: &Settings, args: &GcArgs) -> anyhow::Result<()
     }
     match args.json {
         true => output::print_json(&report),
-        false => output::print(format!("{}\n", Shown(report)).as_bytes()),
+        false => output::print(in_words(&report).as_bytes()),
     }
 }

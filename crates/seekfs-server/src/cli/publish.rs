@@ -213,28 +213,28 @@ pub(super) async fn run(settings: &Settings, args: &PublishArgs) -> anyhow::Resu
     let uploaded: Vec<File> = uploaded.into_iter().flatten().collect();
     bar.finish_and_clear();
     let before = |path: &str| base.as_ref().and_then(|base: &Tree| base.file(path));
-    let (mut changes, mut published) = (Changes::default(), [0; 4]);
+    let mut changes = Changes::default();
+    let (mut added, mut changed, mut removed, mut unchanged) = (0, 0, 0, 0);
     for file in &uploaded {
-        let which = match before(&file.path) {
-            None => 0,
-            Some(old) if !old.is_same(file) || old.key != file.key => 1,
-            Some(_) => 3,
-        };
-        published[which] += 1;
-        if which != 3 {
-            changes.put(file.clone());
+        match before(&file.path) {
+            None => added += 1,
+            Some(old) if !old.is_same(file) || old.key != file.key => changed += 1,
+            Some(_) => {
+                unchanged += 1;
+                continue;
+            }
         }
+        changes.put(file.clone());
     }
     if let (Some(folder), Some(base), false) = (&folder, &base, args.keep) {
         let here: BTreeSet<&str> = uploaded.iter().map(|file| &*file.path).collect();
         let in_folder = base.files_from(folder).take_while(|file| file.path.starts_with(folder.as_str()));
         for file in in_folder.filter(|file| !here.contains(&*file.path)) {
             changes.remove(&file.path);
-            published[2] += 1;
+            removed += 1;
         }
     }
     let version = publisher.publish(changes, base.clone()).await?;
-    let [added, changed, removed, unchanged] = published;
     // For scripts. People have it in the summary.
     if !io::stdout().is_terminal() {
         output::print(format!("{version}\n").as_bytes())?;
