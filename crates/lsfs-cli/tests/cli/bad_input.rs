@@ -7,14 +7,10 @@ use std::path::{Path, PathBuf};
 use lsfs_proof::SmallDisk;
 
 use crate::lsfs;
-use crate::support::{Scratch, cat, record};
+use crate::support::{self, Scratch, cat, files_with, record};
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let mut segments: Vec<_> =
-        paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).collect();
-    segments.sort();
-    segments
+    files_with(dir, "seg")
 }
 
 fn manifests(dir: &Path) -> Vec<PathBuf> {
@@ -23,13 +19,8 @@ fn manifests(dir: &Path) -> Vec<PathBuf> {
 
 /// Names and bytes of all files, but for those that every writer touches.
 fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> = paths
-        .filter(|path| !path.ends_with("lock") && !path.ends_with("live"))
-        .map(|path| (path.clone(), fs::read(path).unwrap()))
-        .collect();
-    files.sort();
-    files
+    let all = support::contents(dir).into_iter();
+    all.filter(|(path, _)| !path.ends_with("lock") && !path.ends_with("live")).collect()
 }
 
 #[test]

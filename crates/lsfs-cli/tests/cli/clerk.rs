@@ -6,14 +6,14 @@
 //! measures the rates.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use lsfs::{Error, Reader};
 use rustix::process::Signal;
 
 use crate::lsfs;
-use crate::support::{Random, Scratch, record, wait_until};
+use crate::support::{Random, Scratch, files_with, record, wait_until};
 
 fn budget(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
@@ -22,13 +22,6 @@ fn budget(name: &str, default: u64) -> u64 {
 /// The line of a record.
 fn line(index: u64) -> String {
     format!("{index} {}", "words ".repeat((index % 60) as usize))
-}
-
-fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
-    let mut paths: Vec<PathBuf> = dir.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.retain(|path| path.extension().is_some_and(|found| found == extension));
-    paths.sort();
-    paths
 }
 
 /// A stream of 60,000 short records in several segments.
@@ -76,7 +69,7 @@ fn a_wrong_index_is_named_and_built_anew() {
     lsfs!("clerk", "--once", "-q", &dir).run().expect(0).quietly();
     let verified = lsfs!("verify", "--index", &dir).run().expect(0).quietly().text().to_string();
     assert!(verified.contains("index: 60000 entries") && verified.contains("none wrong"), "{verified}");
-    let indexes = files(&dir, "idx");
+    let indexes = files_with(&dir, "idx");
     let mut bytes = std::fs::read(&indexes[1]).unwrap();
     bytes[16 * 7 + 9] ^= 1;
     std::fs::write(&indexes[1], &bytes).unwrap();
@@ -111,7 +104,7 @@ fn a_damaged_stream_is_indexed_as_far_as_it_goes() {
     let scratch = Scratch::new();
     let dir = scratch.path("stream");
     several_segments(&dir);
-    let segment = &files(&dir, "seg")[1];
+    let segment = &files_with(&dir, "seg")[1];
     let mut bytes = std::fs::read(segment).unwrap();
     bytes[20 * 4096 + 100] ^= 1;
     std::fs::write(segment, &bytes).unwrap();
@@ -185,7 +178,7 @@ fn a_writer_a_clerk_killed_again_and_again_and_readers_beside_it() {
         eprintln!("{kills} kills, {again} reads tried again");
     });
     recording.finish().expect(0);
-    let last = files(&dir, "seg").pop().unwrap().with_extension("stats");
+    let last = files_with(&dir, "seg").pop().unwrap().with_extension("stats");
     // A killed clerk may have come to the end: what is waited for is the work of the next one.
     if last.exists() {
         std::fs::remove_file(&last).unwrap();
@@ -216,6 +209,6 @@ fn indexes_go_with_their_segments() {
     stream.purge_before(50_000).unwrap();
     std::fs::write(&orphan, [0; 16]).unwrap();
     lsfs!("clerk", "--once", &dir).run().expect(0).says(&["1 file of dropped segments removed"]);
-    assert_eq!(files(&dir, "idx").len(), files(&dir, "seg").len());
-    assert_eq!(files(&dir, "stats").len(), files(&dir, "seg").len());
+    assert_eq!(files_with(&dir, "idx").len(), files_with(&dir, "seg").len());
+    assert_eq!(files_with(&dir, "stats").len(), files_with(&dir, "seg").len());
 }

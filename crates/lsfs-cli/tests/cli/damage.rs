@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::lsfs;
-use crate::support::{Random, Scratch};
+use crate::support::{Random, Scratch, files_with};
 
 /// A stream of several segments; its input.
 pub(crate) fn recorded(dir: &Path) -> String {
@@ -98,13 +98,7 @@ fn damage_in_a_data_stream_and_in_a_state_is_found() {
     let (data, state) = (scratch.path("data"), scratch.path("state"));
     let bytes = Random::from(9).bytes(2_000_000);
     lsfs!("data", "write", "-q", &data).input(&bytes).expect(0);
-    let segment: PathBuf = fs::read_dir(&data)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|end| end == "seg"))
-        .min()
-        .unwrap();
-    flip_bit(&segment, 300_000);
+    flip_bit(&files_with(&data, "seg")[0], 300_000);
     lsfs!("verify", &data).run().expect(4);
     let printed = lsfs!("data", "read", &data).run().expect(4).says(&["corruption in"]);
     assert!(bytes.starts_with(&printed.stdout));

@@ -16,7 +16,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::lsfs;
-use crate::support::{Finished, Lsfs, Scratch, wait_until};
+use crate::support::{Finished, Lsfs, Scratch, copy_files, wait_until};
 use crate::up::{stop, wait_until_up};
 
 /// Each topic with its records, and the offset of its next one.
@@ -25,18 +25,6 @@ const TOPICS: [(&str, &str, u64); 3] = [
     ("compacted", "2 cy Oslo\n3 ann Rome\n4 bob \n", 5),
     ("tiered", "0 a old\n1 b older\n", 2),
 ];
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
-        if source.is_dir() {
-            copy(&source, &target);
-        } else {
-            fs::copy(&source, &target).unwrap();
-        }
-    }
-}
 
 fn verify(dir: &Path) {
     for name in ["lsfs-data", "backup"] {
@@ -48,7 +36,7 @@ fn verify(dir: &Path) {
 fn a_node_of_0_1_is_read_and_written() {
     let scratch = Scratch::new();
     let dir = scratch.path("node");
-    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/0.1"), &dir);
+    copy_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/0.1"), &dir);
     verify(&dir);
     // The store has a copy of the meta state.
     let recover = lsfs!(

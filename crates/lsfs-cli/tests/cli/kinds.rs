@@ -10,7 +10,7 @@ use lsfs_raft::{LogOptions, NewEntry, RaftLog};
 use crate::damage::flip_bit;
 use crate::exit_codes::expect_documented;
 use crate::lsfs;
-use crate::support::{Scratch, record};
+use crate::support::{Scratch, contents, copy_files, files, record};
 use crate::up::make_node;
 
 fn make_set(dir: &Path) -> SegmentSet {
@@ -61,24 +61,6 @@ fn one_of_each(scratch: &Scratch) -> Vec<(&'static str, PathBuf)> {
         ("raft_log", path("raft")),
         ("node", path("node")),
     ]
-}
-
-/// All files below a directory.
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => found.extend(files(&path)),
-            false => found.push(path),
-        }
-    }
-    found.sort();
-    found
-}
-
-fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    files(dir).into_iter().map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
 #[test]
@@ -207,15 +189,6 @@ fn a_store_is_repaired_by_its_own_repair() {
     assert_eq!(KvStore::open(&dir).unwrap().get_bytes("key 4").unwrap().unwrap(), b"value 4");
 }
 
-/// Copies the files of a directory whose writer is open and idle: as the writer would leave them if it was killed.
-fn copy_as_killed(from: &Path, to: &Path) {
-    for (path, bytes) in contents(from) {
-        let target = to.join(path.strip_prefix(from).unwrap());
-        fs::create_dir_all(target.parent().unwrap()).unwrap();
-        fs::write(target, bytes).unwrap();
-    }
-}
-
 #[test]
 fn a_set_and_a_store_that_refuse_writers_take_them_again() {
     let scratch = Scratch::new();
@@ -235,7 +208,7 @@ fn a_set_and_a_store_that_refuse_writers_take_them_again() {
     for (living, is_set) in [(&set, true), (&store, false)] {
         for (name, damage) in damages {
             let dir = scratch.path(&format!("{name}, set {is_set}"));
-            copy_as_killed(living, &dir);
+            copy_files(living, &dir);
             damage(&dir);
             let before = contents(&dir);
             let planned = lsfs!("repair", &dir).run().expect(4).says(&["not repaired", "--yes"]);

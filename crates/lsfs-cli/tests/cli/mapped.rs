@@ -1,25 +1,14 @@
 //! Logs in memory-mapped frames: recorded, read, and taken over from other programs.
 
 use std::fs;
-use std::path::Path;
 
 use rustix::process::Signal;
 
 use crate::lsfs;
-use crate::support::{Scratch, record};
+use crate::support::{Scratch, contents, files, files_with, record};
 
 fn frame(payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u64).to_le_bytes()[..], payload].concat()
-}
-
-fn bytes_below(dir: &Path) -> Vec<(String, Vec<u8>)> {
-    let mut files: Vec<_> = fs::read_dir(dir)
-        .unwrap()
-        .map(|entry| entry.unwrap())
-        .map(|entry| (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap()))
-        .collect();
-    files.sort();
-    files
 }
 
 #[test]
@@ -64,15 +53,15 @@ fn looking_at_what_another_program_wrote_changes_nothing() {
     log.extend([&5000u64.to_le_bytes()[..], b"thi", &[0; 1000]].concat());
     fs::write(dir.join("00000000000000000000.log"), &log).unwrap();
     fs::write(dir.join("00000000000000000000.idx"), [0; 4096]).unwrap();
-    let before = bytes_below(&dir);
+    let before = contents(&dir);
     assert_eq!(lsfs!("cat", &dir).run().expect(0).stdout, b"first\nsecond\n");
     assert!(lsfs!("inspect", &dir).run().expect(0).text().contains("torn end"));
     lsfs!("verify", &dir).run().expect(0);
-    assert_eq!(bytes_below(&dir), before);
+    assert_eq!(contents(&dir), before);
     lsfs!("record", &dir).input(b"third\n").expect(0);
     assert_eq!(lsfs!("cat", &dir).run().expect(0).stdout, b"first\nsecond\nthird\n");
-    let names: Vec<_> = bytes_below(&dir).into_iter().map(|(name, _)| name).collect();
-    assert_eq!(names, ["00000000000000000000.idx", "00000000000000000000.log"], "nothing of ours is left");
+    let theirs = ["00000000000000000000.idx", "00000000000000000000.log"].map(|name| dir.join(name));
+    assert_eq!(files(&dir), theirs, "nothing of ours is left");
     let log = fs::read(dir.join("00000000000000000000.log")).unwrap();
     let expected = [frame(b"first"), frame(b"second"), frame(b"third")].concat();
     assert_eq!(log[..expected.len()], expected);
@@ -94,7 +83,7 @@ fn round_trip_from_block_to_mmap_to_block() {
     lsfs!("record", "--store", "mmap", "--segment-size", "64KiB", &middle).input(&text).expect(0);
     let from_middle = lsfs!("cat", &middle).run().expect(0).stdout;
     lsfs!("record", "--store", "block", &last).input(&from_middle).expect(0);
-    assert!(bytes_below(&middle).iter().filter(|(name, _)| name.ends_with(".log")).count() > 3);
+    assert!(files_with(&middle, "log").len() > 3);
     assert!(lsfs!("cat", &last).run().expect(0).stdout == text);
     for dir in [&first, &middle, &last] {
         assert!(lsfs!("verify", dir).run().expect(0).text().contains("3000 records verified"));
@@ -146,5 +135,5 @@ fn a_mapped_log_is_read_by_other_processes_while_one_writes() {
     assert_eq!(follower.finish().expect(0).stdout, expected, "the follower's records");
     let written = writer.finish().expect(0);
     written.says(&["1500 records"]);
-    assert!(bytes_below(&dir).iter().filter(|(name, _)| name.ends_with(".log")).count() > 3);
+    assert!(files_with(&dir, "log").len() > 3);
 }

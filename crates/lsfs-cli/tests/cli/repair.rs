@@ -9,26 +9,12 @@ use lsfs_proof::SmallDisk;
 
 use crate::damage::{flip_bit, recorded};
 use crate::lsfs;
-use crate::support::{Scratch, cat, record};
+use crate::support::{Scratch, cat, contents, record};
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
     let inspected = lsfs!("inspect", "--json", dir).run().expect(0).json();
     let segments = inspected["segments"].as_array().unwrap();
     segments.iter().map(|segment| dir.join(segment["file"].as_str().unwrap())).collect()
-}
-
-/// All files below a directory, with their bytes.
-fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => found.extend(contents(&path)),
-            false => found.push((path.clone(), fs::read(&path).unwrap())),
-        }
-    }
-    found.sort();
-    found
 }
 
 fn range_of(value: &serde_json::Value) -> Range<u64> {

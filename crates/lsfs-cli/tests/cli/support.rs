@@ -1,6 +1,7 @@
 //! Running the command, and the places it runs in.
 
 use std::ffi::OsStr;
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
@@ -86,7 +87,7 @@ impl Lsfs {
 
     /// Runs it with a file as standard input.
     pub(crate) fn input_file(mut self, path: &Path) -> Finished {
-        let output = self.0.stdin(std::fs::File::open(path).unwrap()).output().unwrap();
+        let output = self.0.stdin(fs::File::open(path).unwrap()).output().unwrap();
         Finished {
             code: output.status.code(),
             stdout: output.stdout,
@@ -336,4 +337,38 @@ pub(crate) fn record(dir: &Path, lines: &[&[u8]]) {
 #[track_caller]
 pub(crate) fn cat(dir: &Path) -> Vec<u8> {
     lsfs!("cat", dir).run().expect(0).quietly().stdout
+}
+
+/// All files below a directory.
+pub(crate) fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        match path.is_dir() {
+            true => found.extend(files(&path)),
+            false => found.push(path),
+        }
+    }
+    found.sort();
+    found
+}
+
+/// The files that have this extension, without those in folders, where a repair keeps its copies.
+pub(crate) fn files_with(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let own = files(dir).into_iter().filter(|path| path.parent() == Some(dir));
+    own.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+/// All files below a directory, with their bytes.
+pub(crate) fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    files(dir).into_iter().map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+}
+
+/// Copies all files below a directory. If its writer is open and idle, they are as it would leave them if it was killed.
+pub(crate) fn copy_files(from: &Path, to: &Path) {
+    for path in files(from) {
+        let target = to.join(path.strip_prefix(from).unwrap());
+        fs::create_dir_all(target.parent().unwrap()).unwrap();
+        fs::copy(path, target).unwrap();
+    }
 }
