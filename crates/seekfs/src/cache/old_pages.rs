@@ -3,21 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 
+use crate::layout::FileHash;
 use crate::manifest::{File, crc32c};
 
 /// A directory with such files.
 pub(crate) struct OldPages(PathBuf);
 
-fn hex(bytes: impl AsRef<[u8]>) -> String {
-    bytes.as_ref().iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
-}
-
 /// Where a page is: the hash of what it belongs to, cut into folders.
 fn place(namespace: &str, path: &str, file_hash: &str, page: u32) -> PathBuf {
     let owner = format!("{namespace}|{path}|{file_hash}|");
-    let name = hex(Sha256::new().chain_update(owner).chain_update(page.to_le_bytes()).finalize());
+    let name = FileHash::of(&[owner.as_bytes(), &page.to_le_bytes()].concat()).to_string();
     Path::new(&name[..2]).join(&name[2..4]).join(format!("{}.slab", &name[4..]))
 }
 

@@ -20,10 +20,9 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
     ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
-use sha2::{Digest, Sha256};
 
 use crate::chance::blocking;
-use crate::layout::is_of_file;
+use crate::layout::{FileHash, is_of_file};
 
 /// Whoever updates an object holds a lock on this file. It stays, so that all lock the same one.
 const LOCK: &str = ".seekfs-lock";
@@ -54,8 +53,7 @@ impl fmt::Display for Directory {
 }
 
 fn etag_of(bytes: &[u8]) -> String {
-    let hash = Sha256::digest(bytes);
-    hash.iter().take(16).fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+    FileHash::of(bytes).to_string()[..32].to_string()
 }
 
 impl Directory {
