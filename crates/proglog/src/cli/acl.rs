@@ -107,6 +107,6 @@ pub(super) fn run(args: &AclArgs) -> anyhow::Result<()> {
     });
     out.print(&answer, || match change {
         Some(_) => Ok(String::new()),
-        None => Ok(table(&["principal", "resource", "action", "effect", "from"], &rows.collect::<Vec<_>>())),
+        None => Ok(table(&["principal", "resource", "action", "effect", "from"], rows)),
     })
 }

@@ -164,11 +164,8 @@ pub(super) fn run(program: Program, args: &ClusterArgs) -> anyhow::Result<()> {
                 })
             }
             ClusterCommand::Rebalance { out } => {
-                let answer = call(&out.server, Method::POST, "/v1/cluster/rebalance", None::<&()>).await?;
-                out.print(&answer, || {
-                    let Rebalanced { copies } = answer.read()?;
-                    Ok(format!("copies that move to other nodes: {copies}\n"))
-                })
+                let in_words = |Rebalanced { copies }| format!("copies that move to other nodes: {copies}\n");
+                out.call(Method::POST, "/v1/cluster/rebalance", None::<&()>, in_words).await
             }
             ClusterCommand::Remove { node, out } => remove(node, out).await,
             ClusterCommand::Transfer { partition: PartitionArg { topic, number }, node, out } => {
@@ -332,8 +329,8 @@ fn store_table(stores: &BTreeMap<String, StoreFigures>) -> String {
             store.waiting_records.to_string(),
         ]
     };
-    let rows: Vec<_> = stores.iter().map(row).collect();
-    "\n".to_string() + &table(&["node", "store", "namespace", "uploaded", "records waiting"], &rows)
+    let rows = stores.iter().map(row);
+    "\n".to_string() + &table(&["node", "store", "namespace", "uploaded", "records waiting"], rows)
 }
 
 fn store_troubles(stores: &BTreeMap<String, StoreFigures>) -> String {
@@ -381,29 +378,25 @@ fn status(cluster: &Cluster, seen: &ClusterPartitions, stores: &BTreeMap<String,
         let replicas = seen.partitions.iter().flat_map(|partition| &partition.replicas);
         replicas.filter(|replica| replica.node == id).map(|replica| replica.stored_bytes).sum::<u64>()
     };
-    let nodes: Vec<Vec<String>> = cluster
-        .nodes
-        .iter()
-        .map(|node| {
-            let state = match node {
-                node if node.is_leaving => "leaving",
-                node if !node.is_alive => "away",
-                node if node.is_full => "disk nearly full",
-                node if !node.is_ready => "catching up",
-                _ => "ready",
-            };
-            vec![
-                node.name.clone(),
-                node.id.to_string(),
-                node.address.clone(),
-                state.to_string(),
-                leads(node.id).to_string(),
-                if node.is_alive { ByteSize(on_disk(node.id)).to_string() } else { "?".to_string() },
-                node.free_bytes.map_or("?".to_string(), |free| ByteSize(free).to_string()),
-            ]
-        })
-        .collect();
-    text += &table(&["node", "id", "address", "state", "leads", "on disk", "free"], &nodes);
+    let nodes = cluster.nodes.iter().map(|node| {
+        let state = match node {
+            node if node.is_leaving => "leaving",
+            node if !node.is_alive => "away",
+            node if node.is_full => "disk nearly full",
+            node if !node.is_ready => "catching up",
+            _ => "ready",
+        };
+        vec![
+            node.name.clone(),
+            node.id.to_string(),
+            node.address.clone(),
+            state.to_string(),
+            leads(node.id).to_string(),
+            if node.is_alive { ByteSize(on_disk(node.id)).to_string() } else { "?".to_string() },
+            node.free_bytes.map_or("?".to_string(), |free| ByteSize(free).to_string()),
+        ]
+    });
+    text += &table(&["node", "id", "address", "state", "leads", "on disk", "free"], nodes);
     let can_change =
         seen.partitions.iter().any(|partition| partition.topic.is_empty() && partition.leader.is_some());
     for node in cluster.nodes.iter().filter(|node| !node.is_alive) {
@@ -417,9 +410,8 @@ fn status(cluster: &Cluster, seen: &ClusterPartitions, stores: &BTreeMap<String,
     }
     text.push('\n');
     let names = cluster.nodes.iter().map(|node| (node.id, node.name.as_str())).collect();
-    let partitions: Vec<Vec<String>> =
-        seen.partitions.iter().map(|partition| row(partition, &names)).collect();
-    text + &table(&["partition", "leader", "term", "nodes"], &partitions) + &store_table(stores)
+    let partitions = seen.partitions.iter().map(|partition| row(partition, &names));
+    text + &table(&["partition", "leader", "term", "nodes"], partitions) + &store_table(stores)
 }
 
 fn name_of(partition: &PartitionNodes) -> String {

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use anyhow::Context;
 use clap::Args;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use super::exit::WrongUsage;
 use super::observer_config::{self, Configured};
+use super::server_arg::read_text;
 use crate::nearest::nearest;
 
 /// Parts of the file that other commands read.
@@ -18,7 +18,7 @@ const OF_OTHERS: &[&str] = &["api", "cache", "keys", "mount", "s3"];
 /// their own.
 pub(super) fn read<A: Args + DeserializeOwned>(path: &Path) -> anyhow::Result<(A, Vec<Configured>, Table)> {
     let shown = path.display();
-    let text = std::fs::read_to_string(path).with_context(|| format!("could not read {shown}"))?;
+    let text = read_text(path)?;
     let wrong = |reason: String| WrongUsage(format!("{shown}: {}", reason.trim_end()));
     let whole: Table = text.parse().map_err(|error: toml::de::Error| {
         // Not the line itself: it may have a secret.

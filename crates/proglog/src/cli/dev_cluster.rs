@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use lsfs::Env;
 use lsfs_terminal::output;
 use lsfs_terminal::stop::StopRequest;
 
-use super::serve::{ADDRESS_FILE, ENDS_WITH_PARENT, RPC_PORT};
+use super::serve::{ADDRESS_FILE, ENDS_WITH_PARENT, RPC_PORT, address_in};
 use super::server_arg::ServerArg;
 use super::{Program, http};
 use crate::api::{Cluster, ClusterPartitions};
@@ -101,10 +101,6 @@ impl Node {
         }
         Ok(None)
     }
-}
-
-fn address_in(dir: &Path) -> Option<SocketAddr> {
-    std::fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.trim().parse().ok()
 }
 
 pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()> {

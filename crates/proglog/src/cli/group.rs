@@ -81,19 +81,15 @@ Examples:
 }
 
 pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
+    let path = |name: &str| format!("/v1/groups/{}", in_path(name));
     runtime()?.block_on(async {
         let Some(command) = &args.command else { return list(&args.out).await };
         match command {
             GroupCommand::List { out } => list(out).await,
-            GroupCommand::Describe { name, out } => {
-                let path = format!("/v1/groups/{}", in_path(name));
-                let answer = call(&out.server, Method::GET, &path, None::<&()>).await?;
-                out.print(&answer, || Ok(describe(&answer.read()?)))
-            }
+            GroupCommand::Describe { name, out } => out.get(&path(name), |group| describe(&group)).await,
             GroupCommand::Reset { name, topic, to, out } => {
-                let path = format!("/v1/groups/{}", in_path(name));
                 // A group that was never there is more likely a wrong name.
-                let _known: GroupInfo = get(&out.server, &path).await?;
+                let _known: GroupInfo = get(&out.server, &path(name)).await?;
                 let client = out.server.client().await?;
                 let consumer = client.consumer(topic, to.0).await?;
                 let offsets = consumer.positions().iter().map(|(partition, offset)| GroupOffset {
@@ -109,25 +105,20 @@ pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
                 if change.offsets.iter().any(|offset| offset.offset < 0) {
                     return Err(WrongUsage("an offset cannot be negative".to_string()).into());
                 }
-                let answer = call(&out.server, Method::PATCH, &path, Some(&change)).await?;
-                out.print(&answer, || Ok(describe(&answer.read()?)))
+                out.call(Method::PATCH, &path(name), Some(&change), |group| describe(&group)).await
             }
             GroupCommand::Delete { name, server } => {
-                let path = format!("/v1/groups/{}", in_path(name));
-                call(server, Method::DELETE, &path, None::<&()>).await.map(drop)
+                call(server, Method::DELETE, &path(name), None::<&()>).await.map(drop)
             }
         }
     })
 }
 
 async fn list(out: &Out) -> anyhow::Result<()> {
-    let answer = call(&out.server, Method::GET, "/v1/groups", None::<&()>).await?;
     let row =
         |group: GroupSummary| vec![group.name, group.state, group.members.to_string(), group.lag.to_string()];
-    out.print(&answer, || {
-        let Groups { groups } = answer.read()?;
-        Ok(table(&["group", "state", "members", "lag"], &groups.into_iter().map(row).collect::<Vec<_>>()))
-    })
+    let head = ["group", "state", "members", "lag"];
+    out.get("/v1/groups", |Groups { groups }| table(&head, groups.into_iter().map(row))).await
 }
 
 fn describe(group: &GroupInfo) -> String {
@@ -136,23 +127,19 @@ fn describe(group: &GroupInfo) -> String {
         .iter()
         .map(|member| (in_line(&member.id), in_line(&member.host), in_line(&member.partitions.join(" "))))
         .map(|(id, host, partitions)| format!("  {id} at {host}: {partitions}\n"));
-    let rows: Vec<Vec<String>> = group
-        .offsets
-        .iter()
-        .map(|offset| {
-            vec![
-                format!("  {}", offset.topic),
-                offset.partition.to_string(),
-                offset.offset.to_string(),
-                offset.lag.to_string(),
-            ]
-        })
-        .collect();
+    let rows = group.offsets.iter().map(|offset| {
+        vec![
+            format!("  {}", offset.topic),
+            offset.partition.to_string(),
+            offset.offset.to_string(),
+            offset.lag.to_string(),
+        ]
+    });
     format!(
         "{}: {}\n{}{}",
         in_line(&group.name),
         group.state,
         members.collect::<String>(),
-        table(&["  topic", "partition", "next offset", "lag"], &rows)
+        table(&["  topic", "partition", "next offset", "lag"], rows)
     )
 }

@@ -80,17 +80,11 @@ pub(super) fn run(args: &ObserverArgs) -> anyhow::Result<()> {
     runtime()?.block_on(async {
         match &args.command {
             ObserverCommand::List { out } => {
-                let answer = call(&out.server, Method::GET, "/v1/observers", None::<&()>).await?;
-                out.print(&answer, || Ok(list(&answer.read::<Observers>()?.observers)))
+                out.get("/v1/observers", |all: Observers| list(&all.observers)).await
             }
-            ObserverCommand::Describe { name, out } => {
-                let answer = call(&out.server, Method::GET, &path(name), None::<&()>).await?;
-                out.print(&answer, || Ok(describe(answer.read()?)))
-            }
+            ObserverCommand::Describe { name, out } => out.get(&path(name), describe).await,
             ObserverCommand::Replay { name, from, out } => {
-                let answer =
-                    call(&out.server, Method::PATCH, &path(name), Some(&Replay { from: from.0 })).await?;
-                out.print(&answer, || Ok(describe(answer.read()?)))
+                out.call(Method::PATCH, &path(name), Some(&Replay { from: from.0 }), describe).await
             }
             ObserverCommand::Remove { name, server } => {
                 call(server, Method::DELETE, &path(name), None::<&()>).await.map(drop)
@@ -103,13 +97,12 @@ fn list(observers: &[ObserverInfo]) -> String {
     let row = |ObserverInfo { name, topic, state, lag, observed, skipped, restarts, .. }: &ObserverInfo| {
         let lag = lag.map_or("-".to_string(), |lag| lag.to_string());
         let counts = [observed, skipped, restarts].map(u64::to_string);
-        [name.clone(), topic.clone(), state.to_string(), lag].into_iter().chain(counts).collect()
+        [name.clone(), topic.clone(), state.to_string(), lag].into_iter().chain(counts).collect::<Vec<_>>()
     };
-    let rows: Vec<Vec<String>> = observers.iter().map(row).collect();
     let reasons =
         observers.iter().filter_map(|one| Some(format!("{}: {}\n", one.name, in_line(one.reason.as_ref()?))));
-    table(&["observer", "topic", "state", "lag", "observed", "skipped", "restarts"], &rows)
-        + &reasons.collect::<String>()
+    let head = ["observer", "topic", "state", "lag", "observed", "skipped", "restarts"];
+    table(&head, observers.iter().map(row)) + &reasons.collect::<String>()
 }
 
 fn describe(observer: ObserverInfo) -> String {

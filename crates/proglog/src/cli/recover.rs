@@ -115,8 +115,8 @@ fn report(recovery: &Recovery) -> String {
             "there is no copy of settings, users, rules or groups: THE NEW CLUSTER IS OPEN TO EVERYBODY"
         ),
     };
-    let rows: Vec<Vec<String>> = partitions.iter().map(row).collect();
-    text + "\n" + &table(&["partition", "first offset", "next offset", "what is missing"], &rows) + "\n"
+    let rows = partitions.iter().map(row);
+    text + "\n" + &table(&["partition", "first offset", "next offset", "what is missing"], rows) + "\n"
 }
 
 fn row(found: &RecoveredPartition) -> Vec<String> {

@@ -475,10 +475,14 @@ struct Running {
     has_tls: bool,
 }
 
+/// Where the last server in a directory has said that it is.
+pub(super) fn address_in(dir: &Path) -> Option<SocketAddr> {
+    std::fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.trim().parse().ok()
+}
+
 /// The server that uses a directory, if there is one.
 fn running_server(data_dir: &Path) -> Option<Running> {
-    let address: SocketAddr =
-        std::fs::read_to_string(data_dir.join(ADDRESS_FILE)).ok()?.trim().parse().ok()?;
+    let address = address_in(data_dir)?;
     if !is_in_use(&Env::default(), data_dir) {
         return None;
     }

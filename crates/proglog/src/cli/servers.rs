@@ -1,11 +1,8 @@
 //! `proglog servers`: the nodes of a cluster.
 
-use hyper::Method;
-
-use super::http::call;
 use super::runtime;
 use super::topic::{Out, table};
-use crate::api::Cluster;
+use crate::api::{Cluster, NodeInfo};
 
 /// Show the nodes of a cluster
 #[derive(Debug, clap::Args)]
@@ -19,20 +16,11 @@ pub struct ServersArgs {
 }
 
 pub(super) fn run(args: &ServersArgs) -> anyhow::Result<()> {
-    let out = &args.out;
-    runtime()?.block_on(async {
-        let answer = call(&out.server, Method::GET, "/v1/cluster", None::<&()>).await?;
-        out.print(&answer, || {
-            let cluster: Cluster = answer.read()?;
-            let rows: Vec<Vec<String>> = cluster
-                .nodes
-                .into_iter()
-                .map(|node| {
-                    let role = if node.is_leader { "leader" } else { "" };
-                    vec![node.name, node.id.to_string(), node.address, role.to_string()]
-                })
-                .collect();
-            Ok(table(&["node", "id", "address", ""], &rows))
-        })
-    })
+    let row = |node: NodeInfo| {
+        let role = if node.is_leader { "leader" } else { "" };
+        vec![node.name, node.id.to_string(), node.address, role.to_string()]
+    };
+    let in_words =
+        |cluster: Cluster| table(&["node", "id", "address", ""], cluster.nodes.into_iter().map(row));
+    runtime()?.block_on(args.out.get("/v1/cluster", in_words))
 }

@@ -163,8 +163,7 @@ fn nodes(intervals: &[Interval]) -> String {
             ByteSize(logs.stored_bytes).to_string(),
         ]
     };
-    let rows: Vec<_> = intervals.iter().map(row).collect();
-    table(&["node", "leads", "lag", "connections", "requests/s", "on disk"], &rows)
+    table(&["node", "leads", "lag", "connections", "requests/s", "on disk"], intervals.iter().map(row))
 }
 
 fn troubles(cluster: &ClusterFigures) -> String {
@@ -200,7 +199,7 @@ fn latencies(intervals: &[Interval], bounds_ms: &[f64]) -> String {
         row("produce", |node| node.doors.values().filter_map(|door| door.requests.get("produce")).collect()),
         row("end to end", |node| vec![&node.end_to_end]),
     ];
-    table(&["latency", "p50", "p99", "max"], &rows)
+    table(&["latency", "p50", "p99", "max"], rows)
 }
 
 /// The bound of the bucket in which a percentile lies: nothing more exact is known.
@@ -241,8 +240,8 @@ fn topics(intervals: &[Interval]) -> String {
             .map(|bytes| ByteSize(bytes).to_string());
         vec![short(name), sum.produced_records.to_string(), produced, consumed, stored]
     };
-    let rows: Vec<_> = topics.into_iter().map(row).collect();
-    format!("\n{}", table(&["topic", "records/s", "in/s", "out/s", "all copies"], &rows))
+    let rows = topics.into_iter().map(row);
+    format!("\n{}", table(&["topic", "records/s", "in/s", "out/s", "all copies"], rows))
 }
 
 /// The one that lags most first.
@@ -254,7 +253,7 @@ fn groups(cluster: &ClusterFigures) -> String {
     let mut lags: Vec<_> = lags.into_iter().collect();
     lags.sort_by_key(|(_, lag)| Reverse(*lag));
     let rows: Vec<_> = lags.into_iter().map(|(name, lag)| vec![short(name), lag.to_string()]).collect();
-    if rows.is_empty() { String::new() } else { format!("\n{}", table(&["group", "lag"], &rows)) }
+    if rows.is_empty() { String::new() } else { format!("\n{}", table(&["group", "lag"], rows)) }
 }
 
 /// Both ends of a long name: it would push the numbers of all lines off the screen.

@@ -6,6 +6,8 @@ use hyper::Method;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::spaced;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::exit::{No, WrongUsage};
 use super::http::{Answer, call, in_path};
@@ -149,6 +151,27 @@ pub(super) struct Out {
 }
 
 impl Out {
+    /// Gets a path, and prints the answer.
+    pub(super) async fn get<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        in_words: impl FnOnce(T) -> String,
+    ) -> anyhow::Result<()> {
+        self.call(Method::GET, path, None::<&()>, in_words).await
+    }
+
+    /// Calls a method on a path, and prints the answer.
+    pub(super) async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&(impl Serialize + Sync)>,
+        in_words: impl FnOnce(T) -> String,
+    ) -> anyhow::Result<()> {
+        let answer = call(&self.server, method, path, body).await?;
+        self.print(&answer, || answer.read().map(in_words))
+    }
+
     /// Prints an answer as it is, or in words.
     pub(super) fn print(
         &self,
@@ -180,32 +203,25 @@ fn bytes(key: &str, value: &str) -> Option<String> {
 }
 
 pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
+    let path = |name: &str| format!("/v1/topics/{}", in_path(name));
     runtime()?.block_on(async {
         let Some(command) = &args.command else { return list(&args.out).await };
         match command {
             TopicCommand::Create { name, partitions, settings, out } => {
                 let settings = settings.iter().cloned().collect();
                 let new = NewTopic { name: name.clone(), partitions: *partitions, settings };
-                let answer = call(&out.server, Method::POST, "/v1/topics", Some(&new)).await?;
-                out.print(&answer, || Ok(describe(&answer.read()?)))
+                out.call(Method::POST, "/v1/topics", Some(&new), |topic| describe(&topic)).await
             }
             TopicCommand::List { out } => list(out).await,
-            TopicCommand::Describe { name, out } => {
-                let path = format!("/v1/topics/{}", in_path(name));
-                let answer = call(&out.server, Method::GET, &path, None::<&()>).await?;
-                out.print(&answer, || Ok(describe(&answer.read()?)))
-            }
+            TopicCommand::Describe { name, out } => out.get(&path(name), |topic| describe(&topic)).await,
             TopicCommand::Alter { name, partitions, settings, unset, out } => {
                 let set = settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
                 let settings = set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
                 let change = TopicChange { partitions: *partitions, settings };
-                let path = format!("/v1/topics/{}", in_path(name));
-                let answer = call(&out.server, Method::PATCH, &path, Some(&change)).await?;
-                out.print(&answer, || Ok(describe(&answer.read()?)))
+                out.call(Method::PATCH, &path(name), Some(&change), |topic| describe(&topic)).await
             }
             TopicCommand::Delete { name, server } => {
-                let path = format!("/v1/topics/{}", in_path(name));
-                call(server, Method::DELETE, &path, None::<&()>).await.map(drop)
+                call(server, Method::DELETE, &path(name), None::<&()>).await.map(drop)
             }
             TopicCommand::Trim { name, partition, before, all: _, out } => {
                 let is_later = |time| time > jiff::Timestamp::now().as_millisecond();
@@ -217,7 +233,7 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
                 let client = out.server.client().await?;
                 let start = before.map_or(Start::End, |StartArg(start)| start);
                 let consumer = client.consumer(name, start).await?;
-                let path = format!("/v1/topics/{}/trim", in_path(name));
+                let path = path(name) + "/trim";
                 if let Some(number) = partition.filter(|number| !consumer.positions().contains_key(number)) {
                     return Err(No(format!("topic {name} has no partition {number}")).into());
                 }
@@ -235,11 +251,10 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
                 }
                 for (number, before) in consumer.positions().iter().filter(|(number, _)| is_wanted(number)) {
                     let trim = Trim { partition: *number as u32, before: Some(*before) };
-                    let answer = call(&out.server, Method::POST, &path, Some(&trim)).await?;
-                    out.print(&answer, || {
-                        let Trimmed { start_offset, .. } = answer.read()?;
-                        Ok(format!("{name} partition {number} begins with offset {start_offset}\n"))
-                    })?;
+                    let in_words = |Trimmed { start_offset, .. }| {
+                        format!("{name} partition {number} begins with offset {start_offset}\n")
+                    };
+                    out.call(Method::POST, &path, Some(&trim), in_words).await?;
                 }
                 Ok(())
             }
@@ -256,10 +271,10 @@ pub(super) fn in_line(text: &str) -> String {
 }
 
 /// Lines of columns: the first is text, the others are numbers.
-pub(super) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let head: Vec<String> = head.iter().map(ToString::to_string).collect();
     let rows: Vec<Vec<String>> =
-        rows.iter().map(|row| row.iter().map(|cell| in_line(cell)).collect()).collect();
+        rows.into_iter().map(|row| row.iter().map(|cell| in_line(cell)).collect()).collect();
     let lines = || std::iter::once(&head).chain(&rows);
     let widths: Vec<usize> = (0..head.len())
         .map(|column| lines().map(|row| row[column].chars().count()).max().unwrap_or(0))
@@ -294,7 +309,7 @@ async fn list(out: &Out) -> anyhow::Result<()> {
         let fault =
             |topic: &TopicSummary| Some(format!("\n{}: {}\n", topic.name, in_line(topic.fault.as_ref()?)));
         let faults: String = topics.iter().filter_map(fault).collect();
-        Ok(table(&head, &topics.into_iter().map(row).collect::<Vec<_>>()) + &faults)
+        Ok(table(&head, topics.into_iter().map(row)) + &faults)
     })
 }
 
@@ -308,26 +323,20 @@ fn describe(topic: &TopicInfo) -> String {
     for (name, value) in &topic.settings {
         let _written = writeln!(text, "  {name} = {value}");
     }
-    let rows: Vec<Vec<String>> = topic
-        .partitions
-        .iter()
-        .map(|info| {
-            let newest = info.newest_timestamp.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
-            vec![
-                format!("  {}", info.partition),
-                info.start_offset.to_string(),
-                info.next_offset.to_string(),
-                ByteSize(info.stored_bytes).to_string(),
-                newest.map_or("-".to_string(), |time| time.to_string()),
-                info.nodes.join(", "),
-                info.fault.clone().unwrap_or_default(),
-            ]
-        })
-        .collect();
-    text += &table(
-        &["  partition", "first offset", "next offset", "on disk", "newest record", "nodes", ""],
-        &rows,
-    );
+    let rows = topic.partitions.iter().map(|info| {
+        let newest = info.newest_timestamp.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
+        vec![
+            format!("  {}", info.partition),
+            info.start_offset.to_string(),
+            info.next_offset.to_string(),
+            ByteSize(info.stored_bytes).to_string(),
+            newest.map_or("-".to_string(), |time| time.to_string()),
+            info.nodes.join(", "),
+            info.fault.clone().unwrap_or_default(),
+        ]
+    });
+    let head = ["  partition", "first offset", "next offset", "on disk", "newest record", "nodes", ""];
+    text += &table(&head, rows);
     let is_tiered = topic.settings.get("remote.storage.enable").is_some_and(|value| value == "true");
     let tiered =
         topic.partitions.iter().filter(|info| is_tiered || info.tiered_offset > info.start_offset).map(
@@ -344,7 +353,7 @@ fn describe(topic: &TopicInfo) -> String {
         );
     match tiered.collect::<Vec<_>>() {
         rows if rows.is_empty() => text,
-        rows => text + "\n" + &table(&["  partition", "in the store", "not yet", "on disk from"], &rows),
+        rows => text + "\n" + &table(&["  partition", "in the store", "not yet", "on disk from"], rows),
     }
 }
 

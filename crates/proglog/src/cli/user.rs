@@ -101,10 +101,8 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
                 let password = password_stdin.then(read_password).transpose()?;
                 let new =
                     NewSecret { name: name.clone(), password, valid_for_ms: *valid_for, replace: *replace };
-                let answer = call(&out.server, Method::POST, "/v1/users", Some(&new)).await?;
-                out.print(&answer, || {
-                    Ok(answer.read::<AddedSecret>()?.token.map(|token| token + "\n").unwrap_or_default())
-                })
+                let in_words = |added: AddedSecret| added.token.map(|token| token + "\n").unwrap_or_default();
+                out.call(Method::POST, "/v1/users", Some(&new), in_words).await
             }
             UserCommand::Remove { name, keep_newest, server } => {
                 let path = format!("/v1/users/{}{}", in_path(name), if *keep_newest { "/older" } else { "" });
@@ -112,18 +110,12 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
             }
             UserCommand::S3Key { name, out } => {
                 let path = format!("/v1/users/{}/s3-key", in_path(name));
-                let answer = call(&out.server, Method::POST, &path, None::<&()>).await?;
-                out.print(&answer, || {
-                    let S3Key { access_key_id, secret_access_key, .. } = answer.read()?;
-                    Ok(format!(
-                        "AWS_ACCESS_KEY_ID={access_key_id}\nAWS_SECRET_ACCESS_KEY={secret_access_key}\n"
-                    ))
-                })
+                let in_words = |S3Key { access_key_id, secret_access_key, .. }| {
+                    format!("AWS_ACCESS_KEY_ID={access_key_id}\nAWS_SECRET_ACCESS_KEY={secret_access_key}\n")
+                };
+                out.call(Method::POST, &path, None::<&()>, in_words).await
             }
-            UserCommand::List { out } => {
-                let answer = call(&out.server, Method::GET, "/v1/users", None::<&()>).await?;
-                out.print(&answer, || Ok(list(&answer.read()?)))
-            }
+            UserCommand::List { out } => out.get("/v1/users", |users| list(&users)).await,
         }
     })
 }
@@ -154,5 +146,5 @@ fn list(Users { users }: &Users) -> String {
             vec![user.name.clone(), secret.kind.clone(), expires]
         })
     });
-    table(&["user", "secret", "expires"], &rows.collect::<Vec<_>>())
+    table(&["user", "secret", "expires"], rows)
 }
