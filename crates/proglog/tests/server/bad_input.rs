@@ -31,8 +31,7 @@ async fn send(running: &Running, bytes: &[u8], then_close: bool) -> Vec<u8> {
 
 /// Sends a request that has an answer, and returns that.
 async fn ask(running: &Running, request: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
-    stream.write_all(request).await.unwrap();
+    let mut stream = running.send(request).await;
     let length = timeout(PATIENCE, stream.read_u32()).await.expect("there is an answer").unwrap();
     let mut answer = length.to_be_bytes().to_vec();
     answer.resize(4 + length as usize, 0);
@@ -244,8 +243,7 @@ async fn any_bytes_leave_the_server_as_it_was() {
         let body: Vec<u8> = (0..choices.below(120))
             .map(|_| if choices.below(4) == 0 { choices.next() as u8 } else { choices.below(3) as u8 })
             .collect();
-        let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
-        stream.write_all(&framed(key, version, &body)).await.unwrap();
+        let mut stream = running.send(&framed(key, version, &body)).await;
         let _refused = stream.shutdown().await;
         let mut answer = Vec::new();
         let ended = timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
@@ -261,8 +259,7 @@ async fn a_length_alone_takes_no_memory_from_others() {
     let running = Running::start(dir.path()).await;
     let mut guilty = Vec::new();
     for _ in 0..20 {
-        let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
-        stream.write_all(&(100u32 << 20).to_be_bytes()).await.unwrap();
+        let mut stream = running.send(&(100u32 << 20).to_be_bytes()).await;
         stream.write_all(&[0; 300_000]).await.unwrap();
         guilty.push(stream);
     }

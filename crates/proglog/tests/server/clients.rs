@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::running::{PATIENCE, Running};
+use super::running::{PATIENCE, Running, record_of};
 
 /// All records up to the present end.
 pub(crate) async fn read_all(consumer: &mut Consumer) -> Vec<FetchedRecord> {
@@ -24,8 +24,8 @@ pub(crate) async fn read_all(consumer: &mut Consumer) -> Vec<FetchedRecord> {
     records
 }
 
-fn value(text: &str) -> NewRecord<'_> {
-    NewRecord { timestamp: 1000, value: Some(text.as_bytes()), ..NewRecord::default() }
+pub(crate) fn value(text: &str) -> NewRecord<'_> {
+    record_of(text.as_bytes())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use lsfs::Env;
-use proglog::batch::NewRecord;
 use proglog::client::{Client, ProducerOptions, Start};
 use proglog::meta::{MetaCommand, MetaError, Refused};
 use proglog::node::{AppendFault, Node};
@@ -14,13 +13,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::clients::read_all;
+use super::clients::{read_all, value};
 use super::node::batch;
-use super::running::{PATIENCE, Running, until};
-
-fn value(text: &str) -> NewRecord<'_> {
-    NewRecord { timestamp: 1000, value: Some(text.as_bytes()), ..NewRecord::default() }
-}
+use super::running::{PATIENCE, Running, stop_all, until};
 
 /// Nodes in folders of one directory, the first of which has begun the cluster.
 pub(crate) async fn start(dir: &Path, count: usize) -> Vec<Running> {
@@ -114,9 +109,7 @@ async fn what_was_acknowledged_stays_whoever_goes_and_comes_back() {
             assert_eq!(texts(&node.client().await, "orders").await, written, "round {round}");
         }
     }
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,9 +117,7 @@ async fn all_nodes_may_come_back_elsewhere_if_one_can_be_found() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(dir.path(), 3).await;
     append(&nodes[0].client().await, "orders", ["kept".to_string()]).await;
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
     let first = Running::join(&dir.path().join("1"), "n1", &[]).await;
     let at = first.nodes_address.clone();
     let second = Running::join(&dir.path().join("2"), "n2", &[&at]).await;
@@ -134,9 +125,7 @@ async fn all_nodes_may_come_back_elsewhere_if_one_can_be_found() {
     let nodes = [first, second, third];
     ready(&nodes).await;
     assert_eq!(texts(&nodes[2].client().await, "orders").await, ["kept"]);
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -171,9 +160,7 @@ async fn a_fourth_node_serves_what_the_others_have_and_takes_the_place_of_one_th
     ready(&nodes).await;
     assert_eq!(texts(&nodes[0].client().await, "orders").await.len(), 40);
     append(&nodes[2].client().await, "orders", ["more".to_string()]).await;
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -191,9 +178,7 @@ async fn a_new_node_gets_its_share_when_somebody_asks_for_it() {
     })
     .await;
     assert_eq!(texts(&nodes[3].client().await, "orders").await.len(), 30);
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -208,9 +193,7 @@ async fn names_are_used_once_and_who_asks_again_gets_the_same_number() {
     other.key += 1;
     let refused = meta.write(&MetaCommand::AddNode { is_named: true, node: other }).await.unwrap_err();
     assert!(matches!(refused, MetaError::Refused(Refused::NodeName { id: 2, .. })), "{refused}");
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -239,9 +222,7 @@ async fn without_most_nodes_nothing_is_acknowledged_and_nothing_is_lost() {
     append(&nodes[1].client().await, "orders", ["last".to_string()]).await;
     let all = texts(&nodes[2].client().await, "orders").await;
     assert_eq!((all[0].as_str(), all[all.len() - 1].as_str()), ("first", "last"));
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,9 +245,7 @@ async fn topics_are_made_while_any_node_is_away() {
         ready(&nodes).await;
         assert_eq!(texts(&nodes[2].client().await, &topic).await.len(), 12);
     }
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -292,9 +271,7 @@ async fn a_node_that_has_lost_everything_begins_no_second_cluster() {
     ready(&nodes).await;
     assert_eq!(nodes[2].node.identity().id, 4);
     assert_eq!(texts(&nodes[2].client().await, "orders").await, ["kept"]);
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -307,9 +284,7 @@ async fn a_node_in_the_wrong_cluster_says_so() {
     // All were off when the first one came back without its data.
     let nodes = start(dir.path(), 2).await;
     let at = nodes[0].nodes_address.clone();
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
     std::fs::remove_dir_all(dir.path().join("1")).unwrap();
     let first = Running::join_at(&at, &dir.path().join("1"), "n1", &[]).await.unwrap();
     let second = Running::join(&dir.path().join("2"), "n2", &[]).await;
@@ -326,20 +301,27 @@ async fn a_node_in_the_wrong_cluster_says_so() {
     other.stop().await;
 }
 
-/// Changes bytes in the middle of the largest file below a directory.
-fn damage(dir: &Path) {
-    damage_at(dir, 50);
-}
-
-/// The same, after this many percent of its bytes.
-fn damage_at(dir: &Path, percent: usize) {
-    let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    files.retain(|path| path.is_file());
-    let largest = files.into_iter().max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+/// Changes the largest file in a directory. `change` also gets the position of the last byte that is not zero.
+fn change_largest(dir: &Path, change: impl FnOnce(&mut [u8], usize)) {
+    let files =
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+    let largest = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     let mut bytes = std::fs::read(&largest).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    bytes[used * percent / 100..][..64].iter_mut().for_each(|byte| *byte ^= 0x55);
+    change(&mut bytes, used);
     std::fs::write(largest, bytes).unwrap();
+}
+
+/// Damages that file after this many percent of its bytes.
+fn damage(dir: &Path, percent: usize) {
+    change_largest(dir, |bytes, used| {
+        bytes[used * percent / 100..][..64].iter_mut().for_each(|byte| *byte ^= 0x55)
+    });
+}
+
+/// Its last bytes become zeros, as if they had never been written.
+fn lose_end(dir: &Path) {
+    change_largest(dir, |bytes, used| bytes[used.saturating_sub(3000)..=used].fill(0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -355,8 +337,8 @@ async fn what_one_node_has_lost_comes_back_from_the_others() {
         gone.stop().await;
         let own = dir.path().join(&name[1..]);
         match part {
-            "meta" => damage(&own.join("meta/entries")),
-            "entries" => damage(&own.join("topics/orders-1/0/entries")),
+            "meta" => damage(&own.join("meta/entries"), 50),
+            "entries" => damage(&own.join("topics/orders-1/0/entries"), 50),
             _ => {
                 for file in std::fs::read_dir(own.join("topics/orders-1/0/state")).unwrap() {
                     std::fs::write(file.unwrap().path(), "damaged").unwrap();
@@ -378,9 +360,7 @@ async fn what_one_node_has_lost_comes_back_from_the_others() {
     assert!(
         seen.partitions.iter().all(|partition| partition.replicas.iter().all(|replica| !replica.differs))
     );
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -398,9 +378,7 @@ async fn a_topic_has_the_same_rules_at_every_node() {
     let mut consumer = nodes[0].client().await.consumer("small", Start::Beginning).await.unwrap();
     let records = timeout(PATIENCE, read_all(&mut consumer)).await.expect("all is read");
     assert!(records.len() == 3 && records.iter().all(|record| record.timestamp > 1_000_000));
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -419,9 +397,7 @@ async fn deleted_topics_leave_no_open_files() {
         running.node.delete_topic("gone").await.unwrap();
         until("all files are closed", async || files_of_topics() == 0).await;
     }
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -432,7 +408,7 @@ async fn what_a_repair_has_left_of_a_single_node_is_served() {
     append(&running.client().await, "orders", written.clone()).await;
     running.stop().await;
     let partition = dir.path().join("topics/orders-1/0");
-    damage(&partition.join("entries"));
+    damage(&partition.join("entries"), 50);
     let lost = lsfs_raft::repair(&Env::default(), &partition).unwrap().lost;
     assert!(!lost.is_empty());
     let running = Running::join(dir.path(), "n1", &[]).await;
@@ -458,20 +434,7 @@ async fn fewer_copies_take_less_room() {
         ready(&nodes).await;
         assert_eq!(texts(&client, "orders").await, ["kept"]);
     }
-    for node in nodes {
-        node.stop().await;
-    }
-}
-
-/// The last bytes of the largest file below a directory become zeros, as if they had never been written.
-fn lose_end(dir: &Path) {
-    let files =
-        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
-    let largest = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
-    let mut bytes = std::fs::read(&largest).unwrap();
-    let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    bytes[used.saturating_sub(3000)..=used].fill(0);
-    std::fs::write(largest, bytes).unwrap();
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -497,9 +460,7 @@ async fn a_node_that_has_lost_the_end_of_its_logs_does_not_take_itself_for_the_o
         assert_eq!(texts(&running.client().await, "default").await, written);
         assert_eq!(running.node.nodes("").len(), 3);
     }
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 fn frame(kind: u8, number: u32, group: u64, body: &[u8]) -> Vec<u8> {
@@ -552,9 +513,7 @@ async fn what_strangers_say_stops_no_node() {
         assert_eq!(running.node.fault(), None);
         assert_eq!(texts(&running.client().await, "orders").await, ["kept", "more"]);
     }
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -566,7 +525,7 @@ async fn copies_that_are_all_damaged_in_different_places_repair_each_other() {
     for (number, node) in (1..).zip(nodes) {
         node.stop().await;
         let log = dir.path().join(format!("{number}/topics/orders-1/0"));
-        damage_at(&log.join("entries"), 20 * number);
+        damage(&log.join("entries"), 20 * number);
         // As after a kill, the entries are read at the start.
         std::fs::remove_dir_all(log.join("checkpoint")).unwrap();
     }
@@ -579,9 +538,7 @@ async fn copies_that_are_all_damaged_in_different_places_repair_each_other() {
     let nodes = [first, second, third];
     ready(&nodes).await;
     assert_eq!(texts(&nodes[0].client().await, "orders").await, written);
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -73,6 +73,18 @@ impl Serving {
         panic!("the server does not come up: {said}");
     }
 
+    /// Runs a command that must succeed against this server, with this input. Single spaces part the words of the line.
+    pub(crate) fn call(&self, line: &str, input: &str) -> String {
+        pipe(&line.split(' ').chain(["--server", &self.server]).collect::<Vec<_>>(), input.as_bytes())
+    }
+
+    /// The page for Prometheus.
+    pub(crate) fn metrics(&self) -> String {
+        let mut socket = TcpStream::connect(&self.server).unwrap();
+        socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+        std::io::read_to_string(socket).unwrap()
+    }
+
     fn port(&self) -> u16 {
         self.server.rsplit_once(':').unwrap().1.parse().unwrap()
     }
@@ -267,11 +279,10 @@ fn a_file_is_read_back_identical_though_the_server_is_killed_five_times() {
     write_lines(&lines, megabytes);
     let mut serving = Serving::start(&data, 0);
     let (server, port) = (serving.server.clone(), serving.port());
-    let mut producing =
-        proglog(&["produce", "--server", &server, "--file", lines.to_str().unwrap(), "lines"])
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+    let producing = proglog(&["produce", "--server", &server, "--file", lines.to_str().unwrap(), "lines"])
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let length = fs::metadata(&lines).unwrap().len();
     let stored = |part: u64| {
         // In the log, each line has a few bytes more.
@@ -285,13 +296,9 @@ fn a_file_is_read_back_identical_though_the_server_is_killed_five_times() {
         drop(serving);
         serving = Serving::start(&data, port);
     }
-    let said = text(&{
-        let ended = producing.wait().unwrap();
-        let mut said = Vec::new();
-        std::io::Read::read_to_end(&mut producing.stderr.take().unwrap(), &mut said).unwrap();
-        assert!(ended.success(), "{}", text(&said));
-        said
-    });
+    let ended = producing.wait_with_output().unwrap();
+    let said = text(&ended.stderr);
+    assert!(ended.status.success(), "{said}");
     eprintln!("{said}");
     let consumed = dir.path().join("consumed");
     let status =

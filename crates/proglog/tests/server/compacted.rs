@@ -1,22 +1,17 @@
 //! Compacted topics as their clients see them.
 
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use super::command::{Serving, pipe, proglog, text};
-use super::foreign::{has_kcat, python, run, skip, sources};
+use super::foreign::{has_kcat, python, run, sources};
 use super::secure::wait;
 
 /// Writes to the topic `state`, waits for its compaction, and returns a line for each record that is left.
 fn compact(serving: &Serving, codecs: [&str; 4]) -> String {
-    let call = |line: &str, input: &str| {
-        pipe(&line.split(' ').chain(["--server", &serving.server]).collect::<Vec<_>>(), input.as_bytes())
-    };
     let settings =
         "cleanup.policy=compact -c segment.ms=1 -c min.cleanable.dirty.ratio=0 -c delete.retention.ms=0";
-    call(&format!("topic create state -c {settings}"), "");
+    serving.call(&format!("topic create state -c {settings}"), "");
     let (mut last, mut offset) = (BTreeMap::new(), 0);
     // The first batch and the last one lose all their records, and the others some.
     for (codec, keys) in [
@@ -29,7 +24,7 @@ fn compact(serving: &Serving, codecs: [&str; 4]) -> String {
     ] {
         let value = |key| if (390..400).contains(&key) { String::new() } else { codec.repeat(9) };
         let lines: String = keys.clone().map(|key| format!("{key}:{}\n", value(key))).collect();
-        call(&format!("produce state -K : -Z -z {codec}"), &lines);
+        serving.call(&format!("produce state -K : -Z -z {codec}"), &lines);
         for key in keys {
             last.insert(key, (offset, key, value(key)));
             offset += 1;
@@ -43,7 +38,7 @@ fn compact(serving: &Serving, codecs: [&str; 4]) -> String {
     wait("the compaction", || {
         pipe(&["consume", "state", format, "--server", &serving.server], b"") == expected
     });
-    assert_eq!(call("consume state --from 20 --format {offset}\\n", "").lines().next(), Some("50"));
+    assert_eq!(serving.call("consume state --from 20 --format {offset}\\n", "").lines().next(), Some("50"));
     expected
 }
 
@@ -52,9 +47,7 @@ fn kcat_reads_over_gaps_and_nobody_writes_without_a_key() {
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(dir.path(), 0);
     let expected = compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
-    let mut socket = TcpStream::connect(&serving.server).unwrap();
-    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    let page = std::io::read_to_string(socket).unwrap();
+    let page = serving.metrics();
     let zeros = page.lines().filter(|line| line.starts_with("proglog_compaction_") && line.ends_with(" 0"));
     assert!(zeros.eq(["proglog_compaction_failures_total 0"]), "{page}");
 
@@ -64,28 +57,14 @@ fn kcat_reads_over_gaps_and_nobody_writes_without_a_key() {
     assert!(!refused.status.success() && text(&refused.stderr).contains("it has no key"), "{refused:?}");
 
     if has_kcat() {
-        let flags = [
-            "60",
-            "kcat",
-            "-b",
-            &serving.server,
-            "-t",
-            "state",
-            "-C",
-            "-o",
-            "beginning",
-            "-e",
-            "-q",
-            "-f",
-            "%o %k %s\\n",
-        ];
-        assert_eq!(run(Command::new("timeout").args(flags)), expected);
+        let line = format!("60 kcat -b {} -t state -C -o beginning -e -q -f", serving.server);
+        assert_eq!(run(Command::new("timeout").args(line.split(' ')).arg("%o %k %s\\n")), expected);
     }
 }
 
 #[test]
 fn python_clients_read_over_gaps() {
-    let Some(python) = python() else { return skip("Python's clients cannot be installed") };
+    let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(dir.path(), 0);
     // For the others, kafka-python needs more packages.

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use proglog::batch::{BatchBuilder, Compression, NewRecord, Producer};
 use proglog::client::{Client, ProducerOptions, Start};
-use proglog::doors::ServerOptions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use super::command::Serving;
-use super::running::{PATIENCE, Running};
+use super::running::{PATIENCE, Running, record_of};
 
 /// Connections that come and go. Longer: `PROGLOG_CONNECTIONS=10000 cargo test --release -p lsfs-proglog --test server memory_behind`.
 fn connections() -> usize {
@@ -46,8 +45,7 @@ fn fetch_at_least(topic: &[u8], max_wait_ms: i32, min_bytes: i32) -> Vec<u8> {
 /// Asks for news, and returns the connection when it is certain that the server waits for some.
 async fn waiting(running: &Running, max_wait_ms: i32) -> TcpStream {
     running.node.wait_until_ready().await.unwrap();
-    let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
-    stream.write_all(&fetch(b"default", max_wait_ms)).await.unwrap();
+    let mut stream = running.send(&fetch(b"default", max_wait_ms)).await;
     assert!(timeout(Duration::from_millis(300), stream.read_u8()).await.is_err(), "there is no news");
     stream
 }
@@ -57,10 +55,7 @@ async fn come_and_go(address: &str, count: usize) {
         let together = (0..50).map(|_| async {
             let client = Client::connect(address).await.unwrap();
             let mut producer = client.producer("t", ProducerOptions::default()).await.unwrap();
-            producer
-                .append(&NewRecord { timestamp: 1000, value: Some(b"v"), ..NewRecord::default() })
-                .await
-                .unwrap();
+            producer.append(&record_of(b"v")).await.unwrap();
         });
         futures_util::future::join_all(together).await;
     }
@@ -84,27 +79,23 @@ async fn connections_that_are_gone_leave_no_memory_behind() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_does_not_read_or_finish_holds_up_nobody() {
     let dir = tempfile::tempdir().unwrap();
-    let options = ServerOptions { memory_bytes: 8 << 20, ..ServerOptions::default() };
-    let running = Running::start_with(dir.path(), options).await;
+    let running = Running::with_memory(dir.path(), 8 << 20).await;
     let client = running.client().await;
     let mut producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     let value = vec![7; 500_000];
-    let record = NewRecord { timestamp: 1000, value: Some(&value), ..NewRecord::default() };
+    let record = record_of(&value);
     for _ in 0..20 {
         producer.append(&record).await.unwrap();
     }
     // Who wants more than fits into an answer gets what fits, and does not wait for more records.
-    let mut greedy = TcpStream::connect(running.server.address()).await.unwrap();
-    greedy.write_all(&fetch_at_least(b"t", 300_000, i32::MAX)).await.unwrap();
+    let mut greedy = running.send(&fetch_at_least(b"t", 300_000, i32::MAX)).await;
     let length = timeout(PATIENCE, greedy.read_u32()).await.expect("the answer comes at once").unwrap();
     assert!(length > 500_000, "{length}");
 
     let mut guilty = Vec::new();
     for _ in 0..50 {
         // Waits for news, and has asked for old records meanwhile. They cannot be sent yet.
-        let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
-        stream.write_all(&[fetch(b"default", 300_000), fetch(b"t", 0)].concat()).await.unwrap();
-        guilty.push(stream);
+        guilty.push(running.send(&[fetch(b"default", 300_000), fetch(b"t", 0)].concat()).await);
     }
     let mut consumer = client.consumer("t", Start::Beginning).await.unwrap();
     let read = timeout(PATIENCE, super::clients::read_all(&mut consumer)).await;
@@ -144,17 +135,15 @@ pub(crate) fn produce(topic: &[u8], value: &[u8]) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_that_are_durable_hold_no_memory_until_they_can_be_answered() {
     let dir = tempfile::tempdir().unwrap();
-    let options = ServerOptions { memory_bytes: 8 << 20, ..ServerOptions::default() };
-    let running = Running::start_with(dir.path(), options).await;
+    let running = Running::with_memory(dir.path(), 8 << 20).await;
     let client = running.client().await;
     let mut producer = client.producer("t", ProducerOptions::default()).await.unwrap();
     let value = vec![7; 60_000];
-    let record = NewRecord { timestamp: 1000, value: Some(&value), ..NewRecord::default() };
+    let record = record_of(&value);
     producer.append(&record).await.unwrap();
     let mut waiting = Vec::new();
     for _ in 0..4 {
-        let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
-        stream.write_all(&fetch(b"default", 300_000)).await.unwrap();
+        let mut stream = running.send(&fetch(b"default", 300_000)).await;
         let produced = timeout(PATIENCE, stream.write_all(&produce(b"t", &value).repeat(50))).await;
         produced.expect("the server takes them").unwrap();
         waiting.push(stream);
@@ -175,11 +164,10 @@ fn large_request() -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_behind_an_answer_that_nobody_reads_hold_up_no_producer() {
     let dir = tempfile::tempdir().unwrap();
-    let options = ServerOptions { memory_bytes: 8 << 20, ..ServerOptions::default() };
-    let running = Running::start_with(dir.path(), options).await;
+    let running = Running::with_memory(dir.path(), 8 << 20).await;
     let mut producer = running.client().await.producer("t", ProducerOptions::default()).await.unwrap();
     let value = vec![7; 60_000];
-    let record = NewRecord { timestamp: 1000, value: Some(&value), ..NewRecord::default() };
+    let record = record_of(&value);
     for _ in 0..10 {
         producer.append(&record).await.unwrap();
     }
@@ -202,14 +190,12 @@ async fn requests_behind_an_answer_that_nobody_reads_hold_up_no_producer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_takes_large_answers_slowly_holds_up_no_small_ones() {
     let dir = tempfile::tempdir().unwrap();
-    let options = ServerOptions { memory_bytes: 2 << 20, ..ServerOptions::default() };
-    let running = Running::start_with(dir.path(), options).await;
+    let running = Running::with_memory(dir.path(), 2 << 20).await;
     // A group whose member says 400 kB: JoinGroup, then DescribeGroups.
     let mut join = b"\0\x0B\0\x01\0\0\0\x01\xFF\xFF\0\x01g\0\x1B\x77\x40\0\0\x27\x10\0\0\0\x08consumer\0\0\0\x01\0\x05range".to_vec();
     join.extend(400_000u32.to_be_bytes());
     join.extend(vec![b't'; 400_000]);
-    let mut member = TcpStream::connect(running.server.address()).await.unwrap();
-    member.write_all(&[&(join.len() as u32).to_be_bytes()[..], &join].concat()).await.unwrap();
+    let mut member = running.send(&[&(join.len() as u32).to_be_bytes()[..], &join].concat()).await;
     assert!(timeout(PATIENCE, member.read_u32()).await.unwrap().unwrap() > 400_000, "it leads");
     let describe = b"\0\0\0\x11\0\x0F\0\0\0\0\0\x01\xFF\xFF\0\0\0\x01\0\x01g";
     let mut slow = tokio::task::JoinSet::new();
@@ -245,20 +231,18 @@ async fn who_takes_large_answers_slowly_holds_up_no_small_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_are_only_announced_hold_up_nobody() {
     let dir = tempfile::tempdir().unwrap();
-    let options = ServerOptions { memory_bytes: 8 << 20, ..ServerOptions::default() };
-    let running = Running::start_with(dir.path(), options).await;
+    let running = Running::with_memory(dir.path(), 8 << 20).await;
     let mut guilty = Vec::new();
     for number in 0..300 {
         // 7 MB for Produce are to come. Some send a part of them.
-        let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
-        stream.write_all(&[0, 0x70, 0, 0, 0, 0, 0, 7, 0, 0, 0, 1, 0xFF, 0xFF]).await.unwrap();
+        let mut stream = running.send(&[0, 0x70, 0, 0, 0, 0, 0, 7, 0, 0, 0, 1, 0xFF, 0xFF]).await;
         let _may_not_be_taken =
             timeout(Duration::from_millis(1), stream.write_all(&vec![0; number % 3 * 70_000])).await;
         guilty.push(stream);
     }
     let mut producer = running.client().await.producer("t", ProducerOptions::default()).await.unwrap();
     let value = vec![7; 60_000];
-    let record = NewRecord { timestamp: 1000, value: Some(&value), ..NewRecord::default() };
+    let record = record_of(&value);
     for _ in 0..10 {
         let answered = timeout(PATIENCE, producer.append(&record)).await;
         assert!(
@@ -295,14 +279,9 @@ async fn a_stop_answers_what_was_asked() {
 async fn who_never_asks_anything_is_ended_after_a_minute() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;
-    let connect = async |greeting: &[u8]| {
-        let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
-        stream.write_all(greeting).await.unwrap();
-        stream
-    };
-    let mut silent = connect(b"").await;
+    let mut silent = running.send(b"").await;
     // HTTP/2 begins with this text and empty settings. The server answers with its own.
-    let mut greeted = connect(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
+    let mut greeted = running.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
     greeted.read_u8().await.unwrap();
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(61)).await;

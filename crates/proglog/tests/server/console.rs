@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::BytesMut;
 use proglog::batch::{BatchBuilder, Compression, NewRecord, Producer};
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -53,8 +53,7 @@ struct Events(Lines<BufReader<TcpStream>>);
 
 impl Events {
     async fn open(running: &Running, path: &str, headers: &str) -> Events {
-        let mut socket = TcpStream::connect(running.address()).await.unwrap();
-        socket.write_all(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).await.unwrap();
+        let socket = running.send(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).await;
         Events(BufReader::new(socket).lines())
     }
 

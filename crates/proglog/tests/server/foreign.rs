@@ -10,11 +10,10 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use proglog::client::Start;
-use proglog::doors::ServerOptions;
 use tokio::time::timeout;
 
 use super::command::Serving;
-use super::running::{PATIENCE, Running};
+use super::running::{PATIENCE, Running, stop_all};
 
 fn has(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok()
@@ -37,8 +36,16 @@ pub(crate) fn sources() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/foreign")
 }
 
-/// A Python with these packages. `None` if they cannot be installed.
+/// A Python with the packages that tests need. If there is none, the test says so.
 pub(crate) fn python() -> Option<PathBuf> {
+    let python = install_python();
+    if python.is_none() {
+        skip("python3 with venv and pip is not there, or the packages cannot be installed");
+    }
+    python
+}
+
+fn install_python() -> Option<PathBuf> {
     /// Two tests want them at the same time.
     static INSTALLING: Mutex<()> = Mutex::new(());
     const PACKAGES: [&str; 5] = [
@@ -106,9 +113,7 @@ async fn kcat_goes_on_while_leaders_change() {
     let read = while_leaders_change(&nodes, move || run(Command::new("sh").args(["-c", &script]))).await;
     let written = (1..=200).flat_map(|line| (1..=1000).map(move |part| format!("{line} {part}")));
     assert!(read.lines().eq(written), "{} lines", read.lines().count());
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,9 +146,7 @@ async fn kcat_produces_and_consumes_with_each_compression() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_clients_do_all_that_they_can() {
-    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else {
-        return skip("python3 with venv and pip is not there, or the packages cannot be installed");
-    };
+    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else { return };
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;
     let (server, stubs) = (running.address(), dir.path().join("stubs"));
@@ -161,9 +164,7 @@ async fn python_clients_do_all_that_they_can() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_clients_go_on_while_leaders_change() {
-    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else {
-        return skip("python3 with venv and pip is not there, or the packages cannot be installed");
-    };
+    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else { return };
     let dir = tempfile::tempdir().unwrap();
     let nodes = super::cluster::start(dir.path(), 3).await;
     let stubs = dir.path().join("stubs");
@@ -176,9 +177,7 @@ async fn python_clients_go_on_while_leaders_change() {
         node.node.hand_over().await;
         assert!(said.ends_with("done\n"), "{script}: {said}");
     }
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// Compiles the service for Python.
@@ -195,9 +194,7 @@ pub(crate) fn compile_stubs(python: &Path, stubs: &Path) {
 
 #[test]
 fn a_busy_server_takes_topics_away_and_stops_in_good_order() {
-    let Some(python) = python() else {
-        return skip("python3 with venv and pip is not there, or the packages cannot be installed");
-    };
+    let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let stubs = dir.path().join("stubs");
     compile_stubs(&python, &stubs);
@@ -221,12 +218,9 @@ fn a_busy_server_takes_topics_away_and_stops_in_good_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_that_nobody_reads_stop_no_reader() {
-    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else {
-        return skip("python3 with venv and pip is not there, or the packages cannot be installed");
-    };
+    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let options = ServerOptions { memory_bytes: 16 << 20, ..ServerOptions::default() };
-    let running = Running::start_with(&dir.path().join("data"), options).await;
+    let running = Running::with_memory(&dir.path().join("data"), 16 << 20).await;
     let stubs = dir.path().join("stubs");
     compile_stubs(&python, &stubs);
     let mut command = Command::new(&python);

@@ -12,7 +12,7 @@ use proglog::client::{Client, Credentials, ProducerOptions, Security, Start};
 use proglog::meta::{CommittedOffset, MetaCommand};
 
 use super::clients::read_all;
-use super::running::Running;
+use super::running::{Running, record_of};
 
 /// The folder of the version that is written now.
 const VERSION: &str = "v1";
@@ -124,9 +124,7 @@ async fn golden_directories_are_read_and_written() {
             assert_eq!(list(&running).await, expected, "{}", golden.display());
             let mut producer =
                 running.client().await.producer("orders", ProducerOptions::default()).await.unwrap();
-            let place = producer
-                .append(&NewRecord { timestamp: 1000, value: Some(b"new"), ..NewRecord::default() })
-                .await;
+            let place = producer.append(&record_of(b"new")).await;
             assert_eq!(place.unwrap().offset, 15, "{}", golden.display());
             running.stop().await;
             checked += 1;

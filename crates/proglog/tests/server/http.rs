@@ -2,8 +2,6 @@
 
 use proglog::doors::ServerOptions;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::running::Running;
 
@@ -16,15 +14,12 @@ pub(crate) async fn call(
     body: &Value,
 ) -> (u16, Value) {
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n{headers}\r\n{body}",
         running.address(),
         body.len()
     );
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
+    let answer = running.http(&request).await;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
     (status, serde_json::from_str(body).unwrap_or_else(|_| Value::String(body.to_string())))
@@ -110,15 +105,12 @@ async fn no_web_page_changes_anything() {
         // The second Host is refused by the server, so the first one must go.
         let (status, said) = match headers.contains("Host:") {
             true => {
-                let mut stream = TcpStream::connect(running.server.address()).await.unwrap();
                 let body = new.to_string();
                 let request = format!(
                     "POST /v1/topics HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n{headers}\r\n{body}",
                     body.len()
                 );
-                stream.write_all(request.as_bytes()).await.unwrap();
-                let mut answer = String::new();
-                stream.read_to_string(&mut answer).await.unwrap();
+                let answer = running.http(&request).await;
                 (answer.split(' ').nth(1).unwrap().parse().unwrap(), json!(answer))
             }
             false => call(running, "POST", "/v1/topics", &headers, &new).await,

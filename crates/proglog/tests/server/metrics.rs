@@ -15,13 +15,12 @@ use serde_json::{Value, json};
 use super::cluster::{append_when_led, ready};
 use super::command::{Serving, pipe, proglog};
 use super::connections::produce;
-use super::foreign::{compile_stubs, python, run, skip, sources};
+use super::foreign::{compile_stubs, python, run, sources};
 use super::running::{PATIENCE, Running};
 use super::secure::{ROOT, Site, TLS, wait};
 
 const DOCUMENT: &str = include_str!("../../../../docs/metrics.md");
 const DASHBOARD: &str = include_str!("../../../../deploy/grafana/proglog.json");
-const NO_PYTHON: &str = "python3 with venv and pip is not there, or the packages cannot be installed";
 /// A name that clears a screen, begins a line and ends a label; and what is shown of it.
 const HOSTILE: &str = "evil\x1b[2J\n\u{9b}\"}\\<b>";
 const HARMLESS: &str = "evil�[2J��\"}\\<b>";
@@ -137,7 +136,7 @@ fn the_dashboard_and_the_alerts_name_only_metrics_of_the_list() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_metric_of_the_list_is_there_and_moves() {
-    let Some(python) = python() else { return skip(NO_PYTHON) };
+    let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = vec![Running::join(&dir.path().join("1"), "n1", &[]).await];
     let (node, server, first) = (nodes[0].node.clone(), nodes[0].address(), nodes[0].nodes_address.clone());
@@ -216,7 +215,7 @@ async fn every_metric_of_the_list_is_there_and_moves() {
 
 #[test]
 fn denials_and_certificates_are_in_the_metrics() {
-    let Some(python) = python() else { return skip(NO_PYTHON) };
+    let Some(python) = python() else { return };
     let site = Site::new();
     site.write("policy.csv", "p, root, cluster, describe");
     let serving = site.serve("one", &format!("{TLS} --acl-policy-file policy.csv"));
@@ -238,7 +237,7 @@ fn denials_and_certificates_are_in_the_metrics() {
 
 #[test]
 fn calls_and_streamed_records_of_grpc_are_counted_and_traced() {
-    let Some(python) = python() else { return skip(NO_PYTHON) };
+    let Some(python) = python() else { return };
     let log = log_of("json", |server| {
         let dir = tempfile::tempdir().unwrap();
         let stubs = dir.path().join("stubs");
@@ -271,7 +270,7 @@ fn only_the_groups_that_lag_most_are_named() {
 
 #[test]
 fn top_is_live_in_a_terminal_and_gives_it_back() {
-    let Some(python) = python() else { return skip(NO_PYTHON) };
+    let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(dir.path(), 0);
     for topic in ["a", "b", "c", "orders"] {

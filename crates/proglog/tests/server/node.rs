@@ -125,17 +125,7 @@ struct Known {
 
 async fn open(disk: &SimDisk) -> Arc<Node> {
     let env = Env { disk: Arc::new(disk.clone()), ..Env::default() };
-    Node::open(NodeOptions {
-        store: None,
-        env,
-        dir: "/node".into(),
-        name: Some("n".to_string()),
-        threads: Threads::here(),
-        scrub_days: 0,
-        cluster: None,
-    })
-    .await
-    .unwrap()
+    Node::open(NodeOptions { env, ..options(Path::new("/node"), Some("n")) }).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -19,7 +19,7 @@ use proglog::observers::{
 use serde_json::{Value, json};
 
 use super::command::{Serving, pipe, proglog, text};
-use super::running::{Running, until};
+use super::running::{Running, stop_all, until};
 use super::secure::wait;
 
 const TOPIC: &str = "events";
@@ -237,9 +237,7 @@ async fn an_observer_reads_partitions_of_other_nodes() {
     produce(&nodes[0].address(), 0..1000).await;
     has_sum(&publisher, "all", 0..1000).await;
     publisher.stop().await;
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// Takes alerts. It never answers the second call, and refuses the fourth.
@@ -279,8 +277,7 @@ fn serve(dir: &Path) -> Serving {
 }
 
 fn describe(serving: &Serving, name: &str) -> ObserverInfo {
-    serde_json::from_str(&pipe(&["observer", "describe", name, "--json", "--server", &serving.server], b""))
-        .unwrap()
+    serde_json::from_str(&serving.call(&format!("observer describe {name} --json"), "")).unwrap()
 }
 
 /// The records of each partition.
@@ -304,7 +301,7 @@ async fn the_five_kinds_are_exact_after_kills() {
     const RECORDS: u64 = 12_000;
     let (dir, (url, alerts)) = (tempfile::tempdir().unwrap(), webhook());
     let other = Serving::start(&dir.path().join("other"), 0);
-    pipe(&["topic", "create", "copy", "--partitions", "3", "--server", &other.server], b"");
+    other.call("topic create copy --partitions 3", "");
     let config = format!(
         r#"[observers]
         traffic = {{ kind = "analytics", topic = "events", window = "1m", top = 2 }}
@@ -322,20 +319,7 @@ async fn the_five_kinds_are_exact_after_kills() {
     );
     fs::write(dir.path().join("config.toml"), config).unwrap();
     let mut serving = serve(dir.path());
-    pipe(
-        &[
-            "topic",
-            "create",
-            TOPIC,
-            "-p",
-            "3",
-            "-c",
-            "max.message.bytes=20000000",
-            "--server",
-            &serving.server,
-        ],
-        b"",
-    );
+    serving.call(&format!("topic create {TOPIC} -p 3 -c max.message.bytes=20000000"), "");
     for first in (0..RECORDS).step_by(2000) {
         produce(&serving.server, first..first + 1000).await;
         wait("a save", || describe(&serving, "traffic").observed > first);
@@ -359,9 +343,7 @@ async fn the_five_kinds_are_exact_after_kills() {
     assert_eq!((&second["start_ms"], &second["records_per_second"]), (&json!(60_000), &json!(100.0)));
     assert_eq!(second["top"], json!([{"value": "user0", "count": 3000}, {"value": "user1", "count": 1500}]));
 
-    let mut socket = std::net::TcpStream::connect(&serving.server).unwrap();
-    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    let page = std::io::read_to_string(socket).unwrap();
+    let page = serving.metrics();
     let series: Vec<_> =
         page.lines().filter(|line| line.starts_with("proglog_observer_counted_records_total")).collect();
     let counts = series.iter().map(|line| line.rsplit_once("\"} ").expect(line).1.parse::<u64>().unwrap());
@@ -402,18 +384,13 @@ async fn the_five_kinds_are_exact_after_kills() {
     let backup = dir.path().join("backup");
     pipe(&["import", backup.to_str().unwrap(), "restored", "--server", &other.server], b"");
     assert!(records_of(&other.server, "restored").await == source);
-    assert!(
-        pipe(&["topic", "describe", "restored", "--json", "--server", &other.server], b"")
-            .contains("20000000")
-    );
+    assert!(other.call("topic describe restored --json", "").contains("20000000"));
     assert!(lsfs::verify(&lsfs::Env::default(), &backup, |_| {}).unwrap().damage.is_empty());
 
-    let call =
-        |line: &str| pipe(&line.split(' ').chain(["--server", &serving.server]).collect::<Vec<_>>(), b"");
-    call("observer replay traffic --from -1");
+    serving.call("observer replay traffic --from -1", "");
     wait("the replay", || describe(&serving, "traffic").report["records"] == source.len());
-    call("observer remove paths");
-    let list = call("observer list");
+    serving.call("observer remove paths", "");
+    let list = serving.call("observer list", "");
     assert!(
         list.contains("pager")
             && !list.contains("paths")
@@ -471,21 +448,18 @@ fn a_backup_notices_that_it_is_gone_and_restores_a_topic_that_became_compacted()
     )
     .unwrap();
     let (serving, backup) = (serve(dir.path()), dir.path().join("backup"));
-    let call = |line: &str, input: &str| {
-        pipe(&line.split(' ').chain(["--server", &serving.server]).collect::<Vec<_>>(), input.as_bytes())
-    };
-    call("produce -K :", "no key\na:1\na:2\n");
-    call("topic alter default -c cleanup.policy=compact -c segment.ms=1", "");
-    wait("the compaction", || call("consume", "") == "no key\n2\n");
+    serving.call("produce -K :", "no key\na:1\na:2\n");
+    serving.call("topic alter default -c cleanup.policy=compact -c segment.ms=1", "");
+    wait("the compaction", || serving.call("consume", "") == "no key\n2\n");
     wait("the backup", || describe(&serving, "safe").lag == Some(0));
     fs::rename(&backup, dir.path().join("moved")).unwrap();
     wait("another one", || {
         let safe = describe(&serving, "safe");
         safe.restarts > 0 && safe.report["records"] == 2 && safe.skipped > 0
     });
-    call(&format!("import {} restored", backup.display()), "");
-    assert_eq!(call("consume restored", ""), "no key\n2\n");
-    assert!(call("topic describe restored --json", "").contains("compact"));
+    serving.call(&format!("import {} restored", backup.display()), "");
+    assert_eq!(serving.call("consume restored", ""), "no key\n2\n");
+    assert!(serving.call("topic describe restored --json", "").contains("compact"));
 
     drop(serving);
     fs::remove_file(backup.join("00000000000000000000.seg")).unwrap();

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lsfs::Env;
+use proglog::batch::NewRecord;
 use proglog::client::Client;
 use proglog::cluster::{Contact, Tcp, accept};
 use proglog::doors::{Server, ServerOptions};
 use proglog::node::{ClusterOptions, Node, NodeError, NodeOptions};
 use proglog::threads::Threads;
 use proglog::tier::StoreOptions;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 /// Nothing in these tests takes longer, unless it hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -30,6 +32,11 @@ impl Running {
 
     pub(crate) async fn start_with(dir: &Path, options: ServerOptions) -> Running {
         Running::start_node(dir, None, None, options, None).await.unwrap()
+    }
+
+    /// One with so much memory for requests and answers.
+    pub(crate) async fn with_memory(dir: &Path, memory_bytes: usize) -> Running {
+        Running::start_with(dir, ServerOptions { memory_bytes, ..ServerOptions::default() }).await
     }
 
     /// A node of a cluster. It asks these to take it in, or begins a new cluster if there are none.
@@ -120,6 +127,20 @@ impl Running {
         self.server.address().to_string()
     }
 
+    /// A new connection to the port for clients, on which these bytes were sent.
+    pub(crate) async fn send(&self, bytes: &[u8]) -> TcpStream {
+        let mut stream = TcpStream::connect(self.server.address()).await.unwrap();
+        stream.write_all(bytes).await.unwrap();
+        stream
+    }
+
+    /// Sends a request of HTTP after which the server closes the connection, and returns all of the answer.
+    pub(crate) async fn http(&self, request: &str) -> String {
+        let mut answer = String::new();
+        self.send(request.as_bytes()).await.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
     pub(crate) async fn client(&self) -> Client {
         Client::connect(&self.address()).await.unwrap()
     }
@@ -130,6 +151,18 @@ impl Running {
         self.server.stop().await;
         self.node.stop().await.unwrap();
     }
+}
+
+/// Ends nodes in good order, one after the other.
+pub(crate) async fn stop_all(nodes: impl IntoIterator<Item = Running>) {
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// A record that has only this value.
+pub(crate) fn record_of(value: &[u8]) -> NewRecord<'_> {
+    NewRecord { timestamp: 1000, value: Some(value), ..NewRecord::default() }
 }
 
 /// Waits until something is so.

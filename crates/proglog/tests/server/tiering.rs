@@ -19,8 +19,6 @@ use proglog::tier::{StoreOptions, Tier};
 use seekfs::View;
 use seekfs::store::Directory;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::running::{Running, until};
 
@@ -59,6 +57,16 @@ impl Site {
 
     async fn start(&self, name: &str, join: &[&str]) -> Running {
         Running::with_store(&self.path(name), name, join, Some(self.options())).await.unwrap()
+    }
+
+    /// Leaves the node `a` stopped, with ten records that have moved to the store.
+    async fn leave_ten_records(&self) {
+        let running = self.start("a", &[]).await;
+        let here = create(&running.node, AT_ONCE).await;
+        append(&running.node, 1, 0..10).await;
+        until_moved(&here, 10).await;
+        drop(here);
+        running.stop().await;
     }
 
     fn reader(&self) -> Arc<Tier> {
@@ -414,10 +422,7 @@ async fn while_the_store_is_away_new_records_are_served_and_stay() {
     read(&here, 1, 100..200).await.unwrap();
     let Err(FetchError::Read(error)) = read(&here, 1, 0..100).await else { panic!("it was read") };
     assert!(!error.is_corruption() && error.to_string().contains("is not there"), "{error}");
-    let mut socket = TcpStream::connect(running.address()).await.unwrap();
-    let mut page = String::new();
-    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
-    socket.read_to_string(&mut page).await.unwrap();
+    let page = running.http("GET /metrics HTTP/1.0\r\n\r\n").await;
     let of_store: Vec<_> = page.lines().filter(|line| line.starts_with("proglog_store_")).collect();
     assert!(of_store.len() == 5 && of_store.iter().all(|line| !line.ends_with(" 0")), "{of_store:?}");
     fs::rename(site.path("elsewhere"), site.path("store")).unwrap();
@@ -512,12 +517,7 @@ async fn a_second_cluster_uploads_nothing_and_says_whose_the_namespace_is() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_the_wrong_store_keeps_its_records_and_says_what_is_missing() {
     let site = Site::new();
-    let running = site.start("a", &[]).await;
-    let here = create(&running.node, AT_ONCE).await;
-    append(&running.node, 1, 0..10).await;
-    until_moved(&here, 10).await;
-    drop(here);
-    running.stop().await;
+    site.leave_ten_records().await;
     fs::create_dir(site.path("empty")).unwrap();
     let node =
         Running::with_store(&site.path("a"), "a", &[], Some(site.options_in("empty"))).await.unwrap().node;
@@ -572,12 +572,7 @@ async fn after_head_has_gone_back_nothing_is_published_or_collected_until_it_is_
 async fn a_rescued_node_follows_deletions_and_replaces_topics_that_it_has_missed() {
     for is_made_again in [false, true] {
         let site = Site::new();
-        let running = site.start("a", &[]).await;
-        let here = create(&running.node, AT_ONCE).await;
-        append(&running.node, 1, 0..10).await;
-        until_moved(&here, 10).await;
-        drop(here);
-        running.stop().await;
+        site.leave_ten_records().await;
         copy_dir(&site.path("a"), &site.path("b"));
         let running = site.start("a", &[]).await;
         if is_made_again {
@@ -613,12 +608,7 @@ async fn a_rescued_node_follows_deletions_and_replaces_topics_that_it_has_missed
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_has_lost_its_end_replaces_what_the_store_has_there_and_a_pin_keeps_that() {
     let site = Site::new();
-    let running = site.start("a", &[]).await;
-    let here = create(&running.node, AT_ONCE).await;
-    append(&running.node, 1, 0..10).await;
-    until_moved(&here, 10).await;
-    drop(here);
-    running.stop().await;
+    site.leave_ten_records().await;
     copy_dir(&site.path("a"), &site.path("b"));
     let running = site.start("a", &[]).await;
     append(&running.node, 1, 10..20).await;

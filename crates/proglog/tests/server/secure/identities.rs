@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, DnType, Issuer, KeyPair, date_time_ymd};
 
 use super::{ADMIN, ROOT, Site, TLS, wait};
 use crate::command::{Serving, text};
-use crate::foreign::{compile_stubs, has_kcat, python, run, skip, sources};
+use crate::foreign::{compile_stubs, has_kcat, python, run, sources};
 
 const POLICY: &str = "p, root, *, admin\np, shop, default, produce\np, shop.example, default, produce\n\
     p, report, def*, consume\np, report, group:report, consume\np, near, defaul, admin\np, near, default-*, admin\n\
@@ -41,9 +41,7 @@ fn secured() -> (Site, Serving) {
 }
 
 fn run_python(script: &str) {
-    let Some(python) = python() else {
-        return skip("python3 with venv and pip is not there, or the packages cannot be installed");
-    };
+    let Some(python) = python() else { return };
     let (site, serving) = secured();
     for name in ["unknown", "near", "barred"] {
         site.ok(&format!("cert client --out . --name {name}"));

@@ -49,14 +49,8 @@ async fn ask<R: Request>(stream: &mut TcpStream, version: i16, request: &R) -> O
 }
 
 async fn http(running: &Running, line: &str, body: &str) -> String {
-    let (mut stream, mut answer) = (connect(running).await, String::new());
     let head = "Host: x\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length";
-    stream
-        .write_all(format!("{line} HTTP/1.1\r\n{head}: {}\r\n\r\n{body}", body.len()).as_bytes())
-        .await
-        .unwrap();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    running.http(&format!("{line} HTTP/1.1\r\n{head}: {}\r\n\r\n{body}", body.len())).await
 }
 
 async fn set_rules(running: &Running, rules: &[&str]) {
