@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Context;
 use super::faults::told;
-use super::{Asked, Context};
 use crate::access::{Action, Resource, ResourceKind, Rule};
 use crate::meta::AccessChange;
 use crate::protocol::ErrorCode;
@@ -102,11 +102,7 @@ async fn change(context: &Context, add: BTreeSet<Rule>, remove: BTreeSet<Rule>) 
 }
 
 /// Shows rules.
-pub(super) async fn describe(
-    context: &Context,
-    _: &Asked,
-    filter: DescribeAclsRequest,
-) -> DescribeAclsResponse {
+pub(super) async fn describe(context: &Context, filter: DescribeAclsRequest) -> DescribeAclsResponse {
     if let Err(code) = context.may(Action::Admin, Resource::CLUSTER) {
         return DescribeAclsResponse { error_code: code.0, ..DescribeAclsResponse::default() };
     }
@@ -137,7 +133,7 @@ pub(super) async fn describe(
 }
 
 /// Adds rules.
-pub(super) async fn create(context: &Context, _: &Asked, request: CreateAclsRequest) -> CreateAclsResponse {
+pub(super) async fn create(context: &Context, request: CreateAclsRequest) -> CreateAclsResponse {
     let allowed = context.may(Action::Admin, Resource::CLUSTER);
     let read = |acl| {
         allowed.map_err(|code| (code.0, None))?;
@@ -153,7 +149,7 @@ pub(super) async fn create(context: &Context, _: &Asked, request: CreateAclsRequ
 }
 
 /// Removes rules.
-pub(super) async fn delete(context: &Context, _: &Asked, request: DeleteAclsRequest) -> DeleteAclsResponse {
+pub(super) async fn delete(context: &Context, request: DeleteAclsRequest) -> DeleteAclsResponse {
     let allowed = context.may(Action::Admin, Resource::CLUSTER);
     let mut filter_results = Vec::with_capacity(request.filters.len());
     for filter in request.filters {

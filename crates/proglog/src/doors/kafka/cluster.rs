@@ -177,7 +177,6 @@ async fn make(context: &Context, name: &str) -> Result<Topic, ErrorCode> {
 /// The node that coordinates a group.
 pub(super) async fn coordinator(
     context: &Context,
-    _: &Asked,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let known =
@@ -219,11 +218,7 @@ pub(super) async fn coordinator(
 }
 
 /// The nodes alone.
-pub(super) async fn describe(
-    context: &Context,
-    _: &Asked,
-    request: DescribeClusterRequest,
-) -> DescribeClusterResponse {
+pub(super) async fn describe(context: &Context, request: DescribeClusterRequest) -> DescribeClusterResponse {
     let broker = |MetadataResponseBroker { node_id, host, port, rack }| DescribeClusterBroker {
         broker_id: node_id,
         host,
@@ -240,11 +235,7 @@ pub(super) async fn describe(
 }
 
 /// What partitions take on the disk.
-pub(super) async fn log_dirs(
-    context: &Context,
-    _: &Asked,
-    request: DescribeLogDirsRequest,
-) -> DescribeLogDirsResponse {
+pub(super) async fn log_dirs(context: &Context, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     if let Err(code) = context.may(Action::Describe, Resource::CLUSTER) {
         return DescribeLogDirsResponse { error_code: code.0, ..DescribeLogDirsResponse::default() };
     }

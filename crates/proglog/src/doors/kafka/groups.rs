@@ -122,7 +122,7 @@ pub(super) async fn join(context: &Context, asked: &Asked, request: JoinGroupReq
 }
 
 /// Brings the partitions of all members from the leader, or asks for one's own.
-pub(super) async fn sync(context: &Context, _: &Asked, request: SyncGroupRequest) -> SyncGroupResponse {
+pub(super) async fn sync(context: &Context, request: SyncGroupRequest) -> SyncGroupResponse {
     if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
         return SyncGroupResponse { error_code: code.0, ..SyncGroupResponse::default() };
     }
@@ -148,7 +148,7 @@ pub(super) async fn sync(context: &Context, _: &Asked, request: SyncGroupRequest
 }
 
 /// Notes that a member lives.
-pub(super) async fn heartbeat(context: &Context, _: &Asked, request: HeartbeatRequest) -> HeartbeatResponse {
+pub(super) async fn heartbeat(context: &Context, request: HeartbeatRequest) -> HeartbeatResponse {
     if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
         return HeartbeatResponse { error_code: code.0, ..HeartbeatResponse::default() };
     }
@@ -191,11 +191,7 @@ fn consumed(context: &Context, name: &str) -> Result<(u32, u32), ErrorCode> {
 }
 
 /// Notes how far a group has read.
-pub(super) async fn commit(
-    context: &Context,
-    _: &Asked,
-    request: OffsetCommitRequest,
-) -> OffsetCommitResponse {
+pub(super) async fn commit(context: &Context, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let (mut offsets, mut refused) = (Vec::new(), BTreeMap::new());
     let is_member = context.may(Action::Consume, Resource::group(&request.group_id));
     for (at, topic) in request.topics.iter().enumerate() {
@@ -321,7 +317,7 @@ fn offsets_of(
 }
 
 /// All groups.
-pub(super) async fn list(context: &Context, _: &Asked, request: ListGroupsRequest) -> ListGroupsResponse {
+pub(super) async fn list(context: &Context, request: ListGroupsRequest) -> ListGroupsResponse {
     // Clients ask all nodes, and put the answers together.
     let is_coordinator = context.node.meta().leading_term().is_some();
     let groups = if is_coordinator { context.node.groups().look_at_all() } else { Vec::new() };
@@ -338,11 +334,7 @@ pub(super) async fn list(context: &Context, _: &Asked, request: ListGroupsReques
 }
 
 /// Groups with their members.
-pub(super) async fn describe(
-    context: &Context,
-    _: &Asked,
-    request: DescribeGroupsRequest,
-) -> DescribeGroupsResponse {
+pub(super) async fn describe(context: &Context, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
     let is_coordinator = context.node.meta().leading_term().is_some();
     let groups = once(request.groups, String::clone).into_iter().map(|group_id| {
         let denied = context.may(Action::Describe, Resource::group(&group_id)).err();
@@ -375,11 +367,7 @@ pub(super) async fn describe(
 }
 
 /// Forgets groups.
-pub(super) async fn delete(
-    context: &Context,
-    _: &Asked,
-    request: DeleteGroupsRequest,
-) -> DeleteGroupsResponse {
+pub(super) async fn delete(context: &Context, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names {
         let error_code = match context.may(Action::Delete, Resource::group(&group_id)) {
@@ -392,11 +380,7 @@ pub(super) async fn delete(
 }
 
 /// Forgets how far a group has read some partitions.
-pub(super) async fn delete_offsets(
-    context: &Context,
-    _: &Asked,
-    request: OffsetDeleteRequest,
-) -> OffsetDeleteResponse {
+pub(super) async fn delete_offsets(context: &Context, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
     if let Err(code) = context.may(Action::Delete, Resource::group(&request.group_id)) {
         return OffsetDeleteResponse { error_code: code.0, ..OffsetDeleteResponse::default() };
     }

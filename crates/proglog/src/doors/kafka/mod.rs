@@ -176,15 +176,17 @@ const ADMINISTER: [i16; 10] = [
     g::OffsetDeleteRequest::API.key,
 ];
 
-/// Calls the function for a kind of request.
+/// Calls the function for a kind of request. Those with `[asked]` also hear who has sent it, and in which version.
 macro_rules! lead {
-    ($context:expr, $api:expr, $asked:expr, $body:expr; $($request:ty => $function:path,)*) => {
+    ($context:expr, $api:expr, $asked:ident, $body:expr; $($request:ty => $function:path $([$also:ident])?,)*) => {
         match $api.key {
             $(key if key == <$request as Request>::API.key => {
                 let request = <$request as Request>::decode($body, $asked.version)?;
-                let (context, asked) = ($context.clone(), $asked);
+                let context = $context.clone();
                 let can_repeat = ONLY_READ.contains(&key);
                 Ok(Box::pin(async move {
+                    // All of it moves here: the request is timed until its answer is made.
+                    let $asked = &$asked;
                     if ADMINISTER.contains(&key) {
                         context.node.hear_present_rules().await.map_err(Refused::Meta)?;
                     }
@@ -192,9 +194,9 @@ macro_rules! lead {
                     loop {
                         let again = can_repeat.then(|| request.clone());
                         let frame = {
-                            let answering = $function(&context, &asked, request);
+                            let answering = $function(&context, $($also,)? request);
                             let response = on_behalf_of(Arc::clone(&context.caller), answering).await;
-                            encode_response::<$request>(&response, asked.version, asked.correlation_id)
+                            encode_response::<$request>(&response, $asked.version, $asked.correlation_id)
                         };
                         let bytes = frame.remaining();
                         if bytes < UNCOUNTED_BYTES || context.budget.grow_answer(&mut taken, bytes) {
@@ -232,19 +234,19 @@ async fn answer(
         r::OffsetForLeaderEpochRequest => offsets::ends_of_epochs,
         r::InitProducerIdRequest => produce::producer_id,
         c::ApiVersionsRequest => api_versions,
-        c::MetadataRequest => cluster::metadata,
+        c::MetadataRequest => cluster::metadata [asked],
         c::FindCoordinatorRequest => cluster::coordinator,
         c::DescribeClusterRequest => cluster::describe,
         c::DescribeLogDirsRequest => cluster::log_dirs,
         a::DescribeAclsRequest => acls::describe,
         a::CreateAclsRequest => acls::create,
         a::DeleteAclsRequest => acls::delete,
-        g::JoinGroupRequest => groups::join,
+        g::JoinGroupRequest => groups::join [asked],
         g::SyncGroupRequest => groups::sync,
         g::HeartbeatRequest => groups::heartbeat,
-        g::LeaveGroupRequest => groups::leave,
+        g::LeaveGroupRequest => groups::leave [asked],
         g::OffsetCommitRequest => groups::commit,
-        g::OffsetFetchRequest => groups::committed,
+        g::OffsetFetchRequest => groups::committed [asked],
         g::ListGroupsRequest => groups::list,
         g::DescribeGroupsRequest => groups::describe,
         g::DeleteGroupsRequest => groups::delete,
@@ -266,6 +268,6 @@ fn once<T, K: Ord>(mut named: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
     named
 }
 
-async fn api_versions(_: &Context, _: &Asked, _: ApiVersionsRequest) -> ApiVersionsResponse {
+async fn api_versions(_: &Context, _: ApiVersionsRequest) -> ApiVersionsResponse {
     cluster::versions(ErrorCode::NONE)
 }

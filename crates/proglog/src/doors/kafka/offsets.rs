@@ -2,8 +2,8 @@
 
 use futures_util::{StreamExt, stream};
 
+use super::Context;
 use super::faults::code_of;
-use super::{Asked, Context};
 use crate::access::{Action, Denied, Resource};
 use crate::node::{ENDS_AT_ONCE, PartitionFault};
 use crate::partition::{FoundRecord, ReadError};
@@ -44,7 +44,7 @@ impl From<&LookFault> for ErrorCode {
 }
 
 /// Finds the offset for a time in each partition.
-pub(super) async fn list(context: &Context, _: &Asked, request: ListOffsetsRequest) -> ListOffsetsResponse {
+pub(super) async fn list(context: &Context, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let name = &topic.name;
@@ -87,7 +87,6 @@ async fn find(
 /// Finds where the records of a leader end in each partition.
 pub(super) async fn ends_of_epochs(
     context: &Context,
-    _: &Asked,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
     let mut topics = Vec::with_capacity(request.topics.len());

@@ -154,11 +154,7 @@ fn answer(asked: &Asked, wants_answer: bool, response: &ProduceResponse) -> Resu
 }
 
 /// Gives an idempotent producer its id.
-pub(super) async fn producer_id(
-    context: &Context,
-    _: &Asked,
-    request: InitProducerIdRequest,
-) -> InitProducerIdResponse {
+pub(super) async fn producer_id(context: &Context, request: InitProducerIdRequest) -> InitProducerIdResponse {
     let refused = |code: ErrorCode| InitProducerIdResponse {
         error_code: code.0,
         producer_epoch: -1,

@@ -1,7 +1,7 @@
 //! Making, changing and deleting topics.
 
 use super::faults::told;
-use super::{Asked, Context, once};
+use super::{Context, once};
 use crate::access::{Action, Resource};
 use crate::meta::{SETTINGS, Topic, TopicSettings};
 use crate::node::TopicFault;
@@ -52,11 +52,7 @@ fn source(is_set: bool) -> i8 {
 }
 
 /// Makes topics.
-pub(super) async fn create(
-    context: &Context,
-    _: &Asked,
-    request: CreateTopicsRequest,
-) -> CreateTopicsResponse {
+pub(super) async fn create(context: &Context, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let wanted = once(request.topics, |topic| topic.name.clone());
     let mut topics = Vec::with_capacity(wanted.len());
     let nodes = context.node.meta().read(|state| state.nodes().len().max(1));
@@ -120,11 +116,7 @@ fn made_topic(context: &Context, name: String, topic: &Topic) -> CreatableTopicR
 }
 
 /// Deletes topics.
-pub(super) async fn delete(
-    context: &Context,
-    _: &Asked,
-    request: DeleteTopicsRequest,
-) -> DeleteTopicsResponse {
+pub(super) async fn delete(context: &Context, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let mut responses = Vec::with_capacity(request.topic_names.len());
     for name in request.topic_names {
         let (error_code, error_message) = match is_denied(context, Action::Delete, &name) {
@@ -139,7 +131,6 @@ pub(super) async fn delete(
 /// Gives topics more partitions.
 pub(super) async fn add_partitions(
     context: &Context,
-    _: &Asked,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
@@ -157,7 +148,6 @@ pub(super) async fn add_partitions(
 /// Deletes records before an offset.
 pub(super) async fn delete_records(
     context: &Context,
-    _: &Asked,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -183,7 +173,6 @@ pub(super) async fn delete_records(
 /// Shows settings.
 pub(super) async fn describe_settings(
     context: &Context,
-    _: &Asked,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     // A client may have changed them through another node a moment ago. Without a leader, what is here is better than nothing.
@@ -256,7 +245,6 @@ async fn change(
 /// Sets all settings of topics anew: those that are not named go back to the default.
 pub(super) async fn replace_settings(
     context: &Context,
-    _: &Asked,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
@@ -280,7 +268,6 @@ pub(super) async fn replace_settings(
 /// Changes single settings of topics.
 pub(super) async fn change_settings(
     context: &Context,
-    _: &Asked,
     request: IncrementalAlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
