@@ -185,6 +185,25 @@ impl Node {
     }
 }
 
+async fn open_all(place: &Place, dir: &Path) -> Vec<Node> {
+    vec![open(place, dir, 1).await, open(place, dir, 2).await, open(place, dir, 3).await]
+}
+
+async fn stop_all(nodes: Vec<Node>) {
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// Waits until no log begins before this index.
+async fn until_purged(nodes: &[Node], index: u64) {
+    let begun = Instant::now();
+    while nodes.iter().any(|node| node.group.log().first_index().unwrap() < Some(index)) {
+        assert!(begun.elapsed() < PATIENCE, "the logs are not purged");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
 /// Writes a command to whoever leads, as often as it takes.
 async fn write(nodes: &[Node], command: &Bytes) {
     let begun = Instant::now();
@@ -227,10 +246,7 @@ async fn they_do_so_over_real_connections() {
 
 async fn go_and_come_back(place: &Place) {
     let (_dir, path) = dirs();
-    let mut nodes = Vec::new();
-    for node in 1..=3 {
-        nodes.push(open(place, &path, node).await);
-    }
+    let mut nodes = open_all(place, &path).await;
     let mut written = Vec::new();
     for round in 0..6u64 {
         for number in 0..20 {
@@ -255,19 +271,14 @@ async fn go_and_come_back(place: &Place) {
             assert!(seen == written, "{} commands, and {} were written", words.len(), written.len());
         }
     }
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_was_away_for_long_gets_a_snapshot_first() {
     let (_dir, path) = dirs();
     let place = &Place::in_memory();
-    let mut nodes = Vec::new();
-    for node in 1..=3 {
-        nodes.push(open(place, &path, node).await);
-    }
+    let mut nodes = open_all(place, &path).await;
     write(&nodes, &Bytes::from_static(b"first")).await;
     nodes.remove(2).stop().await;
     // More than one part.
@@ -277,28 +288,19 @@ async fn who_was_away_for_long_gets_a_snapshot_first() {
     write(&nodes, &Bytes::from_static(b"cut")).await;
     let last = Bytes::from_static(b"last");
     write(&nodes, &last).await;
-    let begun = Instant::now();
-    while !nodes.iter().all(|node| node.group.log().first_index().unwrap() > Some(20)) {
-        assert!(begun.elapsed() < PATIENCE, "the logs are not purged");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until_purged(&nodes, 21).await;
     nodes.push(open(place, &path, 3).await);
     let all = words_with(&nodes[0], &last).await;
     assert_eq!(words_with(&nodes[2], &last).await.words.len(), all.words.len());
     assert!(nodes[2].group.log().first_index().unwrap() > Some(20));
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_hears_nobody_lets_no_writer_wait() {
     let (_dir, path) = dirs();
     let place = &Place::in_memory();
-    let mut nodes = Vec::new();
-    for node in 1..=3 {
-        nodes.push(open(place, &path, node).await);
-    }
+    let mut nodes = open_all(place, &path).await;
     write(&nodes, &Bytes::from_static(b"first")).await;
     let leader = nodes.iter().position(|node| node.group.leading_term().is_ok()).expect("one has written");
     let leader = nodes.remove(leader);
@@ -314,9 +316,7 @@ async fn a_leader_that_hears_nobody_lets_no_writer_wait() {
     };
     timeout(PATIENCE, given_up).await.expect("it stops saying that it leads");
     nodes.push(leader);
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// Changes a byte of the only file below a directory that has this text.
@@ -339,18 +339,13 @@ async fn a_damaged_survivor_is_rescued_with_what_verifies() {
     for next in [None, Some(&b"next"[..])] {
         let (_dir, path) = dirs();
         let place = &Place::in_memory();
-        let mut nodes = Vec::new();
-        for node in 1..=3 {
-            nodes.push(open(place, &path, node).await);
-        }
+        let nodes = open_all(place, &path).await;
         let word = |number: usize| Bytes::from(format!("word {number} ").repeat(3000));
         for number in 0..30 {
             write(&nodes, &word(number)).await;
         }
         words_with(&nodes[1], &word(29)).await;
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(nodes).await;
         let dir = path.join("2");
         std::fs::remove_dir_all(dir.join("checkpoint")).unwrap();
         assert!(damage(&dir.join("entries"), b"word 15 "));
@@ -375,10 +370,7 @@ async fn a_damaged_survivor_is_rescued_with_what_verifies() {
 async fn many_writers_get_their_answers() {
     let (_dir, path) = dirs();
     let place = Place::on_this_machine().await;
-    let mut nodes = Vec::new();
-    for node in 1..=3 {
-        nodes.push(open(&place, &path, node).await);
-    }
+    let nodes = open_all(&place, &path).await;
     write(&nodes, &Bytes::from_static(b"first")).await;
     let count = lsfs_proof::budget("PROGLOG_COMMANDS", 10_000);
     let begun = Instant::now();
@@ -397,9 +389,7 @@ async fn many_writers_get_their_answers() {
     for node in &nodes {
         assert!(words_with(node, &last).await == all);
     }
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -420,11 +410,7 @@ async fn a_snapshot_replaces_a_short_log_whose_last_entry_has_a_later_term() {
     }
     let (nodes, last) = ([open(&place, &dir, 1).await, open(&place, &dir, 2).await], Bytes::from("last"));
     write(&nodes, &last).await;
-    let begun = Instant::now();
-    while nodes.iter().any(|node| node.group.log().first_index().unwrap() < Some(4)) {
-        assert!(begun.elapsed() < PATIENCE, "the logs are not purged");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until_purged(&nodes, 4).await;
     let third = open(&place, &dir, 3).await;
     assert_eq!(words_with(&third, &last).await.words, words_with(&nodes[0], &last).await.words);
 }

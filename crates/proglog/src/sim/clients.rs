@@ -126,15 +126,20 @@ pub(super) async fn produce_plainly(world: Shared, known: SharedKnown, until: In
     }
 }
 
+/// Asks for the id of a producer until some node gives one.
+pub(super) async fn producer_id(world: &Shared) -> i64 {
+    loop {
+        if let Some(Ok(id)) = ask(world, None, async |node| node.producer_id().await).await {
+            return id;
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
 /// Appends batches, each until it is acknowledged.
 pub(super) async fn produce(world: Shared, known: SharedKnown, number: usize, until: Instant) {
     let partition = number as i32 % PARTITIONS;
-    let id = loop {
-        if let Some(Ok(id)) = ask(&world, None, async |node| node.producer_id().await).await {
-            break id;
-        }
-        sleep(Duration::from_millis(20)).await;
-    };
+    let id = producer_id(&world).await;
     let mut sequence = 0;
     // Some runs have no majority until their trouble ends. Then the records are written after it.
     while Instant::now() < until || sequence < 5 {

@@ -13,6 +13,7 @@ use lsfs_proof::budget;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
+use super::clients::producer_id;
 use super::machine::{Shared, ask};
 use super::store::SimStore;
 use super::{
@@ -26,12 +27,7 @@ type Records = BTreeMap<i64, (Vec<u8>, Option<Vec<u8>>)>;
 
 /// Writes to keys that change as time goes by, so that some are removed for good.
 async fn produce(world: Shared, known: Rc<RefCell<Vec<Records>>>, partition: i32, until: Instant) {
-    let id = loop {
-        if let Some(Ok(id)) = ask(&world, None, async |node| node.producer_id().await).await {
-            break id;
-        }
-        sleep(Duration::from_millis(20)).await;
-    };
+    let id = producer_id(&world).await;
     let mut sequence = 0;
     while Instant::now() < until || sequence < 50 {
         let (mut builder, mut records) = (BatchBuilder::new(Compression::None, 1 << 20), Vec::new());

@@ -92,9 +92,9 @@ async fn trouble(world: &Shared, until: Instant) {
             0..=3 if world.borrow_mut().machine(number).is_on() => restart(world, number),
             4 | 5 => {
                 let world = world.borrow();
-                world.net.set_cut(number, other, true);
+                world.net.cut(number, other);
                 if what == 4 {
-                    world.net.set_cut(other, number, true);
+                    world.net.cut(other, number);
                 }
             }
             6 | 7 | 16 => world.borrow().net.heal(),
@@ -166,8 +166,8 @@ async fn trouble(world: &Shared, until: Instant) {
                 // Only clients reach it.
                 let world = world.borrow();
                 for other in &world.machines {
-                    world.net.set_cut(number, other.number, true);
-                    world.net.set_cut(other.number, number, true);
+                    world.net.cut(number, other.number);
+                    world.net.cut(other.number, number);
                 }
             }
             _ => {}
@@ -262,11 +262,16 @@ fn run_with<F: Future + 'static>(seed: u64, machines: u64, live: impl FnOnce(Sha
     local.block_on(&clients, living).unwrap()
 }
 
-/// Starts the members, and makes the topic.
-async fn begin(world: &Shared, settings: &[(&str, &str)]) {
-    for number in 1..=NODES {
+/// Starts the first machines, one after the other.
+async fn start_all(world: &Shared, machines: u64) {
+    for number in 1..=machines {
         start(world, number).await;
     }
+}
+
+/// Starts the members, and makes the topic.
+async fn begin(world: &Shared, settings: &[(&str, &str)]) {
+    start_all(world, NODES).await;
     let settings = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let created = ask(world, Some(1), async |node| {
         node.create_topic(TOPIC, PARTITIONS as u32, settings, false).await.unwrap();
@@ -450,9 +455,7 @@ fn a_node_that_stays_away_is_removed_if_that_is_wanted_and_three_are_left() {
     for (machines, remove_after, expected) in [(4, limit, 3), (4, None, 4), (3, limit, 3)] {
         run_with(1, machines, async move |world| {
             world.borrow_mut().remove_after = remove_after;
-            for number in 1..=machines {
-                start(&world, number).await;
-            }
+            start_all(&world, machines).await;
             sleep(Duration::from_secs(5)).await;
             stop(&world, 1);
             for expected in [machines, expected] {
@@ -485,9 +488,7 @@ fn a_node_that_comes_back_while_it_is_being_removed_stays() {
 #[test]
 fn a_log_does_not_come_to_depend_on_a_node_that_has_just_failed() {
     run_with(1, NODES, async |world| {
-        for number in 1..=NODES {
-            start(&world, number).await;
-        }
+        start_all(&world, NODES).await;
         sleep(Duration::from_secs(5)).await;
         stop(&world, 2);
         let status = ask(&world, Some(1), async |node| {
@@ -503,9 +504,7 @@ fn a_log_does_not_come_to_depend_on_a_node_that_has_just_failed() {
 #[test]
 fn partitions_with_slow_heartbeats_do_not_wait_for_a_node_that_is_gone() {
     run_with(1, NODES, async |world| {
-        for number in 1..=NODES {
-            start(&world, number).await;
-        }
+        start_all(&world, NODES).await;
         sleep(Duration::from_secs(5)).await;
         let made = ask(&world, Some(1), async |node| {
             // The heartbeat is one for a thousand partitions. Those are gone before any node looks.

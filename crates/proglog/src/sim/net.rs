@@ -75,14 +75,9 @@ impl SimNet {
         self.state().alive.remove(&life);
     }
 
-    /// Lets nothing arrive from one machine at another, or everything again.
-    pub(super) fn set_cut(&self, from: u64, to: u64, is_cut: bool) {
-        let mut state = self.state();
-        if is_cut {
-            state.cut.insert((from, to))
-        } else {
-            state.cut.remove(&(from, to))
-        };
+    /// Lets nothing arrive from one machine at another.
+    pub(super) fn cut(&self, from: u64, to: u64) {
+        self.state().cut.insert((from, to));
     }
 
     pub(super) fn heal(&self) {
