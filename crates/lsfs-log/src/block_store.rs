@@ -28,13 +28,7 @@ impl BlockStore {
     fn writer(&self) -> Result<&RecordStream> {
         match self {
             BlockStore::Writer(stream) => Ok(stream),
-            BlockStore::Reader(_, reader) => {
-                let source = std::io::Error::new(
-                    std::io::ErrorKind::ReadOnlyFilesystem,
-                    "the log is open for reading only",
-                );
-                Err(Error::io("write to", reader.dir(), source))
-            }
+            BlockStore::Reader(_, reader) => Err(crate::read_only(reader.dir())),
         }
     }
 }

@@ -40,12 +40,8 @@ impl StorageCleanup for LocalFileSystem {
     fn remove(&self, dropped: &DroppedSegment) -> Result<()> {
         for name in &dropped.names {
             let path = self.dir.join(name);
-            match self.env.disk.remove(&path) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(Error::io("remove", &path, error));
-                }
-                _ => tracing::debug!(path = %path.display(), "removed"),
-            }
+            self.env.disk.remove_if_there(&path).map_err(|error| Error::io("remove", &path, error))?;
+            tracing::debug!(path = %path.display(), "removed");
         }
         self.env.disk.sync_dir(&self.dir).map_err(|error| Error::io("sync directory", &self.dir, error))
     }

@@ -177,9 +177,8 @@ impl Log {
     /// As [`Log::open_read_only`], on the given disk and runtime. Of the options, only the record limit is used.
     pub fn open_read_only_in(env: Env, dir: impl AsRef<Path>, options: LogOptions) -> Result<Log> {
         let dir = dir.as_ref();
-        let cleanup = Arc::new(LocalFileSystem::new(env.clone(), dir));
         let backend: Box<dyn StorageBackend> = match store_in(&env, dir)? {
-            Some(StoreKind::Mmap) => Box::new(MmapStore::open_read_only(env, dir, options.mmap(), cleanup)?),
+            Some(StoreKind::Mmap) => Box::new(MmapStore::open_read_only(env, dir, options.mmap())?),
             Some(StoreKind::Block) => Box::new(BlockStore::open_read_only(env, dir)?),
             None => return Err(not_found(dir)),
         };
@@ -366,6 +365,13 @@ pub fn store_in(env: &Env, dir: &Path) -> Result<Option<StoreKind>> {
         Ok(_) if RecordStream::is_in(env, dir)? => Ok(Some(StoreKind::Block)),
         Ok(_) => Ok(None),
     }
+}
+
+/// The error for a change of a log that is open for reading.
+fn read_only(dir: &Path) -> Error {
+    let source =
+        std::io::Error::new(std::io::ErrorKind::ReadOnlyFilesystem, "the log is open for reading only");
+    Error::io("write to", dir, source)
 }
 
 fn not_found(dir: &Path) -> Error {

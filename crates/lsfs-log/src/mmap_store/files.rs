@@ -173,6 +173,10 @@ impl MappedFile {
         Ok(())
     }
 
+    pub(super) fn read(&self, position: u64, target: &mut [u8]) -> Result<()> {
+        self.map.read(position, target).map_err(|error| Error::io("read", &self.path, error))
+    }
+
     pub(super) fn write(&self, position: u64, bytes: &[u8]) -> Result<()> {
         self.map.write(position, bytes).map_err(|error| Error::io("write", &self.path, error))
     }
@@ -192,7 +196,7 @@ impl MappedFile {
         let (mut at, mut found) = (position, false);
         while at < self.len() {
             let count = piece.len().min((self.len() - at) as usize);
-            self.map.read(at, &mut piece[..count]).map_err(|error| Error::io("read", &self.path, error))?;
+            self.read(at, &mut piece[..count])?;
             let dirty = piece[..count].iter().position(|&byte| byte != 0);
             if let (Some(first), Some(last)) = (dirty, piece[..count].iter().rposition(|&byte| byte != 0)) {
                 piece[first..=last].fill(0);
@@ -234,7 +238,7 @@ pub(super) fn read_sparse(env: &Env, dir: &Path, base: u64) -> Result<Option<Spa
         return Err(Error::corrupt(&path, 0, None, reason));
     }
     let mut bytes = vec![0; file.len() as usize];
-    file.map.read(0, &mut bytes).map_err(|error| Error::io("read", &path, error))?;
+    file.read(0, &mut bytes)?;
     match SparseTable::decode(&bytes) {
         Ok(table) if table.base_offset == base => Ok(Some(table)),
         Ok(table) => {

@@ -24,7 +24,7 @@ use lsfs::io::FileMap;
 use lsfs::{Env, Error, LOCK_NAME, Record, RecordRef, Result, WriterLock};
 
 use crate::backend::{Durability, LogRecords, LogSegment, StorageBackend, StoreKind};
-use crate::cleanup::{DroppedSegment, LocalFileSystem, StorageCleanup};
+use crate::cleanup::{LocalFileSystem, StorageCleanup};
 use files::MappedFile;
 pub use recovery::is_mmap_log;
 pub(crate) use recovery::refuse_occupied;
@@ -101,27 +101,21 @@ impl MmapStore {
         let cleanup = cleanup.unwrap_or_else(|| Arc::new(LocalFileSystem::new(env.clone(), dir)));
         let (sealed, active) =
             recovery::recover(&env, dir, &options, &*cleanup).inspect_err(|_| remove_lock_file(&env, dir))?;
-        Ok(MmapStore::with(env, dir, options, cleanup, true, sealed, active, Some(lock)))
+        Ok(MmapStore::with(env, dir, options, cleanup, sealed, active, Some(lock)))
     }
 
     /// Opens the log in `dir` for reading. Takes no lock, changes nothing, and sees what a writer appends later.
-    pub(crate) fn open_read_only(
-        env: Env,
-        dir: &Path,
-        options: MmapOptions,
-        cleanup: Arc<dyn StorageCleanup>,
-    ) -> Result<MmapStore> {
+    pub(crate) fn open_read_only(env: Env, dir: &Path, options: MmapOptions) -> Result<MmapStore> {
+        let cleanup = Arc::new(LocalFileSystem::new(env.clone(), dir));
         let (sealed, active) = recovery::load(&env, dir, &options)?;
-        Ok(MmapStore::with(env, dir, options, cleanup, false, sealed, active, None))
+        Ok(MmapStore::with(env, dir, options, cleanup, sealed, active, None))
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the parts of the one value, from two places")]
     fn with(
         env: Env,
         dir: &Path,
         options: MmapOptions,
         cleanup: Arc<dyn StorageCleanup>,
-        writable: bool,
         sealed: Vec<Arc<Sealed>>,
         active: Active,
         lock: Option<WriterLock>,
@@ -133,7 +127,7 @@ impl MmapStore {
             dir: dir.to_path_buf(),
             options,
             cleanup,
-            writable,
+            writable: lock.is_some(),
             state: RwLock::new(state),
             flushing: Mutex::new(flushed),
             kept: OpenSegments::default(),
@@ -159,11 +153,7 @@ impl Shared {
     /// Whether the log can be written.
     fn check_usable(&self, state: &State) -> Result<()> {
         if !self.writable {
-            let source = std::io::Error::new(
-                std::io::ErrorKind::ReadOnlyFilesystem,
-                "the log is open for reading only",
-            );
-            return Err(Error::io("write to", &self.dir, source));
+            return Err(crate::read_only(&self.dir));
         }
         if let Some(failure) = &state.failure {
             let cause = Box::new(failure.cause.clone());
@@ -360,16 +350,6 @@ impl Shared {
             }
         }
     }
-
-    fn cursor(self: &Arc<Self>, range: Range<u64>) -> MmapCursor {
-        MmapCursor {
-            shared: Arc::clone(self),
-            next: range.start,
-            end: range.end,
-            run: None,
-            payload: Vec::new(),
-        }
-    }
 }
 
 impl State {
@@ -383,13 +363,7 @@ impl State {
         let number = offset.saturating_sub(active.base) as usize;
         let Some(&position) = active.positions.get(number) else {
             // A frame that is longer than the record limit does not end the log.
-            let place = Place { offset: active.next(), position: active.end };
-            return match active.at_end {
-                look @ MappedFrameLook::OverLimit { .. } => {
-                    Err(damage(&active.log.path, place, look, limit_bytes))
-                }
-                _ => Ok(None),
-            };
+            return active.check_end(limit_bytes).map(|()| None);
         };
         let place = Place { offset: active.base + number as u64, position };
         Ok(Some(Run { place, next: active.next(), map: Arc::clone(&active.log.map), sealed: None }))
@@ -499,7 +473,8 @@ impl StorageBackend for MmapStore {
     }
 
     fn records(&self, range: Range<u64>) -> Result<Box<dyn LogRecords>> {
-        Ok(Box::new(self.shared.cursor(range)))
+        let shared = Arc::clone(&self.shared);
+        Ok(Box::new(MmapCursor { shared, next: range.start, end: range.end, run: None, payload: Vec::new() }))
     }
 
     fn range(&self) -> Result<Range<u64>> {
@@ -554,8 +529,7 @@ impl StorageBackend for MmapStore {
                     _ => return Ok(()),
                 }
             };
-            let dropped = DroppedSegment { base_offset: oldest.base, names: recovery::names_of(oldest.base) };
-            if let Err(error) = self.shared.cleanup.remove(&dropped) {
+            if let Err(error) = self.shared.cleanup.remove(&recovery::dropped(oldest.base)) {
                 self.shared.write_state().sealed.insert(0, oldest);
                 return Err(error);
             }

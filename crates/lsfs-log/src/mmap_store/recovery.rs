@@ -9,7 +9,7 @@ use lsfs::{Env, Error, LOCK_NAME, Result};
 use super::files::{
     self, INDEX_EXTENSION, LOG_EXTENSION, MappedFile, Names, RESET_EXTENSION, SPARSE_EXTENSION,
 };
-use super::segment::{Active, Place, Sealed, damage};
+use super::segment::{Active, Place, Sealed};
 use super::{MmapOptions, is_written, open_active};
 use crate::cleanup::{DroppedSegment, StorageCleanup};
 
@@ -41,13 +41,12 @@ pub(crate) fn refuse_occupied(env: &Env, dir: &Path) -> Result<()> {
     }
 }
 
-/// The names of all files a segment may have.
-pub(super) fn names_of(base: u64) -> Vec<String> {
+/// The segment at `base`, with the names of all files it may have.
+pub(super) fn dropped(base: u64) -> DroppedSegment {
     // The sparse table comes after the data, which cannot be read without it.
-    [LOG_EXTENSION, INDEX_EXTENSION, SPARSE_EXTENSION]
-        .iter()
-        .map(|extension| format!("{base:020}.{extension}"))
-        .collect()
+    let names =
+        [LOG_EXTENSION, INDEX_EXTENSION, SPARSE_EXTENSION].map(|extension| format!("{base:020}.{extension}"));
+    DroppedSegment { base_offset: base, names: names.into() }
 }
 
 /// Creates the files of an empty segment; their names are durable on return.
@@ -99,7 +98,7 @@ pub(super) fn recover(
     for base in
         names.sparse.iter().chain(&names.indexes).filter(|base| names.logs.binary_search(base).is_err())
     {
-        cleanup.remove(&DroppedSegment { base_offset: *base, names: names_of(*base) })?;
+        cleanup.remove(&dropped(*base))?;
     }
     let Some((&last, sealed)) = names.logs.split_last() else {
         return Ok((Vec::new(), create_segment(env, dir, options.first_offset)?));
@@ -114,10 +113,8 @@ pub(super) fn recover(
     // 4. Walk the frames of the last segment. Clear the bytes after them, durably, before anything is appended.
     let mut active = open_active(env, dir, last, true)?;
     active.scan(options.record_limit_bytes)?;
+    active.check_end(options.record_limit_bytes)?;
     let place = Place { offset: active.next(), position: active.end };
-    if let look @ MappedFrameLook::OverLimit { .. } = active.at_end {
-        return Err(damage(&active.log.path, place, look, options.record_limit_bytes));
-    }
     if active.log.clear_from(active.end)? {
         tracing::warn!(path = %active.log.path.display(), ?place, found = ?active.at_end, "torn tail cleared");
     }
@@ -253,7 +250,7 @@ pub(super) fn finish_reset(
     bases.sort_unstable();
     bases.dedup();
     for base_offset in bases {
-        cleanup.remove(&DroppedSegment { base_offset, names: names_of(base_offset) })?;
+        cleanup.remove(&dropped(base_offset))?;
     }
     for (name, _) in &names.unfinished {
         remove_if_there(env, &dir.join(name))?;
@@ -277,7 +274,7 @@ pub(super) fn finish_rewrite(
     let Some(table) = files::read_sparse(env, dir, base)? else { return Ok(()) };
     for base_offset in Names::list(env, dir)?.logs {
         if base_offset > base && base_offset < table.next_offset {
-            cleanup.remove(&DroppedSegment { base_offset, names: names_of(base_offset) })?;
+            cleanup.remove(&dropped(base_offset))?;
         }
     }
     // The old index belongs to the old frames.

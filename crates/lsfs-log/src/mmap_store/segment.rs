@@ -81,23 +81,27 @@ impl Active {
         Ok(())
     }
 
+    /// Fails if the frames end at one that is longer than the record limit.
+    pub(super) fn check_end(&self, limit_bytes: u64) -> Result<()> {
+        let place = Place { offset: self.next(), position: self.end };
+        match self.at_end {
+            look @ MappedFrameLook::OverLimit { .. } => Err(damage(&self.log.path, place, look, limit_bytes)),
+            _ => Ok(()),
+        }
+    }
+
     /// Appends a frame. The caller has reserved the space.
     pub(super) fn push(&mut self, payload: &[u8]) -> Result<u64> {
         let (offset, position) = (self.next(), self.end);
         // The length is written last, then the index entry: a reader that sees either of them finds a complete frame.
         self.log.write(position + MAPPED_FRAME_HEADER_BYTES, payload)?;
         self.log.write(position, &mapped_frame_header(payload.len() as u64))?;
-        self.write_entry(self.positions.len() as u64, IndexEntry { offset, position })?;
+        if let Some(index) = &self.index {
+            write_entry(index, self.positions.len() as u64, IndexEntry { offset, position })?;
+        }
         self.positions.push(position);
         self.end = position + MAPPED_FRAME_HEADER_BYTES + payload.len() as u64;
         Ok(offset)
-    }
-
-    fn write_entry(&self, number: u64, entry: IndexEntry) -> Result<()> {
-        match &self.index {
-            Some(index) => index.write(number * INDEX_ENTRY_BYTES as u64, &entry.encode()),
-            None => Ok(()),
-        }
     }
 
     /// Makes the index agree with the frames.
@@ -108,13 +112,11 @@ impl Active {
         let mut mended = 0u64;
         for number in 0..count {
             let entry = IndexEntry { offset: self.base + number, position: self.positions[number as usize] };
-            let index = self.index.as_ref().expect("just seen");
             if read_entry(index, number)? != entry {
-                self.write_entry(number, entry)?;
+                write_entry(index, number, entry)?;
                 mended += 1;
             }
         }
-        let index = self.index.as_ref().expect("just seen");
         let had_more = index.clear_from(count * INDEX_ENTRY_BYTES as u64)?;
         if mended > 0 || had_more {
             tracing::warn!(path = %index.path.display(), mended, had_more, "index mended");
@@ -123,12 +125,13 @@ impl Active {
     }
 }
 
+fn write_entry(index: &MappedFile, number: u64, entry: IndexEntry) -> Result<()> {
+    index.write(number * INDEX_ENTRY_BYTES as u64, &entry.encode())
+}
+
 fn read_entry(index: &MappedFile, number: u64) -> Result<IndexEntry> {
     let mut bytes = [0; INDEX_ENTRY_BYTES];
-    index
-        .map
-        .read(number * INDEX_ENTRY_BYTES as u64, &mut bytes)
-        .map_err(|error| Error::io("read", &index.path, error))?;
+    index.read(number * INDEX_ENTRY_BYTES as u64, &mut bytes)?;
     Ok(IndexEntry::decode(&bytes))
 }
 

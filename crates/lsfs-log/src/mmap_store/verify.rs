@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use lsfs::codec::{MAPPED_FRAME_HEADER_BYTES, MappedFrameLook};
 use lsfs::{Corruption, Env, Error, Progress, Result, VerifyReport};
 
-use super::files::{self, LOG_EXTENSION};
+use super::files;
 use super::segment::{OpenSegments, Place, damage};
 use super::{MmapOptions, is_written, recovery};
 use crate::LogOptions;
@@ -151,12 +151,8 @@ pub fn verify_mmap(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) ->
     }
     report.records += active.positions.len() as u64;
     report.stored_bytes += active.end - active.positions.len() as u64 * MAPPED_FRAME_HEADER_BYTES;
-    if let look @ MappedFrameLook::OverLimit { .. } = active.at_end {
-        let place = Place { offset: active.next(), position: active.end };
-        push_corruption(
-            &mut report,
-            damage(&files::path_of(dir, active.base, LOG_EXTENSION), place, look, limit_bytes),
-        );
+    if let Err(error) = active.check_end(limit_bytes) {
+        push_corruption(&mut report, error);
     }
     progress(Progress { done_bytes: total_bytes, total_bytes });
     Ok(report)
