@@ -67,11 +67,8 @@ pub(super) fn for_stream(
     let left = salvage(&plan.env, &dir, MANIFEST_STEM)?;
     let manifest = latest_manifest(plan, &left)?;
     let chunks = read_mark(&dir, mark.map(|state| &*state.bytes))?.map_or(0, |mark| mark.record_count);
-    let mut found = None;
-    if let Some(manifest) = &manifest {
-        found = of_manifest(plan, manifest, &mut advance)?;
-    }
-    let mut found = match found {
+    let found = manifest.as_ref().map(|manifest| of_manifest(plan, manifest, &mut advance)).transpose()?;
+    let mut found = match found.flatten() {
         Some(found) => found,
         None => {
             of_segments(plan, manifest.as_ref().or(readable_manifest(&left).as_ref()), &bases, &mut advance)?
@@ -140,7 +137,9 @@ fn readable_manifest(left: &Salvaged) -> Option<Manifest> {
 fn latest_manifest(plan: &mut RepairPlan, left: &Salvaged) -> Result<Option<Manifest>> {
     plan.findings.extend(left.damage.iter().cloned());
     let Some(state) = &left.state else { return Ok(None) };
-    let manifest = match decode_manifest(&plan.dir, &state.bytes) {
+    let checked = decode_manifest(&plan.dir, &state.bytes)
+        .and_then(|manifest| refuse_orphans(&plan.env, &plan.dir, Some(&manifest)).map(|()| manifest));
+    let manifest = match checked {
         Ok(manifest) => manifest,
         Err(Error::Corrupt(damage)) => {
             plan.findings.push(*damage);
@@ -148,14 +147,6 @@ fn latest_manifest(plan: &mut RepairPlan, left: &Salvaged) -> Result<Option<Mani
         }
         Err(error) => return Err(error),
     };
-    match refuse_orphans(&plan.env, &plan.dir, Some(&manifest)) {
-        Ok(()) => {}
-        Err(Error::Corrupt(damage)) => {
-            plan.findings.push(*damage);
-            return Ok(None);
-        }
-        Err(error) => return Err(error),
-    }
     let was_lost = left.watermark > state.version + 1;
     Ok((!was_lost).then_some(manifest))
 }
@@ -202,7 +193,7 @@ fn of_manifest(
                 return Ok(None);
             }
         };
-        let mut surveyed = file.known(entry.next_index, entry.end_position, manifest.epoch, |_| {})?;
+        let mut surveyed = file.known(entry.next_index, entry.end_position, manifest.epoch)?;
         if !is_active {
             surveyed.damage.extend(file.cut_end(entry, &surveyed)?);
         }
@@ -217,7 +208,7 @@ fn of_manifest(
             || surveyed.damage.iter().any(|damage| damage.position >= last_block);
         add_findings(plan, &mut found, surveyed);
         if is_active {
-            let (rest, scan) = file.after_known_end(Some((&entry, manifest.epoch)), |_| {})?;
+            let (rest, scan) = file.after_known_end(Some((&entry, manifest.epoch)))?;
             if scan.epoch > manifest.epoch {
                 plan.findings.truncate(findings_before);
                 return Ok(None);
@@ -225,8 +216,7 @@ fn of_manifest(
             found.is_blocked = end_is_damaged || !rest.damage.is_empty();
             good_end = rest.end.unwrap_or(good_end).max(good_end);
             written.end = written.end.max(file.written(&scan).end);
-            let lost_end =
-                rest.damage.iter().filter_map(|damage| damage.records.as_ref()).map(|lost| lost.end).max();
+            let lost_end = rest.lost_end();
             bad_tailers.extend(&rest.bad_tailers);
             add_findings(plan, &mut found, rest);
             if let Some(damage) = file.cut_active(manifest, good_end)? {
@@ -234,7 +224,7 @@ fn of_manifest(
                 found.is_blocked = true;
             }
             if found.is_blocked {
-                entry.next_index = entry.next_index.max(good_end.1).max(lost_end.unwrap_or(0));
+                entry.next_index = entry.next_index.max(good_end.1).max(lost_end);
                 entry.end_position = good_end.0;
             }
         }
@@ -281,15 +271,13 @@ fn of_segments(
             }
             Examined::Newer => continue,
         };
-        let (surveyed, scan) = file.after_known_end(None, |_| {})?;
+        let (surveyed, scan) = file.after_known_end(None)?;
         advance(file.written(&scan).end);
         let good_end = surveyed.end.unwrap_or((file.block_bytes(), base_index));
-        let lost_end =
-            surveyed.damage.iter().filter_map(|damage| damage.records.as_ref()).map(|lost| lost.end).max();
         let entry = SegmentEntry {
             segment_id: file.header.segment_id,
             base_index,
-            next_index: good_end.1.max(lost_end.unwrap_or(0)),
+            next_index: good_end.1.max(surveyed.lost_end()),
             end_position: good_end.0,
         };
         epoch = epoch.max(scan.epoch).max(file.header.epoch);
@@ -366,7 +354,7 @@ fn join(
         if before.entry.next_index != base_index
             && let Some(file) = &before.file
         {
-            let known = file.known(base_index, before.written.end, u32::MAX, |_| {})?;
+            let known = file.known(base_index, before.written.end, u32::MAX)?;
             before.good_end = known.end.unwrap_or((file.block_bytes(), before.entry.base_index));
             before.entry.end_position = before.good_end.0;
             before.entry.next_index = base_index;
@@ -576,7 +564,7 @@ fn cut(plan: &mut RepairPlan, found: &Found, index: u64, manifest: &mut Manifest
     let mut after = Vec::new();
     let before = match &piece.file {
         Some(file) => {
-            file.known(index, piece.written.end, found.epoch, |_| {})?.end.filter(|(_, next)| *next == index)
+            file.known(index, piece.written.end, found.epoch)?.end.filter(|(_, next)| *next == index)
         }
         None => None,
     };

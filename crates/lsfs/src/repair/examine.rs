@@ -81,10 +81,8 @@ pub(super) fn examine(env: &Env, dir: &Path, expected: Expected<'_>) -> Result<E
         Err(error) => return Err(Error::io("open", &path, error)),
     };
     let readable = |header: FileHeader, is_inferred| {
-        let file = env
-            .disk
-            .open(&path, OpenMode::Read, header.block_bytes as usize)
-            .map_err(|error| Error::io("open", &path, error))?;
+        let file = env.disk.open(&path, OpenMode::Read, header.block_bytes as usize);
+        let file = file.map_err(|error| Error::io("open", &path, error))?;
         Ok(Examined::Readable(Readable { path: path.clone(), file, header, is_inferred }))
     };
     match read_file_header(&*file, ANY_UNIT_BYTES) {
@@ -197,16 +195,10 @@ impl Readable {
 
     /// Surveys records that are known to have been durable: those before `next_index`, in bytes before `end_position`,
     /// in blocks with an epoch up to `epoch_max`.
-    pub(super) fn known(
-        &self,
-        next_index: u64,
-        end_position: u64,
-        epoch_max: u32,
-        progress: impl FnMut(u64),
-    ) -> Result<Surveyed> {
+    pub(super) fn known(&self, next_index: u64, end_position: u64, epoch_max: u32) -> Result<Surveyed> {
         let last_block = end_position.div_ceil(self.block_bytes()).saturating_sub(1) as u32;
         let stretch = Stretch::durable(self.header.base_index, next_index, last_block, epoch_max);
-        survey(self.blocks(), &stretch, progress)
+        survey(self.blocks(), &stretch, |_| {})
     }
 
     /// The damage of a sealed segment whose file is too short although all its records were found. Its last record
@@ -243,7 +235,6 @@ impl Readable {
     pub(super) fn after_known_end(
         &self,
         known: Option<(&SegmentEntry, u32)>,
-        progress: impl FnMut(u64),
     ) -> Result<(Surveyed, HeaderScan)> {
         let start = (self.header.base_index, self.block_bytes());
         let (next_index, end) = known.map_or(start, |(entry, _)| (entry.next_index, entry.end_position));
@@ -269,7 +260,7 @@ impl Readable {
             durable: scan.durable,
             ends_where_chain_breaks: known.is_none(),
         };
-        Ok((survey(self.blocks(), &stretch, progress)?, scan))
+        Ok((survey(self.blocks(), &stretch, |_| {})?, scan))
     }
 
     /// Blocks with a lower epoch than one before them are leftovers, and are ignored.

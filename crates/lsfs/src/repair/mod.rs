@@ -186,7 +186,8 @@ fn make_plan(env: &Env, dir: &Path, mode: RepairMode, progress: impl FnMut(Progr
         cut: None,
         records: None,
     };
-    if is_set(env, dir) {
+    // If the directory cannot be listed, what follows says why.
+    if SegmentSet::is_in(env, dir).unwrap_or(false) {
         segment_set::for_set(&mut plan)?;
     } else if StatePair::exists(env, dir, STATE_STEM)? {
         plan.mend_state(STATE_STEM)?;
@@ -201,11 +202,6 @@ fn make_plan(env: &Env, dir: &Path, mode: RepairMode, progress: impl FnMut(Progr
         plan.describe_after_copies();
     }
     Ok(plan)
-}
-
-/// Whether `dir` holds a segment set. If it cannot be listed, what follows says why.
-fn is_set(env: &Env, dir: &Path) -> bool {
-    SegmentSet::is_in(env, dir).unwrap_or(false)
 }
 
 impl RepairPlan {

@@ -75,6 +75,13 @@ pub(crate) struct Surveyed {
     pub(crate) end: Option<(u64, u64)>,
 }
 
+impl Surveyed {
+    /// The index after the last lost record; 0 if none is lost.
+    pub(crate) fn lost_end(&self) -> u64 {
+        self.damage.iter().filter_map(|damage| Some(damage.records.as_ref()?.end)).max().unwrap_or(0)
+    }
+}
+
 impl SegmentBlocks<'_> {
     pub(crate) fn position_of(&self, block: u32) -> u64 {
         u64::from(block) * self.reader.block_bytes as u64
