@@ -17,12 +17,12 @@ const PENDING_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct SegmentIndexer {
     env: Env,
-    base_index: u64,
+    pub(super) base_index: u64,
     statistics_path: PathBuf,
     writer: Option<IndexWriter>,
     count: Count,
     /// The stream's epoch when the entries were last known to agree with the segment.
-    epoch: u32,
+    pub(super) epoch: u32,
     /// The index was begun by this indexer, and the caller has not been told yet.
     has_begun: bool,
     /// Whether the file of the statistics is up to date.
@@ -93,18 +93,6 @@ impl SegmentIndexer {
 
     pub(super) fn segment_id(&self) -> u64 {
         self.count.statistics.segment_id
-    }
-
-    pub(super) fn base_index(&self) -> u64 {
-        self.base_index
-    }
-
-    pub(super) fn epoch(&self) -> u32 {
-        self.epoch
-    }
-
-    pub(super) fn set_epoch(&mut self, epoch: u32) {
-        self.epoch = epoch;
     }
 
     /// Whether an earlier clerk has finished this index.
