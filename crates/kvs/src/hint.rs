@@ -20,6 +20,7 @@ use lsfs::Env;
 use lsfs::codec::{Pointer, crc32c};
 use lsfs::io::{AlignedBuf, File, OpenMode, WriteSync};
 
+use crate::bytes::{u32_at, u64_at};
 use crate::error::{Error, Result};
 use crate::log::LogPlace;
 
@@ -155,23 +156,18 @@ impl Hint {
         if stored != computed {
             return Err(HintFault::Checksum { stored, computed });
         }
-        let u64_at = |at: usize| u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32;
-        if u64_at(16) != index_id {
-            return Err(HintFault::Index(u64_at(16)));
+        if u64_at(bytes, 16) != index_id {
+            return Err(HintFault::Index(u64_at(bytes, 16)));
         }
         let place_at = |at: usize| LogPlace::new(u32_at(bytes, at), u32_at(bytes, at + 4));
         let (from, to) = (place_at(24), place_at(32));
-        let frame_bytes = u64_at(40);
+        let frame_bytes = u64_at(bytes, 40);
         let (commands, spans) = (u32_at(bytes, 48) as usize, u32_at(bytes, 52) as usize);
         let bucket_bits = bytes[56].into();
         let table = Image { start: image.start + HEADER_BYTES, ..image };
         let table = HintTable::from_image(table, spans, bucket_bits, commands).ok_or(HintFault::Commands)?;
         Ok(Hint { from, to, frame_bytes, table })
     }
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
 /// The hints of a checkpoint, oldest first.
@@ -423,6 +419,8 @@ pub(crate) mod examples {
 
 #[cfg(test)]
 mod tests {
+    use lsfs::io::{SimDisk, SimRuntime};
+
     use super::examples::{encoded, hint as example};
     use super::*;
 
@@ -430,6 +428,13 @@ mod tests {
         let mut padded = AlignedBuf::zeroed(bytes.len().next_multiple_of(PAGE_BYTES) + PAGE_BYTES);
         padded[..bytes.len()].copy_from_slice(bytes);
         Hint::decode(Image { bytes: Arc::new(padded), start: 0, end: bytes.len() }, index_id)
+    }
+
+    fn empty_store() -> (Env, &'static Path) {
+        let env = Env { disk: Arc::new(SimDisk::new(1)), runtime: Arc::new(SimRuntime::new(1)) };
+        let dir = Path::new("/store");
+        env.disk.create_dir_all(dir).unwrap();
+        (env, dir)
     }
 
     fn fault(bytes: &[u8], index_id: u64) -> HintFault {
@@ -498,10 +503,7 @@ mod tests {
 
     #[test]
     fn only_hints_that_follow_each_other_count() {
-        let disk = lsfs::io::SimDisk::new(1);
-        let env = Env { disk: Arc::new(disk.clone()), runtime: Arc::new(lsfs::io::SimRuntime::new(1)) };
-        let dir = Path::new("/store");
-        env.disk.create_dir_all(dir).unwrap();
+        let (env, dir) = empty_store();
         let hint = |from: LogPlace, to: LogPlace| Hint { from, to, ..example() };
         let (one, two, three) = (
             hint(LogPlace::new(3, 0), LogPlace::new(3, 9)),
@@ -541,10 +543,7 @@ mod tests {
 
     #[test]
     fn hints_of_all_sizes_are_read_in_pieces() {
-        let disk = lsfs::io::SimDisk::new(1);
-        let env = Env { disk: Arc::new(disk.clone()), runtime: Arc::new(lsfs::io::SimRuntime::new(1)) };
-        let dir = Path::new("/store");
-        env.disk.create_dir_all(dir).unwrap();
+        let (env, dir) = empty_store();
         let mut file = HintFile::after(LogPlace::new(1, 0), 7, &Hints::default());
         // Of some pages, of exactly one, and longer than what is read at first.
         let counts = [1000, (PAGE_BYTES - HEADER_BYTES - 12 - 4 * 4) / 5, 300_000, 3, 250_000];

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use lsfs::io::AlignedBuf;
 
-use super::{HashedPlace, PAGE_BYTES, PREFIX_BITS, prefix_of, u32_at};
+use super::{HashedPlace, PAGE_BYTES, PREFIX_BITS, prefix_of};
+use crate::bytes::u32_at;
 use crate::log::LogPlace;
 use crate::segments::POSITION_MAX;
 

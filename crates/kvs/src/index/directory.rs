@@ -5,6 +5,7 @@ use lsfs::codec::crc32c;
 
 use super::file::PageImage;
 use super::page::{DEPTH_MAX, PAGE_BYTES};
+use crate::bytes::{u32_at, u64_at};
 
 /// Entries of one page of the directory.
 pub(crate) const CHUNK_ENTRIES: usize = (PAGE_BYTES - CHUNK_HEADER_BYTES) / 4;
@@ -156,16 +157,14 @@ fn decode_chunk(
     expected: (u64, u32, u32, u8, u32),
     entries: &mut Vec<u32>,
 ) -> Result<(), String> {
-    let u32_at = |at: usize| u32::from_le_bytes([image[at], image[at + 1], image[at + 2], image[at + 3]]);
-    if u32_at(0) != MAGIC {
-        return Err(format!("magic {:#010x} instead of {MAGIC:#010x}", u32_at(0)));
+    if u32_at(image, 0) != MAGIC {
+        return Err(format!("magic {:#010x} instead of {MAGIC:#010x}", u32_at(image, 0)));
     }
-    let (stored, computed) = (u32_at(4), crc32c(0, &image[8..PAGE_BYTES]));
+    let (stored, computed) = (u32_at(image, 4), crc32c(0, &image[8..PAGE_BYTES]));
     if stored != computed {
         return Err(format!("checksum {stored:#010x} stored, {computed:#010x} computed"));
     }
-    let file = u64::from(u32_at(8)) | u64::from(u32_at(12)) << 32;
-    let found = (file, u32_at(16), u32_at(20), image[26], u32_at(28));
+    let found = (u64_at(image, 8), u32_at(image, 16), u32_at(image, 20), image[26], u32_at(image, 28));
     if found != expected {
         return Err(format!("(file, page, part, depth, checkpoint) is {found:x?}, expected {expected:x?}"));
     }

@@ -9,6 +9,7 @@ use lsfs::codec::crc32c;
 use lsfs::io::{AlignedBuf, File, FileMap, OpenMode, WriteSync};
 
 use super::page::{ExpectedPage, PAGE_BYTES, Page};
+use crate::bytes::{u32_at, u64_at};
 use crate::error::{Error, Result};
 
 /// Names of index files: this, then 16 hexadecimal digits of the file's id.
@@ -203,18 +204,17 @@ pub(crate) fn encode_header(image: &mut [u8], id: u64) {
 }
 
 fn check_header(image: &[u8], id: u64) -> Result<(), String> {
-    let u32_at = |at: usize| u32::from_le_bytes([image[at], image[at + 1], image[at + 2], image[at + 3]]);
     if image[..8] != MAGIC {
         return Err(format!("magic {:02x?} instead of {:02x?}", &image[..8], MAGIC));
     }
-    if u32_at(8) != VERSION {
-        return Err(format!("format version {}, this program knows version {VERSION}", u32_at(8)));
+    if u32_at(image, 8) != VERSION {
+        return Err(format!("format version {}, this program knows version {VERSION}", u32_at(image, 8)));
     }
-    let (stored, computed) = (u32_at(12), crc32c(0, &image[16..24]));
+    let (stored, computed) = (u32_at(image, 12), crc32c(0, &image[16..24]));
     if stored != computed {
         return Err(format!("checksum {stored:#010x} stored, {computed:#010x} computed"));
     }
-    let found = u64::from(u32_at(16)) | u64::from(u32_at(20)) << 32;
+    let found = u64_at(image, 16);
     if found != id { Err(format!("file id {found:016x}, expected {id:016x}")) } else { Ok(()) }
 }
 

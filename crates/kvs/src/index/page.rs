@@ -10,6 +10,8 @@ use std::slice;
 
 use lsfs::codec::crc32c;
 
+use crate::bytes::{u32_at, u64_at};
+
 /// Bytes of a page, in memory and in the file.
 pub(crate) const PAGE_BYTES: usize = 4096;
 /// Slots of a page.
@@ -258,27 +260,25 @@ impl Page {
     /// Reads a page from an image of [`PAGE_BYTES`] bytes, and checks that it is the expected one.
     pub(crate) fn decode(image: &[u8], expected: &ExpectedPage) -> Result<Page, PageFault> {
         let ExpectedPage { file_id, place, depth, prefix, generation_max } = *expected;
-        let u32_at = |at: usize| u32::from_le_bytes([image[at], image[at + 1], image[at + 2], image[at + 3]]);
-        let magic = u32_at(0);
+        let magic = u32_at(image, 0);
         if magic != MAGIC {
             return Err(PageFault::Magic(magic));
         }
-        let (stored, computed) = (u32_at(4), crc32c(0, &image[8..PAGE_BYTES]));
+        let (stored, computed) = (u32_at(image, 4), crc32c(0, &image[8..PAGE_BYTES]));
         if stored != computed {
             return Err(PageFault::Checksum { stored, computed });
         }
-        let found_file = u64::from(u32_at(8)) | u64::from(u32_at(12)) << 32;
         for (field, found, expected) in [
-            ("of file", found_file, file_id),
-            ("page", u32_at(16).into(), place.into()),
-            ("of prefix", u32_at(20).into(), prefix.into()),
+            ("of file", u64_at(image, 8), file_id),
+            ("page", u32_at(image, 16).into(), place.into()),
+            ("of prefix", u32_at(image, 20).into(), prefix.into()),
             ("of depth", image[26].into(), depth.into()),
         ] {
             if found != expected {
                 return Err(PageFault::Other { field, found, expected });
             }
         }
-        let generation = u32_at(28);
+        let generation = u32_at(image, 28);
         if generation > generation_max {
             return Err(PageFault::Generation { found: generation, newest: generation_max });
         }

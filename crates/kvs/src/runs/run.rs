@@ -13,6 +13,7 @@ use lsfs::codec::{FRAME_BODY_BYTES_MAX, FrameLayout, Pointer, crc32c};
 use lsfs::io::{AlignedBuf, File, FileMap, OpenMode, WriteSync};
 
 use super::sorted::{LastCommand, Sorted};
+use crate::bytes::{u32_at, u64_at};
 use crate::command::KEY_BYTES_MAX;
 use crate::error::{Error, Result};
 use crate::log::LogPlace;
@@ -97,27 +98,25 @@ impl RunHeader {
     fn decode(bytes: &[u8]) -> Result<RunHeader, RunFault> {
         let too_short = RunFault::Short { found: bytes.len(), needed: CHECKED_HEADER.end };
         let bytes: &[u8; CHECKED_HEADER.end] = bytes.first_chunk().ok_or(too_short)?;
-        let u32_at = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-        let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
         let magic: [u8; 8] = *bytes.first_chunk().expect("the header begins with 8 bytes");
         if magic != MAGIC {
             return Err(RunFault::Magic(magic));
         }
-        if u32_at(8) != VERSION {
-            return Err(RunFault::Version(u32_at(8)));
+        if u32_at(bytes, 8) != VERSION {
+            return Err(RunFault::Version(u32_at(bytes, 8)));
         }
-        let (stored, computed) = (u32_at(12), crc32c(0, &bytes[CHECKED_HEADER]));
+        let (stored, computed) = (u32_at(bytes, 12), crc32c(0, &bytes[CHECKED_HEADER]));
         if stored != computed {
             return Err(RunFault::Checksum { stored, computed });
         }
         Ok(RunHeader {
-            id: u64_at(16),
-            owner: u64_at(24),
-            from: LogPlace::new(u32_at(32), u32_at(36)),
-            to: LogPlace::new(u32_at(40), u32_at(44)),
-            entries: u64_at(48),
-            root: BlockPlace { position: u64_at(56), bytes: u32_at(72) },
-            last_leaf: BlockPlace { position: u64_at(64), bytes: u32_at(76) },
+            id: u64_at(bytes, 16),
+            owner: u64_at(bytes, 24),
+            from: LogPlace::new(u32_at(bytes, 32), u32_at(bytes, 36)),
+            to: LogPlace::new(u32_at(bytes, 40), u32_at(bytes, 44)),
+            entries: u64_at(bytes, 48),
+            root: BlockPlace { position: u64_at(bytes, 56), bytes: u32_at(bytes, 72) },
+            last_leaf: BlockPlace { position: u64_at(bytes, 64), bytes: u32_at(bytes, 76) },
             levels: bytes[80],
         })
     }
@@ -327,8 +326,7 @@ impl Run {
             Some(bytes) => bytes as usize,
             None => {
                 self.read(position, BLOCK_HEADER_BYTES, &mut block.image)?;
-                let payload: [u8; 4] = *block.image[4..].first_chunk().expect("16 bytes");
-                (u32::from_le_bytes(payload) as usize).saturating_add(BLOCK_HEADER_BYTES)
+                (u32_at(&block.image, 4) as usize).saturating_add(BLOCK_HEADER_BYTES)
             }
         };
         if !(BLOCK_HEADER_BYTES..=BLOCK_BYTES_MAX).contains(&bytes) {
@@ -449,13 +447,12 @@ fn decode_block(
     level: u8,
     entries: &mut Sorted,
 ) -> Result<u32, RunFault> {
-    let u32_at = |at: usize| u32::from_le_bytes([image[at], image[at + 1], image[at + 2], image[at + 3]]);
-    let (stored, computed) = (u32_at(0), block_checksum(id, position, &image[4..]));
+    let (stored, computed) = (u32_at(image, 0), block_checksum(id, position, &image[4..]));
     if stored != computed {
         return Err(RunFault::Checksum { stored, computed });
     }
-    if u32_at(4) as usize + BLOCK_HEADER_BYTES != image.len() {
-        return Err(RunFault::Length(u32_at(4) as usize + BLOCK_HEADER_BYTES));
+    if u32_at(image, 4) as usize + BLOCK_HEADER_BYTES != image.len() {
+        return Err(RunFault::Length(u32_at(image, 4) as usize + BLOCK_HEADER_BYTES));
     }
     if image[14] != level {
         return Err(RunFault::Level { found: image[14], expected: level });
@@ -469,7 +466,7 @@ fn decode_block(
     if !rest.is_empty() || entries.len() == 0 {
         return Err(RunFault::Entries);
     }
-    Ok(u32_at(8))
+    Ok(u32_at(image, 8))
 }
 
 /// Decodes the next entry. Returns the length of its key.
