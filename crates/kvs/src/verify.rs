@@ -1,8 +1,6 @@
 //! Verifying a store: reads everything, and compares log and index.
 
-use lsfs::Entry;
-
-use crate::command::{Action, Command};
+use crate::command::Action;
 use crate::error::{Error, Result};
 use crate::inner::{CallGuard, Inner};
 use crate::log::{LogPlace, bad_command, command_of, missing};
@@ -30,37 +28,21 @@ impl Inner {
         let before = appended_entries();
         // Commands appended after this are in the index, but not read here.
         self.log.sync()?;
-        let (mut report, mut damage) = (VerifyReport::default(), Vec::new());
-        let each = |entry: &Entry, command: &Command<'_>, address: Option<u64>| {
-            report.commands += 1;
-            report.frame_bytes += entry.pointer.frame_bytes();
-            report.live += u64::from(address.is_some());
-            if let (Some(_), Action::Set(value)) = (address, command.action) {
-                value.to_vec().map_err(|fault| bad_command(entry.pointer, fault))?;
-            }
-            Ok(())
-        };
-        self.for_each_frame(each, |error| {
-            damage.push(error);
-            Ok(())
-        })?;
+        let mut report = self.verify_log()?;
+        let damage = &mut report.damage;
         let slots = self.table.write().index.count_slots(|error| damage.push(error))?;
         if damage.is_empty() && slots != report.live && appended_entries() == before {
             let reason = format!("it has {slots} addresses, the log has frames for {}", report.live);
             damage.push(self.table.read().index.damaged(reason));
         }
         self.verify_runs(|error| damage.push(error))?;
-        report.damage = damage;
         Ok(report)
     }
 
-    /// Calls `each` with every frame in the order of the log, and with its address if the index points to it. Calls
-    /// `damaged` for damage. Damaged pages of the index count as empty.
-    fn for_each_frame(
-        &self,
-        mut each: impl FnMut(&Entry, &Command<'_>, Option<u64>) -> Result<()>,
-        mut damaged: impl FnMut(Error) -> Result<()>,
-    ) -> Result<()> {
+    /// Reads every frame in the order of the log, and the value of those to which the index points. Damaged pages of
+    /// the index count as empty.
+    fn verify_log(&self) -> Result<VerifyReport> {
+        let mut report = VerifyReport::default();
         match self.complete_index() {
             Err(error) if error.index_damage().is_some() => {}
             other => other?,
@@ -69,19 +51,19 @@ impl Inner {
         loop {
             let entry = match entries.next_entry() {
                 Ok(Some(entry)) => entry,
-                Ok(None) => return Ok(()),
+                Ok(None) => return Ok(report),
                 // The segment was reclaimed meanwhile. Its live frames were written again later in the log.
                 Err(lsfs::Error::Gone { .. }) => {
                     let LogPlace { segment, .. } = LogPlace::next_of(&entries);
                     if self.is_listed(segment) {
-                        damaged(missing(segment))?;
+                        report.damage.push(missing(segment));
                     }
                     entries.skip_gone();
                     continue;
                 }
                 Err(error) => {
                     let is_corruption = error.is_corruption();
-                    damaged(error.clone().into())?;
+                    report.damage.push(error.clone().into());
                     if !is_corruption || entries.skip_damage()?.is_none() {
                         return Err(error.into());
                     }
@@ -94,9 +76,14 @@ impl Inner {
                         Err(error) if error.index_damage().is_some() => None,
                         other => other?,
                     };
-                    each(&entry, &command, address)?;
+                    report.commands += 1;
+                    report.frame_bytes += entry.pointer.frame_bytes();
+                    report.live += u64::from(address.is_some());
+                    if let (Some(_), Action::Set(value)) = (address, command.action) {
+                        value.to_vec().map_err(|fault| bad_command(entry.pointer, fault))?;
+                    }
                 }
-                Err(error) => damaged(error)?,
+                Err(error) => report.damage.push(error),
             }
         }
     }
