@@ -14,6 +14,10 @@ fn env(disk: &SimDisk, seed: u64) -> Env {
     Env { disk: Arc::new(disk.clone()), runtime: Arc::new(SimRuntime::new(seed)) }
 }
 
+fn open(env: &Env, root: &IndexRoot) -> Result<Index> {
+    Index::open(env, Path::new(DIR), root, 1 << 20, OpenMode::Read)
+}
+
 /// An index whose address `n` stands for the key `n`, and what it should hold.
 struct Checked {
     env: Env,
@@ -51,6 +55,10 @@ impl Checked {
         }
         self.model.insert(key, address);
         Ok(())
+    }
+
+    fn set_all(&mut self, keys: impl IntoIterator<Item = u64>) {
+        keys.into_iter().for_each(|key| self.set(key).unwrap());
     }
 
     fn remove(&mut self, key: u64) {
@@ -145,11 +153,7 @@ proptest! {
         let mut checked = Checked::new(&disk, seed, 20);
         for op in ops {
             match op {
-                Op::SetMany(first, count) => {
-                    for key in first..first + count {
-                        checked.set(key).unwrap();
-                    }
-                }
+                Op::SetMany(first, count) => checked.set_all(first..first + count),
                 Op::Set(key) => checked.set(key).unwrap(),
                 Op::Remove(key) => checked.remove(key),
                 Op::Checkpoint => checked.checkpoint().unwrap(),
@@ -172,22 +176,16 @@ proptest! {
 fn a_power_failure_leaves_the_last_checkpoint() {
     let disk = SimDisk::new(5);
     let mut checked = Checked::new(&disk, 5, 16);
-    for key in 0..9_000 {
-        checked.set(key).unwrap();
-    }
+    checked.set_all(0..9_000);
     checked.checkpoint().unwrap();
     let first = checked.root.clone().unwrap();
     disk.start_trace();
-    for key in (0..9_000).step_by(7).chain(20_000..24_000) {
-        checked.set(key).unwrap();
-    }
+    checked.set_all((0..9_000).step_by(7).chain(20_000..24_000));
     let begun = disk.trace_len();
     checked.checkpoint().unwrap();
     let done = disk.trace_len();
     let second = checked.root.clone().unwrap();
-    for key in 30_000..33_000 {
-        checked.set(key).unwrap();
-    }
+    checked.set_all(30_000..33_000);
     let trace = disk.stop_trace();
     assert!(begun > 10 && done < trace.len(), "pages were given up before and after the checkpoint");
     let mut images = trace.images();
@@ -200,7 +198,7 @@ fn a_power_failure_leaves_the_last_checkpoint() {
             let roots: &[_] = if point >= done { &[&second] } else { &[&first] };
             for (root, model) in roots {
                 let env = env(&image, 1);
-                let index = Index::open(&env, Path::new(DIR), root, 1 << 20, OpenMode::Read).unwrap();
+                let index = open(&env, root).unwrap();
                 let (model, root) = (model.clone(), None);
                 Checked { env, index, model, next_address: 0, root }.check();
                 seen += 1;
@@ -219,16 +217,14 @@ fn a_power_failure_leaves_the_last_checkpoint() {
 fn damaged_pages_and_directories_are_errors() {
     let disk = SimDisk::new(6);
     let mut checked = Checked::new(&disk, 6, 64);
-    for key in 0..5_000 {
-        checked.set(key).unwrap();
-    }
+    checked.set_all(0..5_000);
     checked.checkpoint().unwrap();
     let (root, model) = checked.root.clone().unwrap();
     let path = PathBuf::from(DIR).join(format!("index-{:016x}", root.file_id));
     let pages = disk.contents(&path).unwrap().len() / PAGE_BYTES;
     for page in (0..pages).step_by(3) {
         disk.flip_bit(&path, (page * PAGE_BYTES + 20) as u64 * 8).unwrap();
-        let damaged = match Index::open(&checked.env, Path::new(DIR), &root, 1 << 20, OpenMode::Read) {
+        let damaged = match open(&checked.env, &root) {
             Err(error) => vec![error],
             Ok(mut index) => model
                 .keys()
@@ -245,14 +241,11 @@ fn damaged_pages_and_directories_are_errors() {
         IndexRoot { directory: vec![9_999], ..root.clone() },
         IndexRoot { directory: vec![0], ..root.clone() },
     ] {
-        let opened = Index::open(&checked.env, Path::new(DIR), &root, 1 << 20, OpenMode::Read);
+        let opened = open(&checked.env, &root);
         assert!(matches!(opened, Err(Error::IndexDamaged { .. })), "{root:?}");
     }
     let other = IndexRoot { file_id: 1, ..root };
-    assert!(matches!(
-        Index::open(&checked.env, Path::new(DIR), &other, 1 << 20, OpenMode::Read),
-        Err(Error::IndexDamaged { .. })
-    ));
+    assert!(matches!(open(&checked.env, &other), Err(Error::IndexDamaged { .. })));
 }
 
 #[test]
@@ -274,11 +267,7 @@ fn the_file_does_not_grow_with_the_number_of_checkpoints() {
     let disk = SimDisk::new(8);
     let mut checked = Checked::new(&disk, 8, 64);
     for round in 0..60 {
-        for key in 0..5_000 {
-            if key % 3 == round % 3 {
-                checked.set(key).unwrap();
-            }
-        }
+        checked.set_all((0..5_000).filter(|key| key % 3 == round % 3));
         checked.checkpoint().unwrap();
     }
     let pages = checked.index.pages.len() as u64;
@@ -290,17 +279,16 @@ fn the_file_does_not_grow_with_the_number_of_checkpoints() {
 fn a_checkpoint_gives_back_the_space_of_the_one_before_whatever_power_failures_leave() {
     let disk = SimDisk::new(9);
     let mut checked = Checked::new(&disk, 9, 16);
-    let set_all = |checked: &mut Checked| (0..60_000).for_each(|key| checked.set(key).unwrap());
-    set_all(&mut checked);
+    checked.set_all(0..60_000);
     checked.checkpoint().unwrap();
     let used_by_one = disk.used_bytes();
-    set_all(&mut checked);
+    checked.set_all(0..60_000);
     disk.start_trace();
     checked.checkpoint().unwrap();
     assert!(disk.used_bytes() * 4 < used_by_one * 5, "{} bytes instead of {used_by_one}", disk.used_bytes());
     let (root, model) = checked.root.clone().unwrap();
     // Pages are given up into places that have no space any more.
-    (0..60_000).step_by(50).for_each(|key| checked.set(key).unwrap());
+    checked.set_all((0..60_000).step_by(50));
     checked.check();
     let trace = disk.stop_trace();
     let is_release = |point: usize| trace.describe(point).contains("Release");
@@ -314,7 +302,7 @@ fn a_checkpoint_gives_back_the_space_of_the_one_before_whatever_power_failures_l
         if (0..trace.len()).take(point + 1).any(is_release) {
             for style in CrashStyle::ALL {
                 let env = env(&images.image(style, point as u64), 1);
-                let mut index = Index::open(&env, Path::new(DIR), &root, 1 << 20, OpenMode::Read).unwrap();
+                let mut index = open(&env, &root).unwrap();
                 let slots = index.count_slots(|error| panic!("{style:?} at {point}: {error}")).unwrap();
                 assert_eq!(slots, model.len() as u64);
                 seen += 1;
@@ -334,10 +322,10 @@ fn a_checkpoint_gives_back_the_space_of_the_one_before_whatever_power_failures_l
 fn look_ups_go_on_where_no_changed_page_can_be_written() {
     let disk = SimDisk::new(10);
     let mut checked = Checked::new(&disk, 10, 16);
-    (0..9_000).for_each(|key| checked.set(key).unwrap());
+    checked.set_all(0..9_000);
     checked.checkpoint().unwrap();
     disk.set_capacity(0);
-    (0..9_000).step_by(11).for_each(|key| checked.set(key).unwrap());
+    checked.set_all((0..9_000).step_by(11));
     let has_all = |checked: &mut Checked| {
         checked.model.clone().into_iter().all(|(key, address)| {
             let candidates = checked.index.load_candidates(checked.hash(key)).unwrap();
