@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -16,6 +16,7 @@ use super::frame::{BODY_BYTES_MAX, FRAME_BYTES, Frame};
 use super::net::Net;
 use crate::parts::Parts;
 use crate::socket::BoxStream;
+use crate::threads::lock;
 
 /// Nodes with another version do not understand each other.
 const VERSION: u16 = 1;
@@ -119,7 +120,7 @@ impl Hello {
 /// Whether the log does not say this already. Strangers can think of many reasons.
 fn is_news(reason: &str) -> bool {
     static SAID: Mutex<BTreeMap<String, std::time::Instant>> = Mutex::new(BTreeMap::new());
-    let mut said = SAID.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut said = lock(&SAID);
     said.retain(|_, at| at.elapsed() < SAY_AGAIN_AFTER);
     let is_news = said.len() < SAID_MAX && !said.contains_key(reason);
     if is_news {
@@ -162,7 +163,7 @@ struct Numbered {
 
 impl Waiting {
     fn numbered(&self) -> MutexGuard<'_, Option<Numbered>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// The number of a new question.

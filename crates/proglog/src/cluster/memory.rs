@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -10,25 +10,20 @@ use tokio::sync::mpsc;
 
 use super::net::Net;
 use crate::socket::BoxStream;
+use crate::threads::lock;
 
 /// What a connection holds that nobody has read.
 const WINDOW_BYTES: usize = 64 << 10;
 
-type Listeners = HashMap<String, mpsc::UnboundedSender<BoxStream>>;
-
 /// Addresses that are listened to.
 #[derive(Clone, Default)]
-pub(crate) struct Memory(Arc<Mutex<Listeners>>);
+pub(crate) struct Memory(Arc<Mutex<HashMap<String, mpsc::UnboundedSender<BoxStream>>>>);
 
 impl Memory {
-    fn listeners(&self) -> MutexGuard<'_, Listeners> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes connections to an address, until the receiver is dropped.
     pub(crate) fn listen(&self, address: &str) -> mpsc::UnboundedReceiver<BoxStream> {
         let (connections, accepted) = mpsc::unbounded_channel();
-        self.listeners().insert(address.to_string(), connections);
+        lock(&self.0).insert(address.to_string(), connections);
         accepted
     }
 }
@@ -36,7 +31,7 @@ impl Memory {
 impl Net for Memory {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
         let (here, there) = tokio::io::duplex(WINDOW_BYTES);
-        let connected = match self.listeners().get(address) {
+        let connected = match lock(&self.0).get(address) {
             Some(listener) if listener.send(Box::new(there)).is_ok() => Ok(Box::new(here) as BoxStream),
             _ => Err(io::ErrorKind::ConnectionRefused.into()),
         };

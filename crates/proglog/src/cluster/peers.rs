@@ -1,12 +1,13 @@
 //! The other nodes of a cluster, by their numbers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
 
 use super::link::{Hello, Lane, Link};
 use super::net::Net;
+use crate::threads::lock;
 
 /// What a node says of itself. Each start may say something else.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,10 +46,6 @@ impl Peers {
         Peers { net, cluster: cluster.to_string(), node, incarnation, known: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of this node.
     pub fn node(&self) -> u64 {
         self.node
@@ -56,7 +53,7 @@ impl Peers {
 
     /// Notes where a node is, unless something newer is known. It may come back under another address.
     pub(crate) fn learn(&self, node: u64, contact: Contact) {
-        let mut known = self.known();
+        let mut known = lock(&self.known);
         match known.contacts.get_mut(&node) {
             Some(present) if node == self.node => {
                 // Others remember an earlier life of this node whose clock was ahead.
@@ -76,14 +73,14 @@ impl Peers {
 
     /// Forgets a node that has left the cluster.
     pub fn forget(&self, node: u64) {
-        let mut known = self.known();
+        let mut known = lock(&self.known);
         known.contacts.remove(&node);
         known.links.retain(|(to, _), _| *to != node);
     }
 
     /// Where all nodes are that are known, this one among them.
     pub(crate) fn contacts(&self) -> BTreeMap<u64, Contact> {
-        self.known().contacts.clone()
+        lock(&self.known).contacts.clone()
     }
 
     /// All nodes that are known but for this one.
@@ -93,7 +90,7 @@ impl Peers {
 
     /// The connection to a node. `None` if nobody knows where it is.
     pub(crate) fn link(&self, to: u64, lane: Lane) -> Option<Arc<Link>> {
-        let mut known = self.known();
+        let mut known = lock(&self.known);
         let address = known.contacts.get(&to)?.nodes.clone();
         let new = || Arc::new(self.link_at(address, to, lane));
         Some(Arc::clone(known.links.entry((to, lane)).or_insert_with(new)))

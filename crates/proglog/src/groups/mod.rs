@@ -12,7 +12,7 @@ mod group;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ pub(crate) use group::{Assigned, Joined, Joining};
 use group::{Group, Todo};
 
 use crate::meta::{CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaLog, Refused};
+use crate::threads::lock;
 
 /// What all groups that are in use can take. Beyond that, nobody new can join.
 const BYTES_MAX: usize = 64 << 20;
@@ -98,7 +99,7 @@ impl Coordinator {
     /// [`GroupFault::Elsewhere`]. Callers that wait for an answer hear it, too.
     fn in_use(&self) -> Result<MutexGuard<'_, InUse>, GroupFault> {
         let term = self.meta.leading_term().unwrap_or(0);
-        let mut in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut in_use = lock(&self.in_use);
         if in_use.term != term {
             let now = self.runtime.now();
             let groups = self.meta.read(|state| {

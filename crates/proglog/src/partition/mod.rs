@@ -30,7 +30,7 @@ mod sweep;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 
@@ -56,7 +56,7 @@ use crate::metrics::{Commit, PartitionMetrics, Traffic};
 use crate::raft::{
     Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing, unreadable,
 };
-use crate::threads::blocking;
+use crate::threads::{blocking, lock};
 use crate::tier::{Folder, Preparation, TierError};
 use fetch::{Position, READS, ReadEnds, SHORT_ENTRIES, Wanted, read_batches};
 use search::{end_of_epoch, find_newest, find_time, locate};
@@ -346,7 +346,7 @@ impl Partition {
     /// The sequencer of the present term. A new leader has one when the first entry of its term is applied.
     async fn sequencer(&self) -> Result<Arc<OffsetSequencer>, WriteError> {
         let term = self.group.leading_term()?;
-        let present = self.sequencer.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let present = lock(&self.sequencer).clone();
         if let Some(present) = present.filter(|present| present.term() == term) {
             return Ok(present);
         }
@@ -356,7 +356,7 @@ impl Partition {
                 |next: &u64| *next == STOPPED || self.group.with_state_of_term(term, |_| ()).is_some();
             let _late = timeout(NEW_LEADER_TIME, progress.wait_for(is_known)).await;
         }
-        let mut sequencer = self.sequencer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sequencer = lock(&self.sequencer);
         match &*sequencer {
             // Somebody else was faster.
             Some(present) if present.term() == term => Ok(Arc::clone(present)),
@@ -645,7 +645,7 @@ impl Partition {
         if offset >= end.offset {
             return Ok(Some(Bytes::new()));
         }
-        let from = self.read_ends().take(offset);
+        let from = lock(&self.read_ends).take(offset);
         // Entries without records may lie before the place, and be gone.
         let from = from.filter(|(position, _)| position.index >= place.index);
         let from = from.unwrap_or((Position { index: place.index, offset: place.offset }, None));
@@ -662,7 +662,7 @@ impl Partition {
             return Box::pin(self.read_once(offset, enough_bytes, most_bytes, BytesMut::new())).await;
         }
         let fetched = fetched?;
-        self.read_ends().keep(fetched.end, fetched.open);
+        lock(&self.read_ends).keep(fetched.end, fetched.open);
         Ok(Some(fetched.batches))
     }
 
@@ -686,13 +686,9 @@ impl Partition {
         }
     }
 
-    fn read_ends(&self) -> MutexGuard<'_, ReadEnds> {
-        self.read_ends.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Gives back memory of readers that have not come back since the last call.
     pub(crate) fn forget_idle_reads(&self) {
-        self.read_ends().forget_idle();
+        lock(&self.read_ends).forget_idle();
     }
 
     /// Ends the partition in good order.

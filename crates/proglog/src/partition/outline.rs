@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +12,7 @@ use super::search::search;
 use super::{FetchError, Partition, ReadError};
 use crate::api::{Finding, quoted};
 use crate::batch::BatchHeader;
+use crate::threads::lock;
 use crate::tier::StoredFile;
 
 /// More segments than this are shown together.
@@ -152,12 +152,12 @@ impl Partition {
 
     /// Keeps what a verification has found, instead of what the one before has. Its own reads may not meet that: they have caches.
     pub(crate) fn set_findings(&self, findings: Vec<Finding>) {
-        *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
+        *lock(&self.findings) = findings;
     }
 
     /// Its segments, the oldest first.
     pub(crate) fn outline(&self) -> Outline {
-        let findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let findings = lock(&self.findings).clone();
         // What has no place is shown at the newest.
         let found = |is_stored, range: std::ops::Range<u64>, is_newest| {
             let is_in = |finding: &&Finding| finding.first.map_or(is_newest, |first| range.contains(&first));

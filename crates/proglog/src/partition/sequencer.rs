@@ -1,6 +1,6 @@
 //! Gives batches their offsets, on the leader.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -11,6 +11,7 @@ use super::producers::Producers;
 use super::state::PartitionState;
 use crate::batch::BatchHeader;
 use crate::raft::Sequencer;
+use crate::threads::lock;
 
 /// What the log leads to once everything on its way is applied.
 ///
@@ -67,7 +68,7 @@ impl OffsetSequencer {
 impl Sequencer for OffsetSequencer {
     /// What the entry of a batch says: the batch with its offset, or why it is none.
     fn place(&self, mut batch: BytesMut) -> Bytes {
-        let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ahead = lock(&self.ahead);
         let next = ahead.next_offset;
         let mut header = BatchHeader::decode(&batch).expect("a batch is checked before it is written");
         let found = header.producer.base_sequence;

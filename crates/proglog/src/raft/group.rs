@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -33,7 +33,7 @@ use super::upkeep::Upkeep;
 use super::written::{WriteError, Written};
 use crate::cluster::Peers;
 use crate::metrics::Metrics;
-use crate::threads::blocking;
+use crate::threads::{blocking, lock};
 
 /// Settings of a group.
 #[derive(Clone, Debug)]
@@ -603,7 +603,7 @@ impl<S: State> Group<S> {
     /// # Errors
     /// If something could not be written.
     pub async fn stop(&self) -> Result<(), GroupError> {
-        let upkeep = self.upkeep.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let upkeep = lock(&self.upkeep).take();
         let Some((stop_upkeep, upkeep)) = upkeep else { return Ok(()) };
         if let Some(Replication { group, local_groups, .. }) = &self.replication {
             local_groups.remove(*group);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -28,7 +28,7 @@ use super::network::{
 use super::repair::{LostEntries, copy_entries, may_vote};
 use super::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
 use crate::cluster::{Answers, Frame, Reply};
-use crate::threads::blocking;
+use crate::threads::{blocking, lock};
 
 type Append = AppendEntriesRequest<Types>;
 
@@ -246,7 +246,7 @@ pub struct LocalGroups(Mutex<BTreeMap<u64, Arc<dyn LocalGroup>>>);
 
 impl LocalGroups {
     fn groups(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<dyn LocalGroup>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn add(&self, number: u64, group: Arc<dyn LocalGroup>) {
@@ -332,14 +332,14 @@ async fn take_entries(group: Arc<dyn LocalGroup>, requests: mpsc::UnboundedRecei
     let waiting = Arc::clone(&replies);
     let requests = stream::unfold((requests, waiting), async |(mut requests, waiting)| {
         let (request, reply) = requests.recv().await?;
-        waiting.lock().unwrap_or_else(PoisonError::into_inner).push_back(reply);
+        lock(&waiting).push_back(reply);
         Some((request, (requests, waiting)))
     });
     let mut results = group.append(requests.boxed());
     // The log may be deleted while nobody sends anything. Its files are closed then.
     drop(group);
     while let Some(result) = results.next().await {
-        let reply = replies.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+        let reply = lock(&replies).pop_front();
         if let Some(reply) = reply {
             reply.send(result.encode());
         }

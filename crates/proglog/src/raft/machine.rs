@@ -1,7 +1,7 @@
 //! Applies the committed entries of a log to its state.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -14,6 +14,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use tokio::sync::watch;
 
 use super::entry::{Answer, Entry, Types, log_id};
+use crate::threads::lock;
 
 /// What [`Group::progress`](super::Group::progress) says once the group has stopped.
 pub const STOPPED: u64 = u64::MAX;
@@ -159,7 +160,7 @@ impl<S> Shared<S> {
     }
 
     pub(super) fn applied(&self) -> MutexGuard<'_, Applied<S>> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.applied)
     }
 }
 

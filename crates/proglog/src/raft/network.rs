@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::{Future, ready};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -25,7 +25,7 @@ use super::wire::{self, Message, SnapshotPart, TakenPart};
 use super::written::{WriteError, Written};
 use crate::cluster::{Answer, Lane, Peers};
 use crate::parts::Parts;
-use crate::threads::blocking;
+use crate::threads::{blocking, lock};
 
 /// What is asked.
 pub(super) const APPEND: u8 = 16;
@@ -72,12 +72,12 @@ struct Unanswered(Arc<Mutex<VecDeque<usize>>>);
 
 impl Unanswered {
     fn push(&self, entries: usize) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push_back(entries);
+        lock(&self.0).push_back(entries);
     }
 
     /// Notes the next answer, and returns whether it counts for its own request alone.
     fn pop(&self) -> bool {
-        let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = lock(&self.0);
         requests.pop_front();
         requests.front() != Some(&0)
     }

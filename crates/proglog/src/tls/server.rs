@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustls::client::danger::HandshakeSignatureValid;
@@ -25,6 +25,7 @@ use x509_parser::parse_x509_certificate;
 use super::client::{ClientTls, explain};
 use super::pem::{Pem, TlsFault, provider};
 use crate::socket::{BoxStream, ReadAhead};
+use crate::threads::lock;
 
 /// A handshake ends within this time.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
@@ -151,10 +152,10 @@ impl ServerTls {
     /// # Errors
     /// As [`ServerTls::new`]. The old ones stay in force then.
     pub fn replace(&self, pems: &ServerPems) -> Result<(), TlsFault> {
-        if self.in_force().pems != *pems {
+        if lock(&self.in_force).pems != *pems {
             let new = InForce::new(self.port, pems)?;
             self.host.get().map_or(Ok(()), |host| check_host(&pems.certificate, host))?;
-            *self.in_force() = new;
+            *lock(&self.in_force) = new;
         }
         Ok(())
     }
@@ -164,11 +165,7 @@ impl ServerTls {
     /// # Errors
     /// If the present one does not.
     pub fn expect_host(&self, host: &str) -> Result<(), TlsFault> {
-        check_host(&self.in_force().pems.certificate, self.host.get_or_init(|| host.to_string()))
-    }
-
-    fn in_force(&self) -> MutexGuard<'_, InForce> {
-        self.in_force.lock().unwrap_or_else(PoisonError::into_inner)
+        check_host(&lock(&self.in_force).pems.certificate, self.host.get_or_init(|| host.to_string()))
     }
 
     /// Who connects to it.
@@ -178,12 +175,12 @@ impl ServerTls {
 
     /// Whether those who connect are asked for certificates.
     pub(crate) fn has_ca(&self) -> bool {
-        self.in_force().dialling.is_some()
+        lock(&self.in_force).dialling.is_some()
     }
 
     /// When its certificate expires, in milliseconds since 1970.
     pub(crate) fn expires_ms(&self) -> i64 {
-        self.in_force().expires_ms
+        lock(&self.in_force).expires_ms
     }
 
     /// How many handshakes have failed.
@@ -194,7 +191,7 @@ impl ServerTls {
     /// Counts a handshake that has failed, and logs it unless there are many.
     pub(crate) fn note_failure(&self, peer: impl Display, reason: &str) {
         self.failures.fetch_add(1, Ordering::Relaxed);
-        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned_at = lock(&self.warned_at);
         if warned_at.is_none_or(|at| at.elapsed() > WARN_EVERY) {
             *warned_at = Some(Instant::now());
             tracing::warn!(%peer, port = ?self.port, reason, "a TLS handshake has failed");
@@ -204,7 +201,7 @@ impl ServerTls {
     /// Begins TLS on a connection that was accepted. `None` if that fails.
     pub(crate) async fn accept(&self, socket: TcpStream) -> Option<Box<TlsStream<ReadAhead>>> {
         let peer = socket.peer_addr().ok()?;
-        let acceptor = TlsAcceptor::from(Arc::clone(&self.in_force().accepting));
+        let acceptor = TlsAcceptor::from(Arc::clone(&lock(&self.in_force).accepting));
         let reason = match timeout(HANDSHAKE_TIME, acceptor.accept(ReadAhead::new(socket))).await {
             Ok(Ok(stream)) => return Some(Box::new(stream)),
             Ok(Err(error)) => explain(&error).unwrap_or_else(|| error.to_string()),
@@ -216,7 +213,8 @@ impl ServerTls {
 
     /// Begins TLS on a connection to another node.
     pub(crate) async fn dial(&self, address: &str, socket: TcpStream) -> io::Result<BoxStream> {
-        let dialling = self.in_force().dialling.clone().ok_or_else(|| io::Error::other("there is no CA"))?;
+        let dialling =
+            lock(&self.in_force).dialling.clone().ok_or_else(|| io::Error::other("there is no CA"))?;
         dialling.connect(address, socket).await.map_err(|error| {
             let reason = explain(&error).unwrap_or_else(|| format!("{error}; does that node have TLS?"));
             self.note_failure(address, &reason);

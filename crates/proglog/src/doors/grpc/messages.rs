@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, BodyDataStream};
@@ -15,6 +15,7 @@ use tonic::Status;
 use super::MESSAGE_BYTES_MAX;
 use crate::doors::budget::{Budget, Taken};
 use crate::doors::receive::{FREE_BYTES, NotReceived, receive};
+use crate::threads::lock;
 
 /// Before each message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
@@ -25,7 +26,7 @@ pub(super) struct Held(Arc<Mutex<Option<Taken>>>);
 
 impl Held {
     pub(super) fn take(&self) -> Option<Taken> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.0).take()
     }
 }
 
@@ -42,7 +43,7 @@ pub(super) fn received(body: Body, budget: Budget, held: Held) -> Body {
     Body::from_stream(try_unfold((messages, budget, held), async |(mut messages, budget, held)| {
         let next = messages.next(&budget).await?;
         Ok::<_, Status>(next.map(|(bytes, taken)| {
-            *held.0.lock().unwrap_or_else(PoisonError::into_inner) = taken;
+            *lock(&held.0) = taken;
             (bytes, (messages, budget, held))
         }))
     }))
