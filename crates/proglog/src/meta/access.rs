@@ -211,14 +211,14 @@ impl Access {
 
     pub(super) fn encode(&self, out: &mut FieldWriter) {
         out.put_bytes(&self.key.0);
-        put_list(out, &Vec::from_iter(&self.users), |out, (name, secrets)| {
+        put_list(out, &self.users, |out, (name, secrets)| {
             put_text(out, name);
             put_list(out, secrets, |out, secret| secret.encode(out));
         });
         put_rules(out, &self.added);
         put_rules(out, &self.of_file);
-        put_list(out, &Vec::from_iter(&self.files), |out, (node, digest)| {
-            out.put_u64(**node);
+        put_list(out, &self.files, |out, (node, digest)| {
+            out.put_u64(*node);
             out.put_bytes(digest);
         });
     }
@@ -245,7 +245,7 @@ impl Access {
 }
 
 fn put_rules(out: &mut FieldWriter, rules: &BTreeSet<Rule>) {
-    put_list(out, &Vec::from_iter(rules), |out, rule| {
+    put_list(out, rules, |out, rule| {
         [&rule.principal, &rule.resource(), &rule.action.to_string()]
             .into_iter()
             .for_each(|text| put_text(out, text));

@@ -161,7 +161,7 @@ impl Events {
 
     pub(super) fn encode(&self, out: &mut FieldWriter) {
         out.put_u64(self.first);
-        put_list(out, &Vec::from_iter(&self.waiting), |out, event| put_text(out, event));
+        put_list(out, &self.waiting, |out, event| put_text(out, event));
     }
 
     pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<Events, StateFault> {

@@ -3,7 +3,7 @@
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::AccessChange;
-use super::lists::{put_list, put_text, take_list};
+use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::settings::is_of_store;
 use crate::cluster::Contact;
 
@@ -454,15 +454,12 @@ impl MetaCommand {
     /// # Errors
     /// If this version does not write such bytes.
     pub fn decode(bytes: &[u8]) -> Result<MetaCommand, StateFault> {
-        let mut fields = FieldReader::new(bytes);
-        let fields = &mut fields;
+        let fields = &mut FieldReader::new(bytes);
         let command = match fields.u32("meta command")? {
             CREATE_TOPIC => MetaCommand::CreateTopic {
                 name: fields.string("topic")?,
                 partitions: fields.u32("partitions")?,
-                settings: take_list(fields, "settings", |fields| {
-                    Ok((fields.string("setting")?, fields.string("value of a setting")?))
-                })?,
+                settings: take_list(fields, "settings", take_setting)?,
             },
             SET_TOPIC => MetaCommand::SetTopic {
                 name: fields.string("topic")?,
@@ -494,16 +491,14 @@ impl MetaCommand {
                     generation: has_generation.then_some(generation),
                     time_ms: fields.u64("time of a commit")? as i64,
                     offsets: take_list(fields, "offsets", |fields| {
-                        let partition = (fields.u32("topic id")?, fields.u32("partition")?);
-                        Ok((partition.0, partition.1, CommittedOffset::decode(fields)?))
+                        let (topic, partition) = take_partition(fields)?;
+                        Ok((topic, partition, CommittedOffset::decode(fields)?))
                     })?,
                 }
             }
             DELETE_OFFSETS => MetaCommand::DeleteOffsets {
                 group: fields.string("group")?,
-                partitions: take_list(fields, "partitions", |fields| {
-                    Ok((fields.u32("topic id")?, fields.u32("partition")?))
-                })?,
+                partitions: take_list(fields, "partitions", take_partition)?,
             },
             DELETE_GROUP => MetaCommand::DeleteGroup { group: fields.string("group")? },
             ADD_NODE => MetaCommand::AddNode {

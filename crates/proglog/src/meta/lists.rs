@@ -10,9 +10,14 @@ pub(super) fn put_text(out: &mut FieldWriter, text: &str) {
 }
 
 /// Appends a count and each element.
-pub(super) fn put_list<T>(out: &mut FieldWriter, list: &[T], mut put: impl FnMut(&mut FieldWriter, &T)) {
+pub(super) fn put_list<T>(
+    out: &mut FieldWriter,
+    list: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+    mut put: impl FnMut(&mut FieldWriter, T),
+) {
+    let list = list.into_iter();
     out.put_u32(list.len() as u32);
-    list.iter().for_each(|element| put(out, element));
+    list.for_each(|element| put(out, element));
 }
 
 pub(super) fn take_list<T>(
@@ -21,4 +26,14 @@ pub(super) fn take_list<T>(
     mut take: impl FnMut(&mut FieldReader<'_>) -> Result<T, StateFault>,
 ) -> Result<Vec<T>, StateFault> {
     (0..fields.count(ELEMENT_BYTES, name)?).map(|_| take(fields)).collect()
+}
+
+/// The name of a setting, and its value.
+pub(super) fn take_setting(fields: &mut FieldReader<'_>) -> Result<(String, String), StateFault> {
+    Ok((fields.string("setting")?, fields.string("value of a setting")?))
+}
+
+/// The id of a topic, and the number of one of its partitions.
+pub(super) fn take_partition(fields: &mut FieldReader<'_>) -> Result<(u32, u32), StateFault> {
+    Ok((fields.u32("topic id")?, fields.u32("partition")?))
 }

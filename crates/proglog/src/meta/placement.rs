@@ -104,19 +104,13 @@ fn best(nodes: &BTreeMap<u64, ClusterNode>, loads: &BTreeMap<u64, Load>, has_it:
 
 #[cfg(test)]
 mod tests {
-    use super::super::settings::TopicSettings;
+
     use super::*;
     use crate::cluster::Contact;
 
     fn topics(partitions: u32) -> BTreeMap<String, Topic> {
-        let topic = Topic {
-            id: 0,
-            partitions,
-            settings: TopicSettings::default(),
-            heartbeat_ms: 50,
-            begun: (0..partitions).collect(),
-            ..Topic::default()
-        };
+        let topic =
+            Topic { partitions, heartbeat_ms: 50, begun: (0..partitions).collect(), ..Topic::default() };
         BTreeMap::from([("t".to_string(), topic)])
     }
 

@@ -219,7 +219,7 @@ impl TopicSettings {
     }
 
     /// What was set, by name.
-    pub fn explicit(&self) -> impl Iterator<Item = (&'static str, &str)> {
+    pub fn explicit(&self) -> impl ExactSizeIterator<Item = (&'static str, &str)> {
         self.0.iter().map(|(name, value)| (*name, value.as_str()))
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{Access, AccessRefused};
 use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
 use super::command::{ClusterNode, CommittedOffset, Generation, MetaCommand};
-use super::lists::{put_list, take_list};
+use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::placement::{FIRST_NODE, place, rebalance};
 use super::settings::{REMOTE_ENABLE, TopicSettings, is_of_store};
 use super::topic::{HEARTBEAT_MS, Topic, heartbeat_ms_among};
@@ -580,33 +580,27 @@ impl MetaState {
             out.put_u32(*first);
             out.put_u32(*next);
         });
-        let nodes: Vec<_> = self.nodes.iter().collect();
-        put_list(&mut out, &nodes, |out, (id, node)| {
-            out.put_u64(**id);
+        put_list(&mut out, &self.nodes, |out, (id, node)| {
+            out.put_u64(*id);
             node.encode(out);
         });
-        let topics: Vec<_> = self.topics.iter().collect();
-        put_list(&mut out, &topics, |out, (name, topic)| {
-            out.put_bytes(name.as_bytes());
+        put_list(&mut out, &self.topics, |out, (name, topic)| {
+            put_text(out, name);
             out.put_u32(topic.id);
             out.put_u32(topic.partitions);
-            let settings: Vec<_> = topic.settings.explicit().collect();
-            put_list(out, &settings, |out, (name, value)| {
-                out.put_bytes(name.as_bytes());
-                out.put_bytes(value.as_bytes());
+            put_list(out, topic.settings.explicit(), |out, (name, value)| {
+                put_text(out, name);
+                put_text(out, value);
             });
             out.put_u32(topic.heartbeat_ms);
-            let begun: Vec<u32> = topic.begun.iter().copied().collect();
-            put_list(out, &begun, |out, partition| out.put_u32(*partition));
+            put_list(out, &topic.begun, |out, partition| out.put_u32(*partition));
             put_list(out, &topic.replicas, |out, nodes| put_list(out, nodes, |out, node| out.put_u64(*node)));
         });
-        let groups: Vec<_> = self.groups.iter().collect();
-        put_list(&mut out, &groups, |out, (id, group)| {
-            out.put_bytes(id.as_bytes());
+        put_list(&mut out, &self.groups, |out, (id, group)| {
+            put_text(out, id);
             out.put_u64(group.last_commit_ms as u64);
             group.generation.encode(out);
-            let offsets: Vec<_> = group.offsets.iter().collect();
-            put_list(out, &offsets, |out, ((topic, partition), offset)| {
+            put_list(out, &group.offsets, |out, ((topic, partition), offset)| {
                 out.put_u32(*topic);
                 out.put_u32(*partition);
                 offset.encode(out);
@@ -624,8 +618,7 @@ impl MetaState {
     /// # Errors
     /// If a later version has written it, or these are not the bytes of a state.
     pub fn decode(bytes: &[u8]) -> Result<MetaState, StateFault> {
-        let mut fields = FieldReader::new(bytes);
-        let fields = &mut fields;
+        let fields = &mut FieldReader::new(bytes);
         let (has_nodes, has_access) = match fields.u32("version of the meta state")? {
             VERSION => (true, true),
             VERSION_WITHOUT_ACCESS => (true, false),
@@ -649,9 +642,7 @@ impl MetaState {
             let name = fields.string("topic")?;
             let (id, partitions) = (fields.u32("topic id")?, fields.u32("partitions")?);
             let mut settings = TopicSettings::default();
-            for (name, value) in take_list(fields, "settings", |fields| {
-                Ok((fields.string("setting")?, fields.string("value of a setting")?))
-            })? {
+            for (name, value) in take_list(fields, "settings", take_setting)? {
                 // A later version may have known more settings.
                 if let Err(fault) = settings.set(&name, &value) {
                     tracing::warn!(%fault, "a setting is left out");
@@ -673,8 +664,7 @@ impl MetaState {
             let last_commit_ms = fields.u64("time of a commit")? as i64;
             let generation = Generation::decode(fields)?;
             let offsets = take_list(fields, "offsets", |fields| {
-                let partition = (fields.u32("topic id")?, fields.u32("partition")?);
-                Ok((partition, CommittedOffset::decode(fields)?))
+                Ok((take_partition(fields)?, CommittedOffset::decode(fields)?))
             })?;
             Ok((id, ConsumerGroup { generation, offsets: offsets.into_iter().collect(), last_commit_ms }))
         })?;
@@ -747,8 +737,7 @@ mod tests {
 
     #[test]
     fn topics_come_and_go_and_ids_are_used_once() {
-        let mut state = MetaState::default();
-        let state = &mut state;
+        let state = &mut MetaState::default();
         assert_eq!(apply(state, &create("orders", 3)), Ok(MetaAnswer::Topic(0)));
         assert_eq!(apply(state, &create("orders", 3)), Err(Refused::TopicExists("orders".to_string())));
         for name in ["", ".", "..", "a/b", "a b", "é", &"x".repeat(250)] {
@@ -784,8 +773,7 @@ mod tests {
 
     #[test]
     fn no_log_is_begun_twice_and_a_new_topic_has_new_ones() {
-        let mut state = MetaState::default();
-        let state = &mut state;
+        let state = &mut MetaState::default();
         let begun = |state: &MetaState| state.topic("orders").unwrap().begun.len();
         let note =
             |topic, partitions: u32| MetaCommand::NoteBegun { topic, partitions: (0..partitions).collect() };
@@ -836,8 +824,7 @@ mod tests {
 
     #[test]
     fn only_the_present_generation_commits() {
-        let mut state = MetaState::default();
-        let state = &mut state;
+        let state = &mut MetaState::default();
         apply(state, &create("orders", 1)).unwrap();
         let refused =
             |found, current| Err(Refused::Generation { group: "readers".to_string(), found, current });
