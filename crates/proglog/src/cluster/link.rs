@@ -46,9 +46,9 @@ const SAID_MAX: usize = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     /// Entries and snapshots.
-    Entries,
+    Entries = 0,
     /// Votes, heartbeats and hand-overs.
-    Votes,
+    Votes = 1,
 }
 
 /// The first frame of a connection: who speaks to whom. A node that has no number yet is 0, and so is one that is known by its
@@ -89,25 +89,23 @@ impl Hello {
         bytes.put_u64_le(self.from);
         bytes.put_u64_le(self.to);
         bytes.put_u64_le(self.incarnation);
-        bytes.put_u8(match self.lane {
-            Lane::Entries => 0,
-            Lane::Votes => 1,
-        });
+        bytes.put_u8(self.lane as u8);
         bytes.put_slice(self.cluster.as_bytes());
         bytes.freeze()
     }
 
     /// Reads what another node says. Its version comes first, so that every version can be refused in words.
     fn decode(mut bytes: Bytes) -> Result<Hello, String> {
-        let version = bytes.try_get_u16_le().map_err(|_| "the first frame is cut short".to_string())?;
+        let cut_short = |_: bytes::TryGetError| "the first frame is cut short".to_string();
+        let version = bytes.try_get_u16_le().map_err(cut_short)?;
         if version != VERSION {
             return Err(format!(
                 "the nodes speak versions {version} and {VERSION} of the protocol: install the same proglog on both"
             ));
         }
-        let mut number = || bytes.try_get_u64_le().map_err(|_| "the first frame is cut short".to_string());
+        let mut number = || bytes.try_get_u64_le().map_err(cut_short);
         let (from, to, incarnation) = (number()?, number()?, number()?);
-        let lane = bytes.try_get_u8().map_err(|_| "the first frame is cut short".to_string())?;
+        let lane = bytes.try_get_u8().map_err(cut_short)?;
         let lane = match lane {
             0 => Lane::Entries,
             1 => Lane::Votes,
@@ -276,12 +274,17 @@ impl Link {
     }
 }
 
+/// Writes a single frame.
+async fn send(stream: &mut BoxStream, frame: Frame) -> io::Result<()> {
+    let mut bytes = Parts::default();
+    frame.put(&mut bytes);
+    stream.write_all_buf(&mut bytes).await?;
+    stream.flush().await
+}
+
 /// Says hello, and returns the answer.
 pub(super) async fn say_hello(stream: &mut BoxStream, hello: &Hello) -> io::Result<Option<Frame>> {
-    let mut greeting = Parts::default();
-    Frame { kind: HELLO, body: hello.encode().into(), ..Frame::default() }.put(&mut greeting);
-    stream.write_all_buf(&mut greeting).await?;
-    stream.flush().await?;
+    send(stream, Frame { kind: HELLO, body: hello.encode().into(), ..Frame::default() }).await?;
     timeout(HELLO_TIME, Frame::read(stream, STRANGER_BYTES)).await?
 }
 
@@ -424,10 +427,7 @@ async fn read_hello(stream: &mut BoxStream) -> io::Result<Option<Result<Hello, S
 async fn answer_hello(stream: &mut BoxStream, refused: Option<(u8, &str)>) -> io::Result<()> {
     let (kind, reason) = refused.unwrap_or((ANSWER, ""));
     let body = Bytes::copy_from_slice(reason.as_bytes()).into();
-    let mut answer = Parts::default();
-    Frame { kind, body, ..Frame::default() }.put(&mut answer);
-    stream.write_all_buf(&mut answer).await?;
-    stream.flush().await
+    send(stream, Frame { kind, body, ..Frame::default() }).await
 }
 
 /// Refuses the node on a new connection, and returns what it said of itself.

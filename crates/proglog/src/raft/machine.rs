@@ -120,20 +120,20 @@ impl<S: State> Applied<S> {
     /// Notes a configuration, and forgets those that no snapshot needs any more.
     fn note_membership(&mut self, membership: StoredMembershipOf<Types>) {
         self.memberships.push(membership);
-        let base = self.state.base_index();
-        let is_before_base = |membership: &StoredMembershipOf<Types>| {
-            membership.log_id().as_ref().is_none_or(|log_id| log_id.index < base)
-        };
-        let before = self.memberships.iter().take_while(|membership| is_before_base(membership)).count();
+        let before = self.memberships.iter().take_while(|membership| self.is_before_base(membership)).count();
         self.memberships.drain(..before.saturating_sub(1));
     }
 
     fn membership_at_base(&self) -> StoredMembershipOf<Types> {
-        let base = self.state.base_index();
-        let mut before = self.memberships.iter().rev();
-        let found =
-            before.find(|membership| membership.log_id().as_ref().is_none_or(|log_id| log_id.index < base));
-        found.cloned().unwrap_or_default()
+        self.memberships
+            .iter()
+            .rfind(|membership| self.is_before_base(membership))
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    fn is_before_base(&self, membership: &StoredMembershipOf<Types>) -> bool {
+        membership.log_id().as_ref().is_none_or(|log_id| log_id.index < self.state.base_index())
     }
 }
 
@@ -145,11 +145,8 @@ pub(super) struct Shared<S> {
     pub(super) progress: watch::Sender<u64>,
 }
 
-impl<S> Shared<S> {
-    pub(super) fn new(applied: Applied<S>) -> Self
-    where
-        S: State,
-    {
+impl<S: State> Shared<S> {
+    pub(super) fn new(applied: Applied<S>) -> Self {
         Shared { progress: watch::Sender::new(applied.next_index()), applied: Mutex::new(applied) }
     }
 

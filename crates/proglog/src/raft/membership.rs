@@ -47,6 +47,13 @@ pub struct GroupStatus {
     pub lags: BTreeMap<u64, u64>,
 }
 
+impl GroupStatus {
+    /// Entries that a member lacks. One that has not answered lacks all.
+    fn lag(&self, node: &u64) -> u64 {
+        self.lags.get(node).copied().unwrap_or(u64::MAX)
+    }
+}
+
 /// Appends an entry that names the members of a log, which nobody else uses.
 pub(super) fn put_members(
     log: &RaftLog,
@@ -179,14 +186,13 @@ impl<S: State> Group<S> {
             (metrics.last_log_index.map_or(0, |last| last + 1), members_at)
         };
         let has_log = |node: &u64| {
-            let lag = now.lags.get(node).copied().unwrap_or(u64::MAX);
+            let lag = now.lag(node);
             let has_news = next.saturating_sub(lag) > members_at;
             now.voters.contains(node) || heard.contains(node) && lag <= LAG_MAX && has_news
         };
         let ready: BTreeSet<u64> = voters.iter().copied().filter(has_log).collect();
         let next = if ready == *voters { ready } else { &now.voters | &ready };
-        let lag = |node: &u64| now.lags.get(node).copied().unwrap_or(u64::MAX);
-        let is_there = |node: &&u64| **node == here || heard.contains(node) && lag(node) <= LAG_MAX;
+        let is_there = |node: &&u64| **node == here || heard.contains(node) && now.lag(node) <= LAG_MAX;
         if !now.is_changing && next.iter().filter(is_there).count() <= next.len() / 2 {
             // Without those that go, nothing could be written, nor the change undone.
             return Ok(false);
@@ -246,20 +252,20 @@ impl<S: State> Group<S> {
     /// Hands the lead over to the voter that has most of the log, of these if some are named. Returns whether somebody else leads then.
     pub async fn hand_over(&self, of: Option<&BTreeSet<u64>>) -> bool {
         let here = *self.raft.node_id();
-        let GroupStatus { leader, voters, lags, .. } = self.status();
-        if leader != Some(here) {
+        let now = self.status();
+        if now.leader != Some(here) {
             return true;
         }
         let heard = heard(&self.raft);
-        let lag = |node: &u64| lags.get(node).copied().unwrap_or(u64::MAX);
         // Nothing is written until the successor has the whole log.
         let can_lead = |node: &u64| {
             *node != here
                 && heard.contains(node)
-                && lag(node) <= LAG_MAX
+                && now.lag(node) <= LAG_MAX
                 && of.is_none_or(|of| of.contains(node))
         };
-        let Some(successor) = voters.into_iter().filter(can_lead).min_by_key(lag) else {
+        let Some(successor) = now.voters.iter().copied().filter(can_lead).min_by_key(|node| now.lag(node))
+        else {
             return false;
         };
         if self.raft.trigger().transfer_leader(successor).await.is_err() {
@@ -269,11 +275,8 @@ impl<S: State> Group<S> {
         let is_other = move |metrics: &openraft::RaftMetrics<Types>| {
             metrics.current_leader.is_some_and(|leader| leader != here)
         };
-        if led.metrics(is_other, "another node leads").await.is_ok() {
-            return true;
-        }
-        // It takes no writes any more, nor sends heartbeats. So another one leads soon.
-        false
+        // If none does yet, this one takes no writes any more, nor sends heartbeats. So another one leads soon.
+        led.metrics(is_other, "another node leads").await.is_ok()
     }
 
     /// Stops waiting for a leader that is known to be gone: with slow heartbeats that would take many seconds. If this node `stands`, it

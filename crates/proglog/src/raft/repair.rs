@@ -11,7 +11,7 @@ use lsfs_raft::{EntryId, EntryKind, LostRange, NewEntry, RaftLog};
 use tokio::time::timeout;
 
 use super::network::{ENTRIES, READMIT};
-use super::wire::Malformed;
+use super::wire::{Malformed, take_counted};
 use crate::cluster::{Lane, Peers};
 use crate::threads::blocking;
 
@@ -123,11 +123,7 @@ fn read_copied(mut bytes: Bytes) -> Option<(u64, Vec<Copied>)> {
     while !bytes.is_empty() {
         let (index, term) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
         let kind = EntryKind::from_type_code(bytes.try_get_u8().ok()?.into()).ok()?;
-        let length = bytes.try_get_u32_le().ok()? as usize;
-        if length > bytes.len() {
-            return None;
-        }
-        entries.push(Copied { index, term, kind, command: bytes.split_to(length) });
+        entries.push(Copied { index, term, kind, command: take_counted(&mut bytes).ok()? });
     }
     Some((first, entries))
 }
@@ -224,9 +220,8 @@ pub(super) async fn readmit(group: u64, peers: &Peers) -> Option<u64> {
         let question = Bytes::copy_from_slice(&peers.node().to_le_bytes());
         let Ok(asked) = link.ask(READMIT, group, question.into()).await else { continue };
         let Ok(Ok(mut answer)) = timeout(READMIT_TIME, asked.wait()).await else { continue };
-        let answered = answer.try_get_u64_le().ok();
-        if answered.is_some() {
-            return answered;
+        if let Ok(last) = answer.try_get_u64_le() {
+            return Some(last);
         }
     }
     None

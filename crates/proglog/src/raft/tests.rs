@@ -228,12 +228,6 @@ async fn words_with(node: &Node, last: &Bytes) -> Words {
     node.group.with_state(Words::clone)
 }
 
-fn dirs() -> (tempfile::TempDir, PathBuf) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_path_buf();
-    (dir, path)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_agree_whoever_is_away() {
     go_and_come_back(&Place::in_memory()).await;
@@ -245,8 +239,8 @@ async fn they_do_so_over_real_connections() {
 }
 
 async fn go_and_come_back(place: &Place) {
-    let (_dir, path) = dirs();
-    let mut nodes = open_all(place, &path).await;
+    let temporary = tempfile::tempdir().unwrap();
+    let mut nodes = open_all(place, temporary.path()).await;
     let mut written = Vec::new();
     for round in 0..6u64 {
         for number in 0..20 {
@@ -262,7 +256,7 @@ async fn go_and_come_back(place: &Place) {
         let command = Bytes::from(format!("{round} without {away}"));
         write(&nodes, &command).await;
         written.push(command.clone());
-        nodes.push(open(place, &path, away).await);
+        nodes.push(open(place, temporary.path(), away).await);
         for node in &nodes {
             let words = words_with(node, &command).await.words;
             // A writer without an answer writes again: a command can be there twice, one after the other.
@@ -276,9 +270,9 @@ async fn go_and_come_back(place: &Place) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_was_away_for_long_gets_a_snapshot_first() {
-    let (_dir, path) = dirs();
+    let temporary = tempfile::tempdir().unwrap();
     let place = &Place::in_memory();
-    let mut nodes = open_all(place, &path).await;
+    let mut nodes = open_all(place, temporary.path()).await;
     write(&nodes, &Bytes::from_static(b"first")).await;
     nodes.remove(2).stop().await;
     // More than one part.
@@ -289,7 +283,7 @@ async fn who_was_away_for_long_gets_a_snapshot_first() {
     let last = Bytes::from_static(b"last");
     write(&nodes, &last).await;
     until_purged(&nodes, 21).await;
-    nodes.push(open(place, &path, 3).await);
+    nodes.push(open(place, temporary.path(), 3).await);
     let all = words_with(&nodes[0], &last).await;
     assert_eq!(words_with(&nodes[2], &last).await.words.len(), all.words.len());
     assert!(nodes[2].group.log().first_index().unwrap() > Some(20));
@@ -298,9 +292,9 @@ async fn who_was_away_for_long_gets_a_snapshot_first() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_hears_nobody_lets_no_writer_wait() {
-    let (_dir, path) = dirs();
+    let temporary = tempfile::tempdir().unwrap();
     let place = &Place::in_memory();
-    let mut nodes = open_all(place, &path).await;
+    let mut nodes = open_all(place, temporary.path()).await;
     write(&nodes, &Bytes::from_static(b"first")).await;
     let leader = nodes.iter().position(|node| node.group.leading_term().is_ok()).expect("one has written");
     let leader = nodes.remove(leader);
@@ -337,16 +331,16 @@ fn damage(dir: &Path, text: &[u8]) -> bool {
 async fn a_damaged_survivor_is_rescued_with_what_verifies() {
     // The second one goes on with a command, so nothing after the gap may count.
     for next in [None, Some(&b"next"[..])] {
-        let (_dir, path) = dirs();
+        let temporary = tempfile::tempdir().unwrap();
         let place = &Place::in_memory();
-        let nodes = open_all(place, &path).await;
+        let nodes = open_all(place, temporary.path()).await;
         let word = |number: usize| Bytes::from(format!("word {number} ").repeat(3000));
         for number in 0..30 {
             write(&nodes, &word(number)).await;
         }
         words_with(&nodes[1], &word(29)).await;
         stop_all(nodes).await;
-        let dir = path.join("2");
+        let dir = temporary.path().join("2");
         std::fs::remove_dir_all(dir.join("checkpoint")).unwrap();
         assert!(damage(&dir.join("entries"), b"word 15 "));
         let env = Env::default();
@@ -354,7 +348,7 @@ async fn a_damaged_survivor_is_rescued_with_what_verifies() {
         super::rescue(&env, &log, 2, next).unwrap();
         log.stop().unwrap();
 
-        let rescued = open(place, &path, 2).await;
+        let rescued = open(place, temporary.path(), 2).await;
         rescued.group.write(Bytes::from_static(b"more")).await.expect("it leads alone");
         let mut words = rescued.group.with_state(|words| words.words.clone());
         words.dedup();
@@ -368,9 +362,9 @@ async fn a_damaged_survivor_is_rescued_with_what_verifies() {
 /// How fast three nodes in one process take commands: `PROGLOG_COMMANDS=500000 cargo test --release -p lsfs-proglog --lib many_writers -- --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_writers_get_their_answers() {
-    let (_dir, path) = dirs();
+    let temporary = tempfile::tempdir().unwrap();
     let place = Place::on_this_machine().await;
-    let nodes = open_all(&place, &path).await;
+    let nodes = open_all(&place, temporary.path()).await;
     write(&nodes, &Bytes::from_static(b"first")).await;
     let count = lsfs_proof::budget("PROGLOG_COMMANDS", 10_000);
     let begun = Instant::now();
@@ -394,7 +388,8 @@ async fn many_writers_get_their_answers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_replaces_a_short_log_whose_last_entry_has_a_later_term() {
-    let ((_dir, dir), place) = (dirs(), Place::in_memory());
+    let temporary = tempfile::tempdir().unwrap();
+    let (dir, place) = (temporary.path(), Place::in_memory());
     // The third node has led for a moment in term 2, without the entries of term 1.
     for (node, term, commands) in
         [(1, 1, &["a", "b", "c", "cut"][..]), (2, 1, &["a", "b", "c", "cut"]), (3, 2, &["never"])]
@@ -408,10 +403,10 @@ async fn a_snapshot_replaces_a_short_log_whose_last_entry_has_a_later_term() {
         }
         log.stop().unwrap();
     }
-    let (nodes, last) = ([open(&place, &dir, 1).await, open(&place, &dir, 2).await], Bytes::from("last"));
+    let (nodes, last) = ([open(&place, dir, 1).await, open(&place, dir, 2).await], Bytes::from("last"));
     write(&nodes, &last).await;
     until_purged(&nodes, 4).await;
-    let third = open(&place, &dir, 3).await;
+    let third = open(&place, dir, 3).await;
     assert_eq!(words_with(&third, &last).await.words, words_with(&nodes[0], &last).await.words);
 }
 

@@ -48,6 +48,12 @@ pub(super) trait Message: Sized {
     }
 }
 
+/// Takes bytes after their length.
+pub(super) fn take_counted(bytes: &mut Bytes) -> Result<Bytes> {
+    let length = bytes.try_get_u32_le()? as usize;
+    if length > bytes.len() { Err(Malformed) } else { Ok(bytes.split_to(length)) }
+}
+
 impl Message for bool {
     fn put(&self, out: &mut BytesMut) {
         out.put_u8((*self).into());
@@ -265,11 +271,7 @@ impl Message for SnapshotPart {
     fn take(bytes: &mut Bytes) -> Result<Self> {
         let vote = Message::take(bytes)?;
         let last: Option<LogIdOf<Types>> = Message::take(bytes)?;
-        let length = bytes.try_get_u32_le()? as usize;
-        if length > bytes.len() {
-            return Err(Malformed);
-        }
-        let about = bytes.split_to(length).to_vec();
+        let about = take_counted(bytes)?.to_vec();
         let last = last.map(|last| EntryId { index: last.index, term: *last.leader_id, leader: 0 });
         let (offset, is_last) = (bytes.try_get_u64_le()?, bool::take(bytes)?);
         Ok(SnapshotPart {
@@ -341,13 +343,8 @@ pub(super) fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest<Typ
     for _ in 0..count {
         let log_id = Message::take(bytes)?;
         let kind = EntryKind::from_type_code(bytes.try_get_u8()?.into()).map_err(|_| Malformed)?;
-        let length = bytes.try_get_u32_le()? as usize;
-        if length > bytes.len() {
-            return Err(Malformed);
-        }
-        entries.push(
-            <Entry as StoredEntry>::decode(log_id, kind, &bytes.split_to(length)).map_err(|_| Malformed)?,
-        );
+        let command = take_counted(bytes)?;
+        entries.push(<Entry as StoredEntry>::decode(log_id, kind, &command).map_err(|_| Malformed)?);
     }
     match bytes.is_empty() {
         true => Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }),
