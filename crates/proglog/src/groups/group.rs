@@ -42,6 +42,10 @@ pub(crate) struct Joining {
 }
 
 impl Joining {
+    fn says(&self, protocol: &str) -> Option<&Bytes> {
+        self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, says)| says)
+    }
+
     /// Memory that the member takes.
     pub(crate) fn bytes(&self) -> usize {
         let said = self.protocols.iter().map(|(name, says)| name.len() + says.len());
@@ -84,6 +88,12 @@ fn tell<T>(answer: Option<Answer<T>>, what: Result<T, GroupFault>) {
     }
 }
 
+/// Answers a call from which nothing follows.
+fn answer_at_once<T>(answer: Answer<T>, what: Result<T, GroupFault>) -> Todo {
+    tell(Some(answer), what);
+    Todo::Nothing
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Everybody has partitions, or there is nobody.
@@ -114,8 +124,15 @@ impl Member {
         self.join_answer.is_some() || self.sync_answer.is_some()
     }
 
-    fn says(&self, protocol: &str) -> Option<&Bytes> {
-        self.joining.protocols.iter().find(|(name, _)| name == protocol).map(|(_, says)| says)
+    fn assigned(&self, protocol_type: &str, protocol: &str) -> Assigned {
+        let (protocol_type, protocol) = (protocol_type.to_string(), protocol.to_string());
+        Assigned { protocol_type, protocol, assignment: self.assignment.clone() }
+    }
+
+    /// Answers whatever it waits for with a fault.
+    fn turn_away(&mut self, fault: GroupFault) {
+        tell(self.join_answer.take(), Err(fault.clone()));
+        tell(self.sync_answer.take(), Err(fault));
     }
 }
 
@@ -210,7 +227,7 @@ impl Group {
             host: member.joining.host.clone(),
             session_timeout_ms: millis(member.joining.session_timeout),
             rebalance_timeout_ms: millis(member.joining.rebalance_timeout),
-            metadata: member.says(&self.protocol).map(|says| says.to_vec()).unwrap_or_default(),
+            metadata: member.joining.says(&self.protocol).map(|says| says.to_vec()).unwrap_or_default(),
             assignment: member.assignment.to_vec(),
         });
         Generation {
@@ -233,52 +250,45 @@ impl Group {
         answer: Answer<Joined>,
     ) -> Todo {
         if joining.protocols.is_empty() || joining.protocol_type.is_empty() || !self.fits(&joining) {
-            tell(Some(answer), Err(GroupFault::Protocol));
-            return Todo::Nothing;
+            return answer_at_once(answer, Err(GroupFault::Protocol));
         }
         let of_instance = self.id_of_instance(joining.instance_id.as_deref());
         if joining.member_id.is_empty() {
             if self.members.len() + self.promised.len() >= MEMBERS_MAX {
-                tell(Some(answer), Err(GroupFault::Full));
-                return Todo::Nothing;
+                return answer_at_once(answer, Err(GroupFault::Full));
             }
             joining.member_id = new_id;
             match of_instance {
                 Some(older) => return self.replace_instance(now, &older, joining, answer),
                 None if joining.instance_id.is_none() && must_return => {
                     self.promised.insert(joining.member_id.clone(), now + joining.session_timeout);
-                    tell(Some(answer), Err(GroupFault::ReturnWith(joining.member_id)));
-                    return Todo::Nothing;
+                    return answer_at_once(answer, Err(GroupFault::ReturnWith(joining.member_id)));
                 }
                 None => {}
             }
         } else if of_instance.as_ref().is_some_and(|id| *id != joining.member_id) {
-            tell(Some(answer), Err(GroupFault::Fenced));
-            return Todo::Nothing;
+            return answer_at_once(answer, Err(GroupFault::Fenced));
         } else if !self.members.contains_key(&joining.member_id)
             && self.promised.remove(&joining.member_id).is_none()
         {
-            tell(Some(answer), Err(GroupFault::UnknownMember));
-            return Todo::Nothing;
+            return answer_at_once(answer, Err(GroupFault::UnknownMember));
         }
         let id = joining.member_id.clone();
         let present = self.members.get(&id);
-        let is_unchanged = present
-            .is_some_and(|member| member.says(&self.protocol) == says(&joining.protocols, &self.protocol));
+        let is_unchanged =
+            present.is_some_and(|member| member.joining.says(&self.protocol) == joining.says(&self.protocol));
         let expires = now + joining.session_timeout;
         if is_unchanged
             && (matches!(self.phase, Phase::Syncing { .. })
                 || matches!(self.phase, Phase::Stable | Phase::Saving) && id != self.leader)
         {
             // It did not hear the answer, or asks once more.
-            tell(Some(answer), Ok(self.joined(&id, false)));
-            return Todo::Nothing;
+            return answer_at_once(answer, Ok(self.joined(&id, false)));
         }
         let assignment = present.map(|member| member.assignment.clone()).unwrap_or_default();
         let member = Member { joining, assignment, expires, join_answer: Some(answer), sync_answer: None };
-        if let Some(older) = self.members.insert(id, member) {
-            tell(older.join_answer, Err(GroupFault::Rebalancing));
-            tell(older.sync_answer, Err(GroupFault::Rebalancing));
+        if let Some(mut older) = self.members.insert(id, member) {
+            older.turn_away(GroupFault::Rebalancing);
         }
         self.rebalance(now);
         self.step(now)
@@ -287,7 +297,7 @@ impl Group {
     /// Whether the group and a member have a way to share partitions out.
     fn fits(&self, joining: &Joining) -> bool {
         let others = || self.members.values().filter(|member| member.joining.member_id != joining.member_id);
-        let all_understand = |name: &str| others().all(|member| member.says(name).is_some());
+        let all_understand = |name: &str| others().all(|member| member.joining.says(name).is_some());
         others().all(|member| member.joining.protocol_type == joining.protocol_type)
             && joining.protocols.iter().any(|(name, _)| all_understand(name))
     }
@@ -307,9 +317,8 @@ impl Group {
         answer: Answer<Joined>,
     ) -> Todo {
         let Some(mut member) = self.members.remove(older) else { return Todo::Nothing };
-        tell(member.join_answer.take(), Err(GroupFault::Fenced));
-        tell(member.sync_answer.take(), Err(GroupFault::Fenced));
-        let is_unchanged = member.says(&self.protocol) == says(&joining.protocols, &self.protocol);
+        member.turn_away(GroupFault::Fenced);
+        let is_unchanged = member.joining.says(&self.protocol) == joining.says(&self.protocol);
         let was_leader = self.leader == older;
         let id = joining.member_id.clone();
         if was_leader {
@@ -339,7 +348,7 @@ impl Group {
         let is_leader = id == self.leader;
         let can_skip = self.members.get(id).is_some_and(|member| member.joining.can_skip_assignment);
         let member = |(id, member): (&String, &Member)| {
-            let says = member.says(&self.protocol).cloned().unwrap_or_default();
+            let says = member.joining.says(&self.protocol).cloned().unwrap_or_default();
             (id.clone(), member.joining.instance_id.clone(), says)
         };
         Joined {
@@ -441,7 +450,7 @@ impl Group {
             self.protocol_type.clone_from(&member.joining.protocol_type);
             let names = member.joining.protocols.iter().map(|(name, _)| name.as_str());
             let mut common =
-                names.filter(|name| self.members.values().all(|other| other.says(name).is_some()));
+                names.filter(|name| self.members.values().all(|other| other.joining.says(name).is_some()));
             if let Some(best) = common.next() {
                 *votes.entry(best).or_default() += 1;
             }
@@ -480,34 +489,29 @@ impl Group {
         assignments: Vec<(String, Bytes)>,
         answer: Answer<Assigned>,
     ) -> Todo {
-        let assigned = |member: &Member| Assigned {
-            protocol_type: self.protocol_type.clone(),
-            protocol: self.protocol.clone(),
-            assignment: member.assignment.clone(),
+        let Some(member) = self.members.get_mut(member_id) else {
+            return answer_at_once(answer, Err(GroupFault::UnknownMember));
         };
-        match (self.phase, self.members.get(member_id)) {
-            (_, None) => tell(Some(answer), Err(GroupFault::UnknownMember)),
-            (Phase::Joining { .. }, _) => tell(Some(answer), Err(GroupFault::Rebalancing)),
-            (Phase::Stable, Some(member)) => tell(Some(answer), Ok(assigned(member))),
-            (Phase::Syncing { .. } | Phase::Saving, Some(_)) => {
-                let is_decided = self.phase != Phase::Saving && member_id == self.leader;
-                if let Some(member) = self.members.get_mut(member_id) {
-                    member.expires = now + member.joining.session_timeout;
-                    tell(member.sync_answer.replace(answer), Err(GroupFault::Rebalancing));
-                }
-                if is_decided {
-                    for (id, assignment) in assignments {
-                        if let Some(member) = self.members.get_mut(&id) {
-                            // Copied, since it would hold the whole request.
-                            member.assignment = Bytes::copy_from_slice(&assignment);
-                        }
-                    }
-                    self.phase = Phase::Saving;
-                    return Todo::Save(self.saved_generation());
-                }
+        match self.phase {
+            Phase::Joining { .. } => return answer_at_once(answer, Err(GroupFault::Rebalancing)),
+            Phase::Stable => {
+                return answer_at_once(answer, Ok(member.assigned(&self.protocol_type, &self.protocol)));
+            }
+            Phase::Syncing { .. } | Phase::Saving => {}
+        }
+        member.expires = now + member.joining.session_timeout;
+        tell(member.sync_answer.replace(answer), Err(GroupFault::Rebalancing));
+        if self.phase == Phase::Saving || member_id != self.leader {
+            return Todo::Nothing;
+        }
+        for (id, assignment) in assignments {
+            if let Some(member) = self.members.get_mut(&id) {
+                // Copied, since it would hold the whole request.
+                member.assignment = Bytes::copy_from_slice(&assignment);
             }
         }
-        Todo::Nothing
+        self.phase = Phase::Saving;
+        Todo::Save(self.saved_generation())
     }
 
     /// Goes on when a generation is in the meta log, or could not be written.
@@ -517,11 +521,7 @@ impl Group {
         }
         self.phase = Phase::Stable;
         for member in self.members.values_mut() {
-            let assigned = Assigned {
-                protocol_type: self.protocol_type.clone(),
-                protocol: self.protocol.clone(),
-                assignment: member.assignment.clone(),
-            };
+            let assigned = member.assigned(&self.protocol_type, &self.protocol);
             member.expires = now + member.joining.session_timeout;
             tell(member.sync_answer.take(), result.clone().map(|()| assigned));
         }
@@ -560,12 +560,11 @@ impl Group {
             Some(id) => id,
             None => member_id.to_string(),
         };
-        let Some(member) = self.members.remove(&id) else {
+        let Some(mut member) = self.members.remove(&id) else {
             let was_promised = self.promised.remove(&id).is_some();
             return (if was_promised { Ok(()) } else { Err(GroupFault::UnknownMember) }, Todo::Nothing);
         };
-        tell(member.join_answer, Err(GroupFault::UnknownMember));
-        tell(member.sync_answer, Err(GroupFault::UnknownMember));
+        member.turn_away(GroupFault::UnknownMember);
         let todo = match self.phase {
             Phase::Joining { .. } => self.step(now),
             Phase::Stable | Phase::Syncing { .. } | Phase::Saving => self.begin_anew(now),
@@ -585,8 +584,4 @@ impl Group {
             self.members.values().filter(|member| !member.is_waiting()).map(|member| member.expires);
         members.chain(self.promised.values().copied()).chain(phase).min()
     }
-}
-
-fn says<'a>(protocols: &'a [(String, Bytes)], protocol: &str) -> Option<&'a Bytes> {
-    protocols.iter().find(|(name, _)| name == protocol).map(|(_, says)| says)
 }
