@@ -80,10 +80,12 @@ impl BatchBuilder {
     /// The records are left uncompressed if compression would not make them shorter.
     pub fn finish(&mut self, producer: Producer) -> Option<&[u8]> {
         let last_offset_delta = self.record_count.checked_sub(1)?;
-        let compression = self.compress();
-        if compression == Compression::None {
+        let compression = if self.compression.shortens(&self.plain, &mut self.finished) {
+            self.compression
+        } else {
             std::mem::swap(&mut self.plain, &mut self.finished);
-        }
+            Compression::None
+        };
         let header = BatchHeader {
             base_offset: 0,
             batch_bytes: self.finished.len(),
@@ -105,20 +107,6 @@ impl BatchBuilder {
         self.plain.clear();
         self.plain.resize(BATCH_HEADER_BYTES, 0);
         Some(&self.finished)
-    }
-
-    /// Fills `finished` with the compressed batch, but for the header. Returns `None` if that is not worth it.
-    fn compress(&mut self) -> Compression {
-        if self.compression == Compression::None {
-            return Compression::None;
-        }
-        self.finished.clear();
-        self.finished.resize(BATCH_HEADER_BYTES, 0);
-        let compressed = self.compression.compress(&self.plain[BATCH_HEADER_BYTES..], &mut self.finished);
-        match compressed {
-            Ok(()) if self.finished.len() < self.plain.len() => self.compression,
-            _ => Compression::None,
-        }
     }
 }
 

@@ -33,11 +33,8 @@ impl BatchHeader {
             header.record_count += 1;
             record.encode(record.timestamp_delta.wrapping_add(shift), &mut plain);
         }
-        let mut compressed = vec![0; BATCH_HEADER_BYTES];
-        let is_shorter = header.record_count > 0
-            && self.compression != Compression::None
-            && self.compression.compress(&plain[BATCH_HEADER_BYTES..], &mut compressed).is_ok()
-            && compressed.len() < plain.len();
+        let mut compressed = Vec::new();
+        let is_shorter = header.record_count > 0 && self.compression.shortens(&plain, &mut compressed);
         let (mut batch, compression) =
             if is_shorter { (compressed, self.compression) } else { (plain, Compression::None) };
         BatchHeader { compression, ..header }.encode(&mut batch);

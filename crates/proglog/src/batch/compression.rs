@@ -4,21 +4,23 @@ use std::io::{self, Read, Write};
 
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
+use super::BATCH_HEADER_BYTES;
+
 /// The compressions that batches may have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 pub enum Compression {
     /// None.
     #[default]
-    None,
+    None = 0,
     /// Gzip: the slowest.
-    Gzip,
+    Gzip = 1,
     /// Snappy, as one raw block or in the frames of the Java client.
-    Snappy,
+    Snappy = 2,
     /// LZ4 in its frame format: the fastest.
-    Lz4,
+    Lz4 = 3,
     /// Zstandard: the smallest.
-    Zstd,
+    Zstd = 4,
 }
 
 const ZSTD_LEVEL: i32 = 3;
@@ -63,13 +65,7 @@ impl Compression {
 
     /// The code in a batch's attributes.
     pub fn code(self) -> u8 {
-        match self {
-            Compression::None => 0,
-            Compression::Gzip => 1,
-            Compression::Snappy => 2,
-            Compression::Lz4 => 3,
-            Compression::Zstd => 4,
-        }
+        self as u8
     }
 
     /// The compression with this code.
@@ -77,8 +73,18 @@ impl Compression {
         Compression::ALL.into_iter().find(|compression| compression.code() == code)
     }
 
+    /// Fills `out` with the batch `plain`, compressed, but for its header. Returns whether that has made it shorter.
+    pub(super) fn shortens(self, plain: &[u8], out: &mut Vec<u8>) -> bool {
+        if self == Compression::None {
+            return false;
+        }
+        out.clear();
+        out.resize(BATCH_HEADER_BYTES, 0);
+        self.compress(&plain[BATCH_HEADER_BYTES..], out).is_ok() && out.len() < plain.len()
+    }
+
     /// Appends `raw` to `out`, compressed.
-    pub(super) fn compress(self, raw: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+    fn compress(self, raw: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         match self {
             Compression::None => out.extend_from_slice(raw),
             Compression::Gzip => {

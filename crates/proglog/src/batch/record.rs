@@ -125,13 +125,10 @@ impl<'a> Record<'a> {
         let mut input = Input(input.take(record_bytes)?);
         let attributes = input.byte()?;
         let timestamp_delta = input.number(i64::BITS)?;
-        let found = input.int()?;
-        let offset_delta =
-            u32::try_from(found).map_err(|_| RecordFault::Length { found, left: input.0.len() })?;
+        let offset_delta = input.count()?;
         let key = input.nullable()?;
         let value = input.nullable()?;
-        let found = input.int()?;
-        let count = u32::try_from(found).map_err(|_| RecordFault::Length { found, left: input.0.len() })?;
+        let count = input.count()?;
         let headers = RecordHeaders { input: input.clone(), left: count };
         for _ in 0..count {
             RecordHeader::decode(&mut input)?;
@@ -193,6 +190,11 @@ impl<'a> Input<'a> {
 
     fn int(&mut self) -> Result<i32, RecordFault> {
         i32::try_from(self.number(i32::BITS)?).map_err(|_| RecordFault::Number { bits: i32::BITS })
+    }
+
+    fn count(&mut self) -> Result<u32, RecordFault> {
+        let found = self.int()?;
+        u32::try_from(found).map_err(|_| RecordFault::Length { found, left: self.0.len() })
     }
 
     fn take(&mut self, len: i32) -> Result<&'a [u8], RecordFault> {

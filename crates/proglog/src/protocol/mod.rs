@@ -68,48 +68,41 @@ pub(crate) trait Request: wire::Field {
     }
 }
 
-/// The kinds of requests that a server answers.
-macro_rules! apis {
-    ($($request:ty),* $(,)?) => {
-        /// All kinds of requests, by number.
-        pub(crate) const APIS: &[Api] = &[$(<$request as Request>::API),*];
-    };
-}
-
-apis!(
-    records::ProduceRequest,
-    records::FetchRequest,
-    records::ListOffsetsRequest,
-    cluster::MetadataRequest,
-    groups::OffsetCommitRequest,
-    groups::OffsetFetchRequest,
-    cluster::FindCoordinatorRequest,
-    groups::JoinGroupRequest,
-    groups::HeartbeatRequest,
-    groups::LeaveGroupRequest,
-    groups::SyncGroupRequest,
-    groups::DescribeGroupsRequest,
-    groups::ListGroupsRequest,
-    access::SaslHandshakeRequest,
-    cluster::ApiVersionsRequest,
-    topics::CreateTopicsRequest,
-    topics::DeleteTopicsRequest,
-    topics::DeleteRecordsRequest,
-    records::InitProducerIdRequest,
-    records::OffsetForLeaderEpochRequest,
-    access::DescribeAclsRequest,
-    access::CreateAclsRequest,
-    access::DeleteAclsRequest,
-    topics::DescribeConfigsRequest,
-    topics::AlterConfigsRequest,
-    cluster::DescribeLogDirsRequest,
-    access::SaslAuthenticateRequest,
-    topics::CreatePartitionsRequest,
-    groups::DeleteGroupsRequest,
-    topics::IncrementalAlterConfigsRequest,
-    groups::OffsetDeleteRequest,
-    cluster::DescribeClusterRequest,
-);
+/// The kinds of requests that a server answers, by number.
+pub(crate) const APIS: &[Api] = &[
+    records::ProduceRequest::API,
+    records::FetchRequest::API,
+    records::ListOffsetsRequest::API,
+    cluster::MetadataRequest::API,
+    groups::OffsetCommitRequest::API,
+    groups::OffsetFetchRequest::API,
+    cluster::FindCoordinatorRequest::API,
+    groups::JoinGroupRequest::API,
+    groups::HeartbeatRequest::API,
+    groups::LeaveGroupRequest::API,
+    groups::SyncGroupRequest::API,
+    groups::DescribeGroupsRequest::API,
+    groups::ListGroupsRequest::API,
+    access::SaslHandshakeRequest::API,
+    cluster::ApiVersionsRequest::API,
+    topics::CreateTopicsRequest::API,
+    topics::DeleteTopicsRequest::API,
+    topics::DeleteRecordsRequest::API,
+    records::InitProducerIdRequest::API,
+    records::OffsetForLeaderEpochRequest::API,
+    access::DescribeAclsRequest::API,
+    access::CreateAclsRequest::API,
+    access::DeleteAclsRequest::API,
+    topics::DescribeConfigsRequest::API,
+    topics::AlterConfigsRequest::API,
+    cluster::DescribeLogDirsRequest::API,
+    access::SaslAuthenticateRequest::API,
+    topics::CreatePartitionsRequest::API,
+    groups::DeleteGroupsRequest::API,
+    topics::IncrementalAlterConfigsRequest::API,
+    groups::OffsetDeleteRequest::API,
+    cluster::DescribeClusterRequest::API,
+];
 
 /// What precedes each request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

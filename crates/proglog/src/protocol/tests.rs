@@ -1,6 +1,6 @@
 //! Every message in every version, against the codec of another project, and bytes that are none.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages as theirs;
 use kafka_protocol::protocol::{Decodable, Encodable};
@@ -14,6 +14,11 @@ use super::*;
 /// and what is read is written. Lists and texts are short, since their lengths are.
 fn samples<T: Field>(version: i16, is_flexible: bool) -> Vec<Vec<u8>> {
     let mut state = 0x9E37_79B9_7F4A_7C15u64 ^ u64::from(version as u16);
+    let written = |message: T| {
+        let mut writer = Writer::new(version, is_flexible);
+        writer.put(&message);
+        bytes_of(writer.into_frame())[4..].to_vec()
+    };
     let mut found = Vec::new();
     for _ in 0..4000 {
         let bytes: Vec<u8> = (0..400)
@@ -25,27 +30,16 @@ fn samples<T: Field>(version: i16, is_flexible: bool) -> Vec<Vec<u8>> {
             .collect();
         let mut reader = Reader::new(Bytes::from(bytes), version, is_flexible);
         if let Ok(read) = T::read(&mut reader) {
-            let mut writer = Writer::new(version, is_flexible);
-            writer.put(&read);
-            found.push(bytes_of(writer.into_frame())[4..].to_vec());
+            found.push(written(read));
         }
     }
-    let mut writer = Writer::new(version, is_flexible);
-    writer.put(&T::read(&mut Reader::new(Bytes::from(vec![0; 400]), version, is_flexible)).unwrap_or_else(
-        |_| {
-            // Flexible lists of length 0 are null, which some fields cannot be.
-            T::read(&mut Reader::new(Bytes::from(vec![1; 400]), version, is_flexible))
-                .expect("a plain message")
-        },
-    ));
-    found.push(bytes_of(writer.into_frame())[4..].to_vec());
+    let all_of = |byte: u8| T::read(&mut Reader::new(Bytes::from(vec![byte; 400]), version, is_flexible));
+    // Flexible lists of length 0 are null, which some fields cannot be.
+    found.push(written(all_of(0).or_else(|_| all_of(1)).expect("a plain message")));
     found
 }
 
-fn bytes_of(frame: Parts) -> Vec<u8> {
-    use bytes::Buf;
-
-    let mut frame = frame;
+fn bytes_of(mut frame: Parts) -> Vec<u8> {
     frame.copy_to_bytes(frame.remaining()).to_vec()
 }
 
