@@ -145,8 +145,9 @@ impl Control {
 
 #[cfg(test)]
 mod tests {
+    use super::super::state::tests::batch;
     use super::*;
-    use crate::batch::{BatchBuilder, Compression, NewRecord, Producer};
+    use crate::batch::Producer;
 
     #[test]
     fn every_command_is_read_back() {
@@ -160,9 +161,7 @@ mod tests {
         ] {
             assert_eq!(Command::decode(&control.encode()), Ok(Command::Control(control)));
         }
-        let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
-        builder.push(&NewRecord { value: Some(b"hello"), ..NewRecord::default() }).unwrap();
-        let mut batch = builder.finish(Producer::NONE).unwrap().to_vec();
+        let mut batch = batch(Producer::NONE, 1, 0, b"hello");
         BatchHeader::set_base_offset(&mut batch, i64::MAX);
         assert!(
             matches!(Command::decode(&batch), Ok(Command::Batch(header)) if header.base_offset == i64::MAX)

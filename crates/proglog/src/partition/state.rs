@@ -368,9 +368,7 @@ pub(super) mod tests {
                     Step::Produce { producer, sequence_back, records, kib } => {
                         let known = state.producers().next_sequence(producer);
                         let base_sequence = (known - sequence_back).max(0);
-                        let epoch = if producer < 0 { -1 } else { 0 };
-                        let base_sequence = if producer < 0 { -1 } else { base_sequence };
-                        let producer = Producer { id: producer, epoch, base_sequence };
+                        let producer = if producer < 0 { Producer::NONE } else { Producer { id: producer, epoch: 0, base_sequence } };
                         Some(produce(&mut state, batch(producer, records, at as i64, &vec![7; kib << 10])))
                     }
                     Step::Trim { back } => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -110,12 +110,10 @@ struct Writer {
 async fn write_batches(context: Arc<Context>, mut records: mpsc::Receiver<Waiting>) {
     let (mut next, mut writer) = (None, Writer::default());
     loop {
-        let Some(first) = (match next.take() {
-            Some(next) => Some(next),
-            None => records.recv().await,
-        }) else {
-            return;
-        };
+        if next.is_none() {
+            next = records.recv().await;
+        }
+        let Some(first) = next.take() else { return };
         // Who was answered just now sends its next record in a moment.
         tokio::task::yield_now().await;
         let limit = BATCH_BYTES.min(context.node.batch_bytes_max(DEFAULT_TOPIC));
@@ -189,8 +187,8 @@ fn build(records: &[Waiting], producer: Producer, now: i64) -> Result<BytesMut, 
         let type_text = record.r#type.to_string();
         let header = [RecordHeader { key: TYPE_HEADER, value: Some(type_text.as_bytes()) }];
         let headers = if record.r#type == 0 { &header[..0] } else { &header[..] };
-        let value: &Bytes = &record.value;
-        let new = NewRecord { timestamp: now, value: Some(value), headers, ..NewRecord::default() };
+        let new =
+            NewRecord { timestamp: now, value: Some(&record.value[..]), headers, ..NewRecord::default() };
         builder.push(&new).map_err(|full| AppendFault::TooLarge { found: full.needed, limit })?;
     }
     Ok(BytesMut::from(builder.finish(producer).unwrap_or_default()))

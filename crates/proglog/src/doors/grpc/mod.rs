@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::IntoResponse;
 use futures_util::{Stream, StreamExt};
@@ -20,6 +20,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::budget::Budget;
 use super::context::{Context, ToldAddress, stopping};
+use super::guard::is_grpc;
 use crate::access::{Action, Caller};
 use crate::api::NodeInfo;
 use crate::meta::on_behalf_of;
@@ -81,8 +82,7 @@ async fn receive(
     next: Next,
 ) -> axum::response::Response {
     let headers = request.headers();
-    let is_grpc = |value: &HeaderValue| value.as_bytes().starts_with(b"application/grpc");
-    if !headers.get(header::CONTENT_TYPE).is_some_and(is_grpc) {
+    if !is_grpc(headers) {
         return StatusCode::UNSUPPORTED_MEDIA_TYPE.into_response();
     }
     // A name that somebody else controls could lead here, and then even the type is allowed.
@@ -127,16 +127,12 @@ async fn default_partition(context: &Context, caller: Option<&Arc<Caller>>) -> R
                 tokio::time::sleep(ASK_AGAIN_AFTER).await
             }
             (Err(PartitionFault::NoTopic(_)), Some(caller)) if context.creates_topics => {
-                context
-                    .node
-                    .hear_present_rules()
-                    .await
-                    .map_err(|error| Status::unavailable(error.to_string()))?;
+                context.node.hear_present_rules().await.map_err(unavailable)?;
                 permit::check(&context.node, caller, Action::Create)?;
                 let made = on_behalf_of(Arc::clone(caller), context.node.use_topic(DEFAULT_TOPIC)).await;
-                made.map_err(|fault| Status::unavailable(fault.to_string()))?;
+                made.map_err(unavailable)?;
             }
-            (other, _) => return other.map_err(|fault| Status::unavailable(fault.to_string())),
+            (other, _) => return other.map_err(unavailable),
         }
     }
 }
@@ -147,6 +143,10 @@ async fn use_default_topic(context: &Context, caller: &Arc<Caller>) -> Result<()
         Box::pin(default_partition(context, Some(caller))).await?;
     }
     Ok(())
+}
+
+fn unavailable(reason: impl ToString) -> Status {
+    Status::unavailable(reason.to_string())
 }
 
 fn status_of(fault: &AppendFault) -> Status {
@@ -208,10 +208,8 @@ fn out_of_range(error: &FetchError) -> Status {
 fn fetch_status(error: &FetchError) -> Status {
     match error {
         FetchError::OutOfRange { .. } => out_of_range(error),
-        FetchError::NotLeader(_) | FetchError::Elsewhere(_) => Status::unavailable(error.to_string()),
-        FetchError::Read(read @ ReadError::Store(_)) if !read.is_corruption() => {
-            Status::unavailable(error.to_string())
-        }
+        FetchError::NotLeader(_) | FetchError::Elsewhere(_) => unavailable(error),
+        FetchError::Read(read @ ReadError::Store(_)) if !read.is_corruption() => unavailable(error),
         FetchError::Read(_) => Status::data_loss(error.to_string()),
     }
 }

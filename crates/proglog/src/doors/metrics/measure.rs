@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use axum::http::{Request, Response, header};
+use axum::http::{Request, Response};
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use hyper::body::{Body, Frame, SizeHint};
@@ -13,6 +13,7 @@ use hyper::service::Service;
 use prometheus_client::metrics::counter::Counter;
 use tracing::Instrument;
 
+use crate::doors::guard::is_grpc;
 use crate::doors::lobby::Busy;
 use crate::metrics::{Door, Kind, Metrics};
 
@@ -27,12 +28,10 @@ pub(in crate::doors) fn measure<In, Out, S>(
 where
     S: Service<Request<Counted<In>>, Response = Response<Out>>,
 {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
     // Without the query, which may hold a secret.
     let path = request.uri().path();
     let (door, kind) = match path {
-        _ if !is_grpc => (Door::Http, Kind::Other),
+        _ if !is_grpc(request.headers()) => (Door::Http, Kind::Other),
         "/log.v1.Log/Produce" => (Door::Grpc, Kind::Produce),
         "/log.v1.Log/Consume" | "/log.v1.Log/ConsumeStream" => (Door::Grpc, Kind::Consume),
         _ => (Door::Grpc, Kind::Other),
