@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -160,13 +160,9 @@ struct Numbered {
 }
 
 impl Waiting {
-    fn numbered(&self) -> MutexGuard<'_, Option<Numbered>> {
-        lock(&self.0)
-    }
-
     /// The number of a new question.
     fn add(&self, answer: oneshot::Sender<Option<Bytes>>) -> Option<u32> {
-        let mut numbered = self.numbered();
+        let mut numbered = lock(&self.0);
         let numbered = numbered.as_mut()?;
         numbered.next = numbered.next.wrapping_add(1);
         if numbered.answers.is_empty() {
@@ -178,7 +174,7 @@ impl Waiting {
 
     /// How long answers have been waited for without a break.
     fn busy_time(&self) -> Duration {
-        let numbered = self.numbered();
+        let numbered = lock(&self.0);
         let busy = numbered.as_ref().filter(|numbered| !numbered.answers.is_empty());
         busy.and_then(|numbered| numbered.busy_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
@@ -227,7 +223,7 @@ impl Link {
 
     async fn open(&self) -> Result<Arc<Open>, LinkError> {
         let mut dialled = self.dialled.lock().await;
-        if let Some(open) = dialled.open.as_ref().filter(|open| open.waiting.numbered().is_some()) {
+        if let Some(open) = dialled.open.as_ref().filter(|open| lock(&open.waiting.0).is_some()) {
             return Ok(Arc::clone(open));
         }
         if let Some((at, error)) = &dialled.failed
@@ -299,7 +295,7 @@ async fn carry(stream: BoxStream, questions: mpsc::UnboundedReceiver<Frame>, wai
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection to another node broke");
     }
-    waiting.numbered().take();
+    lock(&waiting.0).take();
 }
 
 async fn read_answers(mut reader: impl AsyncRead + Unpin, waiting: &Waiting) -> io::Result<()> {
@@ -319,7 +315,7 @@ async fn read_answers(mut reader: impl AsyncRead + Unpin, waiting: &Waiting) -> 
             }
         };
         let Some(frame) = frame else { return Ok(()) };
-        let answer = waiting.numbered().as_mut().and_then(|numbered| numbered.answers.remove(&frame.number));
+        let answer = lock(&waiting.0).as_mut().and_then(|numbered| numbered.answers.remove(&frame.number));
         if let Some(answer) = answer {
             let _gave_up = answer.send((frame.kind == ANSWER).then(|| frame.into_body()));
         }

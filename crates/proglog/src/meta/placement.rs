@@ -104,7 +104,6 @@ fn best(nodes: &BTreeMap<u64, ClusterNode>, loads: &BTreeMap<u64, Load>, has_it:
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::cluster::Contact;
 

@@ -80,7 +80,7 @@ impl Places {
 
     /// Notes the present end of the log if the last place is far enough away. Says whether it is.
     pub(super) fn note(&mut self, end: Place) -> bool {
-        let (first, last) = (self.0[0], self.0[self.0.len() - 1]);
+        let (first, last) = (self.first(), self.last());
         let spacing_bytes = SPACING_BYTES.max((end.bytes - first.bytes) / (PLACES_MAX as u64 / 2));
         end.bytes - last.bytes >= spacing_bytes && self.note_now(end)
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -245,16 +245,12 @@ impl LocalGroup for DamagedLog {
 pub struct LocalGroups(Mutex<BTreeMap<u64, Arc<dyn LocalGroup>>>);
 
 impl LocalGroups {
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<dyn LocalGroup>>> {
-        lock(&self.0)
-    }
-
     pub(super) fn add(&self, number: u64, group: Arc<dyn LocalGroup>) {
-        self.groups().insert(number, group);
+        lock(&self.0).insert(number, group);
     }
 
     pub(super) fn remove(&self, number: u64) {
-        self.groups().remove(&number);
+        lock(&self.0).remove(&number);
     }
 
     /// Answers the questions of one connection.
@@ -273,7 +269,7 @@ pub(crate) struct Session {
 impl Answers for Session {
     fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
         let (kind, number) = (question.kind, question.group);
-        let group = self.groups.groups().get(&number).cloned();
+        let group = lock(&self.groups.0).get(&number).cloned();
         // A log that is not here gives no answer.
         if let Some(group) = group {
             match kind {
@@ -313,7 +309,7 @@ impl Session {
         let request = wire::decode_append(body)?;
         if is_anew {
             let (requests, receiver) = mpsc::unbounded_channel();
-            let groups = self.groups.groups();
+            let groups = lock(&self.groups.0);
             self.appending.retain(|number, _| groups.contains_key(number));
             self.appending.insert(number, requests);
             tokio::spawn(take_entries(group, receiver));

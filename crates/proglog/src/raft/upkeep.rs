@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use super::checkpoint::Checkpoint;
 use super::entry::Types;
-use super::machine::{Machine, Shared, State};
+use super::group::Raft;
+use super::machine::{Shared, State};
 use super::repair::{end_copy, may_vote};
 use crate::metrics::Metrics;
 use crate::threads::blocking;
@@ -25,7 +26,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The work of a group beside its writes.
 pub(super) struct Upkeep<S: State> {
-    pub(super) raft: openraft::Raft<Types, Machine<S>>,
+    pub(super) raft: Raft<S>,
     pub(super) log: RaftLog,
     pub(super) shared: Arc<Shared<S>>,
     pub(super) checkpoint: Checkpoint,
