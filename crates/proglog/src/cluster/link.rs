@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -16,6 +16,7 @@ use super::frame::{BODY_BYTES_MAX, FRAME_BYTES, Frame};
 use super::net::Net;
 use crate::parts::Parts;
 use crate::socket::BoxStream;
+use crate::threads::lock;
 
 /// Nodes with another version do not understand each other.
 const VERSION: u16 = 1;
@@ -45,9 +46,9 @@ const SAID_MAX: usize = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     /// Entries and snapshots.
-    Entries,
+    Entries = 0,
     /// Votes, heartbeats and hand-overs.
-    Votes,
+    Votes = 1,
 }
 
 /// The first frame of a connection: who speaks to whom. A node that has no number yet is 0, and so is one that is known by its
@@ -88,25 +89,23 @@ impl Hello {
         bytes.put_u64_le(self.from);
         bytes.put_u64_le(self.to);
         bytes.put_u64_le(self.incarnation);
-        bytes.put_u8(match self.lane {
-            Lane::Entries => 0,
-            Lane::Votes => 1,
-        });
+        bytes.put_u8(self.lane as u8);
         bytes.put_slice(self.cluster.as_bytes());
         bytes.freeze()
     }
 
     /// Reads what another node says. Its version comes first, so that every version can be refused in words.
     fn decode(mut bytes: Bytes) -> Result<Hello, String> {
-        let version = bytes.try_get_u16_le().map_err(|_| "the first frame is cut short".to_string())?;
+        let cut_short = |_: bytes::TryGetError| "the first frame is cut short".to_string();
+        let version = bytes.try_get_u16_le().map_err(cut_short)?;
         if version != VERSION {
             return Err(format!(
                 "the nodes speak versions {version} and {VERSION} of the protocol: install the same proglog on both"
             ));
         }
-        let mut number = || bytes.try_get_u64_le().map_err(|_| "the first frame is cut short".to_string());
+        let mut number = || bytes.try_get_u64_le().map_err(cut_short);
         let (from, to, incarnation) = (number()?, number()?, number()?);
-        let lane = bytes.try_get_u8().map_err(|_| "the first frame is cut short".to_string())?;
+        let lane = bytes.try_get_u8().map_err(cut_short)?;
         let lane = match lane {
             0 => Lane::Entries,
             1 => Lane::Votes,
@@ -119,7 +118,7 @@ impl Hello {
 /// Whether the log does not say this already. Strangers can think of many reasons.
 fn is_news(reason: &str) -> bool {
     static SAID: Mutex<BTreeMap<String, std::time::Instant>> = Mutex::new(BTreeMap::new());
-    let mut said = SAID.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut said = lock(&SAID);
     said.retain(|_, at| at.elapsed() < SAY_AGAIN_AFTER);
     let is_news = said.len() < SAID_MAX && !said.contains_key(reason);
     if is_news {
@@ -161,13 +160,9 @@ struct Numbered {
 }
 
 impl Waiting {
-    fn numbered(&self) -> MutexGuard<'_, Option<Numbered>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of a new question.
     fn add(&self, answer: oneshot::Sender<Option<Bytes>>) -> Option<u32> {
-        let mut numbered = self.numbered();
+        let mut numbered = lock(&self.0);
         let numbered = numbered.as_mut()?;
         numbered.next = numbered.next.wrapping_add(1);
         if numbered.answers.is_empty() {
@@ -179,7 +174,7 @@ impl Waiting {
 
     /// How long answers have been waited for without a break.
     fn busy_time(&self) -> Duration {
-        let numbered = self.numbered();
+        let numbered = lock(&self.0);
         let busy = numbered.as_ref().filter(|numbered| !numbered.answers.is_empty());
         busy.and_then(|numbered| numbered.busy_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
@@ -228,7 +223,7 @@ impl Link {
 
     async fn open(&self) -> Result<Arc<Open>, LinkError> {
         let mut dialled = self.dialled.lock().await;
-        if let Some(open) = dialled.open.as_ref().filter(|open| open.waiting.numbered().is_some()) {
+        if let Some(open) = dialled.open.as_ref().filter(|open| lock(&open.waiting.0).is_some()) {
             return Ok(Arc::clone(open));
         }
         if let Some((at, error)) = &dialled.failed
@@ -275,12 +270,17 @@ impl Link {
     }
 }
 
+/// Writes a single frame.
+async fn send(stream: &mut BoxStream, frame: Frame) -> io::Result<()> {
+    let mut bytes = Parts::default();
+    frame.put(&mut bytes);
+    stream.write_all_buf(&mut bytes).await?;
+    stream.flush().await
+}
+
 /// Says hello, and returns the answer.
 pub(super) async fn say_hello(stream: &mut BoxStream, hello: &Hello) -> io::Result<Option<Frame>> {
-    let mut greeting = Parts::default();
-    Frame { kind: HELLO, body: hello.encode().into(), ..Frame::default() }.put(&mut greeting);
-    stream.write_all_buf(&mut greeting).await?;
-    stream.flush().await?;
+    send(stream, Frame { kind: HELLO, body: hello.encode().into(), ..Frame::default() }).await?;
     timeout(HELLO_TIME, Frame::read(stream, STRANGER_BYTES)).await?
 }
 
@@ -295,7 +295,7 @@ async fn carry(stream: BoxStream, questions: mpsc::UnboundedReceiver<Frame>, wai
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection to another node broke");
     }
-    waiting.numbered().take();
+    lock(&waiting.0).take();
 }
 
 async fn read_answers(mut reader: impl AsyncRead + Unpin, waiting: &Waiting) -> io::Result<()> {
@@ -315,7 +315,7 @@ async fn read_answers(mut reader: impl AsyncRead + Unpin, waiting: &Waiting) -> 
             }
         };
         let Some(frame) = frame else { return Ok(()) };
-        let answer = waiting.numbered().as_mut().and_then(|numbered| numbered.answers.remove(&frame.number));
+        let answer = lock(&waiting.0).as_mut().and_then(|numbered| numbered.answers.remove(&frame.number));
         if let Some(answer) = answer {
             let _gave_up = answer.send((frame.kind == ANSWER).then(|| frame.into_body()));
         }
@@ -423,10 +423,7 @@ async fn read_hello(stream: &mut BoxStream) -> io::Result<Option<Result<Hello, S
 async fn answer_hello(stream: &mut BoxStream, refused: Option<(u8, &str)>) -> io::Result<()> {
     let (kind, reason) = refused.unwrap_or((ANSWER, ""));
     let body = Bytes::copy_from_slice(reason.as_bytes()).into();
-    let mut answer = Parts::default();
-    Frame { kind, body, ..Frame::default() }.put(&mut answer);
-    stream.write_all_buf(&mut answer).await?;
-    stream.flush().await
+    send(stream, Frame { kind, body, ..Frame::default() }).await
 }
 
 /// Refuses the node on a new connection, and returns what it said of itself.
