@@ -34,6 +34,8 @@ class DataStream(Writer, io.RawIOBase):
     """
 
     _is_in_block = False
+    # What was being handled when the block began.
+    _earlier_exception: BaseException | None = None
 
     def __init__(self, path: Path, **options: Unpack[StreamOptions]) -> None:
         self._native = _lsfs.DataStream(path := absolute(path), settings(options))
@@ -45,8 +47,8 @@ class DataStream(Writer, io.RawIOBase):
 
     def _alone(self, call: Callable[..., T], *arguments: object) -> T:
         """A large write goes in pieces, and no other thread may come between them."""
-        # In a forked child, the thread that has the lock is gone.
-        if not self._native.is_open:
+        # In a forked child and after the exit, the thread that has the lock is gone.
+        if not self._native.is_open or sys.is_finalizing():
             return call(*arguments)
         with self._lock:
             return call(*arguments)
@@ -77,19 +79,25 @@ class DataStream(Writer, io.RawIOBase):
         return Mark(*mark) if (mark := self._native.last_mark()) else None
 
     def close(self) -> None:
-        """Marks, and gives the directory free. In a `with` block of this stream, that is left to the end of the block.
+        """Marks, and gives the directory free.
 
-        A buffer around the stream calls this also after an exception, and when it is collected.
+        During an exception in its `with` block, that is left to the end of the block: a buffer around the stream
+        calls this while the exception passes.
         """
-        if not self._is_in_block:
+        if not self._is_in_block or sys.exception() is self._earlier_exception:
             self._alone(self._native.close)
 
     def __enter__(self) -> Self:
-        self._is_in_block = True
+        self._is_in_block, self._earlier_exception = True, sys.exception()
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._alone(self._native.close, exception[0] is None)
+        try:
+            if exception[0] is None and not self.closed:
+                self._is_in_block = False
+                self.close()
+        finally:
+            self._native.close(marks=False)
 
     def _at_exit(self) -> None:
         # A daemon thread may be in its block, and an exception may have ended the program.

@@ -103,7 +103,7 @@ class _Records:
         first, end, _ = self._records().bounds()
         held = range(end)[wanted]
         if held.step > 0:
-            return held[len(range(held.start, first, held.step)) :]
+            return held[max(0, -((held.start - first) // held.step)) :]
         return range(held.start, max(held.stop, first - 1), held.step)
 
     @overload

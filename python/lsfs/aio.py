@@ -121,17 +121,20 @@ def _submit(submit: Callable[..., None], lane: _lsfs.Lane, *arguments: object) -
 
 
 def _fixed(argument: T) -> T:
-    """The argument with the bytes that its buffers have now. A generator is left for the lane."""
+    """The argument with the bytes that its buffers have now."""
     fixed: Any = argument
     if isinstance(argument, lsfs.Entry):
         fixed = fixed_entry(argument)
     elif isinstance(argument, lsfs.ClusterConfig):
         fixed = argument._replace(nodes=list(argument.nodes), settings=dict(argument.settings))
-    elif isinstance(argument, lsfs.RaftSnapshot):
-        fixed = argument._replace(about=_lsfs.frozen(argument.about))
-    elif isinstance(argument, Collection) and not isinstance(argument, str):
-        fixed = list(map(_lsfs.frozen, fixed))
     return fixed  # type: ignore[no-any-return]
+
+
+def _fixed_snapshot(snapshot: lsfs.RaftSnapshot, chunks: Iterable[Buffer]) -> tuple[object, object]:
+    """The same for a snapshot. A generator or a file is left for the lane."""
+    if isinstance(chunks, Collection):
+        chunks = list(map(_lsfs.frozen, chunks))
+    return snapshot._replace(about=_lsfs.frozen(snapshot.about)), chunks
 
 
 def _queued(method: Callable[Concatenate[B, P], T]) -> Callable[Concatenate[_Twin[B], P], Future[T]]:
@@ -542,7 +545,8 @@ class KvStore(_Keys["lsfs.KvStore[Any]", V]):
 
     def _write(self, method: Callable[..., T], *arguments: object) -> Future[T]:
         store = self.blocking
-        written = self._call(method, store._native, *arguments, False)
+        # The call holds the store, so that the sync of a dropped one comes after it.
+        written = self._call(lambda: method(store._native, *arguments, False))
         return self._synced(written) if store._syncs else written
 
     def set(self, key: Data, value: Data) -> Future[None]:
@@ -613,15 +617,23 @@ class RaftLog(_Twin[lsfs.RaftLog]):
 
     def append_all(self, entries: Iterable[lsfs.Entry]) -> Future[int]:
         """Appends entries with one sync. The future has the index of the last entry."""
-        return self._call(self.blocking.append_all, list(map(_fixed, entries)))
+        return self._call(self.blocking.append_all, list(map(fixed_entry, entries)))
 
     def append_at(self, index: int, entries: Iterable[lsfs.Entry]) -> Future[None]:
         """Appends the entries of a leader. IndexError if `index` does not follow the last entry."""
-        return self._call(self.blocking.append_at, index, list(map(_fixed, entries)))
+        return self._call(self.blocking.append_at, index, list(map(fixed_entry, entries)))
 
     def entries(self, start: int = 0, stop: int | None = None) -> AsyncIterator[lsfs.Entry]:
         """The entries from `start` on and before `stop`, as far as they are there."""
         return self._each(partial(self.blocking.entries, start, stop), lambda entry: len(entry.command))
+
+    def install_snapshot(self, snapshot: lsfs.RaftSnapshot, chunks: Iterable[Buffer] = ()) -> Future[None]:
+        """Stores a snapshot, and drops the entries that it contains. Later ones stay if they follow from it."""
+        return self._call(self.blocking.install_snapshot, *_fixed_snapshot(snapshot, chunks))
+
+    def save_snapshot(self, snapshot: lsfs.RaftSnapshot, chunks: Iterable[Buffer] = ()) -> Future[None]:
+        """As `install_snapshot`, but the entries stay until they are purged."""
+        return self._call(self.blocking.save_snapshot, *_fixed_snapshot(snapshot, chunks))
 
     def term_of(self, index: int) -> int | None:
         """The term of an entry, without reading it."""
@@ -646,7 +658,6 @@ class RaftLog(_Twin[lsfs.RaftLog]):
     delete_all_from = _queued(lsfs.RaftLog.delete_all_from)
     increment_term = _queued(lsfs.RaftLog.increment_term)
     insert = _queued(lsfs.RaftLog.insert)
-    install_snapshot = _queued(lsfs.RaftLog.install_snapshot)
     number_of = _queued(lsfs.RaftLog.number_of)
     set_applied_index = _queued(lsfs.RaftLog.set_applied_index)
     set_commit_index = _queued(lsfs.RaftLog.set_commit_index)
@@ -656,7 +667,6 @@ class RaftLog(_Twin[lsfs.RaftLog]):
     replace = _queued(lsfs.RaftLog.replace)
     restore = _queued(lsfs.RaftLog.restore)
     save_cluster_config = _queued(lsfs.RaftLog.save_cluster_config)
-    save_snapshot = _queued(lsfs.RaftLog.save_snapshot)
     set_broken = _queued(lsfs.RaftLog.set_broken)
     set_fixed = _queued(lsfs.RaftLog.set_fixed)
     set_term = _queued(lsfs.RaftLog.set_term)

@@ -231,6 +231,33 @@ def test_snapshots_and_bounds_have_the_bytes_of_their_call(loop):
     loop(main())
 
 
+def test_a_dropped_store_syncs_after_its_queued_changes(run):
+    run("""
+        import ctypes, threading, warnings
+        warnings.simplefilter("ignore", ResourceWarning)
+        async def main():
+            keys, busy = await lsfs.aio.KvStore("keys", durability="buffer"), threading.Event()
+            ctypes.pythonapi.Py_IncRef(ctypes.py_object(await keys.snapshot()))
+            keys._call(busy.wait)
+            written = keys.set("a", "1")
+            del keys
+            busy.set()
+            await written
+        asyncio.run(main())
+    """)
+    assert dict(lsfs.KvReader("keys")) == {b"a": b"1"}
+
+
+def test_entries_may_be_plain_tuples(loop):
+    async def main():
+        async with lsfs.aio.RaftLog("raft") as log:
+            await log.append_all([tuple(lsfs.Entry(1, b"old"))])
+            await log.replace(1, tuple(lsfs.Entry(1, b"new")))
+            assert (await log.read(1)).command == b"new"
+
+    loop(main())
+
+
 def test_threads_and_tasks_get_the_indexes_of_their_own_entries(loop):
     async def main():
         async with lsfs.aio.RaftLog("raft") as log:

@@ -182,7 +182,8 @@ def test_a_stream_that_begins_at_the_highest_index_goes_on(log):
     log.reset_to(index := (1 << 63) - 1)
     log.extend([b"a", b"b", b"c"])
     log.truncate_after(index + 1)
-    assert log[-1] == (index + 1, 0, b"b") and payloads(log.follow(index + 1, timeout=0)) == [b"b"]
+    log.purge_before(index + 1)
+    assert list(log) == [log[-1]] == [(index + 1, 0, b"b")] and payloads(log.follow(index + 1, timeout=0)) == [b"b"]
 
 
 def test_a_list_is_not_believed_its_length(run):
@@ -318,6 +319,46 @@ def test_a_buffer_around_a_data_stream_marks_nothing_after_an_exception():
         file.write(b"half")
         raise KeyError
     assert lsfs.DataReader("data").read() == b"whole"
+
+
+def test_a_close_in_a_block_marks_at_once():
+    with pytest.raises(SystemExit), lsfs.DataStream("data") as data:
+        data.write(b"whole")
+        data.close()
+        raise SystemExit
+    assert lsfs.DataReader("data").read() == b"whole"
+
+
+def test_a_block_ends_with_the_close_of_a_subclass():
+    class WithTrailer(lsfs.DataStream):
+        def close(self):
+            self.write(b"end")
+            super().close()
+
+    with WithTrailer("data"):
+        pass
+    assert lsfs.DataReader("data").read() == b"end"
+
+
+def test_an_interrupted_end_of_a_block_gives_the_directory_free(monkeypatch):
+    def interrupted(*arguments):
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt), lsfs.DataStream("data") as data:
+        monkeypatch.setattr(data, "_alone", interrupted)
+    lsfs.DataStream("data").close()
+
+
+def test_the_exit_does_not_wait_for_a_thread_that_it_has_stopped(python):
+    process = python("""
+        import io, shutil, threading
+        data = lsfs.DataStream("data")
+        (text := io.TextIOWrapper(data)).write("late")
+        threading.Thread(target=shutil.copyfileobj, args=(open("/dev/zero", "rb", 0), data, 100), daemon=True).start()
+        while not data.tell():
+            pass
+    """)
+    assert process.wait(timeout=60) == 0
 
 
 @pytest.mark.parametrize("beside", [lambda data: data.write(b"!"), lsfs.DataStream.mark, lsfs.DataStream.close])
