@@ -2,6 +2,7 @@
 //!
 //! The tests write these directories byte by byte, without the code under test.
 
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use lsfs::io::{CrashStyle, DiskFault, FaultKind, OpKind, SimDisk};
@@ -267,6 +268,20 @@ fn missing_and_impossible_frames_are_errors() {
     let huge = vec![1; (256 << 20) + 1];
     assert!(matches!(log.append(0, &huge), Err(Error::TooLarge { .. })));
     assert_eq!(log.next_offset().unwrap(), 0);
+}
+
+#[test]
+fn damage_in_the_active_segment_names_its_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = Log::open(dir.path(), options()).unwrap();
+    log.append(0, b"first").unwrap();
+    log.append(0, b"second").unwrap();
+    let name = format!("{:020}.log", 0);
+    let file = std::fs::File::options().write(true).open(dir.path().join(&name)).unwrap();
+    file.write_all_at(&[0; 8], 8 + 5).unwrap();
+    for error in [log.read(1).unwrap_err(), all(&log).unwrap_err()] {
+        assert!(error.to_string().contains(&name), "{error}");
+    }
 }
 
 #[test]

@@ -337,6 +337,7 @@ impl Shared {
                         place,
                         next: open.next,
                         map: Arc::clone(&open.log.map),
+                        path: open.log.path.clone(),
                         sealed: Some(open),
                     }));
                 }
@@ -366,7 +367,8 @@ impl State {
             return active.check_end(limit_bytes).map(|()| None);
         };
         let place = Place { offset: active.base + number as u64, position };
-        Ok(Some(Run { place, next: active.next(), map: Arc::clone(&active.log.map), sealed: None }))
+        let (map, path) = (Arc::clone(&active.log.map), active.log.path.clone());
+        Ok(Some(Run { place, next: active.next(), map, path, sealed: None }))
     }
 }
 
@@ -377,6 +379,7 @@ struct Run {
     /// Offset after the last record of this run.
     next: u64,
     map: Arc<dyn FileMap>,
+    path: PathBuf,
     sealed: Option<Arc<OpenSealed>>,
 }
 
@@ -411,9 +414,7 @@ impl LogRecords for MmapCursor {
         }
         let limit = self.shared.options.record_limit_bytes;
         let offset = run.place.offset;
-        let path = run.sealed.as_ref().map(|open| open.log.path.clone());
-        let path = path.unwrap_or_else(|| files::path_of(&self.shared.dir, offset, files::LOG_EXTENSION));
-        let end = read_frame(&*run.map, &path, run.place, limit, &mut self.payload)?;
+        let end = read_frame(&*run.map, &run.path, run.place, limit, &mut self.payload)?;
         self.next = offset + 1;
         run.place = Place { offset: offset + 1, position: end };
         if run.sealed.as_ref().is_some_and(|open| open.is_sparse()) {
@@ -466,9 +467,8 @@ impl StorageBackend for MmapStore {
         if run.place.offset != offset {
             return Err(Error::LeftOut { index: offset, next: run.place.offset });
         }
-        let path = run.sealed.as_ref().map_or(&shared.dir, |open| &open.log.path);
         let mut payload = Vec::new();
-        read_frame(&*run.map, path, run.place, shared.options.record_limit_bytes, &mut payload)?;
+        read_frame(&*run.map, &run.path, run.place, shared.options.record_limit_bytes, &mut payload)?;
         Ok(Record { index: offset, type_code: 0, payload })
     }
 

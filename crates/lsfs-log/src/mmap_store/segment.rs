@@ -346,17 +346,6 @@ impl OpenSealed {
     pub(super) fn must_hold(&self, offset: u64) -> bool {
         self.sparse.as_ref().is_none_or(|offsets| offsets.binary_search(&offset).is_ok())
     }
-
-    /// Whether the stored index agrees with the frames; `None` if there is none.
-    pub(super) fn index_agrees(&self, table: &[IndexEntry]) -> Result<Option<bool>> {
-        let Some(index) = &self.index else { return Ok(None) };
-        for (number, entry) in table.iter().enumerate() {
-            if read_entry(index, number as u64)? != *entry {
-                return Ok(Some(false));
-            }
-        }
-        Ok(Some(true))
-    }
 }
 
 /// Appends the payload of the frame at `position` to `payload`; returns the position after the frame.

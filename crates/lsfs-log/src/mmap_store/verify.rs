@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use lsfs::codec::{MAPPED_FRAME_HEADER_BYTES, MappedFrameLook};
 use lsfs::{Corruption, Env, Error, Progress, Result, VerifyReport};
 
-use super::files;
 use super::segment::{OpenSegments, Place, damage};
 use super::{MmapOptions, is_written, recovery};
 use crate::LogOptions;
@@ -142,10 +141,6 @@ pub fn verify_mmap(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) ->
             let reason = format!("{count} frames, but the next segment begins at {}", segment.next);
             let records = Some(segment.next..segment.base + count);
             report.damage.push(Corruption { path, position: end, records, reason });
-        }
-        if open.index_agrees(&table)? == Some(false) {
-            let path = files::path_of(dir, segment.base, files::INDEX_EXTENSION);
-            tracing::warn!(path = %path.display(), "the index does not match its segment; it is not used");
         }
         progress(Progress { done_bytes: at as u64 + 1, total_bytes });
     }
