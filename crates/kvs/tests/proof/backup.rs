@@ -6,14 +6,14 @@ use kvs::{Error, KvReader, KvStore};
 use lsfs::io::{CrashStyle, DiskFault, FaultKind, SimDisk};
 use lsfs_proof::{Choices, budget, sim_env};
 
-use crate::{DIR, Model, buffered, contents, difference, expect, key, options};
+use crate::{DIR, Model, buffered, contents, difference, expect, key, open_reader, open_store, options};
 
 const KEYS: u64 = 30;
 const BACKUP: &str = "/backup";
 
 /// A store with stale values, removes and several segments.
 fn prepare(disk: &SimDisk, seed: u64) -> (KvStore, Model) {
-    let store = KvStore::open_with(DIR, options(sim_env(disk, seed))).unwrap();
+    let store = open_store(disk, seed);
     let (mut choices, mut model) = (Choices::new(seed), Model::new());
     for tag in 0..120u64 {
         let key = key(choices.below(KEYS));
@@ -57,7 +57,7 @@ fn a_backup_that_power_fails_is_whole_or_none() {
         let disk = SimDisk::new(seed);
         let (store, model) = prepare(&disk, seed);
         disk.start_trace();
-        let reader = KvReader::open_with(DIR, options(sim_env(&disk, seed + 500))).unwrap();
+        let reader = open_reader(&disk, seed + 500);
         match seed % 2 {
             0 => store.backup(BACKUP).unwrap(),
             _ => reader.backup(BACKUP).unwrap(),

@@ -5,7 +5,7 @@ use lsfs::io::{DiskFault, FaultKind, SimDisk};
 use lsfs_proof::{Choices, budget, sim_env};
 
 use crate::rebuilding::index_file;
-use crate::{Command, DIR, Model, buffered, contents, difference, options};
+use crate::{Command, DIR, Model, buffered, contents, difference, kill_writer, open_store, options};
 
 const KEYS: u64 = 12;
 
@@ -98,7 +98,7 @@ fn every_fault_at_every_operation_is_told_and_loses_nothing() {
 #[test]
 fn after_a_checkpoint_in_doubt_the_index_file_stays_as_it_is() {
     let disk = SimDisk::new(13);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 1))).unwrap();
+    let store = open_store(&disk, 1);
     let set_all = |tag: u8| (0..300u64).for_each(|n| store.put(n.to_be_bytes(), [tag; 20]).unwrap());
     set_all(1);
     store.checkpoint().unwrap();
@@ -112,32 +112,32 @@ fn after_a_checkpoint_in_doubt_the_index_file_stays_as_it_is() {
     store.checkpoint().unwrap_err();
     assert!(disk.contents(&index_file(&disk)) == pages);
     disk.clear_faults();
-    let disk = disk.restart();
-    drop(store);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 2))).unwrap();
+    let disk = kill_writer(&disk, store);
+    let store = open_store(&disk, 2);
     assert!(!store.open_report().rebuilt);
     (0..300u64).for_each(|n| assert_eq!(store.get_bytes(n.to_be_bytes()).unwrap(), Some(vec![3; 20])));
+}
+
+/// Sets the keys from `first` on until the disk is full. Returns the key that was refused.
+fn fill(store: &KvStore, first: u64, value: &[u8]) -> u64 {
+    let refusal = |n: u64| store.put(n.to_le_bytes(), value).err().map(|error| (n, error));
+    let (refused, error) = (first..u64::MAX).find_map(refusal).unwrap();
+    assert!(matches!(error, Error::Engine(lsfs::Error::NoSpace { .. })), "{error:?}");
+    refused
 }
 
 #[test]
 fn a_full_disk_keeps_everything_readable_and_gives_space_back() {
     let disk = SimDisk::with_capacity(5, 2 << 20);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 5))).unwrap();
+    let store = open_store(&disk, 5);
     let value = vec![1; 2_000];
-    let mut written = 0u64;
-    let error = loop {
-        match store.put(written.to_le_bytes(), &value) {
-            Ok(()) => written += 1,
-            Err(error) => break error,
-        }
-    };
-    assert!(matches!(error, Error::Engine(lsfs::Error::NoSpace { .. })), "{error:?}");
+    let written = fill(&store, 0, &value);
     assert!(written > 300, "{written}");
     for n in 0..written {
         assert_eq!(store.get_bytes(n.to_le_bytes()).unwrap().as_ref(), Some(&value));
     }
     drop(store);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 6))).unwrap();
+    let store = open_store(&disk, 6);
     assert_eq!(store.stats().keys, written);
     disk.set_capacity(4 << 20);
     for n in 0..written {
@@ -150,7 +150,7 @@ fn a_full_disk_keeps_everything_readable_and_gives_space_back() {
 #[test]
 fn removes_work_on_a_full_disk() {
     let disk = SimDisk::with_capacity(6, 64 << 20);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 6))).unwrap();
+    let store = open_store(&disk, 6);
     let value = vec![1; 2_000];
     for n in 0..500u64 {
         store.put(n.to_le_bytes(), &value).unwrap();
@@ -158,14 +158,7 @@ fn removes_work_on_a_full_disk() {
     store.checkpoint().unwrap();
     // Somebody else fills the disk.
     disk.set_capacity(disk.used_bytes());
-    let mut written = 500u64;
-    let error = loop {
-        match store.put(written.to_le_bytes(), &value) {
-            Ok(()) => written += 1,
-            Err(error) => break error,
-        }
-    };
-    assert!(matches!(error, Error::Engine(lsfs::Error::NoSpace { .. })), "{error:?}");
+    let written = fill(&store, 500, &value);
     for n in 0..written {
         assert!(store.delete(n.to_le_bytes()).unwrap_or_else(|error| panic!("key {n}: {error}")));
     }
@@ -175,14 +168,24 @@ fn removes_work_on_a_full_disk() {
         store.put(n.to_le_bytes(), &value).unwrap();
     }
     drop(store);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 7))).unwrap();
+    let store = open_store(&disk, 7);
     assert_eq!(store.stats().keys, 100);
+}
+
+fn open_large(disk: &SimDisk, seed: u64) -> KvStore {
+    KvStore::open_with(DIR, Options { segment_bytes: 1 << 20, ..options(sim_env(disk, seed)) }).unwrap()
+}
+
+fn check_values(store: &KvStore, model: &Model, keys: u64) {
+    for n in 0..keys {
+        let found = store.get_bytes(n.to_be_bytes()).unwrap_or_else(|error| panic!("key {n}: {error}"));
+        assert_eq!(found.as_ref(), model.get(&n.to_be_bytes()[..]), "key {n}");
+    }
 }
 
 /// A killed store whose index has several times the pages that its memory holds, with many commands after the checkpoint.
 fn killed_with_a_large_index(disk: &SimDisk, keys: u64) -> (SimDisk, Model) {
-    let large = |seed| Options { segment_bytes: 1 << 20, ..options(sim_env(disk, seed)) };
-    let store = KvStore::open_with(DIR, large(1)).unwrap();
+    let store = open_large(disk, 1);
     let mut model = Model::new();
     for round in 0..2u64 {
         for n in (0..keys).step_by(1 + 2 * round as usize) {
@@ -195,17 +198,14 @@ fn killed_with_a_large_index(disk: &SimDisk, keys: u64) -> (SimDisk, Model) {
         }
     }
     store.sync().unwrap();
-    let after = disk.restart();
-    drop(store);
-    (after, model)
+    (kill_writer(disk, store), model)
 }
 
 #[test]
 fn what_an_open_found_is_no_burden_on_a_full_disk() {
     const KEYS: u64 = 9_000;
     let (disk, mut model) = killed_with_a_large_index(&SimDisk::with_capacity(11, 64 << 20), KEYS);
-    let large = |seed| Options { segment_bytes: 1 << 20, ..options(sim_env(&disk, seed)) };
-    let store = KvStore::open_with(DIR, large(2)).unwrap();
+    let store = open_large(&disk, 2);
     assert!(!store.open_report().rebuilt);
     disk.set_capacity(disk.used_bytes());
     // What is applied and what is read needs pages in memory, and those that are there cannot be written.
@@ -221,10 +221,7 @@ fn what_an_open_found_is_no_burden_on_a_full_disk() {
     }
     assert!(refused > 1_000, "the log cannot grow: {refused}");
     let check = |store: &KvStore, model: &Model| {
-        for n in 0..KEYS {
-            let found = store.get_bytes(n.to_be_bytes()).unwrap_or_else(|error| panic!("key {n}: {error}"));
-            assert_eq!(found.as_ref(), model.get(&n.to_be_bytes()[..]), "key {n}");
-        }
+        check_values(store, model, KEYS);
         assert_eq!(store.stats().keys, model.len() as u64);
     };
     check(&store, &model);
@@ -237,7 +234,7 @@ fn what_an_open_found_is_no_burden_on_a_full_disk() {
     store.put([7; 8], [7; 2_000]).unwrap();
     model.insert(vec![7; 8], vec![7; 2_000]);
     drop(store);
-    let store = KvStore::open_with(DIR, large(3)).unwrap();
+    let store = open_large(&disk, 3);
     check(&store, &model);
     assert!(store.verify().unwrap().damage.is_empty());
 }
@@ -246,25 +243,18 @@ fn what_an_open_found_is_no_burden_on_a_full_disk() {
 fn an_index_is_rebuilt_on_a_full_disk() {
     const KEYS: u64 = 9_000;
     let (disk, mut model) = killed_with_a_large_index(&SimDisk::with_capacity(12, 64 << 20), KEYS);
-    let large = |seed| Options { segment_bytes: 1 << 20, ..options(sim_env(&disk, seed)) };
     disk.flip_bit(&index_file(&disk), 3 * 8).unwrap();
     disk.set_capacity(disk.used_bytes());
-    let store = KvStore::open_with(DIR, large(2)).unwrap();
+    let store = open_large(&disk, 2);
     assert!(store.open_report().rebuilt);
-    let check = |store: &KvStore, model: &Model| {
-        for n in 0..KEYS {
-            let found = store.get_bytes(n.to_be_bytes()).unwrap_or_else(|error| panic!("key {n}: {error}"));
-            assert_eq!(found.as_ref(), model.get(&n.to_be_bytes()[..]), "key {n}");
-        }
-    };
-    check(&store, &model);
+    check_values(&store, &model, KEYS);
     disk.set_capacity(64 << 20);
     store.put(5u64.to_be_bytes(), "goes on").unwrap();
     model.insert(5u64.to_be_bytes().to_vec(), b"goes on".to_vec());
     drop(store);
-    let store = KvStore::open_with(DIR, large(3)).unwrap();
+    let store = open_large(&disk, 3);
     assert!(!store.open_report().rebuilt);
-    check(&store, &model);
+    check_values(&store, &model, KEYS);
     assert!(store.verify().unwrap().damage.is_empty());
 }
 
@@ -281,7 +271,7 @@ fn damage_is_named_and_the_rest_stays_readable() {
     let segment = disk.paths().into_iter().find(|path| path.ends_with("data-00001.seg"));
     let segment = segment.unwrap_or_else(|| panic!("{:?}", disk.paths()));
     disk.flip_bit(&segment, 12_345 * 8).unwrap();
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 9))).unwrap();
+    let store = open_store(&disk, 9);
     let mut lost = Vec::new();
     for n in 0..200u64 {
         match store.get_bytes(n.to_le_bytes()) {
@@ -307,9 +297,8 @@ fn damage_is_named_and_the_rest_stays_readable() {
     // It can be removed, and that is so also after a kill.
     assert!(store.delete(lost[0].to_le_bytes()).unwrap());
     assert_eq!(store.get_bytes(lost[0].to_le_bytes()).unwrap(), None);
-    let disk = disk.restart();
-    drop(store);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 11))).unwrap();
+    let disk = kill_writer(&disk, store);
+    let store = open_store(&disk, 11);
     assert_eq!(store.get_bytes(lost[0].to_le_bytes()).unwrap(), None);
     // A new value for it is as good as any.
     store.put(lost[0].to_le_bytes(), b"new").unwrap();
@@ -337,7 +326,7 @@ fn other_things_in_the_directory_are_left_alone() {
 #[test]
 fn a_second_writer_is_told_who_is_first() {
     let disk = SimDisk::new(10);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 10))).unwrap();
+    let store = open_store(&disk, 10);
     let second = KvStore::open_with(DIR, options(sim_env(&disk.new_process(), 11)));
     assert!(matches!(&second, Err(error) if error.is_locked()), "{second:?}");
     store.put("a", "b").unwrap();

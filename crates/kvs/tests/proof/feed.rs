@@ -1,11 +1,11 @@
 //! The change feed against a model: who follows it, over restarts, crashes and compaction, has what the store has.
 
-use kvs::{Error, Feed, FeedStart, KvReader, KvStore, Options, Position};
+use kvs::{Error, Feed, FeedStart, KvStore, Options, Position};
 use lsfs::SegmentSetReader;
 use lsfs::io::{CrashStyle, SimDisk};
 use lsfs_proof::{Choices, budget, sim_env};
 
-use crate::{Command, DIR, Model, buffered, contents, difference, options};
+use crate::{Command, DIR, Model, buffered, contents, difference, open_reader, options};
 
 const KEYS: u64 = 20;
 
@@ -36,7 +36,7 @@ impl Replica {
         // In the writer's process or in another one.
         let feed = match seed.is_multiple_of(2) {
             true => store.changes(from),
-            false => KvReader::open_with(DIR, options(sim_env(disk, seed))).unwrap().changes(from),
+            false => open_reader(disk, seed).changes(from),
         };
         match feed.and_then(|feed| self.follow(feed)) {
             Ok(()) => {}

@@ -2,7 +2,7 @@
 //! nothing; and hints where commands lie, so that an open need not read them.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +13,16 @@ use lsfs_proof::{Choices, budget, sim_env};
 
 use crate::rebuilding::{PAGE_BYTES, copy, index_file, pages_of};
 use crate::runs::scan;
-use crate::{DIR, Model, buffered, difference, options};
+use crate::{DIR, Model, buffered, difference, kill_writer, open_reader, open_store, options};
 
 const KEYS: u64 = 700;
 
 fn key(n: u64) -> Vec<u8> {
     format!("key {n:05}").into_bytes()
+}
+
+fn segments(disk: &SimDisk) -> Vec<PathBuf> {
+    disk.paths().into_iter().filter(|path| path.extension().is_some_and(|end| end == "seg")).collect()
 }
 
 /// Looks keys up one by one, each for itself.
@@ -53,7 +57,7 @@ fn write_until_gone(
         let stats = store.stats();
         if stats.tail_bytes < tail_bytes {
             reclaimed = stats.reclaimed_segments;
-            reader = Some(KvReader::open_with(DIR, options(sim_env(disk, reader_seed + tag))).unwrap());
+            reader = Some(open_reader(disk, reader_seed + tag));
         }
         tail_bytes = stats.tail_bytes;
         // Two and more, so that their numbers are used again before the end.
@@ -72,7 +76,7 @@ fn addresses_in_segments_that_are_gone_mean_nothing_after_a_kill() {
         for life in 0..4 {
             let context = format!("seed {seed}, life {life}");
             let opened = seed * 1_000_000 + life * 250_000;
-            let store = KvStore::open_with(DIR, options(sim_env(&disk, opened))).unwrap();
+            let store = open_store(&disk, opened);
             // After a kill: what is met first is the index of the checkpoint, then what the log says later.
             match life % 3 {
                 0 => check(|key| store.get_bytes(key), &model, &context),
@@ -83,13 +87,12 @@ fn addresses_in_segments_that_are_gone_mean_nothing_after_a_kill() {
             check(|key| reader.get_bytes(key), &model, &format!("{context}, reader"));
             check(|key| store.get_bytes(key), &model, &context);
             assert!(scan(&reader).unwrap() == model, "{context}");
-            disk = disk.restart();
-            drop(store);
+            disk = kill_writer(&disk, store);
             // A reader of what the killed process left, of which nothing was applied.
-            let reader = KvReader::open_with(DIR, options(sim_env(&disk, opened + 200_000))).unwrap();
+            let reader = open_reader(&disk, opened + 200_000);
             check(|key| reader.get_bytes(key), &model, &format!("{context}, later reader"));
         }
-        let store = KvStore::open_with(DIR, options(sim_env(&disk, seed * 1_000_000 + 999_999))).unwrap();
+        let store = open_store(&disk, seed * 1_000_000 + 999_999);
         let context = format!("seed {seed}, at the end");
         assert!(!store.open_report().rebuilt, "{context}");
         assert_eq!(store.stats().keys, model.len() as u64, "{context}");
@@ -102,7 +105,7 @@ fn addresses_in_segments_that_are_gone_mean_nothing_after_a_kill() {
 
 /// Sets keys until there are many commands after the checkpoint, and kills the writer.
 fn kill_after_hints(disk: &SimDisk, seed: u64) -> (SimDisk, Model) {
-    let store = KvStore::open_with(DIR, options(sim_env(disk, seed))).unwrap();
+    let store = open_store(disk, seed);
     let mut model = Model::new();
     let mut set = |n: u64, tag: u8| {
         buffered(&store).put(key(n % KEYS), [tag; 20]).unwrap();
@@ -112,15 +115,13 @@ fn kill_after_hints(disk: &SimDisk, seed: u64) -> (SimDisk, Model) {
     store.checkpoint().unwrap();
     (0..400).for_each(|n| set(n * 7, 1 + (n / 100) as u8));
     store.sync().unwrap();
-    let after = disk.restart();
-    drop(store);
-    (after, model)
+    (kill_writer(disk, store), model)
 }
 
 #[test]
 fn an_open_after_a_kill_reads_only_what_has_no_hint() {
     let (disk, model) = kill_after_hints(&SimDisk::new(1), 1);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 2))).unwrap();
+    let store = open_store(&disk, 2);
     let report = store.open_report();
     assert!(!report.rebuilt && report.replayed < 100, "of 400: {report:?}");
     check(|key| store.get_bytes(key), &model, "before anything is applied");
@@ -129,9 +130,8 @@ fn an_open_after_a_kill_reads_only_what_has_no_hint() {
         buffered(&store).put(key(n), "after").unwrap();
     }
     store.sync().unwrap();
-    let disk = disk.restart();
-    drop(store);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 3))).unwrap();
+    let disk = kill_writer(&disk, store);
+    let store = open_store(&disk, 3);
     assert!(store.open_report().replayed < 100, "of 550: {:?}", store.open_report());
     assert_eq!(store.get_bytes(key(149)).unwrap().as_deref(), Some(&b"after"[..]));
     assert_eq!(store.stats().keys, KEYS);
@@ -165,9 +165,8 @@ fn a_hint_or_checkpoint_that_cannot_be_written_hides_no_command() {
         (20..400).for_each(|n| set(n, 1));
         assert_eq!(disk.faults_fired(), 1);
         store.sync().unwrap();
-        let disk = disk.restart();
-        drop(store);
-        let store = KvStore::open_with(DIR, options(sim_env(&disk, 2))).unwrap();
+        let disk = kill_writer(&disk, store);
+        let store = open_store(&disk, 2);
         let report = store.open_report();
         assert!(!report.rebuilt && report.replayed < 100, "there are hints: {report:?}");
         check(|key| store.get_bytes(key), &model, &format!("checkpoint: {is_checkpoint}"));
@@ -185,8 +184,7 @@ fn keys_that_an_open_cannot_tell_apart_by_their_hashes_are_all_found() {
     store.checkpoint().unwrap();
     (0..KEYS).for_each(|n| buffered(&store).put(n.to_be_bytes(), n.to_le_bytes()).unwrap());
     store.sync().unwrap();
-    let disk = disk.restart();
-    drop(store);
+    let disk = kill_writer(&disk, store);
     let at_rest = |seed| Options { background: false, ..options(sim_env(&disk, seed)) };
     let store = KvStore::open_with(DIR, at_rest(2)).unwrap();
     assert_eq!(store.open_report().replayed, KEYS);
@@ -204,23 +202,22 @@ fn hints_that_are_damaged_or_missing_are_not_missed() {
     let path = Path::new(DIR).join("tail");
     let hints = disk.contents(&path).unwrap();
     assert!(hints.len() >= 3 * 4096, "{} bytes", hints.len());
-    let undamaged =
-        KvStore::open_with(DIR, options(sim_env(&copy(&disk), 2))).unwrap().open_report().replayed;
+    let undamaged = open_store(&copy(&disk), 2).open_report().replayed;
     for at in (0..hints.len()).step_by(509) {
         let disk = copy(&disk);
         let mut damaged = hints.clone();
         damaged[at] ^= 0x10;
         disk.put(&path, &damaged).unwrap();
         let context = format!("byte {at}");
-        let reader = KvReader::open_with(DIR, options(sim_env(&disk, 3))).unwrap();
+        let reader = open_reader(&disk, 3);
         check(|key| reader.get_bytes(key), &model, &context);
-        let store = KvStore::open_with(DIR, options(sim_env(&disk, 4))).unwrap();
+        let store = open_store(&disk, 4);
         assert!(store.open_report().replayed >= undamaged, "{context}");
         check(|key| store.get_bytes(key), &model, &context);
         assert_eq!(store.stats().keys, model.len() as u64, "{context}");
     }
     disk.remove(&path).unwrap();
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 5))).unwrap();
+    let store = open_store(&disk, 5);
     assert!(store.open_report().replayed >= 400, "{:?}", store.open_report());
     check(|key| store.get_bytes(key), &model, "without hints");
 }
@@ -232,7 +229,7 @@ fn damage_slots(disk: &SimDisk) {
     let is_of_directory = |page: &u64| {
         let disk = copy(disk);
         damage(&disk, *page);
-        let store = KvStore::open_with(DIR, options(sim_env(&disk, 100 + page))).unwrap();
+        let store = open_store(&disk, 100 + page);
         store.open_report().rebuilt
     };
     let pages: Vec<u64> = (1..pages_of(disk, &path)).filter(|page| !is_of_directory(page)).collect();
@@ -246,7 +243,7 @@ fn crashes_while_an_index_is_rebuilt_after_hints_lose_nothing() {
         let (disk, mut model) = kill_after_hints(&SimDisk::new(seed), 1);
         damage_slots(&disk);
         disk.start_trace();
-        let store = KvStore::open_with(DIR, options(sim_env(&disk, 2))).unwrap();
+        let store = open_store(&disk, 2);
         assert!(!store.open_report().rebuilt, "the open does not meet the damage");
         let mut states = vec![(disk.trace_len(), model.clone())];
         for n in 0..80 {
@@ -268,7 +265,7 @@ fn crashes_while_an_index_is_rebuilt_after_hints_lose_nothing() {
                 }
                 let image = crash_images.image(style, choices.next());
                 let context = format!("seed {seed}, {}, {style:?}", trace.describe(point));
-                let store = KvStore::open_with(DIR, options(sim_env(&image, choices.next()))).unwrap();
+                let store = open_store(&image, choices.next());
                 let last = states.iter().rposition(|(end, _)| *end <= point).unwrap_or(0);
                 let found: Model =
                     (0..KEYS).filter_map(|n| Some((key(n), store.get_bytes(key(n)).unwrap()?))).collect();
@@ -290,8 +287,7 @@ fn crashes_while_an_index_is_rebuilt_after_hints_lose_nothing() {
 #[test]
 fn a_segment_that_cannot_be_read_is_not_taken_for_one_that_is_gone() {
     let (disk, model) = kill_after_hints(&SimDisk::new(3), 1);
-    let is_segment = |path: &std::path::PathBuf| path.extension().is_some_and(|extension| extension == "seg");
-    let segments: Vec<_> = disk.paths().into_iter().filter(is_segment).collect();
+    let segments = segments(&disk);
     assert!(segments.len() > 1, "{segments:?}");
     for segment in segments {
         let disk = copy(&disk);
@@ -317,9 +313,8 @@ fn a_segment_that_cannot_be_read_is_not_taken_for_one_that_is_gone() {
 
 /// Damages the last frame that sets a key to this value.
 fn damage_frame(disk: &SimDisk, key: &[u8], value: &[u8]) {
-    let is_segment = |path: &std::path::PathBuf| path.extension().is_some_and(|extension| extension == "seg");
     let wanted = [key, value].concat();
-    let found = disk.paths().into_iter().filter(is_segment).filter_map(|path| {
+    let found = segments(disk).into_iter().filter_map(|path| {
         let bytes = disk.contents(&path).unwrap();
         let at = bytes.windows(wanted.len()).rposition(|window| window == wanted)?;
         Some((path, at))
@@ -378,8 +373,7 @@ fn a_hinted_command_that_is_damaged_is_named_and_the_store_goes_on() {
             model.insert(key(n), vec![1; 20]);
         }
         store.sync().unwrap();
-        let disk = disk.restart();
-        drop(store);
+        let disk = kill_writer(&disk, store);
         for n in lost_keys {
             damage_frame(&disk, &key(n), &[1; 20]);
             model.remove(&key(n));
@@ -387,8 +381,7 @@ fn a_hinted_command_that_is_damaged_is_named_and_the_store_goes_on() {
         // Older than the last command of its key: of no concern.
         damage_frame(&disk, &key(391), &[9; 20]);
         let mut fates = BTreeMap::from(lost_keys.map(|n| (n, Fate::Lost)));
-        let open = |disk: &SimDisk, seed| KvStore::open_with(DIR, options(sim_env(disk, seed))).unwrap();
-        let store = open(&disk, 2);
+        let store = open_store(&disk, 2);
         assert!(
             !store.open_report().rebuilt && store.open_report().replayed < 100,
             "{:?}",
@@ -403,7 +396,7 @@ fn a_hinted_command_that_is_damaged_is_named_and_the_store_goes_on() {
         assert!(store.compare_and_swap(key(KEYS + 1), None, Some(b"new")).unwrap_err().is_corruption());
         store.checkpoint().unwrap();
         assert!(!store.verify().unwrap().damage.is_empty());
-        let reader = KvReader::open_with(DIR, options(sim_env(&disk, 3))).unwrap();
+        let reader = open_reader(&disk, 3);
         check_fates(|key| reader.get_bytes(key), &model, &fates, "reader");
         // A key is set and one is removed, and everything else is written again and compacted, twice.
         store.put(key(40), "set again").unwrap();
@@ -424,15 +417,15 @@ fn a_hinted_command_that_is_damaged_is_named_and_the_store_goes_on() {
         assert!(store.stats().reclaimed_segments > 0, "{:?}", store.stats());
         let disk = disk.restart();
         drop((store, reader));
-        let store = open(&disk, 4);
+        let store = open_store(&disk, 4);
         assert!(!store.open_report().rebuilt);
         check_fates(|key| store.get_bytes(key), &model, &fates, "after another kill");
         store.close().unwrap();
         drop(store);
-        let store = open(&disk, 5);
+        let store = open_store(&disk, 5);
         check_fates(|key| store.get_bytes(key), &model, &fates, "after a close");
         drop(store);
-        let reader = KvReader::open_with(DIR, options(sim_env(&disk, 6))).unwrap();
+        let reader = open_reader(&disk, 6);
         check_fates(|key| reader.get_bytes(key), &model, &fates, "reader of the closed store");
         let repaired = Options { repair: true, ..options(sim_env(&disk, 7)) };
         let store = KvStore::open_with(DIR, repaired).unwrap();
@@ -478,9 +471,8 @@ fn a_store_that_comes_to_rest_makes_one_checkpoint_and_no_more() {
     let operations = disk.op_count();
     (0..20).for_each(|_| pass(1_500));
     assert_eq!(disk.op_count(), operations, "it rests");
-    let disk = disk.restart();
-    drop(store);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 2))).unwrap();
+    let disk = kill_writer(&disk, store);
+    let store = open_store(&disk, 2);
     assert_eq!((store.open_report().replayed, store.open_report().rebuilt), (0, false));
     assert_eq!(store.stats().keys, KEYS);
 }

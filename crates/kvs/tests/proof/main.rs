@@ -15,8 +15,10 @@ mod runs;
 
 use std::collections::BTreeMap;
 
-use kvs::{Batch, Durability, KvStore, Options, Swap};
+use kvs::{Batch, Durability, KvReader, KvStore, Options, Swap};
 use lsfs::Env;
+use lsfs::io::SimDisk;
+use lsfs_proof::sim_env;
 
 pub(crate) const DIR: &str = "/store";
 
@@ -26,6 +28,24 @@ pub(crate) type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 /// Small segments and little memory, so that a short run rotates, spills and compacts.
 pub(crate) fn options(env: Env) -> Options {
     Options { segment_bytes: 32 << 10, index_bytes: 64 << 10, stale_percent: 20, env, ..Options::default() }
+}
+
+/// The store on this disk, with the usual options. Each open needs its own seed.
+#[track_caller]
+pub(crate) fn open_store(disk: &SimDisk, seed: u64) -> KvStore {
+    KvStore::open_with(DIR, options(sim_env(disk, seed))).unwrap()
+}
+
+#[track_caller]
+pub(crate) fn open_reader(disk: &SimDisk, seed: u64) -> KvReader {
+    KvReader::open_with(DIR, options(sim_env(disk, seed))).unwrap()
+}
+
+/// Ends the store's process before it can close. Returns the disk as the next process finds it.
+pub(crate) fn kill_writer(disk: &SimDisk, store: KvStore) -> SimDisk {
+    let after = disk.restart();
+    drop(store);
+    after
 }
 
 /// All keys that tests use.

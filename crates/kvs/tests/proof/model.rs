@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use kvs::{Compression, Error, KvReader, KvStore, Options, Snapshot};
+use kvs::{Compression, Error, KvStore, Options, Snapshot};
 use lsfs::io::SimDisk;
 use lsfs_proof::{Choices, budget, sim_env};
 use proptest::prelude::*;
 
 use crate::runs::{check_snapshot, check_store, scan};
-use crate::{Command, DIR, Model, buffered, difference, expect, options};
+use crate::{Command, DIR, Model, buffered, difference, expect, open_reader, open_store, options};
 
 const KEYS: u64 = 40;
 
@@ -143,8 +143,7 @@ fn behaves(ops: Vec<Op>, seed: u64) {
             }
             Op::ReadBeside => {
                 tested.store().sync().unwrap();
-                let reader =
-                    KvReader::open_with(DIR, options(sim_env(&tested.disk, choices.next()))).unwrap();
+                let reader = open_reader(&tested.disk, choices.next());
                 let found = scan(&reader).unwrap();
                 assert!(found == model, "beside the writer: {}", difference(&found, &model));
                 check_snapshot(&reader.snapshot().unwrap(), &model, &mut choices, KEYS).unwrap();
@@ -260,7 +259,7 @@ fn overwriting_everything_ten_times_leaves_little() {
 #[test]
 fn removed_keys_give_all_their_space_back() {
     let disk = SimDisk::new(4);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 4))).unwrap();
+    let store = open_store(&disk, 4);
     let fast = buffered(&store);
     for n in 0..3_000u64 {
         fast.put(n.to_le_bytes(), [7; 60]).unwrap();
@@ -281,7 +280,7 @@ fn removed_keys_give_all_their_space_back() {
 #[test]
 fn removes_are_not_moved_again_and_again_while_a_view_keeps_what_they_hide() {
     let disk = SimDisk::new(10);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 10))).unwrap();
+    let store = open_store(&disk, 10);
     let fast = buffered(&store);
     for n in 0..3_000u64 {
         fast.put(n.to_le_bytes(), [7; 20]).unwrap();
@@ -303,7 +302,7 @@ fn removes_are_not_moved_again_and_again_while_a_view_keeps_what_they_hide() {
 #[test]
 fn a_remove_is_kept_as_long_as_the_value_that_it_hides() {
     let disk = SimDisk::new(5);
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 5))).unwrap();
+    let store = open_store(&disk, 5);
     // A segment that stays, all of it in use but for one value, and the beginning of the next one.
     for n in 0..230u64 {
         store.put(n.to_le_bytes(), [3; 100]).unwrap();
@@ -338,7 +337,7 @@ fn a_store_without_a_background_gives_space_back_when_it_is_closed() {
     }
     // 21,000 are live, as much again may be stale, and a round comes on top.
     assert!(largest < 110_000, "of 850,000 written: {largest}");
-    let store = KvStore::open_with(DIR, options(sim_env(&disk, 99))).unwrap();
+    let store = open_store(&disk, 99);
     for n in 0..40u64 {
         assert_eq!(store.get_bytes(n.to_le_bytes()).unwrap(), Some(vec![39; 500]));
     }

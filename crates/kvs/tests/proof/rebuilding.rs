@@ -6,7 +6,7 @@ use kvs::{Batch, Error, KvReader, KvStore, Options, Swap};
 use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, OpKind, SimDisk};
 use lsfs_proof::{Choices, budget, sim_env};
 
-use crate::{DIR, Model, buffered, difference, options};
+use crate::{DIR, Model, buffered, difference, open_store, options};
 
 /// So many keys that the index has several times the pages that its memory holds.
 const KEYS: u64 = 9_000;
@@ -454,7 +454,7 @@ fn damaged_runs_are_named_by_verify_and_rebuilt_by_who_scans() {
     for (n, at) in positions.enumerate() {
         let (disk, context) = (copy(&disk), format!("byte {at} of {len}"));
         disk.flip_bit(&run, at * 8 + 3).unwrap();
-        let store = KvStore::open_with(DIR, options(sim_env(&disk, 100 + n as u64))).unwrap();
+        let store = open_store(&disk, 100 + n as u64);
         match &store.verify().unwrap().damage[..] {
             [] => passed += 1,
             [error @ Error::RunDamaged { path, .. }] => {

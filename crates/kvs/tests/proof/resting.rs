@@ -66,19 +66,31 @@ fn the_last_room_on_the_disk_is_not_taken_for_runs() {
     assert_eq!(run_bytes(&disk), 0);
 }
 
-#[test]
-fn damage_ends_sorting_at_rest_and_is_not_read_again_and_again() {
-    let disk = unsorted(3);
+/// Damage is met by `meet` or at rest, and is undone afterwards. Checks that no run is written all the same.
+fn rest_after_damage(seed: u64, meet: impl Fn(&KvStore)) -> KvStore {
+    let disk = unsorted(seed);
     let first = disk.paths().into_iter().find(|path| path.ends_with("data-00001.seg")).unwrap();
     disk.flip_bit(&first, 4_200 * 8).unwrap();
     let (store, rest) = open(&disk);
+    meet(&store);
     rest();
     // If it were tried again, it would succeed now.
     disk.flip_bit(&first, 4_200 * 8).unwrap();
     (KEYS..KEYS + 50).for_each(|n| store.put(n.to_le_bytes(), [2; 100]).unwrap());
     rest();
     assert_eq!(run_bytes(&disk), 0);
+    store
+}
+
+#[test]
+fn damage_ends_sorting_at_rest_and_is_not_read_again_and_again() {
+    let store = rest_after_damage(3, |_| {});
     assert_eq!(store.iter().unwrap().count() as u64, KEYS + 50, "a scan tries for itself");
+}
+
+#[test]
+fn damage_that_a_scan_has_met_is_not_read_again_and_again() {
+    rest_after_damage(10, |store| assert!(store.iter().is_err()));
 }
 
 #[test]
@@ -145,21 +157,6 @@ fn a_close_does_not_read_large_values_again_to_sort_them() {
         store.close().unwrap();
         assert_eq!(run_bytes(&disk) > 0, is_sorted, "values of {value_bytes} bytes");
     }
-}
-
-#[test]
-fn damage_that_a_scan_has_met_is_not_read_again_and_again() {
-    let disk = unsorted(10);
-    let first = disk.paths().into_iter().find(|path| path.ends_with("data-00001.seg")).unwrap();
-    disk.flip_bit(&first, 4_200 * 8).unwrap();
-    let (store, rest) = open(&disk);
-    assert!(store.iter().is_err());
-    rest();
-    // If it were tried again, it would succeed now.
-    disk.flip_bit(&first, 4_200 * 8).unwrap();
-    (KEYS..KEYS + 50).for_each(|n| store.put(n.to_le_bytes(), [2; 100]).unwrap());
-    rest();
-    assert_eq!(run_bytes(&disk), 0);
 }
 
 #[test]
