@@ -99,6 +99,16 @@ impl Nodes {
         entries
     }
 
+    /// Starts these nodes, writes, and waits until all that run agree.
+    async fn go_on_with(&self, ids: &[u64], writes: u64, word: &'static str) -> Result<(), Failure> {
+        for id in ids {
+            self.cluster.start(*id).await?;
+        }
+        self.cluster.write(writes, word).await?;
+        self.cluster.agree().await?;
+        Ok(())
+    }
+
     async fn stop(&self, ids: &[u64]) -> Result<(), Failure> {
         for id in ids {
             self.cluster.kill(*id).await?;
@@ -146,11 +156,7 @@ fn a_node_that_must_apply_a_hole_is_refused_until_a_peer_has_filled_it() {
         }
         assert_eq!(log.check()?, []);
         log.stop()?;
-        for id in 1..=3 {
-            nodes.cluster.start(id).await?;
-        }
-        nodes.cluster.write(50, "late").await?;
-        nodes.cluster.agree().await?;
+        nodes.go_on_with(&[1, 2, 3], 50, "late").await?;
         nodes.stop(&[1, 2, 3]).await?;
         assert_eq!(nodes.lost(1), []);
         Ok(())
@@ -185,9 +191,7 @@ fn a_leader_that_must_send_a_hole_stops_and_another_one_takes_over() {
         drop((node, wait));
         nodes.stop(&[1]).await?;
         // Node 2 has all of it and leads node 3.
-        nodes.cluster.start(2).await?;
-        nodes.cluster.write(20, "taken over").await?;
-        nodes.cluster.agree().await?;
+        nodes.go_on_with(&[2], 20, "taken over").await?;
         // Node 1 takes its part back from node 3 now, and follows.
         nodes.stop(&[3]).await?;
         let lost = nodes.lost(1);
@@ -197,11 +201,7 @@ fn a_leader_that_must_send_a_hole_stops_and_another_one_takes_over() {
             log.restore_async(entry.index, &new_entry(entry))?.await?;
         }
         log.stop()?;
-        for id in [1, 3] {
-            nodes.cluster.start(id).await?;
-        }
-        nodes.cluster.write(20, "all").await?;
-        nodes.cluster.agree().await?;
+        nodes.go_on_with(&[1, 3], 20, "all").await?;
         nodes.stop(&[1, 2, 3]).await?;
         assert_eq!(nodes.lost(1), []);
         Ok(())
@@ -233,9 +233,7 @@ fn a_snapshot_of_a_peer_covers_a_hole() {
         assert_eq!(log.check()?, []);
         log.stop()?;
         drop((reader, node));
-        nodes.cluster.start(1).await?;
-        nodes.cluster.write(50, "late").await?;
-        nodes.cluster.agree().await?;
+        nodes.go_on_with(&[1], 50, "late").await?;
         nodes.stop(&[1, 2, 3]).await?;
         Ok(())
     });
@@ -266,11 +264,7 @@ fn a_node_whose_end_is_lost_is_refused_until_it_is_back() {
         }
         assert_eq!(log.check()?, []);
         log.stop()?;
-        for id in 1..=3 {
-            nodes.cluster.start(id).await?;
-        }
-        nodes.cluster.write(20, "late").await?;
-        nodes.cluster.agree().await?;
+        nodes.go_on_with(&[1, 2, 3], 20, "late").await?;
         nodes.stop(&[1, 2, 3]).await?;
         Ok(())
     });

@@ -14,44 +14,43 @@ fn open(options: StreamOptions) -> (tempfile::TempDir, RecordStream) {
     (dir, stream)
 }
 
+/// Begins both at once, each in its own thread. Returns whether `wait` ends in time after `fill` has ended.
+fn returns_beside(fill: impl FnOnce() + Send + 'static, wait: impl FnOnce() + Send + 'static) -> bool {
+    let start = Arc::new(Barrier::new(2));
+    let started = Arc::clone(&start);
+    let filling = std::thread::spawn(move || {
+        started.wait();
+        fill();
+    });
+    let (done, is_done) = mpsc::channel();
+    std::thread::spawn(move || {
+        start.wait();
+        wait();
+        done.send(()).unwrap();
+    });
+    filling.join().unwrap();
+    is_done.recv_timeout(PATIENCE).is_ok()
+}
+
 /// One thread fills the buffer a little more than once and stops calling. It had to write the first buffer to make
 /// room, but nobody writes the second one. The record of the other thread is in the second buffer.
-fn does_not_wait_for_ever(
-    options: StreamOptions,
-    filler: &'static [u8],
-    rounds: u64,
-    waits: fn(&RecordStream),
-) {
-    let (_dir, stream) = open(options);
-    for round in 0..rounds {
-        let start = Arc::new(Barrier::new(2));
-        let (fills, other, started) = (stream.clone(), stream.clone(), Arc::clone(&start));
-        let filling = std::thread::spawn(move || {
-            started.wait();
+fn does_not_wait_for_ever(waits: fn(&RecordStream)) {
+    let (_dir, stream) = open(StreamOptions { in_flight_bytes: 64 << 10, ..StreamOptions::default() });
+    for round in 0..400 {
+        let (fills, other) = (stream.clone(), stream.clone());
+        let fill = move || {
             for _ in 0..17 + round % 5 {
-                fills.append_buffered(1, filler).unwrap();
+                fills.append_buffered(1, &[7; 4000]).unwrap();
             }
-        });
-        let (done, is_done) = mpsc::channel();
-        std::thread::spawn(move || {
-            start.wait();
-            (0..4).for_each(|_| waits(&other));
-            done.send(()).unwrap();
-        });
-        filling.join().unwrap();
-        let returned = is_done.recv_timeout(PATIENCE);
-        assert!(
-            returned.is_ok(),
-            "round {round}: it has not returned for {PATIENCE:?}: {:?}",
-            stream.stats()
-        );
+        };
+        let returned = returns_beside(fill, move || (0..4).for_each(|_| waits(&other)));
+        assert!(returned, "round {round}: it has not returned for {PATIENCE:?}: {:?}", stream.stats());
     }
 }
 
 #[test]
 fn a_sync_does_not_wait_for_somebody_elses_append() {
-    let options = StreamOptions { in_flight_bytes: 64 << 10, ..StreamOptions::default() };
-    does_not_wait_for_ever(options, &[7; 4000], 400, |stream| {
+    does_not_wait_for_ever(|stream| {
         stream.append_buffered(2, b"mine").unwrap();
         stream.sync().unwrap();
     });
@@ -59,8 +58,7 @@ fn a_sync_does_not_wait_for_somebody_elses_append() {
 
 #[test]
 fn a_batch_does_not_wait_for_somebody_elses_append() {
-    let options = StreamOptions { in_flight_bytes: 64 << 10, ..StreamOptions::default() };
-    does_not_wait_for_ever(options, &[7; 4000], 400, |stream| {
+    does_not_wait_for_ever(|stream| {
         stream.append_batch(&[(2, "mine"), (2, "too")]).unwrap();
     });
 }
@@ -138,24 +136,15 @@ fn a_sync_of_a_set_returns_although_its_entries_were_written_before() {
     let options = SetOptions { in_flight_bytes: 64 << 10, ..SetOptions::default() };
     let set = SegmentSet::open(dir.path(), options).unwrap();
     for round in 0..400 {
-        let start = Arc::new(Barrier::new(2));
-        let (fills, syncs, started) = (set.clone(), set.clone(), Arc::clone(&start));
-        let filling = std::thread::spawn(move || {
-            started.wait();
+        let (fills, syncs) = (set.clone(), set.clone());
+        let fill = move || {
             for _ in 0..18 {
                 fills.append(1, &[7; 4000], Durability::Buffer).unwrap();
             }
             fills.append(1, b"synced", Durability::Sync).unwrap();
-        });
-        let (done, is_done) = mpsc::channel();
-        std::thread::spawn(move || {
-            start.wait();
-            (0..1 + round % 4).for_each(|_| syncs.sync().unwrap());
-            done.send(()).unwrap();
-        });
-        filling.join().unwrap();
-        let returned = is_done.recv_timeout(PATIENCE);
-        assert!(returned.is_ok(), "round {round}: it has not returned for {PATIENCE:?}: {:?}", set.stats());
+        };
+        let returned = returns_beside(fill, move || (0..1 + round % 4).for_each(|_| syncs.sync().unwrap()));
+        assert!(returned, "round {round}: it has not returned for {PATIENCE:?}: {:?}", set.stats());
     }
 }
 
