@@ -25,8 +25,7 @@ fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 #[test]
 fn wrong_usage_exits_with_2() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     lsfs!("record").run().expect(2);
     lsfs!("recrod", &dir).run().expect(2);
     lsfs!("record", &dir, "--sync", "sometimes").run().expect(2).says(&["each, batch, none"]);
@@ -68,8 +67,7 @@ fn help_version_and_completions_exit_with_0() {
 
 #[test]
 fn a_missing_directory_is_named() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("nowhere");
+    let (_scratch, dir) = Scratch::with_path("nowhere");
     for command in ["cat", "inspect", "verify"] {
         lsfs!(command, &dir).run().expect(3).says(&["nowhere", "lsfs: "]);
     }
@@ -79,8 +77,7 @@ fn a_missing_directory_is_named() {
 
 #[test]
 fn a_directory_of_somebody_else_is_left_alone() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("photos");
+    let (_scratch, dir) = Scratch::with_path("photos");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("cat.jpg"), "meow").unwrap();
     lsfs!("record", &dir).input(b"line").expect(3).says(&["photos", "cat.jpg"]);
@@ -117,8 +114,7 @@ fn a_directory_of_another_kind_is_left_alone() {
 
 #[test]
 fn a_file_instead_of_a_directory_is_refused() {
-    let scratch = Scratch::new();
-    let file = scratch.path("notes.txt");
+    let (_scratch, file) = Scratch::with_path("notes.txt");
     fs::write(&file, "notes").unwrap();
     for command in ["record", "cat", "verify"] {
         lsfs!(command, &file).input(b"line").expect(3).says(&["notes.txt", "file"]);
@@ -179,8 +175,7 @@ fn a_damaged_version_is_corruption_and_can_be_repaired() {
 
 #[test]
 fn emptied_manifests_are_corruption_and_cost_no_record() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"one", b"two"]);
     for path in manifests(&dir) {
         fs::OpenOptions::new().write(true).open(path).unwrap().set_len(0).unwrap();
@@ -197,8 +192,7 @@ fn emptied_manifests_are_corruption_and_cost_no_record() {
 
 #[test]
 fn removed_manifests_are_corruption_and_cost_no_record() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"one", b"two"]);
     manifests(&dir).into_iter().for_each(|path| fs::remove_file(path).unwrap());
     let before = segments(&dir).into_iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>();
@@ -232,8 +226,7 @@ fn one_missing_manifest_is_corruption_and_costs_no_record() {
 
 #[test]
 fn an_emptied_segment_is_corruption() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"one", b"two"]);
     fs::OpenOptions::new().write(true).open(&segments(&dir)[0]).unwrap().set_len(0).unwrap();
     for command in ["record", "cat", "inspect", "verify"] {
@@ -245,8 +238,7 @@ fn an_emptied_segment_is_corruption() {
 
 #[test]
 fn a_missing_middle_segment_is_corruption_that_names_it() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = "some words to fill segments with\n".repeat(60_000);
     lsfs!("record", "-q", "--segment-size", "512KiB", &dir).input(input.as_bytes()).expect(0);
     let middle = segments(&dir).remove(2);
@@ -262,8 +254,7 @@ fn a_missing_middle_segment_is_corruption_that_names_it() {
 
 #[test]
 fn a_second_writer_learns_who_is_writing() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let mut first = lsfs!("record", "--ack", &dir).spawn();
     first.feed(b"one\n");
     first.next_index().unwrap();
@@ -303,8 +294,7 @@ fn a_read_only_file_system_can_be_read() {
 #[test]
 fn a_read_only_directory_is_named() {
     use std::os::unix::fs::PermissionsExt;
-    let scratch = Scratch::new();
-    let dir = scratch.path("parent");
+    let (_scratch, dir) = Scratch::with_path("parent");
     fs::create_dir(&dir).unwrap();
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o555)).unwrap();
     if fs::write(dir.join("probe"), "").is_ok() {

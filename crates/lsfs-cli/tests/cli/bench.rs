@@ -9,8 +9,7 @@ use crate::support::{Scratch, wait_until};
 
 #[test]
 fn it_measures_in_bounded_time_and_cleans_up() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("disk");
+    let (_scratch, dir) = Scratch::with_path("disk");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("mine"), "untouched").unwrap();
     let json = lsfs!("bench", &dir, "--seconds", "1", "--size", "8MiB", "--threads", "4", "--json")
@@ -27,8 +26,7 @@ fn it_measures_in_bounded_time_and_cleans_up() {
 
 #[test]
 fn a_signal_ends_it_without_leftovers() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("disk");
+    let (_scratch, dir) = Scratch::with_path("disk");
     fs::create_dir(&dir).unwrap();
     let mut running = lsfs!("bench", &dir, "--seconds", "3000", "--size", "8MiB").spawn();
     wait_until("its directory", || fs::read_dir(&dir).unwrap().count() > 0);

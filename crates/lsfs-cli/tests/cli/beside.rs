@@ -23,8 +23,7 @@ fn feed_lines(mut stdin: ChildStdin) {
 
 #[test]
 fn a_busy_record_stream_can_be_read_inspected_and_verified() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let mut recording = lsfs!("record", "-q", "--segment-size", "512KiB", &dir).spawn();
     let stdin = recording.stdin.take().unwrap();
     let feeder = std::thread::spawn(|| feed_lines(stdin));
@@ -75,8 +74,7 @@ fn a_log_can_be_inspected_while_its_oldest_segments_go() {
 
 #[test]
 fn a_busy_data_stream_can_be_read_inspected_and_verified() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     let bytes = Random::from(10).bytes(48 << 20);
     let mut writing = lsfs!("data", "write", "-q", "--mark-every", "128KiB", &dir).spawn();
     let (mut stdin, fed) = (writing.stdin.take().unwrap(), bytes.clone());
@@ -96,8 +94,7 @@ fn a_busy_data_stream_can_be_read_inspected_and_verified() {
 
 #[test]
 fn a_busy_state_is_always_whole() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("state");
+    let (_scratch, dir) = Scratch::with_path("state");
     let setting = std::thread::spawn({
         let dir = dir.clone();
         move || {

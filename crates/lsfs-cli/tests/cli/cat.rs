@@ -53,8 +53,7 @@ fn an_index_that_is_not_there_is_an_error() {
 
 #[test]
 fn json_lines_are_lossless() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let lines: [&[u8]; 4] = ["text \u{1F980} \"quoted\" \\".as_bytes(), b"", b"\r\0\x1b", b"\xff\x00\xfe"];
     record(&dir, &lines);
     let finished = lsfs!("cat", "--json", &dir).run().expect(0);
@@ -71,8 +70,7 @@ fn json_lines_are_lossless() {
 
 #[test]
 fn a_reader_that_has_had_enough_is_no_error() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = b"a line of some length, so that all of them do not fit the pipe\n".repeat(100_000);
     lsfs!("record", "-q", &dir).input(&input).expect(0);
     let mut printing = lsfs!("cat", &dir).spawn();
@@ -82,8 +80,7 @@ fn a_reader_that_has_had_enough_is_no_error() {
 
 #[test]
 fn reading_backward_is_the_reverse_of_reading_forward_over_many_segments() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input: String =
         (0..20_000).map(|n: u32| format!("{n} {}\n", "x".repeat((n * 7 % 400) as usize))).collect();
     lsfs!("record", "-q", "--segment-size", "1MiB", &dir).input(input.as_bytes()).expect(0);

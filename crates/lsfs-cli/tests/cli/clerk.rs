@@ -63,8 +63,7 @@ fn once_indexes_several_streams_and_inspect_shows_it() {
 
 #[test]
 fn a_wrong_index_is_named_and_built_anew() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     several_segments(&dir);
     lsfs!("clerk", "--once", "-q", &dir).run().expect(0).quietly();
     let verified = lsfs!("verify", "--index", &dir).run().expect(0).quietly().text().to_string();
@@ -101,8 +100,7 @@ fn what_has_no_records_is_refused() {
 
 #[test]
 fn a_damaged_stream_is_indexed_as_far_as_it_goes() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     several_segments(&dir);
     let segment = &files_with(&dir, "seg")[1];
     let mut bytes = std::fs::read(segment).unwrap();
@@ -143,8 +141,7 @@ fn read_at_random(dir: &Path, count: u64, mut random: Random) -> u64 {
 fn a_writer_a_clerk_killed_again_and_again_and_readers_beside_it() {
     let records = budget("LSFS_CLERK_RECORDS", 300_000);
     let reads = budget("LSFS_CLERK_READS", 10_000);
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[line(0).as_bytes()]);
     let mut recording = lsfs!("record", "-q", "--segment-size", "4MiB", &dir).spawn();
     let mut stdin = recording.stdin.take().unwrap();
@@ -197,8 +194,7 @@ fn a_writer_a_clerk_killed_again_and_again_and_readers_beside_it() {
 
 #[test]
 fn indexes_go_with_their_segments() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     several_segments(&dir);
     lsfs!("clerk", "--once", "-q", &dir).run().expect(0);
     // A clerk that was not there when segments went.

@@ -85,8 +85,7 @@ fn what_it_prints_is_a_file_also_with_all_defaults_set() {
 
 #[test]
 fn clients_find_the_node_of_the_file() {
-    let scratch = Scratch::new();
-    let file = scratch.path("lsfs.toml");
+    let (_scratch, file) = Scratch::with_path("lsfs.toml");
     fs::write(&file, "bind-addr = '127.0.0.9:8401'\nrpc-port = 1").unwrap();
     lsfs!("status").with("LSFS_CONFIG", &file).run().expect(3).says(&["127.0.0.9:1"]);
     lsfs!("publish", &file, "--ns", "a", "--config", &file).run().expect(2).says(&["127.0.0.9:1"]);

@@ -23,8 +23,7 @@ pub(crate) fn flip_bit(path: &Path, position: u64) {
 
 #[test]
 fn verify_names_the_file_the_position_and_the_records() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
     let segment = &inspected["segments"][1];
@@ -64,8 +63,7 @@ fn verify_names_the_file_the_position_and_the_records() {
 
 #[test]
 fn any_flipped_bit_is_found_or_harmless() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
     let mut random = Random::seeded();
@@ -115,8 +113,7 @@ fn damage_in_a_data_stream_and_in_a_state_is_found() {
 
 #[test]
 fn a_single_segment_file_shows_what_it_can() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     for _ in 0..3 {
         lsfs!("record", "-q", &dir).input(&b"some line of the stream\n".repeat(1_000)).expect(0);
     }
@@ -137,8 +134,7 @@ fn a_single_segment_file_shows_what_it_can() {
 
 #[test]
 fn records_that_only_a_lost_manifest_knew_are_missed() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("events");
+    let (_scratch, dir) = Scratch::with_path("events");
     lsfs!("record", "-q", &dir).input(b"one\n").expect(0);
     let older = ["manifest.a", "manifest.b"].map(|name| (dir.join(name), fs::read(dir.join(name)).unwrap()));
     lsfs!("record", "-q", &dir).input(b"two\n").expect(0);

@@ -15,8 +15,7 @@ fn marked_bytes(dir: &Path) -> u64 {
 
 #[test]
 fn bytes_come_back_identical_in_whole_and_in_part() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     let bytes = Random::from(3).bytes(5_000_001);
     lsfs!("data", "write", "--mark-every", "1MiB", &dir)
         .input(&bytes)
@@ -38,8 +37,7 @@ fn bytes_come_back_identical_in_whole_and_in_part() {
 
 #[test]
 fn an_empty_input_is_a_data_stream_too() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     lsfs!("data", "write", &dir).run().expect(0);
     assert_eq!(lsfs!("data", "read", &dir).run().expect(0).stdout, b"");
     lsfs!("verify", &dir).run().expect(0);
@@ -47,8 +45,7 @@ fn an_empty_input_is_a_data_stream_too() {
 
 #[test]
 fn present_bytes_are_not_written_again_by_accident() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     lsfs!("data", "write", &dir).input(b"once").expect(0);
     lsfs!("data", "write", &dir).input(b"once").expect(3).says(&["4 bytes", "--resume", "--append"]);
     assert_eq!(lsfs!("data", "read", &dir).run().stdout, b"once");
@@ -94,8 +91,7 @@ fn a_killed_write_is_resumed_from_a_pipe_and_from_a_file() {
 
 #[test]
 fn a_signal_marks_what_was_read_and_says_how_to_go_on() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     let bytes = Random::from(5).bytes(3_000_000);
     let mut writing = lsfs!("data", "write", "--mark-every", "1000000B", &dir).spawn();
     writing.feed(&bytes[..2_500_000]);
@@ -112,8 +108,7 @@ fn a_signal_marks_what_was_read_and_says_how_to_go_on() {
 
 #[test]
 fn a_creation_that_was_cut_short_is_done_again() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (scratch, dir) = Scratch::with_path("data");
     // This is there before the first mark.
     lsfs!("record", "-q", &dir).input(b"").expect(0);
     lsfs!("data", "write", &dir).input(b"once").expect(0);

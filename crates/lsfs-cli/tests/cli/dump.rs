@@ -8,8 +8,7 @@ use crate::support::{Scratch, record};
 
 #[test]
 fn a_segment_is_shown_field_by_field() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"hello", b"world"]);
     let segment = dir.join("00000000000000000000.seg");
     let all = lsfs!("dump", &segment).run().expect(0).quietly();
@@ -39,8 +38,7 @@ fn a_segment_is_shown_field_by_field() {
 
 #[test]
 fn anything_else_is_shown_or_refused() {
-    let scratch = Scratch::new();
-    let file = scratch.path("notes.txt");
+    let (scratch, file) = Scratch::with_path("notes.txt");
     fs::write(&file, "notes").unwrap();
     let shown = lsfs!("dump", &file).run().expect(0);
     assert!(shown.text().contains("\"notes\""), "{}", shown.text());

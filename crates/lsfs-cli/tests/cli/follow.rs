@@ -10,8 +10,7 @@ use crate::support::{Scratch, record, wait_until};
 
 #[test]
 fn records_of_other_processes_appear_also_after_they_are_killed_and_restarted() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"old"]);
     let mut following = lsfs!("cat", "--follow", &dir).spawn();
     assert_eq!(following.next_line().unwrap(), b"old");
@@ -68,8 +67,7 @@ fn it_waits_for_a_writer_that_has_not_begun() {
 
 #[test]
 fn only_a_log_to_come_is_waited_for() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("dir");
+    let (scratch, dir) = Scratch::with_path("dir");
     lsfs!("cat", &dir).run().expect(3).says(&["does not exist"]);
     let mut waiting = lsfs!("cat", "--follow", &dir).spawn();
     wait_until("a word about the wait", || waiting.said().ends_with('\n'));
@@ -86,8 +84,7 @@ fn only_a_log_to_come_is_waited_for() {
 
 #[test]
 fn a_fast_writer_is_followed_over_many_segments_without_a_gap() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"0"]);
     let count = 200_000;
     let mut following = lsfs!("cat", "--follow", "--count", &(count + 1).to_string(), &dir).spawn();
@@ -104,8 +101,7 @@ fn a_fast_writer_is_followed_over_many_segments_without_a_gap() {
 
 #[test]
 fn it_ends_when_nobody_reads_it_any_more() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"old"]);
     let mut following = lsfs!("cat", "--follow", "--from", "1", &dir).spawn();
     following.close_stdout();

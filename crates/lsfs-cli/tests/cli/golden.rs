@@ -34,8 +34,7 @@ fn verify(dir: &Path) {
 
 #[test]
 fn a_node_of_0_1_is_read_and_written() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("node");
+    let (_scratch, dir) = Scratch::with_path("node");
     copy_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/0.1"), &dir);
     verify(&dir);
     // The store has a copy of the meta state.

@@ -7,8 +7,7 @@ use crate::support::{Scratch, record};
 
 #[test]
 fn a_record_stream_is_described_with_its_segments() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = "some words to fill segments with\n".repeat(50_000);
     lsfs!("record", "-q", "--segment-size", "512KiB", &dir).input(input.as_bytes()).expect(0);
     let text = lsfs!("inspect", &dir).run().expect(0).text().to_string();
@@ -45,8 +44,7 @@ fn a_record_stream_is_described_with_its_segments() {
 
 #[test]
 fn health_tells_open_killed_and_closed_apart() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let health = || lsfs!("inspect", "--json", &dir).run().expect(0).json()["health"].clone();
     let mut recording = lsfs!("record", "--ack", &dir).spawn();
     recording.feed(b"one\n");
@@ -75,8 +73,7 @@ fn a_data_stream_and_a_state_are_described() {
 
 #[test]
 fn a_buffered_file_system_is_told_from_direct_io() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"one"]);
     let json = lsfs!("inspect", "--json", &dir).run().expect(0).json();
     assert!(json["direct_io"].is_boolean(), "{json}");

@@ -41,8 +41,7 @@ fn a_signal_in_the_middle_ends_the_recording_in_good_order() {
 
 #[test]
 fn a_signal_while_waiting_for_input_ends_the_recording_too() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let mut recording = lsfs!("record", "--ack", &dir).spawn();
     recording.feed(b"complete\nincomplete");
     assert_eq!(recording.next_index(), Some(0));
@@ -55,8 +54,7 @@ fn a_signal_while_waiting_for_input_ends_the_recording_too() {
 
 #[test]
 fn a_closed_acknowledgement_pipe_is_an_error_but_loses_nothing() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let mut recording = lsfs!("record", "--ack", &dir).spawn();
     recording.close_stdout();
     recording.feed(b"one\ntwo\n");

@@ -77,8 +77,7 @@ fn record_and_kill(dir: &Path, round: u64, random: &mut Random) -> Vec<u64> {
 
 #[test]
 fn two_hundred_kills_lose_nothing_that_was_acknowledged() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let mut random = Random::seeded();
     let mut expected = Vec::new();
     let (mut next_index, mut acknowledged) = (0u64, 0);

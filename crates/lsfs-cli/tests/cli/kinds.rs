@@ -172,8 +172,7 @@ fn damage_is_named_with_file_position_and_loss_in_every_kind() {
 
 #[test]
 fn a_store_is_repaired_by_its_own_repair() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("store");
+    let (_scratch, dir) = Scratch::with_path("store");
     make_store(&dir).close().unwrap();
     // Every page, for some are of an older checkpoint, and not used any more.
     let (index, _) = find(&dir, "", b"KVSP");
@@ -232,8 +231,7 @@ fn a_set_and_a_store_that_refuse_writers_take_them_again() {
 
 #[test]
 fn a_raft_log_is_repaired_by_its_own_repair() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("raft");
+    let (_scratch, dir) = Scratch::with_path("raft");
     make_raft_log(&dir).stop().unwrap();
     let (segment, position) = find(&dir, ".seg", b"command 4");
     flip_bit(&segment, position);

@@ -13,8 +13,7 @@ fn frame(payload: &[u8]) -> Vec<u8> {
 
 #[test]
 fn a_mapped_log_is_recorded_and_read_like_a_stream() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("log");
+    let (_scratch, dir) = Scratch::with_path("log");
     let recorded = lsfs!("record", "--store", "mmap", "--ack", &dir).input(b"one\ntwo\r\n\xff\n");
     assert_eq!(recorded.expect(0).says(&["3 records"]).text(), "0\n1\n2\n");
     // The store of what is there is recognised.
@@ -45,8 +44,7 @@ fn a_mapped_log_is_recorded_and_read_like_a_stream() {
 
 #[test]
 fn looking_at_what_another_program_wrote_changes_nothing() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("foreign");
+    let (_scratch, dir) = Scratch::with_path("foreign");
     fs::create_dir(&dir).unwrap();
     let mut log = [frame(b"first"), frame(b"second")].concat();
     // The last frame is torn, zeros follow.
@@ -92,8 +90,7 @@ fn round_trip_from_block_to_mmap_to_block() {
 
 #[test]
 fn a_kill_costs_a_mapped_log_nothing_that_was_acknowledged() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("log");
+    let (_scratch, dir) = Scratch::with_path("log");
     let mut running = lsfs!("record", "--store", "mmap", "--sync", "each", "--ack", &dir).spawn();
     let mut expected = Vec::new();
     for n in 0..20 {
@@ -114,8 +111,7 @@ fn a_kill_costs_a_mapped_log_nothing_that_was_acknowledged() {
 #[test]
 fn a_mapped_log_is_read_by_other_processes_while_one_writes() {
     const RECORDS: u64 = 1500;
-    let scratch = Scratch::new();
-    let dir = scratch.path("log");
+    let (_scratch, dir) = Scratch::with_path("log");
     let line = |n: u64| [format!("{n} ").repeat(1 + n as usize % 60).as_bytes(), b"\n"].concat();
     let mut writer = lsfs!("record", "--store", "mmap", "--ack", "--segment-size", "32KiB", &dir).spawn();
     writer.feed(&line(0));

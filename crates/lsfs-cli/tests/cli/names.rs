@@ -29,8 +29,7 @@ fn it_is_what_it_is_called() {
 
 #[test]
 fn advice_names_a_command_that_is_installed() {
-    let scratch = Scratch::new();
-    let out = scratch.path("certs");
+    let (_scratch, out) = Scratch::with_path("certs");
     lsfs!("proglog", "cert", "server", "--name", "a", "--out", &out).run().says(&["`lsfs proglog cert ca "]);
     lsfs!("cert", "server", "--name", "a", "--out", &out).named("proglog").run().says(&["`proglog cert ca "]);
 }

@@ -7,8 +7,7 @@ use crate::support::{Lsfs, Random, Scratch, cat, record, wait_until};
 
 #[test]
 fn lines_of_any_bytes_come_back_identical() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let long = Random::from(1).bytes(1_000_000).iter().map(|&byte| byte.max(b'\n' + 1)).collect::<Vec<_>>();
     let lines: [&[u8]; 9] = [
         b"plain",
@@ -66,8 +65,7 @@ fn every_sync_mode_and_compression_records_and_acknowledges_all() {
 
 #[test]
 fn a_pause_of_the_input_makes_everything_durable_and_acknowledged() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let mut recording = lsfs!("record", &dir, "--ack").spawn();
     for round in 0..5u64 {
         recording.feed(b"one\ntwo\nand a half");
@@ -85,8 +83,7 @@ fn a_pause_of_the_input_makes_everything_durable_and_acknowledged() {
 
 #[test]
 fn a_later_run_continues_with_the_next_index() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("made/with/its/parents");
+    let (_scratch, dir) = Scratch::with_path("made/with/its/parents");
     record(&dir, &[b"first"]);
     let finished =
         lsfs!("record", "--type", "18446744073709551615", "--ack", "-q", &dir).input(b"second\nthird");
@@ -103,8 +100,7 @@ fn a_later_run_continues_with_the_next_index() {
 
 #[test]
 fn a_line_over_the_limit_is_named_and_the_ones_before_are_safe() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = [&b"one\ntwo\n"[..], &[b'x'; 1025], b"\nfour\n"].concat();
     let finished = lsfs!("record", "--ack", "--record-limit", "1KiB", &dir).input(&input).expect(3);
     assert_eq!(finished.text(), "0\n1\n");
@@ -118,16 +114,14 @@ fn a_line_over_the_limit_is_named_and_the_ones_before_are_safe() {
 
 #[test]
 fn an_endless_line_ends_the_command_soon() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let finished = lsfs!("record", "--record-limit", "1MiB", &dir).input_file("/dev/zero".as_ref());
     finished.expect(3).says(&["line 1 is over the record limit of 1 MiB"]);
 }
 
 #[test]
 fn more_segments_than_open_files_are_no_problem() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input: String = (0..100_000).map(|n: u32| format!("{n} {}\n", "x".repeat(300))).collect();
     let record = lsfs!("record", "-q", "--segment-size", "512KiB", &dir).with_open_files_max(40);
     record.input(input.as_bytes()).expect(0).quietly();
@@ -160,8 +154,7 @@ fn the_oldest_segments_go_while_it_records() {
 
 #[test]
 fn the_newest_records_stay_to_the_last_one() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input: String = (0..40_000).map(|n| format!("{n:0100}\n")).collect();
     lsfs!("record", "-q", "--segment-size", "512KiB", &dir).input(input.as_bytes()).expect(0);
     let first_index = || lsfs!("inspect", "--json", &dir).run().json()["first_index"].as_u64().unwrap();
@@ -177,8 +170,7 @@ fn the_newest_records_stay_to_the_last_one() {
 
 #[test]
 fn who_follows_a_short_recording_sees_also_what_it_need_not_keep() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let mut following = lsfs!("cat", "--follow", "--count", "100", &dir).spawn();
     let input: String = (0..100).map(|n| format!("{n}\n")).collect();
     lsfs!("record", "-q", "--keep", "10", &dir).input(input.as_bytes()).expect(0);

@@ -56,8 +56,7 @@ fn nothing_is_done_to_a_sound_stream() {
 
 #[test]
 fn damage_at_the_end_costs_its_records_and_no_others() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let active = segments(&dir).pop().unwrap();
     let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
@@ -105,8 +104,7 @@ fn damage_at_the_end_costs_its_records_and_no_others() {
 
 #[test]
 fn cat_reads_on_after_every_loss_if_it_is_asked_to() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let segments = segments(&dir);
     flip_bit(&segments[0], 100_000);
@@ -149,8 +147,7 @@ fn cat_reads_on_after_every_loss_if_it_is_asked_to() {
 
 #[test]
 fn a_cut_ends_the_stream_at_the_damage_and_keeps_a_copy() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let path = segments(&dir).remove(1);
     flip_bit(&path, 200_000);
@@ -224,8 +221,7 @@ fn a_lost_manifest_is_made_from_the_segments() {
 
 #[test]
 fn a_state_comes_from_the_file_that_is_left() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("state");
+    let (_scratch, dir) = Scratch::with_path("state");
     for state in ["one", "two", "three"] {
         lsfs!("state", "set", "-q", &dir).input(state.as_bytes()).expect(0);
     }
@@ -248,8 +244,7 @@ fn a_state_comes_from_the_file_that_is_left() {
 
 #[test]
 fn a_data_stream_keeps_its_length() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     let bytes: Vec<u8> = (0..3_000_000u32).flat_map(|n| (n / 7).to_le_bytes()).take(3_000_000).collect();
     lsfs!("data", "write", "-q", &dir).input(&bytes).expect(0);
     let segment = segments(&dir).pop().unwrap();
@@ -272,8 +267,7 @@ fn a_data_stream_keeps_its_length() {
 
 #[test]
 fn what_cannot_be_repaired_is_refused() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (scratch, dir) = Scratch::with_path("stream");
     lsfs!("repair").run().expect(2);
     lsfs!("repair", "--yes", "--dry-run", &dir).run().expect(2);
     lsfs!("repair", &dir).run().expect(3).says(&["stream"]);
@@ -305,8 +299,7 @@ fn a_read_only_stream_is_planned_and_not_repaired() {
 
 #[test]
 fn recording_goes_on_after_lost_records() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let lines: String = (0..1000).map(|n| format!("line {n}\n")).collect();
     lsfs!("record", "-q", &dir).input(lines.as_bytes()).expect(0);
     flip_bit(&segments(&dir)[0], 5000);
@@ -321,8 +314,7 @@ fn recording_goes_on_after_lost_records() {
 
 #[test]
 fn a_repaired_data_stream_without_its_end_has_no_further_damage() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     lsfs!("data", "write", "-q", &dir).input(&[7; 300_000]).expect(0);
     fs::remove_file(&segments(&dir)[0]).unwrap();
     lsfs!("verify", &dir).run().expect(4);

@@ -5,8 +5,7 @@ use crate::support::{Random, Scratch};
 
 #[test]
 fn the_latest_state_comes_back_byte_for_byte() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("state");
+    let (_scratch, dir) = Scratch::with_path("state");
     let mut random = Random::from(6);
     for (version, len) in [0, 1, 4096, 300_000, 3, 0, 70].into_iter().enumerate() {
         let state = random.bytes(len);
@@ -23,8 +22,7 @@ fn the_latest_state_comes_back_byte_for_byte() {
 
 #[test]
 fn json_is_lossless() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("state");
+    let (_scratch, dir) = Scratch::with_path("state");
     lsfs!("state", "set", "-q", &dir).input(b"text\n").expect(0).quietly();
     let json = lsfs!("state", "get", "--json", &dir).run().expect(0).json();
     assert_eq!((json["version"].as_u64(), json["state"].as_str()), (Some(1), Some("text\n")));

@@ -9,6 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use lsfs_proof::Choices;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -277,14 +278,21 @@ impl Scratch {
         Scratch(tempfile::tempdir().unwrap())
     }
 
+    /// A new one, and a path in it where nothing is yet.
+    pub(crate) fn with_path(name: &str) -> (Scratch, PathBuf) {
+        let scratch = Scratch::new();
+        let path = scratch.path(name);
+        (scratch, path)
+    }
+
     /// A path in it.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 }
 
-/// Random numbers that a seed repeats (SplitMix64).
-pub(crate) struct Random(u64);
+/// Random numbers that a seed repeats.
+pub(crate) struct Random(Choices);
 
 impl Random {
     /// From `LSFS_SEED`, else new each time; the seed is printed.
@@ -292,23 +300,19 @@ impl Random {
         let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;
         let seed = std::env::var("LSFS_SEED").map_or_else(|_| now(), |text| text.parse().unwrap());
         eprintln!("LSFS_SEED={seed}");
-        Random(seed)
+        Random(Choices::new(seed))
     }
 
     pub(crate) fn from(seed: u64) -> Random {
-        Random(seed)
+        Random(Choices::new(seed))
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        bits ^ (bits >> 31)
+        self.0.next()
     }
 
     pub(crate) fn below(&mut self, end: u64) -> u64 {
-        self.next() % end
+        self.0.below(end)
     }
 
     pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {

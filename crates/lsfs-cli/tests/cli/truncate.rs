@@ -5,8 +5,7 @@ use crate::support::{Scratch, cat, record};
 
 #[test]
 fn truncate_and_purge_drop_what_they_say() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"0", b"1", b"2", b"3", b"4", b"5"]);
     for dry in
         [lsfs!("truncate", &dir, "--after", "3", "--dry-run"), lsfs!("purge", &dir, "-n", "--before", "2")]
@@ -33,8 +32,7 @@ fn truncate_and_purge_drop_what_they_say() {
 
 #[test]
 fn purge_keeps_as_many_records_as_asked() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"0", b"1", b"2", b"3"]);
     lsfs!("purge", &dir, "--keep", "2", "--before", "1").run().expect(2);
     let said = lsfs!("purge", &dir, "--keep", "9").run().expect(0);
@@ -50,8 +48,7 @@ fn purge_keeps_as_many_records_as_asked() {
 
 #[test]
 fn purged_segments_give_their_space_back() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = "some words to fill segments with\n".repeat(60_000);
     lsfs!("record", "-q", "--segment-size", "512KiB", &dir).input(input.as_bytes()).expect(0);
     let json = lsfs!("purge", &dir, "--before", "59990", "--json").run().expect(0).json();
@@ -61,8 +58,7 @@ fn purged_segments_give_their_space_back() {
 
 #[test]
 fn what_is_not_there_is_refused() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (scratch, dir) = Scratch::with_path("stream");
     for command in ["truncate", "purge"] {
         lsfs!(command, &dir).run().expect(2);
         lsfs!(command, &dir, "--after", "x").run().expect(2);

@@ -87,8 +87,7 @@ pub(crate) fn make_node(dir: &Path) {
 
 #[test]
 fn the_first_minute_needs_no_configuration() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("home");
+    let (_scratch, dir) = Scratch::with_path("home");
     fs::create_dir(&dir).unwrap();
     let (running, address) = up(&dir);
     lsfs!("produce", "--server", &address, "greetings")
@@ -114,8 +113,7 @@ fn the_first_minute_needs_no_configuration() {
 
 #[test]
 fn what_is_said_of_a_cluster_fits_lsfs_and_one_node() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("home");
+    let (_scratch, dir) = Scratch::with_path("home");
     fs::create_dir(&dir).unwrap();
     let (running, address) = up(&dir);
     let added = lsfs!("cluster", "add", "--server", &address).run().expect(0);
@@ -259,8 +257,7 @@ fn old_records_become_files_for_those_who_may_consume_them() {
 
 #[test]
 fn a_user_of_the_node_signs_for_s3_until_its_secret_is_replaced() {
-    let scratch = Scratch::new();
-    let data = scratch.path("data");
+    let (_scratch, data) = Scratch::with_path("data");
     let (running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &data).spawn());
     publish(&data, &["docs", "other"]);
     let signed = |user: &str, secret: &str, path: &str| {
@@ -312,8 +309,7 @@ fn a_user_of_the_node_signs_for_s3_until_its_secret_is_replaced() {
 
 #[test]
 fn damage_in_a_node_is_found_and_led_to_its_repair() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("node");
+    let (_scratch, dir) = Scratch::with_path("node");
     make_node(&dir);
     let partition = dir.join("topics/greetings-1/0");
     let segment = partition.join("entries/00000000000000000000.seg");
@@ -393,8 +389,7 @@ fn a_node_needs_no_environment_and_its_directory_can_be_moved() {
 
 #[test]
 fn a_directory_of_another_program_is_named_and_left_alone() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     lsfs!("kvs", "--dir", &dir, "set", "a", "b").run().expect(0);
     let refused = lsfs!("up", "--rpc-port", "0", "--data-dir", &dir).run().expect(3);
     refused.says(&["not a node", &format!("kvs --dir {}", dir.display())]);
@@ -403,8 +398,7 @@ fn a_directory_of_another_program_is_named_and_left_alone() {
 
 #[test]
 fn status_says_what_is_not_well_and_where_to_look() {
-    let scratch = Scratch::new();
-    let config = scratch.path("lsfs.toml");
+    let (scratch, config) = Scratch::with_path("lsfs.toml");
     fs::write(&config, "observers.broken = { kind = 'backup', topic = 't', dir = '/dev/null/backup' }")
         .unwrap();
     let start = lsfs!("up", "--rpc-port", "0").in_dir(&scratch.path("")).with("LSFS_CONFIG", &config);
@@ -491,8 +485,7 @@ fn uploads_to_the_own_disk_pause_until_it_has_room() {
 
 #[test]
 fn a_partition_of_a_later_version_is_named_and_not_shown_as_empty() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("node");
+    let (_scratch, dir) = Scratch::with_path("node");
     make_node(&dir);
     let state = dir.join("topics/greetings-1/0/state/state.a");
     let mut bytes = fs::read(&state).unwrap();
