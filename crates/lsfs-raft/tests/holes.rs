@@ -100,7 +100,7 @@ impl Nodes {
     }
 
     /// Starts these nodes, writes, and waits until all that run agree.
-    async fn go_on_with(&self, ids: &[u64], writes: u64, word: &'static str) -> Result<(), Failure> {
+    async fn go_on_with(&self, ids: &[u64], writes: u64, word: &str) -> Result<(), Failure> {
         for id in ids {
             self.cluster.start(*id).await?;
         }
