@@ -143,13 +143,12 @@ fn mend(disk: &SimDisk, log: RaftLog, missing: &[u64]) {
     assert_eq!(log.append(&NewEntry::command(99, 1, b"goes on")).unwrap(), next);
 }
 
-/// The entries whose bytes lie in a range of a segment, by the engine's own reading of it before the damage.
-fn entries_touched(disk: &SimDisk, damage: impl Fn(&SimDisk)) -> (Vec<u64>, SimDisk) {
-    damage(disk);
+/// Opens a damaged log and mends it. Returns the entries that were lost.
+fn lost_and_mended(disk: &SimDisk) -> Vec<u64> {
     let log = open_repaired(disk, 11).unwrap();
     let missing = examine(&log);
     mend(disk, log, &missing);
-    (missing, disk.clone())
+    missing
 }
 
 #[test]
@@ -157,7 +156,8 @@ fn a_lost_block_in_the_middle_is_named_and_filled_again() {
     let disk = written();
     let all = segments(&disk);
     assert!(all.len() > 3, "{all:?}");
-    let (missing, _) = entries_touched(&disk, |disk| disk.zero_sector(&all[1], 5).unwrap());
+    disk.zero_sector(&all[1], 5).unwrap();
+    let missing = lost_and_mended(&disk);
     // One block of 512 bytes: a handful of entries, one after the other.
     assert!(!missing.is_empty() && missing.len() < 20, "{missing:?}");
     assert!(missing.windows(2).all(|pair| pair[1] == pair[0] + 1), "{missing:?}");
@@ -169,7 +169,8 @@ fn a_lost_segment_is_named_and_filled_again() {
     let victim = segments(&disk)[2].clone();
     let base = |path: &Path| path.file_stem().unwrap().to_str().unwrap().parse::<u64>().unwrap();
     let range: Vec<u64> = (base(&victim)..base(&segments(&disk)[3])).collect();
-    let (missing, _) = entries_touched(&disk, |disk| disk.truncate_raw(&victim, 512).unwrap());
+    disk.truncate_raw(&victim, 512).unwrap();
+    let missing = lost_and_mended(&disk);
     assert_eq!(missing, range);
 }
 

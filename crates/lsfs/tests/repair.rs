@@ -24,6 +24,14 @@ fn options() -> StreamOptions {
     }
 }
 
+fn open(disk: &SimDisk, seed: u64) -> lsfs::Result<RecordStream> {
+    RecordStream::open_in(sim_env(disk, seed), DIR, options())
+}
+
+fn copy_of(disk: &SimDisk) -> SimDisk {
+    disk.power_fail(CrashStyle::EverythingUnsynced, 0)
+}
+
 fn payload(index: u64) -> Vec<u8> {
     let mut bytes = vec![index as u8; (index * 37 % 400) as usize];
     bytes.extend(index.to_le_bytes());
@@ -33,7 +41,7 @@ fn payload(index: u64) -> Vec<u8> {
 /// A stream of several segments, either closed or as a killed writer leaves it.
 fn recorded(seed: u64, records: u64, closed: bool) -> SimDisk {
     let disk = SimDisk::new(seed);
-    let stream = RecordStream::open_in(sim_env(&disk, seed), DIR, options()).unwrap();
+    let stream = open(&disk, seed).unwrap();
     for index in 0..records {
         stream.append(index % 5, &payload(index)).unwrap();
     }
@@ -66,8 +74,7 @@ fn is_in(ranges: &[Range<u64>], index: u64) -> bool {
 fn check(disk: &SimDisk, seed: u64, before: &BTreeMap<u64, Vec<u8>>, context: &str) -> Vec<Range<u64>> {
     let again = plan(&sim_env(disk, seed), DIR, RepairMode::Keep).unwrap();
     assert_eq!(again.steps, [], "{context}: a second repair finds nothing: {again}");
-    let stream = RecordStream::open_in(sim_env(disk, seed + 1), DIR, options())
-        .unwrap_or_else(|error| panic!("{context}: {error}"));
+    let stream = open(disk, seed + 1).unwrap_or_else(|error| panic!("{context}: {error}"));
     let lost = stream.lost_ranges();
     for index in stream.first_index()..stream.next_index() {
         match stream.read(index) {
@@ -126,14 +133,11 @@ fn every_damaged_block_costs_its_own_records_and_no_others() {
         for path in files(&sound, "seg") {
             let sectors = sound.contents(&path).unwrap().len() as u64 / 512;
             for sector in 0..sectors {
-                let disk = sound.power_fail(CrashStyle::EverythingUnsynced, 0);
+                let disk = copy_of(&sound);
                 disk.zero_sector(&path, sector).unwrap();
                 let context = format!("closed {closed}, {} sector {sector}", path.display());
                 let before = readable(&disk, 5);
-                let could_open = {
-                    let copy = disk.power_fail(CrashStyle::EverythingUnsynced, 0);
-                    RecordStream::open_in(sim_env(&copy, 6), DIR, options()).map(drop)
-                };
+                let could_open = open(&copy_of(&disk), 6).map(drop);
                 let plan = plan(&sim_env(&disk, 7), DIR, RepairMode::Keep)
                     .unwrap_or_else(|error| panic!("{context}: {error}"));
                 if let Err(error) = could_open {
@@ -154,7 +158,7 @@ fn a_damaged_byte_costs_one_record() {
     let path = &files(&sound, "seg")[0];
     let slices = BLOCK + BLOCK_HEADER_BYTES..2 * BLOCK;
     for at in slices {
-        let disk = sound.power_fail(CrashStyle::EverythingUnsynced, 0);
+        let disk = copy_of(&sound);
         disk.flip_bit(path, at as u64 * 8 + 5).unwrap();
         let context = format!("byte {at}");
         let before = readable(&disk, 5);
@@ -212,7 +216,7 @@ fn a_crash_at_any_moment_of_a_repair_costs_nothing() {
         for kind in 0..3 {
             let seed = 10 + kind as u64;
             let disk = damaged(seed, kind);
-            let whole = disk.power_fail(CrashStyle::EverythingUnsynced, 0);
+            let whole = copy_of(&disk);
             let wanted = plan(&sim_env(&whole, 20), DIR, mode).unwrap();
             wanted.apply().unwrap_or_else(|error| panic!("{mode:?} {kind}: {error}\n{wanted}"));
             let repaired = readable(&whole, 21);
@@ -251,21 +255,20 @@ fn a_crash_at_any_moment_of_a_repair_costs_nothing() {
 #[test]
 fn a_damaged_header_of_the_last_block_is_not_taken_for_a_torn_write() {
     let disk = SimDisk::new(1);
-    let stream = RecordStream::open_in(sim_env(&disk, 1), DIR, options()).unwrap();
+    let stream = open(&disk, 1).unwrap();
     (0..8).for_each(|index| assert_eq!(stream.append(1, b"durable").unwrap(), index));
     let disk = disk.restart();
     drop(stream);
     let segment = &files(&disk, "seg")[0];
     for byte in 0..BLOCK_HEADER_BYTES {
-        let disk = disk.power_fail(CrashStyle::EverythingUnsynced, 0);
+        let disk = copy_of(&disk);
         disk.flip_bit(segment, 8 * (BLOCK + byte) as u64 + 3).unwrap();
-        let opened = RecordStream::open_in(sim_env(&disk, 2), DIR, options());
-        assert!(opened.is_err_and(|error| error.is_corruption()), "byte {byte}");
+        assert!(open(&disk, 2).is_err_and(|error| error.is_corruption()), "byte {byte}");
         let plan = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
         assert_eq!(plan.lost, std::slice::from_ref(&(0..8)), "byte {byte}: {plan}");
         plan.apply().unwrap();
         check(&disk, 4, &BTreeMap::new(), &format!("byte {byte}"));
-        let stream = RecordStream::open_in(sim_env(&disk.restart(), 5), DIR, options()).unwrap();
+        let stream = open(&disk.restart(), 5).unwrap();
         assert!(stream.append(1, b"next").unwrap() >= 8, "no index is given again");
     }
 }
@@ -276,8 +279,7 @@ fn a_writer_notices_that_a_sealed_segment_lacks_its_last_block() {
     let info = lsfs::inspect(&sim_env(&disk, 2), Path::new(DIR)).unwrap();
     let sealed = &info.segments[0];
     disk.truncate_raw(&sealed.path, sealed.used_bytes.next_multiple_of(BLOCK as u64) - 1).unwrap();
-    let opened = RecordStream::open_in(sim_env(&disk, 3), DIR, options());
-    assert!(opened.is_err_and(|error| error.is_corruption()));
+    assert!(open(&disk, 3).is_err_and(|error| error.is_corruption()));
 }
 
 /// Whenever power fails, the bytes as they were are in the directory: in their place or in a copy.
@@ -327,7 +329,7 @@ fn a_repair_without_room_for_its_copies_leaves_none() {
 /// A stream whose second and third segments were rewritten as one that keeps a third of their records.
 fn rewritten(seed: u64) -> SimDisk {
     let disk = recorded(seed, 60, true);
-    let stream = RecordStream::open_in(sim_env(&disk, seed + 1), DIR, options()).unwrap();
+    let stream = open(&disk, seed + 1).unwrap();
     let bases: Vec<u64> = files(&disk, "seg")
         .iter()
         .map(|path| path.file_stem().unwrap().to_str().unwrap().parse().unwrap())
@@ -348,7 +350,7 @@ fn a_damaged_block_of_a_rewritten_segment_costs_its_own_records_and_no_others() 
         [(RepairMode::Keep, false), (RepairMode::Cut, false), (RepairMode::Keep, true)]
     {
         for sector in 0..sectors {
-            let disk = sound.power_fail(CrashStyle::EverythingUnsynced, 0);
+            let disk = copy_of(&sound);
             disk.zero_sector(&path, sector).unwrap();
             let context = format!("{mode:?}, manifest lost {lose_manifest}, sector {sector}");
             let mut before = readable(&disk, 25);
@@ -389,10 +391,9 @@ fn after_an_active_file_was_cut_records_go_into_a_new_segment() {
     let blocks = sound.contents(&active).unwrap().len() as u64 / BLOCK as u64;
     for kept in 0..blocks {
         let context = format!("{kept} of {blocks} blocks");
-        let disk = sound.power_fail(CrashStyle::EverythingUnsynced, 0);
+        let disk = copy_of(&sound);
         disk.truncate_raw(&active, kept * BLOCK as u64).unwrap();
-        let opened = RecordStream::open_in(sim_env(&disk, 5), DIR, options());
-        assert!(opened.is_err_and(|error| error.is_corruption()), "{context}");
+        assert!(open(&disk, 5).is_err_and(|error| error.is_corruption()), "{context}");
         let before = readable(&disk, 5);
         let plan = plan(&sim_env(&disk, 6), DIR, RepairMode::Keep).unwrap();
         assert!(!plan.findings.is_empty() && !plan.steps.is_empty(), "{context}: {plan}");
@@ -413,7 +414,7 @@ fn a_plan_that_no_longer_holds_is_refused() {
 fn truncated_or_purged_records_are_no_longer_named_lost() {
     let disk = damaged(11, 0);
     plan(&sim_env(&disk, 12), DIR, RepairMode::Keep).unwrap().apply().unwrap();
-    let stream = RecordStream::open_in(sim_env(&disk, 13), DIR, options()).unwrap();
+    let stream = open(&disk, 13).unwrap();
     let lost = stream.lost_ranges();
     assert!(lost.len() > 1, "{lost:?}");
     let (first, last) = (lost[0].clone(), lost[lost.len() - 1].clone());
@@ -432,7 +433,7 @@ fn truncated_or_purged_records_are_no_longer_named_lost() {
 #[test]
 fn damage_that_cost_only_purged_records_is_none() {
     let disk = recorded(1, 200, true).restart();
-    let stream = RecordStream::open_in(sim_env(&disk, 2), DIR, options()).unwrap();
+    let stream = open(&disk, 2).unwrap();
     let segment = stream.segments()[1];
     stream.purge_before(segment.next_index - 1).unwrap();
     stream.close().unwrap();
@@ -459,8 +460,7 @@ fn no_stream_is_begun_over_damaged_segments_without_a_manifest() {
         segments.iter().for_each(|path| zeroed.zero_sector(path, sector).unwrap());
         for disk in [flipped, zeroed] {
             let before = disk.contents(&segments[0]);
-            let opened = RecordStream::open_in(sim_env(&disk, 301), DIR, options());
-            assert!(opened.is_err_and(|error| error.is_corruption()), "sector {sector}");
+            assert!(open(&disk, 301).is_err_and(|error| error.is_corruption()), "sector {sector}");
             assert_eq!(disk.contents(&segments[0]), before, "sector {sector}: nothing is overwritten");
             let read = Reader::open_in(sim_env(&disk, 302), DIR);
             assert!(read.is_err_and(|error| error.is_corruption()), "sector {sector}");

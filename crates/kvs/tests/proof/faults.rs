@@ -4,7 +4,7 @@ use kvs::{Error, KvStore, Options};
 use lsfs::io::{DiskFault, FaultKind, SimDisk};
 use lsfs_proof::{Choices, budget, sim_env};
 
-use crate::rebuilding::index_file;
+use crate::rebuilding::{index_file, open_large};
 use crate::{Command, DIR, Model, buffered, contents, difference, kill_writer, open_store, options};
 
 const KEYS: u64 = 12;
@@ -170,10 +170,6 @@ fn removes_work_on_a_full_disk() {
     drop(store);
     let store = open_store(&disk, 7);
     assert_eq!(store.stats().keys, 100);
-}
-
-fn open_large(disk: &SimDisk, seed: u64) -> KvStore {
-    KvStore::open_with(DIR, Options { segment_bytes: 1 << 20, ..options(sim_env(disk, seed)) }).unwrap()
 }
 
 fn check_values(store: &KvStore, model: &Model, keys: u64) {

@@ -6,7 +6,7 @@ use kvs::{Batch, Error, KvReader, KvStore, Options, Swap};
 use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, OpKind, SimDisk};
 use lsfs_proof::{Choices, budget, sim_env};
 
-use crate::{DIR, Model, buffered, difference, open_store, options};
+use crate::{DIR, Model, buffered, difference, kill_writer, open_store, options};
 
 /// So many keys that the index has several times the pages that its memory holds.
 const KEYS: u64 = 9_000;
@@ -21,10 +21,22 @@ fn small_cache(disk: &SimDisk, seed: u64) -> Options {
     Options { segment_bytes: 1 << 20, ..options(sim_env(disk, seed)) }
 }
 
+/// The store with large segments.
+#[track_caller]
+pub(crate) fn open_large(disk: &SimDisk, seed: u64) -> KvStore {
+    KvStore::open_with(DIR, small_cache(disk, seed)).unwrap()
+}
+
+/// A reader of that store, in another process.
+#[track_caller]
+fn read_large(disk: &SimDisk, seed: u64) -> KvReader {
+    KvReader::open_with(DIR, small_cache(&disk.new_process(), seed)).unwrap()
+}
+
 /// A closed store with overwritten and removed keys, and a checkpoint of all of it.
 fn filled(seed: u64) -> (SimDisk, Model) {
     let disk = SimDisk::new(seed);
-    let store = KvStore::open_with(DIR, small_cache(&disk, seed)).unwrap();
+    let store = open_large(&disk, seed);
     let fast = buffered(&store);
     let mut model = Model::new();
     for n in 0..KEYS {
@@ -80,7 +92,7 @@ fn a_page_damaged_while_the_store_is_open_is_rebuilt() {
     for page in damaged_pages(pages) {
         let disk = copy(&disk);
         let context = format!("page {page} of {pages}");
-        let store = KvStore::open_with(DIR, small_cache(&disk, 100 + page)).unwrap();
+        let store = open_large(&disk, 100 + page);
         let path = index_file(&disk);
         disk.flip_bit(&path, (page * PAGE_BYTES + 17 + page * 31 % 4000) * 8).unwrap();
         expect_all(|key| store.get_bytes(key), &model, &context);
@@ -94,7 +106,7 @@ fn a_page_damaged_while_the_store_is_open_is_rebuilt() {
         }
         store.put("goes", "on").unwrap();
         drop(store);
-        let store = KvStore::open_with(DIR, small_cache(&disk, 200 + page)).unwrap();
+        let store = open_large(&disk, 200 + page);
         assert_eq!(store.get_bytes("goes").unwrap(), Some(b"on".to_vec()), "{context}");
         store.delete("goes").unwrap();
         expect_all(|key| store.get_bytes(key), &model, &context);
@@ -113,13 +125,13 @@ fn a_page_damaged_while_the_store_is_closed_is_rebuilt_and_readers_go_around_it(
         let disk = copy(&disk);
         let context = format!("page {page} of {pages}");
         disk.flip_bit(&path, (page * PAGE_BYTES + 5 + page * 37 % 4000) * 8 + 3).unwrap();
-        let reader = KvReader::open_with(DIR, small_cache(&disk.new_process(), 300 + page)).unwrap();
+        let reader = read_large(&disk, 300 + page);
         expect_all(|key| reader.get_bytes(key), &model, &context);
         if let Some(damage) = reader.index_damage() {
             assert!(damage.to_string().contains("index-"), "{damage}");
             passed_by += 1;
         }
-        let store = KvStore::open_with(DIR, small_cache(&disk, 100 + page)).unwrap();
+        let store = open_large(&disk, 100 + page);
         let damage = store.verify().unwrap().damage;
         if store.stats().index_rebuilds == 0 && !damage.is_empty() {
             let named = format!("at page {page}:");
@@ -152,27 +164,24 @@ fn a_cut_or_missing_index_file_is_rebuilt() {
         for is_open in [false, true] {
             let (disk, context) = (copy(&disk), format!("cut to {cut} of {len}, open {is_open}"));
             let seed = 50 + n as u64;
-            let early = is_open.then(|| KvStore::open_with(DIR, small_cache(&disk, seed)).unwrap());
-            let early_reader = is_open
-                .then(|| KvReader::open_with(DIR, small_cache(&disk.new_process(), seed + 20)).unwrap());
+            let early = is_open.then(|| open_large(&disk, seed));
+            let early_reader = is_open.then(|| read_large(&disk, seed + 20));
             // Somebody reads all of it, so that it is mapped.
             early.iter().for_each(|store| expect_all(|key| store.get_bytes(key), &model, &context));
             early_reader.iter().for_each(|reader| expect_all(|key| reader.get_bytes(key), &model, &context));
             disk.truncate_raw(&path, cut).unwrap();
-            let reader = early_reader.unwrap_or_else(|| {
-                KvReader::open_with(DIR, small_cache(&disk.new_process(), seed + 20)).unwrap()
-            });
+            let reader = early_reader.unwrap_or_else(|| read_large(&disk, seed + 20));
             expect_all(|key| reader.get_bytes(key), &model, &context);
-            let store = early.unwrap_or_else(|| KvStore::open_with(DIR, small_cache(&disk, seed)).unwrap());
+            let store = early.unwrap_or_else(|| open_large(&disk, seed));
             expect_all(|key| store.get_bytes(key), &model, &context);
             assert!(store.stats().index_rebuilds <= 1, "{context}");
             store.close().unwrap();
         }
     }
     disk.remove(&path).unwrap();
-    let reader = KvReader::open_with(DIR, small_cache(&disk.new_process(), 70)).unwrap();
+    let reader = read_large(&disk, 70);
     expect_all(|key| reader.get_bytes(key), &model, "removed");
-    let store = KvStore::open_with(DIR, small_cache(&disk, 71)).unwrap();
+    let store = open_large(&disk, 71);
     expect_all(|key| store.get_bytes(key), &model, "removed");
     assert_eq!(store.stats().index_rebuilds, 1);
 }
@@ -225,7 +234,7 @@ fn every_kind_of_call_rebuilds() {
     ];
     for (n, (name, call)) in calls.into_iter().enumerate() {
         let (disk, mut model) = (copy(&disk), model.clone());
-        let store = KvStore::open_with(DIR, small_cache(&disk, 10 + n as u64)).unwrap();
+        let store = open_large(&disk, 10 + n as u64);
         damage_all(&disk);
         call(&store, &mut model);
         expect_all(|key| store.get_bytes(key), &model, name);
@@ -235,7 +244,7 @@ fn every_kind_of_call_rebuilds() {
         store.compact(|_| true).unwrap();
         assert!(store.verify().unwrap().damage.is_empty(), "{name}");
         drop(store);
-        let store = KvStore::open_with(DIR, small_cache(&disk, 30 + n as u64)).unwrap();
+        let store = open_large(&disk, 30 + n as u64);
         expect_all(|key| store.get_bytes(key), &model, name);
     }
 }
@@ -243,7 +252,7 @@ fn every_kind_of_call_rebuilds() {
 #[test]
 fn a_damaged_page_met_by_the_open_is_rebuilt() {
     let (disk, mut model) = filled(5);
-    let store = KvStore::open_with(DIR, small_cache(&disk, 6)).unwrap();
+    let store = open_large(&disk, 6);
     for n in 0..200 {
         store.put(key(n), "after the checkpoint").unwrap();
         model.insert(key(n), b"after the checkpoint".to_vec());
@@ -251,7 +260,7 @@ fn a_damaged_page_met_by_the_open_is_rebuilt() {
     // A crash: the open replays what is after the checkpoint, and meets the pages.
     let disk = disk.power_fail(CrashStyle::NothingUnsynced, 7);
     damage_all(&disk);
-    let store = KvStore::open_with(DIR, small_cache(&disk, 8)).unwrap();
+    let store = open_large(&disk, 8);
     assert_eq!(store.stats().index_rebuilds, 1);
     expect_all(|key| store.get_bytes(key), &model, "after the crash");
 }
@@ -259,7 +268,7 @@ fn a_damaged_page_met_by_the_open_is_rebuilt() {
 #[test]
 fn where_the_log_is_damaged_too_the_error_is_the_logs_and_repair_mends_both() {
     let (disk, model) = filled(6);
-    let store = KvStore::open_with(DIR, small_cache(&disk, 9)).unwrap();
+    let store = open_large(&disk, 9);
     damage_all(&disk);
     let segment = disk.paths().into_iter().find(|path| path.ends_with("data-00002.seg")).unwrap();
     disk.flip_bit(&segment, 6_000 * 8).unwrap();
@@ -279,7 +288,7 @@ fn where_the_log_is_damaged_too_the_error_is_the_logs_and_repair_mends_both() {
     says_what_to_do(refused.expect("no more is accepted than can be kept for later"));
     assert_eq!(store.stats().index_rebuilds, 0);
     drop(store);
-    let reader = KvReader::open_with(DIR, small_cache(&disk.new_process(), 10)).unwrap();
+    let reader = read_large(&disk, 10);
     assert_eq!(reader.get_bytes(key(1)).unwrap().as_ref(), model.get(&key(1)), "it was set after the damage");
     let errors: Vec<Error> = (2..KEYS).filter_map(|n| reader.get_bytes(key(n)).err()).collect();
     assert_eq!(errors.len(), 61, "the keys whose last command is the damaged one, or lies before it");
@@ -295,7 +304,7 @@ fn where_the_log_is_damaged_too_the_error_is_the_logs_and_repair_mends_both() {
     assert!(store.iter().unwrap().filter(|pair| pair.is_ok()).count() >= model.len() - 1);
     store.close().unwrap();
     drop(store);
-    let store = KvStore::open_with(DIR, small_cache(&disk, 12)).unwrap();
+    let store = open_large(&disk, 12);
     let pairs: Vec<_> = store.iter().unwrap().collect::<Result<_, _>>().unwrap();
     assert!(pairs.len() >= model.len() - 1, "{} of {}", pairs.len(), model.len());
 }
@@ -333,8 +342,7 @@ fn a_compaction_that_rebuilds_the_index_on_its_way_keeps_the_segment() {
         assert!(store.verify().unwrap().damage.is_empty(), "{context}");
         let scanned: Model = store.iter().unwrap().collect::<kvs::Result<_>>().unwrap();
         assert!(scanned == model, "{context}: {}", difference(&scanned, &model));
-        let disk = disk.restart();
-        drop(store);
+        let disk = kill_writer(&disk, store);
         let store = KvStore::open_with(DIR, many_segments(&disk, 200 + page)).unwrap();
         expect_all(|key| store.get_bytes(key), &model, &context);
     }
@@ -346,7 +354,7 @@ fn a_compaction_that_rebuilds_the_index_on_its_way_keeps_the_segment() {
 #[test]
 fn commands_that_the_index_cannot_take_yet_are_kept_for_later() {
     let (disk, mut model) = filled(13);
-    let store = KvStore::open_with(DIR, small_cache(&disk, 14)).unwrap();
+    let store = open_large(&disk, 14);
     let fast = buffered(&store);
     let name = index_file(&disk).file_name().unwrap().to_str().unwrap().to_string();
     let mut choices = Choices::new(15);
@@ -378,7 +386,7 @@ fn commands_that_the_index_cannot_take_yet_are_kept_for_later() {
     assert!(store.verify().unwrap().damage.is_empty());
     assert_eq!(store.stats().index_rebuilds, 0);
     store.close().unwrap();
-    let store = KvStore::open_with(DIR, small_cache(&disk, 16)).unwrap();
+    let store = open_large(&disk, 16);
     expect_all(|key| store.get_bytes(key), &model, "opened again");
 }
 
@@ -392,8 +400,11 @@ fn threads_that_meet_the_same_damage_rebuild_it_once() {
         fast.put(key(n), n.to_le_bytes()).unwrap();
     }
     store.checkpoint().unwrap();
-    let path = std::fs::read_dir(temporary.path()).unwrap().map(|entry| entry.unwrap().path());
-    let path = path.into_iter().find(|path| path.to_str().unwrap().contains("/index-")).unwrap();
+    let index_path = || {
+        let mut paths = std::fs::read_dir(temporary.path()).unwrap().map(|entry| entry.unwrap().path());
+        paths.find(|path| path.to_str().unwrap().contains("/index-")).unwrap()
+    };
+    let path = index_path();
     let mut choices = Choices::new(12);
     for round in 1..=3 {
         match round {
@@ -408,8 +419,7 @@ fn threads_that_meet_the_same_damage_rebuild_it_once() {
             }
             // The file of now, cut.
             2 => {
-                let path = std::fs::read_dir(temporary.path()).unwrap().map(|entry| entry.unwrap().path());
-                let path = path.into_iter().find(|path| path.to_str().unwrap().contains("/index-")).unwrap();
+                let path = index_path();
                 std::fs::OpenOptions::new().write(true).open(path).unwrap().set_len(PAGE_BYTES * 2).unwrap();
             }
             _ => {}
