@@ -184,8 +184,7 @@ fn emptied_manifests_are_corruption_and_cost_no_record() {
     for command in ["record", "cat", "inspect"] {
         lsfs!(command, &dir).input(b"three").expect(4).says(&["manifest"]);
     }
-    let verified = lsfs!("verify", &dir).run().expect(4);
-    assert!(verified.text().contains("manifest"), "{}", verified.text());
+    lsfs!("verify", &dir).run().expect(4).prints(&["manifest"]);
     let after = segments(&dir).into_iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>();
     assert!(before == after, "the segments are still there");
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use crate::lsfs;
-use crate::support::{Random, Scratch, files_with};
+use crate::support::{Random, Scratch, files_with, inspection};
 
 /// A stream of several segments; its input.
 pub(crate) fn recorded(dir: &Path) -> String {
@@ -25,7 +25,7 @@ pub(crate) fn flip_bit(path: &Path, position: u64) {
 fn verify_names_the_file_the_position_and_the_records() {
     let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
-    let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
+    let inspected = inspection(&dir);
     let segment = &inspected["segments"][1];
     let path = dir.join(segment["file"].as_str().unwrap());
     let position = 200_000;
@@ -65,7 +65,7 @@ fn verify_names_the_file_the_position_and_the_records() {
 fn any_flipped_bit_is_found_or_harmless() {
     let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
-    let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
+    let inspected = inspection(&dir);
     let mut random = Random::seeded();
     for _ in 0..40 {
         let segments = inspected["segments"].as_array().unwrap();
@@ -118,15 +118,13 @@ fn a_single_segment_file_shows_what_it_can() {
         lsfs!("record", "-q", &dir).input(&b"some line of the stream\n".repeat(1_000)).expect(0);
     }
     let path = dir.join("00000000000000000000.seg");
-    let used = lsfs!("inspect", "--json", &path).run().expect(0).json()["used_bytes"].as_u64().unwrap();
+    let used = inspection(&path)["used_bytes"].as_u64().unwrap();
     // Later blocks say that the first third was durable; of the last run's bytes none does.
     flip_bit(&path, used / 6);
-    let inspected = lsfs!("inspect", &path).run().expect(4);
-    assert!(inspected.text().contains("damage in"), "{}", inspected.text());
+    lsfs!("inspect", &path).run().expect(4).prints(&["damage in"]);
     flip_bit(&path, used / 6);
     flip_bit(&path, used / 6 * 5);
-    let inspected = lsfs!("inspect", &path).run().expect(0);
-    assert!(inspected.text().contains("broken off at byte"), "{}", inspected.text());
+    lsfs!("inspect", &path).run().expect(0).prints(&["broken off at byte"]);
     // The directory knows more: the manifest of a closed stream names its end.
     lsfs!("inspect", &dir).run();
     lsfs!("verify", &dir).run().expect(4);

@@ -29,8 +29,7 @@ fn a_segment_is_shown_field_by_field() {
         assert!(part["position"].is_u64() && part["fields"].is_array(), "{part}");
     }
     flip_bit(&segment, 4096 + 70);
-    let damaged = lsfs!("dump", "--block", "1", &segment).run().expect(0);
-    assert!(damaged.text().contains("damaged: slice checksum: stored"), "{}", damaged.text());
+    lsfs!("dump", "--block", "1", &segment).run().expect(0).prints(&["damaged: slice checksum: stored"]);
     for name in ["manifest.a", "live", "lock"] {
         lsfs!("dump", &dir.join(name)).run().expect(0);
     }
@@ -40,8 +39,7 @@ fn a_segment_is_shown_field_by_field() {
 fn anything_else_is_shown_or_refused() {
     let (scratch, file) = Scratch::with_path("notes.txt");
     fs::write(&file, "notes").unwrap();
-    let shown = lsfs!("dump", &file).run().expect(0);
-    assert!(shown.text().contains("\"notes\""), "{}", shown.text());
+    lsfs!("dump", &file).run().expect(0).prints(&["\"notes\""]);
     lsfs!("dump").run().expect(2);
     lsfs!("dump", &scratch.path("")).run().expect(3).says(&["is a directory"]);
     lsfs!("dump", &scratch.path("missing")).run().expect(3).says(&["missing"]);

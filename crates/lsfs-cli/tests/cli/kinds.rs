@@ -119,8 +119,7 @@ fn a_dump_takes_the_payloads_of_products_apart() {
         assert!(shown.contains(part), "{part:?} is not in\n{shown}");
     }
     // Also where the directory is the one that the command runs in.
-    let dumped = lsfs!("dump", "state.a").in_dir(&raft.join("state")).run().expect(0);
-    assert!(dumped.text().contains("candidate: 7"), "{}", dumped.text());
+    lsfs!("dump", "state.a").in_dir(&raft.join("state")).run().expect(0).prints(&["candidate: 7"]);
 }
 
 #[test]
@@ -180,8 +179,7 @@ fn a_store_is_repaired_by_its_own_repair() {
     for page in (0..bytes.len()).filter(|&at| bytes[at..].starts_with(b"KVSP")) {
         flip_bit(&index, page as u64 + 40);
     }
-    let planned = lsfs!("repair", &dir).run().expect(4).says(&["--yes"]);
-    assert!(planned.text().contains("rebuild the index"), "{}", planned.text());
+    lsfs!("repair", &dir).run().expect(4).says(&["--yes"]).prints(&["rebuild the index"]);
     lsfs!("repair", "--cut", &dir).run().expect(2).says(&["--cut"]);
     lsfs!("repair", "--yes", &dir).run().expect(0);
     lsfs!("verify", &dir).run().expect(0);
@@ -236,8 +234,7 @@ fn a_raft_log_is_repaired_by_its_own_repair() {
     let (segment, position) = find(&dir, ".seg", b"command 4");
     flip_bit(&segment, position);
     lsfs!("repair", &dir).run().expect(4).says(&["--yes"]);
-    let repaired = lsfs!("repair", "--yes", &dir).run().expect(0);
-    assert!(repaired.text().contains("copies of what was changed"), "{}", repaired.text());
+    lsfs!("repair", "--yes", &dir).run().expect(0).prints(&["copies of what was changed"]);
     assert!(lsfs!("verify", &dir).run().expect(0).text().contains("lost"));
     let log = RaftLog::open(&dir, LogOptions::default()).unwrap();
     assert_eq!(log.broken().unwrap(), None, "the state was in order");

@@ -9,12 +9,17 @@ use lsfs_proof::SmallDisk;
 
 use crate::damage::{flip_bit, recorded};
 use crate::lsfs;
-use crate::support::{Scratch, cat, contents, record};
+use crate::support::{Scratch, cat, contents, inspection, record};
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
     let inspected = lsfs!("inspect", "--json", dir).run().expect(0).json();
     let segments = inspected["segments"].as_array().unwrap();
     segments.iter().map(|segment| dir.join(segment["file"].as_str().unwrap())).collect()
+}
+
+/// The bytes in use of the last segment.
+fn used_of_last(inspected: &serde_json::Value) -> u64 {
+    inspected["segments"].as_array().unwrap().last().unwrap()["used_bytes"].as_u64().unwrap()
 }
 
 fn range_of(value: &serde_json::Value) -> Range<u64> {
@@ -44,8 +49,7 @@ fn nothing_is_done_to_a_sound_stream() {
     lsfs!("state", "set", "-q", &state).input(b"a state").expect(0);
     for dir in [&dir, &data, &state] {
         let before = contents(dir);
-        let said = lsfs!("repair", dir).run().expect(0);
-        assert!(said.text().contains("nothing to repair"), "{}", said.text());
+        lsfs!("repair", dir).run().expect(0).prints(&["nothing to repair"]);
         lsfs!("repair", "--yes", dir).run().expect(0);
         lsfs!("repair", "--yes", "--cut", dir).run().expect(0);
         let json = lsfs!("repair", "--json", dir).run().expect(0).json();
@@ -59,8 +63,7 @@ fn damage_at_the_end_costs_its_records_and_no_others() {
     let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let active = segments(&dir).pop().unwrap();
-    let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
-    let used = inspected["segments"].as_array().unwrap().last().unwrap()["used_bytes"].as_u64().unwrap();
+    let used = used_of_last(&inspection(&dir));
     flip_bit(&active, (used - 1) / 4096 * 4096 + 20);
     lsfs!("record", &dir).input(b"refused").expect(4);
 
@@ -95,10 +98,9 @@ fn damage_at_the_end_costs_its_records_and_no_others() {
         .run()
         .expect(4)
         .says(&[&format!("records {} to {} exclusive", lost.start, lost.end), "lost"]);
-    let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
+    let inspected = inspection(&dir);
     assert_eq!(range_of(&inspected["lost"][0]), lost);
-    let verified = lsfs!("verify", &dir).run().expect(0);
-    assert!(verified.text().contains("no further damage"), "{}", verified.text());
+    lsfs!("verify", &dir).run().expect(0).prints(&["no further damage"]);
     assert!(lsfs!("repair", &dir).run().expect(0).text().contains("nothing to repair"));
 }
 
@@ -110,8 +112,7 @@ fn cat_reads_on_after_every_loss_if_it_is_asked_to() {
     flip_bit(&segments[0], 100_000);
     flip_bit(&segments[0], 300_000);
     fs::remove_file(&segments[1]).unwrap();
-    let inspected = lsfs!("inspect", "--json", &dir).run().json();
-    let used = inspected["segments"].as_array().unwrap().last().unwrap()["used_bytes"].as_u64().unwrap();
+    let used = used_of_last(&lsfs!("inspect", "--json", &dir).run().json());
     flip_bit(segments.last().unwrap(), (used - 1) / 4096 * 4096 + 20);
     let planned = lsfs!("repair", "--json", &dir).run().expect(4).json();
     let lost: Vec<_> = planned["lost"].as_array().unwrap().iter().map(range_of).collect();
@@ -183,7 +184,7 @@ fn lost_files_cost_only_what_was_in_them() {
     ] {
         let dir = scratch.path(name);
         let input = recorded(&dir);
-        let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
+        let inspected = inspection(&dir);
         let gone = range_of(&inspected["segments"][1]);
         lose(&segments(&dir)[1]).unwrap();
         lsfs!("verify", &dir).run().expect(4);
@@ -248,13 +249,7 @@ fn a_data_stream_keeps_its_length() {
     let bytes: Vec<u8> = (0..3_000_000u32).flat_map(|n| (n / 7).to_le_bytes()).take(3_000_000).collect();
     lsfs!("data", "write", "-q", &dir).input(&bytes).expect(0);
     let segment = segments(&dir).pop().unwrap();
-    let used = lsfs!("inspect", "--json", &dir).run().expect(0).json()["segments"]
-        .as_array()
-        .unwrap()
-        .last()
-        .unwrap()["used_bytes"]
-        .as_u64()
-        .unwrap();
+    let used = used_of_last(&inspection(&dir));
     flip_bit(&segment, used - 30);
     lsfs!("data", "write", "--append", &dir).input(b"more").expect(4);
     lsfs!("repair", "--yes", "--cut", &dir).run().expect(2).says(&["last mark"]);
@@ -289,8 +284,7 @@ fn a_read_only_stream_is_planned_and_not_repaired() {
     let active = segments(&dir).pop().unwrap();
     flip_bit(&active, 4096 + 60);
     disk.remount(true, "32m");
-    let planned = lsfs!("repair", &dir).run().expect(4);
-    assert!(planned.text().contains("lost: record 0\n"), "{}", planned.text());
+    lsfs!("repair", &dir).run().expect(4).prints(&["lost: record 0\n"]);
     lsfs!("repair", "--yes", &dir).run().expect(3).says(&["Read-only file system"]);
     disk.remount(false, "32m");
     fs::set_permissions(&active, fs::Permissions::from_mode(0o644)).unwrap();
@@ -319,6 +313,5 @@ fn a_repaired_data_stream_without_its_end_has_no_further_damage() {
     fs::remove_file(&segments(&dir)[0]).unwrap();
     lsfs!("verify", &dir).run().expect(4);
     lsfs!("repair", "--yes", &dir).run().expect(0);
-    let said = lsfs!("verify", &dir).run().expect(0);
-    assert!(said.text().contains("no further damage"), "{}", said.text());
+    lsfs!("verify", &dir).run().expect(0).prints(&["no further damage"]);
 }

@@ -137,6 +137,15 @@ impl Finished {
         self
     }
 
+    /// Fails unless standard output has all these parts.
+    #[track_caller]
+    pub(crate) fn prints(self, parts: &[&str]) -> Finished {
+        for part in parts {
+            assert!(self.text().contains(part), "{part:?} is not in {:?}", self.text());
+        }
+        self
+    }
+
     /// Fails if anything was said on standard error.
     #[track_caller]
     pub(crate) fn quietly(self) -> Finished {
@@ -341,6 +350,12 @@ pub(crate) fn record(dir: &Path, lines: &[&[u8]]) {
 #[track_caller]
 pub(crate) fn cat(dir: &Path) -> Vec<u8> {
     lsfs!("cat", dir).run().expect(0).quietly().stdout
+}
+
+/// What `lsfs inspect --json` says of something that is sound.
+#[track_caller]
+pub(crate) fn inspection(path: &Path) -> serde_json::Value {
+    lsfs!("inspect", "--json", path).run().expect(0).json()
 }
 
 /// All files below a directory.

@@ -22,8 +22,7 @@ fn truncate_and_purge_drop_what_they_say() {
     let keys = ["dropped_first_index", "dropped_next_index", "first_index", "next_index", "dry_run"];
     assert_eq!(serde_json::Value::from(keys.map(|key| json[key].clone()).to_vec()), expected);
     assert_eq!(cat(&dir), b"2\n3\n");
-    let said = lsfs!("truncate", &dir, "--after", "3").run().expect(0);
-    assert!(said.text().contains("nothing to drop"), "{}", said.text());
+    lsfs!("truncate", &dir, "--after", "3").run().expect(0).prints(&["nothing to drop"]);
     lsfs!("purge", &dir, "--before", "4").run().expect(0);
     assert_eq!(cat(&dir), b"");
     record(&dir, &[b"goes on"]);
@@ -35,8 +34,7 @@ fn purge_keeps_as_many_records_as_asked() {
     let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"0", b"1", b"2", b"3"]);
     lsfs!("purge", &dir, "--keep", "2", "--before", "1").run().expect(2);
-    let said = lsfs!("purge", &dir, "--keep", "9").run().expect(0);
-    assert!(said.text().contains("nothing to drop"), "{}", said.text());
+    lsfs!("purge", &dir, "--keep", "9").run().expect(0).prints(&["nothing to drop"]);
     let said = lsfs!("purge", &dir, "--keep", "3").run().expect(0);
     assert!(said.text().contains("no space freed yet: it comes back in whole segments"), "{}", said.text());
     assert_eq!(cat(&dir), b"1\n2\n3\n");

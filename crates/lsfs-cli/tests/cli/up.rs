@@ -316,8 +316,7 @@ fn damage_in_a_node_is_found_and_led_to_its_repair() {
     let bytes = fs::read(&segment).unwrap();
     let at = bytes.windows(5).position(|window| window == b"hello").unwrap();
     flip_bit(&segment, at as u64);
-    let found = lsfs!("verify", &dir).run().expect(4);
-    assert!(found.text().contains("greetings-1/0"), "{}", found.text());
+    lsfs!("verify", &dir).run().expect(4).prints(&["greetings-1/0"]);
     let part = partition.display().to_string();
     lsfs!("repair", &dir).run().expect(2).says(&[&format!("lsfs repair {part}")]);
 }
