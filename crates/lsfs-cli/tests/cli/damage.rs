@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use crate::lsfs;
-use crate::support::{Random, Scratch, files_with};
+use crate::support::{Random, Scratch, files_with, inspection};
 
 /// A stream of several segments; its input.
 pub(crate) fn recorded(dir: &Path) -> String {
@@ -23,10 +23,9 @@ pub(crate) fn flip_bit(path: &Path, position: u64) {
 
 #[test]
 fn verify_names_the_file_the_position_and_the_records() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
-    let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
+    let inspected = inspection(&dir);
     let segment = &inspected["segments"][1];
     let path = dir.join(segment["file"].as_str().unwrap());
     let position = 200_000;
@@ -64,10 +63,9 @@ fn verify_names_the_file_the_position_and_the_records() {
 
 #[test]
 fn any_flipped_bit_is_found_or_harmless() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
-    let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
+    let inspected = inspection(&dir);
     let mut random = Random::seeded();
     for _ in 0..40 {
         let segments = inspected["segments"].as_array().unwrap();
@@ -115,21 +113,18 @@ fn damage_in_a_data_stream_and_in_a_state_is_found() {
 
 #[test]
 fn a_single_segment_file_shows_what_it_can() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     for _ in 0..3 {
         lsfs!("record", "-q", &dir).input(&b"some line of the stream\n".repeat(1_000)).expect(0);
     }
     let path = dir.join("00000000000000000000.seg");
-    let used = lsfs!("inspect", "--json", &path).run().expect(0).json()["used_bytes"].as_u64().unwrap();
+    let used = inspection(&path)["used_bytes"].as_u64().unwrap();
     // Later blocks say that the first third was durable; of the last run's bytes none does.
     flip_bit(&path, used / 6);
-    let inspected = lsfs!("inspect", &path).run().expect(4);
-    assert!(inspected.text().contains("damage in"), "{}", inspected.text());
+    lsfs!("inspect", &path).run().expect(4).prints(&["damage in"]);
     flip_bit(&path, used / 6);
     flip_bit(&path, used / 6 * 5);
-    let inspected = lsfs!("inspect", &path).run().expect(0);
-    assert!(inspected.text().contains("broken off at byte"), "{}", inspected.text());
+    lsfs!("inspect", &path).run().expect(0).prints(&["broken off at byte"]);
     // The directory knows more: the manifest of a closed stream names its end.
     lsfs!("inspect", &dir).run();
     lsfs!("verify", &dir).run().expect(4);
@@ -137,8 +132,7 @@ fn a_single_segment_file_shows_what_it_can() {
 
 #[test]
 fn records_that_only_a_lost_manifest_knew_are_missed() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("events");
+    let (_scratch, dir) = Scratch::with_path("events");
     lsfs!("record", "-q", &dir).input(b"one\n").expect(0);
     let older = ["manifest.a", "manifest.b"].map(|name| (dir.join(name), fs::read(dir.join(name)).unwrap()));
     lsfs!("record", "-q", &dir).input(b"two\n").expect(0);

@@ -8,8 +8,7 @@ use crate::support::{Scratch, record};
 
 #[test]
 fn a_segment_is_shown_field_by_field() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"hello", b"world"]);
     let segment = dir.join("00000000000000000000.seg");
     let all = lsfs!("dump", &segment).run().expect(0).quietly();
@@ -30,8 +29,7 @@ fn a_segment_is_shown_field_by_field() {
         assert!(part["position"].is_u64() && part["fields"].is_array(), "{part}");
     }
     flip_bit(&segment, 4096 + 70);
-    let damaged = lsfs!("dump", "--block", "1", &segment).run().expect(0);
-    assert!(damaged.text().contains("damaged: slice checksum: stored"), "{}", damaged.text());
+    lsfs!("dump", "--block", "1", &segment).run().expect(0).prints(&["damaged: slice checksum: stored"]);
     for name in ["manifest.a", "live", "lock"] {
         lsfs!("dump", &dir.join(name)).run().expect(0);
     }
@@ -39,11 +37,9 @@ fn a_segment_is_shown_field_by_field() {
 
 #[test]
 fn anything_else_is_shown_or_refused() {
-    let scratch = Scratch::new();
-    let file = scratch.path("notes.txt");
+    let (scratch, file) = Scratch::with_path("notes.txt");
     fs::write(&file, "notes").unwrap();
-    let shown = lsfs!("dump", &file).run().expect(0);
-    assert!(shown.text().contains("\"notes\""), "{}", shown.text());
+    lsfs!("dump", &file).run().expect(0).prints(&["\"notes\""]);
     lsfs!("dump").run().expect(2);
     lsfs!("dump", &scratch.path("")).run().expect(3).says(&["is a directory"]);
     lsfs!("dump", &scratch.path("missing")).run().expect(3).says(&["missing"]);

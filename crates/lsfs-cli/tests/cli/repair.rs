@@ -9,12 +9,17 @@ use lsfs_proof::SmallDisk;
 
 use crate::damage::{flip_bit, recorded};
 use crate::lsfs;
-use crate::support::{Scratch, cat, contents, record};
+use crate::support::{Scratch, cat, contents, inspection, record};
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
     let inspected = lsfs!("inspect", "--json", dir).run().expect(0).json();
     let segments = inspected["segments"].as_array().unwrap();
     segments.iter().map(|segment| dir.join(segment["file"].as_str().unwrap())).collect()
+}
+
+/// The bytes in use of the last segment.
+fn used_of_last(inspected: &serde_json::Value) -> u64 {
+    inspected["segments"].as_array().unwrap().last().unwrap()["used_bytes"].as_u64().unwrap()
 }
 
 fn range_of(value: &serde_json::Value) -> Range<u64> {
@@ -44,8 +49,7 @@ fn nothing_is_done_to_a_sound_stream() {
     lsfs!("state", "set", "-q", &state).input(b"a state").expect(0);
     for dir in [&dir, &data, &state] {
         let before = contents(dir);
-        let said = lsfs!("repair", dir).run().expect(0);
-        assert!(said.text().contains("nothing to repair"), "{}", said.text());
+        lsfs!("repair", dir).run().expect(0).prints(&["nothing to repair"]);
         lsfs!("repair", "--yes", dir).run().expect(0);
         lsfs!("repair", "--yes", "--cut", dir).run().expect(0);
         let json = lsfs!("repair", "--json", dir).run().expect(0).json();
@@ -56,12 +60,10 @@ fn nothing_is_done_to_a_sound_stream() {
 
 #[test]
 fn damage_at_the_end_costs_its_records_and_no_others() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let active = segments(&dir).pop().unwrap();
-    let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
-    let used = inspected["segments"].as_array().unwrap().last().unwrap()["used_bytes"].as_u64().unwrap();
+    let used = used_of_last(&inspection(&dir));
     flip_bit(&active, (used - 1) / 4096 * 4096 + 20);
     lsfs!("record", &dir).input(b"refused").expect(4);
 
@@ -96,24 +98,21 @@ fn damage_at_the_end_costs_its_records_and_no_others() {
         .run()
         .expect(4)
         .says(&[&format!("records {} to {} exclusive", lost.start, lost.end), "lost"]);
-    let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
+    let inspected = inspection(&dir);
     assert_eq!(range_of(&inspected["lost"][0]), lost);
-    let verified = lsfs!("verify", &dir).run().expect(0);
-    assert!(verified.text().contains("no further damage"), "{}", verified.text());
+    lsfs!("verify", &dir).run().expect(0).prints(&["no further damage"]);
     assert!(lsfs!("repair", &dir).run().expect(0).text().contains("nothing to repair"));
 }
 
 #[test]
 fn cat_reads_on_after_every_loss_if_it_is_asked_to() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let segments = segments(&dir);
     flip_bit(&segments[0], 100_000);
     flip_bit(&segments[0], 300_000);
     fs::remove_file(&segments[1]).unwrap();
-    let inspected = lsfs!("inspect", "--json", &dir).run().json();
-    let used = inspected["segments"].as_array().unwrap().last().unwrap()["used_bytes"].as_u64().unwrap();
+    let used = used_of_last(&lsfs!("inspect", "--json", &dir).run().json());
     flip_bit(segments.last().unwrap(), (used - 1) / 4096 * 4096 + 20);
     let planned = lsfs!("repair", "--json", &dir).run().expect(4).json();
     let lost: Vec<_> = planned["lost"].as_array().unwrap().iter().map(range_of).collect();
@@ -149,8 +148,7 @@ fn cat_reads_on_after_every_loss_if_it_is_asked_to() {
 
 #[test]
 fn a_cut_ends_the_stream_at_the_damage_and_keeps_a_copy() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = recorded(&dir);
     let path = segments(&dir).remove(1);
     flip_bit(&path, 200_000);
@@ -186,7 +184,7 @@ fn lost_files_cost_only_what_was_in_them() {
     ] {
         let dir = scratch.path(name);
         let input = recorded(&dir);
-        let inspected = lsfs!("inspect", "--json", &dir).run().expect(0).json();
+        let inspected = inspection(&dir);
         let gone = range_of(&inspected["segments"][1]);
         lose(&segments(&dir)[1]).unwrap();
         lsfs!("verify", &dir).run().expect(4);
@@ -224,8 +222,7 @@ fn a_lost_manifest_is_made_from_the_segments() {
 
 #[test]
 fn a_state_comes_from_the_file_that_is_left() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("state");
+    let (_scratch, dir) = Scratch::with_path("state");
     for state in ["one", "two", "three"] {
         lsfs!("state", "set", "-q", &dir).input(state.as_bytes()).expect(0);
     }
@@ -248,18 +245,11 @@ fn a_state_comes_from_the_file_that_is_left() {
 
 #[test]
 fn a_data_stream_keeps_its_length() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     let bytes: Vec<u8> = (0..3_000_000u32).flat_map(|n| (n / 7).to_le_bytes()).take(3_000_000).collect();
     lsfs!("data", "write", "-q", &dir).input(&bytes).expect(0);
     let segment = segments(&dir).pop().unwrap();
-    let used = lsfs!("inspect", "--json", &dir).run().expect(0).json()["segments"]
-        .as_array()
-        .unwrap()
-        .last()
-        .unwrap()["used_bytes"]
-        .as_u64()
-        .unwrap();
+    let used = used_of_last(&inspection(&dir));
     flip_bit(&segment, used - 30);
     lsfs!("data", "write", "--append", &dir).input(b"more").expect(4);
     lsfs!("repair", "--yes", "--cut", &dir).run().expect(2).says(&["last mark"]);
@@ -272,8 +262,7 @@ fn a_data_stream_keeps_its_length() {
 
 #[test]
 fn what_cannot_be_repaired_is_refused() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (scratch, dir) = Scratch::with_path("stream");
     lsfs!("repair").run().expect(2);
     lsfs!("repair", "--yes", "--dry-run", &dir).run().expect(2);
     lsfs!("repair", &dir).run().expect(3).says(&["stream"]);
@@ -295,8 +284,7 @@ fn a_read_only_stream_is_planned_and_not_repaired() {
     let active = segments(&dir).pop().unwrap();
     flip_bit(&active, 4096 + 60);
     disk.remount(true, "32m");
-    let planned = lsfs!("repair", &dir).run().expect(4);
-    assert!(planned.text().contains("lost: record 0\n"), "{}", planned.text());
+    lsfs!("repair", &dir).run().expect(4).prints(&["lost: record 0\n"]);
     lsfs!("repair", "--yes", &dir).run().expect(3).says(&["Read-only file system"]);
     disk.remount(false, "32m");
     fs::set_permissions(&active, fs::Permissions::from_mode(0o644)).unwrap();
@@ -305,8 +293,7 @@ fn a_read_only_stream_is_planned_and_not_repaired() {
 
 #[test]
 fn recording_goes_on_after_lost_records() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let lines: String = (0..1000).map(|n| format!("line {n}\n")).collect();
     lsfs!("record", "-q", &dir).input(lines.as_bytes()).expect(0);
     flip_bit(&segments(&dir)[0], 5000);
@@ -321,12 +308,10 @@ fn recording_goes_on_after_lost_records() {
 
 #[test]
 fn a_repaired_data_stream_without_its_end_has_no_further_damage() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("data");
+    let (_scratch, dir) = Scratch::with_path("data");
     lsfs!("data", "write", "-q", &dir).input(&[7; 300_000]).expect(0);
     fs::remove_file(&segments(&dir)[0]).unwrap();
     lsfs!("verify", &dir).run().expect(4);
     lsfs!("repair", "--yes", &dir).run().expect(0);
-    let said = lsfs!("verify", &dir).run().expect(0);
-    assert!(said.text().contains("no further damage"), "{}", said.text());
+    lsfs!("verify", &dir).run().expect(0).prints(&["no further damage"]);
 }

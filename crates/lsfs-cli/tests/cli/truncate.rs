@@ -5,8 +5,7 @@ use crate::support::{Scratch, cat, record};
 
 #[test]
 fn truncate_and_purge_drop_what_they_say() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"0", b"1", b"2", b"3", b"4", b"5"]);
     for dry in
         [lsfs!("truncate", &dir, "--after", "3", "--dry-run"), lsfs!("purge", &dir, "-n", "--before", "2")]
@@ -23,8 +22,7 @@ fn truncate_and_purge_drop_what_they_say() {
     let keys = ["dropped_first_index", "dropped_next_index", "first_index", "next_index", "dry_run"];
     assert_eq!(serde_json::Value::from(keys.map(|key| json[key].clone()).to_vec()), expected);
     assert_eq!(cat(&dir), b"2\n3\n");
-    let said = lsfs!("truncate", &dir, "--after", "3").run().expect(0);
-    assert!(said.text().contains("nothing to drop"), "{}", said.text());
+    lsfs!("truncate", &dir, "--after", "3").run().expect(0).prints(&["nothing to drop"]);
     lsfs!("purge", &dir, "--before", "4").run().expect(0);
     assert_eq!(cat(&dir), b"");
     record(&dir, &[b"goes on"]);
@@ -33,12 +31,10 @@ fn truncate_and_purge_drop_what_they_say() {
 
 #[test]
 fn purge_keeps_as_many_records_as_asked() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[b"0", b"1", b"2", b"3"]);
     lsfs!("purge", &dir, "--keep", "2", "--before", "1").run().expect(2);
-    let said = lsfs!("purge", &dir, "--keep", "9").run().expect(0);
-    assert!(said.text().contains("nothing to drop"), "{}", said.text());
+    lsfs!("purge", &dir, "--keep", "9").run().expect(0).prints(&["nothing to drop"]);
     let said = lsfs!("purge", &dir, "--keep", "3").run().expect(0);
     assert!(said.text().contains("no space freed yet: it comes back in whole segments"), "{}", said.text());
     assert_eq!(cat(&dir), b"1\n2\n3\n");
@@ -50,8 +46,7 @@ fn purge_keeps_as_many_records_as_asked() {
 
 #[test]
 fn purged_segments_give_their_space_back() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (_scratch, dir) = Scratch::with_path("stream");
     let input = "some words to fill segments with\n".repeat(60_000);
     lsfs!("record", "-q", "--segment-size", "512KiB", &dir).input(input.as_bytes()).expect(0);
     let json = lsfs!("purge", &dir, "--before", "59990", "--json").run().expect(0).json();
@@ -61,8 +56,7 @@ fn purged_segments_give_their_space_back() {
 
 #[test]
 fn what_is_not_there_is_refused() {
-    let scratch = Scratch::new();
-    let dir = scratch.path("stream");
+    let (scratch, dir) = Scratch::with_path("stream");
     for command in ["truncate", "purge"] {
         lsfs!(command, &dir).run().expect(2);
         lsfs!(command, &dir, "--after", "x").run().expect(2);
