@@ -1,5 +1,8 @@
 //! Record streams through the public API, on the real disk.
 
+use std::path::Path;
+use std::sync::Barrier;
+
 use lsfs::{Error, Reader, RecordStream, StreamOptions};
 
 fn small_segments() -> StreamOptions {
@@ -161,10 +164,38 @@ fn purged_segments_give_their_space_back_at_once() {
     while cursor.next_record().unwrap().is_some() {}
     drop(cursor);
     stream.purge_before(59).unwrap();
+    expect_no_removed_files(dir.path());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn so_do_segments_that_several_threads_have_opened_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let stream = RecordStream::open(dir.path(), small_segments()).unwrap();
+    let together = Barrier::new(4);
+    for round in 0..100 {
+        let index = stream.append(1, &payload(round, 100)).unwrap();
+        stream.rotate().unwrap();
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    together.wait();
+                    assert!(stream.iter(index..).next_record().unwrap().is_some());
+                    stream.read(index).unwrap();
+                });
+            }
+        });
+        stream.purge_before(index + 1).unwrap();
+        expect_no_removed_files(dir.path());
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn expect_no_removed_files(dir: &Path) {
     let open = std::fs::read_dir("/proc/self/fd").unwrap().map(|entry| entry.unwrap().path());
     let open = open.filter_map(|path| Some(std::fs::read_link(path).ok()?.display().to_string()));
     let mapped = std::fs::read_to_string("/proc/self/maps").unwrap();
-    let dir = dir.path().display().to_string();
+    let dir = dir.display().to_string();
     let held: Vec<String> = open
         .chain(mapped.lines().map(str::to_string))
         .filter(|file| file.contains(&dir) && file.ends_with("(deleted)"))
