@@ -1,5 +1,6 @@
 """Three machines and an object store. Each machine has a network, a disk and a clock of its own."""
 
+import contextlib
 import glob
 import os
 import signal
@@ -71,8 +72,18 @@ class Process:
         proc = Path(f"/proc/{self.child.pid}")
         status = dict(line.split(":", 1) for line in (proc / "status").read_text().splitlines())
         memory = int(status["RssAnon"].split()[0]) >> 10
-        descriptors, mappings = len(os.listdir(proc / "fd")), (proc / "maps").read_text().count("\n")
-        return {"MiB": memory, "descriptors": descriptors, "mappings": mappings, "threads": int(status["Threads"])}
+        files = []
+        for link in (proc / "fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                files.append(os.readlink(link))
+        mappings = (proc / "maps").read_text().splitlines()
+        return {
+            "MiB": memory,
+            "descriptors": len(files),
+            "mappings": len(mappings),
+            "threads": int(status["Threads"]),
+            "removed segments": sum(name.endswith(".seg (deleted)") for name in files + mappings),
+        }
 
 
 class Node(Process):

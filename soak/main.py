@@ -18,7 +18,13 @@ from cluster import STORE_URL, Cluster, Failed, Process, until
 
 BEGUN = time.monotonic()
 # What a process may have more in the last quarter of its life than in the second: a factor, and on top of it.
-GROWTH = {"MiB": (1.2, 8), "descriptors": (1.0, 16), "mappings": (1.1, 32), "threads": (1.0, 8)}
+GROWTH = {
+    "MiB": (1.2, 8),
+    "descriptors": (1.0, 16),
+    "mappings": (1.1, 32),
+    "threads": (1.0, 8),
+    "removed segments": (0, 0),
+}
 
 
 def say(words: str):
