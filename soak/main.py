@@ -73,13 +73,14 @@ def suffer(fault, seconds: float, cluster: Cluster, clients: list[Client]):
     say(f"    well {well:.1f} s later. Longest waits: {'; '.join(seen) or 'none'}")
 
 
-def compare_usage(process: Process, samples: list[dict[str, int]]):
+def grown_in(process: Process, samples: list[dict[str, int]]):
     quarter = len(samples) // 4
     for unit, (factor, slack) in GROWTH.items():
         early = statistics.median(sample[unit] for sample in samples[quarter : 2 * quarter])
         late = statistics.median(sample[unit] for sample in samples[-quarter:])
         say(f"{process.name}: {early:.0f} {unit} in the second quarter, {late:.0f} in the last")
-        expect(late <= early * factor + slack, f"{process.name} grows")
+        if late > early * factor + slack:
+            yield unit
 
 
 def soak(arguments):
@@ -115,8 +116,6 @@ def soak(arguments):
         Path("errors.txt").write_text("".join(errors))
     say(f"observers: {all_clients.compare_observers(cluster, named['Events'], named['State'])}")
     expect("DIFFERS" not in cluster.lsfs("cluster", "status"), "copies differ")
-    for process in lasting:
-        compare_usage(process, usage[process])
     for process in [named["Mount"].process, *cluster.nodes]:
         process.stop()
         expect(
@@ -124,7 +123,10 @@ def soak(arguments):
         )
     for node in cluster.nodes:
         cluster.lsfs("verify", node.data, "--store", STORE_URL)
-    say("each node verifies, with the store. PASSED")
+    say("each node verifies, with the store")
+    grown = [f"{unit} of {process.name}" for process in lasting for unit in grown_in(process, usage[process])]
+    expect(not grown, f"these grow: {', '.join(grown)}")
+    say("PASSED")
 
 
 def main():
