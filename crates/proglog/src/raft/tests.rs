@@ -297,8 +297,9 @@ async fn a_leader_that_hears_nobody_lets_no_writer_wait() {
     let mut nodes = open_all(place, temporary.path()).await;
     write(&nodes, &Bytes::from_static(b"first")).await;
     let leader = nodes.iter().position(|node| node.group.leading_term().is_ok()).expect("one has written");
-    let leader = nodes.remove(leader);
+    // Its own port, too: else one of the others gets its vote, and it names that one as the leader.
     nodes.iter().for_each(|node| node.listening.abort());
+    let leader = nodes.remove(leader);
     // Their connections end a moment later.
     let refused = async { while leader.group.write_here(Bytes::from_static(b"lost")).await.is_ok() {} };
     timeout(PATIENCE, refused).await.expect("it answers");
