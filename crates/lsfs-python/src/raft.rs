@@ -29,7 +29,7 @@ impl FromPyObject<'_, '_> for Index {
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Index> {
         match object.extract::<u64>() {
-            Ok(index @ ..u64::MAX) => Ok(Index(index)),
+            Ok(index) if index < u64::MAX => Ok(Index(index)),
             Err(error) if !error.is_instance_of::<PyOverflowError>(object.py()) => Err(error),
             _ => Err(PyIndexError::new_err(format!(
                 "there is no index {}: they go from 0 to 2**64 - 2",
