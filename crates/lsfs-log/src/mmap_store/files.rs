@@ -89,7 +89,7 @@ fn rewrite_of(name: &str) -> Option<(u64, u64)> {
 /// A mapped file.
 #[derive(Clone, Debug)]
 pub(super) struct MappedFile {
-    pub(super) path: PathBuf,
+    pub(super) path: Arc<Path>,
     file: Arc<dyn File>,
     pub(super) map: Arc<dyn FileMap>,
 }
@@ -107,7 +107,7 @@ impl MappedFile {
         let file = env.disk.open(path, OpenMode::CreateNew, ANY_UNIT_BYTES).map_err(failed)?;
         let map = file.map_mut(len).and_then(|map| file.sync().map(|()| map));
         match map {
-            Ok(map) => Ok(MappedFile { path: path.to_path_buf(), file, map: map.into() }),
+            Ok(map) => Ok(MappedFile { path: path.into(), file, map: map.into() }),
             Err(error) => {
                 // Nothing refers to the file. If it cannot be removed now, the next open removes it.
                 if let Err(error) = env.disk.remove(path) {
@@ -131,7 +131,7 @@ impl MappedFile {
         let len = file.len().map_err(|error| Error::io("measure", path, error))?;
         let map = if writable { file.map_mut(len) } else { file.map(len) };
         let map = map.map_err(|error| Error::write("map", path, len, error))?.into();
-        Ok(MappedFile { path: path.to_path_buf(), file, map })
+        Ok(MappedFile { path: path.into(), file, map })
     }
 
     pub(super) fn len(&self) -> u64 {

@@ -337,7 +337,7 @@ impl Shared {
                         place,
                         next: open.next,
                         map: Arc::clone(&open.log.map),
-                        path: open.log.path.clone(),
+                        path: Arc::clone(&open.log.path),
                         sealed: Some(open),
                     }));
                 }
@@ -367,7 +367,7 @@ impl State {
             return active.check_end(limit_bytes).map(|()| None);
         };
         let place = Place { offset: active.base + number as u64, position };
-        let (map, path) = (Arc::clone(&active.log.map), active.log.path.clone());
+        let (map, path) = (Arc::clone(&active.log.map), Arc::clone(&active.log.path));
         Ok(Some(Run { place, next: active.next(), map, path, sealed: None }))
     }
 }
@@ -379,7 +379,7 @@ struct Run {
     /// Offset after the last record of this run.
     next: u64,
     map: Arc<dyn FileMap>,
-    path: PathBuf,
+    path: Arc<Path>,
     sealed: Option<Arc<OpenSealed>>,
 }
 

@@ -217,7 +217,7 @@ pub(super) fn follow(
     sealed: &[Arc<Sealed>],
     active: &mut Active,
 ) -> Result<bool> {
-    let oldest = sealed.first().map_or(&active.log.path, |oldest| &oldest.log_path);
+    let oldest = sealed.first().map_or(&*active.log.path, |oldest| &oldest.log_path);
     if !active.log.is_linked()? || !env.disk.exists(oldest) {
         return Ok(false);
     }

@@ -80,7 +80,7 @@ pub fn inspect_mmap(env: &Env, dir: &Path) -> Result<MmapInfo> {
     }
     let (file_bytes, allocated_bytes) = sizes(&active.log.path);
     segments.push(MmapSegmentInfo {
-        path: active.log.path.clone(),
+        path: active.log.path.to_path_buf(),
         base_offset: active.base,
         next_offset: active.next(),
         used_bytes: active.end,
