@@ -10,4 +10,5 @@ mod s3;
 mod s3_server;
 mod semantics;
 mod store;
+mod story;
 mod support;

@@ -1,21 +1,12 @@
 //! The built command and a real S3 server: many files, many publishers of which some are killed, and garbage collection beside
 //! them, while a server is being read.
 
-#[path = "../../seekfs/tests/support/s3.rs"]
-mod s3_server;
-#[allow(dead_code, reason = "the tests of the doors use the rest")]
-#[path = "doors/store.rs"]
-mod store;
-#[allow(dead_code, reason = "the tests of the doors use the rest")]
-#[path = "doors/support.rs"]
-mod support;
-
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use support::{Place, Running, SEEKFS};
+use crate::support::{Place, Running, SEEKFS};
 
 const FILES: usize = 1000;
 const PUBLISHERS: usize = 20;
