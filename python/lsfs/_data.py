@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import operator
 import sys
-import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
@@ -38,6 +37,9 @@ class DataStream(Writer, io.RawIOBase):
     _earlier_exception: BaseException | None = None
 
     def __init__(self, path: Path, **options: Unpack[StreamOptions]) -> None:
+        # Not at the top: it would add a sixth to the time of `import lsfs`.
+        import threading
+
         self._native = _lsfs.DataStream(path := absolute(path), settings(options))
         self._lock = threading.RLock()
         self._opened(path)

@@ -56,7 +56,7 @@ def test_package_and_programs_have_their_types():
 
 def test_the_import_takes_nothing_large():
     taken = subprocess.check_output([sys.executable, "-c", "import lsfs, sys; print(*sys.modules)"], text=True).split()
-    assert not {"asyncio", "dataclasses", "fsspec", "json", "typing_extensions"} & set(taken)
+    assert not {"asyncio", "dataclasses", "fsspec", "json", "threading", "typing_extensions"} & set(taken)
 
 
 def pythons():
