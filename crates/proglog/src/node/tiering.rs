@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use seekfs::View;
 use tokio::task::JoinHandle;
@@ -19,7 +20,7 @@ use crate::tier::{Needed, StoreOptions, Tier, TierError, first_offset_of, topic_
 const COPY_EVERY: u32 = 60;
 /// Garbage is collected at least as often as this.
 const COLLECT_EVERY: u32 = 3600;
-/// A collection that has failed is tried again this soon: the node is not well until one succeeds.
+/// A collection that has failed waits no more turns: the node is not well meanwhile.
 const COLLECT_AGAIN_AFTER: u32 = 30;
 /// What has failed waits no more turns.
 const PAUSE_MAX: u32 = 16;
@@ -31,6 +32,7 @@ const OWN_FREE_BYTES_MIN: u64 = 512 << 20;
 /// What troubles are of that are of no partition or file.
 const CLUSTER: &str = "";
 const GARBAGE: &str = "garbage";
+const GARBAGE_HELD: &str = "garbage held";
 
 /// Work that is started again and again, never twice at the same time, and later each time that it fails.
 struct Job<T> {
@@ -187,8 +189,23 @@ struct Upkeep {
     copied: Option<(u64, u64)>,
     /// The last file that was checked.
     checked: String,
-    done_at: Option<Instant>,
+    due_at: Option<Instant>,
     collect_at: Option<Instant>,
+    /// The turns between the last collection and the next one, if it has failed.
+    collect_pause: u32,
+}
+
+impl Upkeep {
+    fn is_due(&self) -> bool {
+        self.due_at.is_none_or(|at| at <= Instant::now())
+    }
+
+    /// Soon at first: after an outage, partitions have their leaders a moment later than the meta log.
+    fn collect_again(&mut self, pace: Duration) {
+        self.collect_pause = (self.collect_pause * 2).clamp(2, COLLECT_AGAIN_AFTER);
+        self.collect_at = Some(Instant::now() + pace * self.collect_pause);
+        self.due_at = self.collect_at;
+    }
 }
 
 /// Moves records to the store as long as the node is open.
@@ -221,9 +238,8 @@ pub(super) async fn keep_tiering(node: Weak<Node>, tier: Arc<Tier>) {
             upkeep = done;
         }
         let leading = node.meta.leading_term().map(|term| (node.meta.read(MetaState::changes), term));
-        let is_late = upkeep.done_at.is_none_or(|at| at.elapsed() >= tier.options().pace * COPY_EVERY);
         if upkeeping.is_free()
-            && (is_late || upkeeping.pause > 0 || leading.is_some() && leading != upkeep.copied)
+            && (upkeep.is_due() || upkeeping.pause > 0 || leading.is_some() && leading != upkeep.copied)
         {
             upkeeping.start(keep_up(Arc::clone(&node), Arc::clone(&tier), upkeep.clone(), leading));
         }
@@ -239,7 +255,7 @@ async fn keep_up(
 ) -> Result<Upkeep, MoveFault> {
     let (options, is_wanted) = (tier.options(), node.has_tiered_topic());
     let has_changed = std::mem::replace(&mut upkeep.copied, leading) != leading;
-    upkeep.done_at = Some(Instant::now());
+    upkeep.due_at = Some(Instant::now() + options.pace * COPY_EVERY);
     tier.drop_spare_memory();
     let seen = match node.check_reach(&tier) {
         Ok(()) => tier.present().await,
@@ -261,23 +277,26 @@ async fn keep_up(
         copy_state(&node, &tier, has_changed || collects).await?;
         if collects {
             let collect = async {
-                check_nothing_lacks(&node, &tier).await?;
-                tier.collect_garbage().await
+                check_nothing_lacks(&node, &tier).await.map_err(|error| (GARBAGE_HELD, error))?;
+                // The collection may take minutes, and nothing is wrong meanwhile.
+                tier.troubles.end(GARBAGE_HELD);
+                tier.collect_garbage().await.map_err(|error| (GARBAGE, error))
             };
             // If it fails, the rest goes on.
-            let turns = match collect.await {
-                Ok(()) | Err(TierError::Overtaken(_)) => {
+            match collect.await {
+                Ok(()) | Err((_, TierError::Overtaken(_))) => {
+                    tier.troubles.end(GARBAGE_HELD);
                     tier.troubles.end(GARBAGE);
-                    COLLECT_EVERY
+                    (upkeep.collect_at, upkeep.collect_pause) = (Some(after(COLLECT_EVERY)), 0);
                 }
-                Err(error) => {
-                    tier.troubles.note(GARBAGE, &error);
-                    COLLECT_AGAIN_AFTER
+                Err((what, error)) => {
+                    tier.troubles.note(what, &error);
+                    upkeep.collect_again(options.pace);
                 }
-            };
-            upkeep.collect_at = Some(after(turns));
+            }
         }
     } else {
+        tier.troubles.end(GARBAGE_HELD);
         tier.troubles.end(GARBAGE);
     }
     if let Some(view) = view {
@@ -500,5 +519,23 @@ impl Node {
             damaged_files: tier.troubles.damaged().len() as u64,
             trouble: tier.troubles.oldest(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_collection_that_has_failed_does_not_wait_for_the_next_copy() {
+        let (mut upkeep, pace) = (Upkeep::default(), Duration::from_secs(1));
+        for turns in [2, 4, 8, 16, 30, 30] {
+            upkeep.due_at = Some(Instant::now() + pace * COPY_EVERY);
+            upkeep.collect_again(pace);
+            tokio::time::advance(pace * (turns - 1)).await;
+            assert!(!upkeep.is_due());
+            tokio::time::advance(pace).await;
+            assert!(upkeep.is_due() && upkeep.collect_at <= Some(Instant::now()));
+        }
     }
 }

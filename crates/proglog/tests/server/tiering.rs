@@ -346,6 +346,28 @@ async fn garbage_stays_while_a_partition_cannot_say_what_it_has_in_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_is_well_once_garbage_may_go_however_long_that_takes() {
+    let site = Site::new();
+    let store = Arc::new(ThrottledStore::new(Directory::new(site.path("store")), ThrottleConfig::default()));
+    let url = site.path("store").display().to_string();
+    let options = StoreOptions::new(&url, Arc::clone(&store) as _, Threads::here());
+    let options = StoreOptions { pace: site.options().pace, grace: Duration::from_secs(3), ..options };
+    let node = Running::with_store(&site.path("a"), "a", &[], Some(options)).await.unwrap().node;
+    let here = create(&node, AT_ONCE).await;
+    append(&node, 1, 0..10).await;
+    until_moved(&here, 10).await;
+    fs::write(&site.files(".log").await[0].1, "cut").unwrap();
+    until("the file and the collection fail", async || {
+        figures(&node).await.trouble.is_some_and(|trouble| trouble.count >= 2)
+    })
+    .await;
+    // The next collection does not end.
+    store.config_mut(|config| config.wait_list_per_call = Duration::from_secs(3600));
+    node.trim(TOPIC, 0, 10).await.unwrap();
+    until("all is well", async || figures(&node).await.trouble.is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_before_one_that_cannot_be_uploaded_are_published() {
     let site = Site::new();
     let node = site.start("a", &[]).await.node;
