@@ -107,6 +107,11 @@ impl Budget {
         self.requests.free.available_permits() < self.requests.bytes / 8 || self.overdraft.try_lock().is_err()
     }
 
+    /// Whether requests may soon have to wait for room for their first bytes.
+    pub(crate) fn is_short_of_requests(&self) -> bool {
+        self.requests.is_short()
+    }
+
     /// Waits until there is room for an answer.
     pub(crate) async fn take_answer(&self, bytes: usize) -> Taken {
         Taken { permit: self.answers.take(bytes).await, more: None, overdraft: None }

@@ -2,6 +2,7 @@
 //! sender nothing.
 
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -18,8 +19,10 @@ const STEP_BYTES: usize = 256 << 10;
 const STEP_TIME: Duration = Duration::from_secs(10);
 /// And within this one, if others wait for memory to send large requests.
 const BUSY_STEP_TIME: Duration = Duration::from_secs(2);
-/// A large request that is half there waits this long for the memory of the rest.
+/// A large request that is half there waits this long for the memory of the rest, if others need what it holds.
 const MORE_TIME: Duration = Duration::from_secs(4);
+/// If nobody does, it waits longer than the requests before it wait for a leader.
+const MORE_TIME_MAX: Duration = Duration::from_secs(40);
 
 /// Why a request did not arrive.
 #[derive(Debug, thiserror::Error)]
@@ -51,9 +54,7 @@ pub(super) async fn receive(
                 paid = FIRST_BYTES;
                 body.reserve(length - body.len());
             } else {
-                // Meanwhile it holds what others need to begin. It may well be one of those that send slowly.
-                let more = timeout(MORE_TIME, budget.take_more(&mut taken, STEP_BYTES)).await;
-                more.map_err(|_| NotReceived::Busy)?;
+                take_step(budget, &mut taken).await?;
                 paid += STEP_BYTES;
             }
             // Waiting for memory is not the client's slowness.
@@ -75,4 +76,42 @@ pub(super) async fn receive(
         }
     }
     Ok((body.freeze(), taken))
+}
+
+/// Waits for the memory of one more step. Meanwhile the request holds what others need to begin, and its client may well be one of
+/// those that send slowly.
+async fn take_step(budget: &Budget, taken: &mut Taken) -> Result<(), NotReceived> {
+    // One future for all waits keeps its place in the queue.
+    let (mut more, begun) = (pin!(budget.take_more(taken, STEP_BYTES)), Instant::now());
+    while timeout(MORE_TIME, &mut more).await.is_err() {
+        if budget.is_short_of_requests() || begun.elapsed() >= MORE_TIME_MAX {
+            return Err(NotReceived::Busy);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_request_waits_for_those_before_it_unless_others_need_its_memory() {
+        let (budget, sent) = (Budget::new(4 << 20), vec![7; 400_000]);
+        let send = async || receive(&mut &sent[..], &[], sent.len(), &budget).await;
+        // This one waits for a leader, with all memory and the overdraft.
+        let mut before = budget.take_request(FIRST_BYTES).await;
+        budget.take_more(&mut before, 1 << 20).await;
+        budget.take_more(&mut before, STEP_BYTES).await;
+
+        let (others, begun) = (budget.take_request(600 << 10).await, Instant::now());
+        assert!(matches!(send().await, Err(NotReceived::Busy)) && begun.elapsed() < 2 * MORE_TIME);
+        drop(others);
+        assert!(matches!(send().await, Err(NotReceived::Busy)), "nobody waits for ever");
+
+        let mut waiting = pin!(send());
+        assert!(timeout(Duration::from_secs(30), &mut waiting).await.is_err(), "it was refused");
+        drop(before);
+        assert!(waiting.await.unwrap().0 == sent);
+    }
 }
