@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -23,6 +24,8 @@ from cluster import STORE, Cluster, Failed, Process, run, until
 
 PARTITIONS, KEYS, FILES = 3, 500, 8
 IN_STORE = ["--s3-endpoint", f"http://{STORE}:9000", "--s3-bucket", "soak"]
+# Errors that say that something is gone or damaged. They end the run, though the next version would hide them.
+LOSS = re.compile(r"^(FileNotFoundError|NotFound|Corrupt|NoSuch\w+):|exit code 4:")
 
 
 def expect(is_so: bool, what: str):
@@ -65,7 +68,11 @@ class Client(threading.Thread):
             try:
                 self.step()
             except self.expected as error:
-                self.errors[f"{type(error).__name__}: {' '.join(str(error).split())[:160]}"] += 1
+                words = f"{type(error).__name__}: {' '.join(str(error).split())}"
+                if LOSS.search(words):
+                    self.failure = words
+                    return
+                self.errors[words[:180]] += 1
             except Exception:
                 self.failure = traceback.format_exc()
                 return
@@ -171,6 +178,8 @@ class State(Producer):
         return {key: value for key, value in {key: value for *_, key, value in records}.items() if value}
 
     def compare(self):
+        # Most records are overwritten soon. If some were lost before that, others got their offsets.
+        expect(len(set(self.acknowledged.values())) == len(self.acknowledged), "an offset of state was given twice")
         self.found, possible = self.values_in("state"), {}
         for number in range(self.sent):
             # A record may be there though its producer never heard of it.
@@ -215,7 +224,9 @@ class Group(Client):
             least = self.committed[stored.partition]
             expect(stored.error or least < 0 or stored.offset >= least, f"{stored} was committed at {least}")
         for stored in self.consumer.commit(offsets=ends, asynchronous=False):
-            if not stored.error:
+            if stored.error:
+                self.errors[stored.error.name()] += 1
+            else:
                 self.committed[stored.partition] = stored.offset
 
     def stop(self):
@@ -228,6 +239,7 @@ class Group(Client):
 
     def compare(self):
         expect(self.seen.items() <= self.events.found.items(), "the group has seen records that are not there")
+        expect(min(self.committed) > 0, "the group has not committed on each partition")
         return f"{len(self.seen)} seen, {self.done - len(self.seen)} of them again"
 
 
@@ -310,6 +322,12 @@ class Publisher(Client):
         self.cluster.lsfs("publish", "source", "--ns", "files", *IN_STORE)
         self.succeeded()
 
+    def compare(self):
+        versions = [("large", 1), ("files", 1), ("files", self.done // 2), ("files", self.done)]
+        for namespace, version in versions:
+            self.cluster.lsfs("seekfs", "verify", "--ns", namespace, "--at", version, *IN_STORE)
+        return f"{self.done} versions; the first, the middle and the last one verify"
+
 
 class FileReader(Client):
     """Reads those files. It has succeeded if one is of the last versions."""
@@ -358,8 +376,9 @@ class Fsspec(FileReader):
 class Mount(FileReader):
     lanes, expected = 1, (OSError,)
 
-    def __init__(self, cluster, publisher):
+    def __init__(self, cluster, publisher, events: Events):
         super().__init__(cluster, publisher)
+        self.events = events
         os.mkdir("mnt")
         self.process = Process("mount")
         self.process.start(cluster.binary, "mount", "--follow", "mnt", *IN_STORE, SEEKFS_CACHE_L1_MEMORY_GIB="0.02")
@@ -370,8 +389,9 @@ class Mount(FileReader):
 
     def compare(self):
         segments = sorted(Path("mnt/topics/events/0").glob("*.log"))
-        # A batch begins with its offset.
-        expect(segments and segments[0].read_bytes()[:8] == bytes(8), "the mount does not show the first event")
+        first = segments[0].read_bytes() if segments else b""
+        number = min(number for number, (partition, _) in self.events.found.items() if partition == 0)
+        expect(content(str(number)) in first, "the mount does not show the first event")
         return f"{self.done} checked; {len(segments)} files of events/0"
 
 
@@ -439,7 +459,7 @@ def start(cluster: Cluster) -> list[Client]:
         cluster.lsfs("topics", "create", topic, "--partitions", PARTITIONS, *flags)
     events, publisher = Events(cluster), Publisher(cluster)
     clients = [events, State(cluster), Group(cluster, events), History(cluster, events), Grpc(cluster), publisher]
-    clients += [S3(cluster, publisher), Fsspec(cluster, publisher), Mount(cluster, publisher), Console(cluster)]
+    clients += [S3(cluster, publisher), Fsspec(cluster, publisher), Mount(cluster, publisher, events), Console(cluster)]
     for client in clients:
         client.start()
     return clients

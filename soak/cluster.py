@@ -191,7 +191,8 @@ class Cluster:
         for process in [*self.nodes, self.store]:
             process.check()
         try:
-            self.lsfs("cluster", "status", "--wait", "2", "--nodes", "3")
+            if "DIFFERS" in (status := self.lsfs("cluster", "status", "--wait", "2", "--nodes", "3")):
+                raise Failed(status)
             for node in self.nodes:
                 self.lsfs("status", "--server", node.address)
         except RuntimeError as error:

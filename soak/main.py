@@ -3,6 +3,7 @@
 import argparse
 import os
 import random
+import re
 import shutil
 import statistics
 import sys
@@ -25,6 +26,11 @@ GROWTH = {
     "threads": (1.0, 8),
     "removed segments": (0, 0),
 }
+# No fault of the soak damages a file. A node would repair one with the help of the others, and say so only in its log.
+NEVER_LOGGED = re.compile(
+    "panicked|a log is damaged|cannot be repaired|lost, and restored|lost for ever|the end of a log is lost"
+    "|the checkpoint is damaged|a copy differs"
+)
 
 
 def say(words: str):
@@ -118,9 +124,8 @@ def soak(arguments):
     expect("DIFFERS" not in cluster.lsfs("cluster", "status"), "copies differ")
     for process in [named["Mount"].process, *cluster.nodes]:
         process.stop()
-        expect(
-            "panicked" not in Path(f"{process.name}.log").read_text(errors="replace"), f"{process.name} has panicked"
-        )
+        if found := NEVER_LOGGED.search(Path(f"{process.name}.log").read_text(errors="replace")):
+            raise Failed(f"{process.name}.log says: {found[0]}")
     for node in cluster.nodes:
         cluster.lsfs("verify", node.data, "--store", STORE_URL)
     say("each node verifies, with the store")
