@@ -2,34 +2,54 @@
 
 use std::path::Path;
 
+use lsfs::Env;
 use lsfs_terminal::progress;
+use lsfs_terminal::summary::counted;
 use lsfs_tools::report::Damage;
 use lsfs_tools::verified::Verified;
 use proglog::cli::read_store;
-use proglog::tier::{OWN_STORE_DIR, StoreOptions};
+use proglog::node::{files_of, only_stored};
+use proglog::tier::{OWN_STORE_DIR, StoreOptions, StoreVerified};
 
 use crate::exit::WrongUsage;
 
-/// Reads all records in a store: the one that is named, else the node's own. `None` if there is none.
+/// Reads all records in a store, and looks there for those that have left the node. The store is the one that is named, else the node's
+/// own. `None` if there is none.
 pub(crate) fn verify(
     dir: &Path,
     url: Option<&str>,
     namespace: Option<&str>,
 ) -> anyhow::Result<Option<Verified>> {
     let (own, mut verified) = (dir.join(OWN_STORE_DIR), Verified::new(dir));
+    let files = files_of(&Env::default(), dir)?;
+    // Before the store is read: a node that runs goes on to give records up.
+    let left = only_stored(&Env::default(), &files)?;
     if url.is_none() && !own.is_dir() {
+        if !left.is_empty() {
+            let (partitions, own) = (counted(left.len() as u64, "partition"), own.display());
+            eprintln!(
+                "lsfs: old records of {partitions} were not read: there is no {own}; name their store with --store"
+            );
+        }
         return Ok(None);
     }
-    let tier = read_store(url.unwrap_or(&own.display().to_string()), namespace)?;
+    let tier = read_store(url.unwrap_or(&own.display().to_string()), namespace, files.identity.as_ref())?;
     let StoreOptions { url: named, namespace, reading, .. } = tier.options();
-    let Some(view) = reading.threads.next().block_on(tier.present())? else {
-        let none = WrongUsage(format!("there is no namespace {namespace} in {named}"));
-        return if url.is_some() { Err(none.into()) } else { Ok(None) };
+    let mut found = match reading.threads.next().block_on(tier.present())? {
+        Some(view) => {
+            let bar =
+                progress::bar("verifying the store", view.tree().files_from("").map(|file| file.size).sum());
+            let found = reading.threads.next().block_on(tier.verify(&view, |bytes| bar.inc(bytes)));
+            bar.finish_and_clear();
+            found?
+        }
+        None if url.is_some() => {
+            return Err(WrongUsage(format!("there is no namespace {namespace} in {named}")).into());
+        }
+        None if left.is_empty() => return Ok(None),
+        None => StoreVerified::default(),
     };
-    let bar = progress::bar("verifying the store", view.tree().files_from("").map(|file| file.size).sum());
-    let found = reading.threads.next().block_on(tier.verify(&view, |bytes| bar.inc(bytes)));
-    bar.finish_and_clear();
-    let found = found?;
+    left.into_iter().for_each(|records| found.expect(records));
     (verified.records, verified.stored_bytes) = (found.records, found.bytes);
     verified.damage = found.damage.into_iter().map(|damage| Damage::in_store(named, damage)).collect();
     Ok(Some(verified))

@@ -332,6 +332,9 @@ fn a_server_keeps_what_it_read_over_restarts() {
     server.signal("-KILL");
     shell.ok(&format!("cache clear {cache}"));
     assert!(!Path::new(&shell.path("cache/segments")).exists());
+    shell.write("cache/segments/customers.csv", b"not a cache");
+    assert_eq!(shell.run(&format!("cache clear {cache}")).0, 1);
+    assert!(shell.path("cache/segments/customers.csv").exists());
 }
 
 #[test]

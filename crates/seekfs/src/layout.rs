@@ -35,6 +35,9 @@ pub const ROUTES: [&str; 18] = [
     "v1",
 ];
 
+/// A namespace with this file holds the old records of a cluster. Only its nodes may change it.
+pub const CLUSTER_ID: &str = "@cluster/id";
+
 /// Why a name cannot be one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameFault {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -497,4 +498,111 @@ fn a_partition_of_a_later_version_is_named_and_not_shown_as_empty() {
         "{}",
         listed.text()
     );
+}
+
+/// Starts a node, lets a record of the topic `t` move to its store, and kills it.
+fn move_a_record(data: &Path) {
+    let (_running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", data).spawn());
+    let node = |command: Lsfs| command.with("PROGLOG_SERVER", &address);
+    // It may be there already.
+    node(lsfs!("topics", "create", "t", "-c", "remote.storage.delay.ms=0", "-c", "local.retention.ms=0"))
+        .run();
+    node(lsfs!("produce", "t")).input(b"a record\n").expect(0);
+    let next = node(lsfs!("topics", "describe", "t", "--json")).run().expect(0).json()["partitions"][0]["next_offset"].as_i64();
+    wait_until("it has left the node", || {
+        let left = proglog::node::files_of(&lsfs::Env::default(), data).unwrap();
+        proglog::node::only_stored(&lsfs::Env::default(), &left).unwrap().first().map(|left| left.offsets.end)
+            == next
+    });
+}
+
+#[test]
+fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
+    let scratch = Scratch::new();
+    let (data, other, early) = (scratch.path("data"), scratch.path("other"), scratch.path("early"));
+    move_a_record(&data);
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .arg(data.join("objects"))
+            .arg(&early)
+            .status()
+            .unwrap()
+            .success()
+    );
+    lsfs!("verify", &data, "--store", &early).run().expect(0);
+    move_a_record(&data);
+    lsfs!("verify", &data).run().expect(0);
+    lsfs!("verify", &data, "--store", &early).run().expect(4).prints(&[
+        "t/0",
+        "record 1",
+        "have left the node",
+    ]);
+
+    move_a_record(&other);
+    lsfs!("verify", &other, "--store", &early).run().expect(3).says(&["belongs to the cluster"]);
+    fs::remove_dir_all(other.join("objects/namespaces")).unwrap();
+    lsfs!("verify", &other).run().expect(4);
+    fs::remove_dir_all(other.join("objects")).unwrap();
+    lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
+}
+
+#[test]
+fn the_commands_for_files_neither_change_old_records_nor_publish_a_node() {
+    let scratch = Scratch::new();
+    let (project, data) = (scratch.path("project"), scratch.path("project/data"));
+    move_a_record(&data);
+    fs::write(project.join("page.html"), "public").unwrap();
+    let run = |line: &str| {
+        let command = Lsfs::new(&line.split(' ').map(AsRef::as_ref).collect::<Vec<_>>());
+        command.in_dir(&project).with("SEEKFS_S3_ENDPOINT", data.join("objects")).run()
+    };
+    for line in ["publish page.html", "seekfs restore 1", "seekfs gc --grace 0s", "seekfs delete --yes"] {
+        run(&format!("{line} --ns topics")).expect(2).says(&["old records of a cluster"]);
+    }
+    lsfs!("verify", &data).run().expect(0);
+    run("publish data --ns site").expect(2).says(&["the directory of a node"]);
+    run("publish . --ns site").expect(0).says(&["data is left out", "1 file"]);
+    run("seekfs delete --yes --of-cluster --ns topics").expect(0);
+}
+
+#[test]
+fn a_directory_is_closed_to_others_though_the_first_start_ends_early() {
+    let (_scratch, dir) = Scratch::with_path("data");
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let join = silent.local_addr().unwrap().to_string();
+    let _running = lsfs!(
+        "up",
+        "--rpc-port",
+        "0",
+        "--bind-addr",
+        "127.0.0.1:0",
+        "--start-join-addrs",
+        &join,
+        "--data-dir",
+        &dir
+    )
+    .spawn();
+    wait_until("it asks to join", || dir.join("node").exists());
+    assert_eq!(dir.metadata().unwrap().mode() & 0o077, 0);
+}
+
+#[test]
+fn a_compacted_topic_is_not_tiered_by_its_way_through_a_backup() {
+    let scratch = Scratch::new();
+    let config = scratch.path("config.toml");
+    fs::write(&config, "observers.safe = { kind = 'backup', topic = 't', dir = 'backup' }").unwrap();
+    let (_running, address) =
+        wait_until_up(lsfs!("up", "--rpc-port", "0", "--config", &config).in_dir(&scratch.path("")).spawn());
+    let node = |command: Lsfs| command.with("PROGLOG_SERVER", &address);
+    let made =
+        node(lsfs!("topics", "create", "t", "-c", "cleanup.policy=compact", "--json")).run().expect(0).json();
+    node(lsfs!("produce", "t", "-K", ":")).input(b"key:value\n").expect(0);
+    wait_until("the backup", || {
+        let safe = node(lsfs!("proglog", "observer", "describe", "safe", "--json")).run().expect(0).json();
+        safe["report"]["records"] == 1 && safe["lag"] == 0
+    });
+    node(lsfs!("proglog", "import", &scratch.path("backup"), "again")).run().expect(0);
+    let again = node(lsfs!("topics", "describe", "again", "--json")).run().expect(0).json();
+    assert_eq!(again["settings"], made["settings"]);
 }

@@ -282,7 +282,7 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
     let mut output = output::open()?;
     if let Some(url) = &args.from_store {
         let consumer = StoreConsumer::new(
-            read_store(url, args.store_namespace.as_deref())?,
+            read_store(url, args.store_namespace.as_deref(), None)?,
             &args.topic,
             args.partition,
         );

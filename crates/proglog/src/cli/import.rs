@@ -1,5 +1,6 @@
 //! `proglog import`: the records of a log in a directory become records of a topic.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use hyper::Method;
@@ -13,6 +14,7 @@ use super::{ServerArg, runtime};
 use crate::api::{NewTopic, TopicChange};
 use crate::batch::{Compression, NewRecord, RecordHeader};
 use crate::client::ProducerOptions;
+use crate::meta::{CLEANUP_POLICY, REMOTE_ENABLE};
 use crate::node::DEFAULT_TOPIC;
 use crate::observers::{BackupReader, ObserverError};
 use crate::partition::DECOMPRESSED_BYTES_MAX;
@@ -81,9 +83,16 @@ fn typed(error: ObserverError) -> anyhow::Error {
 /// Appends the records of a backup. Returns how many, and their bytes.
 async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<(u64, u64)> {
     let (client, partitions) = (args.server.client().await?, backup.partitions());
-    // Old records may have no keys, so the topic is compacted only afterwards.
-    let mut settings = backup.settings().clone();
-    let policy = settings.remove_entry("cleanup.policy");
+    let (mut settings, mut later) = (backup.settings().clone(), BTreeMap::new());
+    // Old records may have no keys, so the topic is compacted only afterwards. Until then none must leave the node: it would never be
+    // compacted.
+    if settings.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact")) {
+        later.insert(CLEANUP_POLICY.to_string(), settings.remove(CLEANUP_POLICY));
+        later.insert(
+            REMOTE_ENABLE.to_string(),
+            settings.insert(REMOTE_ENABLE.to_string(), "false".to_string()),
+        );
+    }
     let new = NewTopic { name: args.topic.clone(), partitions: partitions.max(1) as u32, settings };
     let created = call(&args.server, Method::POST, "/v1/topics", Some(&new)).await;
     let is_new =
@@ -108,8 +117,8 @@ async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<
         }
     }
     producer.flush().await?;
-    if let Some((name, value)) = policy.filter(|_| is_new) {
-        let change = TopicChange { partitions: None, settings: [(name, Some(value))].into() };
+    if is_new && !later.is_empty() {
+        let change = TopicChange { partitions: None, settings: later };
         call(&args.server, Method::PATCH, &format!("/v1/topics/{}", in_path(&args.topic)), Some(&change))
             .await?;
     }

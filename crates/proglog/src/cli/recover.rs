@@ -12,12 +12,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::exit::{InUse, No};
-use super::serve::close_to_others;
 use super::store::{read_store, store_flags};
 use super::topic::{in_line, table};
 use super::{Program, runtime};
 use crate::meta::ClusterNode;
-use crate::node::{RecoveredPartition, Recovery};
+use crate::node::{RecoveredPartition, Recovery, create_closed_dir};
 use crate::tier::StoreOptions;
 
 /// A node that runs takes a connection within this time.
@@ -58,7 +57,7 @@ pub struct RecoverArgs {
 }
 
 pub(super) fn run(program: Program, args: &RecoverArgs) -> anyhow::Result<()> {
-    let (runtime, tier) = (runtime()?, read_store(&args.from, args.store_namespace.as_deref())?);
+    let (runtime, tier) = (runtime()?, read_store(&args.from, args.store_namespace.as_deref(), None)?);
     let StoreOptions { url, namespace, .. } = tier.options();
     let recovery = runtime.block_on(Recovery::read(&tier))?;
     let recovery =
@@ -74,11 +73,8 @@ pub(super) fn run(program: Program, args: &RecoverArgs) -> anyhow::Result<()> {
             return Err(InUse(reason).into());
         }
         lsfs_terminal::node::refuse_root_in(&dir)?;
-        let is_new = !dir.exists();
+        create_closed_dir(&dir)?;
         recovery.write(&Env::default(), &dir, args.node_name.as_deref())?;
-        if is_new {
-            close_to_others(&dir)?;
-        }
     }
     match args.json {
         true => output::print_json(&recovery),

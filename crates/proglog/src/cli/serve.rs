@@ -29,7 +29,7 @@ use super::{Program, config, stopped};
 use crate::cluster::{Contact, Tcp, accept};
 use crate::doors::{OtherDoors, Server, ServerOptions, Signers};
 use crate::meta::LEVEL;
-use crate::node::{ClusterOptions, Node, NodeOptions, is_in_use, is_node};
+use crate::node::{ClusterOptions, Node, NodeOptions, create_closed_dir, is_in_use, is_node};
 use crate::observers::LogEventPublisher;
 use crate::socket;
 use crate::threads::Threads;
@@ -235,7 +235,7 @@ pub(super) fn run(
     let cluster = cluster_options(&runtime, &args, &secured, listener.local_addr()?, advertised.as_ref())?;
     let (nodes_address, expects_others) = (cluster.contact.nodes.clone(), args.expects_others());
     let was_there = is_node(&Env::default(), &data_dir)?;
-    let is_new_dir = !data_dir.exists();
+    create_closed_dir(&data_dir)?;
     let was_running = data_dir.join(ADDRESS_FILE).exists();
     let opening = Node::open(NodeOptions {
         env: Env::default(),
@@ -256,9 +256,6 @@ pub(super) fn run(
     });
     let Some(node) = node.transpose()? else { return Ok(()) };
     let inode = inode_of(&data_dir);
-    if is_new_dir {
-        close_to_others(&data_dir)?;
-    }
     if store.is_own {
         // Records leave the node for it, so it must be there after a power failure.
         let made = Env::default().disk.create_dir_all(store.url.as_ref());
@@ -332,12 +329,6 @@ pub(super) fn run(
         output::print(text.as_bytes())?;
     }
     Ok(())
-}
-
-/// Who can read the directory of a node needs no rule, and has the S3 secrets of all users.
-pub(super) fn close_to_others(dir: &Path) -> anyhow::Result<()> {
-    let closed = std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700));
-    closed.with_context(|| format!("could not close {} to other users", dir.display()))
 }
 
 /// Which directory lies at a path now.

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::Program;
 use super::exit::WrongUsage;
+use crate::node::Identity;
 use crate::tier::{NAMESPACE, OWN_STORE_DIR, StoreOptions, Tier};
 
 /// What a flag that can be turned off takes.
@@ -115,10 +116,10 @@ pub(super) fn store_flags(url: &str, namespace: &str) -> String {
     }
 }
 
-/// Opens the namespace of any cluster for reading. Nobody is asked yet.
+/// Opens the namespace of a node's cluster for reading, or else that of any. Nobody is asked yet.
 ///
 /// # Errors
 /// If that is no store, or the environment has no keys for it.
-pub fn read_store(url: &str, namespace: Option<&str>) -> anyhow::Result<Arc<Tier>> {
-    Ok(Tier::new(open(url, namespace)?, None, Env::default())?)
+pub fn read_store(url: &str, namespace: Option<&str>, node: Option<&Identity>) -> anyhow::Result<Arc<Tier>> {
+    Ok(Tier::new(open(url, namespace)?, node.map(Identity::owner), Env::default())?)
 }

@@ -23,7 +23,7 @@ pub use command::{ClusterNode, CommittedOffset, Generation, GroupMember, MetaCom
 pub use log::{MetaError, MetaLog};
 pub(crate) use placement::FIRST_NODE;
 pub(crate) use settings::tiered_by_default;
-pub(crate) use settings::{SETTINGS, TimestampType};
+pub(crate) use settings::{CLEANUP_POLICY, REMOTE_ENABLE, SETTINGS, TimestampType};
 pub use settings::{Setting, SettingFault, TopicSettings};
 pub(crate) use state::PRODUCER_IDS_IN_BLOCK;
 pub use state::{ConsumerGroup, LEVEL, MetaAnswer, MetaState, PARTITIONS_MAX, Refused};

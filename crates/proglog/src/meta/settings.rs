@@ -39,7 +39,7 @@ const fn one_of(name: &'static str, default: &'static str, words: &'static [&'st
 }
 
 /// What a setting is called that the server itself reads.
-const CLEANUP_POLICY: &str = "cleanup.policy";
+pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
 const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
@@ -50,7 +50,7 @@ const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const TIMESTAMP_AFTER_MAX_MS: &str = "message.timestamp.after.max.ms";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const REMOTE_DELAY_MS: &str = "remote.storage.delay.ms";
-pub(super) const REMOTE_ENABLE: &str = "remote.storage.enable";
+pub(crate) const REMOTE_ENABLE: &str = "remote.storage.enable";
 const REPLICATION_FACTOR: &str = "replication.factor";
 const RETENTION_BYTES: &str = "retention.bytes";
 const RETENTION_MS: &str = "retention.ms";

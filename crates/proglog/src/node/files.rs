@@ -1,12 +1,17 @@
 //! The directory of a node, looked at without opening the node.
 
+use std::fs::DirBuilder;
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use lsfs::{Env, FinalData, RecordStream};
 
 use super::identity::expect_new;
 use super::{CONTACTS_DIR, HISTORY_DIR, Identity, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR};
+use crate::partition::PartitionState;
+use crate::raft::checkpointed;
+use crate::tier::OnlyStored;
 
 /// What is in the directory of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +67,40 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
         .chain(of_groups)
         .collect();
     Ok(NodeFiles { identity, parts, logs: groups })
+}
+
+/// The records that a node has given up, since its store has them. Takes no lock.
+///
+/// # Errors
+/// If its directory cannot be read.
+pub fn only_stored(env: &Env, files: &NodeFiles) -> lsfs::Result<Vec<OnlyStored>> {
+    let mut found = Vec::new();
+    for log in &files.logs {
+        let mut names = log.iter().rev().filter_map(|name| name.to_str());
+        let Some(number) = names.next().and_then(|name| name.parse().ok()) else { continue };
+        let Some((topic, id)) = names.next().and_then(|name| name.rsplit_once('-')) else { continue };
+        let (Ok(topic_id), Some(state)) = (id.parse(), checkpointed::<PartitionState>(env, log)?) else {
+            continue;
+        };
+        let offsets = state.start_offset()..state.local_start_offset();
+        if !offsets.is_empty() {
+            found.push(OnlyStored { topic: topic.to_string(), topic_id, number, offsets });
+        }
+    }
+    Ok(found)
+}
+
+/// Creates a directory that other users cannot enter, unless there is one. Who can read that of a node needs no rule, and has the S3
+/// secrets of all users.
+pub(crate) fn create_closed_dir(dir: &Path) -> lsfs::Result<()> {
+    let (disk, failed) = (Env::default().disk, |error| lsfs::Error::io("create", dir, error));
+    let whole = std::path::absolute(dir).map_err(failed)?;
+    let Some(parent) = whole.parent().filter(|_| !disk.exists(&whole)) else { return Ok(()) };
+    disk.create_dir_all(parent).map_err(failed)?;
+    match DirBuilder::new().mode(0o700).create(&whole) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed(error)),
+        _ => disk.sync_dir(parent).map_err(failed),
+    }
 }
 
 /// Whether a process has the node in this directory open.

@@ -8,6 +8,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use super::peer_states::read_contacts;
 use super::{META_DIR, NODE_DIR, NodeError, TOPICS_DIR};
 use crate::meta::FIRST_NODE;
+use crate::tier::Owner;
 
 /// The layout of the identity, and of everything in the directory of a node.
 const VERSION: u32 = 1;
@@ -30,6 +31,11 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Whose namespace in a store the node may use.
+    pub(crate) fn owner(&self) -> Owner {
+        Owner { id: self.cluster_id.clone(), former_ids: self.former_ids.clone() }
+    }
+
     /// The first node of a new cluster.
     pub(super) fn first(env: &Env, name: Option<&str>) -> Identity {
         Identity { id: FIRST_NODE, cluster_id: new_cluster_id(env), ..Identity::asking(name, 0) }

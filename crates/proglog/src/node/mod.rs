@@ -43,7 +43,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub(crate) use figures::PartitionFigures;
-pub use files::{NodeFiles, files_of, is_in_use, is_node};
+pub(crate) use files::create_closed_dir;
+pub use files::{NodeFiles, files_of, is_in_use, is_node, only_stored};
 pub(crate) use glance::{Glance, Pulse};
 pub use identity::{Identity, leave_old_cluster};
 pub use leading::META_VOTERS;
@@ -64,7 +65,7 @@ use crate::partition::{Partition, ProduceError, Producing};
 use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication, WriteError};
 use crate::socket::BoxStream;
 use crate::threads::{Threads, blocking};
-use crate::tier::{Owner, StoreOptions, Tier, TierError};
+use crate::tier::{StoreOptions, Tier, TierError};
 use identity::IdentityFile;
 use requests::take_connections;
 
@@ -353,8 +354,7 @@ impl Node {
                 Identity::first(&env, name.as_deref())
             }
         };
-        let owner = Owner { id: identity.cluster_id.clone(), former_ids: identity.former_ids.clone() };
-        let tier = store.map(|store| Tier::new(store, Some(owner), env.clone())).transpose()?;
+        let tier = store.map(|store| Tier::new(store, Some(identity.owner()), env.clone())).transpose()?;
         let metrics = Arc::<Metrics>::default();
         let options = GroupOptions {
             metrics: Arc::clone(&metrics),

@@ -13,6 +13,7 @@ use super::progress::{Cursor, ObserverError, Progress};
 use super::source;
 use crate::batch::{Batch, BatchBuilder, Compression, NewRecord, Producer, RecordHeader};
 use crate::filter::Candidate;
+use crate::node::create_closed_dir;
 
 /// The first record.
 const MARK: &[u8] = b"proglog backup 1";
@@ -68,6 +69,7 @@ impl Backup {
     pub fn open(&self) -> Result<impl LogObserver + use<>, ObserverError> {
         let options =
             StreamOptions { record_limit_bytes: RECORD_BYTES_MAX as u32, ..StreamOptions::default() };
+        create_closed_dir(&self.dir)?;
         let stream = RecordStream::open(&self.dir, options).map_err(|error| match error.is_corruption() {
             // So it is, too, after somebody has emptied the directory beside the writer.
             true => format!("{error}; for a new backup, move {} away", self.dir.display()).into(),

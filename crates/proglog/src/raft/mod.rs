@@ -23,6 +23,7 @@ mod upkeep;
 mod wire;
 mod written;
 
+pub(crate) use checkpoint::checkpointed;
 pub use entry::Sequencer;
 pub use error::GroupError;
 #[cfg(test)]

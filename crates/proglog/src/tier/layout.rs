@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::batch::{BatchFault, BatchHeader};
 
 /// The id of the cluster that has the namespace. No topic can have the name of its folder.
-pub(super) const OWNER: &str = "@cluster/id";
+pub(super) const OWNER: &str = seekfs::layout::CLUSTER_ID;
 /// A copy of the state of its meta log.
 pub(super) const STATE: &str = "@cluster/state";
 /// In the folder of a partition: its [`Ends`].

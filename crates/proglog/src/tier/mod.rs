@@ -33,7 +33,7 @@ pub(crate) use layout::topic_of;
 pub(crate) use layout::{SEGMENT_BYTES_MAX, first_offset_of};
 pub use options::{NAMESPACE, OWN_STORE_DIR, StoreLink, StoreOptions};
 pub(crate) use troubles::Troubles;
-pub use verify::{StoreDamage, StoreVerified};
+pub use verify::{OnlyStored, StoreDamage, StoreVerified};
 pub(crate) use write::{Needed, Publication};
 
 use ahead::Readers;

@@ -1,5 +1,7 @@
 //! Reads all records of a namespace, and says what is damaged.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use seekfs::View;
@@ -17,6 +19,21 @@ pub struct StoreVerified {
     pub bytes: u64,
     /// What did not.
     pub damage: Vec<StoreDamage>,
+    /// The offset after the last record of each partition, by topic id and number.
+    ends: BTreeMap<(u32, u32), i64>,
+}
+
+/// Records of a partition that a node has given up, since its store has them.
+#[derive(Clone, Debug)]
+pub struct OnlyStored {
+    /// The name of the topic.
+    pub topic: String,
+    /// Its id.
+    pub topic_id: u32,
+    /// The number of the partition.
+    pub number: u32,
+    /// Their offsets.
+    pub offsets: Range<i64>,
 }
 
 /// Records that the store has lost.
@@ -29,18 +46,33 @@ pub struct StoreDamage {
     /// Where the damage begins in it.
     pub position: u64,
     /// Their offsets, if these are known.
-    pub offsets: Option<std::ops::Range<i64>>,
+    pub offsets: Option<Range<i64>>,
     /// What is wrong.
     pub reason: String,
 }
 
 impl StoreVerified {
+    /// Notes damage if the store ends before those records do. A copy of a store that was made too early is sound in itself.
+    pub fn expect(&mut self, OnlyStored { topic, topic_id, number, offsets }: OnlyStored) {
+        let end = self.ends.get(&(topic_id, number)).map_or(offsets.start, |end| offsets.start.max(*end));
+        if end < offsets.end {
+            let partition = format!("{topic}/{number}");
+            self.damage.push(StoreDamage {
+                object: partition.clone(),
+                partition,
+                position: 0,
+                offsets: Some(end..offsets.end),
+                reason: "they have left the node, and this store does not have them".to_string(),
+            });
+        }
+    }
+
     /// Notes damage. Other errors end the verification.
     fn note(
         &mut self,
         partition: &str,
         error: TierError,
-        offsets: Option<std::ops::Range<i64>>,
+        offsets: Option<Range<i64>>,
     ) -> Result<(), TierError> {
         let (object, position, reason) = match error {
             TierError::Damaged { object, position, reason, .. } => (object, position, reason),
@@ -66,6 +98,7 @@ impl Tier {
         for (topic, number, ends) in self.all_ends(view, None).await {
             match ends {
                 Ok(ends) => {
+                    found.ends.insert((ends.topic_id, number), ends.next_offset);
                     self.verify_partition(
                         view,
                         StoredPartition { topic, number, ends },

@@ -448,6 +448,9 @@ fn a_backup_notices_that_it_is_gone_and_restores_a_topic_that_became_compacted()
     )
     .unwrap();
     let (serving, backup) = (serve(dir.path()), dir.path().join("backup"));
+    wait("a closed directory", || {
+        backup.metadata().is_ok_and(|about| std::os::unix::fs::MetadataExt::mode(&about) & 0o077 == 0)
+    });
     serving.call("produce -K :", "no key\na:1\na:2\n");
     serving.call("topic alter default -c cleanup.policy=compact -c segment.ms=1", "");
     wait("the compaction", || serving.call("consume", "") == "no key\n2\n");

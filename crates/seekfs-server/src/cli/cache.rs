@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use lsfs::{Env, SegmentSetReader, WriterLock};
+use lsfs::{Env, SegmentSet, SegmentSetReader, WriterLock};
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
 use lsfs_terminal::{output, progress};
@@ -43,7 +43,8 @@ fn segments(settings: &Settings) -> anyhow::Result<PathBuf> {
         WrongUsage("no cache is named; say --cache-l2-segment-path DIRECTORY, or --config FILE".to_string())
     })?;
     let segments = dir.join(CACHE_SEGMENTS);
-    match segments.is_dir() {
+    // `clear` removes it, and the name alone may be that of anything.
+    match segments.is_dir() && SegmentSet::is_in(&Env::default(), &segments)? {
         true => Ok(segments),
         false => Err(No(format!("{} has no cache", dir.display())).into()),
     }

@@ -22,10 +22,17 @@ pub(super) struct DeleteArgs {
     /// Do it. Otherwise it is only said how much would go
     #[arg(long, short)]
     yes: bool,
+    /// Also if it holds the old records of a cluster. They may have no other copy
+    #[arg(long)]
+    of_cluster: bool,
 }
 
 pub(super) async fn run(settings: &Settings, args: &DeleteArgs) -> anyhow::Result<()> {
-    let (name, namespace) = (&args.namespace.ns, settings.namespace(&args.namespace.ns).await?);
+    let name = &args.namespace.ns;
+    let namespace = match args.of_cluster {
+        true => settings.namespace(name).await?,
+        false => settings.namespace_to_change(name).await?,
+    };
     let (objects, bytes) = if args.yes { namespace.delete().await? } else { namespace.size().await? };
     if objects == 0 {
         return Err(seekfs::Error::NotFound(format!("namespace {name}")).into());

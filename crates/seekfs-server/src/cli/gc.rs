@@ -46,7 +46,7 @@ fn in_words(GcReport { kept, noted, removed, removed_bytes }: &GcReport) -> Stri
 }
 
 pub(super) async fn run(settings: &Settings, args: &GcArgs) -> anyhow::Result<()> {
-    let namespace = settings.namespace(&args.namespace.ns).await?;
+    let namespace = settings.namespace_to_change(&args.namespace.ns).await?;
     let report = namespace.collect_garbage(GcOptions { grace: args.grace, versions: args.versions }).await?;
     if let Some(directory) = settings.directory().await? {
         Directory::new(directory)

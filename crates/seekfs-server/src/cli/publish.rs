@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
+use lsfs::{Env, FinalData};
 use lsfs_terminal::node::refuse_root_in;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs, transferred};
 use lsfs_terminal::{output, progress};
@@ -21,7 +22,7 @@ use tokio::sync::Semaphore;
 
 use super::NamespaceArg;
 use super::exit::WrongUsage;
-use super::settings::Settings;
+use super::settings::{Settings, refuse_cluster};
 
 /// Files on their way at the same time: a store takes many small ones. Each large one may hold some parts of 16 MiB.
 const AT_ONCE: usize = 16;
@@ -86,7 +87,12 @@ impl fmt::Display for Published {
 /// Paths in the namespace, each with the file of this machine and its length.
 type Files = BTreeMap<String, (PathBuf, u64)>;
 
-/// The files in a directory, with their paths in the namespace. The store itself is left out.
+/// Whether a directory is that of a node. Who could read its files would need no rule, and have the S3 secrets of all users.
+fn is_node(dir: &Path) -> bool {
+    dir.join("meta").is_dir() && FinalData::is_in(&Env::default(), &dir.join("node")).unwrap_or(false)
+}
+
+/// The files in a directory, with their paths in the namespace. The store itself is left out, and so are nodes.
 fn files_in(dir: &Path, folder: &str, store: Option<&Path>, found: &mut Files) -> anyhow::Result<()> {
     let listed = fs::read_dir(dir).with_context(|| format!("could not read {}", dir.display()))?;
     for entry in listed {
@@ -110,6 +116,10 @@ fn files_in(dir: &Path, folder: &str, store: Option<&Path>, found: &mut Files) -
                 tracing::warn!("{shown} is left out: it is the store");
                 continue;
             }
+            if is_node(&local) {
+                tracing::warn!("{shown} is left out: it is the directory of a node, with its secrets");
+                continue;
+            }
             files_in(&local, &format!("{path}/"), store, found)?;
         } else if about.is_file() {
             layout::check_path(&path)?;
@@ -129,6 +139,10 @@ fn find_files(args: &PublishArgs, store: Option<&Path>) -> anyhow::Result<(Files
     let folder = folder.map(|folder| format!("{folder}/")).unwrap_or_default();
     let about = fs::metadata(path).with_context(|| format!("could not read {}", path.display()))?;
     let mut files = Files::new();
+    if is_node(path) {
+        let reason = "is the directory of a node, with all its records and secrets; publish another one";
+        return Err(WrongUsage(format!("{} {reason}", path.display())).into());
+    }
     if about.is_dir() {
         files_in(path, &folder, store, &mut files)?;
         if files.is_empty() {
@@ -195,6 +209,7 @@ pub(super) async fn run(settings: &Settings, args: &PublishArgs) -> anyhow::Resu
         Some(head) => Some(namespace.tree(head.version).await?),
         None => None,
     };
+    base.iter().try_for_each(|base| refuse_cluster(namespace.name(), base))?;
     let bytes = files.values().map(|(_, length)| length).sum();
     let bar = progress::bar("publishing", bytes);
     let mut options = UploadOptions { page_bytes, ..UploadOptions::default() };

@@ -26,7 +26,7 @@ pub(super) struct RestoreArgs {
 }
 
 pub(super) async fn run(settings: &Settings, args: &RestoreArgs) -> anyhow::Result<()> {
-    let namespace = settings.namespace(&args.namespace.ns).await?;
+    let namespace = settings.namespace_to_change(&args.namespace.ns).await?;
     let version = version_of(&namespace, &args.version).await?;
     let restored = Publisher::new(namespace, Duration::ZERO).await?.restore(version).await?;
     output::print(format!("{restored}\n").as_bytes())
