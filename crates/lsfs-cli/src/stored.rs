@@ -9,7 +9,7 @@ use lsfs_tools::report::Damage;
 use lsfs_tools::verified::Verified;
 use proglog::cli::read_store;
 use proglog::node::{files_of, only_stored};
-use proglog::tier::{OWN_STORE_DIR, StoreOptions, StoreVerified};
+use proglog::tier::{OWN_STORE_DIR, StoreOptions};
 
 use crate::exit::WrongUsage;
 
@@ -23,14 +23,9 @@ pub(crate) fn verify(
     let (own, mut verified) = (dir.join(OWN_STORE_DIR), Verified::new(dir));
     let files = files_of(&Env::default(), dir)?;
     // Before the store is read: a node that runs goes on to give records up.
-    let left = only_stored(&Env::default(), &files)?;
+    let left = only_stored(&Env::default(), &files);
     if url.is_none() && !own.is_dir() {
-        if !left.is_empty() {
-            let (partitions, own) = (counted(left.len() as u64, "partition"), own.display());
-            eprintln!(
-                "lsfs: old records of {partitions} were not read: there is no {own}; name their store with --store"
-            );
-        }
+        say_unread(left.len(), &own);
         return Ok(None);
     }
     let tier = read_store(url.unwrap_or(&own.display().to_string()), namespace, files.identity.as_ref())?;
@@ -46,11 +41,27 @@ pub(crate) fn verify(
         None if url.is_some() => {
             return Err(WrongUsage(format!("there is no namespace {namespace} in {named}")).into());
         }
-        None if left.is_empty() => return Ok(None),
-        None => StoreVerified::default(),
+        None => {
+            say_unread(left.len(), &own);
+            return Ok(None);
+        }
     };
-    left.into_iter().for_each(|records| found.expect(records));
+    let lacking: Vec<_> = left.into_iter().filter_map(|records| found.lacking(records)).collect();
+    match url {
+        Some(_) => found.damage.extend(lacking),
+        // The folder may be left from before the node got another store.
+        None => say_unread(lacking.len(), &own),
+    }
     (verified.records, verified.stored_bytes) = (found.records, found.bytes);
     verified.damage = found.damage.into_iter().map(|damage| Damage::in_store(named, damage)).collect();
     Ok(Some(verified))
+}
+
+fn say_unread(partitions: usize, own: &Path) {
+    if partitions > 0 {
+        let (partitions, own) = (counted(partitions as u64, "partition"), own.display());
+        eprintln!(
+            "lsfs: old records of {partitions} were not read, since they are not in {own}; name their store with --store"
+        );
+    }
 }

@@ -109,6 +109,7 @@ fn drop_records(
     act: impl FnOnce(&RecordStream, &Range<u64>) -> lsfs::Result<()>,
 ) -> anyhow::Result<()> {
     place::require(dir, &RECORD_STREAM)?;
+    place::refuse_part(dir)?;
     let summary = if how.dry_run {
         if let Some(writer) = kinds::writer_of(dir)? {
             return Err(Error::Locked { path: dir.to_path_buf(), pid: writer.pid }.into());

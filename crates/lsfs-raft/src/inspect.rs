@@ -1,8 +1,9 @@
 //! Inspects a log from outside: without a lock, beside the node, and without changing anything.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use lsfs::{Env, FinalData, Reader};
+use lsfs::{DataReader, Env, FinalData, Reader};
 
 use crate::entry::{EntryHeader, EntryId};
 use crate::error::{Error, Result};
@@ -50,11 +51,7 @@ pub fn is_log(env: &Env, dir: &Path) -> Result<bool> {
 /// [`Error::State`] and [`Error::Engine`] if its state or the end of its entries does not verify;
 /// [`Error::StateMissing`] if it has no state.
 pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
-    let state_dir = dir.join("state");
-    let stored = FinalData::read_in(env.clone(), &state_dir)?;
-    let stored = stored.ok_or_else(|| Error::StateMissing { path: dir.to_path_buf() })?;
-    let state =
-        State::decode(&stored.bytes).map_err(|fault| Error::State { path: state_dir.clone(), fault })?;
+    let state = read_state(env, dir)?;
     let entries = dir.join("entries");
     let reader = Reader::open_in(env.clone(), &entries)?;
     let held = reader.bounds()?;
@@ -65,9 +62,9 @@ pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
         }
         _ => None,
     };
-    let mut parts = vec![state_dir, entries];
+    let mut parts = vec![dir.join("state"), entries];
     parts.extend(["replaced", "names"].map(|what| dir.join(format!("{what}-{}", state.replaced_dir))));
-    parts.extend(state.slots().map(|slot| dir.join("snapshots").join(format!("{slot:08}"))));
+    parts.extend(state.slots().map(|slot| slot_dir(dir, slot)));
     parts.retain(|part| env.disk.exists(part));
     Ok(LogInfo {
         term: state.term,
@@ -81,6 +78,36 @@ pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
         unknown_term,
         parts,
     })
+}
+
+/// The bytes of the last snapshot of the log in `dir`, without a lock. `None` if it has none.
+///
+/// # Errors
+/// As [`inspect`], and if the snapshot does not verify.
+pub fn read_snapshot(env: &Env, dir: &Path) -> Result<Option<Vec<u8>>> {
+    let present = || read_state(env, dir).map(|state| state.snapshot);
+    loop {
+        let Some(snapshot) = present()? else { return Ok(None) };
+        let (path, mut bytes) = (slot_dir(dir, snapshot.slot), Vec::new());
+        let read = DataReader::open_in(env.clone(), &path).and_then(|mut data| {
+            data.read_to_end(&mut bytes).map_err(|error| lsfs::Error::io("read", &path, error))
+        });
+        // Else its writer has saved another one meanwhile, and may have emptied the slot.
+        if present()?.is_some_and(|now| now.slot == snapshot.slot && now.meta == snapshot.meta) {
+            return Ok(read.map(|_| Some(bytes))?);
+        }
+    }
+}
+
+fn read_state(env: &Env, dir: &Path) -> Result<State> {
+    let path = dir.join("state");
+    let stored = FinalData::read_in(env.clone(), &path)?;
+    let stored = stored.ok_or_else(|| Error::StateMissing { path: dir.to_path_buf() })?;
+    State::decode(&stored.bytes).map_err(|fault| Error::State { path, fault })
+}
+
+fn slot_dir(dir: &Path, slot: u32) -> PathBuf {
+    dir.join("snapshots").join(format!("{slot:08}"))
 }
 
 /// The entry at this index, if the state has another term or leader for it. `None` if it does not verify.

@@ -39,14 +39,19 @@ pub fn parse_address(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Keeps root from writing into the private directory of another user, whose node could not change those files.
+/// Keeps root from writing into the private directory of another user, or one of theirs below it. Their node could not change those files.
 pub fn refuse_root_in(dir: &Path) -> anyhow::Result<()> {
-    match dir.metadata().map(|about| (about.uid(), about.mode() & 0o077)) {
-        // One that is open to others may be meant for root, as a volume of a container is.
-        Ok((owner @ 1.., 0)) if rustix::process::geteuid().is_root() => anyhow::bail!(
+    let (Ok(whole), Ok(owner @ 1..)) = (dir.canonicalize(), dir.metadata().map(|about| about.uid())) else {
+        return Ok(());
+    };
+    // One that is open to others may be meant for root, as a volume of a container is.
+    let is_private =
+        |dir: &Path| dir.metadata().is_ok_and(|about| about.uid() == owner && about.mode() & 0o077 == 0);
+    if rustix::process::geteuid().is_root() && whole.ancestors().any(is_private) {
+        anyhow::bail!(
             "{} belongs to user {owner}, who could not use files that root makes there; run this with: sudo -u '#{owner}'",
             dir.display()
-        ),
-        _ => Ok(()),
+        );
     }
+    Ok(())
 }

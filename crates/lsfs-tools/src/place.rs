@@ -55,6 +55,21 @@ pub fn refuse_other(path: &Path, wanted: &Kind) -> anyhow::Result<()> {
     }
 }
 
+/// For a command that drops or repairs records: refuses a part of a Raft log. Only the whole knows that a node which has lost an entry
+/// or a vote must not take part in elections.
+pub fn refuse_part(path: &Path) -> anyhow::Result<()> {
+    let whole = path.canonicalize().with_context(|| format!("could not look at {}", path.display()))?;
+    let is_log = |dir: &&Path| kinds::of(dir).is_ok_and(|kind| kind == Some(&kinds::RAFT_LOG));
+    match whole.parent().filter(|_| whole.ends_with("entries") || whole.ends_with("state")).filter(is_log) {
+        Some(log) => bail!(
+            "{} is part of a Raft log; if that is damaged, use: lsfs repair {}",
+            path.display(),
+            log.display()
+        ),
+        None => Ok(()),
+    }
+}
+
 /// For a command that needs a directory of this kind.
 pub fn require(path: &Path, wanted: &Kind) -> anyhow::Result<()> {
     look(path)?.expect(path, wanted)

@@ -335,6 +335,9 @@ fn a_server_keeps_what_it_read_over_restarts() {
     shell.write("cache/segments/customers.csv", b"not a cache");
     assert_eq!(shell.run(&format!("cache clear {cache}")).0, 1);
     assert!(shell.path("cache/segments/customers.csv").exists());
+    shell.write("home/known/hosts", b"not of a cache");
+    let _server = shell.serve("--cache-l2-segment-path home --cache-l2-ssd-gib 0.1");
+    assert!(shell.path("home/segments").exists() && shell.path("home/known/hosts").exists());
 }
 
 #[test]

@@ -109,6 +109,12 @@ fn known_in(dir: &Path, store_name: &str) -> std::io::Result<PathBuf> {
     let (known, named) = (dir.join("known"), dir.join(STORE_FILE));
     if std::fs::read_to_string(&named).unwrap_or_default() != store_name {
         if known.exists() {
+            if !named.is_file() {
+                return Err(std::io::Error::other(format!(
+                    "{} is not of a cache, and stays",
+                    known.display()
+                )));
+            }
             std::fs::remove_dir_all(&known)?;
         }
         std::fs::write(named, store_name)?;

@@ -242,6 +242,20 @@ fn a_raft_log_is_repaired_by_its_own_repair() {
 }
 
 #[test]
+fn a_part_of_a_raft_log_is_not_changed_alone() {
+    let (_scratch, dir) = Scratch::with_path("raft");
+    make_raft_log(&dir).stop().unwrap();
+    let entries = dir.join("entries");
+    for command in [
+        lsfs!("repair", "--yes", &dir.join("state")),
+        lsfs!("repair", "--yes", "--cut", &entries),
+        lsfs!("truncate", &entries, "--after", "2"),
+    ] {
+        command.run().expect(3).says(&["is part of a Raft log"]);
+    }
+}
+
+#[test]
 fn what_is_not_ours_says_what_to_do() {
     let scratch = Scratch::new();
     let (empty, photos, store) = (scratch.path("empty"), scratch.path("photos"), scratch.path("store"));

@@ -458,6 +458,9 @@ fn root_writes_nothing_into_the_node_of_another_user() {
         .says(&["sudo -u '#65534'"]);
     stop(running);
     lsfs!("up", "--rpc-port", "0").in_dir(&scratch.path("")).run().expect(3).says(&["sudo -u '#65534'"]);
+    let meta = scratch.path("lsfs-data/meta");
+    std::os::unix::fs::chown(&meta, Some(65534), None).unwrap();
+    lsfs!("repair", "--yes", &meta).run().expect(3).says(&["sudo -u '#65534'"]);
     lsfs!("cluster", "rescue", "--yes", &scratch.path("lsfs-data"))
         .run()
         .expect(3)
@@ -511,8 +514,7 @@ fn move_a_record(data: &Path) {
     let next = node(lsfs!("topics", "describe", "t", "--json")).run().expect(0).json()["partitions"][0]["next_offset"].as_i64();
     wait_until("it has left the node", || {
         let left = proglog::node::files_of(&lsfs::Env::default(), data).unwrap();
-        proglog::node::only_stored(&lsfs::Env::default(), &left).unwrap().first().map(|left| left.offsets.end)
-            == next
+        proglog::node::only_stored(&lsfs::Env::default(), &left).first().map(|left| left.offsets.end) == next
     });
 }
 
@@ -542,7 +544,8 @@ fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
     move_a_record(&other);
     lsfs!("verify", &other, "--store", &early).run().expect(3).says(&["belongs to the cluster"]);
     fs::remove_dir_all(other.join("objects/namespaces")).unwrap();
-    lsfs!("verify", &other).run().expect(4);
+    // Nobody can tell that from a node that has got another store.
+    lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
     fs::remove_dir_all(other.join("objects")).unwrap();
     lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
 }
@@ -561,8 +564,11 @@ fn the_commands_for_files_neither_change_old_records_nor_publish_a_node() {
         run(&format!("{line} --ns topics")).expect(2).says(&["old records of a cluster"]);
     }
     lsfs!("verify", &data).run().expect(0);
+    run("publish data/objects/namespaces/topics --ns site").expect(2).says(&["the directory of a node"]);
     run("publish data --ns site").expect(2).says(&["the directory of a node"]);
     run("publish . --ns site").expect(0).says(&["data is left out", "1 file"]);
+    fs::remove_file(data.join("objects").join(seekfs::layout::manifest_head_key("topics"))).unwrap();
+    run("seekfs delete --yes --ns topics").expect(2);
     run("seekfs delete --yes --of-cluster --ns topics").expect(0);
 }
 

@@ -70,7 +70,7 @@ impl Node {
         add("--bind-addr", format!("127.0.0.1:{}", port(args.rpc_port.wrapping_add(1))));
         if std::env::var_os("PROGLOG_STORE").is_none() {
             let store = args.data_dir.join(OWN_STORE_DIR);
-            std::fs::create_dir_all(&store).with_context(|| format!("could not make {}", store.display()))?;
+            crate::node::create_closed_dir(&store)?;
             add("--store", store.display().to_string());
         }
         if !join.is_empty() {

@@ -10,7 +10,6 @@ use lsfs::{Env, FinalData, RecordStream};
 use super::identity::expect_new;
 use super::{CONTACTS_DIR, HISTORY_DIR, Identity, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR};
 use crate::partition::PartitionState;
-use crate::raft::checkpointed;
 use crate::tier::OnlyStored;
 
 /// What is in the directory of a node.
@@ -69,25 +68,18 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     Ok(NodeFiles { identity, parts, logs: groups })
 }
 
-/// The records that a node has given up, since its store has them. Takes no lock.
-///
-/// # Errors
-/// If its directory cannot be read.
-pub fn only_stored(env: &Env, files: &NodeFiles) -> lsfs::Result<Vec<OnlyStored>> {
-    let mut found = Vec::new();
-    for log in &files.logs {
-        let mut names = log.iter().rev().filter_map(|name| name.to_str());
-        let Some(number) = names.next().and_then(|name| name.parse().ok()) else { continue };
-        let Some((topic, id)) = names.next().and_then(|name| name.rsplit_once('-')) else { continue };
-        let (Ok(topic_id), Some(state)) = (id.parse(), checkpointed::<PartitionState>(env, log)?) else {
-            continue;
-        };
+/// The records that a node has given up, since its store has them. Takes no lock. A log that cannot be read is left out: its own
+/// verification says why.
+pub fn only_stored(env: &Env, files: &NodeFiles) -> Vec<OnlyStored> {
+    let of_log = |log: &PathBuf| {
+        let number = log.file_name()?.to_str()?.parse().ok()?;
+        let (topic, id) = log.parent()?.file_name()?.to_str()?.rsplit_once('-')?;
+        // A log is purged up to its snapshot.
+        let state = PartitionState::decode(&lsfs_raft::read_snapshot(env, log).ok()??).ok()?;
         let offsets = state.start_offset()..state.local_start_offset();
-        if !offsets.is_empty() {
-            found.push(OnlyStored { topic: topic.to_string(), topic_id, number, offsets });
-        }
-    }
-    Ok(found)
+        Some(OnlyStored { topic: topic.to_string(), topic_id: id.parse().ok()?, number, offsets })
+    };
+    files.logs.iter().filter_map(of_log).filter(|records| !records.offsets.is_empty()).collect()
 }
 
 /// Creates a directory that other users cannot enter, unless there is one. Who can read that of a node needs no rule, and has the S3

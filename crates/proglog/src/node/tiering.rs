@@ -487,7 +487,7 @@ impl Node {
             let name = partition.folder().map_or("", |folder| folder.name());
             return Some(Err(format!(
                 "old records of {name} lie only in {url}, which no other node reaches. Stop the first node, copy them to a store that all \
-                 reach (aws s3 sync {url}/namespaces/{namespace} s3://BUCKET/namespaces/{namespace}), and start all nodes with --store \
+                 reach (aws s3 sync {url}/namespaces s3://BUCKET/namespaces), and start all nodes with --store \
                  s3://BUCKET"
             )));
         }

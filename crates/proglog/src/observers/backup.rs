@@ -54,10 +54,15 @@ fn last_cursor(mut records: ReverseCursor) -> Result<(End, u64), ObserverError> 
     Ok((End::default(), 0))
 }
 
-fn is_mark(first: lsfs::Result<lsfs::Record>) -> lsfs::Result<bool> {
+/// Whether a stream is a backup, by its first record. A purge takes the mark, and then a cursor tells.
+fn is_backup(first: lsfs::Result<lsfs::Record>, all: ReverseCursor) -> Result<bool, ObserverError> {
     match first {
-        Err(error) if error.is_corruption() => Err(error),
-        first => Ok(first.is_ok_and(|first| first.type_code == FIRST && first.payload == MARK)),
+        Ok(first) => Ok(first.type_code == FIRST && first.payload == MARK),
+        Err(error) if error.is_corruption() => Err(error.into()),
+        Err(_) => match last_cursor(all) {
+            Err(error) if error.is::<lsfs::Error>() => Err(error),
+            last => Ok(last.is_ok_and(|(_, index)| index > 0)),
+        },
     }
 }
 
@@ -78,7 +83,7 @@ impl Backup {
         if stream.next_index() == 0 {
             stream.append(FIRST, MARK)?;
         }
-        if !is_mark(stream.read(0))? {
+        if !is_backup(stream.read(0), stream.iter_reverse(..))? {
             return Err(format!(
                 "{} holds a stream that is no backup; choose another directory",
                 self.dir.display()
@@ -217,11 +222,15 @@ impl BackupReader {
             return Ok(None);
         }
         let reader = Reader::open(dir)?;
-        if !is_mark(reader.read(0))? {
+        if !is_backup(reader.read(0), reader.iter_reverse(..)?)? {
             return Ok(None);
         }
         let (end, index) = last_cursor(reader.iter_reverse(..)?)?;
-        Ok(Some(BackupReader { records: reader.iter(0..index)?, end, payload: Vec::new() }))
+        Ok(Some(BackupReader {
+            records: reader.iter(reader.bounds()?.start..index)?,
+            end,
+            payload: Vec::new(),
+        }))
     }
 
     /// How many partitions its topic has.

@@ -138,14 +138,6 @@ impl State for PartitionState {
         self.skip(index);
     }
 
-    /// [`only_stored`](crate::node::only_stored) reads from the checkpoint which records have left the node.
-    fn landmarks(&self) -> u64 {
-        match self.tiered() == Tiered::default() {
-            true => 0,
-            false => (self.start_offset() + self.local_start_offset()) as u64,
-        }
-    }
-
     fn begin_as(&mut self, snapshot: &Self) {
         self.begin_as(snapshot);
     }

@@ -94,24 +94,15 @@ impl Checkpoint {
 
 /// The first entry of the log in `dir` that its checkpoint does not cover. 0 if there is none that can be read.
 pub(super) fn covered_by_checkpoint(env: &Env, dir: &Path) -> lsfs::Result<u64> {
-    Ok(read(env, dir)?.map_or(0, |bytes| {
-        let mut fields = FieldReader::new(&bytes);
+    let saved = match FinalData::read_in(env.clone(), dir.join(CHECKPOINT_DIR)) {
+        Err(error) if error.is_corruption() => None,
+        saved => saved?,
+    };
+    Ok(saved.map_or(0, |saved| {
+        let mut fields = FieldReader::new(&saved.bytes);
         let last = fields.u32("version of a checkpoint").and_then(|_| take_log_id(&mut fields));
         last.ok().flatten().map_or(0, |last| last.index + 1)
     }))
-}
-
-/// The state in the checkpoint of the group in `dir`, if there is one that can be read. Takes no lock.
-pub(crate) fn checkpointed<S: State>(env: &Env, dir: &Path) -> lsfs::Result<Option<S>> {
-    Ok(read(env, dir)?.and_then(|bytes| decode::<S>(&bytes).ok()).map(|applied| applied.state))
-}
-
-/// The bytes of that checkpoint, unless it is missing or damaged.
-fn read(env: &Env, dir: &Path) -> lsfs::Result<Option<Vec<u8>>> {
-    match FinalData::read_in(env.clone(), dir.join(CHECKPOINT_DIR)) {
-        Err(error) if error.is_corruption() => Ok(None),
-        saved => Ok(saved?.map(|saved| saved.bytes.to_vec())),
-    }
 }
 
 /// Removes the checkpoint of the group in `dir`. The log says it all.

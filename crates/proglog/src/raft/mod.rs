@@ -23,7 +23,6 @@ mod upkeep;
 mod wire;
 mod written;
 
-pub(crate) use checkpoint::checkpointed;
 pub use entry::Sequencer;
 pub use error::GroupError;
 #[cfg(test)]

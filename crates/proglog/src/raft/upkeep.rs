@@ -64,8 +64,6 @@ impl<S: State> Upkeep<S> {
                 may_vote = blocking(move || end_copy(&log)).await.unwrap_or(false);
                 self.raft.runtime_config().elect(may_vote);
             }
-            // Taken first, so that nothing is purged for a landmark that the checkpoint lacks.
-            let purge_end = self.purge_end();
             let due_bytes = if is_idle { IDLE_CHECKPOINT_BYTES } else { CHECKPOINT_BYTES };
             if self.checkpoint.age_bytes(&self.shared) >= due_bytes
                 || self.checkpoint.lacks_landmarks(&self.shared)
@@ -74,7 +72,7 @@ impl<S: State> Upkeep<S> {
             }
             // openraft does not say when it has purged, or that it was busy. So it is asked again.
             let is_asked = purged_at.is_some_and(|at| at.elapsed() < IDLE_AFTER);
-            if let Some(end) = purge_end.filter(|_| !is_asked) {
+            if let Some(end) = self.purge_end().filter(|_| !is_asked) {
                 purged_at = Some(Instant::now());
                 if let Err(error) = self.purge(end).await {
                     tracing::warn!(dir = %self.log.dir().display(), %error, "the log is not purged");

@@ -52,19 +52,25 @@ pub struct StoreDamage {
 }
 
 impl StoreVerified {
-    /// Notes damage if the store ends before those records do. A copy of a store that was made too early is sound in itself.
-    pub fn expect(&mut self, OnlyStored { topic, topic_id, number, offsets }: OnlyStored) {
-        let end = self.ends.get(&(topic_id, number)).map_or(offsets.start, |end| offsets.start.max(*end));
-        if end < offsets.end {
-            let partition = format!("{topic}/{number}");
-            self.damage.push(StoreDamage {
-                object: partition.clone(),
-                partition,
-                position: 0,
-                offsets: Some(end..offsets.end),
-                reason: "they have left the node, and this store does not have them".to_string(),
-            });
-        }
+    /// What the store lacks of those records. A copy of a store that was made too early is sound in itself.
+    pub fn lacking(
+        &self,
+        OnlyStored { topic, topic_id, number, offsets }: OnlyStored,
+    ) -> Option<StoreDamage> {
+        let partition = format!("{topic}/{number}");
+        let end = match self.ends.get(&(topic_id, number)) {
+            Some(end) => offsets.start.max(*end),
+            // The file that says where it ends is damaged, and named already.
+            None if self.damage.iter().any(|damage| damage.partition == partition) => return None,
+            None => offsets.start,
+        };
+        (end < offsets.end).then(|| StoreDamage {
+            object: partition.clone(),
+            partition,
+            position: 0,
+            offsets: Some(end..offsets.end),
+            reason: "they have left the node, and this store does not have them".to_string(),
+        })
     }
 
     /// Notes damage. Other errors end the verification.

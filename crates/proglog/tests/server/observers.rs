@@ -464,6 +464,15 @@ fn a_backup_notices_that_it_is_gone_and_restores_a_topic_that_became_compacted()
     assert_eq!(serving.call("consume restored", ""), "no key\n2\n");
     assert!(serving.call("topic describe restored --json", "").contains("compact"));
 
+    // A purge takes the mark.
+    let moved = lsfs::RecordStream::open(dir.path().join("moved"), lsfs::StreamOptions::default()).unwrap();
+    moved.purge_before(1).unwrap();
+    assert_eq!(moved.first_index(), 1);
+    moved.close().unwrap();
+    serving.call(&format!("import {} purged", dir.path().join("moved").display()), "");
+    let purged = serving.call("consume purged", "");
+    assert!(purged.starts_with("no key\n") && purged.ends_with("\n2\n"), "{purged:?}");
+
     drop(serving);
     fs::remove_file(backup.join("00000000000000000000.seg")).unwrap();
     let serving = serve(dir.path());

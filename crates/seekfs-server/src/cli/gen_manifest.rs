@@ -45,7 +45,7 @@ pub(super) async fn run(settings: &Settings, args: &GenManifestArgs) -> anyhow::
     let page_mib = args.slab_size_mib.unwrap_or(settings.config()?.cache.slab_size_mib);
     let options = UploadOptions { page_bytes: page_mib << 20, ..UploadOptions::default() };
     let name = &args.namespace.ns;
-    let publisher = Publisher::new(settings.namespace(name).await?, Duration::ZERO).await?;
+    let publisher = Publisher::new(settings.namespace_to_change(name).await?, Duration::ZERO).await?;
     let namespace = publisher.namespace();
     let next = Version(namespace.head().await?.map_or(1, |head| head.version.0 + 1));
     if let Some(version) = args.version.filter(|version| *version != next) {

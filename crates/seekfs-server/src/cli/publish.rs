@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 
 use super::NamespaceArg;
 use super::exit::WrongUsage;
-use super::settings::{Settings, refuse_cluster};
+use super::settings::Settings;
 
 /// Files on their way at the same time: a store takes many small ones. Each large one may hold some parts of 16 MiB.
 const AT_ONCE: usize = 16;
@@ -87,9 +87,10 @@ impl fmt::Display for Published {
 /// Paths in the namespace, each with the file of this machine and its length.
 type Files = BTreeMap<String, (PathBuf, u64)>;
 
-/// Whether a directory is that of a node. Who could read its files would need no rule, and have the S3 secrets of all users.
+/// Whether a directory is that of a node, or its namespace in a store. Who could read its files would need no rule, and have the S3 secrets of all users.
 fn is_node(dir: &Path) -> bool {
-    dir.join("meta").is_dir() && FinalData::is_in(&Env::default(), &dir.join("node")).unwrap_or(false)
+    dir.join("files").join(layout::CLUSTER_ID).is_dir()
+        || dir.join("meta").is_dir() && FinalData::is_in(&Env::default(), &dir.join("node")).unwrap_or(false)
 }
 
 /// The files in a directory, with their paths in the namespace. The store itself is left out, and so are nodes.
@@ -203,13 +204,13 @@ pub(super) async fn run(settings: &Settings, args: &PublishArgs) -> anyhow::Resu
     if let Some(dir) = config.store_directory() {
         fs::create_dir_all(dir).with_context(|| format!("could not create {}", dir.display()))?;
     }
-    let publisher = Publisher::new(settings.namespace(&args.namespace.ns).await?, Duration::ZERO).await?;
+    let publisher =
+        Publisher::new(settings.namespace_to_change(&args.namespace.ns).await?, Duration::ZERO).await?;
     let namespace = publisher.namespace();
     let base = match namespace.head().await? {
         Some(head) => Some(namespace.tree(head.version).await?),
         None => None,
     };
-    base.iter().try_for_each(|base| refuse_cluster(namespace.name(), base))?;
     let bytes = files.values().map(|(_, length)| length).sum();
     let bar = progress::bar("publishing", bytes);
     let mut options = UploadOptions { page_bytes, ..UploadOptions::default() };

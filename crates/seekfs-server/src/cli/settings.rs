@@ -6,8 +6,6 @@ use std::sync::Arc;
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use lsfs_terminal::node::{address, config_file};
-use seekfs::layout::CLUSTER_ID;
-use seekfs::manifest::Tree;
 use seekfs::store::{ObjectStore, open_url};
 use seekfs::{Namespace, Options, Retries, SeekFs};
 
@@ -26,18 +24,6 @@ pub(super) struct Settings {
 
 fn flag(key: &str) -> String {
     key.replace(['.', '_'], "-")
-}
-
-/// Keeps a command from changing the namespace of a cluster: it has the only copy of old records.
-pub(super) fn refuse_cluster(name: &str, present: &Tree) -> anyhow::Result<()> {
-    if present.file(CLUSTER_ID).is_none() {
-        return Ok(());
-    }
-    Err(WrongUsage(format!(
-        "the namespace {name} holds the old records of a cluster, and only its nodes may change it; choose another --ns. If that \
-         cluster is gone for good, `seekfs delete --of-cluster` removes them"
-    ))
-    .into())
 }
 
 impl Args for Settings {
@@ -165,19 +151,17 @@ impl Settings {
         Ok(Namespace::new(self.store().await?, name)?)
     }
 
-    /// The same for a command that changes it. That of a cluster is refused.
+    /// The same for a command that changes it. That of a cluster is refused: it has the only copy of old records.
     pub(super) async fn namespace_to_change(&self, name: &str) -> anyhow::Result<Namespace> {
         let namespace = self.namespace(name).await?;
-        let present = async {
-            let Some(head) = namespace.head().await? else { return Ok(None) };
-            namespace.tree(head.version).await.map(Some)
-        };
-        match present.await {
-            Ok(Some(tree)) => refuse_cluster(name, &tree).map(|()| namespace),
-            Err(error @ seekfs::Error::Store { .. }) => Err(error.into()),
-            // A damaged version is what `restore` and `delete` are for.
-            _ => Ok(namespace),
+        if namespace.is_of_cluster().await? {
+            return Err(WrongUsage(format!(
+                "the namespace {name} holds the old records of a cluster, and only its nodes may change it; choose another --ns. If that \
+                 cluster is gone for good, `seekfs delete --of-cluster` removes them"
+            ))
+            .into());
         }
+        Ok(namespace)
     }
 
     /// Reads from the store, and keeps nothing on a disk: a server may have the cache.

@@ -93,6 +93,14 @@ impl Namespace {
             .map_err(Error::store(key))
     }
 
+    /// Whether it holds the old records of a cluster. The answer does not depend on HEAD, which may be lost.
+    ///
+    /// # Errors
+    /// If the store is away.
+    pub async fn is_of_cluster(&self) -> Result<bool> {
+        Ok(!self.list(&format!("files/{}", layout::CLUSTER_ID)).await?.is_empty())
+    }
+
     /// What the store's clock says, in milliseconds since 1970.
     async fn store_time(&self) -> Result<i64> {
         let key = self.key(&format!("uploads/clock-{:016x}", random()));
