@@ -472,7 +472,7 @@ impl Node {
     /// Whether a new node could read all records, or why not. `None` if that is not known yet.
     pub(super) fn check_store_of_new_node(&self, has_store: bool) -> Option<Result<(), String>> {
         let Some(tier) = &self.tier else { return Some(Ok(())) };
-        let StoreOptions { url, namespace, is_own, .. } = tier.options();
+        let StoreOptions { url, is_own, .. } = tier.options();
         if !is_own {
             let reason =
                 format!("the cluster has records in a store: start this node with --store {url}, too");
