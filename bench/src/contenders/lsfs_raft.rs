@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -126,8 +127,15 @@ fn produce(store: &mut LogStore<Types>, load: &Load, stage: &Stage) -> Result<Ta
         let entry = Entry::new_normal(LogId::new(leader, next_index), Command(feed.next_record()));
         next_index += 1;
         let (flushed, receiver) = Types::oneshot();
-        let appended = store.append([entry], IOFlushed::signal(flushed));
-        appended.now_or_never().context("an append of the same term waited")??;
+        let mut appended = pin!(store.append([entry], IOFlushed::signal(flushed)));
+        match (&mut appended).now_or_never() {
+            Some(appended) => appended?,
+            // The buffer or the segment is full. openraft, too, begins no other append meanwhile.
+            None => {
+                let mut waiting = Some(appended);
+                executor::drive(1, |_, outcome| Ok(outcome.transpose().map(|_| waiting.take())?))?;
+            }
+        }
         Ok(Some(receiver))
     })?;
     Ok(tally)
