@@ -71,7 +71,7 @@ pub fn report(
 }
 
 /// Advice names the commands of the products. Who has started `lsfs` may have no links of those names.
-fn with_own_commands(message: String) -> String {
+pub fn with_own_commands(message: String) -> String {
     match std::env::args_os().next().is_some_and(|path| Path::new(&path).ends_with("lsfs")) {
         true => message.replace("`proglog ", "`lsfs proglog ").replace("`seekfs ", "`lsfs seekfs "),
         false => message,

@@ -612,3 +612,31 @@ fn a_compacted_topic_is_not_tiered_by_its_way_through_a_backup() {
     let again = node(lsfs!("topics", "describe", "again", "--json")).run().expect(0).json();
     assert_eq!(again["settings"], made["settings"]);
 }
+
+#[test]
+fn a_producer_asks_again_while_the_node_starts() {
+    let scratch = Scratch::new();
+    let (_running, address) = up(&scratch.path(""));
+    // The first connection is closed, as by a node that opens its logs. The next ones reach the node.
+    let door = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let early = door.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for mut client in door.incoming().flatten().skip(1) {
+            let mut node = TcpStream::connect(&address).unwrap();
+            let (mut from_client, mut to_node) = (client.try_clone().unwrap(), node.try_clone().unwrap());
+            std::thread::spawn(move || std::io::copy(&mut from_client, &mut to_node));
+            std::thread::spawn(move || std::io::copy(&mut node, &mut client));
+        }
+    });
+    lsfs!("produce", "t", "--server", &early).input(b"a record\n").expect(0);
+}
+
+#[test]
+fn a_version_of_files_is_read_through_any_node_that_answers() {
+    let scratch = Scratch::new();
+    let (_running, address) = up(&scratch.path(""));
+    publish(&scratch.path("lsfs-data"), &["docs"]);
+    let servers = format!("127.0.0.1:1,{address}");
+    let read = lsfs!("seekfs", "cat", "a", "--ns", "docs", "--version", "1", "--server", &servers).run();
+    assert_eq!(read.expect(0).text(), "its content");
+}

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use hyper::Method;
 use lsfs::Env;
 use lsfs_raft::{LogOptions, RaftLog};
+use lsfs_terminal::exit::with_own_commands;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
@@ -401,12 +402,13 @@ fn status(cluster: &Cluster, seen: &ClusterPartitions, stores: &BTreeMap<String,
         seen.partitions.iter().any(|partition| partition.topic.is_empty() && partition.leader.is_some());
     for node in cluster.nodes.iter().filter(|node| !node.is_alive) {
         let name = in_line(&node.name);
-        text += &match can_change {
-            true => format!("{name} is away. If it is lost for good: proglog cluster remove {name}\n"),
+        let advice = match can_change {
+            true => format!("{name} is away. If it is lost for good: `proglog cluster remove {name}`\n"),
             false => {
-                format!("{name} is away. If most nodes are lost for good: proglog cluster rescue --help\n")
+                format!("{name} is away. If most nodes are lost for good: `proglog cluster rescue --help`\n")
             }
         };
+        text += &with_own_commands(advice);
     }
     text.push('\n');
     let names = cluster.nodes.iter().map(|node| (node.id, node.name.as_str())).collect();
@@ -538,14 +540,14 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
     }
     text += match yes {
         true => {
-            "It is a cluster of its own now, which refuses the other nodes. Start it, and remove them: proglog cluster remove NODE\n"
+            "It is a cluster of its own now, which refuses the other nodes. Start it, and remove them: `proglog cluster remove NODE`\n"
         }
         false => {
             "Nothing was changed. If more nodes are left, look at each, and take the one that has most. With --yes \
              this becomes the only node; what only the others had is lost then\n"
         }
     };
-    output::print(text.as_bytes())
+    output::print(with_own_commands(text).as_bytes())
 }
 
 /// Says what is left of a stopped log, and makes a node its only member if one is named.

@@ -2,15 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use lsfs_terminal::node;
 
 use super::exit::WrongUsage;
-use crate::client::{Client, Credentials, Security};
+use crate::client::{Client, ClientError, Credentials, Security};
 use crate::tls::{ClientTls, Pem};
 
 pub(super) const SECURITY: &str = "Security";
+/// A server that starts serves within this time, unless it has many partitions.
+const START_TIME: Duration = Duration::from_secs(2);
 
 /// Where the server is.
 #[derive(Clone, Default, clap::Args)]
@@ -95,9 +98,19 @@ impl ServerArg {
         Ok(self.security.get_or_init(|| Security { tls, credentials }))
     }
 
-    /// Connects by Kafka's protocol.
+    /// Connects by Kafka's protocol. A script may have started the server just now.
     pub(super) async fn client(&self) -> anyhow::Result<Client> {
-        Ok(Client::connect_with(&self.server, self.security()?.clone()).await?)
+        let begun = Instant::now();
+        loop {
+            match Client::connect_with(&self.server, self.security()?.clone()).await {
+                Err(ClientError::Connect { .. } | ClientError::Broken { .. })
+                    if begun.elapsed() < START_TIME =>
+                {
+                    tokio::time::sleep(START_TIME / 40).await
+                }
+                connected => return Ok(connected?),
+            }
+        }
     }
 }
 

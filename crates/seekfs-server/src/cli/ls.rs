@@ -12,11 +12,14 @@ use super::view;
 
 /// List the files of a version, or all namespaces
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = "\
+#[command(
+    disable_version_flag = true,
+    after_long_help = "\
 Examples:
   seekfs ls
   seekfs ls --ns training images/
-  seekfs ls --ns training --at v-3 --json | jq -r .path")]
+  seekfs ls --ns training --at v-3 --json | jq -r .path"
+)]
 pub(super) struct LsArgs {
     /// Only paths that begin with this
     #[arg(default_value = "", hide_default_value = true)]
@@ -25,7 +28,7 @@ pub(super) struct LsArgs {
     #[arg(long, short, env = "SEEKFS_NS", value_name = "NAME")]
     ns: Option<String>,
     /// The version, such as v-12, or the name of a pin [default: the present one]
-    #[arg(long, value_name = "VERSION", requires = "ns")]
+    #[arg(long, visible_alias = "version", value_name = "VERSION", requires = "ns")]
     at: Option<String>,
     /// One JSON object a line
     #[arg(long)]

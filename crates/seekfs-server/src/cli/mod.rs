@@ -90,11 +90,12 @@ struct NamespaceArg {
 
 /// Which version of it.
 #[derive(Clone, Debug, clap::Args)]
+#[command(disable_version_flag = true)]
 struct ViewArgs {
     #[command(flatten)]
     namespace: NamespaceArg,
     /// The version, such as v-12, or the name of a pin [default: the present one]
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, visible_alias = "version", value_name = "VERSION")]
     at: Option<String>,
 }
 

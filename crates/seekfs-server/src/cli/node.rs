@@ -8,24 +8,32 @@ use lsfs_terminal::node::parse_address;
 use super::exit::WrongUsage;
 use crate::node::NodeStore;
 
-/// The directory or the bucket with the objects of the first of these nodes.
+/// The directory or the bucket with the objects of the first of these nodes that answers.
 pub(super) async fn objects(servers: &str) -> anyhow::Result<String> {
-    let address = parse_address(servers.split(',').next().unwrap_or_default());
-    let address = address.map_err(|reason| WrongUsage(format!("--server {servers}: {reason}")))?;
+    let addresses = servers.split(',').map(parse_address).collect::<Result<Vec<_>, _>>();
+    let addresses = addresses.map_err(|reason| WrongUsage(format!("--server {servers}: {reason}")))?;
     seekfs::store::install_cryptography();
     // It speaks no TLS, so it must work on a system without certificates.
     let client = reqwest::Client::builder().tls_certs_only([]);
     let client = client.timeout(Duration::from_secs(10)).no_proxy().build()?;
-    let mut request = client.get(format!("http://{address}/store"));
     let of_file = std::env::var_os("PROGLOG_TOKEN_FILE").and_then(|file| std::fs::read_to_string(file).ok());
-    if let Some(token) = of_file.or_else(|| std::env::var("PROGLOG_TOKEN").ok()) {
-        request = request.bearer_auth(token.trim());
-    }
-    let Ok(answer) = request.send().await else {
-        let reason = format!(
-            "no store is named, and no node runs on {address}: start one with `lsfs up`, or say --s3-endpoint DIRECTORY or URL"
-        );
-        return Err(WrongUsage(reason).into());
+    let token = of_file.or_else(|| std::env::var("PROGLOG_TOKEN").ok());
+    let mut left = addresses.iter();
+    let (address, answer) = loop {
+        let Some(address) = left.next() else {
+            let reason = format!(
+                "no store is named, and no node runs on {}: start one with `lsfs up`, or say --s3-endpoint DIRECTORY or URL",
+                addresses.join(" or ")
+            );
+            return Err(WrongUsage(reason).into());
+        };
+        let mut request = client.get(format!("http://{address}/store"));
+        if let Some(token) = &token {
+            request = request.bearer_auth(token.trim());
+        }
+        if let Ok(answer) = request.send().await {
+            break (address, answer);
+        }
     };
     if matches!(answer.status().as_u16(), 400 | 401 | 403) {
         anyhow::bail!(
