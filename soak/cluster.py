@@ -155,6 +155,8 @@ class Cluster:
         self.binary = binary
         os.makedirs("/run/netns", exist_ok=True)
         run("mount", "-t", "tmpfs", "none", "/run/netns")
+        # faketime names semaphores by process ids, which each run has again, and a killed process leaves them.
+        run("mount", "-t", "tmpfs", "none", "/dev/shm")
         run("ip", "link", "set", "lo", "up")
         # Else its address is that of one of its ports, and changes as they come.
         run("ip", "link", "add", "switch", "address", "02:00:00:00:00:01", "up", "type", "bridge")
