@@ -7,6 +7,7 @@ use lsfs::{DataReader, Env, FinalData, Reader};
 
 use crate::entry::{EntryHeader, EntryId};
 use crate::error::{Error, Result};
+use crate::snapshot_slots::Slots;
 use crate::state::{SnapshotMeta, State, Vote};
 
 /// What the files of a log say.
@@ -64,7 +65,8 @@ pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
     };
     let mut parts = vec![dir.join("state"), entries];
     parts.extend(["replaced", "names"].map(|what| dir.join(format!("{what}-{}", state.replaced_dir))));
-    parts.extend(state.slots().map(|slot| slot_dir(dir, slot)));
+    let slots = Slots::new(env, dir);
+    parts.extend(state.slots().map(|slot| slots.dir(slot)));
     parts.retain(|part| env.disk.exists(part));
     Ok(LogInfo {
         term: state.term,
@@ -88,7 +90,7 @@ pub fn read_snapshot(env: &Env, dir: &Path) -> Result<Option<Vec<u8>>> {
     let present = || read_state(env, dir).map(|state| state.snapshot);
     loop {
         let Some(snapshot) = present()? else { return Ok(None) };
-        let (path, mut bytes) = (slot_dir(dir, snapshot.slot), Vec::new());
+        let (path, mut bytes) = (Slots::new(env, dir).dir(snapshot.slot), Vec::new());
         let read = DataReader::open_in(env.clone(), &path).and_then(|mut data| {
             data.read_to_end(&mut bytes).map_err(|error| lsfs::Error::io("read", &path, error))
         });
@@ -104,10 +106,6 @@ fn read_state(env: &Env, dir: &Path) -> Result<State> {
     let stored = FinalData::read_in(env.clone(), &path)?;
     let stored = stored.ok_or_else(|| Error::StateMissing { path: dir.to_path_buf() })?;
     State::decode(&stored.bytes).map_err(|fault| Error::State { path, fault })
-}
-
-fn slot_dir(dir: &Path, slot: u32) -> PathBuf {
-    dir.join("snapshots").join(format!("{slot:08}"))
 }
 
 /// The entry at this index, if the state has another term or leader for it. `None` if it does not verify.
