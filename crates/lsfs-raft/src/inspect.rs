@@ -52,16 +52,22 @@ pub fn is_log(env: &Env, dir: &Path) -> Result<bool> {
 /// [`Error::State`] and [`Error::Engine`] if its state or the end of its entries does not verify;
 /// [`Error::StateMissing`] if it has no state.
 pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
-    let state = read_state(env, dir)?;
     let entries = dir.join("entries");
-    let reader = Reader::open_in(env.clone(), &entries)?;
-    let held = reader.bounds()?;
-    let unknown_term = match held.end.checked_sub(1).filter(|index| held.contains(index)) {
-        // The record below an override does not count.
-        Some(last) if state.replaced.is_none_or(|(_, highest)| highest < last) => {
-            unknown(&reader, &state, last)?
+    let (state, held, unknown_term) = loop {
+        let state = read_state(env, dir)?;
+        let reader = Reader::open_in(env.clone(), &entries)?;
+        let held = reader.bounds()?;
+        let unknown_term = match state.counted(held.clone()).next_back() {
+            // The record below an override does not count.
+            Some(last) if state.replaced.is_none_or(|(_, highest)| highest < last) => {
+                unknown(&reader, &state, last)?
+            }
+            _ => None,
+        };
+        // Else its writer has begun a term meanwhile.
+        if unknown_term.is_none() || read_state(env, dir)? == state {
+            break (state, held, unknown_term);
         }
-        _ => None,
     };
     let mut parts = vec![dir.join("state"), entries];
     parts.extend(["replaced", "names"].map(|what| dir.join(format!("{what}-{}", state.replaced_dir))));
@@ -108,10 +114,11 @@ fn read_state(env: &Env, dir: &Path) -> Result<State> {
     State::decode(&stored.bytes).map_err(|fault| Error::State { path, fault })
 }
 
-/// The entry at this index, if the state has another term or leader for it. `None` if it does not verify.
+/// The entry at this index, if the state has another term or leader for it. `None` if it does not verify,
+/// or if the writer has removed it meanwhile.
 fn unknown(reader: &Reader, state: &State, index: u64) -> Result<Option<EntryId>> {
     let record = match reader.read(index) {
-        Err(lsfs::Error::LeftOut { .. }) => return Ok(None),
+        Err(lsfs::Error::LeftOut { .. } | lsfs::Error::OutOfRange { .. }) => return Ok(None),
         Err(error) if error.is_corruption() => return Ok(None),
         other => other?,
     };

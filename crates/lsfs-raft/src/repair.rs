@@ -77,7 +77,7 @@ fn catch_up(env: &Env, dir: &Path, state_dir: &Path, is_mended: bool) -> Result<
     let wrong = |fault| Error::State { path: state_dir.to_path_buf(), fault };
     let mut state = State::decode(&stored.bytes).map_err(wrong)?;
     let entries = Reader::open_in(env.clone(), dir.join("entries"))?;
-    let held = entries.bounds()?;
+    let held = state.counted(entries.bounds()?);
     let known = state.terms.runs().last().map_or(held.start, |run| run.index.max(held.start));
     let mut missed = 0;
     for index in known..held.end {

@@ -91,6 +91,32 @@ fn what_was_read_after_a_kill_survives_a_power_failure() {
     });
 }
 
+/// An operator may look at what a kill has left, and repair it, before the node has opened it again.
+#[test]
+fn what_a_kill_leaves_does_not_look_like_damage() {
+    let wanted = budget("LSFS_RAFT_CRASH_IMAGES", 12_000) / 4;
+    rising_seeds("kills", budget("LSFS_RAFT_CRASH_SEED", 1), wanted, |seed, _missing| {
+        let (calls, trace) = run(&SimDisk::new(seed), seed, 0, Model::empty());
+        let (mut kills, mut choices, mut images) = (trace.images(), Choices::new(seed), 0);
+        while kills.advance() {
+            // Before that, there is no log yet.
+            if kills.crash_point() < calls[0].end {
+                continue;
+            }
+            let env = sim_env(&kills.killed(choices.next()), seed);
+            let unknown = lsfs_raft::inspect(&env, DIR.as_ref()).map(|info| info.unknown_term);
+            let doubt = lsfs_raft::repair(&env, DIR).map(|repair| repair.state_is_doubtful);
+            assert!(
+                matches!((&unknown, &doubt), (Ok(None), Ok(false))),
+                "seed {seed}, killed at {}: {unknown:?}, {doubt:?}",
+                trace.describe(kills.crash_point())
+            );
+            images += 1;
+        }
+        images
+    });
+}
+
 #[test]
 fn no_crash_loses_or_reorders_what_was_acknowledged() {
     let wanted = budget("LSFS_RAFT_CRASH_IMAGES", 12_000);
