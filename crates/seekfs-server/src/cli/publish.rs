@@ -93,6 +93,14 @@ fn is_node(dir: &Path) -> bool {
         || dir.join("meta").is_dir() && FinalData::is_in(&Env::default(), &dir.join("node")).unwrap_or(false)
 }
 
+/// Also refuses the file by which the namespace of a cluster is known: no command would change this one again.
+fn check_path(path: &str) -> anyhow::Result<()> {
+    if path == layout::CLUSTER_ID {
+        return Err(WrongUsage(format!("only a cluster publishes {path}; leave that file out")).into());
+    }
+    Ok(layout::check_path(path)?)
+}
+
 /// The files in a directory, with their paths in the namespace. The store itself is left out, and so are nodes.
 fn files_in(dir: &Path, folder: &str, store: Option<&Path>, found: &mut Files) -> anyhow::Result<()> {
     let listed = fs::read_dir(dir).with_context(|| format!("could not read {}", dir.display()))?;
@@ -123,7 +131,7 @@ fn files_in(dir: &Path, folder: &str, store: Option<&Path>, found: &mut Files) -
             }
             files_in(&local, &format!("{path}/"), store, found)?;
         } else if about.is_file() {
-            layout::check_path(&path)?;
+            check_path(&path)?;
             found.insert(path, (local, about.len()));
         } else {
             tracing::warn!("{shown} is left out: it is neither a file nor a directory of its own");
@@ -140,9 +148,9 @@ fn find_files(args: &PublishArgs, store: Option<&Path>) -> anyhow::Result<(Files
     let folder = folder.map(|folder| format!("{folder}/")).unwrap_or_default();
     let about = fs::metadata(path).with_context(|| format!("could not read {}", path.display()))?;
     let mut files = Files::new();
-    if is_node(path) {
-        let reason = "is the directory of a node, with all its records and secrets; publish another one";
-        return Err(WrongUsage(format!("{} {reason}", path.display())).into());
+    if let Some(node) = path.canonicalize()?.ancestors().find(|dir| is_node(dir)) {
+        let reason = "is the directory of a node, with all its records and secrets; publish nothing from it";
+        return Err(WrongUsage(format!("{} {reason}", node.display())).into());
     }
     if about.is_dir() {
         files_in(path, &folder, store, &mut files)?;
@@ -157,7 +165,7 @@ fn find_files(args: &PublishArgs, store: Option<&Path>) -> anyhow::Result<(Files
     }
     let name = path.file_name().and_then(|name| name.to_str()).context("the file needs a name in UTF-8")?;
     let name = format!("{folder}{name}");
-    layout::check_path(&name)?;
+    check_path(&name)?;
     files.insert(name, (path.clone(), about.len()));
     Ok((files, None))
 }
