@@ -97,6 +97,12 @@ async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<
     let created = call(&args.server, Method::POST, "/v1/topics", Some(&new)).await;
     let is_new =
         created.inspect_err(|error| tracing::debug!(%error, "no topic was made; it may be there")).is_ok();
+    if !is_new && !later.is_empty() {
+        let topic = &args.topic;
+        tracing::warn!(
+            "{topic} keeps its settings, though the backup is of a compacted topic; an import that was cut short leaves it neither compacted nor tiered"
+        );
+    }
     // A large record may have fitted into its topic only so.
     let options = ProducerOptions { compression: Compression::Zstd, ..ProducerOptions::default() };
     let mut producer = client.producer(&args.topic, options).await?;
