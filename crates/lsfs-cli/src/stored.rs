@@ -9,7 +9,7 @@ use lsfs_tools::report::Damage;
 use lsfs_tools::verified::Verified;
 use proglog::cli::read_store;
 use proglog::node::{files_of, only_stored};
-use proglog::tier::{OWN_STORE_DIR, StoreOptions};
+use proglog::tier::{OWN_STORE_DIR, StoreOptions, TierError};
 
 use crate::exit::WrongUsage;
 
@@ -30,7 +30,12 @@ pub(crate) fn verify(
     }
     let tier = read_store(url.unwrap_or(&own.display().to_string()), namespace, files.identity.as_ref())?;
     let StoreOptions { url: named, namespace, reading, .. } = tier.options();
-    let mut found = match reading.threads.next().block_on(tier.present())? {
+    let present = match reading.threads.next().block_on(tier.present()) {
+        // Somebody has published files under that name, or the node has missed a rescue.
+        Err(TierError::Refused(_)) if url.is_none() => None,
+        present => present?,
+    };
+    let mut found = match present {
         Some(view) => {
             let bar =
                 progress::bar("verifying the store", view.tree().files_from("").map(|file| file.size).sum());

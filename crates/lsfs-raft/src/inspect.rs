@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use lsfs::{DataReader, Env, FinalData, Reader};
+use lsfs::{DataReader, DataStream, Env, FinalData, Reader};
 
 use crate::entry::{EntryHeader, EntryId};
 use crate::error::{Error, Result};
@@ -32,6 +32,8 @@ pub struct LogInfo {
     /// The last entry, if the state does not know its term: then the state is an older one, and
     /// [`repair`](crate::repair()) is needed.
     pub unknown_term: Option<EntryId>,
+    /// The directory of the last snapshot, if its files are gone.
+    pub lost_snapshot: Option<PathBuf>,
     /// The directories in use, each a stream or final data. Any other directory is a leftover.
     pub parts: Vec<PathBuf>,
 }
@@ -52,8 +54,10 @@ pub fn is_log(env: &Env, dir: &Path) -> Result<bool> {
 /// [`Error::State`] and [`Error::Engine`] if its state or the end of its entries does not verify;
 /// [`Error::StateMissing`] if it has no state.
 pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
-    let entries = dir.join("entries");
-    let (state, held, unknown_term) = loop {
+    let (entries, slots) = (dir.join("entries"), Slots::new(env, dir));
+    let is_lost =
+        |slot: &PathBuf| !env.disk.exists(slot) || matches!(DataStream::is_in(env, slot), Ok(false));
+    let (state, held, unknown_term, lost_snapshot) = loop {
         let state = read_state(env, dir)?;
         let reader = Reader::open_in(env.clone(), &entries)?;
         let held = reader.bounds()?;
@@ -64,14 +68,14 @@ pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
             }
             _ => None,
         };
-        // Else its writer has begun a term meanwhile.
-        if unknown_term.is_none() || read_state(env, dir)? == state {
-            break (state, held, unknown_term);
+        let lost_snapshot = state.snapshot.as_ref().map(|stored| slots.dir(stored.slot)).filter(is_lost);
+        // Else its writer has begun a term meanwhile, or saved another snapshot.
+        if unknown_term.is_none() && lost_snapshot.is_none() || read_state(env, dir)? == state {
+            break (state, held, unknown_term, lost_snapshot);
         }
     };
     let mut parts = vec![dir.join("state"), entries];
     parts.extend(["replaced", "names"].map(|what| dir.join(format!("{what}-{}", state.replaced_dir))));
-    let slots = Slots::new(env, dir);
     parts.extend(state.slots().map(|slot| slots.dir(slot)));
     parts.retain(|part| env.disk.exists(part));
     Ok(LogInfo {
@@ -84,6 +88,7 @@ pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
         snapshot: state.snapshot.map(|stored| stored.meta),
         broken: state.broken,
         unknown_term,
+        lost_snapshot,
         parts,
     })
 }

@@ -323,6 +323,30 @@ fn damage_in_a_node_is_found_and_led_to_its_repair() {
 }
 
 #[test]
+fn a_log_that_is_gone_is_damage_and_one_that_is_being_made_is_not() {
+    let (scratch, dir) = Scratch::with_path("node");
+    make_node(&dir);
+    let (partition, away) = (dir.join("topics/greetings-1/0"), scratch.path("away"));
+    for part in ["state", "entries"].map(|name| partition.join(name)) {
+        fs::rename(&part, &away).unwrap();
+        lsfs!("verify", &dir).run().expect(4).prints(&["greetings-1/0", "the log has lost"]);
+        lsfs!("repair", &dir).run().expect(4);
+        fs::rename(&away, &part).unwrap();
+    }
+    // What a kill leaves after each step of a creation.
+    let new = dir.join("topics/greetings-1/1");
+    let is_sound = || ["verify", "inspect", "repair"].map(|command| lsfs!(command, &dir).run().expect(0));
+    fs::create_dir(&new).unwrap();
+    is_sound();
+    drop(lsfs::FinalData::open(new.join("state"), lsfs::FinalDataOptions::default()).unwrap());
+    is_sound();
+    drop(lsfs::RecordStream::open(new.join("entries"), lsfs::StreamOptions::default()).unwrap());
+    is_sound();
+    drop(lsfs_raft::RaftLog::open(&new, lsfs_raft::LogOptions::default()).unwrap());
+    is_sound();
+}
+
+#[test]
 fn new_topics_are_tiered_where_that_can_work() {
     let scratch = Scratch::new();
     fs::create_dir(scratch.path("store")).unwrap();
@@ -452,7 +476,8 @@ fn root_writes_nothing_into_the_node_of_another_user() {
     let scratch = Scratch::new();
     let (running, address) = up(&scratch.path(""));
     std::os::unix::fs::chown(scratch.path("lsfs-data"), Some(65534), None).unwrap();
-    lsfs!("publish", &scratch.path("lsfs-data/address"), "--ns", "a", "--server", &address)
+    fs::write(scratch.path("page.html"), "public").unwrap();
+    lsfs!("publish", &scratch.path("page.html"), "--ns", "a", "--server", &address)
         .run()
         .expect(3)
         .says(&["sudo -u '#65534'"]);
@@ -543,11 +568,18 @@ fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
 
     move_a_record(&other);
     lsfs!("verify", &other, "--store", &early).run().expect(3).says(&["belongs to the cluster"]);
+    fs::remove_dir_all(other.join("objects")).unwrap();
+    fs::rename(&early, other.join("objects")).unwrap();
+    lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
     fs::remove_dir_all(other.join("objects/namespaces")).unwrap();
     // Nobody can tell that from a node that has got another store.
     lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
     fs::remove_dir_all(other.join("objects")).unwrap();
     lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
+
+    fs::remove_dir_all(other.join("topics/t-1/0/snapshots")).unwrap();
+    let foreign = lsfs!("verify", &other, "--store", &data.join("objects")).run().expect(4);
+    foreign.prints(&["the files of the snapshot are gone"]).says(&["belongs to the cluster"]);
 }
 
 #[test]
@@ -565,7 +597,11 @@ fn the_commands_for_files_neither_change_old_records_nor_publish_a_node() {
     }
     lsfs!("verify", &data).run().expect(0);
     run("publish data/objects/namespaces/topics --ns site").expect(2).says(&["the directory of a node"]);
-    run("publish data --ns site").expect(2).says(&["the directory of a node"]);
+    for path in ["data", "data/meta", "data/node/state.a"] {
+        run(&format!("publish {path} --ns site")).expect(2).says(&["the directory of a node"]);
+    }
+    fs::write(scratch.path("id"), "of a copy").unwrap();
+    run("publish ../id --to @cluster --ns site").expect(2).says(&["only a cluster publishes"]);
     run("publish . --ns site").expect(0).says(&["data is left out", "1 file"]);
     fs::remove_file(data.join("objects").join(seekfs::layout::manifest_head_key("topics"))).unwrap();
     run("seekfs delete --yes --ns topics").expect(2);

@@ -118,11 +118,14 @@ pub struct Writer {
     pub pid: Option<u32>,
 }
 
-/// The directories that a directory consists of, with their kinds; what is of none is left out.
+/// The directories that a directory consists of, with their kinds; what is of none, or is not there, is left out.
 fn parts(dirs: &[PathBuf]) -> anyhow::Result<Vec<(&Path, &'static Kind)>> {
     let mut parts = Vec::new();
     for dir in dirs {
-        parts.extend(of(dir)?.map(|kind| (dir.as_path(), kind)));
+        match of(dir) {
+            Err(_) if matches!(dir.try_exists(), Ok(false)) => {}
+            kind => parts.extend(kind?.map(|kind| (dir.as_path(), kind))),
+        }
     }
     Ok(parts)
 }

@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
 use proglog::node::{Identity, files_of, is_node};
+use proglog::raft::CHECKPOINT_DIR;
 use serde::Serialize;
 
 use super::{Kind, parts, writer_of};
 use crate::inspected::Inspected;
 use crate::planned::Planned;
-use crate::report::{Health, field};
+use crate::report::{Damage, Health, field};
 use crate::verified::Verified;
 
 /// A node of `proglog`.
@@ -62,23 +63,50 @@ fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
 }
 
 /// Every part as what it is.
+fn verify_parts(dir: &Path) -> anyhow::Result<Vec<Verified>> {
+    let files = files_of(&Env::default(), dir)?;
+    let verify = |part: &PathBuf| match super::of(part)? {
+        Some(kind) => (kind.verify)(part),
+        None => Ok(verify_unknown(part)),
+    };
+    let first: Vec<anyhow::Result<Verified>> = files.parts.iter().map(verify).collect();
+    let mut verified = Vec::new();
+    // A node that runs makes, changes and removes logs meanwhile. What is wrong the second time, too, counts.
+    for (part, found) in files.parts.iter().zip(first) {
+        let found =
+            if found.as_ref().is_ok_and(|found| found.damage.is_empty()) { found } else { verify(part) };
+        if part.try_exists()? {
+            verified.push(found?);
+        }
+    }
+    Ok(verified)
+}
+
+/// A checkpoint is made after its log. So a directory that has one, and is no log, has been one.
+fn verify_unknown(dir: &Path) -> Verified {
+    let mut verified = Verified::new(dir);
+    if dir.join(CHECKPOINT_DIR).exists() {
+        let (path, reason) = (dir.to_path_buf(), "the log has lost its `state` or its `entries`".to_string());
+        verified.damage.push(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }));
+    }
+    verified
+}
+
 fn verify(dir: &Path) -> anyhow::Result<Verified> {
     let mut verified = Verified::new(dir);
-    for (part, kind) in parts(&files_of(&Env::default(), dir)?.parts)? {
-        verified.add((kind.verify)(part)?);
-    }
+    verify_parts(dir)?.into_iter().for_each(|part| verified.add(part));
     Ok(verified)
 }
 
 /// Each log has a repair of its own, and whoever starts it should know which one it is.
 fn plan_repair(dir: &Path) -> anyhow::Result<Planned> {
-    for (part, kind) in parts(&files_of(&Env::default(), dir)?.parts)? {
-        if !(kind.verify)(part)?.damage.is_empty() {
-            let part = part.display();
-            return Err(WrongUsage(format!("{part} is damaged; repair it alone: lsfs repair {part}")).into());
+    match verify_parts(dir)?.into_iter().find(|part| !part.damage.is_empty()) {
+        Some(part) if super::of(&part.path)?.is_some() => {
+            let part = part.path.display();
+            Err(WrongUsage(format!("{part} is damaged; repair it alone: lsfs repair {part}")).into())
         }
+        part => Ok(Planned::without_repair(part.unwrap_or_else(|| Verified::new(dir)))),
     }
-    Ok(Planned::without_repair(Verified::new(dir)))
 }
 
 impl fmt::Display for NodeReport {

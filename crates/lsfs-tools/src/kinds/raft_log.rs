@@ -71,7 +71,7 @@ struct Part {
 
 fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
     let info = lsfs_raft::inspect(&Env::default(), dir)?;
-    let health = match (damage_of_state(dir, &info), writer_of(dir)?) {
+    let health = match (damage_of_state(dir, &info).or_else(|| lost_snapshot(&info)), writer_of(dir)?) {
         (Some(damage), _) => Health::Damaged { damage },
         (None, Some(writer)) => Health::Open { pid: writer.pid },
         (None, None) => Health::Intact,
@@ -105,6 +105,11 @@ fn damage_of_state(dir: &Path, info: &LogInfo) -> Option<Damage> {
     Some(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }))
 }
 
+fn lost_snapshot(info: &LogInfo) -> Option<Damage> {
+    let (path, reason) = (info.lost_snapshot.clone()?, "the files of the snapshot are gone".to_string());
+    Some(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }))
+}
+
 /// Every part as what it is.
 fn verify(dir: &Path) -> anyhow::Result<Verified> {
     let mut verified = Verified::new(dir);
@@ -113,11 +118,22 @@ fn verify(dir: &Path) -> anyhow::Result<Verified> {
     let dirs = info
         .as_ref()
         .map_or_else(|_| ["state", "entries"].map(|name| dir.join(name)).to_vec(), |info| info.parts.clone());
-    for (part, kind) in parts(&dirs)? {
-        verified.add((kind.verify)(part)?);
+    // Snapshots first: the entries take long, and a writer replaces its snapshot meanwhile.
+    let found: Vec<_> = parts(&dirs)?.into_iter().rev().map(|(part, kind)| (kind.verify)(part)).collect();
+    for found in found.into_iter().rev() {
+        match found {
+            // Its creation was cut short. With records in it, this would be damage.
+            Err(error) if matches!(error.downcast_ref(), Some(lsfs::Error::NotFound { .. })) => {}
+            found => verified.add(found?),
+        }
     }
     match info {
-        Ok(info) => verified.damage.extend(damage_of_state(dir, &info)),
+        Ok(info) => {
+            verified.damage.extend(damage_of_state(dir, &info).into_iter().chain(lost_snapshot(&info)))
+        }
+        // The state of a new log is written last.
+        Err(lsfs_raft::Error::StateMissing { .. })
+            if verified.records == 0 && !dir.join("snapshots").exists() => {}
         // The damage found already explains it.
         Err(_) if !verified.damage.is_empty() => {}
         Err(error) => return Err(error.into()),

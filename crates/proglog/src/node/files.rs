@@ -10,6 +10,7 @@ use lsfs::{Env, FinalData, RecordStream};
 use super::identity::expect_new;
 use super::{CONTACTS_DIR, HISTORY_DIR, Identity, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR};
 use crate::partition::PartitionState;
+use crate::raft::CHECKPOINT_DIR;
 use crate::tier::OnlyStored;
 
 /// What is in the directory of a node.
@@ -33,9 +34,6 @@ pub fn is_node(env: &Env, dir: &Path) -> lsfs::Result<bool> {
 /// # Errors
 /// If it cannot be read.
 pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
-    /// What a replicated log has beside its entries.
-    const CHECKPOINT_DIR: &str = "checkpoint";
-
     let saved = FinalData::read_in(env.clone(), dir.join(NODE_DIR)).map_err(io::Error::other)?;
     if saved.is_none() {
         expect_new(env, dir).map_err(io::Error::other)?;
@@ -46,7 +44,11 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     let mut names = if env.disk.exists(&topics) { env.disk.list_dirs(&topics)? } else { Vec::new() };
     names.sort_unstable();
     for topic in names.into_iter().map(|name| topics.join(name)) {
-        let mut partitions = env.disk.list_dirs(&topic)?;
+        let mut partitions = match env.disk.list_dirs(&topic) {
+            // The node has deleted it meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            listed => listed?,
+        };
         partitions.sort_unstable_by_key(|name| name.parse::<u32>().ok());
         groups.extend(partitions.into_iter().map(|name| topic.join(name)));
     }

@@ -13,8 +13,8 @@ use super::entry::{Types, log_id};
 use super::error::GroupError;
 use super::machine::{Applied, Shared, State};
 
-/// Directory of the checkpoint in that of the group.
-const CHECKPOINT_DIR: &str = "checkpoint";
+/// Directory of the checkpoint in that of the group. It is made after the log.
+pub const CHECKPOINT_DIR: &str = "checkpoint";
 /// The layout of a checkpoint.
 const VERSION: u32 = 1;
 /// Bytes of a membership in a checkpoint, at least.

@@ -23,6 +23,7 @@ mod upkeep;
 mod wire;
 mod written;
 
+pub use checkpoint::CHECKPOINT_DIR;
 pub use entry::Sequencer;
 pub use error::GroupError;
 #[cfg(test)]

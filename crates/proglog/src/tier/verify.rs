@@ -69,7 +69,7 @@ impl StoreVerified {
             partition,
             position: 0,
             offsets: Some(end..offsets.end),
-            reason: "they have left the node, and this store does not have them".to_string(),
+            reason: "they have left the node, and this store does not have them: it is an older copy, or their topic was deleted".to_string(),
         })
     }
 
@@ -119,6 +119,11 @@ impl Tier {
         Ok(found)
     }
 
+    /// Whether the present version does without a file of this one. Its object may have been collected since.
+    async fn has_given_up(self: &Arc<Self>, view: &View, path: &str) -> Result<bool, TierError> {
+        Ok(self.present().await?.is_some_and(|now| now.tree().file(path) != view.tree().file(path)))
+    }
+
     async fn verify_partition(
         self: &Arc<Self>,
         view: &View,
@@ -139,6 +144,7 @@ impl Tier {
                 Ok((records, end)) => {
                     (found.records, found.bytes, next) = (found.records + records, found.bytes + bytes, end)
                 }
+                Err(_) if self.has_given_up(view, &folder.path(base, LOG)).await? => {}
                 Err(error) => found.note(folder.name(), error, Some(base..next))?,
             }
             progress(bytes);

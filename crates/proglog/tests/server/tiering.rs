@@ -402,6 +402,28 @@ async fn garbage_stays_while_a_file_is_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_collected_while_the_store_is_verified_is_no_damage() {
+    let site = Site::new();
+    let options = StoreOptions { grace: Duration::from_millis(500), ..site.options() };
+    let node = Running::with_store(&site.path("a"), "a", &[], Some(options)).await.unwrap().node;
+    let here = create(&node, "segment.bytes=1048576").await;
+    append(&node, 1, 0..500).await;
+    set(&node, AT_ONCE).await;
+    until_moved(&here, 500).await;
+    let (reader, (_, last)) = (site.reader(), site.files(".log").await.pop().unwrap());
+    let mut deletion = Some(async {
+        node.trim(TOPIC, 0, 500).await.unwrap();
+        until("the last object is gone", async || !last.exists()).await;
+    });
+    let after_a_file = |_| {
+        let run = |deletion| tokio::runtime::Handle::current().block_on(deletion);
+        tokio::task::block_in_place(|| deletion.take().map(run));
+    };
+    let found = reader.verify(&reader.present().await.unwrap().unwrap(), after_a_file).await.unwrap();
+    assert!(found.damage.is_empty() && found.records < 500, "{found:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retention_counts_both_places_together_and_garbage_goes() {
     let site = Site::new();
     let options = StoreOptions { grace: Duration::from_millis(500), ..site.options() };
