@@ -505,14 +505,19 @@ impl Fetcher {
                 }
                 found.into()
             }
-            None => match namespace.store().get_range(&object(&key), range).await {
+            None => match namespace.store().get_range(&object(&key), range.clone()).await {
                 // Who may not list a bucket is refused what is not there.
                 Err(
                     object_store::Error::NotFound { .. }
                     | object_store::Error::PermissionDenied { .. }
                     | object_store::Error::Unauthenticated { .. },
                 ) => Bytes::new(),
-                found => found.map_err(Error::store(&key))?,
+                // A range beyond the end of an object that was cut has no error of its own.
+                Err(error) => match namespace.store().head(&object(&key)).await {
+                    Ok(about) if about.size <= range.start => Bytes::new(),
+                    _ => return Err(Error::store(&key)(error)),
+                },
+                Ok(found) => found,
             },
         };
         let checksums = Checksums { first: of_pages.start, values: numbers(&found).collect() };

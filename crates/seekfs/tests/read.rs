@@ -149,7 +149,7 @@ async fn without_the_checksums_of_extents_whole_pages_are_fetched() {
     publish(&store, &[("a", bytes.clone())]).await;
     let keys: Vec<_> = store.list(None).map(|meta| meta.unwrap().location).collect().await;
     let checksums = keys.iter().find(|key| key.as_ref().ends_with(".crc32c")).unwrap();
-    for damage in [Some(vec![7; 200]), None] {
+    for damage in [Some(vec![7; 200]), Some(Vec::new()), None] {
         match damage {
             Some(wrong) => drop(store.put(checksums, wrong.into()).await.unwrap()),
             None => store.delete(checksums).await.unwrap(),
