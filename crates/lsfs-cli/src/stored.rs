@@ -32,7 +32,7 @@ pub(crate) fn verify(
     let StoreOptions { url: named, namespace, reading, .. } = tier.options();
     let present = match reading.threads.next().block_on(tier.present()) {
         // Somebody has published files under that name, or the node has missed a rescue.
-        Err(TierError::Refused(_)) if url.is_none() => None,
+        Err(TierError::Foreign(_)) if url.is_none() => None,
         present => present?,
     };
     let mut found = match present {

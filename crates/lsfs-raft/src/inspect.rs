@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use lsfs::{DataReader, DataStream, Env, FinalData, Reader};
+use lsfs::{DataReader, Env, FinalData, Reader};
 
 use crate::entry::{EntryHeader, EntryId};
 use crate::error::{Error, Result};
@@ -55,8 +55,10 @@ pub fn is_log(env: &Env, dir: &Path) -> Result<bool> {
 /// [`Error::StateMissing`] if it has no state.
 pub fn inspect(env: &Env, dir: &Path) -> Result<LogInfo> {
     let (entries, slots) = (dir.join("entries"), Slots::new(env, dir));
-    let is_lost =
-        |slot: &PathBuf| !env.disk.exists(slot) || matches!(DataStream::is_in(env, slot), Ok(false));
+    let is_lost = |slot: &PathBuf| {
+        !env.disk.exists(slot)
+            || matches!(DataReader::open_in(env.clone(), slot), Err(lsfs::Error::NotFound { .. }))
+    };
     let (state, held, unknown_term, lost_snapshot) = loop {
         let state = read_state(env, dir)?;
         let reader = Reader::open_in(env.clone(), &entries)?;

@@ -333,6 +333,10 @@ fn a_log_that_is_gone_is_damage_and_one_that_is_being_made_is_not() {
         lsfs!("repair", &dir).run().expect(4);
         fs::rename(&away, &part).unwrap();
     }
+    fs::rename(dir.join("meta"), &away).unwrap();
+    fs::create_dir(dir.join("meta")).unwrap();
+    lsfs!("verify", &dir).run().expect(4).prints(&["meta", "the log has lost"]);
+    fs::rename(&away, dir.join("meta")).unwrap();
     // What a kill leaves after each step of a creation.
     let new = dir.join("topics/greetings-1/1");
     let is_sound = || ["verify", "inspect", "repair"].map(|command| lsfs!(command, &dir).run().expect(0));
@@ -343,6 +347,15 @@ fn a_log_that_is_gone_is_damage_and_one_that_is_being_made_is_not() {
     drop(lsfs::RecordStream::open(new.join("entries"), lsfs::StreamOptions::default()).unwrap());
     is_sound();
     drop(lsfs_raft::RaftLog::open(&new, lsfs_raft::LogOptions::default()).unwrap());
+    is_sound();
+    // A log that has been in use is not a new one, however little is left of it.
+    for part in ["state", "entries"] {
+        for file in fs::read_dir(partition.join(part)).unwrap() {
+            fs::write(file.unwrap().path(), "").unwrap();
+        }
+    }
+    lsfs!("verify", &dir).run().expect(3);
+    fs::write(dir.join("topics/greetings-1/deleted"), "").unwrap();
     is_sound();
 }
 
@@ -566,6 +579,11 @@ fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
         "have left the node",
     ]);
 
+    let manifests = data.join("objects/namespaces/topics/manifests");
+    fs::rename(&manifests, scratch.path("away")).unwrap();
+    lsfs!("verify", &data).run().expect(3).says(&["has lost the manifest"]);
+    fs::rename(scratch.path("away"), manifests).unwrap();
+
     move_a_record(&other);
     lsfs!("verify", &other, "--store", &early).run().expect(3).says(&["belongs to the cluster"]);
     fs::remove_dir_all(other.join("objects")).unwrap();
@@ -577,9 +595,21 @@ fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
     fs::remove_dir_all(other.join("objects")).unwrap();
     lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
 
-    fs::remove_dir_all(other.join("topics/t-1/0/snapshots")).unwrap();
-    let foreign = lsfs!("verify", &other, "--store", &data.join("objects")).run().expect(4);
-    foreign.prints(&["the files of the snapshot are gone"]).says(&["belongs to the cluster"]);
+    let is_found = || {
+        let foreign = lsfs!("verify", &other, "--store", &data.join("objects")).run().expect(4);
+        foreign.prints(&["the files of the snapshot are gone"]).says(&["belongs to the cluster"]);
+    };
+    let snapshots = other.join("topics/t-1/0/snapshots");
+    let files =
+        fs::read_dir(&snapshots).unwrap().flat_map(|slot| fs::read_dir(slot.unwrap().path()).unwrap());
+    for file in
+        files.map(Result::unwrap).filter(|file| !file.file_name().to_string_lossy().starts_with("mark"))
+    {
+        fs::remove_file(file.path()).unwrap();
+    }
+    is_found();
+    fs::remove_dir_all(snapshots).unwrap();
+    is_found();
 }
 
 #[test]

@@ -64,31 +64,36 @@ fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
 
 /// Every part as what it is.
 fn verify_parts(dir: &Path) -> anyhow::Result<Vec<Verified>> {
-    let files = files_of(&Env::default(), dir)?;
+    let list = || files_of(&Env::default(), dir);
+    let files = list()?;
+    // A checkpoint is made after its log, and a partition after the meta log.
+    let was_log =
+        |part: &PathBuf| part.join(CHECKPOINT_DIR).exists() || files.logs.len() > 1 && *part == files.logs[0];
     let verify = |part: &PathBuf| match super::of(part)? {
         Some(kind) => (kind.verify)(part),
-        None => Ok(verify_unknown(part)),
+        None if was_log(part) => Ok(lost_log(part)),
+        None => Ok(Verified::new(part)),
     };
     let first: Vec<anyhow::Result<Verified>> = files.parts.iter().map(verify).collect();
     let mut verified = Vec::new();
-    // A node that runs makes, changes and removes logs meanwhile. What is wrong the second time, too, counts.
     for (part, found) in files.parts.iter().zip(first) {
-        let found =
-            if found.as_ref().is_ok_and(|found| found.damage.is_empty()) { found } else { verify(part) };
-        if part.try_exists()? {
+        if found.as_ref().is_ok_and(|found| found.damage.is_empty()) {
+            verified.push(found?);
+            continue;
+        }
+        // A node that runs makes, changes and removes logs meanwhile. What is wrong the second time, too, counts.
+        let found = verify(part);
+        if part.try_exists()? && list()?.parts.contains(part) {
             verified.push(found?);
         }
     }
     Ok(verified)
 }
 
-/// A checkpoint is made after its log. So a directory that has one, and is no log, has been one.
-fn verify_unknown(dir: &Path) -> Verified {
+fn lost_log(dir: &Path) -> Verified {
+    let (path, reason) = (dir.to_path_buf(), "the log has lost its `state` or its `entries`".to_string());
     let mut verified = Verified::new(dir);
-    if dir.join(CHECKPOINT_DIR).exists() {
-        let (path, reason) = (dir.to_path_buf(), "the log has lost its `state` or its `entries`".to_string());
-        verified.damage.push(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }));
-    }
+    verified.damage.push(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }));
     verified
 }
 

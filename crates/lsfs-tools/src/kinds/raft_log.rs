@@ -110,6 +110,15 @@ fn lost_snapshot(info: &LogInfo) -> Option<Damage> {
     Some(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }))
 }
 
+/// Whether a log without a state is one that was being made: its state is written last, but before any entry or other part.
+fn is_new(dir: &Path) -> bool {
+    let has_no_entry = match lsfs::Reader::open(dir.join("entries")) {
+        Ok(entries) => entries.bounds().is_ok_and(|held| held.is_empty()),
+        Err(error) => matches!(error, lsfs::Error::NotFound { .. }),
+    };
+    has_no_entry && Env::default().disk.list_dirs(dir).is_ok_and(|parts| parts.len() == 2)
+}
+
 /// Every part as what it is.
 fn verify(dir: &Path) -> anyhow::Result<Verified> {
     let mut verified = Verified::new(dir);
@@ -118,22 +127,18 @@ fn verify(dir: &Path) -> anyhow::Result<Verified> {
     let dirs = info
         .as_ref()
         .map_or_else(|_| ["state", "entries"].map(|name| dir.join(name)).to_vec(), |info| info.parts.clone());
-    // Snapshots first: the entries take long, and a writer replaces its snapshot meanwhile.
-    let found: Vec<_> = parts(&dirs)?.into_iter().rev().map(|(part, kind)| (kind.verify)(part)).collect();
-    for found in found.into_iter().rev() {
-        match found {
-            // Its creation was cut short. With records in it, this would be damage.
-            Err(error) if matches!(error.downcast_ref(), Some(lsfs::Error::NotFound { .. })) => {}
-            found => verified.add(found?),
-        }
+    if matches!(info, Err(lsfs_raft::Error::StateMissing { .. })) && is_new(dir) {
+        return Ok(verified);
     }
+    let lost = info.as_ref().ok().and_then(|info| info.lost_snapshot.as_deref());
+    // Snapshots first: the entries take long, and a writer replaces its snapshot meanwhile.
+    let left = parts(&dirs)?.into_iter().rev().filter(|(part, _)| Some(*part) != lost);
+    let found: Vec<_> = left.map(|(part, kind)| (kind.verify)(part)).collect::<Result<_, _>>()?;
+    found.into_iter().rev().for_each(|part| verified.add(part));
     match info {
         Ok(info) => {
             verified.damage.extend(damage_of_state(dir, &info).into_iter().chain(lost_snapshot(&info)))
         }
-        // The state of a new log is written last.
-        Err(lsfs_raft::Error::StateMissing { .. })
-            if verified.records == 0 && !dir.join("snapshots").exists() => {}
         // The damage found already explains it.
         Err(_) if !verified.damage.is_empty() => {}
         Err(error) => return Err(error.into()),

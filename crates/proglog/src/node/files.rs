@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use lsfs::{Env, FinalData, RecordStream};
 
 use super::identity::expect_new;
-use super::{CONTACTS_DIR, HISTORY_DIR, Identity, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR};
+use super::{
+    CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, Identity, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR,
+};
 use crate::partition::PartitionState;
 use crate::raft::CHECKPOINT_DIR;
 use crate::tier::OnlyStored;
@@ -44,6 +46,9 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     let mut names = if env.disk.exists(&topics) { env.disk.list_dirs(&topics)? } else { Vec::new() };
     names.sort_unstable();
     for topic in names.into_iter().map(|name| topics.join(name)) {
+        if env.disk.exists(&topic.join(DELETED_FILE)) {
+            continue;
+        }
         let mut partitions = match env.disk.list_dirs(&topic) {
             // The node has deleted it meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,

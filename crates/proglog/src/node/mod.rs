@@ -83,6 +83,8 @@ const NO_TIMESTAMP: i64 = -1;
 /// Names in the directory of a node.
 const META_DIR: &str = "meta";
 const TOPICS_DIR: &str = "topics";
+/// In the directory of a topic that is being removed: what is left there is no damage.
+const DELETED_FILE: &str = "deleted";
 const NODE_DIR: &str = "node";
 const CONTACTS_DIR: &str = "contacts";
 pub(crate) const HISTORY_DIR: &str = "history";

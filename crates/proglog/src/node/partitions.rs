@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use lsfs::io::OpenMode;
 use lsfs::{Env, StreamOptions};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{NODE_DIR, PartitionFault};
+use super::{DELETED_FILE, NODE_DIR, PartitionFault};
 use crate::cluster::Peers;
 use crate::meta::{MetaState, Topic};
 use crate::metrics::Metrics;
@@ -123,7 +124,7 @@ impl Partitions {
             is_there
         });
         for (dir, partitions) in gone {
-            tokio::spawn(remove_files(self.env.clone(), dir, partitions));
+            tokio::spawn(remove_topic(self.env.clone(), dir, partitions));
         }
         for (name, topic) in topics {
             let topic_dir = topic_dir(&self.dir, &name, topic.id);
@@ -288,7 +289,7 @@ impl Partitions {
             match id {
                 Some(id) if state.topics().any(|(_, topic)| topic.id == id) => {}
                 Some(id) if state.has_deleted(id) => {
-                    tokio::spawn(remove_files(self.env.clone(), dir, Vec::new()));
+                    tokio::spawn(remove_topic(self.env.clone(), dir, Vec::new()));
                 }
                 _ => tracing::warn!(dir = %dir.display(), "no topic has this directory; it is left alone"),
             }
@@ -328,6 +329,18 @@ async fn stop_opened(mut opened: watch::Receiver<Opened>) -> Result<(), GroupErr
         _ => return Ok(()),
     };
     partition.stop().await
+}
+
+/// Marks the directory of a deleted topic, and removes it. The mark goes last, since files go after directories.
+async fn remove_topic(env: Env, dir: PathBuf, partitions: Vec<watch::Receiver<Opened>>) {
+    let (disk, marked) = (Arc::clone(&env.disk), dir.clone());
+    let mark = move || {
+        disk.open(&marked.join(DELETED_FILE), OpenMode::CreateNew, 4096)?;
+        disk.sync_dir(&marked)
+    };
+    // It may be there already. And a full disk needs the removal all the more.
+    let _only_for_verify: std::io::Result<()> = blocking(mark).await;
+    remove_files(env, dir, partitions).await;
 }
 
 /// Removes the directory of partitions that are not needed any more.

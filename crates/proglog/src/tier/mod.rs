@@ -83,7 +83,10 @@ pub enum TierError {
         /// The first offset that is missing.
         offset: i64,
     },
-    /// The files are somebody else's, or this node cannot have any.
+    /// The namespace is not this cluster's.
+    #[error("{0}")]
+    Foreign(String),
+    /// It cannot be used as it is, or this node cannot have any files.
     #[error("{0}")]
     Refused(String),
     /// Another node has published first.
@@ -314,7 +317,7 @@ impl Tier {
             Err(error) => return error,
         };
         let StoreOptions { url, namespace, .. } = &self.options;
-        TierError::Refused(format!(
+        TierError::Foreign(format!(
             "the namespace {namespace} in {url} {whose}; if all its nodes are lost, `lsfs recover` brings it back; else choose another one with --store-namespace"
         ))
     }
