@@ -34,10 +34,13 @@ fn time_of(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
     if let Ok(timestamp) = text.parse::<Timestamp>() {
         return Ok(timestamp.as_millisecond());
     }
-    if let Ok(zoned) = text.parse::<ZonedDateTime>() {
-        return Ok(zoned.timestamp().as_millisecond());
-    }
     let local = match (text.parse::<DateTime>(), text.parse::<Time>()) {
+        // As a local time it would parse also if nobody knows its zone, and be hours off.
+        (Ok(_), _) if text.contains('[') => {
+            return text.parse::<ZonedDateTime>().map(|zoned| zoned.timestamp().as_millisecond()).map_err(
+                |error| format!("{error}; install tzdata, or give the offset: 2026-01-31T11:40+02:00"),
+            );
+        }
         (Ok(date_time), _) => Some(date_time),
         (_, Ok(_)) if text.contains(['+', '-', 'Z', 'z', '[']) => {
             return Err("a time with a zone needs a date: 2026-01-31T11:40+02:00".to_string());
@@ -91,7 +94,7 @@ mod tests {
             ("12:01", 12 * 3600 + 60 - 24 * 3600),
             ("2026-03-01 00:01", 60),
             ("2026-03-01T00:01-01:00", 2 * 3600 + 60),
-            ("2026-03-01T00:01[UTC]", 3600 + 60),
+            ("2026-03-01T00:01[+00:00]", 3600 + 60),
             ("15m", 42_300),
             ("15m ago", 42_300),
             ("-15m", 42_300),
@@ -103,5 +106,9 @@ mod tests {
             assert_eq!(time_of(text, &now), Ok(expected), "{text}");
         }
         assert!(time_of("11:40+02:00", &now).unwrap_err().contains("needs a date"));
+        assert!(time_of("2026-03-01T00:01[Mars/Olympus]", &now).unwrap_err().contains("give the offset"));
+        // A machine without tzdata knows no zone by its name.
+        let in_utc = jiff::tz::db().get("UTC").ok().map(|_| midnight.as_millisecond() + 3_660_000);
+        assert_eq!(time_of("2026-03-01T00:01[UTC]", &now).ok(), in_utc);
     }
 }
