@@ -439,6 +439,10 @@ fn a_user_mounts_with_fusermount() {
     if place.run("unshare --mount true").0 != 0 {
         return skip("this root may not have mounts of its own");
     }
+    // A root that was never booted has none.
+    if !Path::new("/etc/mtab").exists() {
+        return skip("fusermount3 unmounts for no user without /etc/mtab: ln -s /proc/mounts /etc/mtab");
+    }
     // Only these processes see a /dev/fuse that is for everybody, as most systems have it.
     let user = "setpriv --reuid 65534 --regid 65534 --clear-groups";
     let script = format!(
