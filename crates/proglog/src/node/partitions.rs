@@ -287,7 +287,15 @@ impl Partitions {
             let id = name.rsplit_once('-').and_then(|(_, id)| id.parse::<u32>().ok());
             let dir = self.dir.join(&name);
             match id {
-                Some(id) if state.topics().any(|(_, topic)| topic.id == id) => {}
+                // A meta log from a backup may bring a marked topic back.
+                Some(id) if state.topics().any(|(_, topic)| topic.id == id) => {
+                    let mark = dir.join(DELETED_FILE);
+                    if self.env.disk.exists(&mark)
+                        && let Err(error) = self.env.disk.remove(&mark)
+                    {
+                        tracing::warn!(file = %mark.display(), %error, "verify skips this topic until the file is removed");
+                    }
+                }
                 Some(id) if state.has_deleted(id) => {
                     tokio::spawn(remove_topic(self.env.clone(), dir, Vec::new()));
                 }
@@ -335,6 +343,8 @@ async fn stop_opened(mut opened: watch::Receiver<Opened>) -> Result<(), GroupErr
 async fn remove_topic(env: Env, dir: PathBuf, partitions: Vec<watch::Receiver<Opened>>) {
     let (disk, marked) = (Arc::clone(&env.disk), dir.clone());
     let mark = move || {
+        // Its partitions may still wait for their turn to be made.
+        disk.create_dir_all(&marked)?;
         disk.open(&marked.join(DELETED_FILE), OpenMode::CreateNew, 4096)?;
         disk.sync_dir(&marked)
     };
