@@ -331,6 +331,10 @@ fn a_log_that_is_gone_is_damage_and_one_that_is_being_made_is_not() {
         fs::rename(&part, &away).unwrap();
         lsfs!("verify", &dir).run().expect(4).prints(&["greetings-1/0", "the log has lost"]);
         lsfs!("repair", &dir).run().expect(4);
+        let (checkpoint, also_away) = (partition.join("checkpoint"), scratch.path("also-away"));
+        fs::rename(&checkpoint, &also_away).unwrap();
+        lsfs!("verify", &dir).run().expect(4).prints(&["greetings-1/0", "the log has lost"]);
+        fs::rename(&also_away, &checkpoint).unwrap();
         fs::rename(&away, &part).unwrap();
     }
     fs::rename(dir.join("meta"), &away).unwrap();
@@ -355,8 +359,21 @@ fn a_log_that_is_gone_is_damage_and_one_that_is_being_made_is_not() {
         }
     }
     lsfs!("verify", &dir).run().expect(3);
+    fs::rename(dir.join("meta/state"), &away).unwrap();
+    lsfs!("verify", &dir).run().expect(4).prints(&["meta", "the log has lost"]).says(&["greetings-1/0"]);
+    fs::rename(&away, dir.join("meta/state")).unwrap();
     fs::write(dir.join("topics/greetings-1/deleted"), "").unwrap();
     is_sound();
+}
+
+#[test]
+fn a_start_takes_the_mark_of_deletion_from_a_topic_that_is_there() {
+    let (_scratch, dir) = Scratch::with_path("node");
+    make_node(&dir);
+    let mark = dir.join("topics/greetings-1/deleted");
+    fs::write(&mark, "").unwrap();
+    let _running = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &dir).spawn());
+    assert!(!mark.exists());
 }
 
 #[test]
@@ -578,6 +595,11 @@ fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
         "record 1",
         "have left the node",
     ]);
+
+    let state = data.join("objects/namespaces/topics/files/@cluster/state");
+    fs::rename(&state, scratch.path("away")).unwrap();
+    lsfs!("verify", &data).run().expect(4).prints(&["@cluster/state"]);
+    fs::rename(scratch.path("away"), state).unwrap();
 
     let manifests = data.join("objects/namespaces/topics/manifests");
     fs::rename(&manifests, scratch.path("away")).unwrap();

@@ -66,16 +66,15 @@ fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
 fn verify_parts(dir: &Path) -> anyhow::Result<Vec<Verified>> {
     let list = || files_of(&Env::default(), dir);
     let files = list()?;
-    // A checkpoint is made after its log, and a partition after the meta log.
-    let was_log =
-        |part: &PathBuf| part.join(CHECKPOINT_DIR).exists() || files.logs.len() > 1 && *part == files.logs[0];
+    // A partition is made after the meta log.
+    let was_log = |part: &PathBuf| was_used(part) || files.logs.len() > 1 && *part == files.logs[0];
     let verify = |part: &PathBuf| match super::of(part)? {
         Some(kind) => (kind.verify)(part),
         None if was_log(part) => Ok(lost_log(part)),
         None => Ok(Verified::new(part)),
     };
     let first: Vec<anyhow::Result<Verified>> = files.parts.iter().map(verify).collect();
-    let mut verified = Vec::new();
+    let (mut verified, mut errors) = (Vec::new(), Vec::new());
     for (part, found) in files.parts.iter().zip(first) {
         if found.as_ref().is_ok_and(|found| found.damage.is_empty()) {
             verified.push(found?);
@@ -84,10 +83,26 @@ fn verify_parts(dir: &Path) -> anyhow::Result<Vec<Verified>> {
         // A node that runs makes, changes and removes logs meanwhile. What is wrong the second time, too, counts.
         let found = verify(part);
         if part.try_exists()? && list()?.parts.contains(part) {
-            verified.push(found?);
+            match found {
+                Ok(found) => verified.push(found),
+                Err(error) => errors.push(error),
+            }
         }
     }
+    if !errors.is_empty() && verified.iter().all(|part| part.damage.is_empty()) {
+        return Err(errors.remove(0));
+    }
+    // A log that cannot be read must not hide the damage of the others.
+    errors.iter().for_each(|error| eprintln!("lsfs: a log was not read: {error:#}"));
     Ok(verified)
+}
+
+/// Whether a directory has anything that a log gets only once it is whole.
+fn was_used(dir: &Path) -> bool {
+    let entries = lsfs::Reader::open(dir.join("entries"));
+    dir.join(CHECKPOINT_DIR).exists()
+        || entries.is_ok_and(|entries| entries.bounds().is_ok_and(|held| held.end > 0))
+        || lsfs::FinalData::read_in(Env::default(), dir.join("state")).is_ok_and(|saved| saved.is_some())
 }
 
 fn lost_log(dir: &Path) -> Verified {

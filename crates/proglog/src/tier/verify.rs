@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use seekfs::View;
 
-use super::layout::{Index, LOG};
+use super::layout::{Index, LOG, STATE};
 use super::{Folder, StoredPartition, Tier, TierError};
 use crate::batch::Batches;
 
@@ -115,6 +115,12 @@ impl Tier {
                 }
                 Err(error) => found.note(&format!("{topic}/{number}"), error, None)?,
             }
+        }
+        // A recovery without it has no users and no rules.
+        if let Err(error) = self.state(view, |_| Ok::<_, String>(())).await
+            && !self.has_given_up(view, STATE).await?
+        {
+            found.note(STATE, error, None)?;
         }
         Ok(found)
     }
