@@ -50,7 +50,12 @@ impl GroupError {
         match self {
             GroupError::Log(error) => error.is_corruption(),
             GroupError::Checkpoint(error) => error.is_corruption(),
-            GroupError::State { source, .. } => source.kind() == io::ErrorKind::InvalidData,
+            GroupError::State { source, .. } => {
+                // The reader of a snapshot wraps the engine's error.
+                let of_engine = source.get_ref().and_then(|inner| inner.downcast_ref::<lsfs::Error>());
+                source.kind() == io::ErrorKind::InvalidData
+                    || of_engine.is_some_and(lsfs::Error::is_corruption)
+            }
             GroupError::Repair(_) | GroupError::Raft { .. } => false,
         }
     }

@@ -412,6 +412,21 @@ async fn a_snapshot_replaces_a_short_log_whose_last_entry_has_a_later_term() {
 }
 
 #[test]
+fn damage_in_the_middle_of_a_snapshot_lets_a_node_ask_for_help() {
+    use std::io::{Read, Write};
+
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path().join("snapshot");
+    let mut data = lsfs::DataStream::open(&dir, lsfs::DataStreamOptions::default()).unwrap();
+    data.write_all(&[&[1; 1 << 20][..], b"the middle", &[1; 1 << 20]].concat()).unwrap();
+    data.mark().unwrap();
+    data.close().unwrap();
+    assert!(damage(&dir, b"the middle"));
+    let source = lsfs::DataReader::open(&dir).unwrap().read_to_end(&mut Vec::new()).unwrap_err();
+    assert!(GroupError::State { dir, source }.is_damage());
+}
+
+#[test]
 fn a_state_of_a_later_version_is_no_damage() {
     let mut later = State::encode(&PartitionState::default());
     later[0] = 99;
