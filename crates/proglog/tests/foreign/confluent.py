@@ -47,8 +47,9 @@ del other
 while len(one.assignment()) != 4:
     assert time.time() < deadline, "nobody has the partitions of the dead consumer"
     read(one)
-while set(seen) != set(range(2000)):
-    assert time.time() < deadline, f"only {len(set(seen))} of 2000 records"
+# The dead consumer committed nothing, so this one reads its records again, however many it had seen.
+while set(seen) != set(range(2000)) or any(at.offset != 500 for at in one.position(one.assignment())):
+    assert time.time() < deadline, f"only {len(set(seen))} of 2000 records, at {one.position(one.assignment())}"
     read(one)
 one.commit(asynchronous=False)
 one.close()
