@@ -20,9 +20,9 @@ build:
 dist:
     cargo xtask dist
 
-# The quick tests; CONTRIBUTING.md has the other tiers
+# All tests
 test:
-    cargo test
+    cargo test --workspace
 
 # Those of the Python package
 test-python:

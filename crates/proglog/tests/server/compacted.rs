@@ -1,12 +1,10 @@
 //! Compacted topics as their clients see them.
 
 use std::collections::BTreeMap;
-use std::process::Stdio;
-
-use lsfs_proof::{has_programs, python};
+use std::process::{Command, Stdio};
 
 use super::command::{Serving, pipe, proglog, text};
-use super::foreign::{run, sources};
+use super::foreign::{has_kcat, python, run, sources};
 use super::secure::wait;
 
 /// Writes to the topic `state`, waits for its compaction, and returns a line for each record that is left.
@@ -45,10 +43,10 @@ fn compact(serving: &Serving, codecs: [&str; 4]) -> String {
 }
 
 #[test]
-fn compaction_is_counted_and_nobody_writes_without_a_key() {
+fn kcat_reads_over_gaps_and_nobody_writes_without_a_key() {
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(dir.path(), 0);
-    compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
+    let expected = compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
     let page = serving.metrics();
     let zeros = page.lines().filter(|line| line.starts_with("proglog_compaction_") && line.ends_with(" 0"));
     assert!(zeros.eq(["proglog_compaction_failures_total 0"]), "{page}");
@@ -57,30 +55,21 @@ fn compaction_is_counted_and_nobody_writes_without_a_key() {
     let mut keyless = proglog(&["produce", "state", "--server", &serving.server, "--file"]);
     let refused = keyless.arg(dir.path().join("line")).stdin(Stdio::null()).output().unwrap();
     assert!(!refused.status.success() && text(&refused.stderr).contains("it has no key"), "{refused:?}");
-}
 
-#[test]
-#[ignore = "interop"]
-fn kcat_reads_over_gaps() {
-    if !has_programs(&["kcat"]) {
-        return;
+    if has_kcat() {
+        let line = format!("60 kcat -b {} -t state -C -o beginning -e -q -f", serving.server);
+        assert_eq!(run(Command::new("timeout").args(line.split(' ')).arg("%o %k %s\\n")), expected);
     }
-    let dir = tempfile::tempdir().unwrap();
-    let serving = Serving::start(dir.path(), 0);
-    let expected = compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
-    let line = format!("60 kcat -b {} -t state -C -o beginning -e -q -f", serving.server);
-    assert_eq!(run(lsfs_proof::command("timeout").args(line.split(' ')).arg("%o %k %s\\n")), expected);
 }
 
 #[test]
-#[ignore = "interop"]
 fn python_clients_read_over_gaps() {
     let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(dir.path(), 0);
     // For the others, kafka-python needs more packages.
     let expected = compact(&serving, ["gzip", "none", "gzip", "none"]);
-    let mut read = lsfs_proof::command("timeout");
+    let mut read = Command::new("timeout");
     assert_eq!(
         run(read.arg("60").arg(python).arg(sources().join("compacted.py")).args([&serving.server, "state"])),
         expected

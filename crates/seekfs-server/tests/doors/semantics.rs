@@ -3,7 +3,6 @@
 use crate::support::{Place, can_mount};
 
 #[test]
-#[ignore = "interop"]
 fn the_examples_do_what_they_show() {
     if !can_mount() {
         return;

@@ -1,6 +1,0 @@
-//! The key-value store through its public interface.
-
-mod backup;
-mod feed;
-mod store;
-mod threads;

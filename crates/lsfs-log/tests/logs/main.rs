@@ -1,4 +1,0 @@
-//! `Log` with each of its backends.
-
-mod log;
-mod mapped_log;

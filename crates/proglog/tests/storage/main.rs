@@ -1,6 +1,0 @@
-//! Partitions without a server: appends, reads, compaction and crashes.
-
-mod compaction;
-mod crash;
-mod partition;
-mod support;

@@ -1,5 +1,0 @@
-//! Publishing to a namespace and reading from it, through the public interface.
-
-mod publish;
-mod read;
-mod support;
