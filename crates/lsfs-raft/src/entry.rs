@@ -6,7 +6,7 @@
 use crate::error::EntryFault;
 
 /// First byte of every entry: kind of record and version of the layout.
-pub(crate) const ENTRY_MAGIC: u8 = 0xE1;
+pub const ENTRY_MAGIC: u8 = 0xE1;
 
 /// What an entry is for; the type code of its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

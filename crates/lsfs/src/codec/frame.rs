@@ -16,13 +16,13 @@ const SHORT_BYTES: usize = 9;
 /// Bytes of a narrow header with a longer body, before its piece checksums.
 const NARROW_BYTES: usize = SHORT_BYTES + 4;
 /// In a packed segment, a body with fewer bytes than this is short: one checksum covers header and body.
-const SHORT_BODY_BYTES_END: usize = 1 << 10;
+pub const SHORT_BODY_BYTES_END: usize = 1 << 10;
 /// Bytes of the longest header of a body that has one piece.
 pub const FRAME_HEADER_BYTES_MAX: usize = WIDE_BYTES + 4;
 /// Each piece of a body has its own checksum. All pieces have this size, but the last may be shorter.
 pub const FRAME_PIECE_BYTES: usize = 64 << 10;
 /// In [`FrameLayout::Aligned`] the body of a frame with at least [`FRAME_PIECE_BYTES`] begins at a multiple of this.
-const FRAME_BODY_ALIGNMENT: u64 = 4096;
+pub const FRAME_BODY_ALIGNMENT: u64 = 4096;
 /// The largest body a frame can have.
 pub const FRAME_BODY_BYTES_MAX: u32 = 1 << 30;
 
@@ -171,7 +171,7 @@ impl FrameLayout {
 
     /// Bytes that always suffice to decode a header: those of the longest header, or of a whole frame with a short
     /// body.
-    pub(crate) fn decoded_bytes_max(self, body_limit_bytes: u32) -> usize {
+    pub fn decoded_bytes_max(self, body_limit_bytes: u32) -> usize {
         self.header_bytes(body_limit_bytes).max(SHORT_BYTES + SHORT_BODY_BYTES_END)
     }
 
@@ -200,7 +200,7 @@ pub fn piece_checksums(body: &[u8]) -> impl Iterator<Item = u32> + '_ {
 }
 
 /// As [`piece_checksums`], for a body in two parts.
-pub(crate) fn piece_checksums_of(parts: [&[u8]; 2]) -> impl Iterator<Item = u32> + '_ {
+pub fn piece_checksums_of(parts: [&[u8]; 2]) -> impl Iterator<Item = u32> + '_ {
     let [first, second] = parts;
     let (middle, end) = (first.len(), first.len() + second.len());
     let starts = (0..end.max(1)).step_by(FRAME_PIECE_BYTES);
@@ -262,7 +262,7 @@ impl FrameIdentity {
     /// Whether a header may begin with these bytes. With an `epoch`, only headers of that epoch count. A search for
     /// frames asks this before it computes a checksum.
     #[inline]
-    pub(crate) fn may_begin(&self, bytes: &[u8], epoch: Option<u16>) -> bool {
+    pub fn may_begin(&self, bytes: &[u8], epoch: Option<u16>) -> bool {
         if bytes.len() < self.layout.header_bytes_min() {
             return false;
         }
@@ -379,7 +379,7 @@ impl FrameHeader {
     }
 
     /// Makes a sync marker of an encoded frame, and updates its checksum.
-    pub(crate) fn set_sync_marker(target: &mut [u8], identity: &FrameIdentity, position: u64) {
+    pub fn set_sync_marker(target: &mut [u8], identity: &FrameIdentity, position: u64) {
         match identity.layout {
             FrameLayout::Aligned => target[8] |= FLAG_SYNC_MARKER,
             FrameLayout::Packed => target[7] |= FLAG_SYNC_MARKER << (WORD_FLAGS_SHIFT - 8),
@@ -477,7 +477,7 @@ impl FrameHeader {
     /// As [`FrameHeader::decode`], with the body in another buffer. `body` is only called for a short body: it takes
     /// the body's length and returns the bytes that follow the header.
     #[inline]
-    pub(crate) fn decode_apart<'b>(
+    pub fn decode_apart<'b>(
         head: &[u8],
         identity: &FrameIdentity,
         position: u64,

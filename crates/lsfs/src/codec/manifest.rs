@@ -194,7 +194,7 @@ impl Manifest {
     }
 
     /// Removes lost ranges outside the records that the stream holds now: those records were purged or truncated.
-    pub(crate) fn clip_lost(&mut self) {
+    pub fn clip_lost(&mut self) {
         let held = self.first_index..self.active().next_index;
         for range in &mut self.lost {
             *range = range.start.max(held.start)..range.end.min(held.end);

@@ -32,8 +32,9 @@ pub use compression::{Compression, DecompressFault};
 pub use file_header::{FILE_HEADER_BYTES, FORMAT_VERSION, FileHeader, FileHeaderFault, FileKind, StreamId};
 pub use footer::{FOOTER_BYTES, Footer, FooterFault};
 pub use frame::{
-    FRAME_BODY_BYTES_MAX, FRAME_HEADER_BYTES_MAX, FRAME_PIECE_BYTES, FrameFault, FrameHeader, FrameIdentity,
-    FrameLayout, check_pieces, piece_checksums,
+    FRAME_BODY_ALIGNMENT, FRAME_BODY_BYTES_MAX, FRAME_HEADER_BYTES_MAX, FRAME_PIECE_BYTES, FrameFault,
+    FrameHeader, FrameIdentity, FrameLayout, SHORT_BODY_BYTES_END, check_pieces, piece_checksums,
+    piece_checksums_of,
 };
 pub use index_entry::{INDEX_ENTRY_BYTES, IndexEntry};
 pub(crate) use manifest::lost_range_of;
@@ -52,12 +53,12 @@ pub use segment_statistics::{
 pub use slice::{
     SLICE_HEADER_BYTES, SLICE_OVERHEAD_BYTES, SLICE_TAILER_BYTES, SliceFault, SliceView, put_slice,
 };
-pub use sparse_table::{SparseTable, SparseTableFault};
+pub use sparse_table::{SPARSE_TABLE_HEADER_BYTES, SparseTable, SparseTableFault};
 
 pub(crate) use block::{BLOCK_HEADER_LAYOUT, BLOCK_TAILER_LAYOUT};
 pub(crate) use file_header::FILE_HEADER_LAYOUT;
 pub(crate) use footer::FOOTER_LAYOUT;
-pub(crate) use frame::{NARROW_FRAME_LAYOUT, SET_FRAME_LAYOUT, piece_checksums_of};
+pub(crate) use frame::{NARROW_FRAME_LAYOUT, SET_FRAME_LAYOUT};
 pub(crate) use index_entry::INDEX_ENTRY_LAYOUT;
 pub(crate) use manifest::{LOST_RANGE_LAYOUT, MANIFEST_ENTRY_LAYOUT, MANIFEST_LAYOUT};
 pub(crate) use mapped_frame::MAPPED_FRAME_LAYOUT;

@@ -36,7 +36,7 @@ pub enum SparseTableFault {
 const MAGIC: [u8; 8] = *b"LSFSspar";
 const VERSION: u32 = 1;
 /// Bytes before the first offset.
-const SPARSE_TABLE_HEADER_BYTES: usize = 48;
+pub const SPARSE_TABLE_HEADER_BYTES: usize = 48;
 
 impl SparseTable {
     /// The table's bytes.

@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::path::Path;
 
-use lsfs::{Cursor, Env, Error, Reader, Record, RecordRef, RecordStream, Result, StreamOptions};
+use crate::{Cursor, Env, Error, Reader, Record, RecordRef, RecordStream, Result, StreamOptions};
 
-use crate::backend::{Durability, LogRecords, LogSegment, StorageBackend, StoreKind};
+use crate::log::backend::{Durability, LogRecords, LogSegment, StorageBackend, StoreKind};
 
 /// A log in a record stream.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl BlockStore {
     fn writer(&self) -> Result<&RecordStream> {
         match self {
             BlockStore::Writer(stream) => Ok(stream),
-            BlockStore::Reader(_, reader) => Err(crate::read_only(reader.dir())),
+            BlockStore::Reader(_, reader) => Err(crate::log::read_only(reader.dir())),
         }
     }
 }
@@ -84,7 +84,7 @@ impl StorageBackend for BlockStore {
                 spans.map(|s| segment(s.base_index, s.next_index, s.used_bytes, s.is_sealed)).collect()
             }
             BlockStore::Reader(env, reader) => {
-                let infos = lsfs::inspect(env, reader.dir())?.segments.into_iter();
+                let infos = crate::inspect(env, reader.dir())?.segments.into_iter();
                 infos.map(|s| segment(s.base_index, s.next_index, s.used_bytes, s.is_sealed)).collect()
             }
         })

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use lsfs::codec::{MAPPED_FRAME_HEADER_BYTES, MappedFrameLook};
-use lsfs::{Corruption, Env, Error, Progress, Result, VerifyReport};
+use crate::codec::{MAPPED_FRAME_HEADER_BYTES, MappedFrameLook};
+use crate::{Corruption, Env, Error, Progress, Result, VerifyReport};
 
 use super::segment::{OpenSegments, Place, damage};
 use super::{MmapOptions, is_written, recovery};
-use crate::LogOptions;
+use crate::log::LogOptions;
 
 /// A mapped log and its segments.
 #[derive(Clone, Debug)]

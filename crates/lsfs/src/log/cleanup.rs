@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::path::PathBuf;
 
-use lsfs::{Env, Error, Result};
+use crate::{Env, Error, Result};
 
 /// A segment that the log no longer has, and whose files can be removed.
 #[derive(Clone, Debug, PartialEq, Eq)]

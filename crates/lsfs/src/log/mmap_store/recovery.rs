@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use lsfs::codec::MappedFrameLook;
-use lsfs::{Env, Error, LOCK_NAME, Result};
+use crate::codec::MappedFrameLook;
+use crate::{Env, Error, LOCK_NAME, Result};
 
 use super::files::{
     self, INDEX_EXTENSION, LOG_EXTENSION, MappedFile, Names, RESET_EXTENSION, SPARSE_EXTENSION,
 };
 use super::segment::{Active, Place, Sealed};
 use super::{MmapOptions, is_written, open_active};
-use crate::cleanup::{DroppedSegment, StorageCleanup};
+use crate::log::cleanup::{DroppedSegment, StorageCleanup};
 
 /// What a path should hold, for error messages.
 const MMAP_LOG: &str = "a mapped log";

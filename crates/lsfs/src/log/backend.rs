@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::ops::Range;
 
-use lsfs::{Record, RecordRef, Result};
+use crate::{Record, RecordRef, Result};
 
 /// Where a log keeps its records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub trait StorageBackend: Send + Sync + Debug {
     /// The record with this offset.
     ///
     /// # Errors
-    /// [`Error::OutOfRange`](lsfs::Error::OutOfRange) outside the log, [`Error::LeftOut`](lsfs::Error::LeftOut) in a
+    /// [`Error::OutOfRange`](crate::Error::OutOfRange) outside the log, [`Error::LeftOut`](crate::Error::LeftOut) in a
     /// gap that a rewrite left.
     fn read(&self, offset: u64) -> Result<Record>;
     /// Reads the records of a range in order, without gaps.
