@@ -111,7 +111,7 @@ fn routes_are_listed() {
     let parameter = Regex::new(r"\{[^}]*\}|[A-Z]+").unwrap();
     let plain =
         |paths: Names| paths.iter().map(|path| parameter.replace_all(path, "*").into_owned()).collect();
-    let tables = first_cells(&(page("http.md") + &section("operations.md", "Files with versions")));
+    let tables = first_cells(&page("http.md"));
     let documented = find(r"`(?:[A-Z]+ )?(/[^`?]*)[^`]*`", &tables);
     expect_same(&plain(documented), &plain(find(r#"\.route\(\s*"([^"]+)""#, &CODE)));
 }
