@@ -5,6 +5,17 @@ use clap::{Arg, Command};
 const HEAD: &str = "| command or flag | variable | |\n|---|---|---|\n";
 /// Flags are listed apart from their commands if that saves so many rows.
 const SAVED_ROWS_MIN: usize = 6;
+/// The heading of each set of shared flags, after the program of its first command and its first flag.
+const HEADINGS: [(&str, &str, &str); 8] = [
+    ("lsfs", "--config-file", "Node flags"),
+    ("lsfs", "--quiet", "Summary flags"),
+    ("kvs", "--from", "Listing flags"),
+    ("kvs", "--json", "JSON of kvs"),
+    ("proglog", "--server", "Client flags"),
+    ("proglog", "--json", "JSON of proglog"),
+    ("seekfs", "--ns", "Namespace flag"),
+    ("seekfs", "--at", "Version flag"),
+];
 
 #[derive(Clone, Debug, PartialEq)]
 struct Flag {
@@ -25,6 +36,18 @@ struct Entry {
 struct Set<'a> {
     commands: Vec<&'a str>,
     flags: Vec<&'a Flag>,
+}
+
+impl Set<'_> {
+    fn heading(&self) -> &'static str {
+        let (command, first) = (self.commands[0], &self.flags[0].name);
+        let found = HEADINGS.iter().find(|(program, flag, _)| command.starts_with(program) && first == flag);
+        found.unwrap_or_else(|| panic!("HEADINGS lacks the set that begins with {first} of {command}")).2
+    }
+
+    fn anchor(&self) -> String {
+        self.heading().to_lowercase().replace(' ', "-")
+    }
 }
 
 fn quoted<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
@@ -132,10 +155,10 @@ pub(super) fn tables(lsfs: &Command, products: &[Command]) -> String {
             text += &row([&format!("**{}**", entry.name), "", &entry.about]);
             let own = entry.flags.iter().filter(|flag| !sets.iter().any(|set| set.flags.contains(flag)));
             text.extend(own.map(|flag| flag.row.as_str()));
-            let of_entry = (1..).zip(&sets).filter(|(_, set)| set.commands.contains(&entry.name.as_str()));
-            let links = of_entry.map(|(number, set)| match set.flags.len() {
-                1 => format!("[`{}`](#set-{number})", set.flags[0].name),
-                count => format!("[`{}` and {} more](#set-{number})", set.flags[0].name, count - 1),
+            let of_entry = sets.iter().filter(|set| set.commands.contains(&entry.name.as_str()));
+            let links = of_entry.map(|set| match set.flags.len() {
+                1 => format!("[`{}`](#{})", set.flags[0].name, set.anchor()),
+                count => format!("[`{}` and {} more](#{})", set.flags[0].name, count - 1, set.anchor()),
             });
             let links = links.collect::<Vec<_>>().join(", ");
             if !links.is_empty() {
@@ -144,8 +167,8 @@ pub(super) fn tables(lsfs: &Command, products: &[Command]) -> String {
         }
     }
     text += "\n### Flags that commands share\n";
-    for (number, set) in (1..).zip(&sets) {
-        text += &format!("\n#### Set {number}\n\nOf {}.\n\n{HEAD}", quoted(&set.commands));
+    for set in &sets {
+        text += &format!("\n#### {}\n\n{HEAD}", set.heading());
         text.extend(set.flags.iter().map(|flag| flag.row.as_str()));
     }
     text
