@@ -254,8 +254,8 @@ class Items:
                 for fact in self.member(f"{name}::{member['name']}", member, writer):
                     yield fact, is_hidden(member)
                 of_kind, inner = tagged(member["inner"])
-                if not inner[{"function": "has_body", "assoc_const": "value", "assoc_type": "type"}[of_kind]]:
-                    yield f"{name} requires {{{member['name']}}}", False
+                has_default = inner[{"function": "has_body", "assoc_const": "value", "assoc_type": "type"}[of_kind]]
+                yield f"{name} {'provides' if has_default else 'requires'} {{{member['name']}}}", False
             return
         yield f"{name} {kind}{head}{where}", False
         if kind == "struct":
