@@ -20,9 +20,9 @@ build:
 dist:
     cargo xtask dist
 
-# All tests
+# The quick tests; CONTRIBUTING.md has the other tiers
 test:
-    cargo test --workspace
+    cargo test
 
 # Those of the Python package
 test-python:

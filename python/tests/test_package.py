@@ -59,6 +59,17 @@ def test_the_import_takes_nothing_large():
     assert not {"asyncio", "dataclasses", "fsspec", "json", "threading", "typing_extensions"} & set(taken)
 
 
+def test_a_wheel_without_the_command_says_how_to_get_it_and_hides_none():
+    scripts = Path(sys.executable).parent
+    os.mkdir("bin")
+    os.symlink(shutil.which("head"), "bin/head")
+    env = {"PATH": f"{scripts}:{os.path.abspath('bin')}"}
+    alone = subprocess.run(["lsfs", "up"], env=env, capture_output=True, text=True, timeout=60)
+    assert (alone.returncode, alone.stdout) == (3, "") and "cargo install --locked" in alone.stderr
+    shutil.copy(shutil.which("echo"), "bin/lsfs")
+    assert subprocess.check_output(["lsfs", "a  b", "c"], env=env, text=True, timeout=60) == "a  b c\n"
+
+
 def pythons():
     found = {}
     for minor in range(11, 20):

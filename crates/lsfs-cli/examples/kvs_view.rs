@@ -108,7 +108,7 @@ fn main() -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Write};
-    use std::process::{Child, Command, Stdio};
+    use std::process::{Child, Stdio};
     use std::time::{Duration, Instant};
 
     use proglog::batch::NewRecord;
@@ -143,7 +143,7 @@ mod tests {
         let (runtime, mut model) =
             (tokio::runtime::Runtime::new().unwrap(), BTreeMap::<String, (Option<String>, u64)>::new());
         for life in (0..8).rev() {
-            let mut command = Command::new(std::env::current_exe().unwrap());
+            let mut command = lsfs_proof::command(std::env::current_exe().unwrap());
             let mut server = Killed(
                 command.arg("--nocapture").env(SERVES, dir.path()).stdout(Stdio::piped()).spawn().unwrap(),
             );

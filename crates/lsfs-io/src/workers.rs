@@ -379,6 +379,9 @@ impl Drop for Handle {
 
 #[cfg(test)]
 mod tests {
+    // Its watchdog ends the waits below.
+    use lsfs_proof as _;
+
     use super::*;
     use std::sync::atomic::AtomicUsize;
     use std::sync::mpsc;

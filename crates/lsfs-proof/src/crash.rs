@@ -10,7 +10,7 @@
 
 use lsfs::io::{CrashStyle, SimDisk};
 
-use crate::{Choices, budget};
+use crate::{Choices, budget, setting};
 
 /// A program that is crashed: what it does, and what a crash may leave of it.
 pub trait Workload {
@@ -175,11 +175,12 @@ fn look<W: Workload>(
     Ok(found)
 }
 
-/// Crashes workloads with rising seeds until `wanted` disks were checked. Panics at the first broken promise.
+/// Crashes workloads with rising seeds until `wanted` disks were checked, or a thousand in the quick tier. Panics at the
+/// first broken promise.
 ///
 /// `LSFS_CRASH_IMAGES` replaces `wanted`, `LSFS_CRASH_SEED` the first seed.
 pub fn crash_images<W: Workload>(what: &str, wanted: u64) {
-    let (first_seed, wanted) = (budget("LSFS_CRASH_SEED", 1), budget("LSFS_CRASH_IMAGES", wanted));
+    let (first_seed, wanted) = (setting("LSFS_CRASH_SEED", 1), budget("LSFS_CRASH_IMAGES", 1_000, wanted));
     rising_seeds(&format!("crash images of {what}"), first_seed, wanted, |seed, _missing| {
         crash_everywhere::<W>(seed).unwrap_or_else(|finding| panic!("{what}: {finding}"))
     });

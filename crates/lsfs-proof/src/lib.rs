@@ -7,13 +7,13 @@
 //! - [`rename_under_writer`]: a directory that is renamed while a writer has it open.
 //! - [`format_examples`]: what docs/format.md says that bytes look like.
 //! - [`SmallDisk`]: a disk that can be filled.
+//! - [`command`]: a child process that ends with its test.
 //!
-//! All of them draw from a seed ([`Choices`]), and an error names it. Variables of the environment set how long they
+//! All of them draw from a seed ([`Choices`]), and an error names it. The tier and the environment set how long they
 //! run ([`budget`]). `docs/design/0010-proof-kit.md` says why there are these drivers, and which known defects they
 //! must find.
 
-#![forbid(unsafe_code)]
-
+mod children;
 mod close;
 mod crash;
 mod faults;
@@ -21,12 +21,15 @@ mod format;
 mod rename;
 mod rounds;
 mod small_disk;
+mod tier;
+mod watchdog;
 
 use std::sync::Arc;
 
 use lsfs::Env;
 use lsfs::io::{SimDisk, SimRuntime};
 
+pub use children::command;
 pub use close::close_at_once;
 pub use crash::{Workload, crash_everywhere, crash_images, rising_seeds};
 pub use faults::{Strike, strike_everywhere};
@@ -34,6 +37,7 @@ pub use format::{format_document, format_examples};
 pub use rename::{files_below, rename_under_writer};
 pub use rounds::{Doing, Subject, thread_round, thread_rounds};
 pub use small_disk::SmallDisk;
+pub use tier::{budget, has_programs, installed, lacks, python, setting, skip};
 
 /// The simulated disk with a runtime without threads. Each open needs its own seed, since random ids are drawn from it.
 pub fn sim_env(disk: &SimDisk, seed: u64) -> Env {
@@ -64,9 +68,4 @@ impl Choices {
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
-}
-
-/// A number from the environment, or the default. Long runs set it.
-pub fn budget(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
 }

@@ -10,7 +10,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::{Choices, budget};
+use crate::{Choices, budget, setting};
 
 /// An object that many threads call at once.
 pub trait Subject: Send + Sync + 'static {
@@ -47,10 +47,10 @@ const CALLS_MAX: u64 = 30;
 
 /// Makes rounds of random calls on one subject until the time is over; panics at a finding of [`thread_round`].
 ///
-/// `LSFS_ROUND_SECONDS` replaces the time (3 s), `LSFS_ROUND_SEED` the seed.
+/// `LSFS_ROUND_SECONDS` replaces the time (1 s, or 3 s in the full tier), `LSFS_ROUND_SEED` the seed.
 pub fn thread_rounds<S: Subject>(what: &str, subject: S) {
-    let time = Duration::from_secs(budget("LSFS_ROUND_SECONDS", 3));
-    let seed = budget("LSFS_ROUND_SEED", 1);
+    let time = Duration::from_secs(budget("LSFS_ROUND_SECONDS", 1, 3));
+    let seed = setting("LSFS_ROUND_SEED", 1);
     let (subject, started) = (Arc::new(subject), Instant::now());
     let mut choices = Choices::new(seed);
     let mut rounds = 0;
@@ -71,7 +71,7 @@ pub fn thread_rounds<S: Subject>(what: &str, subject: S) {
 /// If a call panics, or if for 20 s (`LSFS_ROUND_PATIENCE`) no thread gets on: then with the call that each is in. The
 /// threads that hang are left alone, for nothing can end them.
 pub fn thread_round<S: Subject>(subject: &Arc<S>, choices: &mut Choices) -> Result<(), String> {
-    round(subject, choices, Duration::from_secs(budget("LSFS_ROUND_PATIENCE", 20)))
+    round(subject, choices, Duration::from_secs(setting("LSFS_ROUND_PATIENCE", 20)))
 }
 
 fn round<S: Subject>(subject: &Arc<S>, choices: &mut Choices, patience: Duration) -> Result<(), String> {

@@ -21,7 +21,7 @@ impl SmallDisk {
         match mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), options.as_c_str()) {
             Ok(()) => Some(SmallDisk(dir)),
             Err(error) => {
-                eprintln!("SKIPPED: cannot mount a tmpfs here ({error}); this test needs to be root");
+                crate::skip(&format!("cannot mount a tmpfs here ({error}); this test needs to be root"));
                 None
             }
         }

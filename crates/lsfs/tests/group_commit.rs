@@ -293,7 +293,7 @@ impl WritePath for Log {
 }
 
 fn check(scenario: fn()) {
-    let schedules = lsfs_proof::budget("LSFS_SCHEDULES", 3000) as usize;
+    let schedules = lsfs_proof::budget("LSFS_SCHEDULES", 200, 3000) as usize;
     shuttle::check_random(scenario, schedules);
     // Few thread switches, at the worst moments.
     shuttle::check_pct(scenario, schedules, 3);

@@ -1,13 +1,13 @@
 //! Servers as processes, each on a network of its own where the system has them: killed, stopped for a while, cut off, wiped and joined
 //! by others, while producers write as fast as they can. What was acknowledged is there, once and in order.
 //!
-//! `PROGLOG_KILLS=20 cargo test --release -p lsfs-proglog --test processes -- --nocapture` kills more leaders, and says how long nobody
+//! `PROGLOG_KILLS=20 cargo xtask test full servers_keep -- --nocapture` kills more leaders, and says how long nobody
 //! was served.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ const OWN_NETWORK: &str = "PROGLOG_TEST_OWN_NETWORK";
 
 /// Runs a program, and returns whether it did what it should.
 fn run(program: &str, args: &[&str]) -> bool {
-    let mut command = Command::new(program);
+    let mut command = lsfs_proof::command(program);
     command.args(args).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().is_ok_and(|status| status.success())
 }
@@ -52,7 +52,7 @@ impl Place {
             return Place { host: "127.0.0.1".to_string(), ports: (free(), free()), network: None };
         }
         // It says something once it has its network.
-        let mut keeper = Command::new("unshare");
+        let mut keeper = lsfs_proof::command("unshare");
         keeper.args(["-n", "sh", "-c", "echo; exec sleep 3600"]).stdout(Stdio::piped());
         let mut network = keeper.spawn().unwrap();
         let mut said = [0];
@@ -96,11 +96,11 @@ impl Server {
         let program = env!("CARGO_BIN_EXE_proglog");
         let mut command = match &self.place.network {
             Some(network) => {
-                let mut command = Command::new("nsenter");
+                let mut command = lsfs_proof::command("nsenter");
                 command.args(["-t", &network.id().to_string(), "-n", program]);
                 command
             }
-            None => Command::new(program),
+            None => lsfs_proof::command(program),
         };
         command.arg("serve").arg("--data-dir").arg(&self.dir).args(["--node-name", &self.name()]);
         command.args(["--bind-addr", &self.nodes(), "--rpc-port", &self.place.ports.0.to_string()]);
@@ -130,7 +130,7 @@ impl Server {
 
     /// What the cluster looks like to it.
     fn status(&self) -> Option<Value> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_proglog"));
+        let mut command = lsfs_proof::command(env!("CARGO_BIN_EXE_proglog"));
         command.args(["cluster", "status", "--json", "--server", &self.clients()]);
         let answer = command.stderr(Stdio::null()).output().unwrap();
         serde_json::from_slice(&answer.stdout).ok()
@@ -277,7 +277,7 @@ async fn live() {
     more(500).await;
 
     let mut gaps = Vec::new();
-    for _ in 0..budget("PROGLOG_KILLS", 3) {
+    for _ in 0..budget("PROGLOG_KILLS", 1, 3) {
         let leader = wait_for_leader(&servers).await;
         seen.lock().unwrap().take_longest();
         servers[leader].kill();
@@ -346,7 +346,7 @@ fn has_run_in_own_network() -> bool {
         eprintln!("links are not cut: this needs `unshare` and `ip`, and leave to make networks");
         return false;
     }
-    let mut again = Command::new("unshare");
+    let mut again = lsfs_proof::command("unshare");
     again.args(unshare).arg(std::env::current_exe().unwrap()).args(std::env::args_os().skip(1));
     assert!(again.env(OWN_NETWORK, "1").status().unwrap().success(), "it failed, as said above");
     true

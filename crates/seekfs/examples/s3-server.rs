@@ -1,7 +1,7 @@
 //! A small S3 server for trying things out: `cargo run --example s3-server -- DIR [HOST:PORT]`. The folders of the directory are
 //! its buckets. Its keys are in `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
 
-#[path = "../tests/support/s3.rs"]
+#[path = "../tests/namespaces/support/s3.rs"]
 mod s3;
 
 use std::io::Write;

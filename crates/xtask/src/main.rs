@@ -1,118 +1,42 @@
-//! `cargo xtask dist`: all packages, a bill of materials and checksums, in `target/packages`. docs/install.md says what each holds.
-//!
-//! The system's own tools pack them. What cannot be made here is named, with what it needs.
+//! Tasks of this repository that cargo does not have: the tiers of the tests, and the packages.
 
+mod dist;
 mod materials;
 mod packages;
 mod system;
+mod tiers;
+mod tools;
 mod wheels;
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
-use std::{env, fs};
+use std::env;
+use std::path::Path;
+use std::process::ExitCode;
 
-use packages::Packer;
-use system::{Result, has, run, triple};
+use dist::dist;
 
-const USAGE: &str = "usage: cargo xtask dist [--binary FILE]\n\n  --binary FILE  pack this build of lsfs, and build none: into target/trial-packages, with a wheel that is not optimised";
-/// As Rust calls them, and as Debian does.
-const PROCESSORS: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
+const USAGE: &str = "\
+usage: cargo xtask test full|interop|long [--install] [FILTER] [-- OPTIONS OF THE TEST PROGRAMS]
+       cargo xtask dist [--binary FILE]
+
+  full           the tests of `cargo test`, optimised and with large counts, and the mutants
+  interop        the tests with other programs: foreign clients, mounts, strace, a browser, the guides
+  long           the tests of both, with counts that take hours
+  --install      install those programs first, and fail if one is missing; `interop` without a filter
+                 then also tests the Python package and the Debian package
+  FILTER         run only the tests whose name contains this
+  --binary FILE  pack this build of lsfs, and build none: into target/trial-packages, with a wheel that is not optimised";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
-    let made = match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["dist"] => dist(None),
-        ["dist", "--binary", file] => dist(Some(Path::new(file))),
-        _ => {
-            eprintln!("{USAGE}");
-            return ExitCode::from(2);
-        }
+    let done = match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["dist"] => Some(dist(None)),
+        ["dist", "--binary", file] => Some(dist(Some(Path::new(file)))),
+        ["test", rest @ ..] => tiers::Request::parse(rest).map(|request| request.run()),
+        _ => None,
     };
-    made.inspect_err(|error| eprintln!("xtask: {error}")).map_or(ExitCode::from(3), |()| ExitCode::SUCCESS)
-}
-
-fn dist(given: Option<&Path>) -> Result<()> {
-    let given = given.map(std::path::absolute).transpose()?;
-    env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))?;
-    let target = std::path::absolute(env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()))?;
-    // Those of a given binary must not take the place of a release.
-    let out = target.join(if given.is_some() { "trial-packages" } else { "packages" });
-    // First, since it also writes the man pages and the completions of all.
-    let own = given.clone().map_or_else(|| build(&target, env::consts::ARCH), Ok)?;
-    if out.exists() {
-        fs::remove_dir_all(&out)?;
-    }
-    let mut left_out = Vec::new();
-    for (processor, in_debian) in PROCESSORS {
-        let binary = match lacks(processor) {
-            _ if processor == env::consts::ARCH => own.clone(),
-            _ if given.is_some() => continue,
-            Some(reason) => {
-                left_out.push(format!("{in_debian}: {reason}"));
-                continue;
-            }
-            None => build(&target, processor)?,
-        };
-        let packer = Packer::new(&out, &own, &binary, processor)?;
-        packer.archive()?;
-        match has("dpkg-deb") {
-            true => packer.debian(in_debian)?,
-            false => left_out.push(format!("the Debian package for {in_debian}: it needs dpkg-deb")),
-        }
-        match has("rpmbuild") {
-            true => packer.rpm()?,
-            false => left_out.push(format!("the RPM package for {processor}: it needs rpmbuild")),
-        }
-        match has("maturin") && (given.is_some() || wheels::has_zig()) {
-            true => wheels::wheel(&target, &out, &binary, given.is_none().then_some(processor))?,
-            false => {
-                left_out.push(format!("the wheel for {processor}: it needs `pip install 'maturin[zig]'`"))
-            }
-        }
-        packer.finish(&materials::of(&triple(processor))?)?;
-    }
-    if has("maturin") {
-        wheels::source(&target, &out)?;
-    }
-    let mut names = fs::read_dir(&out)?.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
-    names.sort();
-    fs::write(out.join("SHA256SUMS"), run(Command::new("sha256sum").args(&names).current_dir(&out))?)?;
-    names.iter().for_each(|name| eprintln!("made      {}", out.join(name).display()));
-    left_out.iter().for_each(|what| eprintln!("left out  {what}"));
-    Ok(())
-}
-
-/// What keeps this machine from building for another processor.
-fn lacks(processor: &str) -> Option<String> {
-    let (triple, compiler) = (triple(processor), format!("{processor}-linux-gnu-gcc"));
-    let library = run(Command::new("rustc").args(["--print", "target-libdir", "--target", &triple]));
-    match library.is_ok_and(|dir| Path::new(dir.trim()).exists()) {
-        false => Some(format!("it needs `rustup target add {triple}`, and {compiler}")),
-        true => (!has(&compiler)).then(|| format!("it needs {compiler}")),
-    }
-}
-
-/// Builds a static binary. It needs glibc 2.36, which looks up hosts without loading anything, and reads packed relocations.
-fn build(target: &Path, processor: &str) -> Result<PathBuf> {
-    let (triple, mut cargo) = (triple(processor), Command::new(env!("CARGO")));
-    cargo.args([
-        "rustc",
-        "--locked",
-        "--profile",
-        "dist",
-        "--package",
-        "lsfs-cli",
-        "--bin",
-        "lsfs",
-        "--target",
-        &triple,
-    ]);
-    cargo.args(["--", "-C", "link-arg=-Wl,-z,pack-relative-relocs"]);
-    if processor != env::consts::ARCH {
-        let variable = format!("CARGO_TARGET_{}_LINKER", triple.to_uppercase().replace('-', "_"));
-        cargo.env(variable, format!("{processor}-linux-gnu-gcc"));
-    }
-    // In a static binary, `getrandom` does not find the system call by itself, and would need /dev/urandom.
-    run(cargo.env("RUSTFLAGS", r#"-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom""#))?;
-    Ok(target.join(triple).join("dist/lsfs"))
+    let Some(done) = done else {
+        eprintln!("{USAGE}");
+        return ExitCode::from(2);
+    };
+    done.inspect_err(|error| eprintln!("xtask: {error}")).map_or(ExitCode::from(3), |()| ExitCode::SUCCESS)
 }

@@ -1,5 +1,7 @@
 //! Other programs.
 
+use std::env;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -15,6 +17,17 @@ pub(crate) fn run(command: &mut Command) -> Result<String> {
         true => Ok(String::from_utf8(output.stdout)?),
         false => Err(format!("{name} has ended with {}", output.status).into()),
     }
+}
+
+/// Runs a program that must succeed, and lets it print.
+pub(crate) fn show(command: &mut Command) -> Result<()> {
+    run(command.stdout(Stdio::inherit())).map(drop)
+}
+
+/// Goes to the root of the repository, and returns the directory that cargo builds in.
+pub(crate) fn enter_workspace() -> Result<PathBuf> {
+    env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))?;
+    Ok(std::path::absolute(env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()))?)
 }
 
 /// Whether a program is installed.

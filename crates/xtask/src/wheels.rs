@@ -6,9 +6,6 @@ use std::process::Command;
 
 use crate::system::{Result, run, triple};
 
-/// maturin puts what is in here into a wheel, and installers put its `scripts` on the path.
-const DATA_DIR: &str = "lsfs._lsfs.data";
-
 fn maturin(target: &Path, command: &str, out: &Path) -> Command {
     let mut maturin = Command::new("maturin");
     maturin.args([command, "--out"]).arg(out).env("CARGO_TARGET_DIR", target.join("python"));
@@ -17,7 +14,8 @@ fn maturin(target: &Path, command: &str, out: &Path) -> Command {
 
 /// For a `processor`, one that every Linux with glibc 2.17 takes. Without, a quick one for this machine.
 pub(crate) fn wheel(target: &Path, out: &Path, binary: &Path, processor: Option<&str>) -> Result<()> {
-    let (scripts, mut build) = (Path::new(DATA_DIR).join("scripts"), maturin(target, "build", out));
+    let work = out.join("wheel");
+    let mut build = maturin(target, "build", &work);
     match processor {
         Some(processor) => {
             build.args([
@@ -39,11 +37,12 @@ pub(crate) fn wheel(target: &Path, out: &Path, binary: &Path, processor: Option<
         }
         None => build.args(["--compatibility", "linux"]),
     };
-    fs::create_dir_all(&scripts)?;
-    fs::copy(binary, scripts.join("lsfs"))?;
-    let built = run(&mut build);
-    fs::remove_dir_all(DATA_DIR)?;
-    built.map(drop)
+    run(&mut build)?;
+    // The command takes the place of python/wheel/scripts/lsfs.
+    const REPACK: &str =
+        r#"wheel unpack ./*.whl && cp "$0" lsfs-*/*.data/scripts/lsfs && wheel pack -d .. lsfs-*/"#;
+    run(Command::new("sh").args(["-c", REPACK]).arg(binary).current_dir(&work))?;
+    Ok(fs::remove_dir_all(work)?)
 }
 
 /// It builds the library, and not the command.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use kvs::{KvReader, KvStore, Options};
 
@@ -76,7 +76,7 @@ fn contents(dir: &Path) -> BTreeMap<String, String> {
 
 /// Runs the command under `strace`; `None` where nothing can be traced.
 fn traced(dir: &Path, case: &Case, options: &[String]) -> Option<Output> {
-    let mut strace = Command::new("strace");
+    let mut strace = lsfs_proof::command("strace");
     strace.args(["-f", "-qq"]).args(options).arg("--");
     let plain = command(dir, case.arguments);
     strace.arg(plain.get_program()).args(plain.get_args()).current_dir(dir);
@@ -86,7 +86,8 @@ fn traced(dir: &Path, case: &Case, options: &[String]) -> Option<Output> {
     strace.stdin(Stdio::from(std::fs::File::open(&input).unwrap()));
     let output = match strace.output() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return skipped("strace is not installed, so no system call can be made to fail");
+            lsfs_proof::lacks("strace");
+            return None;
         }
         other => other.unwrap(),
     };
@@ -190,18 +191,21 @@ fn check(case: &Case) {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_set_that_succeeds_is_durable_whatever_system_call_fails() {
     let effect = vec![("new".to_string(), Some("value".to_string()))];
     check(&Case { arguments: &["set", "new", "value"], input: String::new(), effect });
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_remove_that_succeeds_is_durable_whatever_system_call_fails() {
     let effect = vec![("key 7".to_string(), None)];
     check(&Case { arguments: &["rm", "key 7"], input: String::new(), effect });
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_load_that_succeeds_is_durable_whatever_system_call_fails() {
     let effect: Vec<_> = (0..60).map(|n| (format!("key {n}"), Some(format!("{n:050000}")))).collect();
     let line = |(key, value): &(String, Option<String>)| {
@@ -212,11 +216,13 @@ fn a_load_that_succeeds_is_durable_whatever_system_call_fails() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_compaction_changes_nothing_whatever_system_call_fails() {
     check(&Case { arguments: &["compact"], input: String::new(), effect: Vec::new() });
 }
 
 #[test]
+#[ignore = "interop"]
 fn what_cannot_be_read_is_an_error_and_not_a_missing_key() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("store");

@@ -1,6 +1,6 @@
 //! A disk that is full: a small file system of its own for the built binary.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::support::{command, skipped};
 
@@ -8,7 +8,7 @@ use crate::support::{command, skipped};
 fn on_a_small_disk(script: &str) -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
     let mount = "mount -t tmpfs -o size=24m none \"$DIR\" || exit 77\ncd \"$DIR\"\n";
-    let mut shell = Command::new("unshare");
+    let mut shell = lsfs_proof::command("unshare");
     shell.args(["--map-root-user", "--user", "--mount", "sh", "-c", &format!("{mount}{script}")]);
     let binary = command(dir.path(), &[""; 0]);
     shell

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use kvs::{KvStore, Options};
@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use crate::support::{command, kvs, kvs_with_input, spawn};
 
 fn kills() -> u64 {
-    std::env::var("KVS_KILLS").map_or(50, |text| text.parse().unwrap())
+    lsfs_proof::budget("KVS_KILLS", 10, 50)
 }
 
 /// Opens the store; the lock goes with the killed process, which may be a moment later.
@@ -38,7 +38,7 @@ fn what_a_killed_loop_has_set_is_there() {
         let script = format!(
             "n=0; while [ $n -lt 1000 ]; do \"$0\" set \"key $((n % 7))\" \"{round} $n\" && echo $n || exit 9; n=$((n + 1)); done"
         );
-        let mut shell = Command::new("sh");
+        let mut shell = lsfs_proof::command("sh");
         shell.args(["-c", &script, env!("CARGO_BIN_EXE_kvs")]).current_dir(dir.path()).env_remove("KVS_DIR");
         std::os::unix::process::CommandExt::process_group(&mut shell, 0);
         let mut child = spawn(&mut shell);

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 /// The command in a directory, with these arguments.
 pub(crate) fn command(dir: &Path, arguments: &[impl AsRef<OsStr>]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvs"));
+    let mut command = lsfs_proof::command(env!("CARGO_BIN_EXE_kvs"));
     command.current_dir(dir).args(arguments).env_remove("RUST_LOG").env_remove("KVS_DIR");
     command
 }
@@ -38,10 +38,9 @@ pub(crate) fn spawn(command: &mut Command) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// Says that a test was skipped, past the harness, which shows nothing of tests that pass.
+/// Says that the test is skipped.
 pub(crate) fn skipped<T>(reason: &str) -> Option<T> {
-    let mut stderr = std::io::stderr().lock();
-    writeln!(stderr, "SKIPPED: {reason}").unwrap();
+    lsfs_proof::skip(reason);
     None
 }
 

@@ -79,7 +79,7 @@ fn sum_in_another_process(dir: &Path) -> Option<i64> {
 
 #[test]
 fn transfers_change_no_sum_that_anybody_sees() {
-    let wanted = std::env::var("KVS_TRANSFERS").ok().and_then(|n| n.parse().ok()).unwrap_or(4_000);
+    let wanted = lsfs_proof::budget("KVS_TRANSFERS", 400, 4_000);
     let dir = tempfile::tempdir().unwrap();
     let options = Options { segment_bytes: 256 << 10, sorting: kvs::Sorting::Always, ..Options::default() };
     let store = KvStore::open_with(dir.path(), options).unwrap();

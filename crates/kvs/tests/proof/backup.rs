@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kvs::{Error, KvReader, KvStore};
 use lsfs::io::{CrashStyle, DiskFault, FaultKind, SimDisk};
-use lsfs_proof::{Choices, budget, sim_env};
+use lsfs_proof::{Choices, budget, setting, sim_env};
 
 use crate::{DIR, Model, buffered, contents, difference, expect, key, open_reader, open_store, options};
 
@@ -51,8 +51,8 @@ fn backup_of(disk: &SimDisk, seed: u64, context: &str) -> Option<Model> {
 
 #[test]
 fn a_backup_that_power_fails_is_whole_or_none() {
-    let wanted = budget("KVS_BACKUP_IMAGES", 600);
-    let (mut images, mut whole, mut seed) = (0, 0, budget("KVS_BACKUP_SEED", 1));
+    let wanted = budget("KVS_BACKUP_IMAGES", 100, 600);
+    let (mut images, mut whole, mut seed) = (0, 0, setting("KVS_BACKUP_SEED", 1));
     while images < wanted {
         let disk = SimDisk::new(seed);
         let (store, model) = prepare(&disk, seed);
@@ -112,7 +112,7 @@ fn a_fault_in_a_backup_is_told() {
     let (mut failed, mut succeeded) = (0, 0);
     for kind in [FaultKind::Eio, FaultKind::Enospc, FaultKind::SyncError, FaultKind::BitRot] {
         // Only a few writes carry commands.
-        let step = if kind == FaultKind::BitRot { 1 } else { budget("KVS_FAULT_STEP", 2) as usize };
+        let step = if kind == FaultKind::BitRot { 1 } else { budget("KVS_FAULT_STEP", 11, 2) as usize };
         for at in (0..operations.max(first)).step_by(step) {
             let disk = before.power_fail(CrashStyle::EverythingUnsynced, 0);
             disk.inject(DiskFault::at_op(disk.op_count() + at, kind));

@@ -6,7 +6,7 @@
 
 use kvs::{Error, KvReader, KvStore, Options, Snapshot};
 use lsfs::io::{CrashStyle, SimDisk};
-use lsfs_proof::{Choices, budget, rising_seeds, sim_env};
+use lsfs_proof::{Choices, budget, rising_seeds, setting, sim_env};
 
 use crate::runs::{check_snapshot, check_store, scan};
 use crate::{Command, DIR, Model, buffered, contents, difference, key, options};
@@ -228,8 +228,8 @@ fn crash_everywhere(seed: u64, images_wanted: u64) -> u64 {
 
 #[test]
 fn no_crash_loses_or_revives_a_key() {
-    let wanted = budget("KVS_CRASH_IMAGES", 6_000);
-    rising_seeds("crash images", budget("KVS_CRASH_SEED", 1), wanted, crash_everywhere);
+    let wanted = budget("KVS_CRASH_IMAGES", 300, 6_000);
+    rising_seeds("crash images", setting("KVS_CRASH_SEED", 1), wanted, crash_everywhere);
 }
 
 /// The process is killed at operations of a run, the next one opens the store and reads it, and then power fails: what it has
@@ -273,8 +273,8 @@ fn kill_then_fail(seed: u64, images_wanted: u64) -> u64 {
 
 #[test]
 fn what_a_store_says_after_a_kill_survives_a_power_failure() {
-    let wanted = budget("KVS_KILL_IMAGES", 1_000);
-    rising_seeds("kills", budget("KVS_CRASH_SEED", 1), wanted, kill_then_fail);
+    let wanted = budget("KVS_KILL_IMAGES", 100, 1_000);
+    rising_seeds("kills", setting("KVS_CRASH_SEED", 1), wanted, kill_then_fail);
 }
 
 /// Each life ends with a kill, and leaves a segment of a few bytes.

@@ -3,7 +3,7 @@
 use kvs::{Error, Feed, FeedStart, KvStore, Options, Position};
 use lsfs::SegmentSetReader;
 use lsfs::io::{CrashStyle, SimDisk};
-use lsfs_proof::{Choices, budget, sim_env};
+use lsfs_proof::{Choices, budget, setting, sim_env};
 
 use crate::{Command, DIR, Model, buffered, contents, difference, open_reader, options};
 
@@ -137,7 +137,7 @@ fn a_kill_after_a_rotation_leaves_nobody_behind() {
 
 #[test]
 fn who_follows_the_feed_has_what_the_store_has() {
-    let (first, cases) = (budget("KVS_FEED_SEED", 1), budget("KVS_FEED_CASES", 60));
+    let (first, cases) = (setting("KVS_FEED_SEED", 1), budget("KVS_FEED_CASES", 6, 60));
     let begun_again: u64 = (first..first + cases).map(follows_everything).sum();
     eprintln!("{cases} cases, {begun_again} times left behind");
     assert!(begun_again > 0, "no case was left behind by compaction");

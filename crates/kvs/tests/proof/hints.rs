@@ -70,7 +70,7 @@ fn write_until_gone(
 
 #[test]
 fn addresses_in_segments_that_are_gone_mean_nothing_after_a_kill() {
-    for seed in 1..=budget("KVS_GONE_SEEDS", 12) {
+    for seed in 1..=budget("KVS_GONE_SEEDS", 2, 12) {
         let mut choices = Choices::new(seed);
         let (mut disk, mut model) = (SimDisk::new(seed), Model::new());
         for life in 0..4 {
@@ -239,7 +239,7 @@ fn damage_slots(disk: &SimDisk) {
 #[test]
 fn crashes_while_an_index_is_rebuilt_after_hints_lose_nothing() {
     let mut images = 0;
-    for seed in 1..=budget("KVS_HEAL_CRASH_SEEDS", 3) {
+    for seed in 1..=budget("KVS_HEAL_CRASH_SEEDS", 1, 3) {
         let (disk, mut model) = kill_after_hints(&SimDisk::new(seed), 1);
         damage_slots(&disk);
         disk.start_trace();

@@ -216,7 +216,7 @@ fn runs(disk: &SimDisk) -> Vec<(PathBuf, u64)> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: budget("KVS_MODEL_CASES", 60) as u32,
+        cases: budget("KVS_MODEL_CASES", 6, 60) as u32,
         ..ProptestConfig::default()
     })]
 
@@ -346,7 +346,7 @@ fn a_store_without_a_background_gives_space_back_when_it_is_closed() {
 /// After a kill the commands after the checkpoint are put into the index one by one, while it is read and written.
 #[test]
 fn commands_after_a_checkpoint_count_from_the_open_on() {
-    for seed in 1..budget("KVS_KILL_SEEDS", 60) {
+    for seed in 1..budget("KVS_KILL_SEEDS", 8, 60) {
         let (disk, mut choices) = (SimDisk::new(seed), Choices::new(seed));
         let mut tested = Reopened { disk, seed: seed * 1000, compression: Compression::None, store: None };
         let mut model = Model::new();

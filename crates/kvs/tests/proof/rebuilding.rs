@@ -79,7 +79,7 @@ fn expect_all(get: impl Fn(&[u8]) -> kvs::Result<Option<Vec<u8>>>, model: &Model
 
 /// Pages to be damaged: a part of them, all with `KVS_HEAL_PAGES=1`.
 fn damaged_pages(pages: u64) -> impl Iterator<Item = u64> {
-    let step = budget("KVS_HEAL_PAGES", 5);
+    let step = budget("KVS_HEAL_PAGES", 23, 5);
     (0..pages).filter(move |page| page % step == 0 || *page < 3 || *page + 2 > pages)
 }
 

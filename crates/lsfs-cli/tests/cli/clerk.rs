@@ -2,7 +2,7 @@
 //! and readers, each a process of its own.
 //!
 //! The test command takes a part of the full counts, of which 10 million records and 100,000 random reads are
-//! `LSFS_CLERK_RECORDS=10000000 LSFS_CLERK_READS=100000 cargo test --release -p lsfs-cli clerk::`, and `bench/`
+//! `LSFS_CLERK_RECORDS=10000000 LSFS_CLERK_READS=100000 cargo xtask test full clerk::`, and `bench/`
 //! measures the rates.
 
 use std::io::Write;
@@ -14,10 +14,6 @@ use rustix::process::Signal;
 
 use crate::lsfs;
 use crate::support::{Random, Scratch, files_with, record, wait_until};
-
-fn budget(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
 
 /// The line of a record.
 fn line(index: u64) -> String {
@@ -139,8 +135,8 @@ fn read_at_random(dir: &Path, count: u64, mut random: Random) -> u64 {
 
 #[test]
 fn a_writer_a_clerk_killed_again_and_again_and_readers_beside_it() {
-    let records = budget("LSFS_CLERK_RECORDS", 300_000);
-    let reads = budget("LSFS_CLERK_READS", 10_000);
+    let records = lsfs_proof::budget("LSFS_CLERK_RECORDS", 30_000, 300_000);
+    let reads = lsfs_proof::budget("LSFS_CLERK_READS", 1_000, 10_000);
     let (_scratch, dir) = Scratch::with_path("stream");
     record(&dir, &[line(0).as_bytes()]);
     let mut recording = lsfs!("record", "-q", "--segment-size", "4MiB", &dir).spawn();

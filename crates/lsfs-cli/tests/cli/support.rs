@@ -37,7 +37,7 @@ pub(crate) struct Finished {
 
 impl Lsfs {
     pub(crate) fn new(arguments: &[&OsStr]) -> Lsfs {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lsfs"));
+        let mut command = lsfs_proof::command(env!("CARGO_BIN_EXE_lsfs"));
         command.args(arguments).env_remove("RUST_LOG");
         Lsfs(command)
     }
@@ -68,7 +68,7 @@ impl Lsfs {
 
     /// Lets it have at most this many files open.
     pub(crate) fn with_open_files_max(self, count: u32) -> Lsfs {
-        let mut command = Command::new("sh");
+        let mut command = lsfs_proof::command("sh");
         command.args(["-c", &format!("ulimit -n {count}; exec \"$0\" \"$@\"")]);
         command.arg(self.0.get_program()).args(self.0.get_args()).env_remove("RUST_LOG");
         Lsfs(command)

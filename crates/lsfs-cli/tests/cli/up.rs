@@ -462,7 +462,7 @@ fn status_says_what_is_not_well_and_where_to_look() {
     let said = lsfs!("status", "--server", &address).run().expect(1);
     let (first, command) = (said.text().lines().next().unwrap(), said.text().lines().last().unwrap());
     assert_eq!(first, "not well: The observer broken fails");
-    let told = std::process::Command::new("sh").args(["-c", command]).output().unwrap();
+    let told = lsfs_proof::command("sh").args(["-c", command]).output().unwrap();
     assert!(String::from_utf8_lossy(&told.stdout).contains("broken"), "{command}: {told:?}");
     let json = lsfs!("status", "--server", &address, "--json").run().expect(1).json();
     assert_eq!((&json["is_well"], &json["cluster"]["topics"]), (&false.into(), &1.into()));
@@ -579,13 +579,7 @@ fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
     let (data, other, early) = (scratch.path("data"), scratch.path("other"), scratch.path("early"));
     move_a_record(&data);
     assert!(
-        std::process::Command::new("cp")
-            .arg("-a")
-            .arg(data.join("objects"))
-            .arg(&early)
-            .status()
-            .unwrap()
-            .success()
+        lsfs_proof::command("cp").arg("-a").arg(data.join("objects")).arg(&early).status().unwrap().success()
     );
     lsfs!("verify", &data, "--store", &early).run().expect(0);
     move_a_record(&data);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lsfs::codec::{FrameLayout, Pointer};
 use lsfs::io::{CrashStyle, SimDisk};
 use lsfs::{Durability, Error, SegmentSet, SegmentSetReader, SetKind, SetOptions, SpacePolicy};
-use lsfs_proof::{Choices, Workload, budget, crash_images, sim_env};
+use lsfs_proof::{Choices, Workload, crash_images, sim_env};
 
 const DIR: &str = "/set";
 
@@ -322,7 +322,7 @@ fn no_crash_loses_or_invents_an_entry() {
 #[test]
 fn no_crash_makes_a_cache_return_wrong_bytes() {
     let (mut found, mut gone) = (0, 0);
-    for seed in 0..budget("LSFS_CACHE_SEEDS", 12) {
+    for seed in 0..lsfs_proof::budget("LSFS_CACHE_SEEDS", 2, 12) {
         let disk = SimDisk::new(seed);
         let options = SetOptions { kind: SetKind::Cache, ..options(seed) };
         let mut choices = Choices::new(seed);

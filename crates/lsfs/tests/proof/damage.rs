@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use lsfs::codec::{BlockHeader, FileHeader, SliceView};
 use lsfs::io::{CrashStyle, SimDisk, Trace};
 use lsfs::{Error, Reader, RecordStream, StreamOptions};
-use lsfs_proof::{Choices, budget, sim_env};
+use lsfs_proof::{Choices, setting, sim_env};
 
 use crate::golden::{DIR, Golden, make_recorded};
 
@@ -472,10 +472,14 @@ impl Original {
     }
 }
 
-/// One of each sixteen numbers below `end`, or all of them.
+/// Some numbers below `end`, one in each stretch of the same length, or all of them.
 fn some_of(end: u64) -> impl Iterator<Item = u64> {
-    let step = if std::env::var("LSFS_DAMAGE").is_ok_and(|value| value == "all") { 1 } else { 16 };
-    let mut choices = Choices::new(budget("LSFS_DAMAGE_SEED", 1));
+    let step = if std::env::var("LSFS_DAMAGE").is_ok_and(|value| value == "all") {
+        1
+    } else {
+        lsfs_proof::budget("LSFS_DAMAGE_STEP", 256, 16) as usize
+    };
+    let mut choices = Choices::new(setting("LSFS_DAMAGE_SEED", 1));
     (0..end).step_by(step).map(move |from| from + choices.below(step as u64))
 }
 

@@ -6,7 +6,7 @@
 
 use lsfs::io::{DiskFault, FaultKind, OpKind, SimDisk};
 use lsfs::{Error, RecordStream, StreamOptions};
-use lsfs_proof::{Strike, budget, sim_env};
+use lsfs_proof::{Strike, sim_env};
 
 const DIR: &str = "/stream";
 
@@ -149,7 +149,7 @@ pub(crate) fn strike_streams(seed: u64) -> Result<u64, String> {
 #[test]
 fn every_fault_at_every_operation_is_reported_and_loses_nothing() {
     let mut fired = 0;
-    for seed in 0..budget("LSFS_FAULT_SEEDS", 3) {
+    for seed in 0..lsfs_proof::budget("LSFS_FAULT_SEEDS", 1, 3) {
         fired += strike_streams(seed).unwrap_or_else(|finding| panic!("{finding}"));
     }
     eprintln!("{fired} faults");

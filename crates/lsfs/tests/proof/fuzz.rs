@@ -6,7 +6,7 @@
 //! the code after a checksum is reached, too.
 //!
 //! `LSFS_FUZZ_SECONDS` is the time of all targets together, 120 by default. For ten minutes each, run
-//! `LSFS_FUZZ_SECONDS=6600 cargo test --release -p lsfs --test proof fuzz`. `LSFS_FUZZ_SEED` is the first seed. A
+//! `LSFS_FUZZ_SECONDS=6600 cargo xtask test full fuzz`. `LSFS_FUZZ_SEED` is the first seed. A
 //! failure prints the seed and the input.
 
 use std::io::Read;
@@ -21,7 +21,7 @@ use lsfs::codec::{
 };
 use lsfs::io::SimDisk;
 use lsfs::{DataReader, Error, FinalData, RecordStream, StreamOptions};
-use lsfs_proof::{Choices, budget, format_examples, sim_env};
+use lsfs_proof::{Choices, budget, format_examples, setting, sim_env};
 
 use crate::golden::{DIR, Golden};
 
@@ -50,8 +50,8 @@ fn address_space_peak() -> u64 {
 
 impl Fuzz {
     pub(crate) fn run(&self, name: &str) {
-        let time = Duration::from_secs(budget("LSFS_FUZZ_SECONDS", 120)) / TARGETS as u32;
-        let first_seed = budget("LSFS_FUZZ_SEED", 1);
+        let time = Duration::from_secs(budget("LSFS_FUZZ_SECONDS", 0, 120)) / TARGETS as u32;
+        let first_seed = setting("LSFS_FUZZ_SEED", 1);
         let started = Instant::now();
         let mut seed = first_seed;
         while started.elapsed() < time || seed < first_seed + 100 {

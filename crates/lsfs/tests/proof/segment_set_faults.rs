@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lsfs::codec::Pointer;
 use lsfs::io::{CrashStyle, DiskFault, FaultKind, OpKind, SimDisk};
 use lsfs::{Durability, Error, SegmentSet, SetOptions};
-use lsfs_proof::{Choices, Strike, budget, sim_env, strike_everywhere};
+use lsfs_proof::{Choices, Strike, sim_env, strike_everywhere};
 
 const DIR: &str = "/set";
 
@@ -121,7 +121,7 @@ fn check(disk: &SimDisk, told: &Told, context: &str) {
 #[test]
 fn every_fault_at_every_operation_is_reported_and_loses_no_entry() {
     let mut fired = 0;
-    for seed in 0..budget("LSFS_FAULT_SEEDS", 2) {
+    for seed in 0..lsfs_proof::budget("LSFS_FAULT_SEEDS", 1, 2) {
         let struck = strike_everywhere(
             seed,
             1,

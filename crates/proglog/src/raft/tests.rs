@@ -360,14 +360,14 @@ async fn a_damaged_survivor_is_rescued_with_what_verifies() {
     }
 }
 
-/// How fast three nodes in one process take commands: `PROGLOG_COMMANDS=500000 cargo test --release -p lsfs-proglog --lib many_writers -- --nocapture`.
+/// How fast three nodes in one process take commands: `PROGLOG_COMMANDS=500000 cargo xtask test full many_writers -- --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_writers_get_their_answers() {
     let temporary = tempfile::tempdir().unwrap();
     let place = Place::on_this_machine().await;
     let nodes = open_all(&place, temporary.path()).await;
     write(&nodes, &Bytes::from_static(b"first")).await;
-    let count = lsfs_proof::budget("PROGLOG_COMMANDS", 10_000);
+    let count = lsfs_proof::budget("PROGLOG_COMMANDS", 1_000, 10_000);
     let begun = Instant::now();
     let writers = (0..64).map(async |_| {
         for _ in 0..count / 64 {

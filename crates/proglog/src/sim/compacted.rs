@@ -1,7 +1,7 @@
 //! A compacted topic under the same troubles: leaders change during passes, and new replicas get logs that are mostly gaps. In the end
 //! each copy has the last value of each key, and nothing else.
 //!
-//! `PROGLOG_SIM_COMPACTED_SEEDS=1000 PROGLOG_SIM_SEED=1 cargo test --release -p lsfs-proglog --lib sim::compacted` tries more.
+//! `PROGLOG_SIM_COMPACTED_SEEDS=1000 PROGLOG_SIM_SEED=1 cargo xtask test full sim::compacted` tries more.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use lsfs_proof::budget;
+use lsfs_proof::{budget, setting};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
@@ -158,8 +158,8 @@ async fn live(world: Shared, seed: u64) {
 
 #[test]
 fn all_copies_of_a_compacted_topic_end_with_the_last_values() {
-    let first = budget("PROGLOG_SIM_SEED", 1);
-    for seed in first..first + budget("PROGLOG_SIM_COMPACTED_SEEDS", 24) {
+    let first = setting("PROGLOG_SIM_SEED", 1);
+    for seed in first..first + budget("PROGLOG_SIM_COMPACTED_SEEDS", 2, 24) {
         eprintln!("seed {seed}");
         run_with(seed, NODES + u64::from(!seed.is_multiple_of(3)), move |world| live(world, seed));
     }

@@ -4,7 +4,7 @@
 //! leave and join, connections are cut, disks fail and bits flip. What was acknowledged must stay, once, in order, and the same on
 //! all nodes. With every second seed, records move to a store that fails, too; at the end a new node is recovered from it.
 //!
-//! `PROGLOG_SIM_SEEDS=2000 PROGLOG_SIM_SEED=1 cargo test --release -p lsfs-proglog --lib sim:: -- --nocapture` tries more, from a seed on.
+//! `PROGLOG_SIM_SEEDS=2000 PROGLOG_SIM_SEED=1 cargo xtask test full sim:: -- --nocapture` tries more, from a seed on.
 
 mod clients;
 mod compacted;
@@ -16,7 +16,6 @@ mod tiered;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::process::Command;
 use std::rc::Rc;
 use std::sync::Once;
 use std::thread;
@@ -25,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use lsfs::io::{Disk, DiskFault, FaultKind, SimDisk};
-use lsfs_proof::{Choices, budget};
+use lsfs_proof::{Choices, budget, setting};
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -420,7 +419,7 @@ async fn agree(world: &Shared, known: &RefCell<Known>) -> bool {
 /// Runs a seed in a process of its own, and returns the number of the run. Tokio counts its tasks for the whole process, so a second run
 /// in the same one would be another.
 fn run_apart(seed: u64) -> String {
-    let mut command = Command::new(std::env::current_exe().unwrap());
+    let mut command = lsfs_proof::command(std::env::current_exe().unwrap());
     command.args(["sim::clusters_keep_what_they_have_acknowledged", "--nocapture"]);
     let output =
         command.env("PROGLOG_SIM_SEEDS", "1").env("PROGLOG_SIM_SEED", seed.to_string()).output().unwrap();
@@ -433,7 +432,7 @@ fn run_apart(seed: u64) -> String {
 
 #[test]
 fn clusters_keep_what_they_have_acknowledged() {
-    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 200), budget("PROGLOG_SIM_SEED", 1));
+    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 4, 200), setting("PROGLOG_SIM_SEED", 1));
     if seeds == 1 {
         if let Ok(filter) = std::env::var("PROGLOG_SIM_LOG") {
             let _logging = lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, Some(&filter), None);
@@ -530,10 +529,12 @@ fn partitions_with_slow_heartbeats_do_not_wait_for_a_node_that_is_gone() {
     });
 }
 
-/// `RUSTFLAGS='--cfg tokio_unstable' cargo test --target-dir target/sim -p lsfs-proglog --lib sim::`
-#[cfg(tokio_unstable)]
 #[test]
+#[cfg_attr(
+    not(tokio_unstable),
+    ignore = "RUSTFLAGS has replaced the `--cfg tokio_unstable` of .cargo/config.toml"
+)]
 fn a_seed_decides_everything() {
-    let seed = budget("PROGLOG_SIM_SEED", 1);
+    let seed = setting("PROGLOG_SIM_SEED", 1);
     assert_eq!(run_apart(seed), run_apart(seed));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::JoinGroupResponse;
 use kafka_protocol::protocol::Decodable;
-use lsfs_proof::{Choices, budget};
+use lsfs_proof::{Choices, budget, setting};
 use proglog::batch::{BatchBuilder, Compression, NewRecord, Producer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -220,12 +220,12 @@ async fn requests_that_are_none_end_their_own_connection() {
     running.stop().await;
 }
 
-/// Longer: `PROGLOG_FUZZ_ROUNDS=200000 cargo test --release -p lsfs-proglog --test server any_bytes`.
+/// Longer: `PROGLOG_FUZZ_ROUNDS=200000 cargo xtask test full any_bytes`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_bytes_leave_the_server_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
     let running = Arc::new(Running::start(dir.path()).await);
-    let (rounds, seed) = (budget("PROGLOG_FUZZ_ROUNDS", 3000), budget("PROGLOG_FUZZ_SEED", 1));
+    let (rounds, seed) = (budget("PROGLOG_FUZZ_ROUNDS", 300, 3000), setting("PROGLOG_FUZZ_SEED", 1));
     eprintln!("seed {seed}");
     let mut choices = Choices::new(seed);
     // All kinds of requests, with the versions that the server has.

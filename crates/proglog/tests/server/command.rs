@@ -13,7 +13,7 @@ use lsfs_proof::SmallDisk;
 use super::running::PATIENCE;
 
 pub(crate) fn proglog(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_proglog"));
+    let mut command = lsfs_proof::command(env!("CARGO_BIN_EXE_proglog"));
     command.args(arguments).env_remove("PROGLOG_SERVER").env_remove("RUST_LOG");
     command
 }
@@ -223,7 +223,7 @@ fn records_without_keys_are_spread() {
 #[test]
 fn a_server_that_was_told_to_ignore_the_end_of_its_terminal_does_so() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = Command::new("nohup");
+    let mut command = lsfs_proof::command("nohup");
     command.args([env!("CARGO_BIN_EXE_proglog"), "serve", "--rpc-port", "0", "--data-dir"]);
     let serving = Serving::spawn(command.arg(dir.path().join("data")));
     let id = rustix::process::Pid::from_child(&serving.process);
@@ -270,13 +270,13 @@ fn write_lines(path: &Path, megabytes: usize) {
     }
 }
 
-/// Longer: `PROGLOG_FILE_MB=1100 cargo test --release -p lsfs-proglog --test server killed_five`.
+/// Longer: `PROGLOG_FILE_MB=1100 cargo xtask test full killed_five`.
 #[test]
 fn a_file_is_read_back_identical_though_the_server_is_killed_five_times() {
     let dir = tempfile::tempdir().unwrap();
     let (data, lines) = (dir.path().join("data"), dir.path().join("lines"));
-    let megabytes = std::env::var("PROGLOG_FILE_MB").map_or(60, |count| count.parse().unwrap());
-    write_lines(&lines, megabytes);
+    let megabytes = lsfs_proof::budget("PROGLOG_FILE_MB", 10, 60);
+    write_lines(&lines, megabytes as usize);
     let mut serving = Serving::start(&data, 0);
     let (server, port) = (serving.server.clone(), serving.port());
     let producing = proglog(&["produce", "--server", &server, "--file", lines.to_str().unwrap(), "lines"])
@@ -304,7 +304,7 @@ fn a_file_is_read_back_identical_though_the_server_is_killed_five_times() {
     let status =
         proglog(&["consume", "--server", &server, "lines"]).stdout(File::create(&consumed).unwrap()).status();
     assert!(status.unwrap().success());
-    let compared = Command::new("cmp").args([&lines, &consumed]).output().unwrap();
+    let compared = lsfs_proof::command("cmp").args([&lines, &consumed]).output().unwrap();
     assert!(compared.status.success(), "{}", text(&compared.stdout));
 }
 
@@ -412,7 +412,7 @@ fn a_disk_that_others_have_filled_can_be_emptied() {
 fn topics_are_made_while_there_are_files_for_them() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").display().to_string();
-    let mut command = Command::new("sh");
+    let mut command = lsfs_proof::command("sh");
     command.args(["-c", "ulimit -n 96 && exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_proglog")]);
     let serving = Serving::spawn(command.args(["serve", "--data-dir", &data, "--rpc-port", "0"]));
     // Each connection is a file, too. These say nothing.

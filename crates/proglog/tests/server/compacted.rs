@@ -1,10 +1,12 @@
 //! Compacted topics as their clients see them.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+
+use lsfs_proof::{has_programs, python};
 
 use super::command::{Serving, pipe, proglog, text};
-use super::foreign::{has_kcat, python, run, sources};
+use super::foreign::{run, sources};
 use super::secure::wait;
 
 /// Writes to the topic `state`, waits for its compaction, and returns a line for each record that is left.
@@ -43,10 +45,10 @@ fn compact(serving: &Serving, codecs: [&str; 4]) -> String {
 }
 
 #[test]
-fn kcat_reads_over_gaps_and_nobody_writes_without_a_key() {
+fn compaction_is_counted_and_nobody_writes_without_a_key() {
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(dir.path(), 0);
-    let expected = compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
+    compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
     let page = serving.metrics();
     let zeros = page.lines().filter(|line| line.starts_with("proglog_compaction_") && line.ends_with(" 0"));
     assert!(zeros.eq(["proglog_compaction_failures_total 0"]), "{page}");
@@ -55,21 +57,30 @@ fn kcat_reads_over_gaps_and_nobody_writes_without_a_key() {
     let mut keyless = proglog(&["produce", "state", "--server", &serving.server, "--file"]);
     let refused = keyless.arg(dir.path().join("line")).stdin(Stdio::null()).output().unwrap();
     assert!(!refused.status.success() && text(&refused.stderr).contains("it has no key"), "{refused:?}");
-
-    if has_kcat() {
-        let line = format!("60 kcat -b {} -t state -C -o beginning -e -q -f", serving.server);
-        assert_eq!(run(Command::new("timeout").args(line.split(' ')).arg("%o %k %s\\n")), expected);
-    }
 }
 
 #[test]
+#[ignore = "interop"]
+fn kcat_reads_over_gaps() {
+    if !has_programs(&["kcat"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let serving = Serving::start(dir.path(), 0);
+    let expected = compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
+    let line = format!("60 kcat -b {} -t state -C -o beginning -e -q -f", serving.server);
+    assert_eq!(run(lsfs_proof::command("timeout").args(line.split(' ')).arg("%o %k %s\\n")), expected);
+}
+
+#[test]
+#[ignore = "interop"]
 fn python_clients_read_over_gaps() {
     let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(dir.path(), 0);
     // For the others, kafka-python needs more packages.
     let expected = compact(&serving, ["gzip", "none", "gzip", "none"]);
-    let mut read = Command::new("timeout");
+    let mut read = lsfs_proof::command("timeout");
     assert_eq!(
         run(read.arg("60").arg(python).arg(sources().join("compacted.py")).args([&serving.server, "state"])),
         expected

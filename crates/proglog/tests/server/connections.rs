@@ -11,9 +11,9 @@ use tokio::time::timeout;
 use super::command::Serving;
 use super::running::{PATIENCE, Running, record_of};
 
-/// Connections that come and go. Longer: `PROGLOG_CONNECTIONS=10000 cargo test --release -p lsfs-proglog --test server memory_behind`.
+/// Connections that come and go. Longer: `PROGLOG_CONNECTIONS=10000 cargo xtask test full memory_behind`.
 fn connections() -> usize {
-    std::env::var("PROGLOG_CONNECTIONS").map_or(1000, |count| count.parse().unwrap())
+    lsfs_proof::budget("PROGLOG_CONNECTIONS", 200, 1000) as usize
 }
 
 pub(crate) fn memory_kib(process: u32) -> u64 {

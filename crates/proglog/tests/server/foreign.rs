@@ -1,28 +1,18 @@
 //! Clients of other people, unmodified: kcat, Python's and Java's Kafka clients, and gRPC stubs for Python.
 //!
-//! What is missing is installed: kcat from Debian where this user may, Python packages into a folder below `target`, and
-//! the Java client by Maven. Where that is impossible, the test says so and ends.
+//! `cargo xtask test interop --install` installs them.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use lsfs_proof::{has_programs, installed, python};
 use proglog::client::Start;
 use tokio::time::timeout;
 
 use super::command::Serving;
 use super::running::{PATIENCE, Running, stop_all};
-
-fn has(program: &str) -> bool {
-    Command::new(program).arg("--version").output().is_ok()
-        || Command::new(program).arg("-V").output().is_ok()
-}
-
-pub(crate) fn skip(what: &str) {
-    eprintln!("SKIPPED: {what}");
-}
 
 /// Runs a command that must succeed, and returns what it has printed.
 pub(crate) fn run(command: &mut Command) -> String {
@@ -34,55 +24,6 @@ pub(crate) fn run(command: &mut Command) -> String {
 
 pub(crate) fn sources() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/foreign")
-}
-
-/// A Python with the packages that tests need. If there is none, the test says so.
-pub(crate) fn python() -> Option<PathBuf> {
-    let python = install_python();
-    if python.is_none() {
-        skip("python3 with venv and pip is not there, or the packages cannot be installed");
-    }
-    python
-}
-
-fn install_python() -> Option<PathBuf> {
-    /// Two tests want them at the same time.
-    static INSTALLING: Mutex<()> = Mutex::new(());
-    const PACKAGES: [&str; 5] = [
-        "confluent-kafka==2.*",
-        "grpcio-tools==1.*",
-        "grpcio==1.*",
-        "kafka-python==3.*",
-        "prometheus-client==0.*",
-    ];
-
-    let _installing = INSTALLING.lock().unwrap_or_else(PoisonError::into_inner);
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python");
-    let (python, done) = (dir.join("bin/python"), dir.join("installed"));
-    if std::fs::read_to_string(&done).ok() != Some(PACKAGES.join(" ")) {
-        let made = Command::new("python3").args(["-m", "venv"]).arg(&dir).output();
-        if !made.is_ok_and(|output| output.status.success()) {
-            return None;
-        }
-        let mut install = Command::new(&python);
-        install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]).args(PACKAGES);
-        if !install.output().is_ok_and(|output| output.status.success()) {
-            return None;
-        }
-        std::fs::write(done, PACKAGES.join(" ")).unwrap();
-    }
-    Some(python)
-}
-
-/// Whether kcat is there. If not, the test says so.
-pub(crate) fn has_kcat() -> bool {
-    static IS_THERE: OnceLock<bool> = OnceLock::new();
-    let install = || Command::new("apt-get").args(["install", "-y", "-qq", "kcat"]).output().is_ok();
-    let is_there = *IS_THERE.get_or_init(|| has("kcat") || install() && has("kcat"));
-    if !is_there {
-        skip("kcat is not there, and could not be installed: apt-get install kcat");
-    }
-    is_there
 }
 
 /// Lets partitions change hands all the time, until some work is done.
@@ -101,8 +42,9 @@ async fn while_leaders_change<T: Send + 'static>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
 async fn kcat_goes_on_while_leaders_change() {
-    if !has_kcat() {
+    if !has_programs(&["kcat"]) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -110,15 +52,17 @@ async fn kcat_goes_on_while_leaders_change() {
     let kcat = format!("kcat -b {} -t lines", nodes[0].address());
     let slowly = "for line in $(seq 200); do seq -f \"$line %g\" 1000; sleep 0.01; done";
     let script = format!("{slowly} | {kcat} -P -X enable.idempotence=true && {kcat} -C -e -q");
-    let read = while_leaders_change(&nodes, move || run(Command::new("sh").args(["-c", &script]))).await;
+    let read =
+        while_leaders_change(&nodes, move || run(lsfs_proof::command("sh").args(["-c", &script]))).await;
     let written = (1..=200).flat_map(|line| (1..=1000).map(move |part| format!("{line} {part}")));
     assert!(read.lines().eq(written), "{} lines", read.lines().count());
     stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
 async fn kcat_produces_and_consumes_with_each_compression() {
-    if !has_kcat() {
+    if !has_programs(&["kcat"]) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -130,14 +74,15 @@ async fn kcat_produces_and_consumes_with_each_compression() {
     let read = move || {
         for compression in ["none", "gzip", "snappy", "lz4", "zstd"] {
             let topic = format!("with-{compression}");
-            run(Command::new("kcat")
+            run(lsfs_proof::command("kcat")
                 .args(["-b", &server, "-t", &topic, "-P", "-z", compression, "-l"])
                 .arg(&input));
-            let read = run(Command::new("kcat").args(["-b", &server, "-t", &topic, "-C", "-e", "-q"]));
+            let read = run(lsfs_proof::command("kcat").args(["-b", &server, "-t", &topic, "-C", "-e", "-q"]));
             assert!(read == lines, "{compression}: {} of {} bytes", read.len(), lines.len());
         }
         let last =
-            run(Command::new("kcat").args(["-b", &server, "-t", "with-lz4", "-C", "-e", "-q", "-o", "-2"]));
+            run(lsfs_proof::command("kcat")
+                .args(["-b", &server, "-t", "with-lz4", "-C", "-e", "-q", "-o", "-2"]));
         assert_eq!(last, "line 19998\nline 19999\n");
     };
     tokio::task::spawn_blocking(read).await.unwrap();
@@ -145,16 +90,19 @@ async fn kcat_produces_and_consumes_with_each_compression() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
 async fn python_clients_do_all_that_they_can() {
-    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else { return };
+    let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;
     let (server, stubs) = (running.address(), dir.path().join("stubs"));
     let work = move || {
         compile_stubs(&python, &stubs);
         for script in ["grpc_stubs.py", "kafka_python.py", "confluent.py"] {
-            let said =
-                run(Command::new(&python).arg(sources().join(script)).arg(&server).env("PYTHONPATH", &stubs));
+            let said = run(lsfs_proof::command(&python)
+                .arg(sources().join(script))
+                .arg(&server)
+                .env("PYTHONPATH", &stubs));
             assert!(said.ends_with("done\n"), "{script}: {said}");
         }
     };
@@ -163,14 +111,15 @@ async fn python_clients_do_all_that_they_can() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
 async fn python_clients_go_on_while_leaders_change() {
-    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else { return };
+    let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let nodes = super::cluster::start(dir.path(), 3).await;
     let stubs = dir.path().join("stubs");
     compile_stubs(&python, &stubs);
     for (script, node) in ["grpc_stubs.py", "kafka_python.py", "confluent.py"].into_iter().zip(&nodes) {
-        let mut command = Command::new(&python);
+        let mut command = lsfs_proof::command(&python);
         command.arg(sources().join(script)).arg(node.address()).env("PYTHONPATH", &stubs);
         let said = while_leaders_change(&nodes, move || run(&mut command)).await;
         // Groups change hands once: a new coordinator waits for silent members anew.
@@ -184,7 +133,7 @@ async fn python_clients_go_on_while_leaders_change() {
 pub(crate) fn compile_stubs(python: &Path, stubs: &Path) {
     std::fs::create_dir(stubs).unwrap();
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
-    let mut compile = Command::new(python);
+    let mut compile = lsfs_proof::command(python);
     compile.args(["-m", "grpc_tools.protoc", "log/v1/log.proto"]).arg(format!("-I{}", proto.display()));
     compile
         .arg(format!("--python_out={}", stubs.display()))
@@ -193,13 +142,14 @@ pub(crate) fn compile_stubs(python: &Path, stubs: &Path) {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_busy_server_takes_topics_away_and_stops_in_good_order() {
     let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let stubs = dir.path().join("stubs");
     compile_stubs(&python, &stubs);
     let serving = Serving::start(&dir.path().join("data"), 0);
-    let mut busy = Command::new(&python)
+    let mut busy = lsfs_proof::command(&python)
         .arg(sources().join("grpc_busy.py"))
         .arg(&serving.server)
         .env("PYTHONPATH", &stubs)
@@ -217,13 +167,14 @@ fn a_busy_server_takes_topics_away_and_stops_in_good_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
 async fn streams_that_nobody_reads_stop_no_reader() {
-    let Some(python) = tokio::task::spawn_blocking(python).await.unwrap() else { return };
+    let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
     let running = Running::with_memory(&dir.path().join("data"), 16 << 20).await;
     let stubs = dir.path().join("stubs");
     compile_stubs(&python, &stubs);
-    let mut command = Command::new(&python);
+    let mut command = lsfs_proof::command(&python);
     command.arg(sources().join("grpc_stuck.py")).arg(running.address()).env("PYTHONPATH", &stubs);
     let mut stuck = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut said = BufReader::new(stuck.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -242,25 +193,18 @@ async fn streams_that_nobody_reads_stop_no_reader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
 async fn the_java_client_produces_consumes_and_administers() {
-    if !has("javac") || !has("mvn") {
-        return skip("javac or mvn is not there: apt-get install default-jdk-headless maven");
+    if !has_programs(&["java", "javac"]) {
+        return;
     }
+    let Some(jars) = installed("java") else { return };
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;
-    let (server, jars) = (running.address(), Path::new(env!("CARGO_TARGET_TMPDIR")).join("java"));
+    let server = running.address();
     let work = move || {
-        let mut fetch = Command::new("mvn");
-        fetch
-            .args(["-q", "-B", "dependency:copy-dependencies"])
-            .arg(format!("-DoutputDirectory={}", jars.display()));
-        if !jars.exists()
-            && !fetch.current_dir(sources()).output().is_ok_and(|output| output.status.success())
-        {
-            return skip("Maven cannot fetch the Kafka client");
-        }
         // Java runs a program from its source.
-        let mut java = Command::new("java");
+        let mut java = lsfs_proof::command("java");
         java.arg("-cp")
             .arg(format!("{}/*", jars.display()))
             .arg(sources().join("JavaClient.java"))

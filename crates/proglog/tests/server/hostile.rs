@@ -14,7 +14,6 @@ use tokio::time::timeout;
 
 use super::command::{Serving, proglog};
 use super::connections::memory_kib;
-use super::foreign::skip;
 use super::running::{PATIENCE, until};
 
 /// Without a limit, so many would take twice the memory that is allowed.
@@ -80,7 +79,7 @@ async fn withstands(said: Vec<u8>) {
 
     let limit = getrlimit(Resource::Nofile);
     if limit.maximum.is_some_and(|files| files < 3 * CROWD as u64) {
-        return skip("the limit of open files is too low: see ulimit -Hn");
+        return lsfs_proof::skip("the limit of open files is too low: see ulimit -Hn");
     }
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
     let (_turn, dir) = (ONE_AT_A_TIME.acquire().await, tempfile::tempdir().unwrap());
@@ -137,7 +136,7 @@ async fn rapid_resets_take_little_memory() {
 #[tokio::test]
 async fn a_server_without_files_ends_silent_and_idle_connections_for_new_ones() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = std::process::Command::new("sh");
+    let mut command = lsfs_proof::command("sh");
     command.args(["-c", "ulimit -n 200 && exec \"$0\" serve --rpc-port 0"]).arg(proglog(&[]).get_program());
     let serving = Serving::spawn(command.current_dir(dir.path()));
     let address: Arc<str> = serving.server.as_str().into();

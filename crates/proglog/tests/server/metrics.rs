@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Instant;
 
+use lsfs_proof::python;
 use proglog::api::ClusterFigures;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::cluster::{append_when_led, ready};
 use super::command::{Serving, pipe, proglog};
 use super::connections::produce;
-use super::foreign::{compile_stubs, python, run, sources};
+use super::foreign::{compile_stubs, run, sources};
 use super::running::{PATIENCE, Running};
 use super::secure::{ROOT, Site, TLS, wait};
 
@@ -62,8 +62,10 @@ struct Prometheus {
 impl Prometheus {
     fn read(&self, query: &str) -> BTreeMap<String, Metric> {
         let url = format!("http://{}/metrics{query}", self.server);
-        serde_json::from_str(&run(Command::new(&self.python).arg(sources().join("scrape.py")).arg(url)))
-            .unwrap()
+        serde_json::from_str(&run(lsfs_proof::command(&self.python)
+            .arg(sources().join("scrape.py"))
+            .arg(url)))
+        .unwrap()
     }
 
     fn scrape(&mut self) {
@@ -135,6 +137,7 @@ fn the_dashboard_and_the_alerts_name_only_metrics_of_the_list() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
 async fn every_metric_of_the_list_is_there_and_moves() {
     let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
@@ -214,13 +217,14 @@ async fn every_metric_of_the_list_is_there_and_moves() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn denials_and_certificates_are_in_the_metrics() {
     let Some(python) = python() else { return };
     let site = Site::new();
     site.write("policy.csv", "p, root, cluster, describe");
     let serving = site.serve("one", &format!("{TLS} --acl-policy-file policy.csv"));
     let sums = || {
-        let mut scrape = Command::new(&python);
+        let mut scrape = lsfs_proof::command(&python);
         scrape.arg(sources().join("scrape.py")).arg(format!("https://{}/metrics", serving.server));
         let page: BTreeMap<String, Metric> =
             serde_json::from_str(&run(scrape.current_dir(site.path(".")))).unwrap();
@@ -236,13 +240,17 @@ fn denials_and_certificates_are_in_the_metrics() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn calls_and_streamed_records_of_grpc_are_counted_and_traced() {
     let Some(python) = python() else { return };
     let log = log_of("json", |server| {
         let dir = tempfile::tempdir().unwrap();
         let stubs = dir.path().join("stubs");
         compile_stubs(&python, &stubs);
-        run(Command::new(&python).arg(sources().join("grpc_stubs.py")).arg(server).env("PYTHONPATH", &stubs));
+        run(lsfs_proof::command(&python)
+            .arg(sources().join("grpc_stubs.py"))
+            .arg(server)
+            .env("PYTHONPATH", &stubs));
         let mut seen = Prometheus { python, server: server.to_string(), pages: Vec::new() };
         seen.scrape();
         assert_eq!(seen.sum("proglog_requests_total", &["grpc", "produce"]), 1051.0);
@@ -269,6 +277,7 @@ fn only_the_groups_that_lag_most_are_named() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn top_is_live_in_a_terminal_and_gives_it_back() {
     let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();
@@ -278,7 +287,7 @@ fn top_is_live_in_a_terminal_and_gives_it_back() {
     }
     commit(&serving.server, HOSTILE, 0);
     let arguments = [env!("CARGO_BIN_EXE_proglog"), &serving.server, &serving.process.id().to_string()];
-    run(Command::new(python).arg(sources().join("top_in_terminal.py")).args(arguments));
+    run(lsfs_proof::command(python).arg(sources().join("top_in_terminal.py")).args(arguments));
 }
 
 /// What a server logs while it is used.

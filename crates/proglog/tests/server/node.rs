@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use lsfs::Env;
 use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, SimDisk};
-use lsfs_proof::{Choices, budget};
+use lsfs_proof::{Choices, budget, setting};
 use proglog::batch::{BatchBuilder, Compression, NewRecord, Producer};
 use proglog::meta::{CommittedOffset, MetaCommand};
 use proglog::node::{AppendFault, Node, NodeError, NodeOptions};
@@ -264,10 +264,10 @@ async fn live(disk: &SimDisk, choices: &mut Choices) -> Vec<Known> {
     history
 }
 
-/// Longer: `PROGLOG_NODE_IMAGES=3000 cargo test --release -p lsfs-proglog --test server power`.
+/// Longer: `PROGLOG_NODE_IMAGES=3000 cargo xtask test full power`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_power_failure_loses_a_topic_a_record_or_an_offset() {
-    let (wanted, mut seed) = (budget("PROGLOG_NODE_IMAGES", 60), budget("PROGLOG_NODE_SEED", 1));
+    let (wanted, mut seed) = (budget("PROGLOG_NODE_IMAGES", 10, 60), setting("PROGLOG_NODE_SEED", 1));
     let mut images = 0;
     while images < wanted {
         let (disk, mut choices) = (SimDisk::new(seed), Choices::new(seed));

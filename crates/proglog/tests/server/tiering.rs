@@ -196,7 +196,7 @@ async fn until_trouble(node: &Arc<Node>, words: &str) -> StoreTrouble {
 }
 
 fn copy_dir(from: &Path, to: &Path) {
-    assert!(std::process::Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+    assert!(lsfs_proof::command("cp").arg("-r").args([from, to]).status().unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -64,6 +64,7 @@ fn end(readers: Vec<JoinHandle<io::Error>>) {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_store_that_is_slow_away_silent_or_lies() {
     if !can_mount() {
         return;
@@ -96,6 +97,7 @@ fn a_store_that_is_slow_away_silent_or_lies() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn bytes_that_were_given_up_do_not_shorten_the_deadline_of_others() {
     if !can_mount() {
         return;
@@ -117,6 +119,7 @@ fn bytes_that_were_given_up_do_not_shorten_the_deadline_of_others() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_reader_waits_for_a_store_that_comes_back() {
     if !can_mount() {
         return;
@@ -142,6 +145,7 @@ fn a_reader_waits_for_a_store_that_comes_back() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_version_that_is_collected_gives_errors_and_what_is_cached() {
     if !can_mount() {
         return;
@@ -162,6 +166,7 @@ fn a_version_that_is_collected_gives_errors_and_what_is_cached() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_full_cache_disk_stops_no_reader() {
     if !can_mount() {
         return;
@@ -195,6 +200,7 @@ fn a_full_cache_disk_stops_no_reader() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_killed_server_leaves_errors_and_the_next_one_takes_its_place() {
     if !can_mount() {
         return;
@@ -219,13 +225,14 @@ fn a_killed_server_leaves_errors_and_the_next_one_takes_its_place() {
 
 /// `SEEKFS_MOUNTS=1000` makes it longer.
 #[test]
+#[ignore = "interop"]
 fn a_hundred_mounts_come_and_go_under_readers() {
     if !can_mount() {
         return;
     }
     let place = Place::new();
     publish(&place, 1);
-    for round in 0..std::env::var("SEEKFS_MOUNTS").map_or(100, |mounts| mounts.parse().unwrap()) {
+    for round in 0..lsfs_proof::budget("SEEKFS_MOUNTS", 10, 100) {
         let mut mount = place.start("mount data mnt --cache-l2-segment-path cache --cache-passthrough-gib 0");
         if round % 3 == 0 {
             read(&place, 0).unwrap();
@@ -244,6 +251,7 @@ fn a_hundred_mounts_come_and_go_under_readers() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_mount_that_was_detached_leaves_the_next_one_alone() {
     if !can_mount() {
         return;
@@ -259,6 +267,7 @@ fn a_mount_that_was_detached_leaves_the_next_one_alone() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_mount_that_was_moved_is_unmounted_where_it_is() {
     if !can_mount() {
         return;
@@ -273,6 +282,7 @@ fn a_mount_that_was_moved_is_unmounted_where_it_is() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn copies_of_hot_files_leave_descriptors_for_readers() {
     if !can_mount() {
         return;

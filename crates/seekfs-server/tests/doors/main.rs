@@ -1,12 +1,14 @@
 //! The built command as programs meet it that know nothing of it: through a mount, through the S3 door, and beside its peers.
 
+mod cli;
 mod faults;
 mod foreign;
+mod http;
 mod mount;
 mod objects;
 mod peers;
 mod s3;
-#[path = "../../../seekfs/tests/support/s3.rs"]
+#[path = "../../../seekfs/tests/namespaces/support/s3.rs"]
 mod s3_server;
 mod semantics;
 mod store;

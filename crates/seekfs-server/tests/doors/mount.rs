@@ -70,6 +70,7 @@ fn programs_read_a_tree(place: &Place) {
 }
 
 #[test]
+#[ignore = "interop"]
 fn programs_read_a_tree_in_a_directory() {
     if can_mount() {
         programs_read_a_tree(&Place::new());
@@ -77,6 +78,7 @@ fn programs_read_a_tree_in_a_directory() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn programs_read_a_tree_on_a_server_of_s3() {
     if can_mount() {
         programs_read_a_tree(&Place::on_s3().0);
@@ -96,6 +98,7 @@ fn write_version(place: &Place, version: u64, paths: &[String]) {
 }
 
 #[test]
+#[ignore = "interop"]
 fn odd_names_are_shown_and_impossible_ones_refused() {
     if !can_mount() {
         return;
@@ -133,6 +136,7 @@ fn odd_names_are_shown_and_impossible_ones_refused() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_mount_that_follows_never_goes_back_and_never_mixes() {
     const VERSIONS: u8 = 30;
     if !can_mount() {
@@ -201,6 +205,7 @@ fn a_mount_that_follows_never_goes_back_and_never_mixes() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_listing_of_the_last_version_is_not_kept_for_the_next() {
     const FILES: usize = 1000;
     if !can_mount() {
@@ -251,6 +256,7 @@ fn a_listing_of_the_last_version_is_not_kept_for_the_next() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_working_directory_goes_along_to_the_next_version() {
     if !can_mount() {
         return;
@@ -278,6 +284,7 @@ fn a_working_directory_goes_along_to_the_next_version() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn the_kernel_reads_hot_files_by_itself() {
     if !can_mount() {
         return;
@@ -327,6 +334,7 @@ fn the_kernel_reads_hot_files_by_itself() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_copy_with_another_hash_is_not_passed_through() {
     if !can_mount() {
         return;
@@ -345,6 +353,7 @@ fn a_copy_with_another_hash_is_not_passed_through() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn what_cannot_be_mounted_is_refused_with_a_reason() {
     if !can_mount() {
         return;
@@ -375,6 +384,7 @@ fn what_cannot_be_mounted_is_refused_with_a_reason() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_mount_in_the_background_does_not_need_the_directory_of_its_caller() {
     if !can_mount() {
         return;
@@ -394,6 +404,7 @@ fn a_mount_in_the_background_does_not_need_the_directory_of_its_caller() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn mount_8_calls_it_by_another_name() {
     if !can_mount() {
         return;
@@ -429,6 +440,7 @@ fn mount_8_calls_it_by_another_name() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_user_mounts_with_fusermount() {
     if !can_mount() || !is_root() {
         // Then all other tests do.
@@ -466,6 +478,7 @@ fn a_user_mounts_with_fusermount() {
 }
 
 #[test]
+#[ignore = "interop"]
 fn a_server_mounts_by_itself_and_other_mounts_read_through_it() {
     if !can_mount() {
         return;

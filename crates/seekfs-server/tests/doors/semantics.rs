@@ -3,6 +3,7 @@
 use crate::support::{Place, can_mount};
 
 #[test]
+#[ignore = "interop"]
 fn the_examples_do_what_they_show() {
     if !can_mount() {
         return;

@@ -6,9 +6,10 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use lsfs_proof::has_programs;
+pub(crate) use lsfs_proof::skip;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::s3_server::KEYS;
@@ -17,30 +18,11 @@ use crate::store::{Line, start_s3};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 pub(crate) const SEEKFS: &str = env!("CARGO_BIN_EXE_seekfs");
 
-pub(crate) fn skip(what: &str) {
-    // Past the capture of the test runner, so that it is seen.
-    let line = format!("SKIPPED {}: {what}\n", std::thread::current().name().unwrap_or_default());
-    std::io::stderr().write_all(line.as_bytes()).unwrap();
-}
-
-/// Whether this user can mount, and has the programs that read mounts. What is missing is installed if it may; else the test says so.
+/// Whether this user can mount, and has the programs that read mounts. If not, the test says so.
 pub(crate) fn can_mount() -> bool {
-    static LACK: OnceLock<Option<String>> = OnceLock::new();
-    let missing = || {
-        let programs = ["curl", "fusermount3", "getfattr", "git", "python3", "rsync"];
-        programs.into_iter().find(|program| Command::new(program).arg("--version").output().is_err())
-    };
-    let lack = LACK.get_or_init(|| {
-        if let Err(error) = File::options().read(true).write(true).open("/dev/fuse") {
-            return Some(format!("/dev/fuse: {error}"));
-        }
-        let install = "apt-get install -y -qq attr curl fuse3 git python3 rsync";
-        // Another test may be installing, too.
-        let script = format!("{install} || (apt-get update -qq && {install} -o DPkg::Lock::Timeout=120)");
-        missing().and_then(|_| Command::new("sh").args(["-c", &script]).output().ok());
-        missing().map(|program| format!("{program} is not there, and could not be installed: {install}"))
-    });
-    lack.as_deref().inspect(|lack| skip(lack)).is_none()
+    let device = File::options().read(true).write(true).open("/dev/fuse");
+    device.inspect_err(|error| skip(&format!("/dev/fuse: {error}"))).is_ok()
+        && has_programs(&["curl", "fusermount3", "getfattr", "git", "python3", "rsync"])
 }
 
 pub(crate) fn is_root() -> bool {
@@ -111,7 +93,7 @@ impl Place {
 
     /// A program that runs here, finds `seekfs`, and has the store in its environment.
     pub(crate) fn command(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = Command::new(program.as_ref());
+        let mut command = lsfs_proof::command(program.as_ref());
         let path =
             format!("{}:{}", Path::new(SEEKFS).parent().unwrap().display(), std::env::var("PATH").unwrap());
         command
@@ -176,8 +158,9 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         for point in self.mounts().iter().rev() {
-            let _gone =
-                Command::new("sh").args(["-c", "fusermount3 -uz \"$0\" || umount -l \"$0\"", point]).output();
+            let _gone = lsfs_proof::command("sh")
+                .args(["-c", "fusermount3 -uz \"$0\" || umount -l \"$0\"", point])
+                .output();
         }
     }
 }

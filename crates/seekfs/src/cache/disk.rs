@@ -521,7 +521,7 @@ mod tests {
         cache.shared.set().unwrap().sync().unwrap();
         let killed = tempfile::tempdir().unwrap();
         let copied =
-            std::process::Command::new("cp").arg("-r").arg(dir.path()).arg(killed.path().join("c")).status();
+            lsfs_proof::command("cp").arg("-r").arg(dir.path()).arg(killed.path().join("c")).status();
         assert!(copied.unwrap().success());
         drop(cache);
         for dir in [dir.path().to_path_buf(), killed.path().join("c")] {
@@ -601,10 +601,10 @@ mod tests {
         }
     }
 
-    /// Longer: `SEEKFS_EXTENTS=1000000 cargo test --release -p seekfs --lib many_extents -- --nocapture`.
+    /// Longer: `SEEKFS_EXTENTS=1000000 cargo xtask test full many_extents -- --nocapture`.
     #[tokio::test]
     async fn many_extents_are_there_after_a_restart() {
-        let count: u32 = std::env::var("SEEKFS_EXTENTS").map_or(20_000, |count| count.parse().unwrap());
+        let count = lsfs_proof::budget("SEEKFS_EXTENTS", 2_000, 20_000) as u32;
         let small = |number: u32| Bytes::from(number.to_le_bytes().repeat(25));
         let dir = tempfile::tempdir().unwrap();
         let cache = open(dir.path(), 8 << 30).unwrap();

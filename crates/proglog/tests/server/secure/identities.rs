@@ -1,13 +1,14 @@
 //! Certificates and passwords, good and bad, on all doors. Files that change.
 
+use lsfs_proof::{has_programs, python};
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair, date_time_ymd};
 
 use super::{ADMIN, ROOT, Site, TLS, wait};
 use crate::command::{Serving, text};
-use crate::foreign::{compile_stubs, has_kcat, python, run, sources};
+use crate::foreign::{compile_stubs, run, sources};
 
 const POLICY: &str = "p, root, *, admin\np, shop, default, produce\np, shop.example, default, produce\n\
     p, report, def*, consume\np, report, group:report, consume\np, near, defaul, admin\np, near, default-*, admin\n\
@@ -47,24 +48,27 @@ fn run_python(script: &str) {
         site.ok(&format!("cert client --out . --name {name}"));
     }
     compile_stubs(&python, &site.path("stubs"));
-    let mut command = Command::new(&python);
+    let mut command = lsfs_proof::command(&python);
     command.arg(sources().join(script)).arg(&serving.server).current_dir(site.path("."));
     assert!(run(command.env("PYTHONPATH", "stubs")).ends_with("done\n"));
 }
 
 #[test]
+#[ignore = "interop"]
 fn each_identity_gets_the_code_of_its_protocol_on_all_doors() {
     run_python("identities.py");
 }
 
 #[test]
+#[ignore = "interop"]
 fn kafka_python_logs_in_and_sees_the_same_rules() {
     run_python("kafka_python_acls.py");
 }
 
 #[test]
+#[ignore = "interop"]
 fn kcat_logs_in_by_each_mechanism() {
-    if !has_kcat() {
+    if !has_programs(&["kcat"]) {
         return;
     }
     let (site, serving) = secured();
@@ -73,7 +77,7 @@ fn kcat_logs_in_by_each_mechanism() {
             "security.protocol=SASL_SSL\nssl.ca.location=ca.pem\nsasl.mechanism={mechanism}\nsasl.username={user}\nsasl.password={password}\n"
         );
         site.write("kcat.conf", &settings);
-        let mut kcat = Command::new("kcat");
+        let mut kcat = lsfs_proof::command("kcat");
         kcat.args(["-F", "kcat.conf", "-b", &serving.server, "-t", "default"]).args(does.split(' '));
         let output = kcat.current_dir(site.path(".")).output().unwrap();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }

@@ -1,7 +1,7 @@
 //! Users, rules and events from the first one on.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::json;
 
@@ -84,7 +84,7 @@ fn users_and_rules_come_and_go_and_leave_events_but_no_secrets() {
 
     let log = site.read("one.log");
     assert!(log.contains("access is denied") && !log.contains('\u{1b}'));
-    let mut grep = Command::new("grep");
+    let mut grep = lsfs_proof::command("grep");
     grep.args(["-rlF", "-e", token.trim(), "-e", "correct horse", "one", "one.log"]);
     assert_eq!(grep.current_dir(site.path(".")).status().unwrap().code(), Some(1));
     let serving = site.serve("one", "");

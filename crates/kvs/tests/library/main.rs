@@ -1,0 +1,6 @@
+//! The key-value store through its public interface.
+
+mod backup;
+mod feed;
+mod store;
+mod threads;

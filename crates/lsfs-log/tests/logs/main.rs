@@ -1,0 +1,4 @@
+//! `Log` with each of its backends.
+
+mod log;
+mod mapped_log;

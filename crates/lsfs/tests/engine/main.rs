@@ -1,0 +1,17 @@
+//! The engine through its public interface, and the rules of this repository.
+
+mod clerk;
+mod consistency;
+mod dump;
+mod files;
+mod format_examples;
+mod models;
+mod record_stream;
+mod regressions;
+mod repair;
+mod repair_segment_set;
+mod segment_set;
+mod segment_set_model;
+mod stale_slices;
+mod threads;
+mod waiting;

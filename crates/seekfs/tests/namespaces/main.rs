@@ -1,0 +1,5 @@
+//! Publishing to a namespace and reading from it, through the public interface.
+
+mod publish;
+mod read;
+mod support;

@@ -1,0 +1,93 @@
+//! Installs the programs that the interop tests need: Debian's on the machine, and the clients in a folder of their own.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::system::{Result, run, show};
+
+/// Debian's packages, each with a command that succeeds if it is not needed.
+const DEBIAN: [(&str, &str); 17] = [
+    ("attr", "command -v getfattr"),
+    ("bsdutils", "command -v script"),
+    (
+        "chromium",
+        r#"command -v "${CHROMIUM:-chromium}" || command -v chromium-browser || command -v google-chrome"#,
+    ),
+    ("curl", "command -v curl"),
+    ("default-jdk-headless", "command -v javac"),
+    ("fuse3", "command -v fusermount3"),
+    ("git", "command -v git"),
+    ("iproute2", "command -v ip"),
+    ("jq", "command -v jq"),
+    ("kcat", "command -v kcat"),
+    ("maven", "command -v mvn"),
+    ("mmdebstrap", "command -v mmdebstrap"),
+    ("procps", "command -v pgrep"),
+    ("python3-venv", "python3 -c 'import ensurepip'"),
+    ("rsync", "command -v rsync"),
+    ("strace", "command -v strace"),
+    ("util-linux", "command -v unshare"),
+];
+
+const S3FS: &str = "s3fs>=2025.5";
+/// All but [`S3FS`] and boto3.
+const PYTHON: &str = "confluent-kafka==2.* flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
+                      prometheus-client==0.* py-partiql-parser pyarrow pyyaml";
+const POM: &str = "crates/proglog/tests/foreign/pom.xml";
+
+pub(crate) fn install(dir: &Path) -> Result<()> {
+    install_from_debian()?;
+    fill_once(&dir.join("python"), &format!("{S3FS} {PYTHON}"), install_python_clients)?;
+    fill_once(&dir.join("java"), &fs::read_to_string(POM)?, |jars| {
+        let into = format!("-DoutputDirectory={}", jars.display());
+        show(Command::new("mvn").args(["-q", "-B", "-f", POM, "dependency:copy-dependencies", &into]))
+    })
+}
+
+fn install_from_debian() -> Result<()> {
+    let succeeds = |check: &str| {
+        let line = format!("PATH=$PATH:/usr/sbin:/sbin; {check}");
+        Command::new("sh").args(["-c", &line]).output().is_ok_and(|output| output.status.success())
+    };
+    let missing: Vec<&str> =
+        DEBIAN.iter().filter(|(_, check)| !succeeds(check)).map(|(name, _)| *name).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let missing = missing.join(" ");
+    if !succeeds("command -v apt-get") {
+        return Err(
+            format!("there is no apt-get; install what Debian calls {missing}, and run this again").into()
+        );
+    }
+    eprintln!("installing {missing}");
+    let sudo = if succeeds(r#"test "$(id -u)" = 0"#) { "" } else { "sudo" };
+    let apt = format!("{sudo} env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300");
+    let line = format!("{apt} update && {apt} install -y --no-install-recommends {missing}");
+    run(Command::new("sh").args(["-c", &line])).map(drop)
+}
+
+fn install_python_clients(venv: &Path) -> Result<()> {
+    show(Command::new("python3").args(["-m", "venv"]).arg(venv))?;
+    let python = || Command::new(venv.join("bin/python"));
+    let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
+    // s3fs wants one version of botocore, and pip would try hundreds of boto3 to find its own.
+    show(python().args(pip).arg(S3FS))?;
+    let version = run(python().args(["-c", "import botocore; print(botocore.__version__)"]))?;
+    show(python().args(pip).arg(format!("boto3=={}", version.trim())).args(PYTHON.split(' ')))
+}
+
+/// Makes a directory anew, unless it was filled to the end for the same list of what is `wanted`.
+fn fill_once(dir: &Path, wanted: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let done = dir.join("installed");
+    if fs::read_to_string(&done).is_ok_and(|installed| installed == wanted) {
+        return Ok(());
+    }
+    eprintln!("installing {}", dir.display());
+    if dir.exists() {
+        fs::remove_dir_all(dir)?;
+    }
+    fill(dir)?;
+    Ok(fs::write(done, wanted)?)
+}
