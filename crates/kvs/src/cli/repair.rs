@@ -9,7 +9,7 @@ use super::exit::Outcome;
 use super::store_dir::StoreDir;
 use super::{CommandResult, output};
 
-/// Mend a damaged store: leave out what does not verify, and rebuild the index
+/// Repair a damaged store: leave out what does not verify, and rebuild the index
 ///
 /// Also makes a store writable that refuses writers. Prints what was damaged and what is left out, with the keys that
 /// can still be read. A key whose last command is left out has the value before it, or none.

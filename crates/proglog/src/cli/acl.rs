@@ -7,16 +7,16 @@ use super::runtime;
 use super::topic::{Out, table};
 use crate::api::{AclChange, Acls, RuleInfo};
 
-/// Add, remove and show the rules that say who may do what
+/// Add, remove and show the ACLs that say who may do what
 ///
-/// Without any rule, everybody may do all. Once there is one, what none allows is denied, and a rule that
-/// denies wins. So begin with the rule that makes you an admin.
+/// Without any ACL, everybody may do all. Once there is one, what none allows is denied, and an ACL that
+/// denies wins. So begin with the ACL that makes you an admin.
 ///
 /// resource        actions
 /// topic:NAME      produce, consume, create, alter, delete, describe, admin
 /// group:NAME      consume, delete, describe, admin
 /// namespace:NAME  consume (read its files), admin
-/// cluster         describe (status, metrics, top), alter (nodes), admin (users, rules)
+/// cluster         describe (status, metrics, top), alter (nodes), admin (users, ACLs)
 /// `*`             everything that has the action
 ///
 /// A name may end with *, and a name alone is a topic. `admin` stands for all actions, and each action
@@ -30,7 +30,7 @@ pub struct AclArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum AclCommand {
-    /// Add rules
+    /// Add ACLs
     #[command(after_long_help = "\
 Examples:
   proglog acl add root '*' admin
@@ -38,7 +38,7 @@ Examples:
   proglog acl add report group:report consume
   proglog acl add report orders-secret consume --deny")]
     Add(Named),
-    /// Remove rules that were added; those of a policy file are removed there
+    /// Remove ACLs that were added; those of a policy file are removed there
     #[command(
         visible_alias = "rm",
         after_long_help = "\
@@ -46,7 +46,7 @@ Examples:
   proglog acl remove shop 'orders-*' create"
     )]
     Remove(Named),
-    /// Show all rules
+    /// Show all ACLs
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -68,7 +68,7 @@ struct Named {
     /// produce, consume, create, alter, delete, describe or admin
     #[arg(required = true, value_delimiter = ',')]
     actions: Vec<String>,
-    /// The rules deny, whatever others allow
+    /// The ACLs deny, whatever others allow
     #[arg(long)]
     deny: bool,
     #[command(flatten)]

@@ -48,7 +48,7 @@ Examples:
   proglog cert server --out certs --name localhost
   proglog cert server --out certs --name node-1 --san 10.0.0.1")]
     Server(Wanted),
-    /// Make NAME.pem and NAME-key.pem for a client; rules know it by that name
+    /// Make NAME.pem and NAME-key.pem for a client; ACLs know it by that name
     #[command(after_long_help = "\
 Examples:
   proglog cert client --out certs --name root")]

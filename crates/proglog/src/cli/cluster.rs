@@ -46,7 +46,7 @@ Examples:
   proglog cluster status --wait 60 --nodes 3
   proglog cluster status --json | jq '.may_fail, .nodes[].name'")]
     Status {
-        /// Wait for so many seconds until all nodes are there and all copies are complete; end with 1 if they are not
+        /// Wait for so many seconds until all nodes are up and all replicas have caught up; otherwise exit with 1
         #[arg(long, value_name = "SECONDS")]
         wait: Option<u64>,
         /// With --wait: so many nodes have to be there
@@ -76,7 +76,7 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Move copies of partitions from nodes that have many to nodes that have few
+    /// Move replicas of partitions from nodes that have many to nodes that have few
     ///
     /// A copy is given up when the new one is complete. Each call moves one copy of a partition at most.
     #[command(after_long_help = "\

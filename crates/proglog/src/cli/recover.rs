@@ -24,7 +24,7 @@ const CONNECT_TIME: Duration = Duration::from_secs(2);
 
 /// Make a new cluster from the store of one that has lost all its nodes
 ///
-/// It writes the directory of the first node: topics, settings, users, rules and the offsets of groups as of the last minute, and all
+/// It writes the directory of the first node: topics, settings, users, ACLs and the offsets of groups as of the last minute, and all
 /// records that were uploaded. No record is copied, and nothing is changed in the store. When the node starts, it takes the namespace
 /// over: the old cluster can never use it again. To try it out, use --dry-run, or a copy of the bucket.
 #[derive(Debug, clap::Args)]

@@ -40,7 +40,7 @@ pub(super) struct SecurityArgs {
     /// Whoever has a server's certificate of this CA can join the cluster
     #[arg(long, env = "PROGLOG_PEER_TLS_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
     peer_tls_ca_file: Option<PathBuf>,
-    /// Rules for the whole cluster, in lines like `p, root, *, admin`; see `proglog acl --help`
+    /// ACLs for the whole cluster, in lines like `p, root, *, admin`; see `proglog acl --help`
     #[arg(long, env = "PROGLOG_ACL_POLICY_FILE", value_name = "FILE", help_heading = SECURITY)]
     acl_policy_file: Option<PathBuf>,
 }

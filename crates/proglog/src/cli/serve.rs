@@ -83,7 +83,7 @@ pub struct ServeArgs {
     /// Other names under which browsers may open the console without TLS, as NAME,... Addresses and the node's own names always work
     #[arg(long, env = "PROGLOG_HTTP_HOSTS", value_name = "NAMES", value_delimiter = ',')]
     http_hosts: Vec<String>,
-    /// Memory for requests and answers on their way [default: 128MiB]
+    /// Memory for requests and responses in flight [default: 128MiB]
     #[arg(long, env = "PROGLOG_MEMORY", value_name = "SIZE")]
     memory: Option<ByteSize>,
     /// Whether topics are made when they are first used [default: true]
@@ -96,13 +96,13 @@ pub struct ServeArgs {
     /// Join the cluster of these nodes, as HOST:PORT,... A node that is in one looks for the others there, too
     #[arg(long, env = "PROGLOG_START_JOIN_ADDRS", value_name = "ADDRESSES", value_delimiter = ',')]
     start_join_addrs: Vec<String>,
-    /// Where it stands, such as a room or a zone. Copies of a partition lie in different ones, if they can
+    /// The node's rack or zone. Replicas of a partition go to different racks where possible
     #[arg(long, env = "PROGLOG_RACK", value_name = "NAME")]
     rack: Option<String>,
     /// Read all records once in so many days, to find damage while other nodes have what is lost; 0 for never [default: 7]
     #[arg(long, env = "PROGLOG_SCRUB_DAYS", value_name = "DAYS")]
     scrub_days: Option<u32>,
-    /// Remove a node that is away for this long, if three others are there; 0 for never. Set it on all nodes [default: 0]
+    /// Remove a node that is down for this long, if three others are up; 0 for never. Set it on all nodes [default: 0]
     #[arg(long, env = "PROGLOG_REMOVE_AFTER_MINUTES", value_name = "MINUTES")]
     remove_after_minutes: Option<u32>,
     #[command(flatten)]

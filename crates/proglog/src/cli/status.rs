@@ -12,9 +12,9 @@ use super::topic::{Out, in_line};
 use super::{Program, report, runtime};
 use crate::api::{ClusterSize, Status, StatusFinding};
 
-/// Say whether all is well
+/// Say whether the cluster is healthy
 ///
-/// Below that stands what is not, each with the command that mends it or tells more. The exit code is 0 if all is well, 1 if not,
+/// Each problem is listed with the command that fixes it or tells more. The exit code is 0 if the cluster is healthy, 1 if not,
 /// and 3 if no node answers.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\

@@ -28,26 +28,26 @@ const CACHE_BYTES_MIN: u64 = 16 << 20;
 #[serde(rename_all = "kebab-case", default)]
 #[command(next_help_heading = "Old records, of topics with remote.storage.enable=true")]
 pub(super) struct StoreArgs {
-    /// Where they go, the same for all nodes: s3://BUCKET, http://HOST:PORT/BUCKET or a directory. Keys come from AWS_ACCESS_KEY_ID and so
-    /// on [default: the folder `objects` in its data, as long as it is the only node]
+    /// The object store for tiered storage, the same for all nodes: s3://BUCKET, http://HOST:PORT/BUCKET or a directory. Keys come
+    /// from AWS_ACCESS_KEY_ID and so on [default: the folder `objects` in its data, as long as it is the only node]
     #[arg(long, env = "PROGLOG_STORE", value_name = "URL")]
     store: Option<String>,
     /// Whether new topics are tiered unless they say no [default: true for `lsfs up`, but in a cluster only with --store]
     #[arg(long, env = "PROGLOG_TIER_NEW_TOPICS", value_name = YES, value_parser = BoolishValueParser::new())]
     tier_new_topics: Option<bool>,
-    /// The namespace there. Each cluster needs its own [default: topics]
+    /// The namespace in the object store. Each cluster needs its own [default: topics]
     #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
     store_namespace: Option<String>,
     /// Bytes a second that uploads take at most [default: 256MiB]
     #[arg(long, env = "PROGLOG_STORE_UPLOAD_RATE", value_name = "SIZE")]
     store_upload_rate: Option<ByteSize>,
-    /// Memory for what was read from there [default: 256MiB]
+    /// Memory cache for reads from the object store [default: 256MiB]
     #[arg(long, env = "PROGLOG_STORE_CACHE", value_name = "SIZE")]
     store_cache: Option<ByteSize>,
-    /// Disk for more of that [default: none]
+    /// Disk cache for reads from the object store [default: none]
     #[arg(long, env = "PROGLOG_STORE_DISK_CACHE", value_name = "SIZE")]
     store_disk_cache: Option<ByteSize>,
-    /// Files of deleted records stay so long at least, for who still reads them [default: 1440; 10 without --store]
+    /// Minimum time that tiered files of deleted records stay, for running reads [default: 1440; 10 without --store]
     #[arg(long, env = "PROGLOG_STORE_GRACE_MINUTES", value_name = "MINUTES")]
     store_grace_minutes: Option<u32>,
 }

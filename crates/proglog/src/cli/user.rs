@@ -12,7 +12,7 @@ use crate::api::{AddedSecret, NewSecret, S3Key, Users};
 
 /// Add, remove and show users with tokens or passwords
 ///
-/// A user is a name. Rules say what it may do, and until there is one, everybody may do all: see `proglog acl --help`.
+/// A user is a name. ACLs say what it may do, and until there is one, everybody may do all: see `proglog acl --help`.
 #[derive(Debug, clap::Args)]
 pub struct UserArgs {
     #[command(subcommand)]
@@ -44,7 +44,7 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Revoke a user's tokens and password, also for open connections; rules for its name stay
+    /// Revoke a user's tokens and password, also for open connections; ACLs for its name stay
     #[command(
         visible_alias = "rm",
         after_long_help = "\

@@ -22,7 +22,7 @@ pub(super) struct DeleteArgs {
     /// Do it. Otherwise it is only said how much would go
     #[arg(long, short)]
     yes: bool,
-    /// Also if it holds the old records of a cluster. They may have no other copy
+    /// Also if it holds the tiered records of a cluster. They may have no other copy
     #[arg(long)]
     of_cluster: bool,
 }
