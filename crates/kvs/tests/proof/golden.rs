@@ -14,7 +14,7 @@ use lsfs::io::{SimDisk, SimRuntime};
 use lsfs_proof::{files_below, sim_env};
 
 use crate::runs::scan;
-use crate::{DIR, Model, buffered, difference, options};
+use crate::{DIR, Model, buffered, difference, open_store, options};
 
 /// The folder of the version that is written now.
 const VERSION: &str = "v2";
@@ -197,7 +197,7 @@ fn set(store: &KvStore, numbers: impl IntoIterator<Item = u64>, len: u64) {
     store.sync().unwrap();
 }
 
-fn recipes() -> [Recipe; 5] {
+fn recipes() -> [Recipe; 6] {
     [
         ("closed", |maker| {
             let store = maker.open(Compression::None);
@@ -230,6 +230,16 @@ fn recipes() -> [Recipe; 5] {
         ("killed-without-a-checkpoint", |maker| {
             let store = maker.open(Compression::None);
             set(&store, 0..60, 100);
+            Some(store)
+        }),
+        ("killed-with-hints", |maker| {
+            // Hints are written in the background.
+            let store = open_store(&maker.disk, 1);
+            set(&store, 0..700, 20);
+            store.checkpoint().unwrap();
+            (0..30).for_each(|n| assert!(buffered(&store).delete(format!("key {n:04}")).unwrap()));
+            set(&store, (10..800).step_by(3), 10);
+            assert!(maker.disk.paths().iter().any(|path| path.ends_with("tail")));
             Some(store)
         }),
         ("compacted-and-sorted", |maker| {

@@ -11,7 +11,7 @@
 //! - the cursors of two observers, a backup of `plain`, and the console's history.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -32,10 +32,15 @@ fn verify(dir: &Path) {
     }
 }
 
+fn copy_of(golden: &str) -> (Scratch, PathBuf) {
+    let (scratch, dir) = Scratch::with_path("node");
+    copy_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(golden), &dir);
+    (scratch, dir)
+}
+
 #[test]
 fn a_node_of_0_1_is_read_and_written() {
-    let (_scratch, dir) = Scratch::with_path("node");
-    copy_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/0.1"), &dir);
+    let (_scratch, dir) = copy_of("0.1");
     verify(&dir);
     // The store has a copy of the meta state.
     let recover = lsfs!(
@@ -89,4 +94,61 @@ fn a_node_of_0_1_is_read_and_written() {
     });
     stop(running);
     verify(&dir);
+}
+
+/// Reads `orders`, of which the group `readers` has read the first record, and appends a fourth.
+fn read_and_write_orders(server: &str) {
+    let consume = lsfs!("consume", "--server", server, "orders", "--format", "{offset} {key} {value}\\n");
+    assert_eq!(consume.run().expect(0).text(), "0 a one\n1 b two\n2 c three\n");
+    lsfs!("produce", "--server", server, "-q", "orders").input(b"four\n").expect(0);
+    let unread = lsfs!("consume", "--server", server, "orders", "--group", "readers", "-n", "3");
+    assert_eq!(unread.run().expect(0).text(), "two\nthree\nfour\n");
+}
+
+/// Of its three nodes, `n3` was killed before the third record, and the others were stopped after it.
+#[test]
+fn a_cluster_of_0_1_is_read_and_written() {
+    let (_scratch, dir) = copy_of("0.1-cluster");
+    let names = ["n1", "n2", "n3"];
+    let verify = || names.map(|name| lsfs!("verify", name).in_dir(&dir).run().expect(0));
+    let up = |name: &str| {
+        lsfs!("up", "--data-dir", name, "--node-name", name, "--rpc-port", "0", "--bind-addr", "127.0.0.1:0")
+            .in_dir(&dir)
+    };
+    verify();
+
+    // They come back on other ports, so the others are told where the first one is.
+    let mut first = up("n1").spawn();
+    let join = std::iter::from_fn(|| String::from_utf8(first.next_line()?).ok())
+        .find_map(|line| Some(line.strip_prefix("  nodes ")?.split_once(',')?.0.trim().to_string()))
+        .expect("it prints its address for other nodes");
+    let [(second, _), (third, address)] =
+        ["n2", "n3"].map(|name| up(name).with("PROGLOG_START_JOIN_ADDRS", &join).spawn()).map(wait_until_up);
+    let status = || lsfs!("cluster", "status", "--server", &address, "--json").run();
+    wait_until("the killed node catching up", || {
+        let status = status();
+        status.code == Some(0) && status.json()["may_fail"] == 1
+    });
+    assert_eq!(status().json()["cluster_id"], "cd6f8443652574acd2bd6a4f");
+
+    read_and_write_orders(&address);
+    [first, second, third].into_iter().for_each(stop);
+    verify();
+}
+
+/// `lsfs recover` made it from `store`, which has two records. The third is only on the node.
+#[test]
+fn a_recovered_node_of_0_1_is_read_and_written() {
+    let (_scratch, dir) = copy_of("0.1-recovered");
+    let run = |command: Lsfs| command.in_dir(&dir).run().expect(0);
+    let up = lsfs!("up", "--store", "store", "--rpc-port", "0", "--bind-addr", "127.0.0.1:0");
+    let (running, address) = wait_until_up(up.with("PROGLOG_NODE_NAME", "recovered").in_dir(&dir).spawn());
+
+    read_and_write_orders(&address);
+    run(lsfs!("topics", "alter", "--server", &address, "orders", "-c", "remote.storage.delay.ms=1s"));
+    wait_until("an upload after the files of the lost node", || {
+        run(lsfs!("consume", "--from-store", "store", "orders")).text().starts_with("one\ntwo\nthree\n")
+    });
+    stop(running);
+    run(lsfs!("verify", "lsfs-data"));
 }

@@ -6,6 +6,7 @@ mod cluster;
 mod crash;
 mod damage;
 mod faults;
+mod golden;
 mod holes;
 mod large_appends;
 mod left_out;
