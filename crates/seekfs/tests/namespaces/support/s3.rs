@@ -20,7 +20,8 @@ pub(crate) async fn serve(listener: TcpListener, dir: PathBuf, (id, secret): (&s
     let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(dir).unwrap());
     builder.set_auth(SimpleAuth::from_single(id, secret));
     let service = builder.build();
-    // It checks a condition first and writes later, so writes take turns.
+    // It checks a condition first and writes later, so writes take turns. So do reads of a namespace's head: beside a
+    // write, it would give the old bytes with the new ETag.
     let turn = Arc::new(Mutex::new(()));
     loop {
         let (stream, _) = listener.accept().await.unwrap();
@@ -30,8 +31,8 @@ pub(crate) async fn serve(listener: TcpListener, dir: PathBuf, (id, secret): (&s
         let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
             let (service, turn) = (service.clone(), Arc::clone(&turn));
             async move {
-                let is_write = request.method() == Method::PUT;
-                let _turn = if is_write { Some(turn.lock().await) } else { None };
+                let waits = request.method() == Method::PUT || request.uri().path().ends_with("/HEAD");
+                let _turn = if waits { Some(turn.lock().await) } else { None };
                 Service::call(&service, request).await
             }
         });
