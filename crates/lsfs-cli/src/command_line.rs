@@ -18,7 +18,7 @@ const HELP: &str = "{about}\n\n{usage-heading} {usage}{after-help}\n\nOptions:\n
 const COMMANDS: &str = "\
 A running node:
   up        Start one: records, files and a console, on one port
-  status    Say whether all is well
+  status    Say whether the cluster is healthy
   produce   Append lines to a topic
   consume   Print the records of a topic
   topics    Show, make and change topics
@@ -31,7 +31,7 @@ A running node:
 Directories, without a node:
   inspect   Say what a directory is
   verify    Read every byte, and name what is damaged
-  repair    Mend it
+  repair    Repair it
   recover   Make a node from the store of a cluster that is lost
   record    Append lines to a record stream
   cat       Print them
@@ -39,7 +39,7 @@ Directories, without a node:
 
 Products, also under their own names:
   kvs       A key-value store
-  proglog   Users, rules, certificates and observers
+  proglog   Users, ACLs, certificates and observers
   seekfs    Versions of files, caches and S3
 
 For your shell: completions, man. `lsfs COMMAND --help` has examples.

@@ -18,8 +18,7 @@ use crate::products::PRODUCTS;
 type Names = BTreeSet<String>;
 
 /// All after this line of the page is generated.
-const MARK: &str =
-    "<!-- The rest is generated: LSFS_WRITE_REFERENCE=1 cargo test -p lsfs-cli --bin lsfs reference -->\n";
+const MARK: &str = "<!-- The rest is generated: LSFS_WRITE_REFERENCE=1 cargo test --bin lsfs reference -->\n";
 /// Folders and files with code that no user runs.
 const NOT_SHIPPED: [&str; 7] = ["lsfs-proof", "xtask", "reference", "sim", "tests", "tests.rs", "examples"];
 
@@ -37,7 +36,7 @@ fn code_in(path: &Path) -> String {
         fs::read_dir(path).unwrap().map(|entry| code_in(&entry.unwrap().path())).collect()
     } else if path.extension().is_some_and(|extension| extension == "rs") {
         let text = fs::read_to_string(path).unwrap();
-        let lines = text.lines().take_while(|line| *line != "mod tests {");
+        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
         lines.filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| [line, "\n"]).collect()
     } else {
         String::new()

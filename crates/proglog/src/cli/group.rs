@@ -48,7 +48,7 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Let a group go on elsewhere; it must have no members
+    /// Reset the offsets of a group; it must have no members
     #[command(after_long_help = "\
 Examples:
   proglog group reset report --topic access --to beginning

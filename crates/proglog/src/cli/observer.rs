@@ -46,7 +46,7 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Let an observer forget what it has counted, and go on elsewhere
+    /// Let an observer forget what it has counted, and continue at another offset
     #[command(after_long_help = "\
 Examples:
   proglog observer replay traffic --from beginning

@@ -26,7 +26,7 @@ const CACHE_BYTES_MIN: u64 = 16 << 20;
 /// The store of a server.
 #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
-#[command(next_help_heading = "Old records, of topics with remote.storage.enable=true")]
+#[command(next_help_heading = "Tiered storage, for topics with remote.storage.enable=true")]
 pub(super) struct StoreArgs {
     /// The object store for tiered storage, the same for all nodes: s3://BUCKET, http://HOST:PORT/BUCKET or a directory. Keys come
     /// from AWS_ACCESS_KEY_ID and so on [default: the folder `objects` in its data, as long as it is the only node]
