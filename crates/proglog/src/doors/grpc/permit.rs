@@ -25,12 +25,12 @@ pub(super) fn check(node: &Node, caller: &Caller, action: Action) -> Result<(), 
 }
 
 /// The same messages as long as the caller may do this with the default topic, and an error after that.
-pub(super) fn while_permitted<T>(
+pub(super) fn while_permitted<T: Send>(
     node: Arc<Node>,
     caller: Arc<Caller>,
     action: Action,
-    messages: impl Stream<Item = Result<T, Status>>,
-) -> impl Stream<Item = Result<T, Status>> {
+    messages: impl Stream<Item = Result<T, Status>> + Send,
+) -> impl Stream<Item = Result<T, Status>> + Send {
     let mut changes = node.meta().group().progress();
     changes.mark_changed();
     let mut looks = interval_at(Instant::now() + LOOK_EVERY, LOOK_EVERY);

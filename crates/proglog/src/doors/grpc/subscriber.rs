@@ -65,7 +65,7 @@ pub(super) fn subscribe(
     stop: watch::Receiver<bool>,
     partition: Reader,
     offset: i64,
-) -> impl Stream<Item = Result<ConsumeResponse, Status>> {
+) -> impl Stream<Item = Result<ConsumeResponse, Status>> + Send {
     let ahead = Arc::new(Mutex::new(Ahead::default()));
     tokio::spawn(drop_untaken(budget.clone(), Arc::downgrade(&ahead)));
     let subscriber = Subscriber { budget, stop, partition, next: offset, ahead };
