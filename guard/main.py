@@ -87,7 +87,7 @@ def main() -> int:
         os.environ["CARGO_TARGET_DIR"] = str(target.resolve())
     lacking = [name for name in commands.PROGRAMS if not (bin_dir / name).is_file()]
     if lacking and {"commands", "tour"} & set(groups):
-        raise Failure(f"{bin_dir} lacks {', '.join(lacking)}: `cargo test --workspace --no-run` builds them")
+        raise Failure(f"{bin_dir} lacks {', '.join(lacking)}: `cargo build` builds them")
 
     accepted, count = read_accepted(HERE / "accepted.toml"), 0
     for group in groups:

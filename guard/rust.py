@@ -58,9 +58,9 @@ def packages_of(source: Path) -> list[Json]:
 
 
 def document(source: Path) -> Workspace:
-    """Runs rustdoc, with the profile and the features of the lints in .ci/run."""
+    """Runs rustdoc, with the features of .ci/lint."""
     environment = {**os.environ, "RUSTDOC": RUSTDOC, "RUSTDOCFLAGS": FLAGS}
-    command = "cargo doc --locked --profile test --no-deps --workspace --lib --examples --features".split()
+    command = "cargo doc --locked --no-deps --workspace --lib --examples --features".split()
     output_of([*command, FEATURES], source, environment, seconds=3600)
     return load(packages_of(source), Path(metadata_of(source)["target_directory"]) / "doc")
 

@@ -463,7 +463,7 @@ mod tests {
 
     #[test]
     fn many_commands_in_many_segments_are_read_back() {
-        for round in 0..50 {
+        for round in 0..lsfs_proof::budget("KVS_HINT_SEEDS", 5, 50) {
             let places = table::tests::many_places(round);
             let to = places.last().map_or(LogPlace::START, |last| last.place);
             let hint =

@@ -353,6 +353,7 @@ fn has_run_in_own_network() -> bool {
 }
 
 #[test]
+#[ignore = "full"]
 fn servers_keep_what_they_have_acknowledged() {
     if std::env::var_os(OWN_NETWORK).is_none() && has_run_in_own_network() {
         return;

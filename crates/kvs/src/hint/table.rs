@@ -367,7 +367,7 @@ pub(super) mod tests {
 
     #[test]
     fn commands_are_found_by_their_hash_in_the_order_of_the_log() {
-        for seed in 0..100 {
+        for seed in 0..lsfs_proof::budget("KVS_HINT_SEEDS", 10, 100) {
             let places = many_places(seed);
             check(&HintTable::new(&places), &places);
         }
@@ -375,6 +375,7 @@ pub(super) mod tests {
     }
 
     #[test]
+    #[ignore = "full"]
     fn long_offsets_leave_room_for_the_prefix() {
         // Each segment but for its first and last command is empty: offsets of 7 bytes.
         let places: Vec<HashedPlace> = (0..1 << 20)

@@ -1,9 +1,9 @@
 //! Processes that are ended in the middle of something.
 //!
-//! `KVS_KILLS` says how many `kvs set` loops are killed (50), and a fifth as many of everything else.
+//! `KVS_KILLS` says how many `kvs set` loops are killed, and a fifth as many of everything else.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -42,13 +42,16 @@ fn what_a_killed_loop_has_set_is_there() {
         shell.args(["-c", &script, env!("CARGO_BIN_EXE_kvs")]).current_dir(dir.path()).env_remove("KVS_DIR");
         std::os::unix::process::CommandExt::process_group(&mut shell, 0);
         let mut child = spawn(&mut shell);
+        // However slow the machine is, every third loop has an answer before it is killed.
+        let mut printed = vec![0; usize::from(round % 3 == 2)];
+        child.stdout.as_mut().unwrap().read_exact(&mut printed).expect("the first set succeeds");
         // From at once to some sets: the time differs from round to round, the place in a set with it.
         std::thread::sleep(Duration::from_micros(2_000 + round * 2_417 % 60_000));
         kill_process_group(Pid::from_child(&child), Signal::KILL).unwrap();
         drop(child.stdin.take());
         let output = child.wait_with_output().unwrap();
         assert_ne!(output.status.code(), Some(9), "{}", String::from_utf8_lossy(&output.stderr));
-        let printed = String::from_utf8(output.stdout).unwrap();
+        let printed = String::from_utf8([printed, output.stdout].concat()).unwrap();
         let done: Vec<u64> =
             printed.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')?.parse().ok()).collect();
         for n in &done {
@@ -236,6 +239,7 @@ fn a_killed_backup_is_never_taken_for_a_whole_one() {
 }
 
 #[test]
+#[ignore = "full"]
 fn a_long_load_makes_checkpoints_so_that_little_is_read_after_a_kill() {
     const LINES: u64 = 14_000;
     let dir = tempfile::tempdir().unwrap();

@@ -112,7 +112,7 @@ fn a_fault_in_a_backup_is_told() {
     let (mut failed, mut succeeded) = (0, 0);
     for kind in [FaultKind::Eio, FaultKind::Enospc, FaultKind::SyncError, FaultKind::BitRot] {
         // Only a few writes carry commands.
-        let step = if kind == FaultKind::BitRot { 1 } else { budget("KVS_FAULT_STEP", 11, 2) as usize };
+        let step = if kind == FaultKind::BitRot { 1 } else { budget("KVS_FAULT_STEP", 3, 2) as usize };
         for at in (0..operations.max(first)).step_by(step) {
             let disk = before.power_fail(CrashStyle::EverythingUnsynced, 0);
             disk.inject(DiskFault::at_op(disk.op_count() + at, kind));

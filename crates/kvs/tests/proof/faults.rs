@@ -64,7 +64,7 @@ fn every_fault_at_every_operation_is_told_and_loses_nothing() {
     assert!(told.failure.is_none(), "without faults: {:?}", told.failure);
     let operations = disk.op_count();
     let kinds = [FaultKind::Eio, FaultKind::Enospc, FaultKind::SyncError, FaultKind::PartialSyncError];
-    let (mut fired, step) = (0, budget("KVS_FAULT_STEP", 11, 2));
+    let (mut fired, step) = (0, budget("KVS_FAULT_STEP", 4, 2));
     for kind in kinds {
         for at in (0..operations).step_by(step as usize) {
             for forever in [false, true] {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use kvs::{Batch, Error, KvReader, KvStore, Options, Swap};
 use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, OpKind, SimDisk};
-use lsfs_proof::{Choices, budget, sim_env};
+use lsfs_proof::{Choices, setting, sim_env};
 
 use crate::{DIR, Model, buffered, difference, kill_writer, open_store, options};
 
@@ -79,11 +79,12 @@ fn expect_all(get: impl Fn(&[u8]) -> kvs::Result<Option<Vec<u8>>>, model: &Model
 
 /// Pages to be damaged: a part of them, all with `KVS_HEAL_PAGES=1`.
 fn damaged_pages(pages: u64) -> impl Iterator<Item = u64> {
-    let step = budget("KVS_HEAL_PAGES", 23, 5);
+    let step = setting("KVS_HEAL_PAGES", 5);
     (0..pages).filter(move |page| page % step == 0 || *page < 3 || *page + 2 > pages)
 }
 
 #[test]
+#[ignore = "full"]
 fn a_page_damaged_while_the_store_is_open_is_rebuilt() {
     let (disk, model) = filled(1);
     let pages = pages_of(&disk, &index_file(&disk));
@@ -116,6 +117,7 @@ fn a_page_damaged_while_the_store_is_open_is_rebuilt() {
 }
 
 #[test]
+#[ignore = "full"]
 fn a_page_damaged_while_the_store_is_closed_is_rebuilt_and_readers_go_around_it() {
     let (disk, model) = filled(2);
     let path = index_file(&disk);
@@ -154,6 +156,7 @@ fn a_page_damaged_while_the_store_is_closed_is_rebuilt_and_readers_go_around_it(
 }
 
 #[test]
+#[ignore = "full"]
 fn a_cut_or_missing_index_file_is_rebuilt() {
     let (disk, model) = filled(3);
     let path = index_file(&disk);
@@ -193,6 +196,7 @@ fn damage_all(disk: &SimDisk) {
 }
 
 #[test]
+#[ignore = "full"]
 fn every_kind_of_call_rebuilds() {
     let (disk, model) = filled(4);
     type Call = fn(&KvStore, &mut Model);
@@ -311,6 +315,7 @@ fn where_the_log_is_damaged_too_the_error_is_the_logs_and_repair_mends_both() {
 
 /// What compaction lets go is in the index again when that is rebuilt: then the segment is needed still.
 #[test]
+#[ignore = "full"]
 fn a_compaction_that_rebuilds_the_index_on_its_way_keeps_the_segment() {
     let many_segments = |disk: &SimDisk, seed| Options { background: false, ..options(sim_env(disk, seed)) };
     let disk = SimDisk::new(20);

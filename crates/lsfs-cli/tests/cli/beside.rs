@@ -29,7 +29,7 @@ fn a_busy_record_stream_can_be_read_inspected_and_verified() {
     let feeder = std::thread::spawn(|| feed_lines(stdin));
     wait_until("the stream", || lsfs!("cat", &dir).run().code == Some(0));
     let mut seen = 0;
-    for _ in 0..10 {
+    for _ in 0..lsfs_proof::budget("LSFS_BUSY_READS", 3, 10) {
         let printed = lsfs!("cat", &dir).run().expect(0).quietly();
         let numbers =
             printed.text().lines().map(|line| line.split(' ').next().unwrap().parse::<u64>().unwrap());
@@ -63,7 +63,7 @@ fn a_log_can_be_inspected_while_its_oldest_segments_go() {
         let stdin = recording.stdin.take().unwrap();
         let feeder = std::thread::spawn(|| feed_lines(stdin));
         wait_until("the log", || lsfs!("inspect", &dir).run().code == Some(0));
-        for _ in 0..200 {
+        for _ in 0..lsfs_proof::budget("LSFS_BUSY_INSPECTIONS", 10, 200) {
             lsfs!("inspect", &dir).run().expect(0).quietly();
         }
         recording.signal(Signal::INT);
@@ -75,7 +75,7 @@ fn a_log_can_be_inspected_while_its_oldest_segments_go() {
 #[test]
 fn a_busy_data_stream_can_be_read_inspected_and_verified() {
     let (_scratch, dir) = Scratch::with_path("data");
-    let bytes = Random::from(10).bytes(48 << 20);
+    let bytes = Random::from(10).bytes((lsfs_proof::budget("LSFS_BUSY_MB", 6, 48) as usize) << 20);
     let mut writing = lsfs!("data", "write", "-q", "--mark-every", "128KiB", &dir).spawn();
     let (mut stdin, fed) = (writing.stdin.take().unwrap(), bytes.clone());
     let feeder = std::thread::spawn(move || drop(stdin.write_all(&fed)));
@@ -98,7 +98,7 @@ fn a_busy_state_is_always_whole() {
     let setting = std::thread::spawn({
         let dir = dir.clone();
         move || {
-            for n in 0..60u8 {
+            for n in 0..lsfs_proof::budget("LSFS_BUSY_STATES", 12, 60) as u8 {
                 let state = vec![n; 1000 * usize::from(n)];
                 lsfs!("state", "set", "-q", &dir).input(&state).expect(0).quietly();
             }

@@ -67,7 +67,7 @@ fn any_flipped_bit_is_found_or_harmless() {
     let input = recorded(&dir);
     let inspected = inspection(&dir);
     let mut random = Random::seeded();
-    for _ in 0..40 {
+    for _ in 0..lsfs_proof::budget("LSFS_FLIPPED_BITS", 5, 40) {
         let segments = inspected["segments"].as_array().unwrap();
         let segment = &segments[random.below(segments.len() as u64) as usize];
         let path = dir.join(segment["file"].as_str().unwrap());

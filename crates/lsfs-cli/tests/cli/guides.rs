@@ -79,7 +79,7 @@ fn terminal() -> Option<Terminal> {
         let mut again = unshare();
         let output = again
             .arg(std::env::current_exe().unwrap())
-            .args(["--exact", &name])
+            .args(["--include-ignored", "--exact", &name])
             .env(INSIDE, dir.path())
             .output()
             .unwrap();

@@ -325,7 +325,8 @@ impl Random {
     }
 
     pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len.div_ceil(8)).flat_map(|_| self.next().to_le_bytes()).take(len).collect()
+        let words: Vec<_> = (0..len.div_ceil(8)).map(|_| self.next().to_le_bytes()).collect();
+        words.as_flattened()[..len].to_vec()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Clerks, indexes, and readers that use them. Reads are right whatever an index says, and whenever a clerk is killed.
 //!
-//! `cargo test` makes a few thousand crash images. The long run is
+//! The full tier makes a few thousand crash images. The long run is
 //! `LSFS_CLERK_SEEDS=2000 LSFS_CLERK_CASES=5000 cargo xtask test full clerk::`.
 
 use std::path::{Path, PathBuf};

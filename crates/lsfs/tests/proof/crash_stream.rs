@@ -1,6 +1,6 @@
 //! Power failures and kills during every operation of a record stream.
 //!
-//! `cargo test` makes at least 10^5 images. The long run is
+//! The full tier makes at least 10^5 images. The long run is
 //! `LSFS_CRASH_IMAGES=5000000 cargo xtask test full crash_stream`. A failure prints the seed;
 //! `LSFS_CRASH_SEED=n` starts there.
 

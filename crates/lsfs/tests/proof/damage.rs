@@ -7,7 +7,7 @@
 //! that it was durable.
 //!
 //! After each damage, a reader reads the records around it. After each `THOROUGH_STEP`-th one, the test reads all
-//! records forward, backward and by index, runs `verify`, and opens a writer. `cargo test` takes all sectors, and one
+//! records forward, backward and by index, runs `verify`, and opens a writer. The full tier takes all sectors, and one
 //! of each sixteen bits and lengths, drawn with `LSFS_DAMAGE_SEED`. `LSFS_DAMAGE=all` takes every bit and every length.
 
 use std::collections::BTreeSet;
@@ -541,6 +541,7 @@ fn every_length_of_a_segment() {
 }
 
 #[test]
+#[ignore = "full"]
 fn every_sector_of_a_segment() {
     for name in ["segment-sealed", "segment-closed", "segment-open"] {
         expect(name, Original::sectors);

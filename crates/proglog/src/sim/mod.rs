@@ -432,7 +432,7 @@ fn run_apart(seed: u64) -> String {
 
 #[test]
 fn clusters_keep_what_they_have_acknowledged() {
-    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 4, 200), setting("PROGLOG_SIM_SEED", 1));
+    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 2, 200), setting("PROGLOG_SIM_SEED", 1));
     if seeds == 1 {
         if let Ok(filter) = std::env::var("PROGLOG_SIM_LOG") {
             let _logging = lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, Some(&filter), None);
@@ -449,6 +449,7 @@ fn clusters_keep_what_they_have_acknowledged() {
 }
 
 #[test]
+#[ignore = "full"]
 fn a_node_that_stays_away_is_removed_if_that_is_wanted_and_three_are_left() {
     let limit = Some(Duration::from_secs(10));
     for (machines, remove_after, expected) in [(4, limit, 3), (4, None, 4), (3, limit, 3)] {
@@ -467,6 +468,7 @@ fn a_node_that_stays_away_is_removed_if_that_is_wanted_and_three_are_left() {
 }
 
 #[test]
+#[ignore = "full"]
 fn a_node_that_comes_back_while_it_is_being_removed_stays() {
     run_with(1, 5, async |world| {
         world.borrow_mut().remove_after = Some(Duration::from_secs(5));
@@ -536,5 +538,8 @@ fn partitions_with_slow_heartbeats_do_not_wait_for_a_node_that_is_gone() {
 )]
 fn a_seed_decides_everything() {
     let seed = setting("PROGLOG_SIM_SEED", 1);
-    assert_eq!(run_apart(seed), run_apart(seed));
+    thread::scope(|scope| {
+        let other = scope.spawn(|| run_apart(seed));
+        assert_eq!(run_apart(seed), other.join().unwrap());
+    });
 }

@@ -49,8 +49,9 @@ impl Random {
 }
 
 pub(crate) fn body(seed: usize, length: usize) -> Vec<u8> {
-    let mut random = Random(seed as u64);
-    (0..length).map(|_| random.below(256) as u8).collect()
+    let mut random = lsfs_proof::Choices::new(seed as u64);
+    let words: Vec<_> = (0..length.div_ceil(8)).map(|_| random.next().to_le_bytes()).collect();
+    words.as_flattened()[..length].to_vec()
 }
 
 /// A directory with a store, and `mnt` to mount on.

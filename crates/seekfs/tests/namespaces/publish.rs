@@ -89,7 +89,8 @@ async fn a_change_of_a_path_that_somebody_else_has_changed_fails_alone() {
 
 /// 20 publishers, each with its own view, on a store that does odd things.
 async fn race(store: Arc<dyn ObjectStore>) {
-    let publishers = (0..20).map(|number| {
+    let count = lsfs_proof::budget("SEEKFS_PUBLISHERS", 6, 20) as usize;
+    let publishers = (0..count).map(|number| {
         let store = Arc::clone(&store);
         tokio::spawn(async move {
             let publisher = publisher(store).await;
@@ -103,7 +104,7 @@ async fn race(store: Arc<dyn ObjectStore>) {
         publisher.await.unwrap();
     }
     let all = read_all(&publisher(store).await).await;
-    assert_eq!(all.len(), 60);
+    assert_eq!(all.len(), 3 * count);
     assert!(all.iter().all(|(path, text)| path.replace('/', " ") == *text));
 }
 
@@ -259,8 +260,8 @@ async fn garbage_goes_and_what_versions_and_pins_name_stays() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_restored_is_whole_also_beside_garbage_collection() {
-    let mut restored = 0;
-    for _ in 0..200 {
+    let (mut restored, rounds) = (0, lsfs_proof::budget("SEEKFS_RESTORES", 20, 200));
+    for _ in 0..rounds {
         let publisher = publisher(Arc::new(InMemory::new())).await;
         for text in ["1", "2", "3"] {
             for path in ["a", "b"] {
@@ -280,7 +281,7 @@ async fn what_is_restored_is_whole_also_beside_garbage_collection() {
         restored += usize::from(version.is_ok());
         assert_eq!(publisher.namespace().pins().await.unwrap().len(), 0);
     }
-    eprintln!("{restored} of 200 were restored");
+    eprintln!("{restored} of {rounds} were restored");
 }
 
 #[tokio::test]
