@@ -16,7 +16,7 @@ def shipped(source: Path, pattern: str) -> Iterator[str]:
     """The text of each file, without its tests and lines of comment."""
     for path in sorted((source / "crates").rglob(pattern)):
         if not NOT_SHIPPED & set(path.relative_to(source).parts):
-            yield re.sub(r"(?m)^\s*//.*", "", path.read_text().partition("\nmod tests {")[0])
+            yield re.sub(r"(?m)^\s*//.*", "", path.read_text().partition("mod tests {\n")[0])
 
 
 def find(source: Path, pattern: str) -> set[str]:
