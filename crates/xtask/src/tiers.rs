@@ -40,8 +40,8 @@ const LONG: [(&str, &str); 25] = [
 ];
 
 /// The arguments of `cargo test` for the tests of the product, and for those in a browser, which only wait for it.
-const PRODUCT: [&str; 2] = ["--profile", "full"];
-const BROWSER: [&str; 2] = ["--package", "lsfs-console-tests"];
+const PRODUCT: &[&str] = &["--profile", "full", "--workspace", "--exclude", "lsfs-console-tests"];
+const BROWSER: &[&str] = &["--package", "lsfs-console-tests"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Tier {
@@ -113,7 +113,7 @@ impl<'a> Request<'a> {
     }
 
     /// Runs the tests of the tier that cargo finds with these arguments, and returns their number.
-    fn run_tests(&self, of: [&str; 2], target: &Path) -> Result<usize> {
+    fn run_tests(&self, of: &[&str], target: &Path) -> Result<usize> {
         let cargo = |arguments: &[&str]| {
             let mut cargo = Command::new(env!("CARGO"));
             cargo.args(["test", "--tests", "--no-fail-fast"]).args(of).args(arguments);
