@@ -1,7 +1,7 @@
 //! Servers as processes, each on a network of its own where the system has them: killed, stopped for a while, cut off, wiped and joined
 //! by others, while producers write as fast as they can. What was acknowledged is there, once and in order.
 //!
-//! `PROGLOG_KILLS=20 cargo xtask test full servers_keep -- --nocapture` kills more leaders, and says how long nobody
+//! `PROGLOG_KILLS=20 cargo xtask test interop servers_keep -- --nocapture` kills more leaders, and says how long nobody
 //! was served.
 
 use std::collections::BTreeMap;
@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use lsfs_proof::budget;
 use proglog::batch::NewRecord;
 use proglog::client::{Client, ProducerOptions, Start};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -111,9 +112,8 @@ impl Server {
         self.process = Some(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     }
 
-    fn signal(&self, name: &str) {
-        let process = self.process.as_ref().unwrap().id().to_string();
-        assert!(run("kill", &[name, &process]), "kill {name}");
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(self.process.as_ref().unwrap()), signal).unwrap();
     }
 
     fn kill(&mut self) {
@@ -292,9 +292,9 @@ async fn live() {
 
     // It stands still, and believes then that it leads.
     let leader = wait_for_leader(&servers).await;
-    servers[leader].signal("-STOP");
+    servers[leader].signal(Signal::STOP);
     more(500).await;
-    servers[leader].signal("-CONT");
+    servers[leader].signal(Signal::CONT);
     eprintln!("leader stopped: {:?}", seen.lock().unwrap().take_longest());
     wait_until_ready(&servers, 3).await;
     if is_real {
@@ -341,9 +341,12 @@ async fn live() {
 
 /// Runs this test again with a network for itself, if the system allows it.
 fn has_run_in_own_network() -> bool {
+    if !lsfs_proof::has_programs(&["ip", "nsenter", "unshare"]) {
+        return false;
+    }
     let unshare: &[&str] = if run("unshare", &["-n", "true"]) { &["-n"] } else { &["-r", "-n"] };
     if !run("unshare", &[unshare, &["ip", "link", "add", "nodes", "type", "bridge"]].concat()) {
-        eprintln!("links are not cut: this needs `unshare` and `ip`, and leave to make networks");
+        lsfs_proof::skip("links are not cut: this needs permission to make networks");
         return false;
     }
     let mut again = lsfs_proof::command("unshare");
@@ -353,7 +356,7 @@ fn has_run_in_own_network() -> bool {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "interop"]
 fn servers_keep_what_they_have_acknowledged() {
     if std::env::var_os(OWN_NETWORK).is_none() && has_run_in_own_network() {
         return;

@@ -9,6 +9,12 @@ pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 /// Runs a program that must succeed, and returns what it has printed.
 pub(crate) fn run(command: &mut Command) -> Result<String> {
     let name = command.get_program().display().to_string();
+    // `cargo run` sets these for xtask. Build scripts watch them, so another cargo would build its crates again.
+    for variable in env::vars_os().filter_map(|(variable, _)| variable.into_string().ok()) {
+        if variable.starts_with("CARGO_PKG_") || variable.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(variable);
+        }
+    }
     let output = command
         .stderr(Stdio::inherit())
         .output()

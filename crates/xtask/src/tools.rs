@@ -64,7 +64,7 @@ fn install_from_debian() -> Result<()> {
     eprintln!("installing {missing}");
     let sudo = if succeeds(r#"test "$(id -u)" = 0"#) { "" } else { "sudo" };
     let apt = format!("{sudo} env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300");
-    let line = format!("{apt} update && {apt} install -y --no-install-recommends {missing}");
+    let line = format!("{apt} update; {apt} install -y --no-install-recommends {missing}");
     run(Command::new("sh").args(["-c", &line])).map(drop)
 }
 

@@ -68,7 +68,7 @@ fn kcat_reads_over_gaps() {
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(dir.path(), 0);
     let expected = compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
-    let line = format!("60 kcat -b {} -t state -C -o beginning -e -q -f", serving.server);
+    let line = format!("--foreground 60 kcat -b {} -t state -C -o beginning -e -q -f", serving.server);
     assert_eq!(run(lsfs_proof::command("timeout").args(line.split(' ')).arg("%o %k %s\\n")), expected);
 }
 
@@ -82,7 +82,11 @@ fn python_clients_read_over_gaps() {
     let expected = compact(&serving, ["gzip", "none", "gzip", "none"]);
     let mut read = lsfs_proof::command("timeout");
     assert_eq!(
-        run(read.arg("60").arg(python).arg(sources().join("compacted.py")).args([&serving.server, "state"])),
+        run(read
+            .args(["--foreground", "60"])
+            .arg(python)
+            .arg(sources().join("compacted.py"))
+            .args([&serving.server, "state"])),
         expected
     );
 }

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use seekfs::Namespace;
 use seekfs::publish::{Changes, Content, Publisher, UploadOptions};
 use seekfs::store::Directory;
@@ -64,8 +65,8 @@ impl Shell {
 struct Server(Child);
 
 impl Server {
-    fn signal(mut self, signal: &str) {
-        lsfs_proof::command("kill").args([signal, &self.0.id().to_string()]).status().unwrap();
+    fn signal(mut self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
         self.0.wait().unwrap();
     }
 }
@@ -321,7 +322,7 @@ fn a_server_keeps_what_it_read_over_restarts() {
     let (server, address) = shell.serve(cache);
     shell.ok(&format!("health --api-listen {address}"));
     assert!(shell.ok(&format!("warm --api-listen {address}")).starts_with("1 file, 2 MiB"));
-    server.signal("-TERM");
+    server.signal(Signal::TERM);
     assert!(shell.ok(&format!("cache stats {cache}")).starts_with("32 extents"));
     assert_eq!(shell.ok(&format!("cache verify {cache}")), "32 extents intact\n");
     // Only HEAD, the manifest and the cache are left.
@@ -329,7 +330,7 @@ fn a_server_keeps_what_it_read_over_restarts() {
     let (server, address) = shell.serve(cache);
     shell.ok(&format!("warm --api-listen {address}"));
     assert_eq!(shell.run(&format!("cache clear {cache}")).0, 5);
-    server.signal("-KILL");
+    server.signal(Signal::KILL);
     shell.ok(&format!("cache clear {cache}"));
     assert!(!Path::new(&shell.path("cache/segments")).exists());
     shell.write("cache/segments/customers.csv", b"not a cache");

@@ -1,6 +1,8 @@
 //! Objects that nobody has published, through the S3 door.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 
 use crate::store::Fault;
 use crate::support::{Place, body, wait_until};
@@ -130,11 +132,11 @@ fn who_writes_here_reads_it_at_once() {
         assert_eq!((&read.headers["etag"], &*read.headers["x-amz-meta-step"]), (&put.headers["etag"], "7"));
     }
     assert_eq!(server.get("/raw/a%20b").headers["content-security-policy"], "sandbox");
-    let not_text = format!(
-        "curl -s -o /dev/null -w %{{http_code}} -X PUT -d x -H $'x-amz-meta-a: \\xe9' {}/raw/c || true",
-        server.address()
-    );
-    assert!(place.run("which curl").0 != 0 || place.ok(&not_text) == "400");
+    let (mut not_text, mut status) = (TcpStream::connect(server.address()).unwrap(), [0; 12]);
+    write!(not_text, "PUT /raw/c HTTP/1.1\r\nHost: {}\r\n", server.address()).unwrap();
+    not_text.write_all(b"Content-Length: 1\r\nx-amz-meta-a: \xe9\r\n\r\nx").unwrap();
+    not_text.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 400");
     let wrong = format!("x-amz-content-sha256: {}", "0".repeat(64));
     assert!(server.ask("PUT /raw/a%20b", &[&wrong], b"damaged").status >= 400);
     assert_eq!(fs::read(place.path("store/raw/a b")).unwrap(), b"two");
