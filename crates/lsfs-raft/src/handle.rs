@@ -166,10 +166,9 @@ impl OpenLog {
 
     /// See [`RaftLog::last_index`](crate::RaftLog::last_index).
     pub(crate) fn last_index(&self) -> u64 {
-        let view = self.shared.view();
-        let purged = view.state.purged.map_or(0, |id| id.index);
-        drop(view);
+        // In this order: the state names a purge before the bounds show it.
         let bounds = self.shared.bounds();
+        let purged = self.shared.view().state.purged.map_or(0, |id| id.index);
         if bounds.is_empty() { purged } else { bounds.next - 1 }
     }
 }

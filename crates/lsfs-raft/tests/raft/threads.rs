@@ -416,6 +416,29 @@ fn replaced_entries_are_read_while_they_are_purged() {
 }
 
 #[test]
+fn ids_are_known_while_a_purge_is_under_way() {
+    for kept in [0, 1] {
+        let log = RaftLog::open_in(threaded_env(&SimDisk::new(1)), DIR, small_options(1)).unwrap();
+        for _ in 0..budget("LSFS_RAFT_PURGE_ROUNDS", 300, 3000) / 10 {
+            log.append(&NewEntry::command(1, 1, b"one")).unwrap();
+            let last = log.append(&NewEntry::command(1, 1, b"two")).unwrap();
+            log.set_commit_index(last).unwrap();
+            log.set_applied_index(last).unwrap();
+            let purged = last - kept;
+            std::thread::scope(|scope| {
+                let purge = scope.spawn(|| log.purge(purged).unwrap());
+                while !purge.is_finished() {
+                    assert_eq!(log.id_of(purged).unwrap().map(|id| id.index), Some(purged));
+                    assert_eq!(log.last_id().unwrap().map(|id| id.index), Some(last));
+                    assert_eq!(log.last_index().unwrap(), last);
+                    assert!(kept == 0 || log.first_term().unwrap() == 1);
+                }
+            });
+        }
+    }
+}
+
+#[test]
 fn a_log_whose_directory_is_renamed_goes_on_there() {
     let root = tempfile::tempdir().unwrap();
     let open = |dir: &std::path::Path| RaftLog::open(dir, LogOptions::default()).unwrap();

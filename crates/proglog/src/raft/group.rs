@@ -492,8 +492,10 @@ impl<S: State> Group<S> {
             metrics.state.is_leader()
                 && metrics.last_applied.is_some_and(|last| *last.leader_id == metrics.current_term)
         };
-        let led = self.raft.wait(None).metrics(leads, "this node leads").await;
-        led.map(drop).map_err(|error| WriteError::Stopped(error.to_string()))
+        let Err(error) = self.raft.wait(None).metrics(leads, "this node leads").await else { return Ok(()) };
+        // The wait does not know why openraft has stopped. Each call to it does.
+        self.raft.is_initialized().await.map_err(|fatal| WriteError::stopped(&fatal))?;
+        Err(WriteError::Stopped(error.to_string()))
     }
 
     /// Puts a command into the log, after those that were put in before. It gets its final bytes from the sequencer, and
