@@ -86,7 +86,12 @@ fn transfers_change_no_sum_that_anybody_sees() {
     (0..ACCOUNTS).for_each(|n| store.put(account(n), value(0, 0)).unwrap());
     let locks: Vec<Mutex<()>> = (0..ACCOUNTS).map(|_| Mutex::new(())).collect();
     let done = AtomicU64::new(0);
-    let goes_on = || done.load(Ordering::Relaxed) < wanted;
+    // On a busy machine, compaction may need more transfers than that to give back its first segment.
+    let spare = || if store.stats().reclaimed_segments == 0 { 200_000 } else { 0 };
+    let goes_on = || {
+        let done = done.load(Ordering::Relaxed);
+        done < wanted || done < wanted + spare()
+    };
     std::thread::scope(|scope| {
         let (store, locks, done, goes_on, dir) = (&store, &locks, &done, &goes_on, dir.path());
         for writer in 0..4 {
