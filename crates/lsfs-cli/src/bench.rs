@@ -266,7 +266,7 @@ impl Bench<'_> {
         let started = Instant::now();
         std::thread::scope(|scope| {
             let write = || -> lsfs::Result<()> {
-                while self.goes_on(started) {
+                while self.goes_on(started) || count.load(Ordering::Relaxed) == 0 {
                     stream.append(1, &payload)?;
                     count.fetch_add(1, Ordering::Relaxed);
                 }

@@ -113,7 +113,7 @@ fn repeat(
     let started = Instant::now();
     let one_thread = || -> crate::Result<Vec<u64>> {
         let mut latencies = Vec::new();
-        while started.elapsed() < duration && !stop.is_made() {
+        while (latencies.is_empty() || started.elapsed() < duration) && !stop.is_made() {
             let before = Instant::now();
             work(latencies.len() as u64)?;
             latencies.push(before.elapsed().as_nanos() as u64);
