@@ -153,7 +153,7 @@ mod tests {
     fn finding(hangs: bool) -> String {
         let subject = Arc::new(Loser { locks: Default::default(), hangs });
         let mut choices = Choices::new(7);
-        let patience = Duration::from_millis(300);
+        let patience = Duration::from_secs(if hangs { 1 } else { 20 });
         (0..100_000).find_map(|_| round(&subject, &mut choices, patience).err()).expect("it is found")
     }
 

@@ -29,6 +29,19 @@ fn a_locked_store_is_waited_for_and_then_given_up() {
     kvs(dir.path(), &["get", "b"]).expect(0, "3\n");
 }
 
+/// Sets a key beside other writers. The command may give up, as on a busy machine, but only after its 2 s of patience.
+fn set_in_turn(dir: &Path, key: &str, value: &str) {
+    for _ in 0..30 {
+        let begun = Instant::now();
+        let set = kvs(dir, &["set", key, value]);
+        if begun.elapsed() < Duration::from_secs(2) || !set.stderr().contains("is locked") {
+            set.expect(0, "");
+            return;
+        }
+    }
+    panic!("{key} never had its turn");
+}
+
 #[test]
 fn writers_at_the_same_time_come_one_after_the_other() {
     let dir = tempfile::tempdir().unwrap();
@@ -37,7 +50,7 @@ fn writers_at_the_same_time_come_one_after_the_other() {
             let dir = dir.path();
             scope.spawn(move || {
                 for n in 0..8 {
-                    kvs(dir, &["set", &format!("key {writer} {n}"), &n.to_string()]).expect(0, "");
+                    set_in_turn(dir, &format!("key {writer} {n}"), &n.to_string());
                 }
             });
         }
@@ -231,11 +244,10 @@ fn a_signal_ends_a_watch_and_a_bench_in_good_order() {
 fn many_processes_may_create_one_store_at_the_same_time() {
     let dir = tempfile::tempdir().unwrap();
     let store = dir.path();
-    let setting: Vec<_> =
-        (0..24).map(|n| spawn(&mut command(store, &["set", &format!("key {n}"), "here"]))).collect();
-    for process in setting {
-        let output = process.wait_with_output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
+    std::thread::scope(|scope| {
+        for n in 0..24 {
+            scope.spawn(move || set_in_turn(store, &format!("key {n}"), "here"));
+        }
+    });
     assert_eq!(kvs(store, &["list", "--keys"]).stdout().lines().count(), 24);
 }

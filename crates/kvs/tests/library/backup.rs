@@ -142,7 +142,10 @@ fn a_backup_is_of_one_moment_while_writes_and_compaction_go_on() -> Result<()> {
             }
         });
         let mut last = 0;
-        for n in 0..8 {
+        for n in 0..500 {
+            if n >= 8 && last > 0 && store.stats().reclaimed_segments > 0 {
+                break;
+            }
             let backup = root.path().join(format!("backup {n}"));
             // In the writer's process, or as another one does it.
             let report = match n % 2 {

@@ -532,7 +532,8 @@ fn many_threads_scan_while_others_write() -> Result<()> {
                 })
             })
             .collect();
-        let written = (1..300).try_for_each(set_all);
+        let goes_on = |round: &u32| *round < 300 || store.stats().reclaimed_segments == 0;
+        let written = (1..10_000).take_while(goes_on).try_for_each(set_all);
         is_done.store(true, Ordering::Relaxed);
         for scanner in scanners {
             assert!(scanner.join().unwrap()? >= 5);

@@ -27,7 +27,7 @@ fn a_busy_record_stream_can_be_read_inspected_and_verified() {
     let mut recording = lsfs!("record", "-q", "--segment-size", "512KiB", &dir).spawn();
     let stdin = recording.stdin.take().unwrap();
     let feeder = std::thread::spawn(|| feed_lines(stdin));
-    wait_until("the stream", || lsfs!("cat", &dir).run().code == Some(0));
+    wait_until("three records", || lsfs!("cat", "--count", "3", &dir).run().text().lines().count() == 3);
     let mut seen = 0;
     for _ in 0..lsfs_proof::budget("LSFS_BUSY_READS", 3, 10) {
         let printed = lsfs!("cat", &dir).run().expect(0).quietly();

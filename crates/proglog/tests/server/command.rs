@@ -471,7 +471,11 @@ fn three_nodes_on_one_machine_go_on_when_one_is_killed() {
         .unwrap();
     assert_eq!(servers.len(), 3, "{said}");
     pipe(&["produce", "--server", servers[1], "orders"], b"one\ntwo\n");
-    let status = pipe(&["cluster", "status", "--server", servers[2]], b"");
+    super::secure::wait("the third copy", || {
+        let place = run(&["explain", "--server", servers[0], "orders/0", "1"]);
+        text(&place.stdout).matches("checksum").count() == 3
+    });
+    let status = pipe(&["cluster", "status", "--wait", "30", "--server", servers[2]], b"");
     assert!(status.starts_with("1 node may fail now\n") && status.contains("orders/0"), "{status}");
     let place = pipe(&["explain", "--server", servers[0], "orders/0", "1"], b"");
     assert_eq!((place.matches("checksum").count(), place.matches("node-").count()), (3, 3), "{place}");

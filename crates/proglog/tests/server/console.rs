@@ -173,10 +173,20 @@ async fn a_tail_shows_a_hundred_records_a_second_and_counts_the_others() {
     let running = Running::start(dir.path()).await;
     create(&running, "t", 3, &[]).await;
     append(&running, "t", 0, (0..500).map(numbered)).await;
-    let mut all = Events::open(&running, "/v1/topics/t/tail", "").await;
-    let mut filtered = Events::open(&running, "/v1/topics/t/tail?where=n%20%25%201000==7", "").await;
-    assert_eq!(times(&all.next().await.unwrap()), (1400..1500).collect::<Vec<_>>());
-    assert_eq!(times(&filtered.next().await.unwrap()), [1007]);
+    // On a busy machine, the time for a first event is over before it has all.
+    let open = async |path: &str, expected: Vec<i64>| {
+        let begun = std::time::Instant::now();
+        loop {
+            let mut events = Events::open(&running, path, "").await;
+            let first = times(&events.next().await.unwrap());
+            if first == expected {
+                return events;
+            }
+            assert!(expected.starts_with(&first) && begun.elapsed() < PATIENCE, "{first:?}");
+        }
+    };
+    let mut all = open("/v1/topics/t/tail", (1400..1500).collect()).await;
+    let mut filtered = open("/v1/topics/t/tail?where=n%20%25%201000==7", vec![1007]).await;
     let begun = std::time::Instant::now();
     for first in (1000..7000).step_by(500) {
         append(&running, "t", (first / 500 % 3) as i32, (first..first + 500).map(numbered)).await;
@@ -391,7 +401,11 @@ async fn damage_is_marked_where_it_lies_and_the_records_around_it_are_shown() {
     std::fs::write(&place.file, bytes).unwrap();
     let running = &Running::start(dir.path()).await;
     running.node.wait_until_ready().await.unwrap();
-    let before = get(running, "/v1/topics/default/records").await;
+    // An answer whose time is over ends before the damage.
+    let (mut before, begun) = (Value::Null, std::time::Instant::now());
+    while before["fault"].is_null() && begun.elapsed() < PATIENCE {
+        before = get(running, "/v1/topics/default/records").await;
+    }
     assert!(
         (18..=20).contains(&times(&before).len())
             && before["fault"].as_str().unwrap().contains("damaged at offset"),

@@ -718,6 +718,10 @@ async fn a_new_node_gets_only_the_local_part_and_needs_a_store_that_all_reach() 
     let here = create(&first.node, AT_ONCE).await;
     append(&first.node, 1, 0..1000).await;
     until_moved(&here, 1000).await;
+    until("the log is purged", async || {
+        here.group().log().first_index().unwrap().is_none_or(|first| first > 450)
+    })
+    .await;
     let refused = async |first: &Running, store| {
         let joined = Running::with_store(&site.path("b"), "b", &[&first.nodes_address], store).await;
         joined.err().expect("it has joined").to_string()
