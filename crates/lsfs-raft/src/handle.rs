@@ -160,8 +160,19 @@ impl OpenLog {
         self.writes.finish_jobs();
     }
 
+    /// Closes the log, and leaves no queued work that could write into a slot of the directory's next owner.
     pub(crate) fn close(&self) -> Result<()> {
-        self.writes.turn().close()
+        let finish_snapshots = || {
+            // A job cannot wait for itself.
+            if !callback::is_running() {
+                self.snapshot_writes.finish_jobs();
+            }
+        };
+        finish_snapshots();
+        let closed = self.writes.turn().close();
+        // Another handle may have begun one meanwhile. Later ones get no slot.
+        finish_snapshots();
+        closed
     }
 
     /// See [`RaftLog::last_index`](crate::RaftLog::last_index).

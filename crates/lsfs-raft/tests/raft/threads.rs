@@ -308,6 +308,29 @@ fn the_directory_is_free_when_the_last_handle_is_dropped() {
     }
 }
 
+#[test]
+fn no_snapshot_is_written_after_a_stop() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = RaftLog::open(dir.path(), small_options(1)).unwrap();
+    let (held, (steps, step)) = (log.clone(), mpsc::channel());
+    let write = move |out: &mut dyn Write| {
+        steps.send("begun").unwrap();
+        while held.is_running() {
+            std::thread::yield_now();
+        }
+        out.write_all(&vec![7; 1 << 20])?;
+        steps.send("written").unwrap();
+        Ok(())
+    };
+    let built = log.build_snapshot_async(SnapshotMeta { last: None, about: vec![1] }, write).unwrap();
+    assert_eq!(step.recv_timeout(HANG_LIMIT), Ok("begun"));
+    log.stop().unwrap();
+    assert_eq!(step.try_recv(), Ok("written"));
+    built.wait().unwrap();
+    let next = RaftLog::open(dir.path(), small_options(1)).unwrap();
+    assert_eq!(next.read_snapshot().unwrap().byte_count(), 1 << 20);
+}
+
 /// Opens a log that another thread is about to close: a callback had the last handle.
 fn open_soon(open: impl Fn() -> Result<RaftLog>) -> Result<RaftLog> {
     let started = Instant::now();
