@@ -1,0 +1,116 @@
+"""Starts one node of Kafka or lsfs, and brings it into the state that scenarios expect."""
+
+import hashlib
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import brokers
+
+from .access import HASHES, OPERATOR, PASSWORD, USER
+from .batches import batch
+from .requests import Topic, committed, create_topic, find_coordinator, init_producer_id, produce, request
+from .schemas import CHEAP_JVM, request_names, stable_versions
+from .script import MARKS, Script, Server
+
+KAFKA_SETTINGS = {
+    # Clients that do not log in may do everything, and the users nothing.
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS",
+    "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT",
+    "sasl.enabled.mechanisms": ",".join(HASHES),
+    **{
+        f"listener.name.sasl_plaintext.{name.lower()}.sasl.jaas.config": (
+            "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+        )
+        for name in HASHES
+    },
+    # These only save time.
+    "group.initial.rebalance.delay.ms": "0",
+    "offsets.topic.num.partitions": "1",
+    "log.cleaner.dedupe.buffer.size": "4194304",
+    "controller.quorum.append.linger.ms": "0",
+}
+LSFS_POLICY = "p, anonymous, *, admin\n"
+
+
+@contextmanager
+def started(kind: str) -> Iterator[Server]:
+    with tempfile.TemporaryDirectory(prefix="compare.") as name:
+        folder = Path(name)
+        if kind == "kafka":
+            node = brokers.kafka(folder, settings=KAFKA_SETTINGS, jvm=CHEAP_JVM)
+        else:
+            (folder / "policy.csv").write_text(LSFS_POLICY)
+            node = brokers.lsfs(folder, flags=["--rack", "zone-1", "--acl-policy-file", "policy.csv"])
+        try:
+            yield _prepare(kind, node)
+        finally:
+            node.stop()
+
+
+def common_versions(server: Server) -> dict[str, range]:
+    """The versions of each request that this server and Kafka's jars have."""
+    known = {name: (stable_versions(name), offer) for name, offer in server.offers.items()}
+    both = {name: range(max(a.start, b.start), min(a.stop, b.stop)) for name, (a, b) in known.items()}
+    return {name: versions for name, versions in both.items() if versions}
+
+
+def _prepare(kind: str, node: brokers.Brokers) -> Server:
+    server = Server(node.ports[0], node.ports[0])
+    versions: dict[str, int] = {}
+    script = Script(server, versions, "unused-")
+    server.offers = _offers(script)
+    versions |= {name: both[-1] for name, both in common_versions(server).items()}
+    server.node = script.until(request("DescribeCluster"), lambda answer: bool(answer["Brokers"]))["ControllerId"]
+    script.do(create_topic(MARKS) + create_topic(server.restarted.name))
+    topic = script.find(server.restarted.name)
+    script.do(produce(topic, batch(3)))
+    if kind == "kafka":
+        for user in (USER, OPERATOR):
+            _add_kafka_user(script, user)
+        server.login_port = _add_kafka_listener(node)
+    else:
+        for user in (USER, OPERATOR):
+            add = [os.environ["LSFS"], "proglog", "user", "add", user, "--password-stdin", "--server", node.address]
+            subprocess.run(add, input=PASSWORD.encode(), check=True, capture_output=True)
+    script.close()
+
+    # A restart is the only way to a second leader epoch on one node.
+    node.processes[0].terminate()
+    node.processes[0].wait()
+    node.start(0)
+    node.wait(0)
+    script = Script(server, versions, "unused-")
+    server.first_epoch, server.restarted = topic.epoch, script.find(topic.name)
+    script.do(produce(server.restarted, batch(2)))
+    # Kafka sets up its coordinator and its producer ids when they are first asked for.
+    script.until(find_coordinator("any"))
+    script.until(committed("any", Topic(topic.name, topic.id)))
+    script.until(init_producer_id())
+    script.close()
+    return server
+
+
+def _offers(script: Script) -> dict[str, range]:
+    answer = script.until(request("ApiVersions").in_version(0))
+    names = request_names()
+    return {names[one["ApiKey"]]: range(one["MinVersion"], one["MaxVersion"] + 1) for one in answer["ApiKeys"]}
+
+
+def _add_kafka_user(script: Script, name: str) -> None:
+    for mechanism, digest in enumerate(HASHES.values(), 1):
+        salt, iterations = os.urandom(16), 4096
+        salted = hashlib.pbkdf2_hmac(digest, PASSWORD.encode(), salt, iterations)
+        user = {"Name": name, "Mechanism": mechanism, "Iterations": iterations, "Salt": salt, "SaltedPassword": salted}
+        script.do(request("AlterUserScramCredentials", Upsertions=[user]))
+
+
+def _add_kafka_listener(node: brokers.Brokers) -> int:
+    """Returns the port on which Kafka will ask for a password after its next start."""
+    (port,), file = brokers.free_ports(1), node.folder / "n1.properties"
+    file.write_text(file.read_text().replace("\nlisteners=", f"\nlisteners=SASL_PLAINTEXT://127.0.0.1:{port},"))
+    return port
