@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::system::{Result, run, show};
 
 /// Debian's packages, each with a command that succeeds if it is not needed.
-const DEBIAN: [(&str, &str); 17] = [
+const DEBIAN: [(&str, &str); 18] = [
     ("attr", "command -v getfattr"),
     ("bsdutils", "command -v script"),
     (
@@ -18,6 +18,7 @@ const DEBIAN: [(&str, &str); 17] = [
     ("default-jdk-headless", "command -v javac"),
     ("fuse3", "command -v fusermount3"),
     ("git", "command -v git"),
+    ("golang-go", "command -v go"),
     ("iproute2", "command -v ip"),
     ("jq", "command -v jq"),
     ("kcat", "command -v kcat"),
@@ -34,15 +35,28 @@ const S3FS: &str = "s3fs>=2025.5";
 /// All but [`S3FS`] and boto3.
 const PYTHON: &str = "confluent-kafka==2.* flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
                       prometheus-client==0.* py-partiql-parser pyarrow pyyaml";
-const POM: &str = "crates/proglog/tests/foreign/pom.xml";
+const POMS: [(&str, &str); 2] =
+    [("java", "crates/proglog/tests/foreign/pom.xml"), ("kafka", "bench/kafka/pom.xml")];
+const GO_MODULE: &str = "crates/proglog/tests/kafka/programs/go";
 
 pub(crate) fn install(dir: &Path) -> Result<()> {
     install_from_debian()?;
     fill_once(&dir.join("python"), &format!("{S3FS} {PYTHON}"), install_python_clients)?;
-    fill_once(&dir.join("java"), &fs::read_to_string(POM)?, |jars| {
-        let into = format!("-DoutputDirectory={}", jars.display());
-        show(Command::new("mvn").args(["-q", "-B", "-f", POM, "dependency:copy-dependencies", &into]))
-    })
+    for (folder, pom) in POMS {
+        fill_once(&dir.join(folder), &fs::read_to_string(pom)?, |jars| {
+            let into = format!("-DoutputDirectory={}", jars.display());
+            show(Command::new("mvn").args(["-q", "-B", "-f", pom, "dependency:copy-dependencies", &into]))
+        })?;
+    }
+    // Go knows itself what has changed.
+    show(
+        Command::new("go")
+            .args(["build", "-C", GO_MODULE, "-buildvcs=false", "-o"])
+            .arg(dir.join("go/clients")),
+    )?;
+    let mut franz = Command::new("go");
+    franz.args(["test", "-C", GO_MODULE, "-c", "-o"]).arg(dir.join("go/franz-tests"));
+    show(franz.arg("github.com/twmb/franz-go/pkg/kgo"))
 }
 
 fn install_from_debian() -> Result<()> {
