@@ -70,7 +70,7 @@ impl ResourceKind {
         }
     }
 
-    fn actions(self) -> &'static [Action] {
+    pub(crate) fn actions(self) -> &'static [Action] {
         use Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
         match self {
             ResourceKind::Topic => &[Produce, Consume, Create, Alter, Delete, Describe, Admin],

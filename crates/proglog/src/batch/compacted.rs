@@ -1,5 +1,6 @@
 //! Batches as compaction leaves them: with some of their records, or none.
 
+use super::header::NO_TIMESTAMP;
 use super::{BATCH_HEADER_BYTES, BatchHeader, Compression, Producer, Record};
 
 impl BatchHeader {
@@ -32,6 +33,10 @@ impl BatchHeader {
                 if header.record_count == 0 { timestamp } else { header.max_timestamp.max(timestamp) };
             header.record_count += 1;
             record.encode(record.timestamp_delta.wrapping_add(shift), &mut plain);
+        }
+        if header.max_timestamp == NO_TIMESTAMP {
+            // The header has the time at which they were taken.
+            header.max_timestamp = self.max_timestamp;
         }
         let mut compressed = Vec::new();
         let is_shorter = header.record_count > 0 && self.compression.shortens(&plain, &mut compressed);

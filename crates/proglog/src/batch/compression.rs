@@ -80,15 +80,16 @@ impl Compression {
         }
         out.clear();
         out.resize(BATCH_HEADER_BYTES, 0);
-        self.compress(&plain[BATCH_HEADER_BYTES..], out).is_ok() && out.len() < plain.len()
+        self.compress(&plain[BATCH_HEADER_BYTES..], None, out).is_ok() && out.len() < plain.len()
     }
 
-    /// Appends `raw` to `out`, compressed.
-    fn compress(self, raw: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+    /// Appends `raw` to `out`, compressed. Only gzip and Zstandard have levels.
+    pub(super) fn compress(self, raw: &[u8], level: Option<i32>, out: &mut Vec<u8>) -> io::Result<()> {
         match self {
             Compression::None => out.extend_from_slice(raw),
             Compression::Gzip => {
-                let mut encoder = flate2::write::GzEncoder::new(out, flate2::Compression::default());
+                let level = level.and_then(|level| u32::try_from(level).ok()).map(flate2::Compression::new);
+                let mut encoder = flate2::write::GzEncoder::new(out, level.unwrap_or_default());
                 encoder.write_all(raw)?;
                 encoder.finish()?;
             }
@@ -106,7 +107,7 @@ impl Compression {
                 encoder.finish()?;
             }
             Compression::Zstd => {
-                let mut encoder = zstd::stream::write::Encoder::new(out, ZSTD_LEVEL)?;
+                let mut encoder = zstd::stream::write::Encoder::new(out, level.unwrap_or(ZSTD_LEVEL))?;
                 encoder.set_pledged_src_size(Some(raw.len() as u64))?;
                 encoder.write_all(raw)?;
                 encoder.finish()?;
@@ -222,7 +223,7 @@ mod tests {
 
     fn compressed(compression: Compression, raw: &[u8]) -> Vec<u8> {
         let mut stored = b"before".to_vec();
-        compression.compress(raw, &mut stored).unwrap();
+        compression.compress(raw, None, &mut stored).unwrap();
         stored.split_off(b"before".len())
     }
 

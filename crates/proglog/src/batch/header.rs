@@ -5,6 +5,9 @@ use super::{BatchFault, Compression, Record};
 /// Bytes of the header.
 pub const BATCH_HEADER_BYTES: usize = 61;
 
+/// The timestamp of a record whose producer knows no time.
+pub(super) const NO_TIMESTAMP: i64 = -1;
+
 /// Where each field begins.
 const BASE_OFFSET_AT: usize = 0;
 const LENGTH_AT: usize = 8;

@@ -28,8 +28,8 @@ use super::store::{StoreArgs, YES};
 use super::{Program, config, stopped};
 use crate::cluster::{Contact, Tcp, accept};
 use crate::doors::{OtherDoors, Server, ServerOptions, Signers};
-use crate::meta::LEVEL;
-use crate::node::{ClusterOptions, Node, NodeOptions, create_closed_dir, is_in_use, is_node};
+use crate::meta::{LEVEL, PARTITIONS_MAX};
+use crate::node::{ClusterOptions, Defaults, Node, NodeOptions, create_closed_dir, is_in_use, is_node};
 use crate::observers::LogEventPublisher;
 use crate::socket;
 use crate::threads::Threads;
@@ -89,10 +89,20 @@ pub struct ServeArgs {
     /// Whether topics are made when they are first used [default: true]
     #[arg(long, env = "PROGLOG_AUTO_CREATE_TOPICS", value_name = YES, value_parser = BoolishValueParser::new())]
     auto_create_topics: Option<bool>,
+    /// Partitions of a topic that is made on first use, or by a Kafka client that names no number. Set it on all nodes [default: 1]
+    #[arg(long, alias = "num-partitions", env = "PROGLOG_DEFAULT_PARTITIONS", value_name = "N")]
+    default_partitions: Option<u32>,
+    /// The shortest session timeout that a member of a consumer group may ask for [default: 6000]
+    #[arg(long, env = "PROGLOG_GROUP_MIN_SESSION_TIMEOUT_MS", value_name = "MS")]
+    group_min_session_timeout_ms: Option<u16>,
     /// Serve others than this machine without TLS [default: false]
     #[arg(long, env = "PROGLOG_INSECURE", value_name = YES, num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = BoolishValueParser::new())]
     insecure: Option<bool>,
+    /// Be the first node of a cluster that others will join. A node that has data keeps its cluster [default: false]
+    #[arg(long, env = "PROGLOG_BOOTSTRAP", value_name = YES, num_args = 0..=1, require_equals = true,
+        default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    bootstrap: Option<bool>,
     /// Join the cluster of these nodes, as HOST:PORT,... A node that is in one looks for the others there, too
     #[arg(long, env = "PROGLOG_START_JOIN_ADDRS", value_name = "ADDRESSES", value_delimiter = ',')]
     start_join_addrs: Vec<String>,
@@ -144,7 +154,19 @@ impl ServeArgs {
     }
 
     fn expects_others(&self) -> bool {
-        self.bind_addr.is_some() || !self.start_join_addrs.is_empty()
+        self.bind_addr.is_some() || !self.start_join_addrs.is_empty() || self.bootstrap == Some(true)
+    }
+
+    fn defaults(&self) -> Result<Defaults, WrongUsage> {
+        let partitions = self.default_partitions.unwrap_or(Defaults::USUAL.partitions);
+        if !(1..=PARTITIONS_MAX).contains(&partitions) {
+            return Err(WrongUsage(format!(
+                "--default-partitions {partitions}: expected 1 to {PARTITIONS_MAX}"
+            )));
+        }
+        let session_min_ms =
+            self.group_min_session_timeout_ms.map_or(Defaults::USUAL.session_min_ms, |ms| ms.max(1).into());
+        Ok(Defaults { partitions, session_min_ms })
     }
 
     /// These settings, and those of a file where there are none.
@@ -159,6 +181,11 @@ impl ServeArgs {
             http_hosts: if self.http_hosts.is_empty() { file.http_hosts } else { self.http_hosts },
             memory: self.memory.or(file.memory),
             auto_create_topics: self.auto_create_topics.or(file.auto_create_topics),
+            default_partitions: self.default_partitions.or(file.default_partitions),
+            group_min_session_timeout_ms: self
+                .group_min_session_timeout_ms
+                .or(file.group_min_session_timeout_ms),
+            bootstrap: self.bootstrap.or(file.bootstrap),
             insecure: self.insecure.or(file.insecure),
             start_join_addrs: match self.start_join_addrs.is_empty() {
                 true => file.start_join_addrs,
@@ -196,6 +223,11 @@ pub(super) fn run(
     let begun = Instant::now();
     if std::env::var_os(ENDS_WITH_PARENT).is_some() {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?;
+    }
+    let defaults = args.defaults()?;
+    if args.bootstrap == Some(true) && !args.start_join_addrs.is_empty() {
+        let reason = "--bootstrap begins a cluster, and --start-join-addrs joins one: give only the first node --bootstrap";
+        return Err(WrongUsage(reason.to_string()).into());
     }
     let stop = StopRequest::install()?;
     raise_open_files_limit();
@@ -255,6 +287,7 @@ pub(super) fn run(
         }
     });
     let Some(node) = node.transpose()? else { return Ok(()) };
+    node.set_defaults(defaults);
     let inode = inode_of(&data_dir);
     if store.is_own {
         // Records leave the node for it, so it must be there after a power failure.
@@ -378,7 +411,12 @@ async fn put_off(listener: &TcpListener, has_tls: bool) {
         }
         tokio::spawn(timeout(PUT_OFF_TIME, async move {
             // An answer before the question would be lost with it.
-            let _asked = stream.read(&mut [0; 4096]).await;
+            let mut asked = [0; 4096];
+            let _asked = stream.read(&mut asked).await;
+            // Clients of Kafka would take the answer for a length, and those of HTTP/2 for a frame. They come again.
+            if !asked[0].is_ascii_alphabetic() || asked.starts_with(b"PRI ") {
+                return;
+            }
             let head =
                 "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nConnection: close";
             let answer = format!("{head}\r\nContent-Length: {}\r\n\r\n{NOT_YET}", NOT_YET.len());
@@ -636,4 +674,25 @@ fn explain_port(program: Program, address: SocketAddr, error: &io::Error) -> any
     let other = port.checked_add(100).unwrap_or(RPC_PORT);
     let Program { name, start, .. } = program;
     anyhow!("port {port} is taken{owner}. Choose another: {name} {start} --rpc-port {other}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_that_starts_speaks_http_only_to_clients_of_http() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move { put_off(&listener, false).await });
+        for (question, expected) in
+            [("GET / HTTP/1.1\r\n\r\n", "HTTP"), ("\0\0\0\x0a\0\x12", ""), ("PRI * HTTP/2.0", "")]
+        {
+            let (mut stream, mut answer) =
+                (tokio::net::TcpStream::connect(address).await.unwrap(), String::new());
+            stream.write_all(question.as_bytes()).await.unwrap();
+            stream.take(4).read_to_string(&mut answer).await.unwrap();
+            assert_eq!(answer, expected);
+        }
+    }
 }

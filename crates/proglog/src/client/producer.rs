@@ -20,7 +20,7 @@ use crate::protocol::records::{
 };
 
 /// The largest record that is sent at all. Servers allow less.
-const RECORD_BYTES_MAX: usize = 64 << 20;
+const RECORD_BYTES_MAX: usize = crate::protocol::BATCH_BYTES_MAX;
 
 /// Settings of a [`Producer`].
 #[derive(Clone, Debug)]

@@ -2,13 +2,14 @@
 //!
 //! A pure state machine. Calls bring the time; what a member waits for comes through a channel.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::GroupFault;
+use super::subscribed_topics;
 use crate::meta::{Generation, GroupMember};
 
 /// A first member waits this long for others, so that they share partitions at once.
@@ -44,6 +45,10 @@ pub(crate) struct Joining {
 impl Joining {
     fn says(&self, protocol: &str) -> Option<&Bytes> {
         self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, says)| says)
+    }
+
+    fn topics(&self, protocol: &str) -> Option<BTreeSet<String>> {
+        subscribed_topics(&self.protocol_type, self.says(protocol)?)
     }
 
     /// Memory that the member takes.
@@ -129,6 +134,14 @@ impl Member {
         Assigned { protocol_type, protocol, assignment: self.assignment.clone() }
     }
 
+    /// Answers its `sync`, if it waits. Only then does its session begin anew: it could send no heartbeats meanwhile.
+    fn answer_sync(&mut self, now: Duration, what: Result<Assigned, GroupFault>) {
+        if self.sync_answer.is_some() {
+            self.expires = now + self.joining.session_timeout;
+            tell(self.sync_answer.take(), what);
+        }
+    }
+
     /// Answers whatever it waits for with a fault.
     fn turn_away(&mut self, fault: GroupFault) {
         tell(self.join_answer.take(), Err(fault.clone()));
@@ -207,10 +220,29 @@ impl Group {
         self.members.is_empty() && self.promised.is_empty() && self.phase == Phase::Stable
     }
 
+    pub(crate) fn has_members(&self) -> bool {
+        !self.members.is_empty()
+    }
+
+    /// Whether the last member has gone, and the meta log does not know that yet.
+    pub(crate) fn is_emptying(&self) -> bool {
+        self.members.is_empty() && self.phase == Phase::Saving
+    }
+
+    /// Checks what a member takes for the type and the name of the group's protocol.
+    pub(crate) fn check_protocol(
+        &self,
+        (kind, name): (Option<&str>, Option<&str>),
+    ) -> Result<(), GroupFault> {
+        let fits = kind.is_none_or(|kind| kind == self.protocol_type)
+            && name.is_none_or(|name| name == self.protocol);
+        if fits { Ok(()) } else { Err(GroupFault::Protocol) }
+    }
+
     /// The group's state in Kafka's words.
     pub(crate) fn state(&self) -> &'static str {
         match self.phase {
-            Phase::Stable if self.members.is_empty() => "Empty",
+            _ if self.members.is_empty() => "Empty",
             Phase::Stable => "Stable",
             Phase::Joining { .. } => "PreparingRebalance",
             Phase::Syncing { .. } | Phase::Saving => "CompletingRebalance",
@@ -268,8 +300,9 @@ impl Group {
             }
         } else if of_instance.as_ref().is_some_and(|id| *id != joining.member_id) {
             return answer_at_once(answer, Err(GroupFault::Fenced));
-        } else if !self.members.contains_key(&joining.member_id)
-            && self.promised.remove(&joining.member_id).is_none()
+        } else if self.lacks_instance(joining.instance_id.as_deref())
+            || !self.members.contains_key(&joining.member_id)
+                && self.promised.remove(&joining.member_id).is_none()
         {
             return answer_at_once(answer, Err(GroupFault::UnknownMember));
         }
@@ -286,6 +319,9 @@ impl Group {
             return answer_at_once(answer, Ok(self.joined(&id, false)));
         }
         let assignment = present.map(|member| member.assignment.clone()).unwrap_or_default();
+        if self.members.is_empty() {
+            (self.leader, self.protocol_type) = (id.clone(), joining.protocol_type.clone());
+        }
         let member = Member { joining, assignment, expires, join_answer: Some(answer), sync_answer: None };
         if let Some(mut older) = self.members.insert(id, member) {
             older.turn_away(GroupFault::Rebalancing);
@@ -308,6 +344,11 @@ impl Group {
         self.members.values().find(has_it).map(|member| member.joining.member_id.clone())
     }
 
+    /// Whether a caller names an instance that is no member. The meta log keeps an empty name as none.
+    fn lacks_instance(&self, instance_id: Option<&str>) -> bool {
+        instance_id.is_some_and(|id| !id.is_empty()) && self.id_of_instance(instance_id).is_none()
+    }
+
     /// A member that was restarted takes the place of its older self, with its partitions.
     fn replace_instance(
         &mut self,
@@ -318,7 +359,8 @@ impl Group {
     ) -> Todo {
         let Some(mut member) = self.members.remove(older) else { return Todo::Nothing };
         member.turn_away(GroupFault::Fenced);
-        let is_unchanged = member.joining.says(&self.protocol) == joining.says(&self.protocol);
+        // The rest of what it says differs after each restart.
+        let has_same_topics = member.joining.topics(&self.protocol) == joining.topics(&self.protocol);
         let was_leader = self.leader == older;
         let id = joining.member_id.clone();
         if was_leader {
@@ -326,8 +368,8 @@ impl Group {
         }
         member.expires = now + joining.session_timeout;
         member.joining = joining;
-        if self.phase == Phase::Stable && is_unchanged {
-            self.members.insert(id.clone(), member);
+        self.members.insert(id.clone(), member);
+        if self.phase == Phase::Stable && has_same_topics && self.choose_protocol() == self.protocol {
             let mut joined = self.joined(&id, true);
             if was_leader && !joined.skip_assignment {
                 // Not as the leader: it would share out anew.
@@ -337,8 +379,7 @@ impl Group {
             tell(Some(answer), Ok(joined));
             return Todo::Save(self.saved_generation());
         }
-        member.join_answer = Some(answer);
-        self.members.insert(id, member);
+        self.members.entry(id).and_modify(|member| member.join_answer = Some(answer));
         self.rebalance(now);
         self.step(now)
     }
@@ -371,18 +412,14 @@ impl Group {
         let longest = self.members.values().map(|member| member.joining.rebalance_timeout).max();
         let wait = if is_first { FIRST_WAIT } else { longest.unwrap_or_default() };
         self.phase = Phase::Joining { until: now + wait, is_first };
-        for member in self.members.values_mut() {
-            tell(member.sync_answer.take(), Err(GroupFault::Rebalancing));
-            // It has the rebalance timeout to come back. Until then it still is a member.
-            member.expires = member.expires.max(now + member.joining.session_timeout);
-        }
+        self.members.values_mut().for_each(|member| member.answer_sync(now, Err(GroupFault::Rebalancing)));
     }
 
     /// Does what is due.
     pub(crate) fn step(&mut self, now: Duration) -> Todo {
         self.promised.retain(|_, until| *until > now);
         if self.phase == Phase::Saving {
-            // Nothing changes until that is done. All members have a new session then.
+            // Nothing changes until that is done.
             return Todo::Nothing;
         }
         let count = self.members.len();
@@ -415,9 +452,17 @@ impl Group {
         Todo::Nothing
     }
 
-    /// Begins a generation with those who have joined.
+    /// Begins a generation with those who have joined. Static members stay until their sessions end.
     fn begin_generation(&mut self, now: Duration) -> Todo {
-        self.members.retain(|_, member| member.join_answer.is_some());
+        self.members.retain(|_, member| member.join_answer.is_some() || member.joining.instance_id.is_some());
+        let joined = self.members.iter().filter(|(_, member)| member.join_answer.is_some());
+        let ids: Vec<String> = joined.map(|(id, _)| id.clone()).collect();
+        let longest = self.members.values().map(|member| member.joining.rebalance_timeout).max();
+        if let Some(longest) = longest.filter(|_| ids.is_empty()) {
+            // Nobody could share out.
+            self.phase = Phase::Joining { until: now + longest.max(FIRST_WAIT), is_first: false };
+            return Todo::Nothing;
+        }
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         if self.members.is_empty() {
             self.leader.clear();
@@ -425,18 +470,15 @@ impl Group {
             self.phase = Phase::Saving;
             return Todo::Save(self.saved_generation());
         }
-        if !self.members.contains_key(&self.leader) {
-            self.leader = self.members.keys().next().cloned().unwrap_or_default();
+        if !ids.contains(&self.leader) {
+            self.leader.clone_from(&ids[0]);
         }
         self.protocol = self.choose_protocol();
-        let longest = self.members.values().map(|member| member.joining.rebalance_timeout).max();
         self.phase = Phase::Syncing { until: now + longest.unwrap_or_default() };
-        let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
             let joined = self.joined(&id, false);
             if let Some(member) = self.members.get_mut(&id) {
                 member.expires = now + member.joining.session_timeout;
-                member.assignment = Bytes::new();
                 tell(member.join_answer.take(), Ok(joined));
             }
         }
@@ -472,7 +514,7 @@ impl Group {
         if self.id_of_instance(instance_id).is_some_and(|id| id != member_id) {
             return Err(GroupFault::Fenced);
         }
-        if !self.members.contains_key(member_id) {
+        if self.lacks_instance(instance_id) || !self.members.contains_key(member_id) {
             return Err(GroupFault::UnknownMember);
         }
         if generation != self.generation {
@@ -495,6 +537,7 @@ impl Group {
         match self.phase {
             Phase::Joining { .. } => return answer_at_once(answer, Err(GroupFault::Rebalancing)),
             Phase::Stable => {
+                member.expires = now + member.joining.session_timeout;
                 return answer_at_once(answer, Ok(member.assigned(&self.protocol_type, &self.protocol)));
             }
             Phase::Syncing { .. } | Phase::Saving => {}
@@ -504,6 +547,7 @@ impl Group {
         if self.phase == Phase::Saving || member_id != self.leader {
             return Todo::Nothing;
         }
+        self.members.values_mut().for_each(|member| member.assignment = Bytes::new());
         for (id, assignment) in assignments {
             if let Some(member) = self.members.get_mut(&id) {
                 // Copied, since it would hold the whole request.
@@ -522,8 +566,10 @@ impl Group {
         self.phase = Phase::Stable;
         for member in self.members.values_mut() {
             let assigned = member.assigned(&self.protocol_type, &self.protocol);
-            member.expires = now + member.joining.session_timeout;
-            tell(member.sync_answer.take(), result.clone().map(|()| assigned));
+            member.answer_sync(now, result.clone().map(|()| assigned));
+        }
+        if result.is_err() && self.has_members() {
+            self.rebalance(now);
         }
         self.step(now)
     }
@@ -558,6 +604,9 @@ impl Group {
                 return (Err(GroupFault::Fenced), Todo::Nothing);
             }
             Some(id) => id,
+            None if self.lacks_instance(instance_id) => {
+                return (Err(GroupFault::UnknownMember), Todo::Nothing);
+            }
             None => member_id.to_string(),
         };
         let Some(mut member) = self.members.remove(&id) else {

@@ -5,13 +5,15 @@
 //! heard of again, and nothing is shared out anew. Only heartbeats are in memory alone.
 //!
 //! **Invariants.** A member hears its partitions only when the generation is durable. A rebalance always ends: who has not
-//! joined, or not asked for its partitions, within the rebalance timeout is left out.
+//! joined, or not asked for its partitions, within the rebalance timeout is left out. A static member need not join.
 
+mod expiry;
 mod group;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -23,6 +25,8 @@ pub(crate) use group::{Assigned, Joined, Joining};
 use group::{Group, Todo};
 
 use crate::meta::{CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaLog, Refused};
+use crate::protocol::groups::{ConsumerProtocolSubscription, try_decode_said};
+use crate::raft::{deadline_after, waiting_until};
 use crate::threads::lock;
 
 /// What all groups that are in use can take. Beyond that, nobody new can join.
@@ -31,6 +35,16 @@ const BYTES_MAX: usize = 64 << 20;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 /// A leader can share out this much in any case.
 const SHARES_BYTES: usize = 4 << 10;
+
+/// The type of groups whose members read topics.
+pub(crate) const CONSUMER: &str = "consumer";
+
+/// The topics that a member reads. `None` if it is no consumer, or does not say.
+pub(crate) fn subscribed_topics(protocol_type: &str, says: &[u8]) -> Option<BTreeSet<String>> {
+    let said: ConsumerProtocolSubscription =
+        try_decode_said(Bytes::copy_from_slice(says)).filter(|_| protocol_type == CONSUMER)?;
+    Some(said.topics.into_iter().collect())
+}
 
 /// Why a member is not served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +85,10 @@ pub(crate) struct Coordinator {
     in_use: Mutex<InUse>,
     /// Something is due earlier than the timer knows.
     is_sooner: Notify,
+    /// A generation was written, or could not be.
+    is_saved: Notify,
+    /// The meta log has no room for new groups.
+    is_crowded: AtomicBool,
 }
 
 #[derive(Default)]
@@ -87,8 +105,14 @@ struct InUse {
 impl Coordinator {
     /// Coordinates the groups of the meta log as long as this node leads it.
     pub(crate) fn new(meta: Arc<MetaLog>, runtime: Arc<dyn Runtime>) -> Arc<Coordinator> {
-        let coordinator =
-            Arc::new(Coordinator { meta, runtime, in_use: Mutex::default(), is_sooner: Notify::new() });
+        let coordinator = Arc::new(Coordinator {
+            meta,
+            runtime,
+            in_use: Mutex::default(),
+            is_sooner: Notify::new(),
+            is_saved: Notify::new(),
+            is_crowded: AtomicBool::new(false),
+        });
         tokio::spawn(keep_time(Arc::downgrade(&coordinator)));
         coordinator
     }
@@ -98,7 +122,7 @@ impl Coordinator {
     /// # Errors
     /// [`GroupFault::Elsewhere`]. Callers that wait for an answer hear it, too.
     fn in_use(&self) -> Result<MutexGuard<'_, InUse>, GroupFault> {
-        let term = self.meta.leading_term().unwrap_or(0);
+        let term = self.meta.coordinating_term().unwrap_or(0);
         let mut in_use = lock(&self.in_use);
         if in_use.term != term {
             let now = self.runtime.now();
@@ -150,16 +174,20 @@ impl Coordinator {
     fn follow(self: &Arc<Self>, id: &str, todo: Todo) {
         let Todo::Save(generation) = todo else { return };
         let (coordinator, id) = (Arc::clone(self), id.to_string());
+        let deadline = deadline_after(Duration::ZERO);
         tokio::spawn(async move {
             let number = generation.number;
             let command = MetaCommand::SetGeneration { group: id.clone(), generation };
-            let saved = coordinator.meta.write_here(&command).await;
+            let saved = waiting_until(deadline, coordinator.meta.write_here(&command)).await;
             let saved = saved.map(drop).map_err(|error| {
                 tracing::warn!(group = id, %error, "a generation was not written");
                 GroupFault::Unavailable
             });
             // The present coordinator has read it, or never will.
             let _elsewhere = coordinator.with(&id, |group, now| ((), group.saved(now, number, saved)));
+            // If the meta log still has the last members, they are read from it, and expire again.
+            let _elsewhere = coordinator.with(&id, |_, _| ((), Todo::Nothing));
+            coordinator.is_saved.notify_waiters();
         });
     }
 
@@ -170,6 +198,7 @@ impl Coordinator {
         joining: Joining,
         must_return: bool,
     ) -> Result<Joined, GroupFault> {
+        self.check_room_for(id)?;
         if !self.in_use()?.can_join(id, &joining) {
             return Err(GroupFault::Full);
         }
@@ -185,6 +214,7 @@ impl Coordinator {
         self: &Arc<Self>,
         id: &str,
         member: &Caller<'_>,
+        protocol: (Option<&str>, Option<&str>),
         assignments: Vec<(String, Bytes)>,
     ) -> Result<Assigned, GroupFault> {
         let bytes = assignments.iter().map(|(member, assignment)| member.len() + assignment.len()).sum();
@@ -192,9 +222,11 @@ impl Coordinator {
             return Err(GroupFault::Full);
         }
         let (answer, assigned) = oneshot::channel();
-        self.with(id, |group, now| match member.check(group) {
-            Ok(()) => (Ok(()), group.sync(now, member.member_id, assignments, answer)),
-            Err(fault) => (Err(fault), Todo::Nothing),
+        self.with(id, |group, now| {
+            match member.check(group).and_then(|()| group.check_protocol(protocol)) {
+                Ok(()) => (Ok(()), group.sync(now, member.member_id, assignments, answer)),
+                Err(fault) => (Err(fault), Todo::Nothing),
+            }
         })??;
         assigned.await.unwrap_or(Err(GroupFault::Elsewhere))
     }
@@ -207,14 +239,26 @@ impl Coordinator {
         })?
     }
 
-    /// Removes a member.
-    pub(crate) fn leave(
+    /// Removes a member. After the last one, the group can be deleted or reset when this returns.
+    pub(crate) async fn leave(
         self: &Arc<Self>,
         id: &str,
         member_id: &str,
         instance_id: Option<&str>,
     ) -> Result<(), GroupFault> {
-        self.with(id, |group, now| group.leave(now, member_id, instance_id))?
+        self.with(id, |group, now| group.leave(now, member_id, instance_id))??;
+        loop {
+            let saved = self.is_saved.notified();
+            if !self.in_use()?.groups.get(id).is_some_and(Group::is_emptying) {
+                return Ok(());
+            }
+            saved.await;
+        }
+    }
+
+    /// Whether this node coordinates a group that has members.
+    pub(crate) fn has_members(&self, id: &str) -> bool {
+        self.in_use().is_ok_and(|in_use| in_use.groups.get(id).is_some_and(Group::has_members))
     }
 
     /// Notes how far a group has read. A generation below 0 is that of a consumer that shares nothing.
@@ -224,25 +268,36 @@ impl Coordinator {
         member: &Caller<'_>,
         offsets: Vec<(u32, u32, CommittedOffset)>,
     ) -> Result<(), GroupFault> {
-        let is_member = member.generation >= 0 || !member.member_id.is_empty();
-        if is_member {
-            self.with(id, |group, now| {
-                let may = member.check(group).and_then(|()| group.check_commit());
-                // A member that commits lives.
-                let _rebalancing = group.heartbeat(now, member.member_id);
-                (may, Todo::Nothing)
-            })??;
-        } else {
-            drop(self.in_use()?);
-        }
+        self.check_room_for(id)?;
+        let (is_member, generation) = self.with(id, |group, now| {
+            // A rebalance that was begun again has left a generation out. The meta log knows only the one before.
+            let saved = self.meta.read(|state| {
+                let generation = &state.group(id)?.generation;
+                Some((!generation.members.is_empty()).then_some(generation.number))
+            });
+            let may = match saved {
+                _ if member.generation < 0 && !group.has_members() => Ok((false, None)),
+                None if group.is_empty() => Err(GroupFault::Generation),
+                _ => {
+                    member.check(group).and_then(|()| group.check_commit()).map(|()| (true, saved.flatten()))
+                }
+            };
+            // A member that commits lives.
+            let _rebalancing = group.heartbeat(now, member.member_id);
+            (may, Todo::Nothing)
+        })??;
         let command = MetaCommand::CommitOffsets {
             group: id.to_string(),
-            generation: is_member.then_some(member.generation),
+            generation,
             time_ms: self.runtime.wall_clock_ms() as i64,
             offsets,
         };
         match self.meta.write_here(&command).await {
             Ok(_) => Ok(()),
+            // Its own generation was still being written.
+            Err(MetaError::Refused(Refused::Generation { current, .. })) if current == member.generation => {
+                Err(GroupFault::Rebalancing)
+            }
             Err(MetaError::Refused(Refused::Generation { .. })) if is_member => Err(GroupFault::Generation),
             Err(MetaError::Refused(Refused::TooManyGroups)) => Err(GroupFault::Full),
             Err(MetaError::Refused(_)) => Err(GroupFault::UnknownMember),
@@ -282,7 +337,6 @@ impl Coordinator {
 fn seen(saved: Option<ConsumerGroup>, in_use: Option<&Group>) -> Option<(ConsumerGroup, &'static str)> {
     let present = in_use.map(|group| (group.saved_generation(), group.state()));
     match (saved, present) {
-        (None, Some((generation, _))) if generation.members.is_empty() => None,
         (saved, Some((generation, state))) => {
             Some((ConsumerGroup { generation, ..saved.unwrap_or_default() }, state))
         }

@@ -267,3 +267,45 @@ fn groups_take_no_more_memory_than_they_may() {
     assert!((100..BYTES_MAX / 500_000).contains(&others), "{others}");
     assert!(in_use.can_join("a", &large("0")), "who is in a group can always come back");
 }
+
+#[test]
+fn a_rebalance_renews_no_session() {
+    let mut group = Clocked::with_two();
+    group.pass(9 * SECOND);
+    let a = group.join(joining("a"), "");
+    group.pass(SECOND);
+    assert_eq!(told(a).unwrap().members.len(), 1, "b has been silent for its whole session");
+}
+
+#[test]
+fn an_instance_keeps_its_place_unless_it_reads_other_topics() {
+    let instance = |topic: &str, user_data: &str| Joining {
+        instance_id: Some("i".to_string()),
+        session_timeout: 600 * SECOND,
+        protocols: vec![("range".to_string(), format!("\0\0\0\0\0\x01\0\x01{topic}{user_data}").into())],
+        ..joining("")
+    };
+    let mut group = Clocked::new();
+    let _first = group.join(instance("t", "nothing"), "a");
+    group.pass(SECOND);
+    let _assigned = group.sync("a", &[("a", "0")]);
+    let b = group.join(joining(""), "b");
+    group.pass(60 * SECOND);
+    let b = told(b).unwrap();
+    assert_eq!((b.leader.as_str(), b.members.len()), ("b", 2), "it has missed a rebalance");
+    let _assigned = group.sync("b", &[("a", "1")]);
+    assert_eq!(told(group.join(instance("t", "what it owns"), "a2")).unwrap().generation, b.generation);
+    assert_eq!(told(group.sync("a2", &[])).unwrap().assignment, "1");
+    let _waiting = group.join(instance("u", ""), "a3");
+    assert_eq!(group.group.state(), "PreparingRebalance");
+}
+
+#[test]
+fn a_generation_that_was_not_written_is_begun_anew() {
+    let mut group = Clocked::new();
+    let _a = group.join(joining(""), "a");
+    group.pass(SECOND);
+    group.group.sync(group.now, "a", Vec::new(), oneshot::channel().0);
+    group.group.saved(group.now, 1, Err(GroupFault::Unavailable));
+    assert_eq!(told(group.sync("a", &[])), Err(GroupFault::Rebalancing));
+}

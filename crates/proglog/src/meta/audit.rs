@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::access::{Access, AccessChange};
 use super::command::{ClusterNode, MetaCommand};
 use super::lists::{put_list, put_text, take_list};
+use super::settings::Origin;
 use crate::access::{Action, Caller, Resource, Rule};
 
 /// The topic that says who has changed what, and who was denied.
@@ -43,6 +44,11 @@ pub(super) fn sign(mut event: Value, node: u64, time_ms: u64) -> String {
     event.to_string()
 }
 
+/// A long list must not push the other settings out of their event.
+fn cut(value: &str) -> String {
+    format!("{value:.64}")
+}
+
 /// The event of a command. `None` for the daily work of groups, producers and nodes.
 pub(super) fn event_of(
     command: &MetaCommand,
@@ -53,11 +59,15 @@ pub(super) fn event_of(
     let lines = |rules: &BTreeSet<Rule>| rules.iter().map(Rule::to_string).collect::<Vec<_>>();
     Some(match command {
         MetaCommand::CreateTopic { name, partitions, settings } => {
-            let settings: BTreeMap<_, _> = settings.iter().cloned().collect();
+            let settings: BTreeMap<_, _> =
+                settings.iter().map(|(name, value)| (Origin::of(name).1, cut(value))).collect();
             json!({"event": "topic.create", "topic": name, "partitions": partitions, "settings": settings})
         }
         MetaCommand::SetTopic { name, settings } => {
-            let settings: BTreeMap<_, _> = settings.iter().cloned().collect();
+            let settings: BTreeMap<_, _> = settings
+                .iter()
+                .map(|(name, value)| (Origin::of(name).1, value.as_deref().map(cut)))
+                .collect();
             json!({"event": "topic.alter", "topic": name, "settings": settings})
         }
         MetaCommand::AddPartitions { name, partitions } => {

@@ -4,7 +4,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::AccessChange;
 use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
-use super::settings::is_of_store;
+use super::settings::{Origin, is_of_store};
 use crate::cluster::Contact;
 
 const CREATE_TOPIC: u32 = 1;
@@ -27,6 +27,9 @@ const ACCESS: u32 = 17;
 const AUDITED: u32 = 18;
 const NOTE_COPIED: u32 = 19;
 const RECOVER: u32 = 20;
+/// As 1 and 2, with marks of [`Origin`]. A node of level 3 stops at them, where it would else refuse what the others apply.
+const CREATE_MARKED_TOPIC: u32 = 21;
+const SET_MARKED_TOPIC: u32 = 22;
 
 /// What an entry of the meta log says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -333,9 +336,21 @@ impl MetaCommand {
 
     /// Whether it names a setting of the store.
     pub(super) fn is_of_store(&self) -> bool {
+        self.names_setting(|(_, name)| is_of_store(name))
+    }
+
+    pub(super) fn has_marks(&self) -> bool {
+        self.names_setting(|(origin, _)| origin != Origin::Unmarked)
+    }
+
+    fn names_setting(&self, is_meant: impl Fn((Origin, &str)) -> bool) -> bool {
         match self {
-            MetaCommand::CreateTopic { settings, .. } => settings.iter().any(|(name, _)| is_of_store(name)),
-            MetaCommand::SetTopic { settings, .. } => settings.iter().any(|(name, _)| is_of_store(name)),
+            MetaCommand::CreateTopic { settings, .. } => {
+                settings.iter().any(|(name, _)| is_meant(Origin::of(name)))
+            }
+            MetaCommand::SetTopic { settings, .. } => {
+                settings.iter().any(|(name, _)| is_meant(Origin::of(name)))
+            }
             _ => false,
         }
     }
@@ -345,7 +360,7 @@ impl MetaCommand {
         let mut out = FieldWriter::default();
         match self {
             MetaCommand::CreateTopic { name, partitions, settings } => {
-                out.put_u32(CREATE_TOPIC);
+                out.put_u32(if self.has_marks() { CREATE_MARKED_TOPIC } else { CREATE_TOPIC });
                 put_text(&mut out, name);
                 out.put_u32(*partitions);
                 put_list(&mut out, settings, |out, (name, value)| {
@@ -354,7 +369,7 @@ impl MetaCommand {
                 });
             }
             MetaCommand::SetTopic { name, settings } => {
-                out.put_u32(SET_TOPIC);
+                out.put_u32(if self.has_marks() { SET_MARKED_TOPIC } else { SET_TOPIC });
                 put_text(&mut out, name);
                 put_list(&mut out, settings, |out, (name, value)| {
                     put_text(out, name);
@@ -455,16 +470,24 @@ impl MetaCommand {
     /// If this version does not write such bytes.
     pub fn decode(bytes: &[u8]) -> Result<MetaCommand, StateFault> {
         let fields = &mut FieldReader::new(bytes);
-        let command = match fields.u32("meta command")? {
-            CREATE_TOPIC => MetaCommand::CreateTopic {
+        let number = fields.u32("meta command")?;
+        // What looks like a mark in an older command is a part of an unknown name.
+        let as_meant = |name: String| match Origin::of(&name).0 {
+            Origin::User | Origin::Node if number < CREATE_MARKED_TOPIC => format!("?{name}"),
+            _ => name,
+        };
+        let command = match number {
+            CREATE_TOPIC | CREATE_MARKED_TOPIC => MetaCommand::CreateTopic {
                 name: fields.string("topic")?,
                 partitions: fields.u32("partitions")?,
-                settings: take_list(fields, "settings", take_setting)?,
+                settings: take_list(fields, "settings", |fields| {
+                    take_setting(fields).map(|(name, value)| (as_meant(name), value))
+                })?,
             },
-            SET_TOPIC => MetaCommand::SetTopic {
+            SET_TOPIC | SET_MARKED_TOPIC => MetaCommand::SetTopic {
                 name: fields.string("topic")?,
                 settings: take_list(fields, "settings", |fields| {
-                    let name = fields.string("setting")?;
+                    let name = as_meant(fields.string("setting")?);
                     let is_set = fields.truth("whether a setting is set")?;
                     let value = fields.string("value of a setting")?;
                     Ok((name, is_set.then_some(value)))

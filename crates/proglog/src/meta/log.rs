@@ -12,7 +12,9 @@ use tokio::time::Instant;
 use super::audit::{event_of, sign};
 use super::command::MetaCommand;
 use super::state::{ACCESS_LEVEL, MetaAnswer, MetaState, Refused, STORE_LEVEL};
-use crate::raft::{Group, GroupError, GroupOptions, Replication, State, WriteError, unreadable};
+use crate::raft::{
+    Group, GroupError, GroupOptions, Replication, State, WriteError, deadline_after, unreadable,
+};
 
 /// The log begins anew after this many bytes, or as many as the state has if that is more.
 const BASE_EVERY_BYTES: u64 = 1 << 20;
@@ -178,6 +180,12 @@ impl MetaLog {
         self.group.with_state_of_term(term, |_| term)
     }
 
+    /// The same for the coordinator of groups, which outlasts a pause of the others.
+    pub(crate) fn coordinating_term(&self) -> Option<u64> {
+        let term = self.group.leading_term().ok().filter(|_| self.group.is_heard_within(LEADER_TIME))?;
+        self.group.with_state_of_term(term, |_| term)
+    }
+
     /// Writes a command, whichever node leads. What it has changed is durable then, and known here. Waits for a leader if there is
     /// none.
     ///
@@ -185,7 +193,7 @@ impl MetaLog {
     /// See [`MetaError`].
     pub async fn write(&self, command: &MetaCommand) -> Result<MetaAnswer, MetaError> {
         let bytes = self.encode(command)?;
-        let deadline = Instant::now() + LEADER_TIME;
+        let deadline = deadline_after(LEADER_TIME);
         let answer = loop {
             match self.group.write(bytes.clone()).await {
                 Err(WriteError::NotLeader { .. }) if Instant::now() < deadline => {

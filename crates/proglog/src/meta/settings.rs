@@ -1,196 +1,66 @@
-//! Settings of topics, under Kafka's names.
-//!
-//! Tools set many of them when they create topics. Those that change no promise are taken and shown, the others are
-//! refused by name.
+//! The settings of one topic, and who has chosen them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::nearest::nearest;
+use super::catalog::*;
+use super::setting::{Setting, SettingFault};
+use crate::batch::{Compression, Intake};
+use crate::protocol::BATCH_BYTES_MAX;
 
-/// A setting that topics can have.
+/// What a node gives to a topic that it tiers by itself. Without a local retention, its own folder would take as much again for ever.
+const TIERED: [(&str, &str); 2] = [(REMOTE_ENABLE, "true"), (LOCAL_RETENTION_BYTES, "1073741824")];
+
+/// Who has chosen a value. In commands and states, it is a mark before the setting's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Setting {
-    /// Kafka's name for it.
-    pub name: &'static str,
-    /// Its value in topics that do not set it.
-    pub default: &'static str,
-    values: Values,
+pub(crate) enum Origin {
+    /// Level 3 has no marks. What it has refused must stay refused: logs have those commands, and later topics would get other ids.
+    Unmarked,
+    User,
+    Node,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Values {
-    /// A whole number of this range.
-    Number(i64, i64),
-    /// One of these words.
-    OneOf(&'static [&'static str]),
-    /// One or several of these words, with commas between them.
-    SomeOf(&'static [&'static str]),
-    /// A decimal number from 0 to 1.
-    Share,
+impl Origin {
+    fn prefix(self) -> &'static str {
+        match self {
+            Origin::Unmarked => "",
+            Origin::User => "@user:",
+            Origin::Node => "@node:",
+        }
+    }
+
+    pub(crate) fn mark(self, name: &str) -> String {
+        format!("{}{name}", self.prefix())
+    }
+
+    /// The mark of a name, and the name without it.
+    pub(super) fn of(marked: &str) -> (Origin, &str) {
+        let found = [Origin::User, Origin::Node]
+            .into_iter()
+            .find_map(|origin| Some((origin, marked.strip_prefix(origin.prefix())?)));
+        found.unwrap_or((Origin::Unmarked, marked))
+    }
 }
-
-const fn number(name: &'static str, default: &'static str, least: i64, most: i64) -> Setting {
-    Setting { name, default, values: Values::Number(least, most) }
-}
-
-const fn one_of(name: &'static str, default: &'static str, words: &'static [&'static str]) -> Setting {
-    Setting { name, default, values: Values::OneOf(words) }
-}
-
-/// What a setting is called that the server itself reads.
-pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
-const DELETE_RETENTION_MS: &str = "delete.retention.ms";
-const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
-const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
-const LOCAL_RETENTION_MS: &str = "local.retention.ms";
-const MAX_LAG_MS: &str = "max.compaction.lag.ms";
-const MIN_LAG_MS: &str = "min.compaction.lag.ms";
-const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-const TIMESTAMP_AFTER_MAX_MS: &str = "message.timestamp.after.max.ms";
-const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-const REMOTE_DELAY_MS: &str = "remote.storage.delay.ms";
-pub(crate) const REMOTE_ENABLE: &str = "remote.storage.enable";
-const REPLICATION_FACTOR: &str = "replication.factor";
-const RETENTION_BYTES: &str = "retention.bytes";
-const RETENTION_MS: &str = "retention.ms";
-const SEGMENT_BYTES: &str = "segment.bytes";
-const SEGMENT_MS: &str = "segment.ms";
-
-/// All settings, by name. Most of them change nothing here, whatever their value.
-pub(crate) const SETTINGS: &[Setting] = &[
-    Setting { name: CLEANUP_POLICY, default: "delete", values: Values::SomeOf(&["delete", "compact"]) },
-    // Batches are stored as producers send them.
-    one_of("compression.type", "producer", &["producer"]),
-    number(DELETE_RETENTION_MS, "86400000", 0, i64::MAX),
-    number("file.delete.delay.ms", "60000", 0, i64::MAX),
-    number("flush.messages", "1", 1, i64::MAX),
-    number("flush.ms", "0", 0, i64::MAX),
-    number("index.interval.bytes", "4194304", 0, i64::MAX),
-    // Both say with -2, as in Kafka, that nodes keep all that the topic keeps.
-    number(LOCAL_RETENTION_BYTES, "-2", -2, i64::MAX),
-    number(LOCAL_RETENTION_MS, "-2", -2, i64::MAX),
-    number(MAX_LAG_MS, "9223372036854775807", 1, i64::MAX),
-    number(MAX_MESSAGE_BYTES, "8388608", 1024, 64 << 20),
-    number(TIMESTAMP_AFTER_MAX_MS, "3600000", 0, i64::MAX),
-    number("message.timestamp.before.max.ms", "9223372036854775807", i64::MAX, i64::MAX),
-    one_of(TIMESTAMP_TYPE, "CreateTime", &["CreateTime", "LogAppendTime"]),
-    Setting { name: DIRTY_RATIO, default: "0.5", values: Values::Share },
-    number(MIN_LAG_MS, "0", 0, i64::MAX),
-    // Acknowledged always means durable on a quorum.
-    number("min.insync.replicas", "1", 1, i32::MAX as i64),
-    one_of("preallocate", "false", &["false", "true"]),
-    number(REMOTE_DELAY_MS, "300000", 0, i64::MAX),
-    one_of(REMOTE_ENABLE, "false", &["false", "true"]),
-    // As many nodes have each partition, or all if there are fewer.
-    number(REPLICATION_FACTOR, "3", 1, 7),
-    number(RETENTION_BYTES, "-1", -1, i64::MAX),
-    number(RETENTION_MS, "-1", -1, i64::MAX),
-    number(SEGMENT_BYTES, "67108864", 1 << 20, 1 << 30),
-    number("segment.index.bytes", "10485760", 0, i64::MAX),
-    number("segment.jitter.ms", "0", 0, i64::MAX),
-    number(SEGMENT_MS, "604800000", 1, i64::MAX),
-    one_of("unclean.leader.election.enable", "false", &["false"]),
-];
 
 /// Whether a setting is about the store.
 pub(super) fn is_of_store(name: &str) -> bool {
-    [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_DELAY_MS, REMOTE_ENABLE].contains(&name)
+    [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_DELAY_MS, REMOTE_ENABLE]
+        .contains(&name)
 }
 
-/// The settings of a new topic, and those that tier it, unless it has decided that itself. A compacted one would gain nothing: nodes keep
-/// all of it.
-pub(crate) fn tiered_by_default(mut settings: Vec<(String, String)>) -> Vec<(String, String)> {
+/// The settings that tier a new topic, unless it has decided that itself. A compacted one would gain nothing: nodes keep all of it.
+pub(crate) fn tiered_by_default(settings: &[(String, String)]) -> &'static [(&'static str, &'static str)] {
     let decides = |(name, value): &(String, String)| {
         name == REMOTE_ENABLE || name == CLEANUP_POLICY && value.contains("compact")
     };
-    if !settings.iter().any(decides) {
-        // Later ones count. Without a local retention, a node's own folder would take as much again for ever.
-        let usual = [(REMOTE_ENABLE, "true"), (LOCAL_RETENTION_BYTES, "1073741824")];
-        settings.splice(..0, usual.map(|(name, value)| (name.to_string(), value.to_string())));
-    }
-    settings
-}
-
-/// Why a setting was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SettingFault {
-    /// There is no such setting.
-    #[error("there is no setting {name:?}{}", nearest.map_or(String::new(), |nearest| format!("; the nearest is {nearest}")))]
-    Unknown {
-        /// As it was given.
-        name: String,
-        /// A known one that is spelled nearly like it.
-        nearest: Option<&'static str>,
-    },
-    /// The value is impossible, or would change a promise.
-    #[error("{name} cannot be {value:?}: it is {expected}")]
-    Value {
-        /// The setting.
-        name: &'static str,
-        /// As it was given.
-        value: String,
-        /// What it can be.
-        expected: String,
-    },
-}
-
-impl Setting {
-    /// The setting of this name.
-    ///
-    /// # Errors
-    /// [`SettingFault::Unknown`].
-    pub fn of(name: &str) -> Result<&'static Setting, SettingFault> {
-        SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| SettingFault::Unknown {
-            name: name.chars().take(200).collect(),
-            nearest: nearest(name, SETTINGS.iter().map(|setting| setting.name)),
-        })
-    }
-
-    /// Checks a value.
-    ///
-    /// # Errors
-    /// [`SettingFault::Value`].
-    pub fn check(&self, value: &str) -> Result<(), SettingFault> {
-        let (is_valid, expected) = match self.values {
-            Values::Number(least, most) => (
-                value.parse::<i64>().is_ok_and(|number| (least..=most).contains(&number)),
-                format!("a whole number from {least} to {most}"),
-            ),
-            Values::OneOf(words) => (words.contains(&value), words.join(" or ")),
-            Values::SomeOf(words) => (
-                value.split(',').all(|word| words.contains(&word.trim())),
-                format!("{}, or both", words.join(" or ")),
-            ),
-            Values::Share => (
-                value.parse::<f64>().is_ok_and(|share| (0.0..=1.0).contains(&share)),
-                "a number from 0 to 1".to_string(),
-            ),
-        };
-        match is_valid {
-            true => Ok(()),
-            false => {
-                let value = value.chars().take(200).collect();
-                Err(SettingFault::Value { name: self.name, value, expected })
-            }
-        }
-    }
-}
-
-/// When records get their timestamps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TimestampType {
-    /// When they were made, as the producer says.
-    Created,
-    /// When the server took them.
-    Appended,
+    if settings.iter().any(decides) { &[] } else { &TIERED }
 }
 
 /// The settings of a topic. What is not set has its default.
 ///
 /// **Invariant.** All names are known, and all values were checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TopicSettings(BTreeMap<&'static str, String>);
+pub struct TopicSettings(BTreeMap<&'static str, (String, Origin)>);
 
 impl TopicSettings {
     /// Sets a value.
@@ -198,35 +68,81 @@ impl TopicSettings {
     /// # Errors
     /// If there is no such setting, or it cannot have this value. Nothing has changed then.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), SettingFault> {
+        self.change(&Origin::User.mark(name), Some(value))
+    }
+
+    /// Sets a value as a command says it; `None` goes back to the default.
+    pub(super) fn change(&mut self, marked: &str, value: Option<&str>) -> Result<(), SettingFault> {
+        let (origin, name) = Origin::of(marked);
         let setting = Setting::of(name)?;
-        setting.check(value)?;
-        self.0.insert(setting.name, value.to_string());
+        let mut kept = value.map(|value| setting.normal(value)).transpose()?;
+        if origin == Origin::Unmarked {
+            setting.check_for_level_3(value)?;
+            kept = value.map(str::to_string);
+        }
+        match kept {
+            Some(value) => self.0.insert(setting.name, (value, origin)),
+            None => self.0.remove(setting.name),
+        };
         Ok(())
     }
 
-    /// Goes back to the default.
-    ///
-    /// # Errors
-    /// If there is no such setting.
-    pub(crate) fn unset(&mut self, name: &str) -> Result<(), SettingFault> {
-        self.0.remove(Setting::of(name)?.name);
-        Ok(())
-    }
-
-    /// The value that counts, and whether it was set.
-    pub(crate) fn value_of(&self, setting: &'static Setting) -> (&str, bool) {
-        self.0.get(setting.name).map_or((setting.default, false), |value| (value, true))
+    /// These settings after the changes of a command.
+    pub(super) fn changed<'a>(
+        &self,
+        changes: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
+    ) -> Result<TopicSettings, SettingFault> {
+        let (mut changed, mut has_new_lag) = (self.clone(), false);
+        for (name, value) in changes {
+            changed.change(name, value)?;
+            has_new_lag |= matches!(Origin::of(name), (Origin::User, MIN_LAG_MS | MAX_LAG_MS));
+        }
+        match changed.compaction_lag_ms() {
+            (least, most) if least > most && has_new_lag => Err(SettingFault::Value {
+                name: MIN_LAG_MS,
+                value: least.to_string(),
+                expected: format!("at most {MAX_LAG_MS}, which is {most}"),
+            }),
+            _ => Ok(changed),
+        }
     }
 
     /// What was set, by name.
     pub fn explicit(&self) -> impl ExactSizeIterator<Item = (&'static str, &str)> {
-        self.0.iter().map(|(name, value)| (*name, value.as_str()))
+        self.0.iter().map(|(name, (value, _))| (*name, value.as_str()))
     }
 
-    fn text(&self, name: &'static str) -> &str {
-        let default =
-            || SETTINGS.iter().find(|setting| setting.name == name).map_or("", |known| known.default);
-        self.0.get(name).map_or_else(default, String::as_str)
+    /// The same, as a state has it.
+    pub(super) fn marked(&self) -> impl ExactSizeIterator<Item = (String, &str)> {
+        self.0.iter().map(|(name, (value, origin))| (origin.mark(name), value.as_str()))
+    }
+
+    /// Whether a user has set it. The number of replicas is no setting to Kafka's clients, and they would copy it as one.
+    pub(crate) fn is_set_by_user(&self, name: &str) -> bool {
+        let is_of_node = || {
+            TIERED.iter().any(|(of, _)| *of == name)
+                && TIERED.iter().all(|(name, value)| self.text(name) == *value)
+        };
+        match self.0.get(name) {
+            _ if name == REPLICATION_FACTOR => false,
+            Some((_, Origin::User)) => true,
+            Some((_, Origin::Unmarked)) => !is_of_node(),
+            Some((_, Origin::Node)) | None => false,
+        }
+    }
+
+    /// What goes back to its default when a client replaces all settings. Where records lie changes only if it is named.
+    pub(crate) fn replaceable(&self) -> impl Iterator<Item = &'static str> {
+        self.0.keys().copied().filter(|name| {
+            self.is_set_by_user(name) && !(self.text(REMOTE_ENABLE) == "true" && is_of_store(name))
+        })
+    }
+
+    /// The value that counts.
+    pub(crate) fn text(&self, name: &str) -> &str {
+        self.0
+            .get(name)
+            .map_or_else(|| Setting::of(name).map_or("", |known| known.default), |(value, _)| value)
     }
 
     fn number(&self, name: &'static str) -> i64 {
@@ -235,7 +151,12 @@ impl TopicSettings {
 
     /// The largest batch in bytes.
     pub fn max_message_bytes(&self) -> usize {
-        self.number(MAX_MESSAGE_BYTES) as usize
+        (self.number(MAX_MESSAGE_BYTES) as usize).min(BATCH_BYTES_MAX)
+    }
+
+    /// How many replicas must have a batch at least.
+    pub(crate) fn min_insync_replicas(&self) -> usize {
+        self.number(MIN_INSYNC) as usize
     }
 
     /// How many nodes have each partition, if there are as many.
@@ -255,7 +176,7 @@ impl TopicSettings {
 
     /// Whether records are copied to the store.
     pub(crate) fn is_tiered(&self) -> bool {
-        self.text(REMOTE_ENABLE) == "true"
+        self.text(REMOTE_ENABLE) == "true" && self.text(REMOTE_COPY_DISABLE) == "false"
     }
 
     /// Records wait no longer for enough others to fill a file.
@@ -303,21 +224,27 @@ impl TopicSettings {
         self.number(DELETE_RETENTION_MS)
     }
 
-    /// The age at which the active segment of a compacted topic is sealed, in milliseconds.
+    /// The age at which the active segment of a compacted topic is sealed, and the longest delay of retention, in milliseconds.
     pub(crate) fn segment_ms(&self) -> i64 {
         self.number(SEGMENT_MS)
     }
 
-    /// How far a timestamp may lie in the future, in milliseconds.
-    pub(crate) fn timestamp_after_max_ms(&self) -> i64 {
-        self.number(TIMESTAMP_AFTER_MAX_MS)
-    }
-
-    /// Whose clock counts.
-    pub(crate) fn timestamp_type(&self) -> TimestampType {
-        match self.text(TIMESTAMP_TYPE) {
-            "LogAppendTime" => TimestampType::Appended,
-            _ => TimestampType::Created,
+    /// What becomes of a batch that comes now.
+    pub(crate) fn intake(&self, now_ms: i64) -> Intake {
+        Intake {
+            now_ms,
+            stamps: self.text(TIMESTAMP_TYPE) == "LogAppendTime",
+            ahead_ms: -self.number(TIMESTAMP_BEFORE_MAX_MS)..=self.number(TIMESTAMP_AFTER_MAX_MS),
+            needs_keys: self.compacts(),
+            record_bytes_max: self.number(MAX_DECOMPRESSED_BYTES) as usize,
+            compression: match self.text(COMPRESSION_TYPE) {
+                "uncompressed" => Some((Compression::None, None)),
+                "gzip" => Some((Compression::Gzip, Some(self.number(GZIP_LEVEL) as i32))),
+                "snappy" => Some((Compression::Snappy, None)),
+                "lz4" => Some((Compression::Lz4, None)),
+                "zstd" => Some((Compression::Zstd, Some(self.number(ZSTD_LEVEL) as i32))),
+                _ => None,
+            },
         }
     }
 
@@ -340,8 +267,8 @@ mod tests {
         let settings = TopicSettings::default();
         assert_eq!((settings.retention_bytes(), settings.retention_ms()), (None, None));
         assert_eq!((settings.max_message_bytes(), settings.segment_bytes()), (8 << 20, 64 << 20));
-        assert_eq!((settings.timestamp_after_max_ms(), settings.deletes()), (3_600_000, true));
-        assert_eq!(settings.timestamp_type(), TimestampType::Created);
+        assert_eq!((*settings.intake(0).ahead_ms.end(), settings.deletes()), (3_600_000, true));
+        assert!(!settings.intake(0).stamps);
     }
 
     #[test]
@@ -352,8 +279,8 @@ mod tests {
             ("cleanup.policy", "compact,delete", None),
             ("min.insync.replicas", "2", None),
             ("message.timestamp.type", "LogAppendTime", None),
-            ("compression.type", "gzip", Some("compression.type cannot be \"gzip\": it is producer")),
-            ("unclean.leader.election.enable", "true", Some("it is false")),
+            ("compression.type", "brotli", Some("compression.type cannot be \"brotli\": it is producer")),
+            ("unclean.leader.election.enable", "yes", Some("it is false or true")),
             ("retention.ms", "-2", Some("a whole number from -1")),
             ("retention.ms", "1h", Some("a whole number from -1")),
             ("cleanup.policy", "burn", Some("delete or compact, or both")),
@@ -367,12 +294,54 @@ mod tests {
                 _ => panic!("{name} = {value}: {set:?}"),
             }
         }
-        assert_eq!(
-            (settings.retention_ms(), settings.timestamp_type()),
-            (Some(1000), TimestampType::Appended)
-        );
-        settings.unset("retention.ms").unwrap();
+        assert_eq!((settings.retention_ms(), settings.intake(0).stamps), (Some(1000), true));
+        settings.change("retention.ms", None).unwrap();
         assert_eq!(settings.retention_ms(), None);
         assert_eq!(settings.explicit().count(), 3);
+    }
+
+    #[test]
+    fn what_level_3_has_refused_is_taken_only_with_a_mark() {
+        for (name, value, normal) in [
+            ("compression.type", " zstd", "zstd"),
+            ("compression.zstd.level", "3", "3"),
+            ("unclean.leader.election.enable", "true", "true"),
+            ("preallocate", "TRUE", "true"),
+            ("retention.ms", " +05 ", "5"),
+            ("retention.bytes", "-5", "-5"),
+            ("cleanup.policy", "", ""),
+            ("min.cleanable.dirty.ratio", "1d", "1.0"),
+            ("max.message.bytes", "500", "500"),
+            ("segment.bytes", "2147483647", "2147483647"),
+            ("message.timestamp.before.max.ms", "1", "1"),
+            ("leader.replication.throttled.replicas", "0:1, 1:2,0:1", "0:1,1:2"),
+        ] {
+            let mut settings = TopicSettings::default();
+            assert!(
+                settings.change(name, Some(value)).unwrap_err().to_string().contains("level 4"),
+                "{name}"
+            );
+            settings.set(name, value).unwrap();
+            assert_eq!(settings.text(name), normal);
+        }
+        TopicSettings::default().change("compression.zstd.level", None).unwrap_err();
+    }
+
+    #[test]
+    fn what_level_3_has_taken_stays_as_it_was_spelled() {
+        let old = [
+            (CLEANUP_POLICY, " compact, delete"),
+            (DIRTY_RATIO, "+1"),
+            (MIN_LAG_MS, "09"),
+            (MAX_LAG_MS, "1"),
+            ("segment.index.bytes", "0"),
+        ];
+        let settings = TopicSettings::default()
+            .changed(old.iter().chain(&TIERED).map(|(name, value)| (*name, Some(*value))))
+            .unwrap();
+        assert!(
+            old.iter().all(|(name, value)| settings.text(name) == *value && settings.is_set_by_user(name))
+        );
+        assert!(TIERED.iter().all(|(name, _)| !settings.is_set_by_user(name)));
     }
 }

@@ -7,20 +7,25 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{Access, AccessRefused};
 use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
+use super::catalog::REMOTE_ENABLE;
 use super::command::{ClusterNode, CommittedOffset, Generation, MetaCommand};
 use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::placement::{FIRST_NODE, place, rebalance};
-use super::settings::{REMOTE_ENABLE, TopicSettings, is_of_store};
+use super::settings::{Origin, TopicSettings, is_of_store};
 use super::topic::{HEARTBEAT_MS, Topic, heartbeat_ms_among};
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
+/// From this level on topics take all of Kafka's settings, and groups stay as long as they do there.
+pub(crate) const KAFKA_LEVEL: u32 = 4;
 /// From this level on records move to a store.
 pub(super) const STORE_LEVEL: u32 = 3;
 /// From this level on there are users, rules and events.
 pub(super) const ACCESS_LEVEL: u32 = 2;
 /// The layout of an encoded state.
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
+/// It is written until the log needs [`KAFKA_LEVEL`].
+const VERSION_WITHOUT_MARKS: u32 = 3;
 /// It is written until there are users, rules or events: older nodes read it.
 const VERSION_WITHOUT_ACCESS: u32 = 2;
 /// It had no nodes: all topics were at the first one.
@@ -31,10 +36,10 @@ pub(crate) const PRODUCER_IDS_IN_BLOCK: i64 = 1000;
 const SKIPPED: u64 = 10_000;
 /// The most partitions that a topic can have.
 pub const PARTITIONS_MAX: u32 = 10_000;
-/// The most consumer groups. If there are more, the one without members that has not committed for longest is forgotten.
-const GROUPS_MAX: usize = 10_000;
-/// Once there are rules, it must not have committed for this long, as in Kafka: else new groups could push out those of others.
-const GROUP_IDLE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+/// With more consumer groups, idle ones are forgotten. Below [`KAFKA_LEVEL`] there are never more.
+pub(crate) const GROUPS_MAX: usize = 10_000;
+/// A group is idle if it has had no member and no commit for this long, as in Kafka.
+pub(crate) const GROUP_IDLE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 /// The longest name of a topic, as in Kafka.
 const NAME_BYTES_MAX: usize = 249;
 
@@ -45,7 +50,7 @@ pub struct ConsumerGroup {
     pub generation: Generation,
     /// How far it has read, by topic id and partition.
     pub offsets: BTreeMap<(u32, u32), CommittedOffset>,
-    /// When it last committed an offset, in milliseconds since 1970.
+    /// When it last committed an offset or lost its last member, in milliseconds since 1970.
     pub last_commit_ms: i64,
 }
 
@@ -167,9 +172,11 @@ pub struct MetaState {
     changes: u64,
     access: Access,
     events: Events,
+    /// The log has had a command that a node of a lower level would not apply in the same way.
+    needs_kafka_level: bool,
 }
 
-fn is_topic_name(name: &str) -> bool {
+pub(crate) fn is_topic_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name != "." && name != ".." && name.bytes().all(is_allowed)
 }
@@ -178,7 +185,7 @@ impl MetaState {
     /// A state that has only this topic, if there is one: enough to check what changes it.
     pub(crate) fn of_topic(&self, name: &str) -> MetaState {
         let topics = self.topics.get_key_value(name).map(|(name, topic)| (name.clone(), topic.clone()));
-        MetaState { topics: topics.into_iter().collect(), ..MetaState::default() }
+        MetaState { topics: topics.into_iter().collect(), nodes: self.nodes.clone(), ..MetaState::default() }
     }
 
     /// All topics, by name.
@@ -266,6 +273,7 @@ impl MetaState {
     /// # Errors
     /// See [`Refused`].
     pub fn apply(&mut self, command: MetaCommand) -> Result<MetaAnswer, Refused> {
+        self.needs_kafka_level |= command.has_marks();
         match command {
             MetaCommand::CreateTopic { name, partitions, settings } => {
                 return self.create_topic(name, partitions, &settings).map(MetaAnswer::Topic);
@@ -273,21 +281,16 @@ impl MetaState {
             MetaCommand::SetTopic { name, settings } => {
                 // Other settings could keep events out, and with them that of this change.
                 let is_harmless = |key: &str| key.starts_with("retention.") || key == "replication.factor";
-                if name == AUDIT_TOPIC && !settings.iter().all(|(key, _)| is_harmless(key)) {
+                if name == AUDIT_TOPIC && !settings.iter().all(|(key, _)| is_harmless(Origin::of(key).1)) {
                     return Err(Refused::Setting(format!(
                         "only the retention and the copies of {name} can be changed"
                     )));
                 }
                 let topic = self.topic_mut(&name)?;
-                let mut changed = topic.settings.clone();
-                for (name, value) in &settings {
-                    let set = match value {
-                        Some(value) => changed.set(name, value),
-                        None => changed.unset(name),
-                    };
-                    set.map_err(|fault| Refused::Setting(fault.to_string()))?;
-                }
-                topic.settings = changed;
+                let changed = topic
+                    .settings
+                    .changed(settings.iter().map(|(name, value)| (name.as_str(), value.as_deref())));
+                topic.settings = changed.map_err(|fault| Refused::Setting(fault.to_string()))?;
                 self.note_change();
             }
             MetaCommand::DeleteTopic { name } => {
@@ -326,7 +329,11 @@ impl MetaState {
             }
             MetaCommand::SetGeneration { group, generation } => {
                 self.check_room_for_group(&group, 0)?;
-                self.groups.entry(group).or_default().generation = generation;
+                let left_ms =
+                    (generation.members.is_empty() && self.level() >= KAFKA_LEVEL).then(|| self.now_ms());
+                let group = self.groups.entry(group).or_default();
+                (group.generation, group.last_commit_ms) =
+                    (generation, left_ms.unwrap_or(group.last_commit_ms));
                 self.forget_old_groups();
             }
             MetaCommand::CommitOffsets { group, generation, time_ms, offsets } => {
@@ -468,6 +475,12 @@ impl MetaState {
         if node.contact.level < STORE_LEVEL && self.topics.values().any(knows_store) {
             return Err(Refused::StoreLevel(node.contact.level));
         }
+        if node.contact.level < KAFKA_LEVEL && self.needs_kafka_level {
+            let level = node.contact.level;
+            return Err(Refused::Setting(format!(
+                "the cluster uses level {KAFKA_LEVEL}, and the node has level {level}: upgrade it first"
+            )));
+        }
         let id = self.next_node_id.max(FIRST_NODE + 1);
         if let Some((other, _)) = self.nodes.iter().find(|(_, known)| known.name == node.name) {
             if is_named {
@@ -497,10 +510,10 @@ impl MetaState {
         if !(1..=PARTITIONS_MAX).contains(&partitions) {
             return Err(Refused::Partitions { name, asked: partitions, has: 0 });
         }
-        let mut settings = TopicSettings::default();
-        for (name, value) in explicit {
-            settings.set(name, value).map_err(|fault| Refused::Setting(fault.to_string()))?;
-        }
+        let explicit = explicit.iter().map(|(name, value)| (name.as_str(), Some(value.as_str())));
+        let settings = TopicSettings::default()
+            .changed(explicit)
+            .map_err(|fault| Refused::Setting(fault.to_string()))?;
         let id = self.next_topic_id;
         self.next_topic_id += 1;
         let all = self.topics.values().map(|topic| topic.partitions).sum::<u32>() + partitions;
@@ -546,21 +559,29 @@ impl MetaState {
         without_members.min_by_key(|(_, group)| group.last_commit_ms)
     }
 
-    /// The state has no clock. It is at least `time_ms`, and as late as the last commit.
+    /// The state has no clock. It is as late as the last commit.
+    fn now_ms(&self) -> i64 {
+        self.groups.values().map(|group| group.last_commit_ms).max().unwrap_or_default()
+    }
+
+    /// Below [`KAFKA_LEVEL`], a new group takes the place of the oldest. With rules, that must be idle. It is at least `time_ms`.
     fn check_room_for_group(&self, id: &str, time_ms: i64) -> Result<(), Refused> {
         if self.groups.len() < GROUPS_MAX
             || self.groups.contains_key(id)
             || self.access.listed().next().is_none()
+            || self.level() >= KAFKA_LEVEL
         {
             return Ok(());
         }
-        let now_ms = self.groups.values().map(|group| group.last_commit_ms).fold(time_ms, i64::max);
+        let now_ms = self.now_ms().max(time_ms);
         let idle = self.oldest_group().filter(|(_, group)| now_ms - group.last_commit_ms >= GROUP_IDLE_MS);
         idle.map(drop).ok_or(Refused::TooManyGroups)
     }
 
     fn forget_old_groups(&mut self) {
+        self.needs_kafka_level |= self.groups.len() > GROUPS_MAX && self.level() >= KAFKA_LEVEL;
         if self.groups.len() > GROUPS_MAX
+            && self.level() < KAFKA_LEVEL
             && let Some(oldest) = self.oldest_group().map(|(id, _)| id.clone())
         {
             self.groups.remove(&oldest);
@@ -570,8 +591,12 @@ impl MetaState {
     /// The state's bytes, for checkpoints and snapshots.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
-        let has_access = self.events.have_begun() || self.access != Access::default();
-        out.put_u32(if has_access { VERSION } else { VERSION_WITHOUT_ACCESS });
+        let version = match self.events.have_begun() || self.access != Access::default() {
+            _ if self.needs_kafka_level => VERSION,
+            true => VERSION_WITHOUT_MARKS,
+            false => VERSION_WITHOUT_ACCESS,
+        };
+        out.put_u32(version);
         out.put_u32(self.next_topic_id);
         out.put_u64(self.next_producer_id as u64);
         out.put_u64(self.changes);
@@ -588,8 +613,8 @@ impl MetaState {
             put_text(out, name);
             out.put_u32(topic.id);
             out.put_u32(topic.partitions);
-            put_list(out, topic.settings.explicit(), |out, (name, value)| {
-                put_text(out, name);
+            put_list(out, topic.settings.marked(), |out, (name, value)| {
+                put_text(out, &name);
                 put_text(out, value);
             });
             out.put_u32(topic.heartbeat_ms);
@@ -606,7 +631,7 @@ impl MetaState {
                 offset.encode(out);
             });
         });
-        if has_access {
+        if version != VERSION_WITHOUT_ACCESS {
             self.access.encode(&mut out);
             self.events.encode(&mut out);
         }
@@ -619,8 +644,9 @@ impl MetaState {
     /// If a later version has written it, or these are not the bytes of a state.
     pub fn decode(bytes: &[u8]) -> Result<MetaState, StateFault> {
         let fields = &mut FieldReader::new(bytes);
-        let (has_nodes, has_access) = match fields.u32("version of the meta state")? {
-            VERSION => (true, true),
+        let version = fields.u32("version of the meta state")?;
+        let (has_nodes, has_access) = match version {
+            VERSION | VERSION_WITHOUT_MARKS => (true, true),
             VERSION_WITHOUT_ACCESS => (true, false),
             VERSION_WITHOUT_NODES => (false, false),
             found => return Err(StateFault::Version { found, known: VERSION }),
@@ -644,7 +670,7 @@ impl MetaState {
             let mut settings = TopicSettings::default();
             for (name, value) in take_list(fields, "settings", take_setting)? {
                 // A later version may have known more settings.
-                if let Err(fault) = settings.set(&name, &value) {
+                if let Err(fault) = settings.change(&name, Some(&value)) {
                     tracing::warn!(%fault, "a setting is left out");
                 }
             }
@@ -683,6 +709,7 @@ impl MetaState {
             changes,
             access,
             events,
+            needs_kafka_level: version == VERSION,
         };
         if !has_nodes {
             place(&state.nodes, &mut state.topics);
@@ -805,8 +832,37 @@ mod tests {
     }
 
     #[test]
+    fn no_group_pushes_out_another() {
+        let mut state = MetaState::default();
+        state.apply(generation(1, 1)).unwrap();
+        for number in 1..=GROUPS_MAX as i64 {
+            state.commit(number.to_string(), None, number, Vec::new()).unwrap();
+        }
+        state.apply(generation(2, 0)).unwrap();
+        assert_eq!(state.groups().count(), GROUPS_MAX + 1);
+        assert!(
+            state.groups().all(|(_, group)| group.last_commit_ms > 0),
+            "its week begins when its last member leaves"
+        );
+    }
+
+    #[test]
+    fn a_mark_that_a_client_has_sent_to_an_older_node_stays_refused() {
+        let settings = vec![(Origin::User.mark("retention.ms"), "1".to_string())];
+        let mut bytes = MetaCommand::CreateTopic { name: "t".to_string(), partitions: 1, settings }.encode();
+        for (number, is_taken) in [(21, true), (1, false)] {
+            bytes[0] = number;
+            assert_eq!(MetaState::default().apply(MetaCommand::decode(&bytes).unwrap()).is_ok(), is_taken);
+        }
+    }
+
+    #[test]
     fn with_rules_no_group_pushes_out_one_that_is_in_use() {
         let mut state = MetaState::default();
+        let contact = crate::cluster::Contact { level: STORE_LEVEL, ..Default::default() };
+        state
+            .apply(MetaCommand::SetNode { id: 1, node: ClusterNode { contact, ..Default::default() } })
+            .unwrap();
         let policy = crate::access::Policy::parse("p, root, *, admin").unwrap();
         state.apply(MetaCommand::Access(super::super::AccessChange::SetPolicy { node: 1, policy })).unwrap();
         for number in 0..GROUPS_MAX as i64 {

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Node;
 use crate::access::{ANONYMOUS, Action, Caller, Denied, Policy, Proof, Resource, Secret, user_of_token};
 use crate::meta::{AUDIT_TOPIC, Access, AccessChange, MetaCommand, MetaError};
+use crate::raft::deadline_after;
 use crate::threads::blocking;
 
 /// A caller waits this long for a node that does not know the rules yet.
@@ -45,7 +46,7 @@ impl Node {
                 sleep(LOOK_AGAIN_AFTER).await;
             }
         };
-        timeout(LEADER_TIME, heard).await.map_err(|_| MetaError::NoLeader)
+        timeout_at(deadline_after(LEADER_TIME), heard).await.map_err(|_| MetaError::NoLeader)
     }
 
     /// Serves nobody until [`Node::set_policy`] has succeeded.

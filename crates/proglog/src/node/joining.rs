@@ -140,7 +140,9 @@ async fn ask(link: &Link, joining: &Joining) -> Result<Result<Joined, String>, L
 /// What a node is told that cannot join. `None` if it can ask again.
 pub(super) fn refusal(error: &MetaError) -> Option<String> {
     match error {
-        MetaError::Refused(Refused::NodeName { .. } | Refused::Level(_) | Refused::StoreLevel(_))
+        MetaError::Refused(
+            Refused::NodeName { .. } | Refused::Level(_) | Refused::StoreLevel(_) | Refused::Setting(_),
+        )
         | MetaError::Full => Some(error.to_string()),
         MetaError::Refused(_) | MetaError::NoLeader | MetaError::Write(_) | MetaError::EventsWait => None,
     }

@@ -184,6 +184,7 @@ pub(super) async fn follow(node: Weak<Node>) {
             let changes = meta.read(MetaState::changes);
             if seen.replace(changes) != Some(changes) {
                 node.learn_nodes();
+                node.forget_in_sync_of_deleted();
                 node.open_partitions();
                 node.note_contacts().await;
             }

@@ -9,12 +9,15 @@
 
 mod access;
 mod alarms;
+mod appending;
 mod audit;
 mod compacting;
+mod defaults;
 mod figures;
 mod files;
 mod glance;
 mod identity;
+mod in_sync;
 mod joining;
 mod leading;
 mod moving;
@@ -26,6 +29,7 @@ mod recovery;
 mod remote;
 mod report;
 mod requests;
+mod retention;
 mod room;
 mod scrub;
 mod tiering;
@@ -36,12 +40,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use lsfs::{Env, StreamOptions};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use appending::AppendFault;
+pub(crate) use appending::NotAppended;
+pub(crate) use defaults::Defaults;
 pub(crate) use figures::PartitionFigures;
 pub(crate) use files::create_closed_dir;
 pub use files::{NodeFiles, files_of, is_in_use, is_node, only_stored};
@@ -53,16 +59,15 @@ pub use recovery::{RecoveredPartition, Recovery};
 pub(crate) use remote::{ENDS_AT_ONCE, info};
 pub use topics::TopicFault;
 
-use crate::batch::{BatchFault, BatchHeader};
 use crate::cluster::{Contact, Net, Peers};
 use crate::groups::Coordinator;
 use crate::meta::{
     ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaAnswer, MetaCommand, MetaError, MetaLog, MetaState,
-    PRODUCER_IDS_IN_BLOCK, TimestampType, Topic,
+    PRODUCER_IDS_IN_BLOCK, Topic,
 };
 use crate::metrics::Metrics;
-use crate::partition::{Partition, ProduceError, Producing};
-use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication, WriteError};
+use crate::partition::Partition;
+use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication};
 use crate::socket::BoxStream;
 use crate::threads::{Threads, blocking};
 use crate::tier::{StoreOptions, Tier, TierError};
@@ -76,9 +81,6 @@ use scrub::{Scrubber, mend};
 
 /// The topic that is there from the first start. Clients that name none use its partition 0.
 pub const DEFAULT_TOPIC: &str = "default";
-
-/// What producers send that know no time.
-const NO_TIMESTAMP: i64 = -1;
 
 /// Names in the directory of a node.
 const META_DIR: &str = "meta";
@@ -216,58 +218,6 @@ pub enum PartitionFault {
     Failed(Arc<GroupError>),
 }
 
-/// Why a batch was not appended.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum AppendFault {
-    /// Its partition cannot be used.
-    #[error(transparent)]
-    Partition(#[from] PartitionFault),
-    /// It is larger than the topic allows.
-    #[error("a batch of {found} bytes is over max.message.bytes of the topic, which is {limit}")]
-    TooLarge {
-        /// Bytes of the batch.
-        found: usize,
-        /// The topic's setting.
-        limit: usize,
-    },
-    /// A record is of the future. Retention by time would wait for it.
-    #[error(
-        "a timestamp lies {ahead_ms} ms ahead of the server's clock; message.timestamp.after.max.ms is {limit_ms}"
-    )]
-    Timestamp {
-        /// How far it lies ahead.
-        ahead_ms: i64,
-        /// The topic's setting.
-        limit_ms: i64,
-    },
-    /// There is hardly any space left.
-    #[error("the disk is nearly full: delete records, or make room")]
-    DiskFull,
-    /// The leader of the partition, another node, refuses it.
-    #[error("{0}")]
-    Refused(String),
-    /// The partition did not take it.
-    #[error(transparent)]
-    Produce(#[from] ProduceError),
-}
-
-impl AppendFault {
-    /// Whether a producer with an id can send the batch again: it is not in the log, or recognised there.
-    pub(crate) fn is_passing(&self) -> bool {
-        match self {
-            AppendFault::Partition(fault) => !matches!(fault, PartitionFault::Failed(_)),
-            AppendFault::Produce(ProduceError::Write(error)) => !matches!(error, WriteError::Stopped(_)),
-            _ => false,
-        }
-    }
-}
-
-impl From<BatchFault> for AppendFault {
-    fn from(fault: BatchFault) -> Self {
-        AppendFault::Produce(fault.into())
-    }
-}
-
 /// A node that is open.
 pub struct Node {
     env: Env,
@@ -278,6 +228,7 @@ pub struct Node {
     /// The way to the other nodes. `None` for a node that is always alone.
     peers: Option<Arc<Peers>>,
     peer_states: Arc<PeerStates>,
+    heard_in_sync: in_sync::HeardInSync,
     partitions: Arc<Partitions>,
     /// What `lsfs verify` has found last.
     findings: Mutex<Vec<crate::api::Finding>>,
@@ -307,6 +258,7 @@ pub struct Node {
     has_begun_cluster: bool,
     /// Why it should be in another cluster than it is.
     wrong_cluster: OnceLock<String>,
+    defaults: OnceLock<Defaults>,
     /// What it does by itself. It ends with the node.
     tasks: Mutex<JoinSet<()>>,
 }
@@ -416,6 +368,7 @@ impl Node {
             meta,
             peers,
             peer_states: Arc::default(),
+            heard_in_sync: in_sync::HeardInSync::default(),
             partitions,
             tier,
             admitting: tokio::sync::Mutex::default(),
@@ -426,6 +379,7 @@ impl Node {
             has_left: AtomicBool::new(false),
             has_begun_cluster: is_new,
             wrong_cluster: OnceLock::new(),
+            defaults: OnceLock::new(),
             tasks: Mutex::default(),
         });
         node.learn_nodes();
@@ -551,7 +505,7 @@ impl Node {
     }
 
     /// Looks at a topic that has this partition. Returns what was seen, and the partition's number.
-    pub(super) fn find<T>(
+    pub(crate) fn find<T>(
         &self,
         topic: &str,
         partition: i32,
@@ -617,46 +571,6 @@ impl Node {
             true => self.partitions.get(topic, number).await,
             false => Err(PartitionFault::Elsewhere),
         }
-    }
-
-    /// Appends a batch to a partition, after those that came before.
-    ///
-    /// # Errors
-    /// See [`AppendFault`].
-    pub async fn append(
-        &self,
-        topic: &str,
-        partition: i32,
-        batch: BytesMut,
-    ) -> Result<Producing, AppendFault> {
-        let look = |topic: &Topic| {
-            let settings = &topic.settings;
-            let time = (settings.timestamp_type(), settings.timestamp_after_max_ms());
-            (topic.id, settings.max_message_bytes(), settings.compacts(), time)
-        };
-        let ((id, limit, needs_keys, (timestamp_type, limit_ms)), number) =
-            self.find(topic, partition, look)?;
-        if batch.len() > limit {
-            return Err(AppendFault::TooLarge { found: batch.len(), limit });
-        }
-        let now = self.now_ms();
-        let append_time = match timestamp_type {
-            TimestampType::Created => {
-                let newest = BatchHeader::decode(&batch)?.max_timestamp;
-                let ahead_ms = newest.saturating_sub(now);
-                if ahead_ms > limit_ms {
-                    return Err(AppendFault::Timestamp { ahead_ms, limit_ms });
-                }
-                // Records without a time would be older than all others, and the first to be deleted.
-                (newest == NO_TIMESTAMP).then_some(now)
-            }
-            TimestampType::Appended => Some(now),
-        };
-        let partition = self.partition_here(id, number).await?;
-        if !self.room.take(batch.len(), || self.partitions.count()) {
-            return Err(AppendFault::DiskFull);
-        }
-        Ok(partition.put(batch, append_time, needs_keys).await?)
     }
 
     /// The largest batch that a topic takes.
@@ -812,27 +726,7 @@ async fn retain(node: std::sync::Weak<Node>, scrub_days: u32) {
         if scrub_days > 0 {
             scrubber.turn(&node, scrub_days, RETENTION_EVERY).await;
         }
-        for (name, topic) in node.topics().into_iter().filter(|(_, topic)| topic.settings.deletes()) {
-            let keep_bytes = topic.settings.retention_bytes();
-            let keep_from = topic.settings.retention_ms().map(|ms| node.now_ms().saturating_sub(ms));
-            if keep_bytes.is_none() && keep_from.is_none() {
-                continue;
-            }
-            for number in 0..topic.partitions {
-                let Ok(partition) = node.partition_of(topic.id, number) else { continue };
-                if partition.group().leading_term().is_err() {
-                    continue;
-                }
-                let keep_bytes = match topic.settings.compacts() {
-                    true => keep_bytes.map(|bytes| partition.written_bytes_of(bytes)),
-                    false => keep_bytes,
-                };
-                let Some(end) = partition.end_of_old(keep_bytes, keep_from) else { continue };
-                node.room.need();
-                if let Err(error) = partition.trim(end).await {
-                    tracing::warn!(topic = name, partition = number, %error, "old records were not deleted");
-                }
-            }
-        }
+        node.delete_old_records().await;
+        node.groups.expire().await;
     }
 }

@@ -14,6 +14,7 @@ use lsfs::{Env, FinalData, FinalDataOptions};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
+use super::in_sync::InSync;
 use super::partitions::group_of;
 use super::questions::GREET;
 use super::{CONTACTS_DIR, Node};
@@ -26,8 +27,8 @@ use crate::threads::blocking;
 const GREET_EVERY: Duration = Duration::from_secs(1);
 /// A node that was not heard of for this long is away.
 const AWAY_AFTER: Duration = Duration::from_secs(5);
-/// Clients are told of a node for this long after it was heard of last. Some stumble when the leader that they wait for vanishes.
-const GONE_AFTER: Duration = Duration::from_secs(60);
+/// Clients are told of a dead node for this long after it was heard of last. Some stumble when the leader that they wait for vanishes.
+const GONE_AFTER: Duration = Duration::from_secs(3);
 
 /// What nodes say when they greet each other.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +39,8 @@ pub(super) struct Greeting {
     contacts: BTreeMap<u64, Contact>,
     /// The logs that it leads, and in which terms.
     leads: BTreeMap<u64, u64>,
+    /// Who has their records. Nodes of level 3 do not say it.
+    in_sync: Option<InSync>,
     /// Whether it has everything that it should have, so that it can take another one's place.
     is_ready: bool,
     /// Whether its disk is nearly full.
@@ -115,9 +118,15 @@ impl PeerStates {
         self.heard().get(&node).filter(|heard| heard.is_alive()).is_some_and(so)
     }
 
-    /// Whether a node may come back soon.
+    /// Whether a node is there, or was a moment ago.
     fn is_known(&self, node: u64) -> bool {
-        self.heard().get(&node).and_then(|heard| heard.at).is_some_and(|at| at.elapsed() < GONE_AFTER)
+        let is_recent = |heard: &PeerState| heard.at.is_some_and(|at| at.elapsed() < GONE_AFTER);
+        self.heard().get(&node).is_some_and(|heard| heard.is_alive() || is_recent(heard))
+    }
+
+    /// Whether a living node has said anything yet.
+    pub(super) fn has_greeted(&self, node: u64) -> bool {
+        self.is(node, |heard| heard.said.node == node)
     }
 
     /// Whether a node is there and was heard of lately.
@@ -183,11 +192,16 @@ impl Node {
         node == self.identity.id || self.peer_states.is_alive(node)
     }
 
-    /// The other nodes, but for those that are away for long, and their addresses for clients.
-    pub(crate) fn others_known(&self) -> Vec<(u64, String)> {
+    /// The other nodes, but for those that are dead.
+    pub(crate) fn others_known(&self) -> Vec<(u64, Contact)> {
         let contacts = self.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default();
-        let others = contacts.into_iter().filter(|(id, _)| self.peer_states.is_known(*id));
-        others.map(|(id, contact)| (id, contact.clients)).collect()
+        contacts.into_iter().filter(|(id, _)| self.peer_states.is_known(*id)).collect()
+    }
+
+    /// The rack of this node; empty if it has none.
+    pub(crate) fn rack(&self) -> String {
+        let own = self.peers.as_ref().and_then(|peers| peers.contacts().remove(&self.identity.id));
+        own.unwrap_or_default().rack
     }
 
     /// All nodes of the cluster. `address` is where the client has reached this one.
@@ -259,17 +273,20 @@ impl Node {
             let all: BTreeSet<u64> = state.nodes().keys().copied().collect();
             (all, state.changes())
         });
-        let (mut leads, mut needs) = (BTreeMap::new(), BTreeSet::new());
+        let (mut leads, mut in_sync, mut needs) = (BTreeMap::new(), InSync::new(), BTreeSet::new());
         for (place, partition) in self.partitions.all() {
             if let Ok(term) = partition.group().leading_term() {
                 leads.insert(group_of(place), term);
+                in_sync.extend(self.in_sync_here(&partition).map(|nodes| (group_of(place), (term, nodes))));
                 needs.extend(partition.group().members().unwrap_or_else(|| all.clone()));
             }
         }
+        self.hear_in_sync(in_sync.clone());
         Greeting {
             node: here,
             contacts: self.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default(),
             leads,
+            in_sync: Some(in_sync),
             is_ready: self.is_ready(),
             is_full: self.is_nearly_full(),
             free_bytes: self.free_bytes(),
@@ -302,6 +319,14 @@ impl Node {
         let contacts = std::mem::take(&mut greeting.contacts).into_iter().filter(|(id, _)| is_member(id));
         contacts.for_each(|(id, contact)| peers.learn(id, contact));
         if greeting.node != self.identity.id {
+            let all_members = || {
+                greeting
+                    .leads
+                    .iter()
+                    .map(|(group, term)| (*group, (*term, greeting.needs.iter().copied().collect())))
+                    .collect()
+            };
+            self.hear_in_sync(greeting.in_sync.take().unwrap_or_else(all_members));
             let mut heard = self.peer_states.heard();
             let state = heard.entry(greeting.node).or_default();
             (state.said, state.at) = (greeting, Some(Instant::now()));

@@ -101,7 +101,7 @@ impl Node {
         let is_watching = wanted.try_get_u8() == Ok(WATCHING);
         let read = match is_watching {
             true => partition.peek(offset, enough as usize, most as usize).await,
-            false => partition.fetch_from_leader(offset, enough as usize, most as usize).await,
+            false => partition.fetch_from_leader(offset, enough.min(most) as usize, true).await,
         };
         match read {
             Ok(batches) => {

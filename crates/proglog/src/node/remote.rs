@@ -64,6 +64,16 @@ impl Node {
         leader.filter(|(node, _)| self.is_alive(*node))
     }
 
+    /// Returns when a partition has a leader, or is gone. A client that is sent away earlier would use up its attempts.
+    pub(crate) async fn wait_for_leader(&self, topic: &str, partition: i32) {
+        while self
+            .find(topic, partition, |topic| topic.id)
+            .is_ok_and(|(id, number)| self.leader_of(id, number).is_none())
+        {
+            tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+        }
+    }
+
     /// Removes the copy of a partition that others should have, once its leader does without this node.
     pub(super) async fn leave(&self, place: (u32, u32)) {
         let here = self.identity.id;

@@ -2,21 +2,28 @@
 
 use super::{Node, PartitionFault};
 use crate::api::PartitionInfo;
-use crate::meta::{MetaAnswer, MetaCommand, MetaError, Refused, Topic, tiered_by_default};
+use crate::meta::{
+    KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, Refused, Setting, SettingFault,
+    Topic, Values, tiered_by_default,
+};
 use crate::raft::WriteError;
 
 /// The longest value of a setting. Zeros before a number would fill the meta state and hide the event of a change.
 const VALUE_BYTES_MAX: usize = 64;
+/// The same for a list of replicas, as in Kafka.
+const REPLICAS_BYTES_MAX: usize = i16::MAX as usize;
 
-fn check_length(name: &str, value: &str) -> Result<(), MetaError> {
-    if value.len() <= VALUE_BYTES_MAX {
-        return Ok(());
+/// Checks a setting, and returns its value in the usual spelling.
+fn normal(name: &str, value: Option<&str>) -> Result<Option<String>, MetaError> {
+    let refuse = |fault: SettingFault| Refused::Setting(fault.to_string());
+    let setting = Setting::of(name).map_err(refuse)?;
+    let most = if setting.values == Values::Replicas { REPLICAS_BYTES_MAX } else { VALUE_BYTES_MAX };
+    if let Some(found) = value.map(str::len).filter(|found| *found > most) {
+        return Err(
+            Refused::Setting(format!("the value of {name} has {found} bytes; {most} are possible")).into()
+        );
     }
-    let found = value.len();
-    Err(Refused::Setting(format!(
-        "the value of {name:.200} has {found} bytes; {VALUE_BYTES_MAX} are possible"
-    ))
-    .into())
+    Ok(value.map(|value| setting.normal(value)).transpose().map_err(refuse)?)
 }
 
 /// Why a topic was not changed.
@@ -103,15 +110,23 @@ impl Node {
         only_check: bool,
     ) -> Result<Topic, TopicFault> {
         self.check_room(partitions as usize)?;
-        settings.iter().try_for_each(|(name, value)| check_length(name, value))?;
-        let settings = match &self.tier {
+        let chosen = match &self.tier {
             Some(tier) if tier.options().tiers_new_topics && self.check_reach(tier).is_ok() => {
-                tiered_by_default(settings)
+                tiered_by_default(&settings)
             }
-            _ => settings,
+            _ => &[],
         };
-        let command = MetaCommand::CreateTopic { name: name.to_string(), partitions, settings };
-        self.change(name, command, only_check).await?;
+        // Later ones count.
+        let mut marked: Vec<_> =
+            chosen.iter().map(|(name, value)| (self.mark(Origin::Node, name), value.to_string())).collect();
+        for (name, value) in &settings {
+            marked.extend(normal(name, Some(value))?.map(|value| (self.mark(Origin::User, name), value)));
+        }
+        let command = MetaCommand::CreateTopic { name: name.to_string(), partitions, settings: marked };
+        if only_check {
+            return Ok(self.try_out(name, command)?.topic(name).cloned().unwrap_or_default());
+        }
+        self.change(name, command, false).await?;
         let topic = self.meta.read(|state| state.topic(name).cloned());
         match topic {
             Some(topic) => {
@@ -140,9 +155,10 @@ impl Node {
         settings: Vec<(String, Option<String>)>,
         only_check: bool,
     ) -> Result<(), TopicFault> {
-        settings
+        let marked = settings
             .iter()
-            .try_for_each(|(name, value)| check_length(name, value.as_deref().unwrap_or_default()))?;
+            .map(|(name, value)| Ok((self.mark(Origin::User, name), normal(name, value.as_deref())?)));
+        let settings = marked.collect::<Result<_, MetaError>>()?;
         self.change(name, MetaCommand::SetTopic { name: name.to_string(), settings }, only_check).await
     }
 
@@ -181,10 +197,21 @@ impl Node {
         }
     }
 
+    /// The name of a setting as all nodes understand it in a command.
+    fn mark(&self, origin: Origin, name: &str) -> String {
+        if self.meta.read(MetaState::level) >= KAFKA_LEVEL { origin.mark(name) } else { name.to_string() }
+    }
+
+    /// What a command would make of a topic.
+    fn try_out(&self, topic: &str, command: MetaCommand) -> Result<MetaState, MetaError> {
+        let mut state = self.meta.read(|state| state.of_topic(topic));
+        state.apply(command)?;
+        Ok(state)
+    }
+
     async fn change(&self, topic: &str, command: MetaCommand, only_check: bool) -> Result<(), TopicFault> {
         if only_check {
-            let mut state = self.meta.read(|state| state.of_topic(topic));
-            return state.apply(command).map(drop).map_err(|refused| MetaError::Refused(refused).into());
+            return Ok(self.try_out(topic, command).map(drop)?);
         }
         self.meta.write(&command).await?;
         tracing::info!(?command, "topics have changed");
@@ -200,7 +227,7 @@ impl Node {
         if let Some(topic) = self.meta.read(|state| state.topic(name).cloned()) {
             return Ok(topic);
         }
-        match self.create_topic(name, 1, Vec::new(), false).await {
+        match self.create_topic(name, self.defaults().partitions, Vec::new(), false).await {
             Err(TopicFault::Meta(MetaError::Refused(Refused::TopicExists(_)))) => {
                 let topic = self.meta.read(|state| state.topic(name).cloned());
                 topic.ok_or_else(|| MetaError::Refused(Refused::NoTopic(name.to_string())).into())
@@ -240,12 +267,10 @@ impl Node {
     /// # Errors
     /// If there is none, or it has members.
     pub(crate) async fn delete_group(&self, id: &str) -> Result<MetaAnswer, MetaError> {
-        match self.meta.write(&MetaCommand::DeleteGroup { group: id.to_string() }).await {
-            // Its first members are joining.
-            Err(MetaError::Refused(Refused::NoGroup(id))) if self.groups.look(&id).is_some() => {
-                Err(MetaError::Refused(Refused::GroupInUse(id)))
-            }
-            other => other,
+        // The meta log does not know members that are still joining.
+        if self.groups.has_members(id) {
+            return Err(Refused::GroupInUse(id.to_string()).into());
         }
+        self.meta.write(&MetaCommand::DeleteGroup { group: id.to_string() }).await
     }
 }

@@ -25,7 +25,7 @@ const CURSOR: u64 = 2;
 const SETTINGS: [&str; 2] = ["cleanup.policy", "max.message.bytes"];
 const BATCH_BYTES: usize = 1 << 20;
 /// More than the largest record that a topic takes, decompressed.
-const RECORD_BYTES_MAX: usize = 65 << 20;
+const RECORD_BYTES_MAX: usize = crate::protocol::REQUEST_BYTES_MAX;
 
 /// Copies a topic into a record stream.
 #[derive(Clone, Debug, Deserialize)]

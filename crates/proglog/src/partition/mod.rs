@@ -19,11 +19,13 @@ mod compaction;
 mod digests;
 mod fetch;
 mod keys;
+mod oldest;
 mod outline;
 mod places;
 mod producers;
 mod search;
 mod sequencer;
+mod serving;
 mod state;
 mod sweep;
 
@@ -48,22 +50,21 @@ pub use state::{ApplyFault, PartitionState};
 
 use lsfs_raft::RaftLog;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 use crate::api::{Finding, RecordPlace};
-use crate::batch::{Batch, BatchFault, BatchHeader, Compression, RecordFault};
+pub(crate) use crate::batch::DECOMPRESSED_BYTES_MAX;
+use crate::batch::{BatchFault, BatchHeader, Intake, RecordFault, Rejected};
 use crate::metrics::{Commit, PartitionMetrics, Traffic};
 use crate::raft::{
-    Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing, unreadable,
+    Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing, deadline_after,
+    unreadable,
 };
 use crate::threads::{blocking, lock};
 use crate::tier::{Folder, Preparation, TierError};
 use fetch::{Position, READS, ReadEnds, SHORT_ENTRIES, Wanted, read_batches};
 use search::{end_of_epoch, find_newest, find_time, locate};
 use sequencer::{NEW_LEADER_TIME, OffsetSequencer};
-
-/// Records of a batch that must be looked into can take this much when they are decompressed.
-pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// A partition that is open on this node.
 pub struct Partition {
@@ -78,6 +79,8 @@ pub struct Partition {
     folder: Option<Folder>,
     /// What the last `lsfs verify` has found in it.
     findings: Mutex<Vec<Finding>>,
+    /// A start offset, and the first batch from there on.
+    oldest: Mutex<Option<(i64, BatchHeader)>>,
     /// How far it is compacted here.
     compaction: Arc<Mutex<compaction::Progress>>,
 }
@@ -163,29 +166,12 @@ impl State for PartitionState {
     }
 }
 
-/// Checks that bytes are one batch, whole and sound, that a producer may send.
-///
-/// # Errors
-/// What is wrong with it.
-pub(crate) fn check_batch(bytes: &[u8], needs_keys: bool) -> Result<(), BatchFault> {
-    let batch = Batch::decode(bytes, usize::MAX)?;
-    batch.header().check_produced()?;
-    batch.check_each(DECOMPRESSED_BYTES_MAX, &mut Vec::new(), |record| match record.key {
-        None if needs_keys => Err(RecordFault::NoKey),
-        _ => Ok(()),
-    })?;
-    match bytes.len() - batch.bytes().len() {
-        0 => Ok(()),
-        rest => Err(BatchFault::Rest(rest)),
+/// [`Intake::take`]. Compression takes longer, and memory.
+pub(crate) async fn take_in(batch: BytesMut, intake: Intake) -> Result<BytesMut, Rejected> {
+    match intake.is_quick(&batch) {
+        true => intake.take(batch),
+        false => look_into(move || intake.take(batch)).await,
     }
-}
-
-/// Checks a batch. A compressed one takes longer, and memory.
-async fn check(batch: BytesMut, needs_keys: bool) -> Result<BytesMut, BatchFault> {
-    if BatchHeader::decode(&batch).is_ok_and(|header| header.compression == Compression::None) {
-        return check_batch(&batch, needs_keys).map(|()| batch);
-    }
-    look_into(move || check_batch(&batch, needs_keys).map(|()| batch)).await
 }
 
 /// Does something with decompressed records. Only a few are looked into at the same time.
@@ -200,6 +186,8 @@ pub(crate) async fn look_into<T: Send + 'static>(look: impl FnOnce() -> T + Send
 pub struct Producing {
     writing: Writing<PartitionState>,
     commit: Commit,
+    /// Of the batch as it is stored.
+    pub(crate) bytes: usize,
     append_time: Option<i64>,
     /// This node has begun to lead a moment ago: batches before this one may have been sent to it too early.
     is_new_leader: bool,
@@ -256,6 +244,7 @@ impl Partition {
             metrics,
             folder: None,
             findings: Mutex::default(),
+            oldest: Mutex::default(),
             compaction: Arc::default(),
         })
     }
@@ -331,16 +320,26 @@ impl Partition {
         append_time: Option<i64>,
         needs_keys: bool,
     ) -> Result<Producing, ProduceError> {
-        let mut batch = check(batch, needs_keys).await?;
-        if let Some(now) = append_time {
-            BatchHeader::set_log_append_time(&mut batch, now);
-        }
+        let (stamps, now_ms) = (append_time.is_some(), append_time.unwrap_or(Intake::ANY.now_ms));
+        let taken = take_in(batch, Intake { stamps, now_ms, needs_keys, ..Intake::ANY }).await;
+        let batch = taken.map_err(|rejected| match rejected {
+            Rejected::Batch(fault) => fault,
+            Rejected::Records(bad) => BatchFault::Record { index: bad[0].0, fault: RecordFault::NoKey },
+        })?;
+        self.put_taken(batch, 0).await
+    }
+
+    /// The same for a batch from [`take_in`]. It is acknowledged only when so many replicas have it, too.
+    pub(crate) async fn put_taken(&self, batch: BytesMut, copies: usize) -> Result<Producing, ProduceError> {
+        let header = BatchHeader::decode(&batch)?;
+        let append_time = header.log_append_time.then_some(header.max_timestamp);
         let sequencer = self.sequencer().await?;
+        sequencer.announce(header.producer);
         let term = sequencer.term();
         let is_new_leader = sequencer.is_new_leader();
         let commit = self.metrics.commit(self.dir());
-        let writing = self.group.put(term, batch, sequencer).await?;
-        Ok(Producing { writing, commit, append_time, is_new_leader })
+        let writing = self.group.put(term, batch, sequencer).await?.with_copies(copies);
+        Ok(Producing { writing, commit, bytes: header.batch_bytes, append_time, is_new_leader })
     }
 
     /// The sequencer of the present term. A new leader has one when the first entry of its term is applied.
@@ -352,9 +351,12 @@ impl Partition {
         }
         if self.group.with_state_of_term(term, |_| ()).is_none() {
             let mut progress = self.group.progress();
-            let is_known =
-                |next: &u64| *next == STOPPED || self.group.with_state_of_term(term, |_| ()).is_some();
-            let _late = timeout(NEW_LEADER_TIME, progress.wait_for(is_known)).await;
+            let is_known = |next: &u64| {
+                *next == STOPPED
+                    || self.group.leading_term() != Ok(term)
+                    || self.group.with_state_of_term(term, |_| ()).is_some()
+            };
+            let _late = timeout_at(deadline_after(NEW_LEADER_TIME), progress.wait_for(is_known)).await;
         }
         let mut sequencer = lock(&self.sequencer);
         match &*sequencer {
@@ -664,26 +666,6 @@ impl Partition {
         let fetched = fetched?;
         lock(&self.read_ends).keep(fetched.end, fetched.open);
         Ok(Some(fetched.batches))
-    }
-
-    /// As [`Partition::fetch`], for who takes this node for the leader: only that one knows what is out of range.
-    ///
-    /// # Errors
-    /// As for [`Partition::fetch`], and [`FetchError::NotLeader`].
-    pub(crate) async fn fetch_from_leader(
-        &self,
-        offset: i64,
-        enough_bytes: usize,
-        most_bytes: usize,
-    ) -> Result<Bytes, FetchError> {
-        self.group.leading_term()?;
-        match self.fetch(offset, enough_bytes, most_bytes).await {
-            Err(FetchError::OutOfRange { .. }) => {
-                self.group.confirm_lead().await?;
-                self.fetch(offset, enough_bytes, most_bytes).await
-            }
-            fetched => fetched,
-        }
     }
 
     /// Gives back memory of readers that have not come back since the last call.

@@ -1,5 +1,6 @@
 //! Gives batches their offsets, on the leader.
 
+use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tokio::time::Instant;
 use super::command::{Control, Refusal};
 use super::producers::Producers;
 use super::state::PartitionState;
-use crate::batch::BatchHeader;
+use crate::batch::{BatchHeader, Producer};
 use crate::raft::Sequencer;
 use crate::threads::lock;
 
@@ -33,12 +34,16 @@ struct Ahead {
     /// The greatest timestamp of all records.
     log_time: i64,
     producers: Producers,
+    /// The first batch of each unknown producer, until one has its entry.
+    announced: HashMap<i64, Producer>,
     /// Batches until old producers are forgotten.
     forget_in: usize,
 }
 
 /// Batches between two looks for producers that are forgotten.
 const FORGET_EVERY: usize = 4096;
+/// Only those stay announced whose batches were given up.
+const ANNOUNCED_MAX: usize = 10_000;
 /// Batches wait this long for a new leader to know its log.
 pub(super) const NEW_LEADER_TIME: Duration = Duration::from_millis(500);
 
@@ -48,6 +53,7 @@ impl OffsetSequencer {
             next_offset: applied.next_offset(),
             log_time: applied.end().log_time,
             producers: applied.producers().clone(),
+            announced: HashMap::new(),
             forget_in: FORGET_EVERY,
         };
         // Of a compacted log, this copy may have seen only an early batch of a producer that the others have forgotten.
@@ -57,6 +63,14 @@ impl OffsetSequencer {
 
     pub(super) fn term(&self) -> u64 {
         self.term
+    }
+
+    /// Notes a batch before it waits for its entry. An unknown producer may begin anywhere, but not after a batch that was given up.
+    pub(super) fn announce(&self, producer: Producer) {
+        let mut ahead = lock(&self.ahead);
+        if producer.id >= 0 && !ahead.producers.knows(producer.id) && ahead.announced.len() < ANNOUNCED_MAX {
+            ahead.announced.entry(producer.id).or_insert(producer);
+        }
     }
 
     /// Whether batches may still come that were sent before this node led.
@@ -72,7 +86,11 @@ impl Sequencer for OffsetSequencer {
         let next = ahead.next_offset;
         let mut header = BatchHeader::decode(&batch).expect("a batch is checked before it is written");
         let found = header.producer.base_sequence;
+        let first =
+            ahead.announced.get(&header.producer.id).filter(|first| first.epoch == header.producer.epoch);
+        let expected = first.map_or(found, |first| first.base_sequence);
         let control = match ahead.producers.check(&header) {
+            Ok(None) if found > expected => Control::Refused(Refusal::Gap { found, expected }),
             Ok(Some(base_offset)) => Control::Repeated { base_offset },
             Err(refusal) => Control::Refused(refusal),
             // The batches before it may have come too early, and are sent again.
@@ -97,6 +115,7 @@ impl Ahead {
         self.next_offset = header.next_offset();
         self.log_time = self.log_time.max(header.max_timestamp);
         self.producers.note(header, self.log_time);
+        self.announced.remove(&header.producer.id);
         self.forget_in -= 1;
         if self.forget_in == 0 {
             self.forget_in = FORGET_EVERY;
@@ -121,5 +140,17 @@ mod tests {
         let entry = OffsetSequencer::new(2, &state, false).place(of_producer(9)[..].into());
         state.apply(2, &entry).unwrap();
         assert_eq!(state.next_offset(), 3);
+    }
+
+    #[test]
+    fn no_batch_passes_the_first_of_its_producer_that_was_given_up() {
+        let sequencer = OffsetSequencer::new(1, &PartitionState::default(), false);
+        let at = |base_sequence| Producer { id: 7, epoch: 0, base_sequence };
+        sequencer.announce(at(0));
+        for (sequence, is_taken) in [(1, false), (0, true), (1, true)] {
+            sequencer.announce(at(sequence));
+            let entry = sequencer.place(batch(at(sequence), 1, 0, b"v")[..].into());
+            assert_eq!(BatchHeader::decode(&entry).is_ok(), is_taken, "{sequence}");
+        }
     }
 }

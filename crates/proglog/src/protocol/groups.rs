@@ -342,7 +342,12 @@ pub(crate) fn encode_said(said: &impl Field) -> Bytes {
 
 /// Reads what a member has said. If that is cut short, it has said nothing.
 pub(crate) fn decode_said<T: Field + Default>(said: Bytes) -> T {
-    T::read(&mut Reader::new(said, 0, false)).unwrap_or_default()
+    try_decode_said(said).unwrap_or_default()
+}
+
+/// The same, but `None` then.
+pub(crate) fn try_decode_said<T: Field>(said: Bytes) -> Option<T> {
+    T::read(&mut Reader::new(said, 0, false)).ok()
 }
 
 requests! {

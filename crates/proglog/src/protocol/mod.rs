@@ -26,7 +26,9 @@ use std::ops::RangeInclusive;
 
 /// The longest request that is taken, as in Kafka.
 pub(crate) const REQUEST_BYTES_MAX: usize = 100 << 20;
-/// The longest one that carries no records.
+/// No batch is larger, whatever its topic allows: it must fit into a request, and into an answer.
+pub(crate) const BATCH_BYTES_MAX: usize = REQUEST_BYTES_MAX - (64 << 10);
+/// The longest request that carries no records.
 pub(crate) const PLAIN_REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// A kind of request, and its versions that this program speaks.
@@ -60,6 +62,11 @@ pub(crate) trait Request: wire::Field {
     const API: Api;
     /// What a server answers.
     type Response: wire::Field;
+
+    /// How long its client waits, if it says so.
+    fn timeout_ms(&self) -> Option<i32> {
+        None
+    }
 
     /// Reads a request after its header.
     fn decode(body: bytes::Bytes, version: i16) -> Result<Self, Fault> {

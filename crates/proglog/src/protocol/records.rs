@@ -117,6 +117,12 @@ messages! {
         aborted_transactions: Option<Vec<AbortedTransaction>>,
         preferred_read_replica: i32 [11..] = -1,
         records: Option<Bytes>,
+    } [tagged diverging_epoch: DivergingEpoch]
+
+    /// Up to where the log is the one that the client has read.
+    struct DivergingEpoch {
+        epoch: i32,
+        end_offset: i64,
     }
 
     /// A transaction whose records do not count. There are none.
@@ -224,7 +230,7 @@ messages! {
 
 requests! {
     // Versions 0 to 2 are only named: without them, older librdkafka does not compress.
-    ProduceRequest = 0, 0..=9, flexible 9 => ProduceResponse;
+    ProduceRequest = 0, 0..=9, flexible 9 => ProduceResponse within timeout_ms;
     FetchRequest = 1, 4..=13, flexible 12 => FetchResponse;
     ListOffsetsRequest = 2, 1..=7, flexible 6 => ListOffsetsResponse;
     InitProducerIdRequest = 22, 0..=4, flexible 2 => InitProducerIdResponse;

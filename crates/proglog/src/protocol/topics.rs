@@ -59,8 +59,15 @@ messages! {
 
     /// Deletes topics.
     struct DeleteTopicsRequest {
-        topic_names: Vec<String>,
+        topics: Vec<DeleteTopicState> [6..],
+        topic_names: Vec<String> [..=5],
         timeout_ms: i32,
+    }
+
+    /// A topic, by name or by id.
+    struct DeleteTopicState {
+        name: Option<String>,
+        topic_id: u128,
     }
 
     /// Whether they are deleted.
@@ -72,6 +79,7 @@ messages! {
     /// Whether one is deleted.
     struct DeletableTopicResult {
         name: Option<String>,
+        topic_id: u128 [6..],
         error_code: i16,
         error_message: Option<String> [5..],
     }
@@ -242,11 +250,11 @@ messages! {
 }
 
 requests! {
-    CreateTopicsRequest = 19, 2..=7, flexible 5 => CreateTopicsResponse;
-    DeleteTopicsRequest = 20, 1..=5, flexible 4 => DeleteTopicsResponse;
-    DeleteRecordsRequest = 21, 0..=2, flexible 2 => DeleteRecordsResponse;
+    CreateTopicsRequest = 19, 2..=7, flexible 5 => CreateTopicsResponse within timeout_ms;
+    DeleteTopicsRequest = 20, 1..=6, flexible 4 => DeleteTopicsResponse within timeout_ms;
+    DeleteRecordsRequest = 21, 0..=2, flexible 2 => DeleteRecordsResponse within timeout_ms;
     DescribeConfigsRequest = 32, 1..=4, flexible 4 => DescribeConfigsResponse;
     AlterConfigsRequest = 33, 0..=2, flexible 2 => AlterConfigsResponse;
-    CreatePartitionsRequest = 37, 0..=3, flexible 2 => CreatePartitionsResponse;
+    CreatePartitionsRequest = 37, 0..=3, flexible 2 => CreatePartitionsResponse within timeout_ms;
     IncrementalAlterConfigsRequest = 44, 0..=1, flexible 1 => AlterConfigsResponse;
 }

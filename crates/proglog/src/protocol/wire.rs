@@ -171,6 +171,20 @@ impl Writer {
         }
     }
 
+    /// Ends a struct that has a field with the tag 0.
+    pub(crate) fn end_struct_with(&mut self, tagged: &impl Field) {
+        if self.is_flexible {
+            let mut field = Writer::new(self.version, true);
+            field.put(tagged);
+            field.parts.push(field.open.freeze());
+            // How many there are, the tag, and the length.
+            [1, 0, field.parts.remaining() as u32]
+                .into_iter()
+                .for_each(|number| self.put_short_number(number));
+            self.open.put(field.parts);
+        }
+    }
+
     /// The whole message, after its length.
     pub(crate) fn into_frame(mut self) -> Parts {
         self.parts.push(self.open.freeze());
@@ -321,23 +335,24 @@ impl<T: Field> Field for Vec<T> {
 }
 
 /// Defines structs of a message. A field can have a range of versions, in brackets; others leave it out. After `=` stands
-/// the value that it has then, if it is not that of its type.
+/// the value that it has then, if it is not that of its type. A field after `tagged` has the tag 0, and is only written.
 macro_rules! messages {
     ($(
         $(#[$about:meta])*
         struct $name:ident {
             $($field:ident: $type:ty $([$versions:expr])? $(= $absent:expr)?,)*
-        }
+        } $([tagged $tagged:ident: $tagged_type:ty])?
     )*) => {$(
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub(crate) struct $name {
             $(pub(crate) $field: $type,)*
+            $(pub(crate) $tagged: Option<$tagged_type>,)?
         }
 
         impl Default for $name {
             fn default() -> Self {
-                $name { $($field: messages!(@absent $($absent)?),)* }
+                $name { $($field: messages!(@absent $($absent)?),)* $($tagged: None,)? }
             }
         }
 
@@ -355,6 +370,9 @@ macro_rules! messages {
                 $(if messages!(@has writer.version() $(, $versions)?) {
                     $crate::protocol::wire::Field::write(&self.$field, writer);
                 })*
+                $(if let Some(tagged) = &self.$tagged {
+                    return writer.end_struct_with(tagged);
+                })?
                 writer.end_struct();
             }
         }
@@ -365,9 +383,9 @@ macro_rules! messages {
     (@has $version:expr, $versions:expr) => { std::ops::RangeBounds::contains(&($versions), &$version) };
 }
 
-/// Defines what kind of request a message is: its number, versions, the first flexible one, and the response.
+/// Defines what kind of request a message is: its number, versions, the first flexible one, the response, and its field for a timeout.
 macro_rules! requests {
-    ($($request:ident = $key:literal, $versions:expr, flexible $flexible_from:literal => $response:ident;)*) => {$(
+    ($($request:ident = $key:literal, $versions:expr, flexible $flexible_from:literal => $response:ident $(within $timeout:ident)?;)*) => {$(
         impl $crate::protocol::Request for $request {
             const API: $crate::protocol::Api = $crate::protocol::Api {
                 key: $key,
@@ -376,6 +394,10 @@ macro_rules! requests {
                 flexible_from: $flexible_from,
             };
             type Response = $response;
+
+            $(fn timeout_ms(&self) -> Option<i32> {
+                Some(self.$timeout)
+            })?
         }
     )*};
 }

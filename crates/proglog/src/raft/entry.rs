@@ -8,9 +8,10 @@ use bytes::{Bytes, BytesMut};
 use lsfs_raft::EntryKind;
 use lsfs_raft::openraft::{Stored, StoredEntry};
 use openraft::entry::{RaftEntry, RaftPayload};
-use openraft::impls::{EmptyNode, leader_id_std};
+use openraft::impls::{BoxedErrorSource, EmptyNode, InlineBatch, leader_id_std};
+use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
-use openraft::{EntryPayload, LogId, Membership};
+use openraft::{EntryPayload, LogId, Membership, OptionalSend};
 
 /// Gives commands their final bytes, one after the other in the order of the log.
 pub trait Sequencer: Send + Sync {
@@ -23,8 +24,8 @@ pub trait Sequencer: Send + Sync {
 pub(super) enum Command {
     /// Its bytes, as the log has them.
     Placed(Bytes),
-    /// What somebody wants to write, and who gives it its final bytes.
-    Proposed(BytesMut, Arc<dyn Sequencer>),
+    /// Gives its final bytes, once.
+    Proposed(Arc<dyn Fn() -> Bytes + Send + Sync>),
 }
 
 impl Command {
@@ -40,7 +41,7 @@ impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Command::Placed(bytes) => write!(f, "Placed({} bytes)", bytes.len()),
-            Command::Proposed(bytes, _) => write!(f, "Proposed({} bytes)", bytes.len()),
+            Command::Proposed(_) => f.write_str("Proposed"),
         }
     }
 }
@@ -99,9 +100,7 @@ impl RaftEntry for Entry {
 
     fn new(log_id: LogId<Term>, payload: Payload) -> Self {
         let payload = match payload {
-            EntryPayload::Normal(Command::Proposed(bytes, sequencer)) => {
-                EntryPayload::Normal(Command::Placed(sequencer.place(bytes)))
-            }
+            EntryPayload::Normal(Command::Proposed(place)) => EntryPayload::Normal(Command::Placed(place())),
             other => other,
         };
         Entry(PlainEntry::new(log_id, payload))
@@ -147,13 +146,31 @@ impl Stored for Command {
     }
 }
 
-openraft::declare_raft_types!(
-    /// What the logs of a node are made of.
-    pub(super) Types:
-        D = Command,
-        R = Answer,
-        Node = EmptyNode,
-        LeaderId = LeaderId,
-        Entry = Entry,
-        AsyncRuntime = super::runtime::Runtime,
-);
+/// Hears what has become of a command.
+pub(super) struct Callback<T>(pub(super) Box<dyn FnOnce(T) + Send>);
+
+impl<T: 'static> Responder<Types, T> for Callback<T> {
+    fn on_complete(self, result: T) {
+        (self.0)(result);
+    }
+}
+
+/// What the logs of a node are made of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Types;
+
+impl openraft::RaftTypeConfig for Types {
+    type D = Command;
+    type R = Answer;
+    type NodeId = u64;
+    type Node = EmptyNode;
+    type Term = u64;
+    type LeaderId = LeaderId;
+    type Vote = openraft::Vote<LeaderId>;
+    type Payload = Payload;
+    type Entry = Entry;
+    type Responder<T: OptionalSend + 'static> = Callback<T>;
+    type Batch<T: OptionalSend + 'static> = InlineBatch<T>;
+    type AsyncRuntime = super::runtime::Runtime;
+    type ErrorSource = BoxedErrorSource;
+}

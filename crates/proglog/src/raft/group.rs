@@ -11,25 +11,23 @@ use futures_util::FutureExt;
 use lsfs::{Env, StreamOptions};
 use lsfs_raft::openraft::{LogStore, SnapshotData, SnapshotStore, Stored};
 use lsfs_raft::{EntryKind, LogOptions, RaftLog};
-use openraft::alias::OneshotReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::ClientWriteError;
-use openraft::impls::{EmptyNode, ProgressResponder};
-use openraft::raft::ClientWriteResult;
+use openraft::impls::EmptyNode;
 use openraft::{Config, Membership, RaftMetrics, SnapshotPolicy};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 use super::checkpoint::Checkpoint;
-use super::entry::{Command, Sequencer, Types};
+use super::entry::{Sequencer, Types};
 use super::error::GroupError;
+use super::in_sync::Followers;
 use super::local_groups::{DamagedLog, GroupService, LocalGroups};
 use super::machine::{Applied, Machine, STOPPED, Shared, State, read_snapshot};
-use super::membership::{is_heard, put_members};
+use super::membership::{leading_term, put_members};
 use super::network::{Network, write_at};
 use super::repair::{RepairError, begin_copy, do_without_lost, end_copy, is_doubtful, readmit, restore};
 use super::upkeep::Upkeep;
+use super::writer::{Writer, Writing};
 use super::written::{WriteError, Written};
 use crate::cluster::Peers;
 use crate::metrics::Metrics;
@@ -69,8 +67,6 @@ pub struct Replication {
 
 /// A short heartbeat may be late several times before there is an election: this is the random part of the time until then, in milliseconds.
 const ELECTION_MS: u64 = 100;
-/// A command waits this long for nodes that cannot be reached.
-const QUORUM_TIME: Duration = Duration::from_secs(3);
 /// The heartbeat of a node that is alone: nobody hears it.
 const ALONE_HEARTBEAT_MS: u64 = 20_000;
 /// A node that has passed a command on waits this long until it has heard of it itself.
@@ -81,6 +77,8 @@ pub(super) type Raft<S> = openraft::Raft<Types, Machine<S>>;
 /// A replicated log, and the state that its entries lead to.
 pub struct Group<S: State> {
     pub(super) raft: Raft<S>,
+    writer: Arc<Writer<S>>,
+    pub(super) followers: Mutex<Followers>,
     /// Members change one after the other.
     pub(super) changing: Arc<tokio::sync::Mutex<()>>,
     log: RaftLog,
@@ -89,45 +87,6 @@ pub struct Group<S: State> {
     restores: AtomicU64,
     /// `None` once the group is stopped.
     upkeep: Mutex<Option<(oneshot::Sender<()>, JoinHandle<Checkpoint>)>>,
-}
-
-/// A command on its way. It was put in after those before it.
-pub struct Writing<S: State> {
-    raft: Raft<S>,
-    written: OneshotReceiverOf<Types, ClientWriteResult<Types>>,
-}
-
-impl<S: State> Writing<S> {
-    /// Returns the answer of the state when the command is durable and applied.
-    ///
-    /// # Errors
-    /// See [`WriteError`].
-    pub async fn answer(self) -> Result<Bytes, WriteError> {
-        Ok(self.written().await?.answer)
-    }
-
-    async fn written(mut self) -> Result<Written, WriteError> {
-        let written = loop {
-            match timeout(QUORUM_TIME, &mut self.written).await {
-                // The others may have another leader by now.
-                Err(_) if !is_heard(&self.raft) => return Err(WriteError::Unknown),
-                Err(_) => {}
-                Ok(written) => break written,
-            }
-        };
-        match written {
-            Ok(Ok(response)) => Ok(Written { index: response.log_id.index, answer: response.data.0 }),
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(WriteError::NotLeader { leader: forward.leader_id })
-            }
-            Ok(Err(_)) => Err(WriteError::Unknown),
-            // openraft has dropped the responder, since it has stopped.
-            Err(_) => Err(match &self.raft.metrics().borrow_watched().running_state {
-                Err(fatal) => WriteError::stopped(fatal),
-                Ok(()) => WriteError::Stopped("it is closing".to_string()),
-            }),
-        }
-    }
 }
 
 /// What is on the disk.
@@ -408,11 +367,18 @@ impl<S: State + Default> Group<S> {
                 };
             }
         };
+        let writer = Writer::new(raft.clone());
         let changing = Arc::<tokio::sync::Mutex<()>>::default();
         if let Some(Replication { group, local_groups, .. }) = &replication {
             let (raft, log, changing) = (raft.clone(), log.clone(), Arc::clone(&changing));
-            let service =
-                GroupService { raft, snapshots, log, changing, receiving: tokio::sync::Mutex::default() };
+            let service = GroupService {
+                raft,
+                writer: Arc::clone(&writer),
+                snapshots,
+                log,
+                changing,
+                receiving: tokio::sync::Mutex::default(),
+            };
             local_groups.add(*group, Arc::new(service));
         }
 
@@ -425,7 +391,17 @@ impl<S: State + Default> Group<S> {
             metrics: options.metrics,
         };
         let upkeep = Mutex::new(Some((stop_upkeep, tokio::spawn(upkeep.run(stop)))));
-        let group = Group { raft, changing, log, shared, replication, restores: AtomicU64::new(0), upkeep };
+        let group = Group {
+            raft,
+            writer,
+            followers: Mutex::default(),
+            changing,
+            log,
+            shared,
+            replication,
+            restores: AtomicU64::new(0),
+            upkeep,
+        };
         if let Err(error) = group.begin(is_new).await {
             // Its files must be free when it is opened again.
             let _known = group.stop().await;
@@ -452,25 +428,6 @@ impl<S: State + Default> Group<S> {
             false => Ok(()),
         }
     }
-}
-
-fn leading_term<S: State>(raft: &Raft<S>) -> Result<u64, WriteError> {
-    match raft.as_leader() {
-        Ok(leader) => Ok(leader.term()),
-        Err(forward) => Err(WriteError::NotLeader { leader: forward.leader_id }),
-    }
-}
-
-async fn begin<S: State>(raft: &Raft<S>, term: u64, command: Command) -> Result<Writing<S>, WriteError> {
-    let (responder, written) = ProgressResponder::complete_only();
-    let write = raft.write(command).with_leader(term).responder(responder);
-    write.await.map_err(|fatal| WriteError::stopped(&fatal))?;
-    Ok(Writing { raft: raft.clone(), written })
-}
-
-/// Writes a command that has its final bytes, if this node leads.
-pub(super) async fn write<S: State>(raft: &Raft<S>, command: Bytes) -> Result<Written, WriteError> {
-    begin(raft, leading_term(raft)?, Command::Placed(command)).await?.written().await
 }
 
 impl<S: State> Group<S> {
@@ -509,7 +466,7 @@ impl<S: State> Group<S> {
         command: BytesMut,
         sequencer: Arc<dyn Sequencer>,
     ) -> Result<Writing<S>, WriteError> {
-        begin(&self.raft, term, Command::Proposed(command, sequencer)).await
+        self.writer.begin(term, move || sequencer.place(command)).await
     }
 
     /// Writes a command that has its final bytes already, and returns the answer of the state to it. It is durable then,
@@ -536,12 +493,12 @@ impl<S: State> Group<S> {
     /// # Errors
     /// See [`WriteError`].
     pub async fn write_here(&self, command: Bytes) -> Result<Bytes, WriteError> {
-        Ok(write(&self.raft, command).await?.answer)
+        Ok(self.writer.write(command).await?.answer)
     }
 
     /// The same, but only in this term.
     pub(crate) async fn write_in(&self, term: u64, command: Bytes) -> Result<(), WriteError> {
-        begin(&self.raft, term, Command::Placed(command)).await?.written().await.map(drop)
+        self.writer.begin(term, move || command).await?.written().await.map(drop)
     }
 
     /// Lets the state say that it needs less of this node's log. The rest is purged then.

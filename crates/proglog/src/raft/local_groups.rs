@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::entry::{Types, log_id};
-use super::group::{Raft, write};
+use super::group::Raft;
 use super::machine::State;
 use super::membership::{confirm_lead, heard};
 use super::network::{
@@ -27,6 +27,7 @@ use super::network::{
 };
 use super::repair::{LostEntries, copy_entries, may_vote};
 use super::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
+use super::writer::Writer;
 use crate::cluster::{Answers, Frame, Reply};
 use crate::threads::{blocking, lock};
 
@@ -47,6 +48,7 @@ pub(super) trait LocalGroup: Send + Sync {
 /// Answers for a log that runs.
 pub(super) struct GroupService<S: State> {
     pub(super) raft: Raft<S>,
+    pub(super) writer: Arc<Writer<S>>,
     pub(super) snapshots: SnapshotStore<Types>,
     pub(super) log: RaftLog,
     pub(super) changing: Arc<tokio::sync::Mutex<()>>,
@@ -98,7 +100,7 @@ impl<S: State> LocalGroup for GroupService<S> {
                     let handled = self.raft.handle_transfer_leader(Message::decode(body)?).await;
                     handled.ok().map(|response| response.encode())
                 }
-                WRITE if S::takes(&body) => Some(write(&self.raft, body).await.encode()),
+                WRITE if S::takes(&body) => Some(self.writer.write(body).await.encode()),
                 ENTRIES => self.entries(LostEntries::decode(body)?).await,
                 READMIT => {
                     let last = self.readmit({ body }.try_get_u64_le()?).await;

@@ -14,6 +14,7 @@ use openraft::{ChangeMembers, Instant, LinearizerOption, Membership};
 
 use serde::{Deserialize, Serialize};
 
+use super::deadline::deadline_after;
 use super::entry::Types;
 use super::group::{Group, Raft};
 use super::machine::State;
@@ -82,10 +83,20 @@ pub(super) fn heard<S: State>(raft: &Raft<S>) -> BTreeSet<u64> {
 }
 
 pub(super) fn is_heard<S: State>(raft: &Raft<S>) -> bool {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
+    is_heard_within(&raft.metrics().borrow_watched(), lately(raft))
+}
+
+/// Whether most voters have answered this leader no longer ago.
+pub(super) fn is_heard_within(metrics: &openraft::RaftMetrics<Types>, time: Duration) -> bool {
     let voters = metrics.membership_config.voter_ids().count();
-    voters == 1 || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lately(raft))
+    voters == 1 || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < time)
+}
+
+pub(super) fn leading_term<S: State>(raft: &Raft<S>) -> Result<u64, WriteError> {
+    match raft.as_leader() {
+        Ok(leader) => Ok(leader.term()),
+        Err(forward) => Err(WriteError::NotLeader { leader: forward.leader_id }),
+    }
 }
 
 impl<S: State> Group<S> {
@@ -141,6 +152,11 @@ impl<S: State> Group<S> {
     /// Whether most members have answered this leader lately.
     pub fn is_heard(&self) -> bool {
         is_heard(&self.raft)
+    }
+
+    /// Whether most members have answered this leader no longer ago.
+    pub(crate) fn is_heard_within(&self, time: Duration) -> bool {
+        is_heard_within(&self.raft.metrics().borrow_watched(), time)
     }
 
     /// Whether the word of this node counts.
@@ -317,8 +333,9 @@ impl<S: State> Group<S> {
 }
 
 pub(super) async fn confirm_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteError> {
+    let time = deadline_after(HEARD_WITHIN) - tokio::time::Instant::now();
     // The others are asked each time. A lease is not enough: a follower forgets it when it is restarted.
-    let asking = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(HEARD_WITHIN);
+    let asking = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(time);
     let linearizer = raft.get_read_linearizer(asking).await;
     let linearizer = linearizer.map_err(|error| match error {
         RaftError::Fatal(fatal) => WriteError::stopped(&fatal),

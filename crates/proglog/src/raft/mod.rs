@@ -7,9 +7,11 @@
 //! ([`Sequencer`]). A checkpoint never says more than is durable in the log.
 
 mod checkpoint;
+mod deadline;
 mod entry;
 mod error;
 mod group;
+mod in_sync;
 mod local_groups;
 mod machine;
 mod membership;
@@ -21,14 +23,17 @@ mod runtime;
 mod tests;
 mod upkeep;
 mod wire;
+mod writer;
 mod written;
 
 pub use checkpoint::CHECKPOINT_DIR;
+pub(crate) use deadline::{deadline_after, waiting_until};
 pub use entry::Sequencer;
 pub use error::GroupError;
 #[cfg(test)]
 pub(crate) use group::is_checkpoint_ahead;
-pub use group::{Group, GroupOptions, Replication, Writing};
+pub use group::{Group, GroupOptions, Replication};
+pub(crate) use in_sync::LAG_TIME_MAX;
 pub use local_groups::LocalGroups;
 pub(crate) use local_groups::{CHANGE_TIME, Session};
 pub(crate) use machine::unreadable;
@@ -40,4 +45,5 @@ pub(crate) use rescue::go_on_alone;
 pub use rescue::rescue;
 #[cfg(test)]
 pub(crate) use runtime::simulate;
+pub use writer::Writing;
 pub use written::WriteError;

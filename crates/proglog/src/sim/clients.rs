@@ -198,7 +198,7 @@ pub(super) async fn consume(world: Shared, known: SharedKnown, until: Instant) {
         let fetched = ask(&world, None, async move |node| {
             let here = node.partition(TOPIC, partition).await.ok()?;
             Some(match asks_leader {
-                true => here.fetch_from_leader(offset, 4096, 4096).await,
+                true => here.fetch_from_leader(offset, 4096, true).await,
                 false => here.fetch(offset, 4096, 4096).await,
             })
         });
@@ -291,7 +291,7 @@ pub(super) async fn rejoin(world: Shared, until: Instant) {
             let joined = node.groups().join(GROUP, joining, false).await.ok()?;
             let member =
                 Caller { member_id: &joined.member_id, instance_id: None, generation: joined.generation };
-            node.groups().sync(GROUP, &member, Vec::new()).await.ok()?;
+            node.groups().sync(GROUP, &member, (None, None), Vec::new()).await.ok()?;
             Some((joined.member_id, joined.generation))
         });
         selves.extend(joined.await.flatten());

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::{JoinGroupRequest, SyncGroupRequest};
 use proglog::batch::{BatchBuilder, Compression, NewRecord, Producer};
 use proglog::client::{Client, ProducerOptions, Start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -9,6 +11,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use super::command::Serving;
+use super::kafka::wire::{call, name, one, with};
 use super::running::{PATIENCE, Running, record_of};
 
 /// Connections that come and go. Longer: `PROGLOG_CONNECTIONS=10000 cargo xtask test full memory_behind`.
@@ -191,12 +194,17 @@ async fn requests_behind_an_answer_that_nobody_reads_hold_up_no_producer() {
 async fn who_takes_large_answers_slowly_holds_up_no_small_ones() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::with_memory(dir.path(), 2 << 20).await;
-    // A group whose member says 400 kB: JoinGroup, then DescribeGroups.
-    let mut join = b"\0\x0B\0\x01\0\0\0\x01\xFF\xFF\0\x01g\0\x1B\x77\x40\0\0\x27\x10\0\0\0\x08consumer\0\0\0\x01\0\x05range".to_vec();
-    join.extend(400_000u32.to_be_bytes());
-    join.extend(vec![b't'; 400_000]);
-    let mut member = running.send(&[&(join.len() as u32).to_be_bytes()[..], &join].concat()).await;
-    assert!(timeout(PATIENCE, member.read_u32()).await.unwrap().unwrap() > 400_000, "it leads");
+    // A stable group whose member says 400 kB, for DescribeGroups.
+    let protocols = one!(JoinGroupRequestProtocol, name: name("range"), metadata: vec![b't'; 400_000].into());
+    let join = with!(JoinGroupRequest, group_id: name("g"), session_timeout_ms: 1_800_000, protocol_type: name("consumer"), protocols: protocols);
+    let joined = call(&running.address(), 0, join).await;
+    assert_eq!(joined.members[0].metadata.len(), 400_000, "it leads");
+    call(
+        &running.address(),
+        0,
+        with!(SyncGroupRequest, group_id: name("g"), generation_id: 1, member_id: joined.member_id),
+    )
+    .await;
     let describe = b"\0\0\0\x11\0\x0F\0\0\0\0\0\x01\xFF\xFF\0\0\0\x01\0\x01g";
     let mut slow = tokio::task::JoinSet::new();
     for _ in 0..8 {
@@ -216,6 +224,7 @@ async fn who_takes_large_answers_slowly_holds_up_no_small_ones() {
     loop {
         waiting.write_all(describe).await.unwrap();
         let Ok(length) = timeout(Duration::from_millis(500), waiting.read_u32()).await else { break };
+        assert!(length.as_ref().is_ok_and(|length| *length > 400_000), "{length:?}");
         waiting.read_exact(&mut vec![0; length.unwrap() as usize]).await.unwrap();
     }
     for _ in 0..20 {

@@ -15,11 +15,11 @@ use super::clients::read_all;
 use super::running::{Running, record_of};
 
 /// The folder of the version that is written now.
-const VERSION: &str = "v1";
+const VERSION: &str = "v2";
 /// The folder that is no version.
 const ACCESS: &str = "access";
 /// Without the process that held them they mean nothing.
-const LEFT_OUT: [&str; 3] = ["lock", "live", "address"];
+const LEFT_OUT: [&str; 4] = ["reserve", "lock", "live", "address"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
@@ -71,7 +71,8 @@ async fn list(running: &Running) -> String {
 async fn write(dir: &Path) -> Running {
     let running = Running::start(dir).await;
     let setting = ("retention.bytes".to_string(), "1000000000".to_string());
-    running.node.create_topic("orders", 1, vec![setting], false).await.unwrap();
+    let of_level_4 = ("compression.zstd.level".to_string(), "9".to_string());
+    running.node.create_topic("orders", 1, vec![setting, of_level_4], false).await.unwrap();
     running.node.create_topic("gone", 1, Vec::new(), false).await.unwrap();
     running.node.delete_topic("gone").await.unwrap();
     let client = running.client().await;

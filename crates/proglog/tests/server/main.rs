@@ -12,6 +12,7 @@ mod golden;
 mod groups;
 mod hostile;
 mod http;
+mod kafka;
 mod metrics;
 mod node;
 mod observers;

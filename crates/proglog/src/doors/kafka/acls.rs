@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
-use super::faults::told;
+use super::faults::Failure;
 use crate::access::{Action, Resource, ResourceKind, Rule};
 use crate::meta::AccessChange;
 use crate::protocol::ErrorCode;
@@ -32,6 +32,35 @@ const ACTIONS: [(Action, i8); 7] = [
     (Action::Alter, 7),
     (Action::Describe, 8),
 ];
+
+/// Kafka's operations on settings, and those on the cluster that need no rule of their own here.
+const CREATE: i8 = 5;
+const CLUSTER_ACTION: i8 = 9;
+const DESCRIBE_CONFIGS: i8 = 10;
+const ALTER_CONFIGS: i8 = 11;
+const IDEMPOTENT_WRITE: i8 = 12;
+
+impl Context {
+    /// What the client may do, with a bit for each of Kafka's operations, if it has asked for that.
+    pub(super) fn operations(&self, is_asked: bool, resource: Resource<'_>) -> i32 {
+        if !is_asked {
+            return i32::MIN;
+        }
+        let own = ACTIONS
+            .into_iter()
+            .filter(|(action, _)| *action != Action::Admin && resource.0.actions().contains(action));
+        let implied: &[(Action, i8)] = match resource.0 {
+            ResourceKind::Topic => &[(Action::Describe, DESCRIBE_CONFIGS), (Action::Alter, ALTER_CONFIGS)],
+            ResourceKind::Group => &[DESCRIBE_CONFIGS, ALTER_CONFIGS].map(|bit| (Action::Admin, bit)),
+            _ => &[CREATE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE]
+                .map(|bit| (Action::Admin, bit)),
+        };
+        let allowed = own
+            .chain(implied.iter().copied())
+            .filter(|(action, _)| self.node.permits(&self.caller, *action, resource));
+        allowed.fold(0, |bits, (_, bit)| bits | 1 << bit)
+    }
+}
 
 fn to_kafka(rule: &Rule) -> Option<AclCreation> {
     let (name, pattern_type) = match rule.stem() {
@@ -98,7 +127,8 @@ async fn change(context: &Context, add: BTreeSet<Rule>, remove: BTreeSet<Rule>) 
         return (ErrorCode::NONE.0, None);
     }
     let by = context.caller.principal.clone();
-    told(&context.node.change_access(AccessChange::ChangeRules { by, add, remove }).await)
+    let changed = context.node.change_access(AccessChange::ChangeRules { by, add, remove }).await;
+    Failure::fields(&changed.map_err(|error| ErrorCode::from(&error).because(error)))
 }
 
 /// Shows rules.

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Asked, Context, once};
+use super::faults::Failure;
+use super::repeats::once;
+use super::topics::check_new_name;
+use super::{Asked, Context};
 use crate::access::{Action, Resource};
-use crate::meta::{AUDIT_TOPIC, Topic};
+use crate::meta::{AUDIT_TOPIC, Topic, is_topic_name};
 use crate::parts::Parts;
 use crate::protocol::cluster::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, Coordinator, DescribeClusterBroker,
@@ -21,8 +24,14 @@ use crate::protocol::{APIS, ErrorCode, encode_response};
 const ELECTION_TIME: Duration = Duration::from_millis(800);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 
-/// What `FindCoordinator` calls the coordinator of a transaction.
+/// What `FindCoordinator` can ask for.
+const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
+/// From this version on, it asks for several.
+const FIND_SEVERAL: i16 = 4;
+/// What `DescribeCluster` can ask for.
+const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
 
 /// The versions of requests that the server understands.
 pub(super) fn versions(code: ErrorCode) -> ApiVersionsResponse {
@@ -40,7 +49,7 @@ pub(super) fn refuse_version(correlation_id: i32) -> Parts {
 }
 
 impl Context {
-    fn node_id(&self) -> i32 {
+    pub(super) fn node_id(&self) -> i32 {
         self.node.identity().id as i32
     }
 
@@ -59,12 +68,17 @@ impl Context {
         (self.topic_uuid(id) == uuid).then_some(id)
     }
 
+    /// The name of the topic that has this id.
+    pub(super) fn topic_name(&self, uuid: u128) -> Result<String, ErrorCode> {
+        let name = |id| self.node.meta().read(|state| state.name_of(id).map(str::to_string));
+        self.topic_id(uuid).and_then(name).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
+    }
+
     fn topic(&self, name: String, topic: &Topic) -> MetadataResponseTopic {
         let partition = |number: u32| {
             let leader = self.node.leader_of(topic.id, number);
             let nodes = &topic.replicas[number as usize];
-            let (alive, away): (Vec<u64>, Vec<u64>) =
-                nodes.iter().partition(|node| self.node.is_alive(**node));
+            let away: Vec<u64> = nodes.iter().copied().filter(|node| !self.node.is_alive(*node)).collect();
             let ids = |nodes: &[u64]| nodes.iter().map(|id| *id as i32).collect::<Vec<i32>>();
             MetadataResponsePartition {
                 error_code: leader.map_or(ErrorCode::LEADER_NOT_AVAILABLE, |_| ErrorCode::NONE).0,
@@ -72,7 +86,7 @@ impl Context {
                 leader_id: leader.map_or(-1, |(node, _)| node as i32),
                 leader_epoch: leader.map_or(-1, |(_, term)| term as i32),
                 replica_nodes: ids(nodes),
-                isr_nodes: ids(&alive),
+                isr_nodes: ids(&self.node.in_sync(topic, number, leader.map(|(node, _)| node))),
                 offline_replicas: ids(&away),
             }
         };
@@ -88,11 +102,22 @@ impl Context {
     /// The nodes that clients can reach, this one among them.
     fn brokers(&self) -> Vec<MetadataResponseBroker> {
         let (host, port) = self.address.clone();
-        let here = MetadataResponseBroker { node_id: self.node_id(), host, port: port.into(), rack: None };
-        let others = self.node.others_known().into_iter().filter_map(|(id, address)| {
-            let (host, port) = address.rsplit_once(':')?;
+        let named = |rack: String| Some(rack).filter(|rack| !rack.is_empty());
+        let here = MetadataResponseBroker {
+            node_id: self.node_id(),
+            host,
+            port: port.into(),
+            rack: named(self.node.rack()),
+        };
+        let others = self.node.others_known().into_iter().filter_map(|(id, contact)| {
+            let (host, port) = contact.clients.rsplit_once(':')?;
             let host = host.trim_matches(['[', ']']).to_string();
-            Some(MetadataResponseBroker { node_id: id as i32, host, port: port.parse().ok()?, rack: None })
+            Some(MetadataResponseBroker {
+                node_id: id as i32,
+                host,
+                port: port.parse().ok()?,
+                rack: named(contact.rack),
+            })
         });
         let is_known = self.node.verify(&self.caller).is_ok();
         std::iter::once(here).chain(others.filter(|_| is_known)).collect()
@@ -100,14 +125,26 @@ impl Context {
 
     /// The node that leads the meta log, or this one: all take changes.
     fn controller(&self) -> i32 {
-        self.node.meta().group().leader().map_or(self.node_id(), |(leader, _)| leader as i32)
+        self.coordinator().unwrap_or(self.node_id())
+    }
+
+    /// The node that leads the meta log, unless it is known to be dead.
+    pub(super) fn coordinator(&self) -> Option<i32> {
+        let meta = self.node.meta();
+        let other = || {
+            meta.group()
+                .leader()
+                .filter(|(leader, _)| self.node.is_alive(*leader))
+                .map(|(leader, _)| leader as i32)
+        };
+        meta.coordinating_term().map(|_| self.node_id()).or_else(other)
     }
 }
 
 /// The nodes, and all topics or some. One that does not exist is made, if the client and the server agree to that.
 pub(super) async fn metadata(context: &Context, asked: &Asked, request: MetadataRequest) -> MetadataResponse {
     let wants_all = request.topics.as_ref().is_none_or(|topics| topics.is_empty() && asked.version == 0);
-    let topics = if wants_all {
+    let mut topics: Vec<_> = if wants_all {
         let seen = context.node.topics().into_iter().filter(|(name, _)| context.sees(Resource::topic(name)));
         seen.map(|(name, topic)| context.topic(name, &topic)).collect()
     } else {
@@ -127,7 +164,14 @@ pub(super) async fn metadata(context: &Context, asked: &Asked, request: Metadata
         }
         topics
     };
+    for topic in &mut topics {
+        let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
+        let is_asked = request.include_topic_authorized_operations && topic.error_code == ErrorCode::NONE.0;
+        topic.topic_authorized_operations = context.operations(is_asked, resource);
+    }
     MetadataResponse {
+        cluster_authorized_operations: context
+            .operations(request.include_cluster_authorized_operations, Resource::CLUSTER),
         brokers: context.brokers(),
         cluster_id: Some(context.node.identity().cluster_id.clone()),
         controller_id: context.controller(),
@@ -138,6 +182,8 @@ pub(super) async fn metadata(context: &Context, asked: &Asked, request: Metadata
 
 async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool) -> MetadataResponseTopic {
     let MetadataRequestTopic { topic_id, name } = wanted;
+    // Java sends an empty name beside an id.
+    let name = name.filter(|name| topic_id == 0 || !name.is_empty());
     let knows_all = context.node.meta().read(|state| context.node.has_caught_up(state));
     let found = context.node.meta().read(|state| match &name {
         Some(name) => state.topic(name).map(|topic| (name.clone(), topic.clone())),
@@ -153,9 +199,11 @@ async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool)
     let found = match (found, name.clone()) {
         _ if is_hidden => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
         (Some(found), _) => Ok(found),
+        (None, Some(name)) if !is_topic_name(&name) => Err(ErrorCode::INVALID_TOPIC_EXCEPTION),
         (None, _) if !knows_all => Err(ErrorCode::LEADER_NOT_AVAILABLE),
         (None, Some(name)) if makes => make(context, &name).await.map(|topic| (name, topic)),
-        (None, _) => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        (None, Some(_)) => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        (None, None) => Err(ErrorCode::UNKNOWN_TOPIC_ID),
     };
     match found {
         Ok((name, topic)) => context.topic(name, &topic),
@@ -171,54 +219,59 @@ async fn make(context: &Context, name: &str) -> Result<Topic, ErrorCode> {
         context.node.hear_present_rules().await.map_err(|error| ErrorCode::from(&error))?;
     }
     context.may(Action::Create, Resource::topic(name))?;
+    check_new_name(context, name).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     context.node.use_topic(name).await.map_err(|fault| ErrorCode::from(&fault))
 }
 
 /// The node that coordinates a group.
 pub(super) async fn coordinator(
     context: &Context,
+    asked: &Asked,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    let known =
-        context.node.verify(&context.caller).map_err(|denied| context.node.deny(&context.caller, denied));
-    let coordinator = context.node.meta().group().leader().filter(|_| known.is_ok());
-    let coordinator = coordinator.map(|(leader, _)| leader as i32);
-    let coordinator = context.brokers().into_iter().find(|broker| Some(broker.node_id) == coordinator);
-    let (error_code, error_message) = match (known, &coordinator) {
-        (Err(_), _) => (ErrorCode::GROUP_AUTHORIZATION_FAILED.0, None),
-        _ if request.key_type == TRANSACTION => (
-            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.0,
-            Some("this server has no transactions".to_string()),
-        ),
-        (_, Some(_)) => (ErrorCode::NONE.0, None),
-        (_, None) => (
-            ErrorCode::COORDINATOR_NOT_AVAILABLE.0,
-            Some("the nodes are choosing who coordinates groups".to_string()),
-        ),
-    };
-    let nobody = MetadataResponseBroker { node_id: -1, port: -1, ..MetadataResponseBroker::default() };
-    let MetadataResponseBroker { node_id, host, port, .. } = coordinator.unwrap_or(nobody);
-    let coordinators = request.coordinator_keys.into_iter().map(|key| Coordinator {
-        key,
-        node_id,
-        host: host.clone(),
-        port,
-        error_code,
-        error_message: error_message.clone(),
-    });
-    FindCoordinatorResponse {
-        throttle_time_ms: 0,
-        error_code,
-        error_message: error_message.clone(),
-        coordinators: coordinators.collect(),
-        node_id,
-        host,
-        port,
+    let deadline = Instant::now() + ELECTION_TIME;
+    while context.coordinator().is_none() && Instant::now() < deadline {
+        tokio::time::sleep(LOOK_AGAIN_AFTER).await;
     }
+    let coordinator = context.coordinator();
+    let coordinator = context.brokers().into_iter().find(|broker| Some(broker.node_id) == coordinator);
+    let find = |key: &str| match request.key_type {
+        GROUP => {
+            context.may(Action::Describe, Resource::group(key))?;
+            coordinator.clone().ok_or_else(|| {
+                ErrorCode::COORDINATOR_NOT_AVAILABLE.because("the nodes are choosing who coordinates groups")
+            })
+        }
+        TRANSACTION => {
+            Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.because("this server has no transactions"))
+        }
+        _ => Err(ErrorCode::INVALID_REQUEST.because("only groups have coordinators")),
+    };
+    let answer = |key: String| {
+        let found = find(&key);
+        let (error_code, error_message) = Failure::fields(&found);
+        let (node_id, host, port) =
+            found.map_or((-1, String::new(), -1), |node| (node.node_id, node.host, node.port));
+        Coordinator { key, node_id, host, port, error_code, error_message }
+    };
+    if asked.version >= FIND_SEVERAL {
+        let coordinators = request.coordinator_keys.into_iter().map(answer).collect();
+        return FindCoordinatorResponse { coordinators, ..FindCoordinatorResponse::default() };
+    }
+    let Coordinator { node_id, host, port, error_code, error_message, .. } = answer(request.key);
+    FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
 /// The nodes alone.
 pub(super) async fn describe(context: &Context, request: DescribeClusterRequest) -> DescribeClusterResponse {
+    if request.endpoint_type != BROKERS {
+        let ErrorCode(error_code) = match request.endpoint_type {
+            CONTROLLERS => ErrorCode::MISMATCHED_ENDPOINT_TYPE,
+            _ => ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
+        };
+        let error_message = Some("all nodes are brokers".to_string());
+        return DescribeClusterResponse { error_code, error_message, ..DescribeClusterResponse::default() };
+    }
     let broker = |MetadataResponseBroker { node_id, host, port, rack }| DescribeClusterBroker {
         broker_id: node_id,
         host,
@@ -226,7 +279,8 @@ pub(super) async fn describe(context: &Context, request: DescribeClusterRequest)
         rack,
     };
     DescribeClusterResponse {
-        endpoint_type: request.endpoint_type,
+        cluster_authorized_operations: context
+            .operations(request.include_cluster_authorized_operations, Resource::CLUSTER),
         cluster_id: context.node.identity().cluster_id.clone(),
         controller_id: context.controller(),
         brokers: context.brokers().into_iter().map(broker).collect(),
@@ -261,6 +315,7 @@ pub(super) async fn log_dirs(context: &Context, request: DescribeLogDirsRequest)
     let result = DescribeLogDirsResult {
         log_dir: context.node.dir().display().to_string(),
         topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(),
+        total_bytes: context.node.env().disk.total_bytes(context.node.dir()).map_or(-1, |bytes| bytes as i64),
         usable_bytes: context.node.free_bytes().map_or(-1, |bytes| bytes as i64),
         ..DescribeLogDirsResult::default()
     };

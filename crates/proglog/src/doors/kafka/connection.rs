@@ -1,4 +1,6 @@
-//! One connection: requests are begun and answered in their order, and several may be on their way.
+//! One connection: requests take effect and are answered in their order, and several may be on their way.
+//!
+//! Batches go into their logs when they are read. Any other request acts when all before it are answered, and later batches wait for that.
 
 use std::future::poll_fn;
 use std::io;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::login::Login;
@@ -71,7 +73,7 @@ pub(in crate::doors) async fn serve(context: Context, seat: &Seat, stream: BoxSt
     let (reader, writer) = tokio::io::split(stream);
     let (begun, answers) = mpsc::channel(ON_THEIR_WAY_MAX);
     let budget = context.budget.clone();
-    let requests = Requests { reader, inbox: BytesMut::new() };
+    let requests = Requests { reader, inbox: BytesMut::new(), acting: None };
     let metrics = Arc::clone(context.node.metrics());
     let writing = write_answers(writer, answers, &budget, &metrics);
     tokio::pin!(writing);
@@ -110,6 +112,11 @@ async fn read_requests(
         };
         let Some((request, taken)) = next else { return Ok(()) };
         let mut taken = Some(taken);
+        let acting = (!request.starts_with(&ProduceRequest::API.key.to_be_bytes())).then(|| {
+            let (acting, acted) = oneshot::channel();
+            requests.acting = Some(acted);
+            acting
+        });
         let checking = seat.guessing.try_lock();
         let answered = login.take(&mut context, &request).await?;
         if seat.is_stranger() && context.node.verify(&context.caller).is_ok() {
@@ -122,9 +129,9 @@ async fn read_requests(
             None => Box::pin(begin(&context, request, &mut taken)).await?,
         };
         // In one box: the queue has room for 32, also while the connection is idle.
-        let response = match taken {
-            Some(taken) => Box::pin(response.inspect(|_| drop(taken))),
-            None => response,
+        let response = match (taken, acting) {
+            (None, None) => response,
+            held => Box::pin(response.inspect(|_| drop(held))),
         };
         if begun.send(response).await.is_err() {
             break;
@@ -188,6 +195,8 @@ struct Requests {
     reader: ReadHalf<BoxStream>,
     /// What was read and is not part of an earlier request. Without any, it has no memory.
     inbox: BytesMut,
+    /// It closes when the last request that brings no records has had its effect.
+    acting: Option<oneshot::Receiver<()>>,
 }
 
 impl Requests {
@@ -226,6 +235,10 @@ impl Requests {
         let length = self.inbox.get_u32() as usize;
         let kind = i16::from_be_bytes([self.inbox[0], self.inbox[1]]);
         let has_records = kind == ProduceRequest::API.key;
+        // Before its body is read, so that it holds no memory meanwhile.
+        if let Some(acting) = self.acting.take_if(|_| has_records) {
+            let _closed = acting.await;
+        }
         let limit = if has_records { REQUEST_BYTES_MAX } else { PLAIN_REQUEST_BYTES_MAX };
         if length > limit { Err(Ended::TooLarge(length)) } else { Ok(Some(length)) }
     }

@@ -1,9 +1,9 @@
 //! Which error of ours is which of Kafka's. Clients decide by it whether they try again.
 
-use crate::batch::BatchFault;
+use crate::batch::{BadRecord, BatchFault, Rejected};
 use crate::groups::GroupFault;
 use crate::meta::{MetaError, Refused};
-use crate::node::{AppendFault, PartitionFault, TopicFault};
+use crate::node::{AppendFault, NotAppended, PartitionFault, TopicFault};
 use crate::partition::{FetchError, ProduceError, Refusal};
 use crate::protocol::ErrorCode;
 use crate::raft::WriteError;
@@ -38,8 +38,10 @@ impl From<&BatchFault> for ErrorCode {
     fn from(fault: &BatchFault) -> Self {
         match fault {
             // Producers send it again.
-            BatchFault::Checksum { .. } => ErrorCode::CORRUPT_MESSAGE,
-            BatchFault::Magic(_) => ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT,
+            BatchFault::Checksum { .. } | BatchFault::Length { .. } | BatchFault::Magic(2..) => {
+                ErrorCode::CORRUPT_MESSAGE
+            }
+            BatchFault::Transactional => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
             BatchFault::OverLimit { .. } => ErrorCode::MESSAGE_TOO_LARGE,
             _ => ErrorCode::INVALID_RECORD,
         }
@@ -61,6 +63,22 @@ impl From<&AppendFault> for ErrorCode {
                 Refusal::Gap { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
                 Refusal::Old { .. } => ErrorCode::DUPLICATE_SEQUENCE_NUMBER,
             },
+        }
+    }
+}
+
+impl From<&NotAppended> for ErrorCode {
+    fn from(fault: &NotAppended) -> Self {
+        let is_of_time =
+            |(_, bad): &(u32, BadRecord)| matches!(bad, BadRecord::Ahead { .. } | BadRecord::Behind { .. });
+        match fault {
+            NotAppended::Fault(fault) => fault.into(),
+            NotAppended::Rejected(Rejected::Batch(fault)) => fault.into(),
+            NotAppended::Rejected(Rejected::Records(bad)) if bad.iter().any(is_of_time) => {
+                ErrorCode::INVALID_TIMESTAMP
+            }
+            NotAppended::Rejected(Rejected::Records(_)) => ErrorCode::INVALID_RECORD,
+            NotAppended::TooFewReplicas { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
         }
     }
 }
@@ -108,6 +126,7 @@ impl From<&MetaError> for ErrorCode {
 impl From<&TopicFault> for ErrorCode {
     fn from(fault: &TopicFault) -> Self {
         match fault {
+            TopicFault::Meta(MetaError::NoLeader | MetaError::Write(_)) => ErrorCode::REQUEST_TIMED_OUT,
             TopicFault::Meta(error) => error.into(),
             TopicFault::Partition(fault) => fault.into(),
             TopicFault::Write(error) => error.into(),
@@ -137,6 +156,38 @@ impl From<&GroupFault> for ErrorCode {
     }
 }
 
+/// Why a part of a request is not carried out, for programs and for people.
+#[derive(Clone, Debug)]
+pub(super) struct Failure(ErrorCode, Option<String>);
+
+impl Failure {
+    /// The two fields of an answer.
+    pub(super) fn fields<T>(outcome: &Result<T, Failure>) -> (i16, Option<String>) {
+        outcome
+            .as_ref()
+            .err()
+            .map_or((ErrorCode::NONE.0, None), |Failure(code, message)| (code.0, message.clone()))
+    }
+}
+
+impl From<ErrorCode> for Failure {
+    fn from(code: ErrorCode) -> Self {
+        Failure(code, None)
+    }
+}
+
+impl From<TopicFault> for Failure {
+    fn from(fault: TopicFault) -> Self {
+        ErrorCode::from(&fault).because(fault)
+    }
+}
+
+impl ErrorCode {
+    pub(super) fn because(self, reason: impl ToString) -> Failure {
+        Failure(self, Some(reason.to_string()))
+    }
+}
+
 /// The number of an outcome.
 pub(super) fn code_of<T, E>(outcome: &Result<T, E>) -> i16
 where
@@ -146,12 +197,4 @@ where
         Ok(_) => ErrorCode::NONE.0,
         Err(error) => ErrorCode::from(error).0,
     }
-}
-
-/// Its number, and what it says.
-pub(super) fn told<T, E: std::fmt::Display>(outcome: &Result<T, E>) -> (i16, Option<String>)
-where
-    for<'a> ErrorCode: From<&'a E>,
-{
-    (code_of(outcome), outcome.as_ref().err().map(ToString::to_string))
 }

@@ -7,19 +7,19 @@ use bytes::Bytes;
 use futures_util::future::{join_all, select_all};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Answer, Asked, Context};
+use super::offsets::check_epoch;
+use super::repeats::keep_last;
+use super::{Answer, Asked, Context, WAIT_MAX};
 use crate::access::{Action, Resource};
 use crate::batch::Batches;
 use crate::doors::context::stopping;
 use crate::partition::{FetchError, Partition, ReadError};
 use crate::protocol::records::{
-    FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
+    DivergingEpoch, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse,
+    PartitionData,
 };
 use crate::protocol::{ErrorCode, encode_response};
 use crate::tier::{Preparation, TierError};
-
-/// Nobody waits longer for records.
-const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// The store is asked for so many partitions of a request at the same time. Clients let their partitions take turns.
 const PREPARED_MAX: usize = 32;
@@ -47,6 +47,12 @@ struct Wanted {
     source: Source,
 }
 
+impl Wanted {
+    fn has_news(&self) -> bool {
+        matches!(self.source, Source::AtHand) && self.next_offset != self.asked.fetch_offset
+    }
+}
+
 /// Whether reading a partition would hold up the others.
 enum Source {
     /// The log has the records, or the cache.
@@ -59,23 +65,28 @@ enum Source {
 }
 
 /// Answers when there are enough records, or the time is over.
-pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchRequest) -> Answer {
+pub(super) async fn fetch(context: &Context, asked: &Asked, mut request: FetchRequest) -> Answer {
     let answer = |response, taken| {
         let frame = encode_response::<FetchRequest>(&response, asked.version, asked.correlation_id);
         Answer::holding(frame, taken)
     };
     let mut deadline =
         Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
-    if request.session_id != 0 {
-        // There are no sessions: a client that hears so names all its partitions each time.
+    if !(-1..=0).contains(&request.session_epoch) {
+        // It goes on with a session, and there are none. A client that hears so names all its partitions each time.
         let error_code = ErrorCode::FETCH_SESSION_ID_NOT_FOUND.0;
         return answer(FetchResponse { error_code, ..FetchResponse::default() }, None);
     }
+    keep_last(
+        &mut request.topics,
+        |topic| ((topic.topic_id, topic.topic.clone()), &mut topic.partitions),
+        |asked| asked.partition,
+    );
     let by_id = asked.version >= BY_ID;
     let mut topics = Vec::with_capacity(request.topics.len());
     for FetchTopic { topic: name, topic_id: id, partitions: wanted } in request.topics {
         let mut partitions = Vec::with_capacity(wanted.len());
-        let name = if by_id { name_of(context, id) } else { Ok(name) };
+        let name = if by_id { context.topic_name(id) } else { Ok(name) };
         let allowed = name
             .as_ref()
             .map_err(|code| *code)
@@ -122,8 +133,7 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
                 (wanted.log_bytes, wanted.next_offset) = (partition.log_bytes(), partition.next_offset());
                 has_stored |= is_at_hand && partition.is_only_stored(wanted.asked.fetch_offset);
             }
-            has_news |=
-                wanted.partition.is_err() || is_at_hand && wanted.next_offset != wanted.asked.fetch_offset;
+            has_news |= wanted.partition.is_err() || wanted.has_news();
         }
         let wanted_bytes = if has_news { max_bytes.max(batch_bytes) } else { 0 };
         let mut taken = match has_stored {
@@ -137,7 +147,8 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
             continue;
         }
         taken.shrink_to(read_bytes);
-        let is_enough = has_fault || read_bytes >= min_bytes || Instant::now() >= deadline;
+        let is_enough =
+            has_fault || topics.is_empty() || read_bytes >= min_bytes || Instant::now() >= deadline;
         if is_enough || has_more(&topics, &responses) {
             return answer(FetchResponse { responses, ..FetchResponse::default() }, Some(taken));
         }
@@ -159,13 +170,6 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
             wanted.partition = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
     }
-}
-
-/// The name of the topic that has this id.
-fn name_of(context: &Context, topic: u128) -> Result<String, ErrorCode> {
-    let id = context.topic_id(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
-    let name = context.node.meta().read(|state| state.name_of(id).map(str::to_string));
-    name.ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
 }
 
 /// Asks the store for all partitions that need it side by side, so that none waits for another. One alone is simply read. Returns
@@ -217,56 +221,81 @@ async fn wait_for_store(topics: &[WantedTopic]) {
 /// Reads each partition, as long as there is room. Also returns how many bytes that are, and whether something went wrong:
 /// then the client must hear of it now.
 async fn read_all(topics: &[WantedTopic], max_bytes: usize) -> (Vec<FetchableTopicResponse>, usize, bool) {
-    let (mut read_bytes, mut has_fault) = (0, false);
+    let (mut room, mut read_bytes, mut has_fault) = (max_bytes, 0, false);
     let mut responses = Vec::with_capacity(topics.len());
     for topic in topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for Wanted { partition, asked, source, .. } in &topic.partitions {
+        for wanted in &topic.partitions {
+            let limit_bytes = room.min(wanted.asked.partition_max_bytes.max(0) as usize);
             let mut data = PartitionData {
-                partition_index: asked.partition,
+                partition_index: wanted.asked.partition,
                 high_watermark: -1,
                 records: Some(Bytes::new()),
                 ..PartitionData::default()
             };
-            let room = max_bytes.saturating_sub(read_bytes);
-            let enough = asked.partition_max_bytes.max(0) as usize;
-            match partition {
-                // Its topic was deleted meanwhile.
-                Ok(partition) if partition.is_stopped() => {
-                    data.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER.0;
+            // The first batch is sent however large it is: else nobody would ever get past it.
+            match read(wanted, limit_bytes, read_bytes == 0).await {
+                // Its next batch is too large, and was read in vain. That happens to a few partitions at most.
+                Ok(Read::Batches(batches)) if batches.is_empty() && wanted.has_news() => {
+                    room = (room - limit_bytes) / 2
                 }
-                Ok(partition) => {
-                    let read = match source {
-                        Source::Failed(error) => Err(FetchError::Read(ReadError::Store(error.clone()))),
-                        // At least one batch, however large: else nobody would ever get past it.
-                        Source::AtHand if room > 0 || read_bytes == 0 => {
-                            partition.fetch_from_leader(asked.fetch_offset, enough, room).await
-                        }
-                        _ => Ok(Bytes::new()),
-                    };
-                    data.high_watermark = partition.next_offset();
-                    data.last_stable_offset = data.high_watermark;
-                    data.log_start_offset = partition.start_offset();
-                    match read {
-                        Ok(batches) => {
-                            read_bytes += batches.len();
-                            data.records = Some(batches);
-                        }
-                        Err(error) => {
-                            log_damage(partition, &error);
-                            data.error_code = ErrorCode::from(&error).0;
-                        }
-                    }
+                Ok(Read::Batches(batches)) => {
+                    (room, read_bytes) = (room.saturating_sub(batches.len()), read_bytes + batches.len());
+                    data.records = Some(batches);
                 }
-                Err(code) => data.error_code = code.0,
+                Ok(Read::Diverged(end)) => (data.diverging_epoch, has_fault) = (Some(end), true),
+                Err(code) => (data.error_code, has_fault) = (code.0, true),
             }
-            has_fault |= data.error_code != ErrorCode::NONE.0;
+            if let Ok(partition) = &wanted.partition {
+                data.high_watermark = partition.next_offset();
+                data.last_stable_offset = data.high_watermark;
+                data.log_start_offset = partition.start_offset();
+            }
             partitions.push(data);
         }
         let (topic, topic_id) = (topic.name.clone(), topic.id);
         responses.push(FetchableTopicResponse { topic, topic_id, partitions });
     }
     (responses, read_bytes, has_fault)
+}
+
+enum Read {
+    Batches(Bytes),
+    /// The client has read records that the log does not have.
+    Diverged(DivergingEpoch),
+}
+
+async fn read(
+    Wanted { partition, asked, source, .. }: &Wanted,
+    limit_bytes: usize,
+    at_least_one: bool,
+) -> Result<Read, ErrorCode> {
+    let partition = partition.as_ref().map_err(|code| *code)?;
+    if partition.is_stopped() {
+        // Its topic was deleted meanwhile.
+        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    }
+    let epoch = check_epoch(partition, asked.current_leader_epoch)?;
+    let failed = |error: FetchError| {
+        log_damage(partition, &error);
+        ErrorCode::from(&error)
+    };
+    let is_plain = asked.last_fetched_epoch == epoch && asked.fetch_offset <= partition.next_offset();
+    if asked.last_fetched_epoch > 0 && !is_plain && asked.fetch_offset >= partition.start_offset() {
+        partition.group().confirm_lead().await.map_err(|error| failed(error.into()))?;
+        let end =
+            partition.end_of_epoch(asked.last_fetched_epoch).await.map_err(|error| failed(error.into()))?;
+        let (epoch, end_offset) = end.ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
+        if epoch < asked.last_fetched_epoch || end_offset < asked.fetch_offset {
+            return Ok(Read::Diverged(DivergingEpoch { epoch, end_offset }));
+        }
+    }
+    let batches = match source {
+        Source::Failed(error) => Err(FetchError::Read(ReadError::Store(error.clone()))),
+        Source::AtHand => partition.fetch_from_leader(asked.fetch_offset, limit_bytes, at_least_one).await,
+        Source::Coming(_) | Source::Later => Ok(Bytes::new()),
+    };
+    batches.map(Read::Batches).map_err(failed)
 }
 
 /// Whether there was more than a client could get at once. It does not wait for what comes later then.

@@ -1,26 +1,23 @@
-//! Consumer groups.
+//! Consumer groups and their members.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::faults::code_of;
-use super::{Asked, Context, once};
+use super::repeats::once;
+use super::{Asked, Context};
 use crate::access::{Action, Resource};
 use crate::doors::context::stopping;
 use crate::groups::{Assigned, Caller, GroupFault, Joined, Joining};
-use crate::meta::{CommittedOffset, ConsumerGroup, MetaCommand, MetaState};
+use crate::meta::ConsumerGroup;
 use crate::protocol::ErrorCode;
 use crate::protocol::groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
     DescribeGroupsResponse, DescribedGroup, DescribedGroupMember, HeartbeatRequest, HeartbeatResponse,
     JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse,
-    ListGroupsRequest, ListGroupsResponse, ListedGroup, MemberIdentity, MemberResponse, OffsetCommitRequest,
-    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetDeleteRequest,
-    OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic, OffsetFetchRequest,
-    OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
-    OffsetFetchResponseTopic, SyncGroupRequest, SyncGroupResponse,
+    ListGroupsRequest, ListGroupsResponse, ListedGroup, MemberIdentity, MemberResponse, SyncGroupRequest,
+    SyncGroupResponse,
 };
 
 /// From this version on, a new member is first told its id, and joins with it.
@@ -28,12 +25,10 @@ const JOIN_WITH_RETURN: i16 = 4;
 /// From this version on, a leader understands that it has nothing to share out.
 const JOIN_WITH_SKIP: i16 = 9;
 /// The longest time that a member can be silent, as in Kafka.
-const SESSION_MAX_MS: i32 = 30 * 60 * 1000;
-/// The longest text that can be kept with an offset, as in Kafka.
-const METADATA_BYTES_MAX: usize = 4096;
+pub(super) const SESSION_MAX_MS: i32 = 30 * 60 * 1000;
 
-/// The longest id of a group or member.
-const ID_BYTES_MAX: usize = 1024;
+/// The longest id of a group or member: what older versions of answers can hold.
+pub(super) const ID_BYTES_MAX: usize = i16::MAX as usize;
 /// What a member can say when it joins, and for how many ways to share partitions out.
 const MEMBER_BYTES_MAX: usize = 512 << 10;
 const PROTOCOLS_MAX: usize = 16;
@@ -50,8 +45,10 @@ async fn unless_stopping<T>(
     }
 }
 
-fn is_group_id(id: &str) -> bool {
-    (1..=ID_BYTES_MAX).contains(&id.len())
+/// Decides whether the client may do something with a group that can have members.
+pub(super) fn check_group(context: &Context, action: Action, id: &str) -> Result<(), ErrorCode> {
+    context.may(action, Resource::group(id))?;
+    if (1..=ID_BYTES_MAX).contains(&id.len()) { Ok(()) } else { Err(ErrorCode::INVALID_GROUP_ID) }
 }
 
 /// Joins a member. Answers when all members are there.
@@ -63,18 +60,18 @@ pub(super) async fn join(context: &Context, asked: &Asked, request: JoinGroupReq
         protocol_name: Some(String::new()),
         ..JoinGroupResponse::default()
     };
-    if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
+    if let Err(code) = check_group(context, Action::Consume, &request.group_id) {
         return refused(code, String::new());
     }
     let is_too_long = |text: &str| text.len() > ID_BYTES_MAX;
-    if !is_group_id(&request.group_id) || request.group_instance_id.as_deref().is_some_and(is_too_long) {
+    if request.group_instance_id.as_deref().is_some_and(is_too_long) {
         return refused(ErrorCode::INVALID_GROUP_ID, String::new());
     }
     let said = request.protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len());
     if request.protocols.len() > PROTOCOLS_MAX || said.sum::<usize>() > MEMBER_BYTES_MAX {
         return refused(ErrorCode::INVALID_REQUEST, request.member_id);
     }
-    if !(1..=SESSION_MAX_MS).contains(&request.session_timeout_ms) {
+    if !(context.node.defaults().session_min_ms..=SESSION_MAX_MS).contains(&request.session_timeout_ms) {
         return refused(ErrorCode::INVALID_SESSION_TIMEOUT, request.member_id);
     }
     let session_timeout = Duration::from_millis(request.session_timeout_ms as u64);
@@ -123,7 +120,7 @@ pub(super) async fn join(context: &Context, asked: &Asked, request: JoinGroupReq
 
 /// Brings the partitions of all members from the leader, or asks for one's own.
 pub(super) async fn sync(context: &Context, request: SyncGroupRequest) -> SyncGroupResponse {
-    if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
+    if let Err(code) = check_group(context, Action::Consume, &request.group_id) {
         return SyncGroupResponse { error_code: code.0, ..SyncGroupResponse::default() };
     }
     let caller = Caller {
@@ -133,7 +130,8 @@ pub(super) async fn sync(context: &Context, request: SyncGroupRequest) -> SyncGr
     };
     let assignments =
         request.assignments.into_iter().map(|assignment| (assignment.member_id, assignment.assignment));
-    let assigned = context.node.groups().sync(&request.group_id, &caller, assignments.collect());
+    let protocol = (request.protocol_type.as_deref(), request.protocol_name.as_deref());
+    let assigned = context.node.groups().sync(&request.group_id, &caller, protocol, assignments.collect());
     match unless_stopping(context, assigned).await {
         Ok(Assigned { protocol_type, protocol, assignment }) => SyncGroupResponse {
             protocol_type: Some(protocol_type),
@@ -149,7 +147,7 @@ pub(super) async fn sync(context: &Context, request: SyncGroupRequest) -> SyncGr
 
 /// Notes that a member lives.
 pub(super) async fn heartbeat(context: &Context, request: HeartbeatRequest) -> HeartbeatResponse {
-    if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
+    if let Err(code) = check_group(context, Action::Consume, &request.group_id) {
         return HeartbeatResponse { error_code: code.0, ..HeartbeatResponse::default() };
     }
     let caller = Caller {
@@ -167,159 +165,34 @@ pub(super) async fn leave(
     asked: &Asked,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
-    if let Err(code) = context.may(Action::Consume, Resource::group(&request.group_id)) {
+    if let Err(code) = check_group(context, Action::Consume, &request.group_id) {
         return LeaveGroupResponse { error_code: code.0, ..LeaveGroupResponse::default() };
     }
     let groups = context.node.groups();
     if asked.version < 3 {
-        let left = groups.leave(&request.group_id, &request.member_id, None);
+        let left = groups.leave(&request.group_id, &request.member_id, None).await;
         return LeaveGroupResponse { error_code: code_of(&left), ..LeaveGroupResponse::default() };
     }
-    let members =
-        request.members.into_iter().map(|MemberIdentity { member_id, group_instance_id, .. }| {
-            let left = groups.leave(&request.group_id, &member_id, group_instance_id.as_deref());
-            MemberResponse { member_id, group_instance_id, error_code: code_of(&left) }
-        });
-    LeaveGroupResponse { members: members.collect(), ..LeaveGroupResponse::default() }
-}
-
-/// The id and the partitions of a topic that the client may read.
-fn consumed(context: &Context, name: &str) -> Result<(u32, u32), ErrorCode> {
-    context.may(Action::Consume, Resource::topic(name))?;
-    let found = context.node.meta().read(|state| state.topic(name).map(|topic| (topic.id, topic.partitions)));
-    found.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
-}
-
-/// Notes how far a group has read.
-pub(super) async fn commit(context: &Context, request: OffsetCommitRequest) -> OffsetCommitResponse {
-    let (mut offsets, mut refused) = (Vec::new(), BTreeMap::new());
-    let is_member = context.may(Action::Consume, Resource::group(&request.group_id));
-    for (at, topic) in request.topics.iter().enumerate() {
-        let known = is_member.and_then(|()| consumed(context, &topic.name));
-        for partition in &topic.partitions {
-            let index = partition.partition_index;
-            let metadata = partition.committed_metadata.clone().unwrap_or_default();
-            let code = match known {
-                Ok((_, partitions)) if !(0..partitions as i32).contains(&index) => {
-                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-                }
-                Ok(_) if metadata.len() > METADATA_BYTES_MAX => ErrorCode::OFFSET_METADATA_TOO_LARGE,
-                Ok((id, _)) => {
-                    let offset = CommittedOffset {
-                        offset: partition.committed_offset,
-                        leader_epoch: partition.committed_leader_epoch,
-                        metadata,
-                    };
-                    offsets.push((id, index as u32, offset));
-                    continue;
-                }
-                Err(code) => code,
-            };
-            refused.insert((at, index), code.0);
+    let mut members = Vec::with_capacity(request.members.len());
+    for MemberIdentity { member_id, group_instance_id, .. } in request.members {
+        let left = groups.leave(&request.group_id, &member_id, group_instance_id.as_deref()).await;
+        if left == Err(GroupFault::Elsewhere) {
+            return LeaveGroupResponse { error_code: code_of(&left), ..LeaveGroupResponse::default() };
         }
+        members.push(MemberResponse { member_id, group_instance_id, error_code: code_of(&left) });
     }
-    let caller = Caller {
-        member_id: &request.member_id,
-        instance_id: request.group_instance_id.as_deref(),
-        generation: request.generation_id,
-    };
-    let code = match offsets.is_empty() {
-        _ if !is_group_id(&request.group_id) => ErrorCode::INVALID_GROUP_ID.0,
-        true => ErrorCode::NONE.0,
-        false => code_of(&context.node.groups().commit(&request.group_id, &caller, offsets).await),
-    };
-    let topics = request.topics.into_iter().enumerate().map(|(at, topic)| {
-        let partitions = topic.partitions.iter().map(|partition| OffsetCommitResponsePartition {
-            partition_index: partition.partition_index,
-            error_code: *refused.get(&(at, partition.partition_index)).unwrap_or(&code),
-        });
-        OffsetCommitResponseTopic { partitions: partitions.collect(), name: topic.name }
-    });
-    OffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
-}
-
-/// How far groups have read.
-pub(super) async fn committed(
-    context: &Context,
-    asked: &Asked,
-    request: OffsetFetchRequest,
-) -> OffsetFetchResponse {
-    // Only the coordinator knows the last commit.
-    let confirmed = context.node.groups().confirm().await.map_err(|fault| ErrorCode::from(&fault));
-    let read = |group_id: &str, wanted: Option<_>| {
-        let allowed = context.may(Action::Describe, Resource::group(group_id)).and(confirmed);
-        let are_named = wanted.is_some();
-        let mut topics = context.node.meta().read(|state| offsets_of(state, group_id, wanted));
-        topics.retain(|topic| are_named || allowed.is_ok() && context.sees(Resource::topic(&topic.name)));
-        for topic in &mut topics {
-            let Err(code) =
-                allowed.and_then(|()| context.may(Action::Describe, Resource::topic(&topic.name)))
-            else {
-                continue;
-            };
-            for partition in &mut topic.partitions {
-                (partition.error_code, partition.metadata) = (code.0, Some(String::new()));
-                (partition.committed_offset, partition.committed_leader_epoch) = (-1, -1);
-            }
-        }
-        (topics, allowed.err().unwrap_or(ErrorCode::NONE).0)
-    };
-    if asked.version < 8 {
-        let (topics, error_code) = read(&request.group_id, request.topics);
-        return OffsetFetchResponse { topics, error_code, ..OffsetFetchResponse::default() };
-    }
-    let groups = once(request.groups, |group| group.group_id.clone()).into_iter().map(|group| {
-        let (topics, error_code) = read(&group.group_id, group.topics);
-        OffsetFetchResponseGroup { group_id: group.group_id, topics, error_code }
-    });
-    OffsetFetchResponse { groups: groups.collect(), ..OffsetFetchResponse::default() }
-}
-
-/// The offsets that a group has committed: for some partitions, or all that it has.
-fn offsets_of(
-    state: &MetaState,
-    group_id: &str,
-    wanted: Option<Vec<OffsetFetchRequestTopic>>,
-) -> Vec<OffsetFetchResponseTopic> {
-    let none = BTreeMap::new();
-    let offsets = state.group(group_id).map_or(&none, |group| &group.offsets);
-    let wanted = wanted.unwrap_or_else(|| {
-        let of_topic = |id: u32| offsets.range((id, 0)..=(id, u32::MAX)).map(|((_, index), _)| *index as i32);
-        let topics = state.topics().map(|(name, topic)| OffsetFetchRequestTopic {
-            name: name.to_string(),
-            partition_indexes: of_topic(topic.id).collect(),
-        });
-        topics.filter(|topic| !topic.partition_indexes.is_empty()).collect()
-    });
-    let partition = |id: Option<u32>, index: i32| {
-        let offset = id.and_then(|id| offsets.get(&(id, index as u32)));
-        OffsetFetchResponsePartition {
-            partition_index: index,
-            committed_offset: offset.map_or(-1, |offset| offset.offset),
-            committed_leader_epoch: offset.map_or(-1, |offset| offset.leader_epoch),
-            metadata: Some(offset.map_or(String::new(), |offset| offset.metadata.clone())),
-            error_code: ErrorCode::NONE.0,
-        }
-    };
-    // Each once, since a text can go with an offset. Some clients name a topic more than once, with other partitions.
-    let mut seen = BTreeMap::<String, BTreeSet<i32>>::new();
-    let topics = wanted.into_iter().map(|topic| {
-        let id = state.topic(&topic.name).map(|topic| topic.id);
-        // By name: whether there is such a topic may be a secret.
-        let seen = seen.entry(topic.name.clone()).or_default();
-        let indexes = topic.partition_indexes.into_iter().filter(|index| seen.insert(*index));
-        OffsetFetchResponseTopic {
-            partitions: indexes.map(|index| partition(id, index)).collect(),
-            name: topic.name,
-        }
-    });
-    topics.collect()
+    LeaveGroupResponse { members, ..LeaveGroupResponse::default() }
 }
 
 /// All groups.
 pub(super) async fn list(context: &Context, request: ListGroupsRequest) -> ListGroupsResponse {
     // Clients ask all nodes, and put the answers together.
-    let is_coordinator = context.node.meta().leading_term().is_some();
+    let is_coordinator = context.node.meta().coordinating_term().is_some();
+    if !is_coordinator && context.coordinator().is_none_or(|node| node == context.node_id()) {
+        // No node would name them.
+        let ErrorCode(error_code) = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+        return ListGroupsResponse { error_code, ..ListGroupsResponse::default() };
+    }
     let groups = if is_coordinator { context.node.groups().look_at_all() } else { Vec::new() };
     let groups = groups.into_iter().map(|(group_id, group, state)| ListedGroup {
         group_id,
@@ -327,7 +200,11 @@ pub(super) async fn list(context: &Context, request: ListGroupsRequest) -> ListG
         group_state: state.to_string(),
     });
     let is_wanted = |group: &ListedGroup| {
-        (request.states_filter.is_empty() || request.states_filter.contains(&group.group_state))
+        (request.states_filter.is_empty()
+            || request
+                .states_filter
+                .iter()
+                .any(|state| state.trim().eq_ignore_ascii_case(&group.group_state)))
             && context.sees(Resource::group(&group.group_id))
     };
     ListGroupsResponse { groups: groups.filter(is_wanted).collect(), ..ListGroupsResponse::default() }
@@ -335,7 +212,7 @@ pub(super) async fn list(context: &Context, request: ListGroupsRequest) -> ListG
 
 /// Groups with their members.
 pub(super) async fn describe(context: &Context, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
-    let is_coordinator = context.node.meta().leading_term().is_some();
+    let is_coordinator = context.node.meta().coordinating_term().is_some();
     let groups = once(request.groups, String::clone).into_iter().map(|group_id| {
         let denied = context.may(Action::Describe, Resource::group(&group_id)).err();
         if let Some(ErrorCode(error_code)) =
@@ -343,22 +220,25 @@ pub(super) async fn describe(context: &Context, request: DescribeGroupsRequest) 
         {
             return DescribedGroup { group_id, error_code, ..DescribedGroup::default() };
         }
-        let Some((ConsumerGroup { generation, .. }, state)) = context.node.groups().look(&group_id) else {
-            return DescribedGroup { group_id, group_state: "Dead".to_string(), ..DescribedGroup::default() };
-        };
+        let (ConsumerGroup { generation, .. }, state) =
+            context.node.groups().look(&group_id).unwrap_or((ConsumerGroup::default(), "Dead"));
+        // Until then, the protocol may become another one.
+        let is_stable = state == "Stable";
         let members = generation.members.into_iter().map(|member| DescribedGroupMember {
             member_id: member.id,
             group_instance_id: Some(member.instance_id).filter(|id| !id.is_empty()),
             client_id: member.client_id,
             client_host: member.host,
-            member_metadata: Bytes::from(member.metadata),
+            member_metadata: if is_stable { member.metadata.into() } else { Bytes::new() },
             member_assignment: Bytes::from(member.assignment),
         });
         DescribedGroup {
+            authorized_operations: context
+                .operations(request.include_authorized_operations, Resource::group(&group_id)),
             group_state: state.to_string(),
             group_id,
             protocol_type: generation.protocol_type,
-            protocol_data: generation.protocol,
+            protocol_data: if is_stable { generation.protocol } else { String::new() },
             members: members.collect(),
             ..DescribedGroup::default()
         }
@@ -369,7 +249,7 @@ pub(super) async fn describe(context: &Context, request: DescribeGroupsRequest) 
 /// Forgets groups.
 pub(super) async fn delete(context: &Context, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
-    for group_id in request.groups_names {
+    for group_id in once(request.groups_names, String::clone) {
         let error_code = match context.may(Action::Delete, Resource::group(&group_id)) {
             Ok(()) => code_of(&context.node.delete_group(&group_id).await),
             Err(code) => code.0,
@@ -377,26 +257,4 @@ pub(super) async fn delete(context: &Context, request: DeleteGroupsRequest) -> D
         results.push(DeletableGroupResult { group_id, error_code });
     }
     DeleteGroupsResponse { throttle_time_ms: 0, results }
-}
-
-/// Forgets how far a group has read some partitions.
-pub(super) async fn delete_offsets(context: &Context, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
-    if let Err(code) = context.may(Action::Delete, Resource::group(&request.group_id)) {
-        return OffsetDeleteResponse { error_code: code.0, ..OffsetDeleteResponse::default() };
-    }
-    let ids: Vec<_> = request.topics.iter().map(|topic| consumed(context, &topic.name)).collect();
-    let partitions = request.topics.iter().zip(&ids).flat_map(|(topic, id)| {
-        topic.partitions.iter().filter_map(|partition| Some((id.ok()?.0, partition.partition_index as u32)))
-    });
-    let command =
-        MetaCommand::DeleteOffsets { group: request.group_id.clone(), partitions: partitions.collect() };
-    let deleted = context.node.meta().write(&command).await;
-    let topics = request.topics.into_iter().zip(ids).map(|(topic, id)| {
-        let code = id.err().unwrap_or(ErrorCode::NONE);
-        let partition =
-            |partition_index| OffsetDeleteResponsePartition { partition_index, error_code: code.0 };
-        let indexes = topic.partitions.into_iter().map(|partition| partition.partition_index);
-        OffsetDeleteResponseTopic { partitions: indexes.map(partition).collect(), name: topic.name }
-    });
-    OffsetDeleteResponse { error_code: code_of(&deleted), throttle_time_ms: 0, topics: topics.collect() }
 }

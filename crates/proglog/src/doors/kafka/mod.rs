@@ -5,6 +5,7 @@
 
 mod acls;
 mod cluster;
+mod commits;
 pub(super) mod connection;
 mod faults;
 mod fetch;
@@ -12,15 +13,18 @@ mod groups;
 mod login;
 mod offsets;
 mod produce;
+mod repeats;
+mod settings;
 mod topics;
 
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 
+use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::budget::Taken;
@@ -37,6 +41,22 @@ use crate::protocol::records::{FetchRequest, ProduceRequest};
 use crate::protocol::topics::DescribeConfigsRequest;
 use crate::protocol::{Api, ErrorCode, Fault, Request, RequestHeader, encode_response};
 use crate::protocol::{access as a, cluster as c, groups as g, records as r, topics as t};
+use crate::raft::waiting_until;
+
+/// A request that names no time waits this long for nodes that are late: what most clients allow, less the way back.
+const WAIT_USUAL: Duration = Duration::from_secs(25);
+/// A look at partitions waits less, or one without a majority would hold up all others.
+const WAIT_FOR_ONE_OF_MANY: Duration = Duration::from_secs(3);
+/// No request waits longer, for nodes or for records.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// How long a request may wait for other nodes.
+fn time_of<R: Request>(request: &R) -> Duration {
+    let of_partitions =
+        [MetadataRequest::API.key, r::ListOffsetsRequest::API.key, r::OffsetForLeaderEpochRequest::API.key];
+    let usual = if of_partitions.contains(&R::API.key) { WAIT_FOR_ONE_OF_MANY } else { WAIT_USUAL };
+    request.timeout_ms().map_or(usual, |ms| Duration::from_millis(ms.max(0) as u64).min(WAIT_MAX))
+}
 
 impl Context {
     /// Decides whether the client may do something.
@@ -187,14 +207,15 @@ macro_rules! lead {
                 Ok(Box::pin(async move {
                     // All of it moves here: the request is timed until its answer is made.
                     let $asked = &$asked;
+                    let deadline = Instant::now() + time_of(&request);
                     if ADMINISTER.contains(&key) {
-                        context.node.hear_present_rules().await.map_err(Refused::Meta)?;
+                        waiting_until(deadline, context.node.hear_present_rules()).await.map_err(Refused::Meta)?;
                     }
                     let (mut request, mut taken) = (request, context.budget.take_answer(0).await);
                     loop {
                         let again = can_repeat.then(|| request.clone());
                         let frame = {
-                            let answering = $function(&context, $($also,)? request);
+                            let answering = waiting_until(deadline, $function(&context, $($also,)? request));
                             let response = on_behalf_of(Arc::clone(&context.caller), answering).await;
                             encode_response::<$request>(&response, $asked.version, $asked.correlation_id)
                         };
@@ -230,12 +251,12 @@ async fn answer(
         return Ok(Box::pin(async move { Ok(Some(fetch::fetch(&context, &asked, request).await)) }));
     }
     lead!(context, api, asked, body;
-        r::ListOffsetsRequest => offsets::list,
+        r::ListOffsetsRequest => offsets::list [asked],
         r::OffsetForLeaderEpochRequest => offsets::ends_of_epochs,
         r::InitProducerIdRequest => produce::producer_id,
         c::ApiVersionsRequest => api_versions,
         c::MetadataRequest => cluster::metadata [asked],
-        c::FindCoordinatorRequest => cluster::coordinator,
+        c::FindCoordinatorRequest => cluster::coordinator [asked],
         c::DescribeClusterRequest => cluster::describe,
         c::DescribeLogDirsRequest => cluster::log_dirs,
         a::DescribeAclsRequest => acls::describe,
@@ -245,27 +266,20 @@ async fn answer(
         g::SyncGroupRequest => groups::sync,
         g::HeartbeatRequest => groups::heartbeat,
         g::LeaveGroupRequest => groups::leave [asked],
-        g::OffsetCommitRequest => groups::commit,
-        g::OffsetFetchRequest => groups::committed [asked],
+        g::OffsetCommitRequest => commits::commit,
+        g::OffsetFetchRequest => commits::committed [asked],
         g::ListGroupsRequest => groups::list,
         g::DescribeGroupsRequest => groups::describe,
         g::DeleteGroupsRequest => groups::delete,
-        g::OffsetDeleteRequest => groups::delete_offsets,
+        g::OffsetDeleteRequest => commits::delete,
         t::CreateTopicsRequest => topics::create,
         t::DeleteTopicsRequest => topics::delete,
         t::CreatePartitionsRequest => topics::add_partitions,
         t::DeleteRecordsRequest => topics::delete_records,
-        t::DescribeConfigsRequest => topics::describe_settings,
-        t::AlterConfigsRequest => topics::replace_settings,
-        t::IncrementalAlterConfigsRequest => topics::change_settings,
+        t::DescribeConfigsRequest => settings::describe,
+        t::AlterConfigsRequest => settings::replace,
+        t::IncrementalAlterConfigsRequest => settings::change,
     )
-}
-
-/// What a request names, each once: answers are much larger than the names.
-fn once<T, K: Ord>(mut named: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
-    let mut seen = BTreeSet::new();
-    named.retain(|one| seen.insert(key(one)));
-    named
 }
 
 async fn api_versions(_: &Context, _: ApiVersionsRequest) -> ApiVersionsResponse {

@@ -1,56 +1,81 @@
 //! Looking for offsets: by time, at the ends, and where the epochs of leaders end.
 
+use std::sync::Arc;
+
 use futures_util::{StreamExt, stream};
 
-use super::Context;
-use super::faults::code_of;
-use crate::access::{Action, Denied, Resource};
-use crate::node::{ENDS_AT_ONCE, PartitionFault};
-use crate::partition::{FoundRecord, ReadError};
+use super::repeats::{once, repeated};
+use super::{Asked, Context};
+use crate::access::{Action, Resource};
+use crate::node::ENDS_AT_ONCE;
+use crate::partition::{FoundRecord, Partition, ReadError};
 use crate::protocol::ErrorCode;
 use crate::protocol::records::{
-    EpochEndOffset, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
-    ListOffsetsTopicResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
-    OffsetForLeaderTopicResult,
+    EpochEndOffset, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest,
+    ListOffsetsResponse, ListOffsetsTopicResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
+    OffsetForLeaderPartition, OffsetForLeaderTopicResult,
 };
 
 /// Times that stand for places.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const NEWEST_TIMESTAMP: i64 = -3;
+/// The first versions of `ListOffsets` with epochs, and with [`NEWEST_TIMESTAMP`].
+const WITH_EPOCHS: i16 = 4;
+const WITH_NEWEST: i16 = 7;
 
-#[derive(Debug, thiserror::Error)]
-enum LookFault {
-    #[error(transparent)]
-    Partition(#[from] PartitionFault),
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error(transparent)]
-    Denied(#[from] Denied),
-}
-
-impl From<&LookFault> for ErrorCode {
-    fn from(fault: &LookFault) -> Self {
-        match fault {
-            LookFault::Partition(fault) => fault.into(),
-            LookFault::Denied(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-            LookFault::Read(ReadError::Store(_)) => ErrorCode::KAFKA_STORAGE_ERROR,
-            LookFault::Read(error) => {
-                tracing::error!(%error, "records cannot be read");
-                ErrorCode::KAFKA_STORAGE_ERROR
-            }
-        }
+/// Compares the epoch that a client knows with the one in which this node leads, and returns that.
+pub(super) fn check_epoch(partition: &Partition, known: i32) -> Result<i32, ErrorCode> {
+    match partition.leader_epoch().map_err(|error| ErrorCode::from(&error))? {
+        // No leader has epoch 0. Clients that leave the field at that work with a new topic of Kafka.
+        epoch if known <= 0 || known == epoch => Ok(epoch),
+        epoch if known < epoch => Err(ErrorCode::FENCED_LEADER_EPOCH),
+        _ => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
     }
 }
 
+/// A partition that this node leads at this moment, and its epoch.
+async fn led(
+    context: &Context,
+    topic: &str,
+    index: i32,
+    known_epoch: i32,
+) -> Result<(Arc<Partition>, i32), ErrorCode> {
+    context.may(Action::Describe, Resource::topic(topic))?;
+    let partition = context.node.partition(topic, index).await.map_err(|fault| ErrorCode::from(&fault))?;
+    // Another leader may know a later end.
+    partition.group().confirm_lead().await.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    let epoch = check_epoch(&partition, known_epoch)?;
+    Ok((partition, epoch))
+}
+
+fn unreadable(error: ReadError) -> ErrorCode {
+    if !matches!(error, ReadError::Store(_)) {
+        tracing::error!(%error, "records cannot be read");
+    }
+    ErrorCode::KAFKA_STORAGE_ERROR
+}
+
 /// Finds the offset for a time in each partition.
-pub(super) async fn list(context: &Context, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let mut topics = Vec::with_capacity(request.topics.len());
+pub(super) async fn list(
+    context: &Context,
+    asked: &Asked,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let (version, mut topics) = (asked.version, Vec::with_capacity(request.topics.len()));
     for topic in request.topics {
-        let name = &topic.name;
-        let partitions = stream::iter(topic.partitions).map(|asked| async move {
-            let found = find(context, name, asked.partition_index, asked.timestamp).await;
-            let error_code = code_of(&found);
+        if topic.partitions.is_empty() {
+            continue;
+        }
+        let (name, twice) =
+            (&topic.name, &repeated(topic.partitions.iter().map(|asked| asked.partition_index)));
+        let partitions = once(topic.partitions, |asked| asked.partition_index);
+        let partitions = stream::iter(partitions).map(|asked| async move {
+            let found = match twice.contains(&asked.partition_index) {
+                true => Err(ErrorCode::INVALID_REQUEST),
+                false => find(context, name, &asked, version).await,
+            };
+            let ErrorCode(error_code) = found.err().unwrap_or(ErrorCode::NONE);
             let nothing = FoundRecord { offset: -1, timestamp: -1, leader_epoch: -1 };
             let FoundRecord { offset, timestamp, leader_epoch } = found.ok().flatten().unwrap_or(nothing);
             let partition_index = asked.partition_index;
@@ -65,23 +90,21 @@ pub(super) async fn list(context: &Context, request: ListOffsetsRequest) -> List
 async fn find(
     context: &Context,
     topic: &str,
-    partition: i32,
-    timestamp: i64,
-) -> Result<Option<FoundRecord>, LookFault> {
-    context.node.authorize(&context.caller, Action::Describe, Resource::topic(topic))?;
-    let partition = context.node.partition(topic, partition).await?;
-    // Another leader may know a later end.
-    partition.group().confirm_lead().await.map_err(|_| PartitionFault::NoLeader)?;
-    let place = |offset| {
-        let leader_epoch = partition.leader_epoch().unwrap_or(-1);
-        Some(FoundRecord { offset, timestamp: -1, leader_epoch })
-    };
-    Ok(match timestamp {
-        LATEST => place(partition.next_offset()),
-        EARLIEST => place(partition.start_offset()),
-        NEWEST_TIMESTAMP => partition.find_newest().await?,
-        _ => partition.find_time(timestamp).await?,
-    })
+    asked: &ListOffsetsPartition,
+    version: i16,
+) -> Result<Option<FoundRecord>, ErrorCode> {
+    let (partition, epoch) = led(context, topic, asked.partition_index, asked.current_leader_epoch).await?;
+    let place = |offset, leader_epoch| Ok(Some(FoundRecord { offset, timestamp: -1, leader_epoch }));
+    let (start, next) = (partition.start_offset(), partition.next_offset());
+    match asked.timestamp {
+        LATEST => place(next, epoch),
+        EARLIEST if start == next || version < WITH_EPOCHS => place(start, epoch),
+        // Tools commit this epoch, and consumers then commit no older one.
+        EARLIEST => place(start, partition.oldest_batch(start).await.map_or(-1, |batch| batch.leader_epoch)),
+        NEWEST_TIMESTAMP if version >= WITH_NEWEST => partition.find_newest().await.map_err(unreadable),
+        ..0 => Err(ErrorCode::UNSUPPORTED_VERSION),
+        timestamp => partition.find_time(timestamp).await.map_err(unreadable),
+    }
 }
 
 /// Finds where the records of a leader end in each partition.
@@ -93,8 +116,8 @@ pub(super) async fn ends_of_epochs(
     for topic in request.topics {
         let name = &topic.topic;
         let partitions = stream::iter(topic.partitions).map(|asked| async move {
-            let end = end_of(context, name, asked.partition, asked.leader_epoch).await;
-            let error_code = code_of(&end);
+            let end = end_of(context, name, &asked).await;
+            let ErrorCode(error_code) = end.err().unwrap_or(ErrorCode::NONE);
             let (leader_epoch, end_offset) = end.ok().flatten().unwrap_or((-1, -1));
             EpochEndOffset { error_code, partition: asked.partition, leader_epoch, end_offset }
         });
@@ -107,11 +130,11 @@ pub(super) async fn ends_of_epochs(
 async fn end_of(
     context: &Context,
     topic: &str,
-    partition: i32,
-    epoch: i32,
-) -> Result<Option<(i32, i64)>, LookFault> {
-    context.node.authorize(&context.caller, Action::Describe, Resource::topic(topic))?;
-    let partition = context.node.partition(topic, partition).await?;
-    partition.group().confirm_lead().await.map_err(|_| PartitionFault::NoLeader)?;
-    Ok(partition.end_of_epoch(epoch).await?)
+    asked: &OffsetForLeaderPartition,
+) -> Result<Option<(i32, i64)>, ErrorCode> {
+    let (partition, _) = led(context, topic, asked.partition, asked.current_leader_epoch).await?;
+    match asked.leader_epoch {
+        ..0 => Ok(None),
+        epoch => partition.end_of_epoch(epoch).await.map_err(unreadable),
+    }
 }

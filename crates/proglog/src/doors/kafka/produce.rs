@@ -3,26 +3,37 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
-use super::{Answer, Asked, Context, Refused, Response};
+use super::{Answer, Asked, Context, Refused, Response, time_of};
 use crate::access::{Action, Resource};
+use crate::batch::{BatchHeader, Compression, Rejected};
 use crate::doors::budget::Taken;
-use crate::node::AppendFault;
+use crate::node::NotAppended;
 use crate::partition::Producing;
 use crate::protocol::records::{
-    InitProducerIdRequest, InitProducerIdResponse, PartitionProduceData, PartitionProduceResponse,
-    ProduceRequest, ProduceResponse, TopicProduceResponse,
+    BatchIndexAndErrorMessage, InitProducerIdRequest, InitProducerIdResponse, PartitionProduceData,
+    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
 use crate::protocol::{ErrorCode, encode_response};
+use crate::raft::waiting_until;
 
 /// Oldest version of batches that are stored. Older requests are named only because old clients look for them.
 const OLDEST_VERSION: i16 = 3;
+/// The first version whose batches may have Zstandard.
+const WITH_ZSTD: i16 = 7;
+/// `acks` of a producer that wants `min.insync.replicas`.
+const ALL: i16 = -1;
+/// A batch that is sent away waits no longer for an election to end.
+const ELECTION_TIME: Duration = Duration::from_secs(5);
+/// The compression of a topic can make batches larger, and no budget has room for that. Beyond this much in a request, each is
+/// finished before the next begins.
+const GROWN_BYTES_MAX: usize = 1 << 20;
 /// A producer that sets no time has this much.
 const TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Batches of one topic on their way, by partition. Those that were refused have their answers.
+/// Batches of one topic on their way, by partition. Those that were refused or finished have their answers.
 type Begun = (String, Vec<(i32, Result<Producing, PartitionProduceResponse>)>);
 
 /// Puts the batches into their logs, and returns the response that will be there when they are durable.
@@ -35,13 +46,13 @@ pub(super) async fn begin(
 ) -> Response {
     let refused = match request {
         _ if asked.version < OLDEST_VERSION => Some(ErrorCode::UNSUPPORTED_VERSION),
-        ProduceRequest { transactional_id: Some(_), .. } => {
+        ProduceRequest { transactional_id: Some(ref id), .. } if !id.is_empty() => {
             Some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         }
         ProduceRequest { acks: -1..=1, .. } => None,
         _ => Some(ErrorCode::INVALID_REQUIRED_ACKS),
     };
-    let (wants_answer, time) = (request.acks != 0, Duration::from_millis(request.timeout_ms.max(0) as u64));
+    let (wants_answer, deadline) = (request.acks != 0, Instant::now() + time_of(&request).max(TIME_MIN));
     let mut begun: Vec<Begun> = Vec::new();
     if let Some(code) = refused {
         let partition = |data: PartitionProduceData| refuse(data.index, code);
@@ -52,19 +63,35 @@ pub(super) async fn begin(
         let response = ProduceResponse { responses: responses.collect(), throttle_time_ms: 0 };
         return Box::pin(async move { answer(&asked, wants_answer, &response) });
     }
+    let mut grown_bytes = 0;
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         let allowed = context.may(Action::Produce, Resource::topic(&topic.name));
         for PartitionProduceData { index, records } in topic.partition_data {
-            if let Err(code) = allowed {
+            let batch = records.unwrap_or_default();
+            let is_late = grown_bytes > GROWN_BYTES_MAX && Instant::now() >= deadline;
+            let in_time = if is_late { Err(ErrorCode::REQUEST_TIMED_OUT) } else { Ok(()) };
+            if let Err(code) = allowed.and(in_time).and_then(|()| check_compression(&batch, asked.version)) {
                 partitions.push((index, Err(refuse(index, code))));
                 continue;
             }
-            let batch = own(records.unwrap_or_default(), frame_bytes);
-            let producing = context.node.append(&topic.name, index, batch).await;
-            partitions.push((index, producing.map_err(|fault| explain(context, &topic.name, index, &fault))));
+            let sent_bytes = batch.len();
+            let appending =
+                context.node.append_for(&topic.name, index, own(batch, frame_bytes), request.acks == ALL);
+            let producing = waiting_until(deadline, appending).await;
+            grown_bytes +=
+                producing.as_ref().map_or(0, |producing| producing.bytes.saturating_sub(sent_bytes));
+            let producing = match producing {
+                Ok(producing) if grown_bytes > GROWN_BYTES_MAX => {
+                    Err(finish(context, &topic.name, index, producing, deadline).await)
+                }
+                producing => producing.map_err(|fault| explain(context, &topic.name, index, &fault)),
+            };
+            partitions.push((index, producing));
         }
-        begun.push((topic.name, partitions));
+        if !partitions.is_empty() {
+            begun.push((topic.name, partitions));
+        }
     }
     let (context, span) = (context.clone(), asked.timed.span.clone());
     // It goes on while answers before it are not there yet: its memory is given back when it is durable.
@@ -74,19 +101,46 @@ pub(super) async fn begin(
             let mut partition_responses = Vec::with_capacity(partitions.len());
             for (index, producing) in partitions {
                 partition_responses.push(match producing {
-                    Ok(producing) => finish(&context, &name, index, producing, time.max(TIME_MIN)).await,
+                    Ok(producing) => finish(&context, &name, index, producing, deadline).await,
                     Err(refused) => refused,
                 });
             }
             responses.push(TopicProduceResponse { name, partition_responses });
         }
         drop(taken);
+        let _late =
+            timeout_at(deadline.min(Instant::now() + ELECTION_TIME), wait_for_leaders(&context, &responses))
+                .await;
         answer(&asked, wants_answer, &ProduceResponse { responses, throttle_time_ms: 0 })
     };
     let answered = tokio::spawn(answering.instrument(span));
     Box::pin(async {
         answered.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
     })
+}
+
+fn check_compression(batch: &[u8], version: i16) -> Result<(), ErrorCode> {
+    match version < WITH_ZSTD
+        && BatchHeader::decode(batch).is_ok_and(|header| header.compression == Compression::Zstd)
+    {
+        true => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
+        false => Ok(()),
+    }
+}
+
+/// Returns when each batch that is sent away has somewhere to go.
+async fn wait_for_leaders(context: &Context, responses: &[TopicProduceResponse]) {
+    for topic in responses {
+        for partition in &topic.partition_responses {
+            if partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER.0 {
+                context.node.wait_for_leader(&topic.name, partition.index).await;
+            }
+        }
+    }
+}
+
+fn start_offset(context: &Context, topic: &str, index: i32) -> i64 {
+    context.node.partition_now(topic, index).map_or(-1, |partition| partition.start_offset())
 }
 
 /// The batch's own memory. It is not copied if it is most of its request: the log keeps the newest batches for a while, and
@@ -103,17 +157,22 @@ fn refuse(index: i32, code: ErrorCode) -> PartitionProduceResponse {
 }
 
 /// Says why a batch was refused.
-fn explain(context: &Context, topic: &str, index: i32, fault: &AppendFault) -> PartitionProduceResponse {
+fn explain(context: &Context, topic: &str, index: i32, fault: &NotAppended) -> PartitionProduceResponse {
     tracing::debug!(topic, partition = index, peer = %context.caller.address, %fault, "a batch was refused");
     let code = ErrorCode::from(fault);
     // Who names a partition that does not exist knows its name. With it for each of them, the answer would be much larger than the
     // request.
     let is_known = code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-    // Clients look at it when the server does not know them any more.
-    let start_offset =
-        context.node.partition_now(topic, index).map_or(-1, |partition| partition.start_offset());
+    let bad = if let NotAppended::Rejected(Rejected::Records(bad)) = fault { &bad[..] } else { &[] };
+    // Only the first has a message, for the same reason.
+    let record_errors = bad.iter().enumerate().map(|(at, (index, bad))| BatchIndexAndErrorMessage {
+        batch_index: *index as i32,
+        batch_index_error_message: (at == 0).then(|| bad.to_string()),
+    });
     PartitionProduceResponse {
-        log_start_offset: start_offset,
+        // Clients look at it when the server does not know them any more.
+        log_start_offset: start_offset(context, topic, index),
+        record_errors: record_errors.collect(),
         error_message: is_known.then(|| fault.to_string()),
         ..refuse(index, code)
     }
@@ -125,14 +184,15 @@ async fn finish(
     topic: &str,
     index: i32,
     producing: Producing,
-    time: Duration,
+    deadline: Instant,
 ) -> PartitionProduceResponse {
     let append_time = producing.append_time().unwrap_or(-1);
-    match timeout(time, producing.offset()).await {
+    match timeout_at(deadline, producing.offset()).await {
         Ok(Ok(base_offset)) => PartitionProduceResponse {
             index,
             base_offset,
             log_append_time_ms: append_time,
+            log_start_offset: start_offset(context, topic, index),
             ..PartitionProduceResponse::default()
         },
         Ok(Err(error)) => explain(context, topic, index, &error.into()),
@@ -160,6 +220,11 @@ pub(super) async fn producer_id(context: &Context, request: InitProducerIdReques
         producer_epoch: -1,
         ..InitProducerIdResponse::default()
     };
+    if request.transactional_id.as_deref() == Some("")
+        || request.producer_id != -1 && request.producer_epoch == -1
+    {
+        return refused(ErrorCode::INVALID_REQUEST);
+    }
     if request.transactional_id.is_some() {
         return refused(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     }

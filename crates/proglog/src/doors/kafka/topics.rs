@@ -1,113 +1,135 @@
-//! Making, changing and deleting topics.
+//! Making, growing and deleting topics, and deleting their records.
 
-use super::faults::told;
-use super::{Context, once};
+use super::Context;
+use super::faults::Failure;
+use super::repeats::{keep_last, once, repeated};
+use super::settings::of_topic;
 use crate::access::{Action, Resource};
-use crate::meta::{SETTINGS, Topic, TopicSettings};
-use crate::node::TopicFault;
+use crate::meta::{REPLICATION_FACTOR, Topic};
 use crate::protocol::ErrorCode;
 use crate::protocol::topics::{
-    AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse, CreatableTopic,
-    CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest, CreatePartitionsResponse,
-    CreatePartitionsTopicResult, CreateTopicsRequest, CreateTopicsResponse, DeletableTopicResult,
-    DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
-    DeleteTopicsRequest, DeleteTopicsResponse, DescribeConfigsRequest, DescribeConfigsResourceResult,
-    DescribeConfigsResponse, DescribeConfigsResult, IncrementalAlterConfigsRequest,
+    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest,
+    CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult, CreateTopicsRequest,
+    CreateTopicsResponse, DeletableTopicResult, DeleteRecordsPartition, DeleteRecordsPartitionResult,
+    DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult, DeleteTopicState,
+    DeleteTopicsRequest, DeleteTopicsResponse,
 };
 
-/// What settings can belong to.
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
-/// Where the value of a setting comes from.
-const SET_FOR_TOPIC: i8 = 1;
-const SET_BY_DEFAULT: i8 = 5;
-/// What is done to a setting.
-const SET: i8 = 0;
-const UNSET: i8 = 1;
-const APPEND: i8 = 2;
-const SUBTRACT: i8 = 3;
-/// A setting whose value is text: clients need no more.
-const TEXT: i8 = 2;
-
-/// How long a node waits for the newest settings before it says those that it knows.
-const CATCH_UP_TIME: std::time::Duration = std::time::Duration::from_secs(2);
-
-/// The error and its message for a client that may not.
-const DENIED: (i16, Option<String>) = (ErrorCode::TOPIC_AUTHORIZATION_FAILED.0, None);
-
-fn is_denied(context: &Context, action: Action, topic: &str) -> bool {
-    context.may(action, Resource::topic(topic)).is_err()
+/// Nobody can know which entry is meant, so none is carried out.
+fn named_twice() -> Failure {
+    ErrorCode::INVALID_REQUEST.because("the request names the topic twice")
 }
 
-/// Each setting with its value, and whether it was set.
-fn settings_of(settings: &TopicSettings) -> impl Iterator<Item = (&'static str, String, bool)> {
-    SETTINGS.iter().map(|setting| {
-        let (value, is_set) = settings.value_of(setting);
-        (setting.name, value.to_string(), is_set)
+fn node_count(context: &Context) -> usize {
+    context.node.meta().read(|state| state.nodes().len().max(1))
+}
+
+/// Tools that name metrics after topics cannot tell a dot from an underscore.
+pub(super) fn check_new_name(context: &Context, name: &str) -> Result<(), Failure> {
+    let plain = |byte| if byte == b'.' { b'_' } else { byte };
+    context.node.meta().read(|state| {
+        let alike = state.topics().find(|(other, _)| other.bytes().map(plain).eq(name.bytes().map(plain)));
+        match alike.filter(|_| state.topic(name).is_none()) {
+            Some((other, _)) => Err(ErrorCode::INVALID_TOPIC_EXCEPTION
+                .because(format!("{name} differs from the topic {other} only in dots and underscores"))),
+            None => Ok(()),
+        }
     })
 }
 
-fn source(is_set: bool) -> i8 {
-    if is_set { SET_FOR_TOPIC } else { SET_BY_DEFAULT }
+/// Checks the nodes that a client names for new partitions. Only a single node can do as it is told.
+fn check_assignment<'a>(
+    context: &Context,
+    is_complete: bool,
+    mut nodes: impl Iterator<Item = &'a Vec<i32>>,
+) -> Result<(), Failure> {
+    let reason = match node_count(context) {
+        2.. => "the cluster chooses the nodes of each partition itself; say how many partitions and copies"
+            .to_string(),
+        _ if !is_complete => "each new partition must be assigned once".to_string(),
+        _ if nodes.any(|nodes| *nodes != [context.node_id()]) => {
+            format!("there is only the node {}", context.node_id())
+        }
+        _ => return Ok(()),
+    };
+    Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT.because(reason))
 }
 
 /// Makes topics.
 pub(super) async fn create(context: &Context, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let wanted = once(request.topics, |topic| topic.name.clone());
-    let mut topics = Vec::with_capacity(wanted.len());
-    let nodes = context.node.meta().read(|state| state.nodes().len().max(1));
-    for CreatableTopic { name, num_partitions, replication_factor, assignments, configs } in wanted {
-        let partitions = match num_partitions {
-            _ if !assignments.is_empty() => assignments.len(),
-            // -1 stands for the default.
-            -1 => 1,
-            partitions => partitions.max(0) as usize,
+    let twice = repeated(request.topics.iter().map(|topic| topic.name.clone()));
+    let mut topics = Vec::new();
+    for wanted in once(request.topics, |topic| topic.name.clone()) {
+        let name = wanted.name.clone();
+        let made = if twice.contains(&name) {
+            Err(named_twice())
+        } else {
+            create_one(context, wanted, request.validate_only).await
         };
-        let made = match usize::try_from(replication_factor) {
-            _ if is_denied(context, Action::Create, &name) => Err(DENIED),
-            _ if !assignments.is_empty() && nodes > 1 => Err((
-                ErrorCode::INVALID_REPLICA_ASSIGNMENT.0,
-                Some("the cluster chooses the nodes of each partition itself; say how many partitions and copies".to_string()),
-            )),
-            Ok(copies) if copies == 0 || copies > nodes => Err((
-                ErrorCode::INVALID_REPLICATION_FACTOR.0,
-                Some(format!("{copies} copies need as many nodes, and there are {nodes}")),
-            )),
-            copies => {
-                // A value of null is the default.
-                let settings = configs.into_iter().filter_map(|config| Some((config.name, config.value?)));
-                // What one node has alone is copied when others join.
-                let copies = copies.ok().filter(|_| nodes > 1);
-                let copies = copies.map(|copies| ("replication.factor".to_string(), copies.to_string()));
-                let settings = settings.chain(copies);
-                let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
-                let made = context
-                    .node
-                    .create_topic(&name, partitions, settings.collect(), request.validate_only)
-                    .await;
-                made.map_err(|fault| (ErrorCode::from(&fault).0, Some(fault.to_string())))
-            }
-        };
-        topics.push(match made {
-            Ok(topic) => made_topic(context, name, &topic),
-            Err((error_code, error_message)) => {
-                CreatableTopicResult { name, error_code, error_message, ..CreatableTopicResult::default() }
-            }
-        });
+        let (error_code, error_message) = Failure::fields(&made);
+        let made = made.map(|topic| made_topic(context, &topic, request.validate_only)).unwrap_or_default();
+        topics.push(CreatableTopicResult { name, error_code, error_message, ..made });
     }
     CreateTopicsResponse { throttle_time_ms: 0, topics }
 }
 
-fn made_topic(context: &Context, name: String, topic: &Topic) -> CreatableTopicResult {
-    let configs = settings_of(&topic.settings).map(|(name, value, is_set)| CreatableTopicConfigs {
-        name: name.to_string(),
-        value: Some(value),
-        config_source: source(is_set),
+async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool) -> Result<Topic, Failure> {
+    let CreatableTopic { name, num_partitions, replication_factor, mut assignments, configs } = wanted;
+    context.may(Action::Create, Resource::topic(&name))?;
+    // First, since programs make their topics at each start, and pass over only this error.
+    if context.node.meta().read(|state| state.topic(&name).is_some()) {
+        return Err(ErrorCode::TOPIC_ALREADY_EXISTS.because(format!("topic {name} exists already")));
+    }
+    check_new_name(context, &name)?;
+    let mut settings = Vec::with_capacity(configs.len() + 1);
+    for config in configs {
+        let missing = || ErrorCode::INVALID_CONFIG.because(format!("{:.200} has no value", config.name));
+        let value = config.value.ok_or_else(missing)?;
+        settings.push((config.name, value));
+    }
+    // -1 stands for the default.
+    let partitions = match (assignments.len(), num_partitions, replication_factor) {
+        (0, -1, _) => context.node.defaults().partitions,
+        (0, count, _) => count.max(0) as u32,
+        (count, -1, -1) => {
+            assignments.sort_by_key(|assignment| assignment.partition_index);
+            let is_complete =
+                assignments.iter().map(|assignment| assignment.partition_index).eq(0..count as i32);
+            check_assignment(
+                context,
+                is_complete,
+                assignments.iter().map(|assignment| &assignment.broker_ids),
+            )?;
+            count as u32
+        }
+        _ => {
+            return Err(ErrorCode::INVALID_REQUEST
+                .because("beside an assignment, the numbers of partitions and copies must be -1"));
+        }
+    };
+    match (replication_factor, node_count(context)) {
+        // What one node has alone is copied when others join.
+        (-1, _) | (1, 1) => {}
+        (copies @ 1.., nodes) if copies as usize <= nodes => {
+            settings.push((REPLICATION_FACTOR.to_string(), copies.to_string()))
+        }
+        (copies, nodes) => {
+            let reason = format!("{copies} copies need as many nodes, and there are {nodes}");
+            return Err(ErrorCode::INVALID_REPLICATION_FACTOR.because(reason));
+        }
+    }
+    Ok(context.node.create_topic(&name, partitions, settings, only_check).await?)
+}
+
+fn made_topic(context: &Context, topic: &Topic, only_check: bool) -> CreatableTopicResult {
+    let configs = of_topic(topic).map(|shown| CreatableTopicConfigs {
+        name: shown.name,
+        value: shown.value,
+        config_source: shown.config_source,
         ..CreatableTopicConfigs::default()
     });
     CreatableTopicResult {
-        name,
-        topic_id: context.topic_uuid(topic.id),
+        topic_id: if only_check { 0 } else { context.topic_uuid(topic.id) },
         num_partitions: topic.partitions as i32,
         replication_factor: topic.replicas.first().map_or(1, Vec::len) as i16,
         configs: Some(configs.collect()),
@@ -117,15 +139,44 @@ fn made_topic(context: &Context, name: String, topic: &Topic) -> CreatableTopicR
 
 /// Deletes topics.
 pub(super) async fn delete(context: &Context, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
-    let mut responses = Vec::with_capacity(request.topic_names.len());
-    for name in request.topic_names {
-        let (error_code, error_message) = match is_denied(context, Action::Delete, &name) {
-            true => DENIED,
-            false => told(&context.node.delete_topic(&name).await),
+    let by_name =
+        request.topic_names.into_iter().map(|name| DeleteTopicState { name: Some(name), topic_id: 0 });
+    let with_name = |asked: DeleteTopicState| {
+        let name = match (&asked.name, asked.topic_id) {
+            (Some(name), 0) => Ok(name.clone()),
+            (None, id @ 1..) => context.topic_name(id).map_err(Failure::from),
+            _ => Err(ErrorCode::INVALID_REQUEST.because("a topic is named either by its name or by its id")),
         };
-        responses.push(DeletableTopicResult { name: Some(name), error_code, error_message });
+        (asked, name)
+    };
+    let wanted: Vec<_> = by_name.chain(request.topics).map(with_name).collect();
+    let twice = repeated(wanted.iter().filter_map(|(_, name)| name.clone().ok()));
+    let mut responses = Vec::new();
+    for (asked, name) in
+        once(wanted, |(asked, name)| name.clone().map_err(|_| (asked.topic_id, asked.name.clone())))
+    {
+        let deleted = match name {
+            Ok(name) if twice.contains(&name) => Err(named_twice()),
+            Ok(name) => delete_one(context, name, asked.topic_id).await,
+            Err(failure) => Err(failure),
+        };
+        let (error_code, error_message) = Failure::fields(&deleted);
+        let DeleteTopicState { name, topic_id } = deleted.unwrap_or(asked);
+        responses.push(DeletableTopicResult { name, topic_id, error_code, error_message });
     }
     DeleteTopicsResponse { throttle_time_ms: 0, responses }
+}
+
+async fn delete_one(context: &Context, name: String, asked_id: u128) -> Result<DeleteTopicState, Failure> {
+    context.may(Action::Delete, Resource::topic(&name))?;
+    let topic_id =
+        context.node.meta().read(|state| state.topic(&name).map_or(0, |topic| context.topic_uuid(topic.id)));
+    if ![0, topic_id].contains(&asked_id) {
+        // It was made again while others were deleted.
+        return Err(ErrorCode::UNKNOWN_TOPIC_ID.into());
+    }
+    context.node.delete_topic(&name).await?;
+    Ok(DeleteTopicState { name: Some(name), topic_id })
 }
 
 /// Gives topics more partitions.
@@ -133,32 +184,46 @@ pub(super) async fn add_partitions(
     context: &Context,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let mut results = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let count = topic.count.max(0) as u32;
-        let (error_code, error_message) = match is_denied(context, Action::Alter, &topic.name) {
-            true => DENIED,
-            false => told(&context.node.add_partitions(&topic.name, count, request.validate_only).await),
+    let twice = repeated(request.topics.iter().map(|topic| topic.name.clone()));
+    let mut results = Vec::new();
+    for topic in once(request.topics, |topic| topic.name.clone()) {
+        let grown = if twice.contains(&topic.name) {
+            Err(named_twice())
+        } else {
+            grow(context, &topic, request.validate_only).await
         };
+        let (error_code, error_message) = Failure::fields(&grown);
         results.push(CreatePartitionsTopicResult { name: topic.name, error_code, error_message });
     }
     CreatePartitionsResponse { throttle_time_ms: 0, results }
 }
 
+async fn grow(context: &Context, topic: &CreatePartitionsTopic, only_check: bool) -> Result<(), Failure> {
+    context.may(Action::Alter, Resource::topic(&topic.name))?;
+    let count = topic.count.max(0) as u32;
+    let has = context.node.meta().read(|state| Some(state.topic(&topic.name)?.partitions));
+    if let Some((assignments, has)) = topic.assignments.as_ref().zip(has).filter(|(_, has)| count > *has) {
+        let is_complete = assignments.len() == (count - has) as usize;
+        check_assignment(context, is_complete, assignments.iter().map(|assignment| &assignment.broker_ids))?;
+    }
+    Ok(context.node.add_partitions(&topic.name, count, only_check).await?)
+}
+
 /// Deletes records before an offset.
 pub(super) async fn delete_records(
     context: &Context,
-    request: DeleteRecordsRequest,
+    mut request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
+    keep_last(
+        &mut request.topics,
+        |topic| (topic.name.clone(), &mut topic.partitions),
+        |asked| asked.partition_index,
+    );
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for asked in topic.partitions {
-            let trimming = context.node.trim(&topic.name, asked.partition_index, asked.offset);
-            let trimmed = match context.may(Action::Delete, Resource::topic(&topic.name)) {
-                Ok(()) => trimming.await.map_err(|fault| ErrorCode::from(&fault)),
-                Err(code) => Err(code),
-            };
+            let trimmed = trim(context, &topic.name, &asked).await;
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index: asked.partition_index,
                 error_code: trimmed.err().unwrap_or(ErrorCode::NONE).0,
@@ -170,134 +235,20 @@ pub(super) async fn delete_records(
     DeleteRecordsResponse { throttle_time_ms: 0, topics }
 }
 
-/// Shows settings.
-pub(super) async fn describe_settings(
-    context: &Context,
-    request: DescribeConfigsRequest,
-) -> DescribeConfigsResponse {
-    // A client may have changed them through another node a moment ago. Without a leader, what is here is better than nothing.
-    let _late = tokio::time::timeout(CATCH_UP_TIME, context.node.hear_present_rules()).await;
-    let resources =
-        once(request.resources, |resource| (resource.resource_type, resource.resource_name.clone()));
-    let results = resources.into_iter().map(|resource| {
-        let found = match resource.resource_type {
-            TOPIC if is_denied(context, Action::Describe, &resource.resource_name) => {
-                Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
-            }
-            TOPIC => context.node.meta().read(|state| {
-                let topic =
-                    state.topic(&resource.resource_name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-                Ok(settings_of(&topic.settings).collect())
-            }),
-            // Tools ask for it to learn whether topics are made on first use.
-            BROKER => Ok(vec![("auto.create.topics.enable", context.creates_topics.to_string(), true)]),
-            _ => Ok(Vec::new()),
-        };
-        let keys = resource.configuration_keys;
-        let is_wanted = |name: &str| keys.as_ref().is_none_or(|keys| keys.iter().any(|key| key == name));
-        let error_code = found.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
-        let configs = found.unwrap_or_default().into_iter().filter(|(name, ..)| is_wanted(name)).map(
-            |(name, value, is_set)| DescribeConfigsResourceResult {
-                name: name.to_string(),
-                value: Some(value),
-                read_only: resource.resource_type != TOPIC,
-                config_source: source(is_set),
-                config_type: TEXT,
-                ..DescribeConfigsResourceResult::default()
-            },
-        );
-        DescribeConfigsResult {
-            error_code: error_code.0,
-            configs: configs.collect(),
-            error_message: None,
-            resource_type: resource.resource_type,
-            resource_name: resource.resource_name,
-        }
-    });
-    DescribeConfigsResponse { throttle_time_ms: 0, results: results.collect() }
-}
-
-/// New values of settings; `None` goes back to the default.
-type Changes = Vec<(String, Option<String>)>;
-
-/// Changes the settings of one topic.
-async fn change(
-    context: &Context,
-    resource: (i8, String),
-    changes: Result<Changes, String>,
-    only_check: bool,
-) -> AlterConfigsResourceResponse {
-    let (resource_type, resource_name) = resource;
-    let (error_code, error_message) = match changes {
-        _ if resource_type != TOPIC => (
-            ErrorCode::INVALID_REQUEST.0,
-            Some("only topics have settings that can be changed while the server runs".to_string()),
-        ),
-        _ if is_denied(context, Action::Alter, &resource_name) => DENIED,
-        Ok(changes) => {
-            told::<_, TopicFault>(&context.node.set_topic(&resource_name, changes, only_check).await)
-        }
-        Err(reason) => (ErrorCode::INVALID_CONFIG.0, Some(reason)),
-    };
-    AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
-}
-
-/// Sets all settings of topics anew: those that are not named go back to the default.
-pub(super) async fn replace_settings(
-    context: &Context,
-    request: AlterConfigsRequest,
-) -> AlterConfigsResponse {
-    let mut responses = Vec::with_capacity(request.resources.len());
-    for resource in request.resources {
-        let named: Changes = resource.configs.into_iter().map(|config| (config.name, config.value)).collect();
-        let unset = context.node.meta().read(|state| {
-            let topic = state.topic(&resource.resource_name);
-            let set = topic.into_iter().flat_map(|topic| topic.settings.explicit());
-            let is_named = |name: &str| named.iter().any(|(named, _)| named == name);
-            set.filter(|(name, _)| !is_named(name))
-                .map(|(name, _)| (name.to_string(), None))
-                .collect::<Vec<_>>()
-        });
-        let changes = named.into_iter().chain(unset).collect();
-        let resource = (resource.resource_type, resource.resource_name);
-        responses.push(change(context, resource, Ok(changes), request.validate_only).await);
+async fn trim(context: &Context, name: &str, asked: &DeleteRecordsPartition) -> Result<i64, ErrorCode> {
+    context.may(Action::Delete, Resource::topic(name))?;
+    let keeps_last_values = |topic: &Topic| topic.settings.compacts() && !topic.settings.deletes();
+    if context
+        .node
+        .find(name, asked.partition_index, keeps_last_values)
+        .map_err(|fault| ErrorCode::from(&fault))?
+        .0
+    {
+        return Err(ErrorCode::POLICY_VIOLATION);
     }
-    AlterConfigsResponse { throttle_time_ms: 0, responses }
-}
-
-/// Changes single settings of topics.
-pub(super) async fn change_settings(
-    context: &Context,
-    request: IncrementalAlterConfigsRequest,
-) -> AlterConfigsResponse {
-    let mut responses = Vec::with_capacity(request.resources.len());
-    for resource in request.resources {
-        let settings = context.node.meta().read(|state| {
-            state.topic(&resource.resource_name).map(|topic| topic.settings.clone()).unwrap_or_default()
-        });
-        let changes = resource.configs.into_iter().map(|config| {
-            let value = config.value.unwrap_or_default();
-            match config.config_operation {
-                SET => Ok((config.name, Some(value))),
-                UNSET => Ok((config.name, None)),
-                APPEND | SUBTRACT => {
-                    let present = settings_of(&settings).find(|(name, ..)| *name == config.name);
-                    let present = present.map(|(_, value, _)| value).unwrap_or_default();
-                    let mut words: Vec<&str> = present
-                        .split(',')
-                        .filter(|word| !value.split(',').any(|changed| changed == *word))
-                        .collect();
-                    if config.config_operation == APPEND {
-                        words.extend(value.split(','));
-                    }
-                    Ok((config.name, Some(words.join(","))))
-                }
-                other => Err(format!("there is no operation {other} on settings")),
-            }
-        });
-        let changes = changes.collect();
-        let resource = (resource.resource_type, resource.resource_name);
-        responses.push(change(context, resource, changes, request.validate_only).await);
-    }
-    AlterConfigsResponse { throttle_time_ms: 0, responses }
+    context
+        .node
+        .trim(name, asked.partition_index, asked.offset)
+        .await
+        .map_err(|fault| ErrorCode::from(&fault))
 }

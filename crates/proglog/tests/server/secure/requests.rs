@@ -3,50 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
+use kafka_protocol::protocol::Request;
 use proglog::access::Policy;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::kafka::wire::{ask, connect, exchange, name, one, with};
 use crate::running::Running;
-
-/// A message with these fields.
-macro_rules! with {
-    ($type:ty $(, $field:ident: $value:expr)*) => {{
-        #[allow(unused_mut)]
-        let mut message = <$type>::default();
-        $(message.$field = $value;)*
-        message
-    }};
-}
-
-fn name<T: From<StrBytes>>(name: &'static str) -> T {
-    StrBytes::from_static_str(name).into()
-}
-
-async fn connect(running: &Running) -> TcpStream {
-    TcpStream::connect(running.address()).await.unwrap()
-}
-
-/// `None` if the server closes the connection.
-async fn exchange(stream: &mut TcpStream, frame: &[u8]) -> Option<Bytes> {
-    stream.write_all(&[&(frame.len() as u32).to_be_bytes(), frame].concat()).await.ok()?;
-    let mut answer = vec![0; stream.read_u32().await.ok()? as usize];
-    stream.read_exact(&mut answer).await.ok()?;
-    Some(answer.into())
-}
-
-async fn ask<R: Request>(stream: &mut TcpStream, version: i16, request: &R) -> Option<R::Response> {
-    let mut frame = BytesMut::new();
-    let header = with!(RequestHeader, request_api_key: R::KEY, request_api_version: version);
-    header.encode(&mut frame, R::header_version(version)).unwrap();
-    request.encode(&mut frame, version).unwrap();
-    let mut answer = exchange(stream, &frame).await?;
-    ResponseHeader::decode(&mut answer, R::Response::header_version(version)).unwrap();
-    Some(R::Response::decode(&mut answer, version).unwrap())
-}
 
 async fn http(running: &Running, line: &str, body: &str) -> String {
     let head = "Host: x\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length";
@@ -100,10 +63,6 @@ async fn each_request_of_kafka_needs_its_rules() {
             checked.insert(Box::pin(check_kafka(&running, &$needed, $version, with!($($request)*))).await);
         };
     }
-    macro_rules! one {
-        () => { vec![Default::default()] };
-        ($($message:tt)*) => { vec![with!($($message)*)] };
-    }
     needs!(["t, create"], 5, CreateTopicsRequest, topics: one!(create_topics_request::CreatableTopic, name: name("t"), num_partitions: 1, replication_factor: 1));
     needs!(["t, describe"], 12, MetadataRequest, topics: Some(one!(metadata_request::MetadataRequestTopic, name: Some(name("t")))));
     let all = with!(MetadataRequest, topics: None);
@@ -122,6 +81,7 @@ async fn each_request_of_kafka_needs_its_rules() {
     needs!(["t, alter"], 1, IncrementalAlterConfigsRequest, resources: one!(incremental_alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: name("t")));
     needs!(["t, alter"], 1, CreatePartitionsRequest, topics: one!(create_partitions_request::CreatePartitionsTopic, name: name("t"), count: 2));
     needs!(["t, delete"], 1, DeleteRecordsRequest, topics: one!(delete_records_request::DeleteRecordsTopic, name: name("t"), partitions: one!()));
+    needs!(["group:g, describe"], 2, FindCoordinatorRequest, key: name("g"));
     needs!(["group:g, consume"], 4, JoinGroupRequest, group_id: name("g"));
     needs!(["group:g, consume"], 2, SyncGroupRequest, group_id: name("g"));
     needs!(["group:g, consume"], 2, HeartbeatRequest, group_id: name("g"));
@@ -162,15 +122,7 @@ async fn each_request_of_kafka_needs_its_rules() {
 
     // A new kind of request must be checked above, or named here.
     use ApiKey::*;
-    let others = [
-        ApiVersions,
-        SaslHandshake,
-        SaslAuthenticate,
-        FindCoordinator,
-        DescribeCluster,
-        InitProducerId,
-        ListGroups,
-    ];
+    let others = [ApiVersions, SaslHandshake, SaslAuthenticate, DescribeCluster, InitProducerId, ListGroups];
     checked.extend(others.map(|key| key as i16));
     let known = ask(&mut connect(&running).await, 0, &with!(ApiVersionsRequest)).await.unwrap().api_keys;
     assert_eq!(checked, known.iter().map(|api| api.api_key).collect());

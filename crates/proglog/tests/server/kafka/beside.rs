@@ -1,0 +1,37 @@
+//! Runs the programs in `tests/kafka`: the comparison with Apache Kafka, and its own and Go's clients under faults.
+
+use std::path::Path;
+
+use lsfs_proof::{command, installed};
+
+use crate::foreign::run;
+
+fn run_with_tools(script: &str, arguments: &[&str]) {
+    let (Some(jars), Some(go)) = (installed("kafka"), installed("go")) else { return };
+    let mut python = command("python3");
+    python
+        .arg("-B")
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka").join(script))
+        .args(arguments);
+    python
+        .env("LSFS", Path::new(env!("CARGO_BIN_EXE_proglog")).with_file_name("lsfs"))
+        .env("KAFKA_LIBS", jars);
+    println!(
+        "{}",
+        run(python.env("GO_CLIENTS", go.join("clients")).env("FRANZ_TESTS", go.join("franz-tests")))
+    );
+}
+
+/// One after the other, since the first measures how long clients stand still.
+#[test]
+#[ignore = "interop"]
+fn programs_go_on_through_a_kill_and_answers_differ_from_kafkas_only_as_listed() {
+    run_with_tools("programs/failover.py", &["streams", "connect", "sarama", "franz-go", "kafka-go"]);
+    run_with_tools("compare.py", &[]);
+}
+
+#[test]
+#[ignore = "long"]
+fn go_clients_give_up_nothing_on_a_busy_machine() {
+    run_with_tools("programs/busy.py", &[]);
+}
