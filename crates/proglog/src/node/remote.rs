@@ -64,6 +64,14 @@ impl Node {
         leader.filter(|(node, _)| self.is_alive(*node))
     }
 
+    /// This node and its term, if it leads a partition whose followers are late, but alive. Writes can wait for them here.
+    pub(crate) fn waiting_leader(&self, topic: u32, number: u32) -> Option<(u64, u64)> {
+        let partition = self.partition_of(topic, number).ok()?;
+        let (group, term) = (partition.group(), partition.group().leading_term().ok()?);
+        let alive = group.status().voters.into_iter().filter(|node| self.is_alive(*node)).count();
+        (alive >= group.majority()).then_some((self.identity.id, term))
+    }
+
     /// Returns when a partition has a leader, or is gone. A client that is sent away earlier would use up its attempts.
     pub(crate) async fn wait_for_leader(&self, topic: &str, partition: i32) {
         while self

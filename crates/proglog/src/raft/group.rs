@@ -66,7 +66,7 @@ pub struct Replication {
 }
 
 /// A short heartbeat may be late several times before there is an election: this is the random part of the time until then, in milliseconds.
-const ELECTION_MS: u64 = 100;
+pub(super) const ELECTION_MS: u64 = 100;
 /// The heartbeat of a node that is alone: nobody hears it.
 const ALONE_HEARTBEAT_MS: u64 = 20_000;
 /// A node that has passed a command on waits this long until it has heard of it itself.

@@ -10,7 +10,12 @@ use std::time::Duration;
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
 
+use super::group::ELECTION_MS;
 use crate::threads::blocking;
+
+/// openraft forgets a heartbeat that is not answered within one interval, so on a busy machine a leader would never get its lease. An
+/// answer is of use for as long as the shortest lease lasts.
+const ANSWER_TIME_MIN: Duration = Duration::from_millis(2 * ELECTION_MS);
 
 thread_local! {
     static RANDOM: Cell<u64> = Cell::new(RandomState::new().hash_one(0));
@@ -89,7 +94,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        TokioRuntime::timeout(duration.max(ANSWER_TIME_MIN), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -76,7 +76,8 @@ impl Context {
 
     fn topic(&self, name: String, topic: &Topic) -> MetadataResponseTopic {
         let partition = |number: u32| {
-            let leader = self.node.leader_of(topic.id, number);
+            let leader =
+                self.node.leader_of(topic.id, number).or_else(|| self.node.waiting_leader(topic.id, number));
             let nodes = &topic.replicas[number as usize];
             let away: Vec<u64> = nodes.iter().copied().filter(|node| !self.node.is_alive(*node)).collect();
             let ids = |nodes: &[u64]| nodes.iter().map(|id| *id as i32).collect::<Vec<i32>>();

@@ -16,7 +16,7 @@ fn run_with_tools(script: &str, arguments: &[&str]) {
     python
         .env("LSFS", Path::new(env!("CARGO_BIN_EXE_proglog")).with_file_name("lsfs"))
         .env("KAFKA_LIBS", jars);
-    println!(
+    eprintln!(
         "{}",
         run(python.env("GO_CLIENTS", go.join("clients")).env("FRANZ_TESTS", go.join("franz-tests")))
     );
