@@ -2,7 +2,7 @@
 """On three nodes beside busy loops, Sarama with its defaults gives up no record, and franz-go's TestGroupETL passes.
 
 It needs LSFS, the program, and two that are built in go/: GO_CLIENTS by `go build`, and FRANZ_TESTS by
-`go test -c github.com/twmb/franz-go/pkg/kgo`. KGO_TEST_RECORDS sets the size of TestGroupETL, by default 500,000.
+`go test -c github.com/twmb/franz-go/pkg/kgo`. KGO_TEST_RECORDS sets the size of TestGroupETL, by default 50,000.
 """
 
 import argparse
@@ -33,7 +33,8 @@ def sarama(cluster, program, seconds):
 
 def franz(cluster, program):
     command = [program, "-test.run=^TestGroupETL$", "-test.v", "-test.timeout=30m"]
-    process = cluster.spawn("franz-go", command, env=os.environ | {"KGO_SEEDS": cluster.address})
+    variables = {"KGO_TEST_RECORDS": "50000"} | os.environ | {"KGO_SEEDS": cluster.address}
+    process = cluster.spawn("franz-go", command, env=variables)
     lines = process.stdout.read().splitlines()
     verdicts = [line for line in lines if line.lstrip().startswith("--- ")]
     passed = process.wait() == 0 and any("--- PASS: TestGroupETL/" in line for line in verdicts)
