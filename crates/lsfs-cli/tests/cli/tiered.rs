@@ -235,7 +235,7 @@ fn read_from_a_cluster(site: &Site, readers: Readers, megabytes: u64) {
         topic["partitions"][0]["tiered_offset"] == site.records
             && partition()["replicas"].as_array().unwrap().iter().all(is_small)
     });
-    let explained = site.run(&format!("proglog explain orders/0 7 --server {first}"));
+    let explained = site.run(&format!("proglog explain orders/0 0 --server {first}"));
     assert!(
         explained.contains("namespaces/topics/files/orders/0/00000000000000000000.log/v-"),
         "{explained}"
