@@ -11,7 +11,7 @@ use crate::batch::BatchHeader;
 use crate::threads::lock;
 
 /// The store is not waited for longer: all callers can do without.
-const STORE_TIME: Duration = Duration::from_secs(1);
+const STORE_TIME: Duration = Duration::from_millis(100);
 
 impl Partition {
     /// The first batch from the start offset on. `None` if there is none, or it cannot be read now.
