@@ -16,7 +16,7 @@ public class JavaClient {
     public static void main(String[] arguments) throws Exception {
         Map<String, Object> server = Map.of("bootstrap.servers", arguments[0]);
         try (Admin admin = Admin.create(server)) {
-            NewTopic topic = new NewTopic("java", 3, (short) 1).configs(Map.of("cleanup.policy", "compact"));
+            NewTopic topic = new NewTopic("java", 3, (short) 1).configs(Map.of("cleanup.policy", "compact,delete"));
             admin.createTopics(List.of(topic)).all().get();
             check(admin.describeCluster().nodes().get().size() == 1, "one node");
         }
