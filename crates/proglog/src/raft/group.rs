@@ -514,6 +514,8 @@ impl<S: State> Group<S> {
         let fatal = metrics.borrow_and_update().running_state.as_ref().err().map(ToString::to_string);
         // A task that has panicked says nothing more, not even that.
         let has_ended = matches!(metrics.changed().now_or_never(), Some(Err(_)));
+        // Raft hears of a failed compaction or rotation only with the next entry, which may never come.
+        let fatal = fatal.or_else(|| self.log.failure().map(|failure| failure.to_string()));
         fatal.or_else(|| has_ended.then(|| "its task has ended".to_string()))
     }
 
