@@ -104,8 +104,8 @@ impl Streams {
     }
 
     /// Whether a failed write has stopped one of the streams.
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.entries.failure().is_some() || self.names.failure().is_some()
+    pub(crate) fn failure(&self) -> Option<lsfs::Error> {
+        self.entries.failure().or_else(|| self.names.failure())
     }
 
     pub(crate) fn purge_before(&self, record: u64) -> Result<()> {

@@ -7,7 +7,7 @@
 
 use std::cell::Cell;
 
-use lsfs::io::{CrashStyle, SimDisk};
+use lsfs::io::{CrashStyle, DiskFault, FaultKind, SimDisk};
 use lsfs_proof::{Strike, setting, sim_env, strike_everywhere};
 use lsfs_raft::{Error, NewEntry, RaftLog};
 
@@ -200,4 +200,24 @@ fn every_fault_at_every_operation_is_reported_and_loses_nothing() {
     let (reported, survived) = (reported.get(), survived.get());
     eprintln!("{fired} faults, {reported} reported, {survived} survived by the log");
     assert!(fired > 500 && reported > 500, "{fired} {reported}");
+}
+
+#[test]
+fn a_failure_of_any_file_is_reported_without_another_write() {
+    for file in ["entries", "state", "replaced"] {
+        let disk = SimDisk::new(1);
+        let log = RaftLog::open_in(sim_env(&disk, 1), DIR, small_options(1)).unwrap();
+        let entry = NewEntry::command(1, 7, b"x");
+        let index = log.append(&entry).unwrap();
+        log.replace(index, &entry).unwrap();
+        assert!(log.failure().is_none());
+        disk.inject(DiskFault::at_op(disk.op_count(), FaultKind::Eio));
+        let written = match file {
+            "entries" => log.append(&entry).map(drop),
+            "state" => log.increment_term().map(drop),
+            _ => log.replace(index, &entry),
+        };
+        assert!(written.is_err(), "{file}");
+        assert!(log.failure().is_some_and(|failure| failure.to_string().contains(file)), "{file}");
+    }
 }
