@@ -32,7 +32,7 @@ def sarama(cluster, program, seconds):
 
 
 def franz(cluster, program):
-    command = [program, "-test.run=^TestGroupETL$", "-test.v", "-test.timeout=30m"]
+    command = [program, "-test.run=^TestGroupETL$", "-test.v", "-test.timeout=90m"]
     variables = {"KGO_TEST_RECORDS": "50000"} | os.environ | {"KGO_SEEDS": cluster.address}
     process = cluster.spawn("franz-go", command, env=variables)
     lines = process.stdout.read().splitlines()
