@@ -94,7 +94,9 @@ fn catch_up(env: &Env, dir: &Path, state_dir: &Path, is_mended: bool) -> Result<
     }
     let is_doubtful = is_mended || missed > 0;
     if is_doubtful {
-        state.term = state.term.max(state.terms.last().map_or(0, |(term, _)| term));
+        if let Some((term, _)) = state.terms.last().filter(|(term, _)| *term > state.term) {
+            (state.term, state.vote) = (term, None);
+        }
         let reason = "the state was repaired and may be an older one: its vote may be forgotten";
         state.broken = Some(reason.to_string());
         file.set(&state.encode())?;
