@@ -217,4 +217,5 @@ def cluster(tour: Tour, paths: set[str]) -> None:
     tour.environment["PROGLOG_SERVER"] = "127.0.0.1:0"
     look_at(tour, "first")
     tour.run("lsfs inspect", "first/meta --json")
+    tour.run("lsfs backup", "first first-backup --json")
     tour.run("proglog fsck", "first")

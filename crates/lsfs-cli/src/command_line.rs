@@ -5,8 +5,8 @@ use lsfs_terminal::log;
 
 use crate::products::PRODUCTS;
 use crate::{
-    bench, cat, clerk, completions, config, data, dump, inspect, man, record, repair, state, truncate, up,
-    verify,
+    backup, bench, cat, clerk, completions, config, data, dump, inspect, man, record, repair, state,
+    truncate, up, verify,
 };
 
 /// Subcommands of `seekfs` that `lsfs` has, too. It reads their arguments itself.
@@ -26,6 +26,7 @@ A running node:
   cluster   Show and change which node has what
   publish   Make a directory the next version of a namespace
   mount     Show published files and old records as a file system
+  backup    Copy its directory
   config    Print all settings, and where each comes from
 
 Directories, without a node:
@@ -102,6 +103,7 @@ Examples:
     State(state::StateArgs),
     Inspect(inspect::InspectArgs),
     Verify(verify::VerifyArgs),
+    Backup(backup::BackupArgs),
     Dump(dump::DumpArgs),
     Repair(repair::RepairArgs),
     Truncate(truncate::TruncateArgs),

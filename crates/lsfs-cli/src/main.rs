@@ -4,6 +4,7 @@
 //! function; [`command_line`] puts them together. Around them: [`wait_for_log`], [`log_reader`] and [`exit`] (which error gives
 //! which exit code). What all commands of the system have in common is in [`lsfs_terminal`].
 
+mod backup;
 mod bench;
 mod cat;
 mod clerk;
@@ -83,6 +84,7 @@ fn main() -> ExitCode {
         Command::State(args) => state::run(&args),
         Command::Inspect(args) => inspect::run(&args),
         Command::Verify(args) => verify::run(&args),
+        Command::Backup(args) => backup::run(&args),
         Command::Dump(args) => dump::run(&args),
         Command::Repair(args) => repair::run(&args),
         Command::Truncate(args) => truncate::run_truncate(&args),

@@ -1,5 +1,6 @@
 //! The command `lsfs`, run as its users run it.
 
+mod backup;
 mod bad_input;
 mod bench;
 mod beside;

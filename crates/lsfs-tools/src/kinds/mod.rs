@@ -25,7 +25,7 @@ pub use final_data::FINAL_DATA;
 pub use kvs_store::KVS_STORE;
 pub use mapped_log::MAPPED_LOG;
 #[cfg(feature = "node")]
-pub use node::NODE;
+pub use node::{NODE, was_used};
 pub use raft_log::RAFT_LOG;
 pub use record_stream::{DATA_STREAM, RECORD_STREAM};
 use segment_set::SEGMENT_SET;

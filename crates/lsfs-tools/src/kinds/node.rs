@@ -98,7 +98,7 @@ fn verify_parts(dir: &Path) -> anyhow::Result<Vec<Verified>> {
 }
 
 /// Whether a directory has anything that a log gets only once it is whole.
-fn was_used(dir: &Path) -> bool {
+pub fn was_used(dir: &Path) -> bool {
     let entries = lsfs::Reader::open(dir.join("entries"));
     dir.join(CHECKPOINT_DIR).exists()
         || entries.is_ok_and(|entries| entries.bounds().is_ok_and(|held| held.end > 0))

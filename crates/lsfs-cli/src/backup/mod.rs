@@ -1,0 +1,146 @@
+//! `lsfs backup`: copies the directory of a node, which may be running.
+//!
+//! What refers to records is copied before them: observers' cursors and the meta log with the groups' offsets, then the partitions,
+//! then the store. Each log is as it was at one moment ([`logs`]). The copy becomes a node once it is verified ([`destination`]).
+
+mod destination;
+mod logs;
+mod plain;
+mod store;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use lsfs::Env;
+use lsfs_terminal::stop::StopRequest;
+use lsfs_terminal::summary::{Stopwatch, bytes_in_time, counted};
+use lsfs_terminal::{output, progress};
+use lsfs_tools::kinds::NODE;
+use lsfs_tools::place;
+use proglog::node::{files_of, only_stored};
+use proglog::tier::OWN_STORE_DIR;
+use serde::Serialize;
+
+use crate::exit::DamageFound;
+use crate::stored;
+use destination::Destination;
+use logs::Logs;
+use store::Heads;
+
+/// The folder that makes a directory a node.
+const IDENTITY: &str = "node";
+const LOSSES: &str = "losses";
+const ASIDE: &str = "aside";
+/// How often the logs are copied, if topics are deleted before their turn.
+const PASSES_MAX: usize = 100;
+
+/// Gets the bytes of each piece that is copied, and fails after Ctrl-C.
+type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
+
+/// Copy the directory of a node, also while it runs
+///
+/// The copy has every record that the node had acknowledged when the command began, and has not deleted since. It is synced,
+/// verified and closed to other users, and `lsfs up --data-dir` opens it. Damage ends the command with exit code 4 and no backup.
+///
+/// The node's own object store is copied, too. One that `lsfs up --store` names is not.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  lsfs backup lsfs-data /mnt/backups/monday
+  lsfs backup --json /var/lib/lsfs /mnt/backups/tuesday")]
+pub(crate) struct BackupArgs {
+    /// The directory of the node
+    data_dir: PathBuf,
+    /// A new or empty directory outside it
+    destination: PathBuf,
+    /// One JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    path: String,
+    partitions: u64,
+    allocated_bytes: u64,
+    seconds: f64,
+}
+
+/// Makes the backup.
+pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<()> {
+    let (from, to, stopwatch) = (&args.data_dir, &args.destination, Stopwatch::start());
+    from.metadata().with_context(|| format!("could not find the node {}", from.display()))?;
+    place::require(from, &NODE)?;
+    if files_of(&Env::default(), from)?.identity.is_none() {
+        bail!("the node in {} has not finished its first start, so it has no records", from.display());
+    }
+    let stop = StopRequest::install()?;
+    let destination = Destination::claim(from, to)?;
+    let bar = progress::bar("copying", plain::allocated_bytes(from));
+    let progress = |bytes: u64| -> io::Result<()> {
+        bar.inc(bytes);
+        if stop.is_made() { Err(io::Error::other("the command was interrupted")) } else { Ok(()) }
+    };
+    let failed = || format!("no backup of {} was made", from.display());
+    let copied = copy(from, destination.workplace(), &progress);
+    bar.finish_and_clear();
+    let partitions = copied.with_context(failed)?;
+    verify(from, destination.workplace()).with_context(failed)?;
+    progress(0).with_context(failed)?;
+    destination.finish().with_context(|| format!("could not finish the backup in {}", to.display()))?;
+
+    let (path, allocated_bytes, seconds) =
+        (to.display().to_string(), plain::allocated_bytes(to), stopwatch.seconds());
+    if args.json {
+        return output::print_json(&Report { path, partitions, allocated_bytes, seconds });
+    }
+    let (partitions, bytes) = (counted(partitions, "partition"), bytes_in_time(allocated_bytes, seconds));
+    output::print(format!("{path}: {partitions} copied and verified, {bytes}\n").as_bytes())
+}
+
+/// Returns the number of partitions.
+fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
+    let (env, mut logs) = (Env::default(), Logs::new(from, to, progress));
+    let files = files_of(&env, from)?;
+    for part in &files.parts {
+        if *part != from.join(IDENTITY) && !files.logs.iter().any(|log| part.starts_with(log)) {
+            logs.copy_part(part)?;
+        }
+    }
+    for _ in 0..PASSES_MAX {
+        let Some(partitions) = logs.copy_all()? else { continue };
+        let heads = Heads::of(&from.join(OWN_STORE_DIR))?;
+        // A topic that was deleted after its turn has taken its records out of the store.
+        let mut deleted = files.clone();
+        deleted.logs =
+            partitions.iter().filter(|log| logs::is_removed(log)).map(|log| logs.target(log)).collect();
+        if !only_stored(&env, &deleted).is_empty() {
+            continue;
+        }
+        logs.copy_part(&from.join(LOSSES))?;
+        plain::copy(&from.join(ASIDE), &to.join(ASIDE), progress)?;
+        heads.copy_store(&to.join(OWN_STORE_DIR), progress)?;
+        logs.copy_part(&from.join(IDENTITY))?;
+        if files_of(&env, to)?.identity != files.identity {
+            bail!("the node has changed its cluster meanwhile; try again");
+        }
+        return Ok(partitions.len() as u64);
+    }
+    bail!("topics were made or deleted during each of {PASSES_MAX} attempts; try again later")
+}
+
+fn verify(from: &Path, copy: &Path) -> anyhow::Result<()> {
+    let mut verified = (NODE.verify)(copy)?;
+    if verified.damage.is_empty() {
+        let tiered = stored::verify(copy, None, None)?;
+        store::verify_published(&copy.join(OWN_STORE_DIR), tiered.is_some())?;
+        verified.damage.extend(tiered.into_iter().flat_map(|tiered| tiered.damage));
+    }
+    match verified.damage.first() {
+        Some(damage) => {
+            Err(DamageFound(format!("{damage}; check the node with: lsfs verify {}", from.display())).into())
+        }
+        None => Ok(()),
+    }
+}
