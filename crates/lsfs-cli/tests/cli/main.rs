@@ -27,3 +27,4 @@ mod support;
 mod tiered;
 mod truncate;
 mod up;
+mod users;

@@ -4,11 +4,12 @@ use std::io::{self, IsTerminal};
 
 use hyper::Method;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use serde::de::DeserializeOwned;
 
 use super::http::{call, check_private, in_path};
 use super::topic::{Out, table};
 use super::{ServerArg, runtime};
-use crate::api::{AddedSecret, NewSecret, S3Key, Users};
+use crate::api::{Acls, AddedSecret, NewSecret, RuleInfo, S3Key, Users};
 
 /// Add, remove and show users with tokens or passwords
 ///
@@ -102,11 +103,23 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
                 let new =
                     NewSecret { name: name.clone(), password, valid_for_ms: *valid_for, replace: *replace };
                 let in_words = |added: AddedSecret| added.token.map(|token| token + "\n").unwrap_or_default();
-                out.call(Method::POST, "/v1/users", Some(&new), in_words).await
+                // Before the change, which may revoke the caller's own secret.
+                let users = look::<Users>(&out.server, "/v1/users").await;
+                let is_new = users.is_some_and(|known| known.users.iter().all(|user| user.name != *name));
+                let rules = if is_new { rules_of(&out.server, name).await } else { Vec::new() };
+                out.call(Method::POST, "/v1/users", Some(&new), in_words).await?;
+                say_rules(&format!("the new user {name} gets the rules that its name has already"), &rules);
+                Ok(())
             }
             UserCommand::Remove { name, keep_newest, server } => {
                 let path = format!("/v1/users/{}{}", in_path(name), if *keep_newest { "/older" } else { "" });
-                call(server, Method::DELETE, &path, None::<&()>).await.map(drop)
+                let rules = if *keep_newest { Vec::new() } else { rules_of(server, name).await };
+                call(server, Method::DELETE, &path, None::<&()>).await?;
+                say_rules(
+                    &format!("these rules stay, for the next user or a certificate named {name}"),
+                    &rules,
+                );
+                Ok(())
             }
             UserCommand::S3Key { name, out } => {
                 let path = format!("/v1/users/{}/s3-key", in_path(name));
@@ -118,6 +131,31 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
             UserCommand::List { out } => out.get("/v1/users", |users| list(&users)).await,
         }
     })
+}
+
+/// Asks for what only a notice needs. A failure must not prevent the change: a node that lags may refuse a new admin's question.
+async fn look<T: DeserializeOwned>(server: &ServerArg, path: &str) -> Option<T> {
+    call(server, Method::GET, path, None::<&()>).await.ok()?.read().ok()
+}
+
+/// The rules that name a principal.
+async fn rules_of(server: &ServerArg, name: &str) -> Vec<RuleInfo> {
+    let acls = look::<Acls>(server, "/v1/acls").await;
+    acls.into_iter().flat_map(|acls| acls.rules).filter(|rule| rule.principal == name).collect()
+}
+
+/// Lists rules on standard error, if there are any.
+fn say_rules(heading: &str, rules: &[RuleInfo]) {
+    if rules.is_empty() {
+        return;
+    }
+    eprintln!("{heading}:");
+    for RuleInfo { resource, action, deny, is_of_file, .. } in rules {
+        let effect = if *deny { "deny" } else { "allow" };
+        let source = if *is_of_file { " (in the policy file)" } else { "" };
+        eprintln!("  {effect} {action} on {resource}{source}");
+    }
+    eprintln!("if that is not meant, remove them with `acl remove`, or from the policy file");
 }
 
 /// Reads a line. A terminal does not show it.
