@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+mod health;
+
+pub use health::{Health, LostRecords, PartitionRecovery, RecoverPartition};
+
 /// `GET /v1/cluster`
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
@@ -487,7 +491,7 @@ pub struct PartitionNodes {
 pub struct Replica {
     /// The node.
     pub node: u64,
-    /// `leader`, `voter`, `learner` while it gets the log, or `missing`.
+    /// `leader`, `voter`, `learner` while it gets the log, `waiting` while it may lack what it has acknowledged, or `missing`.
     pub role: String,
     /// Entries of the log that it lacks.
     pub lag: Option<u64>,

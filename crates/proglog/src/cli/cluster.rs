@@ -16,14 +16,15 @@ use lsfs_terminal::summary::counted;
 use serde::Serialize;
 
 use super::exit::{No, WrongUsage};
+use super::healing::{self, HEALTH_PATH, LossesArgs, RecoverArgs};
 use super::http::{Answer, Unavailable, call, get, in_path};
 use super::server_arg::ServerArg;
 use super::store::store_flags;
 use super::topic::{Out, in_line, table};
 use super::{Program, runtime};
 use crate::api::{
-    Cluster, ClusterFigures, ClusterPartitions, Explained, NodeInfo, PartitionNodes, Rebalanced, RecordPlace,
-    RemoveNode, Replica, StoreFigures, StoredPlace, Transfer,
+    Cluster, ClusterFigures, ClusterPartitions, Explained, Health, NodeInfo, PartitionNodes, Rebalanced,
+    RecordPlace, RemoveNode, Replica, StoreFigures, StoredPlace, Transfer,
 };
 use crate::meta::MetaCommand;
 use crate::node::{META_VOTERS, files_of, leave_old_cluster};
@@ -98,6 +99,8 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
+    Recover(RecoverArgs),
+    Losses(LossesArgs),
     /// Go on with one node when most of the others are gone for good
     ///
     /// The node must be stopped. It becomes the only one, with what it has. What only the others had is lost, and they must never
@@ -118,8 +121,8 @@ Examples:
 /// `TOPIC/NUMBER`
 #[derive(Clone, Debug)]
 pub(super) struct PartitionArg {
-    topic: String,
-    number: u32,
+    pub(super) topic: String,
+    pub(super) number: u32,
 }
 
 impl std::str::FromStr for PartitionArg {
@@ -178,6 +181,8 @@ pub(super) fn run(program: Program, args: &ClusterArgs) -> anyhow::Result<()> {
                     Ok(format!("{node} leads {topic}/{number} in a moment, until topics or nodes change\n"))
                 })
             }
+            ClusterCommand::Recover(args) => healing::recover(args).await,
+            ClusterCommand::Losses(args) => healing::losses(args).await,
             ClusterCommand::Rescue { .. } => unreachable!("it needs no server"),
         }
     })
@@ -201,30 +206,37 @@ fn is_complete(partition: &PartitionNodes) -> bool {
 async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result<()> {
     let begun = Instant::now();
     let is_late = || begun.elapsed() > wait.unwrap_or(ELECTION_TIME);
-    let (cluster, seen, missing) = loop {
+    let (cluster, seen, health, missing) = loop {
         match look(&out.server).await {
             // The server may be starting.
             Err(error) if wait.is_none() || is_late() => return Err(error),
             Err(_) => {}
             Ok((cluster, seen)) => {
+                // Older nodes do not say it.
+                let health: Health = get(&out.server, HEALTH_PATH).await.unwrap_or_default();
                 let is_ready = cluster.nodes.len() >= nodes
                     && cluster.nodes.iter().all(|node| node.is_alive && node.is_ready)
                     && seen.partitions.iter().all(is_complete);
                 let missing = if seen.partitions.iter().any(|partition| partition.leader.is_none()) {
-                    Some("start the nodes that are away")
+                    Some(match cluster.nodes.iter().all(|node| node.is_alive) {
+                        true => "a log has no leader, though all nodes are there: see `proglog status`",
+                        false => "start the nodes that are away",
+                    })
+                } else if !health.works() {
+                    Some("not every partition takes records: see `proglog status`")
                 } else {
                     (wait.is_some() && !is_ready).then_some("not all nodes are there with complete copies")
                 };
                 if missing.is_none() || is_late() {
-                    break (cluster, seen, missing);
+                    break (cluster, seen, health, missing);
                 }
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;
     };
     let stores = stores(&out.server).await?;
-    let answer = Answer::of(&Status { cluster: &cluster, seen: &seen, stores: &stores })?;
-    out.print(&answer, || Ok(status(&cluster, &seen, &stores)))?;
+    let answer = Answer::of(&Status { cluster: &cluster, seen: &seen, stores: &stores, health: &health })?;
+    out.print(&answer, || Ok(status(&cluster, &seen, &stores, &health)))?;
     missing.map_or(Ok(()), |missing| Err(No(missing.to_string()).into()))
 }
 
@@ -307,6 +319,7 @@ struct Status<'a> {
     seen: &'a ClusterPartitions,
     /// By the name of the node.
     stores: &'a BTreeMap<String, StoreFigures>,
+    health: &'a Health,
 }
 
 /// The stores of the nodes that answer, by the name of the node.
@@ -355,7 +368,9 @@ fn may_fail(seen: &ClusterPartitions) -> String {
     match seen.may_fail {
         _ if without_leader > 0 => {
             let all = counted(seen.partitions.len() as u64, "partition");
-            format!("NOTHING CAN BE WRITTEN to {without_leader} of {all}: too many of their nodes are away")
+            format!(
+                "NOTHING CAN BE WRITTEN to {without_leader} of {all}: too many of their nodes are away or damaged"
+            )
         }
         0 => {
             let weak = seen.partitions.iter().find(|partition| partition.may_fail == 0);
@@ -372,8 +387,13 @@ fn may_fail(seen: &ClusterPartitions) -> String {
     }
 }
 
-fn status(cluster: &Cluster, seen: &ClusterPartitions, stores: &BTreeMap<String, StoreFigures>) -> String {
-    let mut text = may_fail(seen) + "\n" + &store_troubles(stores) + "\n";
+fn status(
+    cluster: &Cluster,
+    seen: &ClusterPartitions,
+    stores: &BTreeMap<String, StoreFigures>,
+    health: &Health,
+) -> String {
+    let mut text = may_fail(seen) + "\n" + &healing::troubles(health) + &store_troubles(stores) + "\n";
     let leads = |id| seen.partitions.iter().filter(|partition| partition.leader == Some(id)).count();
     let on_disk = |id| {
         let replicas = seen.partitions.iter().flat_map(|partition| &partition.replicas);
@@ -433,10 +453,10 @@ fn row(partition: &PartitionNodes, names: &BTreeMap<u64, &str>) -> Vec<String> {
         match (lag, fault) {
             (_, Some(_)) => text += " failed",
             _ if *differs => text += " DIFFERS",
-            (Some(lag), _) if *lag > 0 && role != "missing" => {
+            (Some(lag), _) if *lag > 0 && role != "missing" && role != "waiting" => {
                 text += &format!(" lacks {}", counted(*lag, "entry"));
             }
-            _ if role == "missing" || role == "learner" => text += &format!(" {role}"),
+            _ if matches!(role.as_str(), "missing" | "learner" | "waiting") => text += &format!(" {role}"),
             _ => {}
         }
         text
@@ -553,7 +573,8 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
 /// Says what is left of a stopped log, and makes a node its only member if one is named.
 fn rescue_log(env: &Env, dir: &Path, node: Option<u64>, next: Option<Vec<u8>>) -> anyhow::Result<String> {
     if !lsfs_raft::is_log(env, dir)? {
-        return Ok("CANNOT BE USED: its state is missing; delete the topic after the start".to_string());
+        return Ok("CANNOT BE USED: its state is missing; recover it or delete the topic after the start"
+            .to_string());
     }
     let open = || RaftLog::open_in(env.clone(), dir, LogOptions { first_index: 0, ..LogOptions::default() });
     let mut opened = open();

@@ -8,16 +8,18 @@ use lsfs_log::{Log, LogRecords};
 use lsfs_terminal::progress;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs};
 
+use super::exit::WrongUsage;
 use super::http::{call, in_path};
 use super::produce::Summary;
 use super::{ServerArg, runtime};
 use crate::api::{NewTopic, TopicChange};
-use crate::batch::{Compression, NewRecord, RecordHeader};
-use crate::client::ProducerOptions;
+use crate::batch::{Batch, Compression, NewRecord, RecordHeader};
+use crate::client::{Producer, ProducerOptions};
 use crate::meta::{CLEANUP_POLICY, REMOTE_ENABLE};
-use crate::node::DEFAULT_TOPIC;
+use crate::node::{DEFAULT_TOPIC, partition_of};
 use crate::observers::{BackupReader, ObserverError};
-use crate::partition::DECOMPRESSED_BYTES_MAX;
+use crate::partition::{Command, DECOMPRESSED_BYTES_MAX};
+use crate::raft::ASIDE_MARK;
 
 /// Append the records of a log on this machine to a topic
 ///
@@ -25,7 +27,7 @@ use crate::partition::DECOMPRESSED_BYTES_MAX;
 /// than 0 becomes the record header `type`.
 ///
 /// If DIR holds the backup of an observer, records get their keys, headers, times and partitions back. A new topic gets as many
-/// partitions as the old one had.
+/// partitions as the old one had. Records that a node has kept aside come back alike: see `proglog cluster losses`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -51,6 +53,13 @@ pub(super) fn run(args: &ImportArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     let log = Log::open_read_only(&args.dir)?;
+    let mut all: Box<dyn LogRecords> = log.iter(..)?;
+    let first = all.next_record()?;
+    if let Some(group) = first.and_then(|first| first.payload.strip_prefix(ASIDE_MARK)?.try_into().ok()) {
+        let (records, bytes) = runtime()?.block_on(bring_back(args, u64::from_le_bytes(group), all))?;
+        args.summary.print(&Summary { topic: &args.topic, records, bytes, seconds: stopwatch.seconds() });
+        return Ok(());
+    }
     let bar = progress::bar("importing", log.total_bytes()?);
     let mut records: Box<dyn LogRecords> = log.iter(..)?;
     let mut bytes = 0;
@@ -115,12 +124,7 @@ async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<
     }
     let mut decompressed = Vec::new();
     while let Some((partition, batch)) = backup.next_batch().map_err(typed)? {
-        for record in batch.records(2 * DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
-            let record = record?;
-            let (timestamp, headers) = (batch.header().timestamp_of(&record), Vec::from_iter(record.headers));
-            let record = NewRecord { timestamp, key: record.key, value: record.value, headers: &headers };
-            producer.send_to(keeps_partitions.then_some(partition), &record).await?;
-        }
+        send(&mut producer, keeps_partitions.then_some(partition), &batch, &mut decompressed).await?;
     }
     producer.flush().await?;
     if is_new && !later.is_empty() {
@@ -129,4 +133,43 @@ async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<
             .await?;
     }
     Ok((producer.records(), producer.bytes()))
+}
+
+/// Appends the records that a node has kept aside, to their partition if the topic has it.
+async fn bring_back(
+    args: &ImportArgs,
+    group: u64,
+    mut commands: Box<dyn LogRecords + '_>,
+) -> anyhow::Result<(u64, u64)> {
+    let no_records =
+        || WrongUsage(format!("{} holds changes of the cluster's log, and no records", args.dir.display()));
+    let (_, number) = partition_of(group).ok_or_else(no_records)?;
+    let options = ProducerOptions { compression: Compression::Zstd, ..ProducerOptions::default() };
+    let client = args.server.client().await?;
+    let mut producer = client.producer(&args.topic, options).await?;
+    let partition = number.try_into().ok().filter(|number| *number < producer.partitions());
+    let mut decompressed = Vec::new();
+    while let Some(command) = commands.next_record()? {
+        if let Command::Batch(_) = Command::decode(&command.payload)? {
+            send(&mut producer, partition, &Batch::decode(&command.payload, usize::MAX)?, &mut decompressed)
+                .await?;
+        }
+    }
+    producer.flush().await?;
+    Ok((producer.records(), producer.bytes()))
+}
+
+async fn send(
+    producer: &mut Producer,
+    partition: Option<usize>,
+    batch: &Batch<'_>,
+    decompressed: &mut Vec<u8>,
+) -> anyhow::Result<()> {
+    for record in batch.records(2 * DECOMPRESSED_BYTES_MAX, decompressed)? {
+        let record = record?;
+        let (timestamp, headers) = (batch.header().timestamp_of(&record), Vec::from_iter(record.headers));
+        let record = NewRecord { timestamp, key: record.key, value: record.value, headers: &headers };
+        producer.send_to(partition, &record).await?;
+    }
+    Ok(())
 }

@@ -15,6 +15,7 @@ mod dev_cluster;
 mod exit;
 mod fsck;
 mod group;
+mod healing;
 mod http;
 mod import;
 mod names;

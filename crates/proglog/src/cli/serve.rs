@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -115,6 +116,9 @@ pub struct ServeArgs {
     /// Remove a node that is down for this long, if three others are up; 0 for never. Set it on all nodes [default: 0]
     #[arg(long, env = "PROGLOG_REMOVE_AFTER_MINUTES", value_name = "MINUTES")]
     remove_after_minutes: Option<u32>,
+    /// After its machine has started, a node cannot know that its files are the newest. Its replicas wait this long for the last of the others [default: 60]
+    #[arg(long, env = "PROGLOG_REPLICA_WAIT_SECONDS", value_name = "SECONDS")]
+    replica_wait_seconds: Option<u32>,
     #[command(flatten)]
     #[serde(flatten)]
     security: SecurityArgs,
@@ -194,6 +198,7 @@ impl ServeArgs {
             rack: self.rack.or(file.rack),
             scrub_days: self.scrub_days.or(file.scrub_days),
             remove_after_minutes: self.remove_after_minutes.or(file.remove_after_minutes),
+            replica_wait_seconds: self.replica_wait_seconds.or(file.replica_wait_seconds),
             security: self.security.or(file.security),
             store: self.store.or(file.store),
             observers: self.observers,
@@ -288,6 +293,9 @@ pub(super) fn run(
     });
     let Some(node) = node.transpose()? else { return Ok(()) };
     node.set_defaults(defaults);
+    if let Some(seconds) = args.replica_wait_seconds {
+        node.set_replica_wait(Duration::from_secs(seconds.into()));
+    }
     let inode = inode_of(&data_dir);
     if store.is_own {
         // Records leave the node for it, so it must be there after a power failure.
@@ -322,6 +330,10 @@ pub(super) fn run(
         (true, true) => {
             let opened = runtime.block_on(async { timeout(RECOVERY_TIME, node.has_lost_nothing()).await });
             let outcome = match opened {
+                // Only the others can tell whether they have gone on without something.
+                Ok(true) if !node.is_only_one() => {
+                    format!("its logs verify; {} ms", begun.elapsed().as_millis())
+                }
                 Ok(true) => format!("nothing acknowledged was lost; {} ms", begun.elapsed().as_millis()),
                 Ok(false) => format!("some records cannot be read: see {} status", program.as_typed()),
                 Err(_) => format!("not all is checked yet: see {} status", program.as_typed()),
@@ -347,6 +359,14 @@ pub(super) fn run(
         server.stop().await;
         node.stop().await
     });
+    if node.heals_by_restart() {
+        tracing::warn!(
+            "the others have gone on without the end of this node's log of topics, so it starts again to copy theirs"
+        );
+        let again =
+            std::process::Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
+        tracing::error!(error = %again, "the server could not start again by itself");
+    }
     // A stop that left something unwritten is followed by a recovery, as after a kill.
     if let Some(fault) = fault {
         anyhow::bail!(fault);

@@ -434,6 +434,19 @@ pub(crate) async fn refuse(mut stream: BoxStream, reason: &str) -> Option<Hello>
     Some(hello)
 }
 
+/// Lets the node on a new connection speak, whomever it means, and answers nothing. Returns its first question of a kind.
+pub(crate) async fn overhear(mut stream: BoxStream, kind: u8) -> Option<Bytes> {
+    read_hello(&mut stream).await.ok()??.ok().filter(|hello| hello.lane == Lane::Votes)?;
+    answer_hello(&mut stream, None).await.ok()?;
+    loop {
+        let question = Frame::read(&mut stream, GATHERED_BYTES).await.ok()??;
+        if question.kind == kind {
+            return Some(question.into_body());
+        }
+        send(&mut stream, Frame { kind: NO_ANSWER, body: Parts::default(), ..question }).await.ok()?;
+    }
+}
+
 /// Answers another node as long as its connection lives, if it is of this cluster and means this node. `begin` is told who it is, and may
 /// refuse it. Returns who it was if that is of another cluster.
 pub(crate) async fn serve(

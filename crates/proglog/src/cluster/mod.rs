@@ -16,7 +16,7 @@ mod peers;
 mod tests;
 
 pub(crate) use frame::Frame;
-pub(crate) use link::{Answer, Answers, Hello, Lane, Link, LinkError, Reply, refuse, serve};
+pub(crate) use link::{Answer, Answers, Hello, Lane, Link, LinkError, Reply, overhear, refuse, serve};
 pub(crate) use net::ACCEPT_AGAIN_AFTER;
 pub use net::{Net, Tcp, accept};
 pub use peers::{Contact, Peers};

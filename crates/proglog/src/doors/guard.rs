@@ -125,7 +125,10 @@ async fn pass(
     // With another method there is a body, which no stranger may send.
     let path =
         if matches!(*request.method(), Method::GET | Method::HEAD) { request.uri().path() } else { "" };
-    let (is_alive, is_ready) = (path == "/healthz", path == "/readyz");
+    // That of a probe is tiny.
+    let is_probe = is_grpc(request.headers())
+        && matches!(request.uri().path(), "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch");
+    let (is_alive, is_ready) = (path == "/healthz" || is_probe, path == "/readyz");
     let unavailable = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable);
     if !is_alive && !node.knows_rules(&connected).await {
         return rules_unknown(request.headers());

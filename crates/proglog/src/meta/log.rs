@@ -126,6 +126,10 @@ impl State for Replayed {
         self.state.events().have_begun().into()
     }
 
+    fn skip_lost(_: std::ops::Range<u64>, _: u64, _: u64) -> Option<Vec<u8>> {
+        Some(MetaCommand::SkipNumbers.encode())
+    }
+
     fn base_index(&self) -> u64 {
         self.base_index
     }

@@ -15,7 +15,7 @@ use super::settings::{Origin, TopicSettings, is_of_store};
 use super::topic::{HEARTBEAT_MS, Topic, heartbeat_ms_among};
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 /// From this level on topics take all of Kafka's settings, and groups stay as long as they do there.
 pub(crate) const KAFKA_LEVEL: u32 = 4;
 /// From this level on records move to a store.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Node;
+use crate::threads::lock;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often the log says what is wrong.
@@ -23,6 +24,7 @@ pub(super) async fn look_out(node: Weak<Node>, remove_after: Option<Duration>) {
         if node.meta.leading_term().is_none() || !node.meta.group().is_heard() {
             // This one may be the node that is away.
             away_since.clear();
+            lock(&node.health.differing).clear();
             continue;
         }
         let all: Vec<u64> = node.meta.read(|state| state.nodes().keys().copied().collect());
@@ -53,6 +55,7 @@ pub(super) async fn look_out(node: Weak<Node>, remove_after: Option<Duration>) {
 }
 
 async fn compare_copies(node: &Node) {
+    let mut differing = Vec::new();
     for seen in node.cluster_partitions().await.partitions {
         for replica in seen.replicas.iter().filter(|replica| replica.differs) {
             let (topic, partition, node) = (&seen.topic, seen.partition, node.name_of(replica.node));
@@ -62,6 +65,9 @@ async fn compare_copies(node: &Node) {
                 node,
                 "a copy differs from the leader's: keep both, and report it"
             );
+            differing.push(format!("{topic}/{partition}"));
         }
     }
+    differing.dedup();
+    *lock(&node.health.differing) = differing;
 }

@@ -8,6 +8,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use super::peer_states::read_contacts;
 use super::{META_DIR, NODE_DIR, NodeError, TOPICS_DIR};
 use crate::meta::FIRST_NODE;
+use crate::raft::PROMISES_DIR;
 use crate::tier::Owner;
 
 /// The layout of the identity, and of everything in the directory of a node.
@@ -101,6 +102,13 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
     if let Some(mut identity) = saved {
         identity.former_ids.push(std::mem::replace(&mut identity.cluster_id, new_cluster_id(env)));
         file.save(&identity)?;
+        // Nobody counts on them any more.
+        let promises = dir.join(PROMISES_DIR);
+        if env.disk.exists(&promises) {
+            env.disk
+                .remove_dir_all(&promises)
+                .map_err(|source| NodeError::Io { dir: promises.clone(), source })?;
+        }
     }
     Ok(file.close()?)
 }

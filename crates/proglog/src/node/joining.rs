@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::questions::JOIN;
+use super::peer_states::Greeting;
+use super::questions::{GREET, JOIN};
 use super::{ClusterOptions, Identity, NodeError};
-use crate::cluster::{Contact, Hello, Lane, Link, LinkError, refuse};
+use crate::cluster::{Contact, Hello, Lane, Link, LinkError, overhear, refuse};
 use crate::meta::{ClusterNode, MetaError, Refused};
+use crate::raft::HEALING_LEVEL;
 use crate::socket::BoxStream;
 
 /// Nodes that do not answer are asked again after this time.
@@ -33,6 +37,9 @@ pub(super) struct Joining {
     /// Whether it has a store that other nodes may reach.
     #[serde(default)]
     pub(super) has_store: bool,
+    /// It was not told to join, and asks only because the cluster looks for this member at its address.
+    #[serde(default)]
+    pub(super) missed_as: Option<u64>,
 }
 
 /// What it is told.
@@ -56,22 +63,44 @@ impl Joining {
 const LISTEN_TIME: Duration = Duration::from_millis(300);
 /// A caller that has not said hello by then is no node.
 const HELLO_TIME: Duration = Duration::from_millis(100);
+/// They greet it within this time, on one of so many connections.
+const GREETING_TIME: Duration = Duration::from_secs(5);
+const CALLERS_MAX: usize = 16;
+const NO_DATA: &str = "this node has no data, and is in no cluster";
 
-/// Makes sure that no cluster misses this node. One that has lost its directory would begin a second cluster, at the same address.
-pub(super) async fn check_new(accepted: &mut mpsc::Receiver<BoxStream>) -> Result<(), NodeError> {
-    let listening = async {
-        while let Some(stream) = accepted.recv().await {
-            let refused = refuse(stream, "this node has no data, and is in no cluster");
-            match timeout(HELLO_TIME, refused).await {
-                Ok(Some(hello)) if hello.from != 0 => return Some(hello),
-                _ => {}
-            }
+/// Refuses callers, and returns the first that is a member of a cluster.
+async fn next_member(accepted: &mut mpsc::Receiver<BoxStream>, reason: &str) -> Hello {
+    while let Some(stream) = accepted.recv().await {
+        match timeout(HELLO_TIME, refuse(stream, reason)).await {
+            Ok(Some(hello)) if hello.from != 0 => return hello,
+            _ => {}
         }
-        None
+    }
+    std::future::pending().await
+}
+
+/// Listens whether a cluster misses a node without addresses to join, and then gives it those of that cluster. A first node that has
+/// lost its directory would else begin a second one.
+pub(super) async fn find_callers(options: &mut ClusterOptions) -> Result<Option<Hello>, NodeError> {
+    let Ok(hello) = timeout(LISTEN_TIME, next_member(&mut options.accepted, NO_DATA)).await else {
+        return Ok(None);
     };
-    match timeout(LISTEN_TIME, listening).await {
-        Ok(Some(hello)) => Err(NodeError::Missed(missed_by(&hello))),
-        _ => Ok(()),
+    let callers = stream::poll_fn(|context| options.accepted.poll_recv(context));
+    let greetings = callers.map(|stream| overhear(stream, GREET)).buffer_unordered(CALLERS_MAX);
+    let mut greetings = greetings.filter_map(|said| {
+        std::future::ready(said.and_then(|said| serde_json::from_slice::<Greeting>(&said).ok()))
+    });
+    let mut contacts =
+        timeout(GREETING_TIME, greetings.next()).await.ok().flatten().unwrap_or_default().contacts;
+    let missed = contacts
+        .iter()
+        .find(|(id, known)| **id == hello.to || known.nodes == options.contact.nodes)
+        .map(|(id, _)| *id);
+    contacts.retain(|id, known| Some(*id) != missed && known.level >= HEALING_LEVEL);
+    options.join = contacts.into_values().map(|known| known.nodes).collect();
+    match missed.filter(|_| !options.join.is_empty()) {
+        Some(to) => Ok(Some(Hello { to, ..hello })),
+        None => Err(NodeError::Missed(missed_by(&hello))),
     }
 }
 
@@ -88,19 +117,22 @@ pub(super) fn missed_by(Hello { cluster, from, to, .. }: &Hello) -> String {
     )
 }
 
-/// Asks the nodes of a cluster until one of them has a number for this node.
+/// Asks the nodes of a cluster until one of them has a number for this node. `None` if it should begin the cluster: it is the
+/// first of the addresses, and all others are new and wait for it.
 pub(super) async fn join(
-    options: &ClusterOptions,
+    options: &mut ClusterOptions,
     asking: &Identity,
     is_named: bool,
     has_store: bool,
-) -> Result<Joined, NodeError> {
+    missed: Option<Hello>,
+) -> Result<Option<Joined>, NodeError> {
     let joining = Joining {
         key: asking.key().unwrap_or_default(),
         name: asking.name.clone(),
         is_named,
         contact: options.contact.clone(),
         has_store,
+        missed_as: missed.as_ref().map(|hello| hello.to),
     };
     let others = options.join.iter().filter(|address| **address != options.contact.nodes);
     let others: Vec<_> = others.cloned().collect();
@@ -114,21 +146,44 @@ pub(super) async fn join(
     let links =
         others.iter().map(|address| Link::new(Arc::clone(&options.net), address.clone(), hello.clone()));
     let links: Vec<_> = links.collect();
-    for turn in 1u32.. {
-        for link in &links {
-            let asked = timeout(ANSWER_TIME, ask(link, &joining)).await;
-            match asked.unwrap_or_else(|_| Err(link.silent())) {
-                Ok(Ok(joined)) => return Ok(joined),
-                Ok(Err(refused)) => return Err(NodeError::Join(refused)),
-                Err(error) if turn % SAY_AFTER == 1 => {
+    let waits = format!("{NO_DATA} yet; the first of its addresses is {}", options.join[0]);
+    let may_begin = AtomicBool::new(options.join[0] == options.contact.nodes);
+    let refusing = async {
+        loop {
+            next_member(&mut options.accepted, &waits).await;
+            may_begin.store(false, Ordering::Relaxed);
+        }
+    };
+    let asking = async {
+        for turn in 1u32.. {
+            let mut all_wait = true;
+            for link in &links {
+                let asked = timeout(ANSWER_TIME, ask(link, &joining)).await;
+                let error = match asked.unwrap_or_else(|_| Err(link.silent())) {
+                    Ok(answer) => return answer.map(Some),
+                    Err(error) => error,
+                };
+                all_wait &= matches!(&error, LinkError::Unreachable { reason, .. } if *reason == waits);
+                if turn % SAY_AFTER == 1 {
                     tracing::warn!(%error, "no node takes this one into its cluster yet; it goes on asking. The first node of a new cluster starts without --start-join-addrs");
                 }
-                Err(_) => {}
+            }
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            if all_wait && may_begin.load(Ordering::Relaxed) {
+                break;
             }
         }
-        tokio::time::sleep(ASK_AGAIN_AFTER).await;
-    }
-    unreachable!("somebody answers, or it goes on asking")
+        Ok(None)
+    };
+    let joined = tokio::select! {
+        biased;
+        joined = asking => joined,
+        never = refusing => never,
+    };
+    joined.map_err(|refused| match missed {
+        Some(hello) => NodeError::Missed(format!("{} ({refused})", missed_by(&hello))),
+        None => NodeError::Join(refused),
+    })
 }
 
 async fn ask(link: &Link, joining: &Joining) -> Result<Result<Joined, String>, LinkError> {

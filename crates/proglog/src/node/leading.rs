@@ -73,7 +73,7 @@ impl Node {
                     Ok(true) if (nodes[0] != self.identity.id || is_full) && hand_overs < HAND_OVERS => {
                         // With a full disk, anybody else is better.
                         let better = if is_full { &nodes[..] } else { &nodes[..1] };
-                        let ready = better.iter().copied().filter(|node| self.peer_states.is_ready(*node));
+                        let ready = better.iter().copied().filter(|node| self.peer_states.should_lead(*node));
                         let ready: BTreeSet<u64> = ready.collect();
                         if !ready.is_empty() {
                             hand_overs += 1;
@@ -144,7 +144,10 @@ impl Node {
         let is_there = |state: &MetaState| {
             self.peers.is_none() || state.nodes().get(&here).is_some_and(|node| !node.is_away)
         };
-        has_all && self.meta.read(is_there) && !self.is_nearly_full()
+        has_all
+            && self.meta.group().promised().is_kept()
+            && self.meta.read(is_there)
+            && !self.is_nearly_full()
     }
 
     /// Whether others should take what is written, since the disk here has hardly any room.

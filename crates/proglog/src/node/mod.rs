@@ -8,14 +8,17 @@
 //! space back.
 
 mod access;
+mod admitting;
 mod alarms;
 mod appending;
 mod audit;
 mod compacting;
 mod defaults;
+mod disk;
 mod figures;
 mod files;
 mod glance;
+mod health;
 mod identity;
 mod in_sync;
 mod joining;
@@ -30,6 +33,7 @@ mod remote;
 mod report;
 mod requests;
 mod retention;
+mod reviving;
 mod room;
 mod scrub;
 mod tiering;
@@ -41,7 +45,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use lsfs::{Env, StreamOptions};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -54,9 +58,12 @@ pub use files::{NodeFiles, files_of, is_in_use, is_node, only_stored};
 pub(crate) use glance::{Glance, Pulse};
 pub use identity::{Identity, leave_old_cluster};
 pub use leading::META_VOTERS;
+#[cfg(feature = "cli")]
+pub(crate) use partitions::partition_of;
 pub(crate) use reader::Reader;
 pub use recovery::{RecoveredPartition, Recovery};
 pub(crate) use remote::{ENDS_AT_ONCE, info};
+pub(crate) use reviving::NotRecovered;
 pub use topics::TopicFault;
 
 use crate::cluster::{Contact, Net, Peers};
@@ -67,7 +74,7 @@ use crate::meta::{
 };
 use crate::metrics::Metrics;
 use crate::partition::Partition;
-use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication};
+use crate::raft::{GAVE_WAY, GroupError, GroupOptions, LocalGroups, Replication};
 use crate::socket::BoxStream;
 use crate::threads::{Threads, blocking};
 use crate::tier::{StoreOptions, Tier, TierError};
@@ -228,6 +235,11 @@ pub struct Node {
     /// The way to the other nodes. `None` for a node that is always alone.
     peers: Option<Arc<Peers>>,
     peer_states: Arc<PeerStates>,
+    /// The others are greeted now, and not only when it is time.
+    greets_early: Arc<Notify>,
+    local_groups: Arc<LocalGroups>,
+    health: health::HealthWatch,
+    stalls: Mutex<disk::Stalls>,
     heard_in_sync: in_sync::HeardInSync,
     partitions: Arc<Partitions>,
     /// What `lsfs verify` has found last.
@@ -245,7 +257,7 @@ pub struct Node {
     /// [`MetaState::changes`] of the leader when this node started; `MAX` until it has heard that. Before it knows them, it makes no logs:
     /// they may have been begun, and lost here.
     changes_at_start: AtomicU64,
-    /// Its meta log did not name it when it started, so what it has heard since may be of long ago.
+    /// Its meta log did not name it when it started, or had lost entries, so what it has heard since may be of long ago.
     is_new_member: bool,
     /// It has a policy file that is not in force yet.
     lacks_policy: AtomicBool,
@@ -285,27 +297,32 @@ impl Node {
         let mut is_new = false;
         let identity = match (saved, &mut cluster) {
             (Some(identity), _) if identity.key().is_none() => identity,
-            (saved, Some(cluster)) if !cluster.join.is_empty() => {
-                // A node that is interrupted here asks again with the same key, and gets the same number.
-                let key = saved.and_then(|saved| saved.key()).unwrap_or_else(|| env.runtime.random());
-                let asking = Identity::asking(name.as_deref(), key);
-                identity_file.save(&asking)?;
-                let joined = joining::join(
-                    cluster,
-                    &asking,
-                    name.is_some(),
-                    store.as_ref().is_some_and(|store| !store.is_own),
-                )
-                .await?;
-                contacts = joined.contacts;
-                Identity { id: joined.id, name: joined.name, cluster_id: joined.cluster_id, ..asking }
-            }
-            (_, cluster) => {
-                if let Some(cluster) = cluster.as_mut().filter(|cluster| cluster.may_be_missed) {
-                    joining::check_new(&mut cluster.accepted).await?;
+            (saved, cluster) => {
+                let (mut missed, mut joined) = (None, None);
+                if let Some(cluster) = cluster.as_mut().filter(|it| it.may_be_missed && it.join.is_empty()) {
+                    missed = joining::find_callers(cluster).await?;
                 }
-                is_new = true;
-                Identity::first(&env, name.as_deref())
+                if let Some(cluster) = cluster.as_mut().filter(|cluster| !cluster.join.is_empty()) {
+                    // A node that is interrupted here asks again with the same key, and gets the same number.
+                    let key = saved.and_then(|saved| saved.key()).unwrap_or_else(|| env.runtime.random());
+                    let asking = Identity::asking(name.as_deref(), key);
+                    identity_file.save(&asking)?;
+                    let has_store = store.as_ref().is_some_and(|store| !store.is_own);
+                    joined = joining::join(cluster, &asking, name.is_some(), has_store, missed).await?;
+                }
+                is_new = joined.is_none();
+                match joined {
+                    Some(joined) => {
+                        contacts = joined.contacts;
+                        Identity {
+                            id: joined.id,
+                            name: joined.name,
+                            cluster_id: joined.cluster_id,
+                            former_ids: Vec::new(),
+                        }
+                    }
+                    None => Identity::first(&env, name.as_deref()),
+                }
             }
         };
         let tier = store.map(|store| Tier::new(store, Some(identity.owner()), env.clone())).transpose()?;
@@ -323,7 +340,10 @@ impl Node {
             contacts.into_iter().for_each(|(id, contact)| peers.learn(id, contact));
             Arc::new(peers)
         });
-        let local_groups = Arc::<LocalGroups>::default();
+        let local_groups = {
+            let (env, dir) = (env.clone(), dir.clone());
+            Arc::new(blocking(move || LocalGroups::open(&env, &dir)).await?)
+        };
         let replication = peers.as_ref().map(|peers| Replication {
             group: META_GROUP,
             begins_with: if is_new { vec![FIRST_NODE] } else { Vec::new() },
@@ -354,7 +374,12 @@ impl Node {
         let groups = Coordinator::new(Arc::clone(&meta), Arc::clone(&env.runtime));
         let is_alone = meta.group().is_alone();
         let node = Arc::new(Node {
-            is_new_member: meta.read(|state| !state.nodes().contains_key(&identity.id)),
+            is_new_member: meta.read(|state| !state.nodes().contains_key(&identity.id))
+                || meta.group().promised().is_damaged(),
+            local_groups: Arc::clone(&local_groups),
+            health: health::HealthWatch::new(),
+            stalls: Mutex::default(),
+            greets_early: Arc::default(),
             lacks_policy: AtomicBool::new(false),
             findings: Mutex::default(),
             hashing: Arc::default(),
@@ -394,6 +419,7 @@ impl Node {
         node.room.hold(partitions);
         let mut tasks = node.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.spawn(retain(Arc::downgrade(&node), scrub_days));
+        tasks.spawn(health::keep_watching(Arc::downgrade(&node)));
         tasks.spawn(audit::keep_audit(Arc::downgrade(&node)));
         tasks.spawn(compacting::keep_compacting(Arc::downgrade(&node)));
         if let Some(tier) = &node.tier {
@@ -401,6 +427,8 @@ impl Node {
             tasks.spawn_on(tiering, tier.options().writing.threads.next());
         }
         if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
+            tasks.spawn(disk::keep_saving(Arc::downgrade(&node)));
+            tasks.spawn(disk::watch_writes(Arc::downgrade(&node)));
             tasks.spawn(alarms::look_out(Arc::downgrade(&node), remove_after));
             tasks.spawn(take_connections(Arc::downgrade(&node), local_groups, accepted));
             tasks.spawn(keep_greeting(Arc::downgrade(&node), join));
@@ -417,9 +445,11 @@ impl Node {
     fn learn_nodes(&self) {
         let Some(peers) = &self.peers else { return };
         let nodes = self.meta.read(|state| state.nodes().clone());
-        if !nodes.is_empty() {
-            let gone = peers.contacts().into_keys().filter(|id| !nodes.contains_key(id));
-            gone.for_each(|id| peers.forget(id));
+        // A log that is being filled does not know the newest ones yet.
+        for id in peers.contacts().into_keys().filter(|id| self.meta.read(|state| state.has_removed(*id))) {
+            peers.forget(id);
+            self.peer_states.forget(id);
+            self.local_groups.ledger.forget_peer(id);
         }
         nodes.into_iter().for_each(|(id, node)| peers.learn(id, node.contact));
     }
@@ -443,7 +473,7 @@ impl Node {
     }
 
     /// Whether nobody else has what this node has written.
-    fn is_only_one(&self) -> bool {
+    pub(crate) fn is_only_one(&self) -> bool {
         self.meta.read(|state| state.nodes().len() <= 1)
     }
 
@@ -595,7 +625,11 @@ impl Node {
 
     /// Opens the partitions that topics have, and removes those of deleted ones.
     fn open_partitions(&self) {
-        self.partitions.follow(self.meta.read(|state| self.has_caught_up(state)), || self.topics());
+        let is_present = self.meta.read(|state| self.has_caught_up(state));
+        // An old state may say that no other node has a partition.
+        if is_present || !self.is_new_member {
+            self.partitions.follow(is_present, || self.topics());
+        }
     }
 
     /// Whether the state has all that the cluster knew when this node started.
@@ -622,7 +656,10 @@ impl Node {
         for (_, topic) in self.topics() {
             for number in 0..topic.partitions {
                 let partition = match self.partition_here(topic.id, number).await {
-                    Ok(partition) if partition.group().log().lost().is_ok_and(|lost| lost.is_empty()) => {
+                    Ok(partition)
+                        if partition.group().log().lost().is_ok_and(|lost| lost.is_empty())
+                            && !partition.group().promised().is_damaged() =>
+                    {
                         partition
                     }
                     Err(PartitionFault::Elsewhere) => continue,
@@ -635,7 +672,17 @@ impl Node {
                 }
             }
         }
-        true
+        self.local_groups.losses.all().is_empty()
+    }
+
+    /// Sets how long a replica that cannot know whether it is whole waits for the last of the others. Only the first call counts.
+    pub fn set_replica_wait(&self, time: Duration) {
+        self.local_groups.ledger.set_patience(time);
+    }
+
+    /// Whether its [`Node::fault`] ends if it is opened again: the others have gone on without the end of its meta log.
+    pub fn heals_by_restart(&self) -> bool {
+        self.meta.fault().as_deref() == Some(GAVE_WAY)
     }
 
     /// Opens again what has failed. The node does so every ten seconds.
@@ -655,10 +702,12 @@ impl Node {
         self.room.need();
         let partitions = self.partitions.stop().await;
         let meta = self.meta.stop().await;
+        let promises = self.local_groups.close();
         let identity = self.identity_file.lock().unwrap_or_else(PoisonError::into_inner).take();
         let identity = identity.map_or(Ok(()), IdentityFile::close);
         partitions?;
         meta?;
+        promises?;
         Ok(identity?)
     }
 }

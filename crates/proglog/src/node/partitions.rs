@@ -52,7 +52,7 @@ pub(super) fn group_of((topic, number): (u32, u32)) -> u64 {
 }
 
 /// The topic and the number of the partition that has this log.
-pub(super) fn partition_of(group: u64) -> Option<(u32, u32)> {
+pub(crate) fn partition_of(group: u64) -> Option<(u32, u32)> {
     group.checked_sub(1).map(|place| ((place >> 32) as u32, place as u32))
 }
 
@@ -163,6 +163,9 @@ impl Partitions {
         let found = self.slots().get(&place).map(|slot| (slot.topic_dir.clone(), slot.opened.clone()));
         let Some((topic_dir, opened)) = found else { return };
         remove_files(self.env.clone(), topic_dir.join(place.1.to_string()), vec![opened]).await;
+        if let Some((_, groups)) = self.cluster.clone() {
+            blocking(move || groups.forget(|group| group == group_of(place))).await;
+        }
         // Not before: it would be opened again.
         self.slots().remove(&place);
     }

@@ -14,13 +14,15 @@ use lsfs::{Env, FinalData, FinalDataOptions};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
+use super::health::Condition;
 use super::in_sync::InSync;
 use super::partitions::group_of;
 use super::questions::GREET;
-use super::{CONTACTS_DIR, Node};
+use super::{CONTACTS_DIR, META_GROUP, Node};
 use crate::api::NodeInfo;
 use crate::cluster::{Contact, Lane, Link, LinkError};
 use crate::meta::{ClusterNode, MetaState, Topic};
+use crate::raft::Ticks;
 use crate::threads::blocking;
 
 /// How often the others are greeted.
@@ -36,7 +38,7 @@ pub(super) struct Greeting {
     /// Who says it.
     node: u64,
     /// Where nodes are, as far as it knows.
-    contacts: BTreeMap<u64, Contact>,
+    pub(super) contacts: BTreeMap<u64, Contact>,
     /// The logs that it leads, and in which terms.
     leads: BTreeMap<u64, u64>,
     /// Who has their records. Nodes of level 3 do not say it.
@@ -52,6 +54,10 @@ pub(super) struct Greeting {
     changes: u64,
     /// The node that hears this was taken out of the cluster.
     has_left: bool,
+    /// What it remembers of each other node. Nodes below level 5 say neither this nor their condition.
+    #[serde(default)]
+    ticks: BTreeMap<u64, Ticks>,
+    condition: Option<Condition>,
 }
 
 /// What was heard of the other nodes.
@@ -147,6 +153,27 @@ impl PeerStates {
     /// Whether a node is alive and can take another one's place.
     pub(super) fn is_ready(&self, node: u64) -> bool {
         self.is(node, |heard| heard.said.is_ready)
+    }
+
+    /// The same, and its disk keeps up.
+    pub(super) fn should_lead(&self, node: u64) -> bool {
+        self.is(node, |heard| {
+            heard.said.is_ready && !heard.said.condition.as_ref().is_some_and(|it| it.has_stalled)
+        })
+    }
+
+    /// The last that each node has said of its health.
+    pub(super) fn conditions(&self, meta_leader: Option<u64>) -> Vec<(u64, Condition)> {
+        let of_node = |(node, PeerState { said, .. }): (&u64, &PeerState)| {
+            let leads = said.leads.keys().copied().chain((meta_leader == Some(*node)).then_some(META_GROUP));
+            (*node, said.condition.clone().unwrap_or_else(|| Condition::of_older_node(leads)))
+        };
+        self.heard().iter().map(of_node).collect()
+    }
+
+    /// Forgets what a node has said that is no member any more.
+    pub(super) fn forget(&self, node: u64) {
+        self.heard().entry(node).and_modify(|heard| heard.said = Greeting::default());
     }
 
     /// Whether the disk of a node that is alive is nearly full, and how much is free.
@@ -293,6 +320,8 @@ impl Node {
             needs,
             changes,
             has_left: false,
+            ticks: self.local_groups.ledger.ticks(),
+            condition: Some(self.condition()),
         }
     }
 
@@ -312,13 +341,14 @@ impl Node {
             self.has_left.store(true, Ordering::Relaxed);
         }
         let Some(peers) = &self.peers else { return };
-        // A new node has not heard yet who is in the cluster.
-        let is_member =
-            |id: &u64| self.meta.read(|state| state.nodes().is_empty() || state.nodes().contains_key(id));
+        let is_member = |id: &u64| !self.meta.read(|state| state.has_removed(*id));
         // Others may still know nodes that are gone.
         let contacts = std::mem::take(&mut greeting.contacts).into_iter().filter(|(id, _)| is_member(id));
         contacts.for_each(|(id, contact)| peers.learn(id, contact));
         if greeting.node != self.identity.id {
+            self.local_groups
+                .ledger
+                .meet(greeting.node, greeting.ticks.remove(&self.identity.id).unwrap_or_default());
             let all_members = || {
                 greeting
                     .leads
@@ -341,39 +371,42 @@ impl Node {
         }
         Ok(())
     }
-}
 
-/// Greets the other nodes as long as this one is open. `join` are addresses where some of them may be.
-pub(super) async fn keep_greeting(node: Weak<Node>, join: Vec<String>) {
-    loop {
-        {
-            let Some(node) = node.upgrade() else { return };
-            let Some(peers) = &node.peers else { return };
-            let greeting = serde_json::to_vec(&node.greeting()).expect("it has only text and numbers");
-            let contacts = peers.contacts();
-            let known = contacts.keys().filter(|id| **id != node.identity.id);
-            let mut links: Vec<Arc<Link>> = known.filter_map(|id| peers.link(*id, Lane::Votes)).collect();
-            // Those that are known are greeted already.
-            let strangers =
-                join.iter().filter(|address| contacts.values().all(|known| known.nodes != **address));
-            links.extend(strangers.map(|address| Arc::new(peers.link_at(address.clone(), 0, Lane::Votes))));
-            let greetings = links.iter().map(|link| timeout(GREET_EVERY, node.greet(link, &greeting)));
-            // Those that do not answer are greeted again.
-            for greeted in join_all(greetings).await {
-                if let Ok(Err(LinkError::OtherCluster { address, .. })) = greeted
-                    && join.contains(&address)
-                    && node.is_only_one()
-                {
-                    // It was started before without an address to join, and takes records that nobody else has.
-                    let _known = node.wrong_cluster.set(format!(
+    /// Greets the other nodes once. `join` are addresses where some of them may be.
+    pub(super) async fn greet_all(&self, join: &[String]) {
+        let Some(peers) = &self.peers else { return };
+        let greeting = serde_json::to_vec(&self.greeting()).expect("it has only text and numbers");
+        let contacts = peers.contacts();
+        let known = contacts.keys().filter(|id| **id != self.identity.id);
+        let mut links: Vec<Arc<Link>> = known.filter_map(|id| peers.link(*id, Lane::Votes)).collect();
+        // Those that are known are greeted already.
+        let strangers = join.iter().filter(|address| contacts.values().all(|known| known.nodes != **address));
+        links.extend(strangers.map(|address| Arc::new(peers.link_at(address.clone(), 0, Lane::Votes))));
+        let greetings = links.iter().map(|link| timeout(GREET_EVERY, self.greet(link, &greeting)));
+        // Those that do not answer are greeted again.
+        for greeted in join_all(greetings).await {
+            if let Ok(Err(LinkError::OtherCluster { address, .. })) = greeted
+                && join.contains(&address)
+                && self.is_only_one()
+            {
+                // It was started before without an address to join, and takes records that nobody else has.
+                let _known = self.wrong_cluster.set(format!(
                         "{} belongs to a cluster of its own, and {address} to another one. To join that, start with an empty directory; to \
                          keep this one, leave --start-join-addrs out",
-                        node.dir.display()
+                        self.dir.display()
                     ));
-                }
             }
         }
-        tokio::time::sleep(GREET_EVERY).await;
+    }
+}
+
+/// Greets the other nodes as long as this one is open.
+pub(super) async fn keep_greeting(node: Weak<Node>, join: Vec<String>) {
+    while let Some(node) = node.upgrade() {
+        node.greet_all(&join).await;
+        let early = Arc::clone(&node.greets_early);
+        drop(node);
+        let _in_time = timeout(GREET_EVERY, early.notified()).await;
     }
 }
 

@@ -15,3 +15,5 @@ pub(super) const GLANCE: u8 = 43;
 pub(super) const PULSE: u8 = 44;
 pub(super) const CLEAN: u8 = 45;
 pub(super) const CLEAN_EVERYWHERE: u8 = 46;
+pub(super) const RECOVER: u8 = 47;
+pub(super) const CLEAR_LOSSES: u8 = 48;

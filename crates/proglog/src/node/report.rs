@@ -29,6 +29,9 @@ pub(super) struct Report {
     #[serde(flatten)]
     digests: Digests,
     fault: Option<String>,
+    /// It may lack what it has acknowledged.
+    #[serde(default)]
+    waits: bool,
 }
 
 impl Node {
@@ -39,6 +42,7 @@ impl Node {
             status: self.meta.group().status(),
             stored_bytes: self.meta.group().log().stream_stats().map_or(0, |stats| stats.live_bytes),
             fault: self.meta.fault(),
+            waits: !self.meta.group().promised().is_kept(),
             ..Report::default()
         };
         let partitions = self.partitions.all().into_iter().map(|(place, partition)| Report {
@@ -47,6 +51,7 @@ impl Node {
             stored_bytes: partition.stored_bytes().unwrap_or_default(),
             digests: partition.digests(),
             fault: partition.fault(),
+            waits: !partition.group().promised().is_kept(),
         });
         std::iter::once(meta).chain(partitions).collect()
     }
@@ -132,22 +137,26 @@ impl Node {
         self.remove_away(id).await.map(|()| true)
     }
 
+    /// A log that may be unable to go on without a node.
+    pub(super) async fn needing(&self, node: u64) -> Option<PartitionNodes> {
+        self.partitions_without(Some(node))
+            .await
+            .partitions
+            .into_iter()
+            .find(|partition| needs(partition, node))
+    }
+
     /// Removes a node that is away, if the others can do without it.
     pub(super) async fn remove_away(&self, id: u64) -> Result<(), TopicFault> {
         let node = self.name_of(id);
-        let alone = |partition: &PartitionNodes| needs(partition, id);
         let begun = Instant::now();
-        while let Some(needed) = self.partitions_without(Some(id)).await.partitions.into_iter().find(alone) {
+        while let Some(needed) = self.needing(id).await {
             // It may have led a moment ago.
             if begun.elapsed() < ELECTION_TIME {
                 tokio::time::sleep(LOOK_AGAIN_AFTER).await;
                 continue;
             }
-            let PartitionNodes { topic, partition, .. } = needed;
-            return Err(match topic.is_empty() {
-                true => TopicFault::NoMajority { node },
-                false => TopicFault::Needed { node, partition: format!("{topic}/{partition}") },
-            });
+            return Err(TopicFault::of_needed(node, needed));
         }
         if self.is_alive(id) {
             return Err(TopicFault::Back { node });
@@ -227,6 +236,18 @@ impl Node {
     }
 }
 
+impl TopicFault {
+    pub(super) fn of_needed(
+        node: String,
+        PartitionNodes { topic, partition, .. }: PartitionNodes,
+    ) -> TopicFault {
+        match topic.is_empty() {
+            true => TopicFault::NoMajority { node },
+            false => TopicFault::Needed { node, partition: format!("{topic}/{partition}") },
+        }
+    }
+}
+
 /// Whether a log may be unable to go on without a node that is away.
 fn needs(partition: &PartitionNodes, node: u64) -> bool {
     let mut replicas = partition.replicas.iter();
@@ -248,7 +269,10 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> Partition
         let members: BTreeSet<u64> = wanted.iter().chain(known).copied().collect();
         let replicas = members.iter().map(|node| Replica {
             node: *node,
-            role: if reports.contains_key(node) { "voter" } else { "missing" }.to_string(),
+            role: reports
+                .get(node)
+                .map_or("missing", |report| if report.waits { "waiting" } else { "voter" })
+                .to_string(),
             fault: reports.get(node).and_then(|report| report.fault.clone()),
             ..Replica::default()
         });
@@ -261,6 +285,7 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> Partition
         let role = match report {
             None => "missing",
             Some(_) if node == leader => "leader",
+            Some(report) if report.waits && voters.contains(node) => "waiting",
             Some(_) if voters.contains(node) => "voter",
             Some(_) => "learner",
         };
@@ -279,7 +304,9 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> Partition
     };
     let replicas: Vec<Replica> = members.iter().map(replica).collect();
     let is_there = |replica: &&Replica| {
-        voters.contains(&replica.node) && replica.role != "missing" && replica.fault.is_none()
+        voters.contains(&replica.node)
+            && !matches!(&*replica.role, "missing" | "waiting")
+            && replica.fault.is_none()
     };
     let there = replicas.iter().filter(is_there);
     let sound = there.clone().filter(|replica| replica.lag.is_some_and(|lag| lag <= LAG_MAX)).count();

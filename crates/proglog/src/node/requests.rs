@@ -11,16 +11,15 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::joining::{Joined, Joining, missed_by, refusal};
+use super::joining::missed_by;
 use super::partitions::partition_of;
 use super::peer_states::ConnectionGuard;
 use super::questions::{
-    CHANGES, CLEAN, CLEAN_EVERYWHERE, DESCRIBE, EXPLAIN, FIGURES, GLANCE, GREET, JOIN, MEMBERS, PRODUCE,
-    PULSE, READ, REPORT, WAIT,
+    CHANGES, CLEAN, CLEAN_EVERYWHERE, CLEAR_LOSSES, DESCRIBE, EXPLAIN, FIGURES, GLANCE, GREET, JOIN, MEMBERS,
+    PRODUCE, PULSE, READ, RECOVER, REPORT, WAIT,
 };
 use super::{AppendFault, Node, PartitionFault};
 use crate::cluster::{Answers, Frame, Hello, Reply, serve};
-use crate::meta::{MetaAnswer, MetaCommand};
 use crate::partition::ProduceError;
 use crate::raft::{LocalGroups, Session, WriteError};
 use crate::socket::BoxStream;
@@ -61,6 +60,9 @@ pub(super) async fn take_connections(
                 let present = node.upgrade().filter(|_| hello.from != 0);
                 let connected = present.map(|node| node.peer_states.connected(hello.from, hello.incarnation));
                 let _connected = connected.transpose()?;
+                if let Some(node) = node.upgrade().filter(|_| !groups.ledger.has_met(hello.from)) {
+                    node.greets_early.notify_one();
+                }
                 let has_left = |node: Arc<Node>| node.meta.read(|state| state.has_removed(hello.from));
                 let logs = (!node.upgrade().is_some_and(has_left)).then(|| groups.session());
                 Ok(Box::new(PeerConnection { from: hello.from, node, logs, _connected }))
@@ -185,31 +187,15 @@ impl Node {
             PULSE => json(&self.pulse()),
             CLEAN => json(&self.clean_here(partition_of(group)?)),
             CLEAN_EVERYWHERE => json(&self.clean_everywhere(partition_of(group)?).await?),
+            RECOVER => {
+                json(&self.recover_here(partition_of(group)?, serde_json::from_slice(&body).ok()?).await)
+            }
+            CLEAR_LOSSES => json(&self.clear_losses_here().await),
             EXPLAIN => {
                 let offset = { body }.try_get_i64_le().ok()?;
                 json(&self.explain_here(partition_of(group)?, offset).await?)
             }
             _ => None,
         }
-    }
-
-    /// Takes a new node into the cluster.
-    async fn take_in(&self, joining: Joining) -> Option<Result<Joined, String>> {
-        let _no_records_leave = self.admitting.lock().await;
-        if let Err(reason) = self.check_store_of_new_node(joining.has_store)? {
-            return Some(Err(reason));
-        }
-        let key = joining.key;
-        let (is_named, node) = joining.into_node();
-        let id = match self.meta.write(&MetaCommand::AddNode { is_named, node }).await {
-            Ok(MetaAnswer::Node(id)) => id,
-            Ok(_) => return None,
-            Err(error) => return refusal(&error).map(Err),
-        };
-        let known = self.meta.read(|state| state.nodes().get(&id).cloned());
-        let name = known.filter(|node| node.key == key)?.name;
-        tracing::info!(node = id, name, "a node joins the cluster");
-        let contacts = self.peers.as_ref()?.contacts();
-        Some(Ok(Joined { id, name, cluster_id: self.identity.cluster_id.clone(), contacts }))
     }
 }

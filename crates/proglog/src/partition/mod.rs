@@ -54,7 +54,9 @@ use tokio::time::timeout_at;
 
 use crate::api::{Finding, RecordPlace};
 pub(crate) use crate::batch::DECOMPRESSED_BYTES_MAX;
-use crate::batch::{BatchFault, BatchHeader, Intake, RecordFault, Rejected};
+use crate::batch::{
+    BatchBuilder, BatchFault, BatchHeader, Compression, Intake, NewRecord, Producer, RecordFault, Rejected,
+};
 use crate::metrics::{Commit, PartitionMetrics, Traffic};
 use crate::raft::{
     Group, GroupError, GroupOptions, Replication, STOPPED, State, WriteError, Writing, deadline_after,
@@ -143,6 +145,26 @@ impl State for PartitionState {
 
     fn begin_as(&mut self, snapshot: &Self) {
         self.begin_as(snapshot);
+    }
+
+    fn offsets(&self) -> Range<u64> {
+        self.places().first().offset as u64..self.next_offset() as u64
+    }
+
+    fn offsets_of(command: &[u8]) -> Option<Range<u64>> {
+        let Ok(Command::Batch(header)) = Command::decode(command) else { return None };
+        Some(header.base_offset as u64..header.next_offset() as u64)
+    }
+
+    /// An empty batch, as compaction leaves one.
+    fn skip_lost(offsets: Range<u64>, term: u64, now_ms: u64) -> Option<Vec<u8>> {
+        let mut builder = BatchBuilder::new(Compression::None, 1 << 10);
+        builder.push(&NewRecord { timestamp: now_ms as i64, ..NewRecord::default() }).ok()?;
+        let header = BatchHeader {
+            leader_epoch: term as i32,
+            ..BatchHeader::decode(builder.finish(Producer::NONE)?).ok()?
+        };
+        (!offsets.is_empty()).then(|| header.empty_until(offsets.end as i64))
     }
 
     fn base_index(&self) -> u64 {

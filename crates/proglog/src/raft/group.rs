@@ -1,6 +1,5 @@
 //! A replicated log that runs.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,23 +8,28 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use lsfs::{Env, StreamOptions};
-use lsfs_raft::openraft::{LogStore, SnapshotData, SnapshotStore, Stored};
-use lsfs_raft::{EntryKind, LogOptions, RaftLog};
+use lsfs_raft::RaftLog;
+use lsfs_raft::openraft::LogStore;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::impls::EmptyNode;
-use openraft::{Config, Membership, RaftMetrics, SnapshotPolicy};
+use openraft::{Config, RaftMetrics, SnapshotPolicy};
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::checkpoint::Checkpoint;
 use super::entry::{Sequencer, Types};
 use super::error::GroupError;
+use super::files::Opened;
+use super::gate::Gate;
 use super::in_sync::Followers;
-use super::local_groups::{DamagedLog, GroupService, LocalGroups};
-use super::machine::{Applied, Machine, STOPPED, Shared, State, read_snapshot};
-use super::membership::{leading_term, put_members};
+use super::local_groups::LocalGroups;
+use super::machine::{Machine, STOPPED, Shared, State};
+use super::membership::leading_term;
 use super::network::{Network, write_at};
-use super::repair::{RepairError, begin_copy, do_without_lost, end_copy, is_doubtful, readmit, restore};
+use super::opening::{GIVEN_UP, Opening, exchange_lost, open_alone};
+use super::repair::{RepairError, restore};
+use super::service::GroupService;
+use super::steward::Steward;
+use super::store::Store;
 use super::upkeep::Upkeep;
 use super::writer::{Writer, Writing};
 use super::written::{WriteError, Written};
@@ -85,213 +89,11 @@ pub struct Group<S: State> {
     shared: Arc<Shared<S>>,
     replication: Option<Replication>,
     restores: AtomicU64,
+    pub(super) gate: Arc<Gate>,
+    /// It ends with the group.
+    steward: Mutex<JoinSet<()>>,
     /// `None` once the group is stopped.
     upkeep: Mutex<Option<(oneshot::Sender<()>, JoinHandle<Checkpoint>)>>,
-}
-
-/// What is on the disk.
-struct Opened<S> {
-    log: RaftLog,
-    snapshots: SnapshotStore<Types>,
-    checkpoint: Checkpoint,
-    applied: Applied<S>,
-    /// The checkpoint knows of entries that are not there any more.
-    has_lost_end: bool,
-}
-
-impl<S: State> Opened<S> {
-    fn close(self) -> Result<(), GroupError> {
-        self.checkpoint.close()?;
-        Ok(self.log.stop()?)
-    }
-
-    /// The entry after the last one that is lost; 0 if none is.
-    fn lost_until(&self) -> lsfs_raft::Result<u64> {
-        Ok(self.log.lost()?.last().map_or(0, |lost| lost.indexes.end))
-    }
-
-    /// The present members. `None` if a change of them may be among the entries that are lost.
-    fn newest_members(&self, has_others: bool) -> Result<Option<BTreeSet<u64>>, GroupError> {
-        let nodes_of =
-            |members: &Membership<u64, EmptyNode>| members.nodes().map(|(node, _)| *node).collect();
-        let (applied, lost_until) = (self.applied.next_index(), self.lost_until()?);
-        for index in (applied.max(lost_until)..self.log.next_index()?).rev() {
-            let entry = self.log.read(index)?;
-            if entry.kind == EntryKind::Configuration {
-                let members = Membership::decode(&entry.command);
-                let fault = |source| GroupError::State { dir: self.log.dir().to_path_buf(), source };
-                return Ok(Some(nodes_of(&members.map_err(fault)?)));
-            }
-        }
-        let last = self.applied.memberships.last().filter(|_| lost_until <= applied || !has_others);
-        Ok(last.map(|last| nodes_of(last.membership())))
-    }
-
-    /// Whether this node is the only member for sure.
-    fn is_only_member(&self, node: u64, has_others: bool) -> Result<bool, GroupError> {
-        let members = self.newest_members(has_others)?;
-        Ok(members.map_or(!has_others, |members| members == BTreeSet::from([node])))
-    }
-}
-
-async fn open_files<S: State + Default>(dir: &Path, options: &GroupOptions) -> Result<Opened<S>, GroupError> {
-    let (path, options) = (dir.to_path_buf(), options.clone());
-    blocking(move || read_files::<S>(&path, &options)).await
-}
-
-fn read_files<S: State + Default>(dir: &Path, options: &GroupOptions) -> Result<Opened<S>, GroupError> {
-    let log_options = LogOptions { first_index: 0, stream: options.stream.clone(), ..LogOptions::default() };
-    let log = RaftLog::open_in(options.env.clone(), dir, log_options)?;
-    let snapshots = SnapshotStore::new(&log)?;
-    let (checkpoint, saved) = Checkpoint::open::<S>(&options.env, dir)?;
-    let state_fault = |source| GroupError::State { dir: dir.to_path_buf(), source };
-    let snapshot = match snapshots.current().map_err(state_fault)? {
-        Some(snapshot) => match snapshot.snapshot {
-            SnapshotData::Stored(reader) => {
-                Some(read_snapshot::<S>(&snapshot.meta, reader).map_err(state_fault)?)
-            }
-            SnapshotData::Received(_) => None,
-        },
-        None => None,
-    };
-    let known = log.next_index()?.max(snapshot.as_ref().map_or(0, Applied::next_index));
-    let has_lost_end = saved.as_ref().is_some_and(|saved| saved.next_index() > known);
-    // With it, openraft would take the entries for purged, and all before them.
-    let mut saved = saved.filter(|_| !has_lost_end);
-    if let (Some(saved), Some(snapshot)) = (&mut saved, &snapshot) {
-        saved.state.begin_as(&snapshot.state);
-    }
-    // The newer one. A checkpoint that is older than the log's first entry is of no use.
-    let applied = saved.into_iter().chain(snapshot).max_by_key(Applied::next_index).unwrap_or_default();
-    Ok(Opened { log, snapshots, checkpoint, applied, has_lost_end })
-}
-
-/// Whether the checkpoint in `dir` knows of entries that its log does not have.
-#[cfg(test)]
-pub(crate) fn is_checkpoint_ahead<S: State + Default>(dir: &Path, env: Env) -> bool {
-    let options = GroupOptions { env, node_id: 0, stream: StreamOptions::default(), metrics: Arc::default() };
-    read_files::<S>(dir, &options).is_ok_and(|opened| opened.has_lost_end)
-}
-
-/// Gives up this node's place in the group, and everything that it has of it. The leader takes it in again as a new member.
-async fn begin_anew<S: State + Default>(
-    dir: &Path,
-    options: &GroupOptions,
-    replication: &Replication,
-) -> Result<Opened<S>, GroupError> {
-    let Some(last) = readmit(replication.group, &replication.peers).await else {
-        return Err(RepairError::NotReadmitted.into());
-    };
-    let removed = options.env.disk.remove_dir_all(dir);
-    removed.map_err(|source| GroupError::State { dir: dir.to_path_buf(), source })?;
-    let opened = open_files::<S>(dir, options).await?;
-    let log = opened.log.clone();
-    blocking(move || begin_copy(&log, last)).await?;
-    Ok(opened)
-}
-
-/// Puts back what a log has lost before it runs, and helps others meanwhile that wait for the same.
-async fn exchange_lost(log: &RaftLog, replication: &Replication) -> Result<u64, RepairError> {
-    const TRIES: usize = 10;
-    const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-
-    let Replication { group, peers, local_groups, has_others, .. } = replication;
-    local_groups.add(*group, Arc::new(DamagedLog(log.clone())));
-    let mut restored = restore(log, *group, peers).await;
-    for _ in 0..TRIES {
-        if *has_others && matches!(restored, Err(RepairError::Missing { .. })) {
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
-            restored = restore(log, *group, peers).await;
-        }
-    }
-    local_groups.remove(*group);
-    restored
-}
-
-/// The mark of a log that is going to be copied from other nodes.
-const GIVEN_UP: &str = "it is given up";
-
-/// Opens a log, and brings it in order before openraft sees it: with fewer entries than it had, this node could elect a leader that lacks
-/// some.
-async fn open_in_order<S: State + Default>(
-    dir: &Path,
-    options: &GroupOptions,
-    replication: Option<&Replication>,
-) -> Result<Opened<S>, GroupError> {
-    let mut opened = open_files::<S>(dir, options).await;
-    let Some(replication) = replication else {
-        let opened = opened?;
-        if opened.log.next_index()? == 0 {
-            put_members(&opened.log, 0, [options.node_id])?;
-        }
-        let log = opened.log.clone();
-        blocking(move || do_without_lost(&log)).await?;
-        return Ok(opened);
-    };
-    let mut has_begun = replication.begins_with.is_empty();
-    let needs_help = |error: &GroupError| replication.has_others && error.is_damage();
-    if let Some(error) = opened.as_ref().err().filter(|error| needs_help(error)) {
-        tracing::error!(dir = %dir.display(), %error, "a log is damaged, and repaired with the help of other nodes");
-        has_begun = true;
-        let (env, path) = (options.env.clone(), dir.to_path_buf());
-        // What it could not repair shows when the log is opened.
-        let _repaired = blocking(move || lsfs_raft::repair(&env, &path)).await;
-        opened = open_files::<S>(dir, options).await;
-    }
-    let opened = match opened {
-        Err(error) if needs_help(&error) => return begin_anew(dir, options, replication).await,
-        opened => opened?,
-    };
-    let log = &opened.log;
-    let is_empty = log.next_index()? == 0;
-    if is_empty && !has_begun && !opened.has_lost_end {
-        // All of them write the same entry, whoever leads first.
-        put_members(log, 0, replication.begins_with.iter().copied())?;
-        return Ok(opened);
-    }
-    let is_marked = is_doubtful(log)? || opened.has_lost_end;
-    let restored = match is_empty || is_marked && replication.has_others {
-        true => None,
-        false => Some(exchange_lost(log, replication).await),
-    };
-    let is_whole = match restored {
-        None => false,
-        Some(Ok(_)) if !is_marked => true,
-        Some(Err(error)) if error.is_final() => {
-            tracing::error!(dir = %dir.display(), %error, "a log cannot be repaired, and begins anew");
-            false
-        }
-        // Later commands may mean something else without those that are lost.
-        Some(Err(error))
-            if S::NEEDS_ALL && opened.lost_until()? > opened.applied.next_index()
-                || !opened.is_only_member(options.node_id, replication.has_others)? =>
-        {
-            return Err(error.into());
-        }
-        Some(restored) => {
-            let log = log.clone();
-            blocking(move || do_without_lost(&log)).await?;
-            if restored.is_err() && opened.newest_members(false)?.is_none() {
-                put_members(&opened.log, opened.log.last_term()?, [options.node_id])?;
-            }
-            true
-        }
-    };
-    if is_whole {
-        return Ok(opened);
-    }
-    tracing::info!(
-        node = options.node_id,
-        dir = %dir.display(),
-        entries = log.next_index()?,
-        has_lost_end = opened.has_lost_end,
-        mark = log.broken()?,
-        "a log is copied from other nodes"
-    );
-    // If only a part of it is removed, the mark tells.
-    log.set_broken(GIVEN_UP)?;
-    opened.close()?;
-    begin_anew(dir, options, replication).await
 }
 
 impl<S: State + Default> Group<S> {
@@ -306,10 +108,23 @@ impl<S: State + Default> Group<S> {
     ) -> Result<Group<S>, GroupError> {
         let raft_fault = |reason: String| GroupError::Raft { dir: dir.to_path_buf(), reason };
         let node_id = options.node_id;
-        let Opened { log, snapshots, mut checkpoint, applied, has_lost_end } =
-            open_in_order::<S>(dir, &options, replication.as_ref()).await?;
-        let is_new = log.next_index()? == 1;
-        let may_vote = end_copy(&log)?;
+        let (group, ledger) = replication
+            .as_ref()
+            .map(|it| (it.group, Arc::clone(&it.local_groups.ledger)))
+            .unwrap_or_default();
+        let (promise, ledger) = blocking(move || (ledger.promise(group), ledger)).await;
+        let opening = replication.clone().map(|replication| Opening {
+            dir: dir.to_path_buf(),
+            options: options.clone(),
+            replication,
+            promise: Arc::clone(&promise),
+        });
+        let Opened { log, snapshots, mut checkpoint, applied, has_lost_end } = match &opening {
+            Some(opening) => opening.open::<S>().await?,
+            None => open_alone(dir, &options).await?,
+        };
+        let (is_new, base) = (log.next_index()? == 1, applied.state.offsets().start);
+        let gate = Gate::new(log.clone(), promise, ledger);
         let heartbeat_ms =
             replication.as_ref().map_or(ALONE_HEARTBEAT_MS, |replication| replication.heartbeat_ms);
         let config = Config {
@@ -322,11 +137,11 @@ impl<S: State + Default> Group<S> {
             // A follower waits as long as the longest time, and then a random one.
             election_timeout_min: (heartbeat_ms * 3 / 2).max(ELECTION_MS),
             election_timeout_max: (heartbeat_ms * 5 / 2).max(2 * ELECTION_MS),
-            enable_elect: may_vote,
+            enable_elect: gate.may_stand(),
             enable_pre_vote: Some(replication.is_some()),
             // Each start leads in a new term. So what an earlier life wrote is applied when the first entry of the term is.
             enable_leader_restore: Some(false),
-            // An old copy of a directory may have been put back. It gets what it lacks.
+            // A follower may have lost the end of its log. It gets that again.
             allow_log_reversion: Some(true),
             ..Config::default()
         };
@@ -340,9 +155,11 @@ impl<S: State + Default> Group<S> {
         let machine = Machine { shared: Arc::clone(&shared), snapshots: snapshots.clone(), log: log.clone() };
         let metrics = Arc::clone(&options.metrics);
         let store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
+        let store = Store { log: store, gate: Arc::clone(&gate), offsets_of: S::offsets_of };
         let network = Network {
             peers: replication.as_ref().map(|replication| Arc::clone(&replication.peers)),
-            group: replication.as_ref().map_or(0, |replication| replication.group),
+            group,
+            gate: Some(Arc::clone(&gate)),
         };
         let raft = match Raft::new(node_id, Arc::new(config), network, store, machine).await {
             Ok(raft) => raft,
@@ -358,6 +175,9 @@ impl<S: State + Default> Group<S> {
                 if is_given_up {
                     tracing::error!(dir = %dir.display(), %error, "a log cannot be repaired, and begins anew");
                     log.set_broken(GIVEN_UP)?;
+                } else if let Some(opening) = &opening {
+                    let log = log.clone();
+                    opening.on_disk(move |opening| opening.note_waiting::<S>(&log, base)).await?;
                 }
                 checkpoint.close()?;
                 log.stop()?;
@@ -369,17 +189,23 @@ impl<S: State + Default> Group<S> {
         };
         let writer = Writer::new(raft.clone());
         let changing = Arc::<tokio::sync::Mutex<()>>::default();
-        if let Some(Replication { group, local_groups, .. }) = &replication {
+        let mut steward = JoinSet::new();
+        if let Some(replication) = replication.clone() {
             let (raft, log, changing) = (raft.clone(), log.clone(), Arc::clone(&changing));
-            let service = GroupService {
+            let service = Arc::new(GroupService {
+                gate: Arc::clone(&gate),
+                shared: Arc::clone(&shared),
+                opened_at: gate.promise.get().next_offset,
                 raft,
                 writer: Arc::clone(&writer),
                 snapshots,
                 log,
                 changing,
                 receiving: tokio::sync::Mutex::default(),
-            };
-            local_groups.add(*group, Arc::new(service));
+            });
+            replication.local_groups.add(group, service.clone());
+            replication.local_groups.end_waiting(group);
+            steward.spawn(Steward { service, replication, env: options.env.clone() }.run());
         }
 
         let (stop_upkeep, stop) = oneshot::channel();
@@ -400,6 +226,8 @@ impl<S: State + Default> Group<S> {
             shared,
             replication,
             restores: AtomicU64::new(0),
+            gate,
+            steward: Mutex::new(steward),
             upkeep,
         };
         if let Err(error) = group.begin(is_new).await {
@@ -420,7 +248,7 @@ impl<S: State + Default> Group<S> {
             self.raft.runtime_config().tick(false);
         }
         let begins_with = self.replication.iter().flat_map(|replication| &replication.begins_with);
-        if is_alone || is_new && begins_with.take(1).eq([self.raft.node_id()]) {
+        if is_alone || is_new && self.gate.may_stand() && begins_with.take(1).eq([self.raft.node_id()]) {
             self.raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
         }
         match is_alone {
@@ -436,7 +264,15 @@ impl<S: State> Group<S> {
     /// # Errors
     /// [`WriteError::NotLeader`] if it does not.
     pub fn leading_term(&self) -> Result<u64, WriteError> {
-        leading_term(&self.raft)
+        let term = leading_term(&self.raft)?;
+        self.gate
+            .leader_after(term)
+            .map_or(Ok(term), |(leader, _)| Err(WriteError::NotLeader { leader: Some(leader) }))
+    }
+
+    /// What this replica has promised, and whether it has that.
+    pub(crate) fn promised(&self) -> super::Promised {
+        self.gate.promise.get()
     }
 
     /// Returns when this node leads the log and can write to it.
@@ -510,6 +346,9 @@ impl<S: State> Group<S> {
 
     /// Why the log has stopped, if it has.
     pub fn fault(&self) -> Option<String> {
+        if let Some(reason) = self.gate.closed_by.get() {
+            return Some(reason.to_string());
+        }
         let mut metrics = self.raft.metrics();
         let fatal = metrics.borrow_and_update().running_state.as_ref().err().map(ToString::to_string);
         // A task that has panicked says nothing more, not even that.
@@ -569,6 +408,7 @@ impl<S: State> Group<S> {
         if let Some(Replication { group, local_groups, .. }) = &self.replication {
             local_groups.remove(*group);
         }
+        lock(&self.steward).abort_all();
         // It may have ended with its runtime.
         let _ended = stop_upkeep.send(());
         let raft_fault = |reason: String| GroupError::Raft { dir: self.log.dir().to_path_buf(), reason };

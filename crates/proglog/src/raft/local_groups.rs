@@ -1,258 +1,94 @@
 //! The replicated logs of this node, for other nodes that ask about them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream as Requests};
-use futures_util::{FutureExt, StreamExt};
-use lsfs_raft::RaftLog;
-use lsfs_raft::openraft::{SnapshotData, SnapshotStore, SnapshotWriter};
-use openraft::ChangeMembers;
-use openraft::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use futures_util::{FutureExt, StreamExt, stream};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
-use super::entry::{Types, log_id};
-use super::group::Raft;
-use super::machine::State;
-use super::membership::{confirm_lead, heard};
-use super::network::{
-    APPEND, APPEND_ANEW, ENTRIES, HEARTBEAT, PRE_VOTE, READMIT, SNAPSHOT, TRANSFER, VOTE, WRITE,
-};
-use super::repair::{LostEntries, copy_entries, may_vote};
-use super::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
-use super::writer::Writer;
+use super::ledger::Ledger;
+use super::losses::{Loss, Losses};
+use super::network::{APPEND, APPEND_ANEW, STANDING};
+use super::opening::Order;
+use super::service::{Append, LocalGroup};
+use super::standing::Standing;
+use super::wire::{self, Malformed, Message};
 use crate::cluster::{Answers, Frame, Reply};
 use crate::threads::{blocking, lock};
 
-type Append = AppendEntriesRequest<Types>;
-
-/// A change of members that takes longer waits for nodes that have gone. A later leader ends it.
-pub(crate) const CHANGE_TIME: Duration = Duration::from_secs(5);
-
-/// A log of this node, whatever its state is.
-pub(super) trait LocalGroup: Send + Sync {
-    /// Takes entries. The results come in the order of the requests, and end with the first refusal.
-    fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>>;
-    /// Answers any other question. `None` if there is no answer now.
-    fn answer(self: Arc<Self>, kind: u8, body: Bytes)
-    -> BoxFuture<'static, Result<Option<Bytes>, Malformed>>;
-}
-
-/// Answers for a log that runs.
-pub(super) struct GroupService<S: State> {
-    pub(super) raft: Raft<S>,
-    pub(super) writer: Arc<Writer<S>>,
-    pub(super) snapshots: SnapshotStore<Types>,
-    pub(super) log: RaftLog,
-    pub(super) changing: Arc<tokio::sync::Mutex<()>>,
-    /// The snapshot that is on its way to this node, and what openraft is told of it.
-    pub(super) receiving: tokio::sync::Mutex<Option<(SnapshotMetaOf<Types>, SnapshotWriter)>>,
-}
-
-impl<S: State> LocalGroup for GroupService<S> {
-    fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
-        self.raft.stream_append(requests).filter_map(async |result| result.ok()).boxed()
-    }
-
-    fn answer(
-        self: Arc<Self>,
-        kind: u8,
-        body: Bytes,
-    ) -> BoxFuture<'static, Result<Option<Bytes>, Malformed>> {
-        async move {
-            Ok(match kind {
-                HEARTBEAT => {
-                    let request = wire::decode_append(body)?;
-                    let before = request.prev_log_id;
-                    if !request.entries.is_empty() {
-                        return Err(Malformed);
-                    }
-                    let response = self.raft.append_entries(request).await.ok();
-                    response.map(|response| response.into_stream_result(before, before).encode())
-                }
-                VOTE | PRE_VOTE => {
-                    let request = Message::decode(body)?;
-                    if !may_vote(&self.log) {
-                        return Ok(None);
-                    }
-                    let response = match kind == PRE_VOTE {
-                        true => self.raft.pre_vote(request).await,
-                        false => self.raft.vote(request).await,
-                    };
-                    let response = response.ok();
-                    if let Some(granted) =
-                        response.as_ref().filter(|response| kind == VOTE && response.vote_granted)
-                    {
-                        let is_saved =
-                            || self.log.term().ok().is_none_or(|saved| saved >= granted.vote.leader_id.term);
-                        debug_assert!(is_saved(), "a vote is granted before it is durable");
-                    }
-                    response.map(|response| response.encode())
-                }
-                TRANSFER => {
-                    let handled = self.raft.handle_transfer_leader(Message::decode(body)?).await;
-                    handled.ok().map(|response| response.encode())
-                }
-                WRITE if S::takes(&body) => Some(self.writer.write(body).await.encode()),
-                ENTRIES => self.entries(LostEntries::decode(body)?).await,
-                READMIT => {
-                    let last = self.readmit({ body }.try_get_u64_le()?).await;
-                    last.map(|last| Bytes::copy_from_slice(&last.to_le_bytes()))
-                }
-                SNAPSHOT => {
-                    let taken = self.take_part(Message::decode(body)?).await;
-                    let warn = |error: &io::Error| {
-                        tracing::warn!(%error, "a snapshot of another node was not taken");
-                    };
-                    taken.inspect_err(warn).ok().map(|taken| taken.encode())
-                }
-                _ => return Err(Malformed),
-            })
-        }
-        .boxed()
-    }
-}
-
-impl<S: State> GroupService<S> {
-    /// Entries for a node that has lost them.
-    async fn entries(&self, lost: LostEntries) -> Option<Bytes> {
-        let log = self.log.clone();
-        let committed = self.raft.metrics().borrow_watched().last_applied.map_or(0, |last| last.index + 1);
-        blocking(move || copy_entries(&log, &lost, committed)).await.ok()
-    }
-
-    /// Leaves a member out, which comes back as a new one. Returns the last entry of the log once that is so.
-    async fn readmit(&self, node: u64) -> Option<u64> {
-        // A leader that others have replaced does not know who counts on that node.
-        confirm_lead(&self.raft).await.ok()?;
-        let _turn = self.changing.lock().await;
-        let (committed, others, is_voter, has_something) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            // Before that, a leader does not know all changes of members.
-            let committed = metrics.last_applied.filter(|last| *last.leader_id == metrics.current_term)?;
-            let mut others: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-            let is_voter = others.remove(&node);
-            let copied = metrics.replication.as_ref().and_then(|copied| copied.get(&node));
-            (committed.index, others, is_voter, copied.is_some_and(Option::is_some))
-        };
-        if !is_voter && !has_something {
-            // It is new, and nobody has counted on it.
-            return Some(committed);
-        }
-        let heard = heard(&self.raft);
-        let there = others.iter().filter(|other| heard.contains(other) || *other == self.raft.node_id());
-        if there.count() <= others.len().div_ceil(2) {
-            // They could not go on without it.
-            return None;
-        }
-        // Wholly, and at once: what it had is not what it will have.
-        let (gone, keeps) = match is_voter {
-            true => (ChangeMembers::RemoveVoters(BTreeSet::from([node])), false),
-            false => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
-        };
-        let changed = timeout(CHANGE_TIME, self.raft.change_membership(gone, keeps)).await;
-        let changed = changed.ok()?.ok()?;
-        tracing::warn!(
-            node,
-            "a node may have forgotten what it has promised, and comes back as a new member"
-        );
-        Some(changed.log_id.index)
-    }
-
-    /// Takes a piece of a snapshot.
-    async fn take_part(&self, part: SnapshotPart) -> io::Result<TakenPart> {
-        let SnapshotPart { vote, about, offset, is_last, bytes } = part;
-        let mut receiving = self.receiving.lock().await;
-        let (meta, mut writer) = match receiving.take().filter(|(_, writer)| *writer.meta() == about) {
-            Some(known) => known,
-            None => {
-                let snapshots = self.snapshots.clone();
-                blocking(move || snapshots.receive_described(about)).await?
-            }
-        };
-        let is_next = offset == writer.position();
-        if is_next && !bytes.is_empty() {
-            let written;
-            (writer, written) = writer.write_chunk_async(offset, bytes.into()).await;
-            written.map_err(io::Error::other)?;
-        }
-        if !is_next || !is_last {
-            let next = writer.position();
-            *receiving = Some((meta, writer));
-            return Ok(TakenPart::Next(next));
-        }
-        self.drop_entries_against(&meta, vote).await?;
-        let snapshot = SnapshotOf::<Types, _> { meta, snapshot: SnapshotData::Received(writer) };
-        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-        installed.map(|response| TakenPart::Installed(response.vote)).map_err(io::Error::other)
-    }
-
-    /// Removes entries that lie before the end of a snapshot and have a later term, and so were never committed. openraft looks for them
-    /// only in a log that reaches the snapshot's end, and takes a shorter one that has them for the newer of both.
-    async fn drop_entries_against(
-        &self,
-        meta: &SnapshotMetaOf<Types>,
-        vote: VoteOf<Types>,
-    ) -> io::Result<()> {
-        let Some(last) = meta.last_log_id else { return Ok(()) };
-        let is_later = |index: &u64| {
-            self.log.id_of(*index).is_ok_and(|id| id.is_some_and(|id| id.term > *last.leader_id))
-        };
-        let end = self.log.next_index().map_err(io::Error::other)?.min(last.index);
-        if let Some(first) = (0..end).rev().take_while(is_later).last() {
-            // openraft cuts the log where it differs from what a leader says.
-            let prev_log_id = Some(log_id(*last.leader_id, first));
-            let request =
-                AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
-            self.raft.append_entries(request).await.map_err(io::Error::other)?;
-        }
-        Ok(())
-    }
-}
-
-/// A log that cannot run before it has its lost entries. It gives others theirs meanwhile: each copy may be damaged in another place.
-pub(super) struct DamagedLog(pub(super) RaftLog);
-
-impl LocalGroup for DamagedLog {
-    fn append(&self, _: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
-        stream::empty().boxed()
-    }
-
-    fn answer(
-        self: Arc<Self>,
-        kind: u8,
-        body: Bytes,
-    ) -> BoxFuture<'static, Result<Option<Bytes>, Malformed>> {
-        async move {
-            if kind != ENTRIES {
-                return Ok(None);
-            }
-            let lost = LostEntries::decode(body)?;
-            Ok(blocking(move || copy_entries(&self.0, &lost, 0)).await.ok())
-        }
-        .boxed()
-    }
-}
-
 /// All logs of a node that take part in a cluster, by their numbers.
 #[derive(Default)]
-pub struct LocalGroups(Mutex<BTreeMap<u64, Arc<dyn LocalGroup>>>);
+pub struct LocalGroups {
+    groups: Mutex<BTreeMap<u64, Arc<dyn LocalGroup>>>,
+    /// How logs stood when they could not be opened.
+    waiting: Mutex<BTreeMap<u64, Standing>>,
+    /// What logs do when they are opened next.
+    orders: Mutex<BTreeMap<u64, Order>>,
+    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) losses: Losses,
+}
 
 impl LocalGroups {
+    /// Reads the promises and losses in the directory of a node.
+    pub(crate) fn open(env: &lsfs::Env, dir: &Path) -> lsfs::Result<LocalGroups> {
+        Ok(LocalGroups {
+            ledger: Arc::new(Ledger::open(env, dir)?),
+            losses: Losses::open(env, dir)?,
+            ..LocalGroups::default()
+        })
+    }
+
+    /// Closes their files, once all logs are stopped.
+    pub(crate) fn close(&self) -> lsfs::Result<()> {
+        self.ledger.close()
+    }
+
     pub(super) fn add(&self, number: u64, group: Arc<dyn LocalGroup>) {
-        lock(&self.0).insert(number, group);
+        lock(&self.groups).insert(number, group);
     }
 
     pub(super) fn remove(&self, number: u64) {
-        lock(&self.0).remove(&number);
+        lock(&self.groups).remove(&number);
+    }
+
+    /// Forgets all about logs whose files are removed. It can wait for the disk.
+    pub(crate) fn forget(&self, is_gone: impl Fn(u64) -> bool) {
+        lock(&self.waiting).retain(|number, _| !is_gone(*number));
+        self.ledger.forget(is_gone);
+    }
+
+    pub(super) async fn note(self: &Arc<Self>, loss: Loss) -> lsfs::Result<()> {
+        let groups = Arc::clone(self);
+        blocking(move || groups.losses.note(loss)).await
+    }
+
+    pub(super) fn note_waiting(&self, number: u64, standing: Standing) {
+        lock(&self.waiting).insert(number, standing);
+    }
+
+    pub(super) fn end_waiting(&self, number: u64) {
+        lock(&self.waiting).remove(&number);
+    }
+
+    /// How a log stands here, whether it runs or not.
+    pub(crate) async fn standing(&self, number: u64) -> Option<Standing> {
+        let (waiting, group) =
+            (lock(&self.waiting).get(&number).cloned(), lock(&self.groups).get(&number).cloned());
+        match waiting {
+            None => group?.standing().await,
+            waiting => waiting,
+        }
+    }
+
+    pub(crate) fn order(&self, number: u64, order: Order) {
+        lock(&self.orders).insert(number, order);
+    }
+
+    pub(crate) fn take_order(&self, number: u64) -> Option<Order> {
+        lock(&self.orders).remove(&number)
     }
 
     /// Answers the questions of one connection.
@@ -271,9 +107,16 @@ pub(crate) struct Session {
 impl Answers for Session {
     fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
         let (kind, number) = (question.kind, question.group);
-        let group = lock(&self.groups.0).get(&number).cloned();
+        let group = lock(&self.groups.groups).get(&number).cloned();
         // A log that is not here gives no answer.
-        if let Some(group) = group {
+        if kind == STANDING {
+            let groups = Arc::clone(&self.groups);
+            tokio::spawn(async move {
+                if let Some(standing) = groups.standing(number).await {
+                    reply.send(Bytes::from(serde_json::to_vec(&standing).expect("it has only numbers")));
+                }
+            });
+        } else if let Some(group) = group {
             match kind {
                 APPEND | APPEND_ANEW => {
                     let taken = self.append(group, number, kind == APPEND_ANEW, question.into_body(), reply);
@@ -311,7 +154,7 @@ impl Session {
         let request = wire::decode_append(body)?;
         if is_anew {
             let (requests, receiver) = mpsc::unbounded_channel();
-            let groups = lock(&self.groups.0);
+            let groups = lock(&self.groups.groups);
             self.appending.retain(|number, _| groups.contains_key(number));
             self.appending.insert(number, requests);
             tokio::spawn(take_entries(group, receiver));

@@ -1,6 +1,7 @@
 //! Applies the committed entries of a log to its state.
 
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -42,6 +43,22 @@ pub trait State: Sized + Send + 'static {
 
     /// Takes over where the log begins from a snapshot that is older than this state.
     fn begin_as(&mut self, _snapshot: &Self) {}
+
+    /// The offsets of the records from the base index on, for a state that has records. Losses are named by them.
+    fn offsets(&self) -> Range<u64> {
+        0..0
+    }
+
+    /// The offsets of the records in a command.
+    fn offsets_of(_command: &[u8]) -> Option<Range<u64>> {
+        None
+    }
+
+    /// The command with which a log goes on in a term after its end was lost, so that these offsets, and other numbers that were given
+    /// out there, are not used again.
+    fn skip_lost(_offsets: Range<u64>, _term: u64, _now_ms: u64) -> Option<Vec<u8>> {
+        None
+    }
 
     /// Index of the first entry that the state needs of its log. What lies before it is in a snapshot.
     fn base_index(&self) -> u64;

@@ -18,7 +18,6 @@ use super::deadline::deadline_after;
 use super::entry::Types;
 use super::group::{Group, Raft};
 use super::machine::State;
-use super::repair::may_vote;
 use super::written::WriteError;
 
 /// A member that lacks no more entries than these can vote, or lead: the others wait for it then.
@@ -126,8 +125,9 @@ impl<S: State> Group<S> {
         let (leader, term) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            (metrics.current_leader?, metrics.current_term)
+            (metrics.current_leader, metrics.current_term)
         };
+        let (leader, term) = self.gate.leader_after(term).or(leader.zip(Some(term)))?;
         // If this one leads, and most others are silent, they may have another leader.
         let is_known = leader != *self.raft.node_id() || is_heard(&self.raft);
         is_known.then_some((leader, term))
@@ -146,12 +146,19 @@ impl<S: State> Group<S> {
     /// Whether this node is the only member, and may lead.
     pub fn is_alone(&self) -> bool {
         let GroupStatus { voters, learners, .. } = self.status();
-        learners.is_empty() && voters.iter().eq([self.raft.node_id()]) && may_vote(self.log())
+        learners.is_empty() && voters.iter().eq([self.raft.node_id()]) && self.gate.may_stand()
     }
 
     /// Whether most members have answered this leader lately.
     pub fn is_heard(&self) -> bool {
         is_heard(&self.raft)
+    }
+
+    /// Whether this node leads the log, and can write to it.
+    pub(crate) fn works(&self) -> bool {
+        let has_written =
+            self.leading_term().is_ok_and(|term| self.with_state_of_term(term, |_| ()).is_some());
+        has_written && self.is_heard() && self.fault().is_none()
     }
 
     /// Whether most members have answered this leader no longer ago.
@@ -164,6 +171,7 @@ impl<S: State> Group<S> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().voter_ids().any(|node| node == *self.raft.node_id())
+            && self.gate.may_stand()
     }
 
     /// Takes a step towards these members, if this node leads the log. A new one gets the log first, and votes when it has nearly all
@@ -310,7 +318,7 @@ impl<S: State> Group<S> {
         let chosen = vote.leader_id.voted_for;
         // A follower that has voted for itself has led before it was restarted.
         let is_other = chosen != *self.raft.node_id();
-        if !is_follower || is_other && !is_gone(chosen) || !may_vote(self.log()) {
+        if !is_follower || is_other && !is_gone(chosen) || !self.gate.may_stand() {
             return;
         }
         if is_other {

@@ -21,6 +21,7 @@ use openraft::raft::{
 };
 
 use super::entry::Types;
+use super::gate::Gate;
 use super::wire::{self, Message, SnapshotPart, TakenPart};
 use super::written::{WriteError, Written};
 use crate::cluster::{Answer, Lane, Peers};
@@ -40,6 +41,8 @@ pub(super) const HEARTBEAT: u8 = 23;
 /// What a node asks that has lost entries, and one that may have forgotten a vote.
 pub(super) const ENTRIES: u8 = 24;
 pub(super) const READMIT: u8 = 25;
+/// What a replica has, and what it has promised.
+pub(super) const STANDING: u8 = 26;
 
 /// What is sent of a snapshot at once.
 const PART_BYTES: usize = 1 << 20;
@@ -48,11 +51,12 @@ const ON_THEIR_WAY: usize = 8;
 
 /// How a log reaches the other nodes.
 #[derive(Clone)]
-pub(crate) struct Network {
+pub(super) struct Network {
     /// `None` for a node that is alone.
     pub(crate) peers: Option<Arc<Peers>>,
     /// The number of the log.
     pub(crate) group: u64,
+    pub(super) gate: Option<Arc<Gate>>,
 }
 
 /// The way to one of them.
@@ -119,6 +123,12 @@ async fn answer<A: Message>(asked: Result<Answer, Unreachable<Types>>) -> Result
     A::decode(answer).map_err(|malformed| unreachable(malformed).into())
 }
 
+/// Asks another node about a log. `None` if it does not answer.
+pub(super) async fn call(peers: &Peers, node: u64, kind: u8, group: u64, body: Bytes) -> Option<Bytes> {
+    let lane = if kind == ENTRIES { Lane::Entries } else { Lane::Votes };
+    peers.link(node, lane)?.ask(kind, group, body.into()).await.ok()?.wait().await.ok()
+}
+
 /// Has the leader of a log write a command.
 ///
 /// # Errors
@@ -139,6 +149,17 @@ pub(crate) async fn write_at(
 impl Peer {
     async fn call<A: Message>(&self, lane: Lane, kind: u8, body: Parts) -> Result<A, RPCError<Types>> {
         answer(ask(self.network.clone(), (self.target, lane), kind, body).await).await
+    }
+
+    async fn ask_for_vote(
+        &self,
+        kind: u8,
+        request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if self.network.gate.as_ref().is_some_and(|gate| !gate.may_ask_for_vote(self.target)) {
+            return Err(unreachable("this replica may not stand for election yet").into());
+        }
+        self.call(Lane::Votes, kind, request.encode().into()).await
     }
 
     async fn send_snapshot(
@@ -218,7 +239,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.call(Lane::Votes, VOTE, request.encode().into()).await
+        self.ask_for_vote(VOTE, request).await
     }
 
     async fn pre_vote(
@@ -226,7 +247,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.call(Lane::Votes, PRE_VOTE, request.encode().into()).await
+        self.ask_for_vote(PRE_VOTE, request).await
     }
 
     async fn full_snapshot(
@@ -281,7 +302,8 @@ mod tests {
         });
         let peers = Arc::new(Peers::new(Arc::new(net), "c", 1, 1));
         peers.learn(2, Contact { nodes: "two".to_string(), ..Contact::default() });
-        let mut peer = Network { peers: Some(peers), group: 1 }.new_client(2, &EmptyNode::new()).await;
+        let mut peer =
+            Network { peers: Some(peers), group: 1, gate: None }.new_client(2, &EmptyNode::new()).await;
         for (count, expected) in [(1, [true]), (2, [false])] {
             let vote = Vote::new_committed(1, 1);
             let request = move |_| AppendEntriesRequest {

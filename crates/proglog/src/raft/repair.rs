@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use lsfs_raft::{EntryId, EntryKind, LostRange, NewEntry, RaftLog};
+use openraft::Vote;
+use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::time::timeout;
 
-use super::network::{ENTRIES, READMIT};
-use super::wire::{Malformed, take_counted};
-use crate::cluster::{Lane, Peers};
+use super::entry::Types;
+use super::network::{ENTRIES, PRE_VOTE, READMIT, call};
+use super::promise::End;
+use super::wire::{Malformed, Message, take_counted};
+use crate::cluster::Peers;
 use crate::threads::blocking;
 
 /// An answer has no more entries once it has this many bytes.
@@ -82,11 +86,11 @@ impl LostEntries {
 }
 
 /// An entry as another node has it.
-struct Copied {
+pub(super) struct Copied {
     index: u64,
-    term: u64,
-    kind: EntryKind,
-    command: Bytes,
+    pub(super) term: u64,
+    pub(super) kind: EntryKind,
+    pub(super) command: Bytes,
 }
 
 /// Where this log begins, and its entries that another node has lost. Only those before `committed` are the same for ever; of the others
@@ -110,9 +114,12 @@ pub(super) fn copy_entries(log: &RaftLog, lost: &LostEntries, committed: u64) ->
             out.put_u32_le(entry.command.len() as u32);
             out.put_slice(entry.command);
             true
-        })?;
-        if copied != Some(true) {
-            break;
+        });
+        match copied {
+            Ok(Some(true)) => {}
+            // Those before the damage here are of use, too.
+            Err(error) if out.len() == size_of::<u64>() => return Err(error),
+            _ => break,
         }
     }
     Ok(out.freeze())
@@ -128,14 +135,25 @@ fn read_copied(mut bytes: Bytes) -> Option<(u64, Vec<Copied>)> {
     Some((first, entries))
 }
 
+/// Where the log of another node begins, and its entry at an index if that is committed.
+pub(super) async fn committed_entry(
+    peers: &Peers,
+    node: u64,
+    group: u64,
+    index: u64,
+) -> Option<(u64, Option<Copied>)> {
+    let question = LostEntries { indexes: index..index + 1, term: None }.encode();
+    let (first, mut entries) = read_copied(call(peers, node, ENTRIES, group, question).await?)?;
+    Some((first, entries.pop()))
+}
+
 /// Asks the other nodes for lost entries from an index on, until one has the first of them.
 async fn find(peers: &Peers, group: u64, from: u64, lost: &LostRange) -> Result<Vec<Copied>, RepairError> {
     let mut is_deleted = false;
     let question = LostEntries { indexes: from..lost.indexes.end, term: lost.term }.encode();
     for node in peers.others() {
-        let Some(link) = peers.link(node, Lane::Entries) else { continue };
-        let Ok(asked) = link.ask(ENTRIES, group, question.clone().into()).await else { continue };
-        let Some((first, entries)) = asked.wait().await.ok().and_then(read_copied) else { continue };
+        let answer = call(peers, node, ENTRIES, group, question.clone()).await;
+        let Some((first, entries)) = answer.and_then(read_copied) else { continue };
         if entries.first().is_some_and(|entry| entry.index == from) {
             return Ok(entries);
         }
@@ -169,10 +187,26 @@ pub(super) async fn restore(log: &RaftLog, group: u64, peers: &Peers) -> Result<
     Ok(restored)
 }
 
+/// Puts back each lost entry that another node has, also after one that nobody has.
+pub(super) async fn restore_each(log: &RaftLog, group: u64, peers: &Peers) -> Result<u64, RepairError> {
+    let mut restored = 0;
+    for lost in log.lost()? {
+        let mut next = lost.indexes.start;
+        while next < lost.indexes.end {
+            let (log, mut entries) = (log.clone(), find(peers, group, next, &lost).await.unwrap_or_default());
+            entries.retain(|entry| lost.term.is_none_or(|term| term == entry.term));
+            restored += entries.len() as u64;
+            next =
+                blocking(move || entries.iter().try_fold(next + 1, |_, entry| put_back(&log, entry))).await?;
+        }
+    }
+    Ok(restored)
+}
+
 /// Goes on with what there is, when no other node has the log: empty entries take the places of those that are still lost, and a doubt about
 /// its end means nothing.
 pub(super) fn do_without_lost(log: &RaftLog) -> lsfs_raft::Result<()> {
-    if is_doubtful(log)? {
+    if log.broken()?.is_some() {
         log.set_fixed()?;
     }
     for lost in log.lost()? {
@@ -212,50 +246,16 @@ fn put_back(log: &RaftLog, entry: &Copied) -> lsfs_raft::Result<u64> {
     Ok(entry.index + 1)
 }
 
-/// Asks the nodes that have a log to do without this one, and to take it in again as a new member. If its leader has agreed, nobody counts
-/// on what this node has promised. Returns the entry from which on that is so.
-pub(super) async fn readmit(group: u64, peers: &Peers) -> Option<u64> {
-    for node in peers.others() {
-        let Some(link) = peers.link(node, Lane::Votes) else { continue };
-        let question = Bytes::copy_from_slice(&peers.node().to_le_bytes());
-        let Ok(asked) = link.ask(READMIT, group, question.into()).await else { continue };
-        let Ok(Ok(mut answer)) = timeout(READMIT_TIME, asked.wait()).await else { continue };
-        if let Ok(last) = answer.try_get_u64_le() {
-            return Some(last);
-        }
+/// Asks the leader of a log to do without this node, and to take it in again as a new member. If it has agreed, nobody counts on what
+/// this node has promised. Returns the end of the log from which on that is so.
+pub(super) async fn readmit(peers: &Peers, leader: u64, group: u64) -> Option<End> {
+    let ask = async |kind, body| timeout(READMIT_TIME, call(peers, leader, kind, group, body)).await.ok()?;
+    let mut answer = ask(READMIT, Bytes::copy_from_slice(&peers.node().to_le_bytes())).await?;
+    let next = answer.try_get_u64_le().ok()?.saturating_add(1);
+    if let Ok(term) = answer.try_get_u64_le() {
+        return Some(End { term, next });
     }
-    None
-}
-
-/// How the mark of a log begins that this node had lost, and copies again. The last entry that it must have follows.
-const COPIES_UP_TO: &str = "it was lost, and is copied again up to entry ";
-
-/// Marks a log that this node copies again. **Until it has this entry, it neither votes nor stands for election**: what it hears first may say
-/// that it is the only member.
-pub(super) fn begin_copy(log: &RaftLog, last: u64) -> lsfs_raft::Result<()> {
-    log.set_broken(&format!("{COPIES_UP_TO}{last}"))
-}
-
-/// The last entry that this node has to copy before it votes. `None` if the log has another mark, or none.
-fn copies_up_to(log: &RaftLog) -> lsfs_raft::Result<Option<u64>> {
-    let mark = log.broken()?;
-    Ok(mark.and_then(|mark| mark.strip_prefix(COPIES_UP_TO)?.parse().ok()))
-}
-
-/// Whether a repair has marked the log: its end may be lost, or a vote.
-pub(super) fn is_doubtful(log: &RaftLog) -> lsfs_raft::Result<bool> {
-    Ok(log.broken()?.is_some() && copies_up_to(log)?.is_none())
-}
-
-/// Removes the mark once the log has that entry. Returns whether it has none then.
-pub(super) fn end_copy(log: &RaftLog) -> lsfs_raft::Result<bool> {
-    if copies_up_to(log)?.is_some_and(|last| last < log.next_index().unwrap_or_default()) {
-        log.set_fixed()?;
-    }
-    Ok(may_vote(log))
-}
-
-/// Whether the word of this node counts.
-pub(super) fn may_vote(log: &RaftLog) -> bool {
-    matches!(log.broken(), Ok(None))
+    // An older node tells its last term only when it refuses a vote.
+    let refusal = ask(PRE_VOTE, VoteRequest::<Types>::new(Vote::new(0, peers.node()), None).encode()).await?;
+    Some(End { next, ..End::after(VoteResponse::<Types>::decode(refusal).ok()?.last_log_id) })
 }

@@ -13,7 +13,6 @@ use super::checkpoint::Checkpoint;
 use super::entry::Types;
 use super::group::Raft;
 use super::machine::{Shared, State};
-use super::repair::{end_copy, may_vote};
 use crate::metrics::Metrics;
 use crate::threads::blocking;
 
@@ -38,7 +37,6 @@ impl<S: State> Upkeep<S> {
     pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) -> Checkpoint {
         let mut progress = self.shared.progress.subscribe();
         let mut purged_at = None::<Instant>;
-        let mut may_vote = may_vote(&self.log);
         let (mut role, mut led_term) = (self.raft.server_metrics(), None);
         loop {
             let (state, term) = {
@@ -48,8 +46,7 @@ impl<S: State> Upkeep<S> {
             if state.is_leader() && led_term.replace(term) != Some(term) {
                 self.metrics.elections.inc();
             }
-            let is_worth_waiting = !may_vote
-                || self.checkpoint.age_bytes(&self.shared) >= IDLE_CHECKPOINT_BYTES
+            let is_worth_waiting = self.checkpoint.age_bytes(&self.shared) >= IDLE_CHECKPOINT_BYTES
                 || self.purge_end().is_some();
             let is_idle = tokio::select! {
                 biased;
@@ -59,11 +56,6 @@ impl<S: State> Upkeep<S> {
                 Ok(()) = role.changed() => false,
                 () = tokio::time::sleep(IDLE_AFTER), if is_worth_waiting => true,
             };
-            if !may_vote {
-                let log = self.log.clone();
-                may_vote = blocking(move || end_copy(&log)).await.unwrap_or(false);
-                self.raft.runtime_config().elect(may_vote);
-            }
             let due_bytes = if is_idle { IDLE_CHECKPOINT_BYTES } else { CHECKPOINT_BYTES };
             if self.checkpoint.age_bytes(&self.shared) >= due_bytes
                 || self.checkpoint.lacks_landmarks(&self.shared)

@@ -206,12 +206,13 @@ impl Watcher {
         if let Some(survey) = last.as_ref().filter(|survey| survey.at.elapsed() < SURVEY_EVERY) {
             return Arc::clone(survey);
         }
-        let figures = node.cluster_figures().await;
+        let (health, figures) = (node.health().await, node.cluster_figures().await);
         let copies = node
             .meta()
             .read(|state| state.topics().flat_map(|(_, topic)| &topic.replicas).map(Vec::len).min());
         let before = last.as_deref().filter(|before| before.at.elapsed() < 10 * SURVEY_EVERY);
         let mut survey = Survey::new(node.nodes(""), figures, copies.unwrap_or(1), before);
+        survey.health = health;
         survey.topics = self.count_topics().await;
         survey.damaged_places = node.count_findings();
         survey.failing_observers = self.context.observers.failing();

@@ -7,15 +7,16 @@ use tokio::time::Instant;
 
 use super::lags::{Lag, Trend};
 use crate::api::{
-    ClusterFigures, ClusterSize, NodeFigures, NodeInfo, Status, StatusFinding, in_largest_unit, quoted,
+    ClusterFigures, ClusterSize, Health, NodeFigures, NodeInfo, Status, StatusFinding, in_largest_unit,
+    quoted,
 };
 
 /// A lag is worth a word from here on.
 const LAG_MS: i64 = 30_000;
 /// The beginning of 2025. A clock before it was never set.
 const SET_CLOCK_MS: i64 = 1_735_689_600_000;
-/// Groups that are named.
-const LAGS_MAX: usize = 3;
+/// Groups, partitions and losses that are named.
+const NAMED_MAX: usize = 3;
 
 /// The cluster at one moment.
 pub(super) struct Survey {
@@ -29,9 +30,7 @@ pub(super) struct Survey {
     pub(super) damaged_places: u64,
     /// Observers of the node that is asked.
     pub(super) failing_observers: Vec<String>,
-    leaderless: u64,
-    /// Whether the survey before had such partitions, too. New ones have no leader for a moment.
-    stays_leaderless: bool,
+    pub(super) health: Health,
     /// The entries that each node lacks, and when it will have them.
     lacks: BTreeMap<String, (u64, Option<Duration>)>,
 }
@@ -43,6 +42,13 @@ fn counted(count: u64, what: &str) -> String {
 fn in_words(ms: i64) -> String {
     let (count, unit) = in_largest_unit(ms, ["day", "hour", "minute", "second"]);
     counted(count, unit)
+}
+
+fn some_of(names: &[String]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
 }
 
 impl Survey {
@@ -65,8 +71,6 @@ impl Survey {
                 .ok()
             });
         }
-        let leaderless = figures.nodes.iter().map(|node| node.logs().leaderless).max().unwrap_or(0);
-        let stays_leaderless = before.is_none_or(|before| before.leaderless > 0);
         Survey {
             at: Instant::now(),
             nodes,
@@ -75,8 +79,7 @@ impl Survey {
             topics: 0,
             damaged_places: 0,
             failing_observers: Vec::new(),
-            leaderless,
-            stays_leaderless,
+            health: Health::default(),
             lacks,
         }
     }
@@ -104,15 +107,40 @@ impl Survey {
                 cluster,
             );
         }
-        if self.leaderless > 0 && self.stays_leaderless {
+        let Health { is_metadata_down, down, below_min_insync, slow_disks, differing, losses } = &self.health;
+        if let Some(first) = down.first() {
+            let count = counted(down.len() as u64, "partition");
+            let recover =
+                format!("proglog cluster recover {}{first}", if first.starts_with('-') { "-- " } else { "" });
+            let command = if away.is_empty() && !is_metadata_down { &recover } else { cluster };
             say(
                 true,
-                format!(
-                    "No records can be written to {} without a leader",
-                    counted(self.leaderless, "partition")
-                ),
+                format!("No records can be written to {count} without a leader: {}", some_of(down)),
+                command,
+            );
+        }
+        if *is_metadata_down {
+            say(
+                true,
+                "The cluster's log has no leader, so topics and groups cannot change".to_string(),
                 cluster,
             );
+        }
+        for loss in losses.iter().take(NAMED_MAX) {
+            say(true, loss.to_string(), "proglog cluster losses");
+        }
+        for (before, names, after) in [
+            (
+                "Too few copies of",
+                below_min_insync,
+                "are in sync for min.insync.replicas, so writes are refused",
+            ),
+            ("The copies of", differing, "differ"),
+            ("The disk of", slow_disks, "is slow: writes take over a second"),
+        ] {
+            if !names.is_empty() {
+                say(true, format!("{before} {} {after}", some_of(names)), cluster);
+            }
         }
         for node in self.nodes.iter().filter(|node| node.is_alive && node.is_full) {
             say(
@@ -206,6 +234,10 @@ impl Survey {
         match (count, self.size().disks) {
             _ if has_lost => "The page Storage of that node shows where.".to_string(),
             _ if self.damaged_places > 0 => "The page Storage shows those in topics.".to_string(),
+            _ if !self.health.losses.is_empty() => {
+                "This stays until the list of losses is cleared.".to_string()
+            }
+            _ if !self.health.works() && there == count => "All nodes answer.".to_string(),
             (1, _) => "One node, and every acknowledged record on its disk.".to_string(),
             _ if there < count => {
                 format!("{there} of {count} nodes {}.", if there == 1 { "answers" } else { "answer" })
@@ -228,7 +260,7 @@ impl Status {
         // A group that was left long ago must not hide one that runs.
         let mut lags: Vec<_> = lags.take_while(|lag| lag.lag_ms >= LAG_MS).collect();
         lags.sort_by_key(|lag| lag.members == 0);
-        for Lag { group, topic, members, lag_ms, trend, .. } in lags.into_iter().take(LAGS_MAX) {
+        for Lag { group, topic, members, lag_ms, trend, .. } in lags.into_iter().take(NAMED_MAX) {
             let (is_alarm, outlook) = match (members, trend) {
                 (_, Trend::Shrinking) => (false, ", and catching up"),
                 (0, _) => (false, ", and has no members"),
@@ -304,7 +336,10 @@ mod tests {
         };
         let mut own = store.clone();
         own.store.iter_mut().for_each(|store| store.is_own = true);
-        let leaderless = || with(LogFigures { leaderless: 2, ..LogFigures::default() });
+        let leaderless = |away| Survey {
+            health: Health { down: vec!["t/0".into(), "t/1".into()], ..Health::default() },
+            ..survey(away, NodeFigures::default(), None)
+        };
         let lacking = |entries| NodeFigures {
             replica_lags: [("n3".to_string(), entries)].into(),
             ..with(LogFigures { under_replicated: 2, ..LogFigures::default() })
@@ -320,24 +355,13 @@ mod tests {
             ),
             (&well, &lags, false, "fraud-check is 9 minutes behind payments, and losing ground"),
             (&well, &lags[..1], true, "old is 2 hours behind payments, and has no members"),
-            (&survey(&[3], leaderless(), None), &lags, false, "n3 is away"),
+            (&leaderless(&[3]), &lags, false, "n3 is away"),
+            (&leaderless(&[2, 3]), &[], false, "n2 and n3 are away, and the rest is no majority"),
             (
-                &survey(&[2, 3], leaderless(), None),
+                &leaderless(&[]),
                 &[],
                 false,
-                "n2 and n3 are away, and the rest is no majority",
-            ),
-            (
-                &survey(&[], leaderless(), None),
-                &[],
-                false,
-                "No records can be written to 2 partitions without a leader",
-            ),
-            (
-                &survey(&[], leaderless(), Some(&well)),
-                &[],
-                true,
-                "All is well, and 12 records arrive each second",
+                "No records can be written to 2 partitions without a leader: t/0, t/1",
             ),
             (&survey(&[], own, None), &[], true, "Old records stay on the nodes, since these share no store"),
             (&survey(&[], store, None), &lags, false, "Work with the object store has failed for 10 minutes"),

@@ -1,6 +1,7 @@
 //! The door for gRPC: the service `log.v1.Log`, whose records are those of one partition.
 
 mod combine;
+mod health;
 mod messages;
 mod permit;
 mod subscriber;
@@ -55,23 +56,25 @@ const ON_THEIR_WAY_MAX: usize = 1024;
 /// The routes of the service, with health and description.
 pub(super) async fn routes(context: Arc<Context>, runtime: &Handle) -> Router {
     let combiner = Combiner::new(Arc::clone(&context), runtime);
-    let budget = context.budget.clone();
+    let (budget, health) = (context.budget.clone(), health::routes(Arc::clone(&context)));
     let log = LogServer::new(LogDoor { context, combiner })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_serving::<LogServer<LogDoor>>().await;
     let describe = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(service::DESCRIPTION)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let mut routes = tonic::service::Routes::new(log).add_service(health_service);
+    let mut routes = tonic::service::Routes::new(log);
     // Clients ask in the newer version first, and many know only the older one.
     if let (Ok(newer), Ok(older)) = (describe().build_v1(), describe().build_v1alpha()) {
         routes = routes.add_service(newer).add_service(older);
     }
-    routes.into_axum_router().reset_fallback().layer(middleware::from_fn_with_state(budget, receive))
+    routes
+        .into_axum_router()
+        .reset_fallback()
+        .layer(middleware::from_fn_with_state(budget, receive))
+        .merge(health)
 }
 
 /// Takes memory for large messages, and lets no web page call a method. Browsers say whose page it is, and that it speaks gRPC only

@@ -1,6 +1,7 @@
 //! The door for HTTP: what there is, as JSON, and changes to it. `guard` has checked what each path needs.
 
 mod access;
+mod health;
 mod observers;
 mod query;
 
@@ -47,6 +48,9 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
     Router::new()
         .route("/v1/cluster", get(cluster))
         .route("/v1/cluster/damage", post(damage))
+        .route("/v1/cluster/health", get(health::health))
+        .route("/v1/cluster/losses/clear", post(health::clear_losses))
+        .route("/v1/cluster/recover", post(health::recover))
         .route("/v1/cluster/partitions", get(cluster_partitions))
         .route("/v1/cluster/rebalance", post(rebalance))
         .route("/v1/cluster/remove", post(remove_node))
@@ -69,7 +73,7 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/users/{name}/s3-key", post(access::s3_key))
         .route("/v1/acls", get(access::rules).patch(access::change_rules))
         .route("/healthz", get(async || "ok\n"))
-        .route("/readyz", get(ready))
+        .route("/readyz", get(health::ready))
         .layer(guard)
         .with_state(context)
 }
@@ -263,13 +267,6 @@ async fn explain(
 ) -> Answer<Explained> {
     let explained = context.node.explain(&name, partition, offset).await;
     Ok(Json(explained.map_err(TopicFault::from)?))
-}
-
-/// Answers 200 if records can be written here now, whichever node takes them.
-async fn ready(State(context): Shared) -> Result<&'static str, Failed> {
-    context.node.wait_until_ready().await.map_err(TopicFault::from)?;
-    let has_leader = context.node.changes_now().await.is_some();
-    has_leader.then_some("ok\n").ok_or_else(|| MetaError::NoLeader.into())
 }
 
 /// The partitions of a topic, also those that cannot be used.

@@ -40,6 +40,7 @@ impl Collector for Scrape {
         self.connections(out)?;
         self.records(out)?;
         self.logs(out)?;
+        self.health(out)?;
         self.compaction(out)?;
         self.observers(out)?;
         self.store(out)?;
@@ -121,6 +122,40 @@ impl Scrape {
         out.one("proglog_elections", "Elections that this node has won.", counter(figures.elections))?;
         let lags = figures.replica_lags.iter().map(|(node, lag)| ([("replica", node)], gauge(*lag)));
         out.many("proglog_replica_lag_entries", "What a node lacks of partitions led here.", lags)
+    }
+
+    fn health(&self, out: &mut Out) -> fmt::Result {
+        let health = self.context.node.health_now();
+        let is_slow = health.slow_disks.contains(&self.figures.name);
+        for (name, help, value) in [
+            ("proglog_cluster_works", "1 if every partition takes records.", health.works().into()),
+            (
+                "proglog_cluster_partitions_down",
+                "Partitions of the cluster that take none.",
+                health.down.len() + health.below_min_insync.len(),
+            ),
+            ("proglog_cluster_losses", "Losses of records that nobody has cleared.", health.losses.len()),
+            ("proglog_disk_slow", "1 if writes to this disk take over a second.", is_slow.into()),
+        ] {
+            out.one(name, help, gauge(value as u64))?;
+        }
+        let losses = health.losses.iter().map(|loss| {
+            let last = loss
+                .next_offset
+                .and_then(|next| next.checked_sub(1))
+                .map(|last| last.to_string())
+                .unwrap_or_default();
+            let offsets = [("first_offset", loss.first_offset.to_string()), ("last_offset", last)];
+            (
+                ([("topic", loss.topic.clone()), ("partition", loss.partition.to_string())], offsets),
+                gauge(loss.time_ms / 1000),
+            )
+        });
+        out.many(
+            "proglog_cluster_loss_time_seconds",
+            "When these offsets were found lost, since 1970.",
+            losses,
+        )
     }
 
     fn compaction(&self, out: &mut Out) -> fmt::Result {

@@ -1,0 +1,105 @@
+//! What the HTTP interface says about the health of a cluster, and about records that are lost.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// `GET /v1/cluster/health`. Partitions are named as `TOPIC/NUMBER`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// Whether the log of the cluster has no leader that works, or the node has not heard from it yet.
+    pub is_metadata_down: bool,
+    /// Partitions without a leader that works.
+    pub down: Vec<String>,
+    /// Partitions with fewer replicas in sync than `min.insync.replicas`.
+    pub below_min_insync: Vec<String>,
+    /// The nodes whose writes take over a second.
+    pub slow_disks: Vec<String>,
+    /// Partitions whose replicas hold different records.
+    pub differing: Vec<String>,
+    /// What the nodes have lost since the list was cleared.
+    pub losses: Vec<LostRecords>,
+}
+
+impl Health {
+    /// Whether every partition can be written and read.
+    pub fn works(&self) -> bool {
+        !self.is_metadata_down && self.down.is_empty() && self.below_min_insync.is_empty()
+    }
+}
+
+/// Offsets that a partition has gone on without.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LostRecords {
+    /// The node that has noticed it.
+    pub node: String,
+    /// Empty for the log of the cluster, which has no offsets.
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// The first offset.
+    pub first_offset: u64,
+    /// The one after the last, if anybody knows how far the partition had come.
+    pub next_offset: Option<u64>,
+    /// Why, in words.
+    pub cause: String,
+    /// When it was noticed, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The directory on that node in which the records are kept.
+    pub kept_in: Option<String>,
+}
+
+impl fmt::Display for LostRecords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LostRecords { node, topic, partition, first_offset: first, cause, .. } = self;
+        match self.next_offset {
+            _ if topic.is_empty() => {
+                write!(f, "The cluster's log has lost changes of topics, users or groups")?
+            }
+            Some(next) => {
+                write!(f, "{topic}/{partition} has lost the records {first} to {}", next.saturating_sub(1))?
+            }
+            None => write!(f, "{topic}/{partition} may have lost records from offset {first} on")?,
+        }
+        write!(f, ": {cause}")?;
+        self.kept_in.iter().try_for_each(|dir| write!(f, ". {node} keeps them in {dir}"))
+    }
+}
+
+/// `POST /v1/cluster/recover`
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RecoverPartition {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// Without this, nothing is changed.
+    #[serde(default)]
+    pub apply: bool,
+}
+
+/// How a partition goes on, and what that costs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PartitionRecovery {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// The node whose replica counts.
+    pub node: String,
+    /// The offset after the last record of that replica.
+    pub next_offset: u64,
+    /// Offsets that it lacks: the first of each range, and the one after the last.
+    pub lost: Vec<(u64, u64)>,
+    /// Whether there may have been later records that nobody remembers.
+    pub may_lose_more: bool,
+    /// Nodes that should have the partition, and do not answer.
+    pub silent: Vec<String>,
+    /// Whether it was done.
+    pub is_applied: bool,
+}

@@ -1,0 +1,132 @@
+//! `proglog cluster recover` and `proglog cluster losses`.
+
+use hyper::Method;
+use lsfs_terminal::exit::with_own_commands;
+
+use super::cluster::PartitionArg;
+use super::exit::No;
+use super::http::{Answer, call, get};
+use super::topic::{Out, in_line};
+use crate::api::{Health, LostRecords, PartitionRecovery, RecoverPartition};
+
+pub(super) const HEALTH_PATH: &str = "/v1/cluster/health";
+
+/// Let a partition go on that cannot heal by itself, and say what it loses
+///
+/// It goes on from the newest replica that answers, and the others copy that one. First start all nodes that may have more. Offsets that
+/// are known to be lost are not used again.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  proglog cluster recover orders/0
+  proglog cluster recover orders/0 --yes")]
+pub(super) struct RecoverArgs {
+    /// The partition, as TOPIC/NUMBER
+    #[arg(required_unless_present = "all")]
+    partition: Option<PartitionArg>,
+    /// Take all partitions that are down
+    #[arg(long, conflicts_with = "partition")]
+    all: bool,
+    /// Do it. Without this, it is only said what would be lost
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    out: Out,
+}
+
+/// List the records that the cluster has lost
+///
+/// The exit code is 1 if there are any. Until the list is cleared, `proglog status` reports them, too. Records that a node has kept
+/// aside go back into a topic with `proglog import`.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  proglog cluster losses
+  proglog cluster losses --clear")]
+pub(super) struct LossesArgs {
+    /// Clear the list. Records that are kept aside stay until you remove their directory
+    #[arg(long)]
+    clear: bool,
+    #[command(flatten)]
+    out: Out,
+}
+
+pub(super) async fn recover(RecoverArgs { partition, yes, out, .. }: &RecoverArgs) -> anyhow::Result<()> {
+    let partitions: Vec<PartitionArg> = match partition {
+        Some(partition) => vec![partition.clone()],
+        None => {
+            get::<Health>(&out.server, HEALTH_PATH).await?.down.iter().flat_map(|name| name.parse()).collect()
+        }
+    };
+    if partitions.is_empty() {
+        return Err(No("no partition is down".to_string()).into());
+    }
+    let mut outcome = Ok(());
+    for PartitionArg { topic, number } in partitions {
+        let asked = RecoverPartition { topic, partition: number, apply: *yes };
+        if let Err(error) = out.call(Method::POST, "/v1/cluster/recover", Some(&asked), in_words).await
+            && let Err(earlier) = std::mem::replace(&mut outcome, Err(error))
+        {
+            tracing::error!("{earlier}");
+        }
+    }
+    outcome
+}
+
+fn in_words(recovery: PartitionRecovery) -> String {
+    let PartitionRecovery { topic, partition, node, next_offset, lost, may_lose_more, silent, is_applied } =
+        recovery;
+    let goes = if is_applied { "goes" } else { "would go" };
+    let mut lines = vec![format!(
+        "{topic}/{partition} {goes} on from the copy on {}, which ends before offset {next_offset}",
+        in_line(&node)
+    )];
+    lines.extend(lost.iter().map(|(first, next)| format!("LOST: the records {first} to {}", next - 1)));
+    if may_lose_more {
+        lines.push(
+            "MAY BE LOST: any later records, since most of its nodes cannot say what they had".to_string(),
+        );
+    } else if lost.is_empty() {
+        lines.push("no acknowledged record is lost".to_string());
+    }
+    lines.extend(silent.iter().map(|node| format!("{} does not answer, and may have more", in_line(node))));
+    lines.extend((!is_applied).then(|| "Nothing was changed. To do it, add --yes".to_string()));
+    lines.join("\n  ") + "\n"
+}
+
+pub(super) async fn losses(LossesArgs { clear, out }: &LossesArgs) -> anyhow::Result<()> {
+    let (method, path) =
+        if *clear { (Method::POST, "/v1/cluster/losses/clear") } else { (Method::GET, HEALTH_PATH) };
+    let Health { losses, .. } = call(&out.server, method, path, None::<&()>).await?.read()?;
+    let line = |loss: &LostRecords| {
+        let time = jiff::Timestamp::from_millisecond(loss.time_ms as i64).unwrap_or_default();
+        format!("{time:.0}  {}\n", in_line(&loss.to_string()))
+    };
+    let text = if losses.is_empty() {
+        "the list of losses is empty\n".to_string()
+    } else {
+        losses.iter().map(line).collect()
+    };
+    out.print(&Answer::of(&serde_json::json!({"losses": losses}))?, || Ok(text))?;
+    match (losses.is_empty(), clear) {
+        (true, _) => Ok(()),
+        (false, true) => Err(No("these stay, since their node does not answer".to_string()).into()),
+        (false, false) => {
+            Err(No("once these are dealt with: `proglog cluster losses --clear`".to_string()).into())
+        }
+    }
+}
+
+/// What `cluster status` says of the health, beside its tables.
+pub(super) fn troubles(health: &Health) -> String {
+    let slow = health.slow_disks.iter().map(|node| format!("THE DISK IS SLOW on {node}"));
+    let few = health
+        .below_min_insync
+        .iter()
+        .map(|name| format!("WRITES ARE REFUSED by {name}: too few copies for min.insync.replicas"));
+    let lost = health
+        .losses
+        .first()
+        .map(|_| with_own_commands("RECORDS WERE LOST: see `proglog cluster losses`".to_string()));
+    slow.chain(few).chain(lost).map(|line| in_line(&line) + "\n").collect()
+}

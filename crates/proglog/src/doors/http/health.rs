@@ -1,0 +1,34 @@
+//! The health of the cluster, and what an operator decides about lost records.
+
+use axum::Json;
+use axum::extract::State;
+use axum::extract::rejection::JsonRejection;
+use axum::http::StatusCode;
+
+use super::{Answer, Failed, Shared};
+use crate::api::{Health, PartitionRecovery, RecoverPartition};
+use crate::node::NotRecovered;
+
+/// Answers 200 if every partition takes records, whichever node leads it.
+pub(super) async fn ready(State(context): Shared) -> Result<&'static str, Failed> {
+    context.node.readiness().await.map(|()| "ok\n").map_err(Failed::unavailable)
+}
+
+pub(super) async fn health(State(context): Shared) -> Json<Health> {
+    Json(context.node.health().await)
+}
+
+pub(super) async fn clear_losses(State(context): Shared) -> Answer<Health> {
+    context.node.clear_losses().await.map_err(Failed::unavailable)?;
+    Ok(Json(context.node.health().await))
+}
+
+pub(super) async fn recover(
+    State(context): Shared,
+    asked: Result<Json<RecoverPartition>, JsonRejection>,
+) -> Answer<PartitionRecovery> {
+    context.node.recover_partition(asked?.0).await.map(Json).map_err(|fault| match fault {
+        NotRecovered::Topic(fault) => fault.into(),
+        NotRecovered::Refused(reason) => Failed(StatusCode::CONFLICT, reason),
+    })
+}

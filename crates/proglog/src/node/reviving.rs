@@ -1,0 +1,126 @@
+//! What an operator decides about a partition that cannot heal: that it goes on without some records, and that this is known.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde_json::json;
+
+use super::partitions::group_of;
+use super::questions::{CLEAR_LOSSES, RECOVER};
+use super::{META_GROUP, Node, TopicFault};
+use crate::api::{PartitionRecovery, RecoverPartition};
+use crate::meta::{MetaState, Topic};
+use crate::raft::{HEALING_LEVEL, Order, Standings, Trust, leap_from};
+use crate::threads::blocking;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotRecovered {
+    #[error(transparent)]
+    Topic(#[from] TopicFault),
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Node {
+    /// Says what a partition loses if it goes on from its newest replica, and has it do so if that is asked for.
+    pub(crate) async fn recover_partition(
+        &self,
+        asked: RecoverPartition,
+    ) -> Result<PartitionRecovery, NotRecovered> {
+        let RecoverPartition { topic: name, partition, apply } = asked;
+        let refused = |why: &str| NotRecovered::Refused(format!("{name}/{partition} {why}"));
+        let found = self.find(&name, partition.try_into().unwrap_or(i32::MAX), Topic::clone);
+        let (topic, _) = found.map_err(TopicFault::from)?;
+        let (place, replicas) = ((topic.id, partition), &topic.replicas[partition as usize]);
+        let peers = self.peers.as_ref().filter(|_| self.meta.read(MetaState::level) >= HEALING_LEVEL);
+        let peers = peers.ok_or_else(|| {
+            refused("cannot be recovered with nodes of an older release: upgrade all nodes first")
+        })?;
+        let group = group_of(place);
+        let heard = Standings::ask(peers, group, self.local_groups.standing(group).await).await;
+        let (node, best) = heard.best().ok_or_else(|| refused("is on no node that answers: start them"))?;
+        if best.holes.is_empty() && !self.health().await.down.contains(&format!("{name}/{partition}")) {
+            return Err(refused("has a leader, or had one a moment ago, so there is nothing to recover"));
+        }
+        let remembers = |node| heard.0.get(node).is_some_and(|one| one.promised.trust != Trust::Blind);
+        let is_exact =
+            heard.remember_without(0) || heard.silent().is_empty() && replicas.iter().all(remembers);
+        let given = heard
+            .0
+            .values()
+            .map(|one| one.promised.next_offset)
+            .filter(|_| !is_exact || !heard.is_best_whole());
+        // A group that has read further would pass over new records.
+        let read = self.meta.read(|state| {
+            state.groups().filter_map(|(_, group)| Some(group.offsets.get(&place)?.offset)).max()
+        });
+        let read = read
+            .and_then(|read| u64::try_from(read).ok())
+            .filter(|read| !is_exact && read.saturating_sub(best.next_offset) <= u32::MAX.into());
+        let next_offset = given.chain(read).fold(best.next_offset, u64::max);
+        let lost_end = (best.next_offset < next_offset).then_some((best.next_offset, next_offset));
+        let silent: BTreeSet<u64> =
+            replicas.iter().copied().filter(|node| !heard.0.contains_key(node)).collect();
+        let recovery = PartitionRecovery {
+            topic: name.clone(),
+            partition,
+            node: self.name_of(node),
+            next_offset: best.next_offset,
+            lost: best.holes.iter().copied().chain(lost_end).collect(),
+            may_lose_more: !is_exact,
+            silent: silent.union(&heard.silent()).map(|node| self.name_of(*node)).collect(),
+            is_applied: apply,
+        };
+        if apply {
+            let event = json!({"event": "partition.recover", "topic": name, "partition": partition});
+            self.meta.write_event(event).await.map_err(TopicFault::from)?;
+            let order = Order { term: leap_from(heard.term(), &self.env), next_offset, is_exact };
+            let done = match node == self.identity.id {
+                true => Some(self.recover_here(place, order).await),
+                false => {
+                    let answer = self.ask_bytes(node, RECOVER, group, json!(order).to_string().into()).await;
+                    answer.and_then(|answer| serde_json::from_slice(&answer).ok())
+                }
+            };
+            let done =
+                done.unwrap_or_else(|| Err("it does not answer, and may still be at work".to_string()));
+            done.map_err(|why| refused(&format!("does not run on {} yet: {why}", recovery.node)))?;
+        }
+        Ok(recovery)
+    }
+
+    /// Opens the replica of this node again, as the only member. The others are added like new ones.
+    pub(super) async fn recover_here(
+        &self,
+        place @ (topic, number): (u32, u32),
+        order: Order,
+    ) -> Result<(), String> {
+        if let Ok(partition) = self.partition_of(topic, number) {
+            let _shows_at_open = partition.stop().await;
+        }
+        self.local_groups.order(group_of(place), order);
+        self.open_again().await;
+        let opened = self.partitions.get(topic, number).await;
+        match self.local_groups.take_order(group_of(place)) {
+            Some(_) => Err("it was being opened; try again".to_string()),
+            None => opened.map(drop).map_err(|fault| fault.to_string()),
+        }
+    }
+
+    /// Clears the lists of losses of all nodes that are there.
+    pub(crate) async fn clear_losses(&self) -> Result<(), String> {
+        self.meta.write_event(json!({"event": "losses.clear"})).await.map_err(|error| error.to_string())?;
+        for node in self.peers.iter().flat_map(|peers| peers.others()) {
+            self.ask::<Result<(), String>>(node, CLEAR_LOSSES, META_GROUP, Bytes::new()).await.transpose()?;
+        }
+        self.clear_losses_here().await?;
+        self.greet_all(&[]).await;
+        Ok(())
+    }
+
+    pub(super) async fn clear_losses_here(&self) -> Result<(), String> {
+        let groups = Arc::clone(&self.local_groups);
+        blocking(move || groups.losses.change(Vec::clear)).await.map_err(|error| error.to_string())
+    }
+}
