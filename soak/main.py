@@ -26,6 +26,9 @@ GROWTH = {
     "threads": (1.0, 8),
     "removed segments": (0, 0),
 }
+# From so many minutes on, the second half must be level: the last quarter has at most this much more than the third.
+LEVEL_MINUTES = 120
+LEVEL = {"MiB": 4, "descriptors": 3, "mappings": 16, "threads": 4, "removed segments": 0}
 # No fault of the soak damages a file. A node would repair one with the help of the others, and say so only in its log.
 NEVER_LOGGED = re.compile(
     "panicked|a log is damaged|cannot be repaired|lost, and restored|lost for ever|the end of a log is lost"
@@ -79,13 +82,12 @@ def suffer(fault, seconds: float, cluster: Cluster, clients: list[Client]):
     say(f"    well {well:.1f} s later. Longest waits: {'; '.join(seen) or 'none'}")
 
 
-def grown_in(process: Process, samples: list[dict[str, int]]):
-    quarter = len(samples) // 4
+def grown_in(process: Process, samples: list[dict[str, int]], minutes: float):
+    quarters = [samples[len(samples) * at // 4 : len(samples) * (at + 1) // 4] for at in (1, 2, 3)]
     for unit, (factor, slack) in GROWTH.items():
-        early = statistics.median(sample[unit] for sample in samples[quarter : 2 * quarter])
-        late = statistics.median(sample[unit] for sample in samples[-quarter:])
-        say(f"{process.name}: {early:.0f} {unit} in the second quarter, {late:.0f} in the last")
-        if late > early * factor + slack:
+        early, third, late = (statistics.median(sample[unit] for sample in quarter) for quarter in quarters)
+        say(f"{process.name}: {early:.0f}, {third:.0f} and {late:.0f} {unit} in the last three quarters")
+        if late > early * factor + slack or (minutes >= LEVEL_MINUTES and late > third + LEVEL[unit]):
             yield unit
 
 
@@ -129,7 +131,7 @@ def soak(arguments):
     for node in cluster.nodes:
         cluster.lsfs("verify", node.data, "--store", STORE_URL)
     say("each node verifies, with the store")
-    grown = [f"{unit} of {process.name}" for process in lasting for unit in grown_in(process, usage[process])]
+    grown = [f"{unit} of {one.name}" for one in lasting for unit in grown_in(one, usage[one], arguments.minutes)]
     expect(not grown, f"these grow: {', '.join(grown)}")
     say("PASSED")
 

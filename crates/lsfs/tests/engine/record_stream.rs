@@ -191,14 +191,45 @@ fn so_do_segments_that_several_threads_have_opened_at_once() {
 }
 
 #[cfg(target_os = "linux")]
-fn expect_no_removed_files(dir: &Path) {
+#[test]
+fn idle_segments_are_closed_and_a_read_opens_them_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let stream = RecordStream::open(dir.path(), small_segments()).unwrap();
+    for index in 0..4 {
+        stream.append(0, &payload(index, 100)).unwrap();
+        stream.rotate().unwrap();
+    }
+    let sealed: Vec<_> = (0..4).map(|index| stream.file_of(index).unwrap().0).collect();
+    let held = || {
+        let files = held_files(dir.path());
+        sealed.iter().filter(|path| files.iter().any(|file| file.ends_with(path.to_str().unwrap()))).count()
+    };
+    let read = |index: u64| assert_eq!(stream.read(index).unwrap().payload, payload(index, 100));
+    for _ in 0..2 {
+        (0..4).for_each(read);
+        stream.close_idle_segments();
+        assert_eq!(held(), 4);
+        read(2);
+        stream.close_idle_segments();
+        assert_eq!(held(), 1);
+        stream.close_idle_segments();
+        assert_eq!(held(), 0);
+    }
+    assert_eq!(stream.append(0, b"more").unwrap(), 4);
+}
+
+/// The files in a directory that this process has open or mapped.
+#[cfg(target_os = "linux")]
+fn held_files(dir: &Path) -> Vec<String> {
     let open = std::fs::read_dir("/proc/self/fd").unwrap().map(|entry| entry.unwrap().path());
     let open = open.filter_map(|path| Some(std::fs::read_link(path).ok()?.display().to_string()));
     let mapped = std::fs::read_to_string("/proc/self/maps").unwrap();
     let dir = dir.display().to_string();
-    let held: Vec<String> = open
-        .chain(mapped.lines().map(str::to_string))
-        .filter(|file| file.contains(&dir) && file.ends_with("(deleted)"))
-        .collect();
+    open.chain(mapped.lines().map(str::to_string)).filter(|file| file.contains(&dir)).collect()
+}
+
+#[cfg(target_os = "linux")]
+fn expect_no_removed_files(dir: &Path) {
+    let held: Vec<String> = held_files(dir).into_iter().filter(|file| file.ends_with("(deleted)")).collect();
     assert!(held.is_empty(), "a file keeps its space as long as somebody has it open: {held:#?}");
 }

@@ -764,8 +764,10 @@ async fn retain(node: std::sync::Weak<Node>, scrub_days: u32) {
         // Also opens those of topics whose maker went away when they were in the meta log.
         node.open_again().await;
         node.room.hold(node.partitions.count());
+        node.meta.group().log().close_idle_segments();
         for (place, partition) in node.partitions.all() {
             partition.forget_idle_reads();
+            partition.group().log().close_idle_segments();
             // What readers have found damaged.
             mend(&partition).await;
             if !node.should_have(place.0, place.1) {

@@ -178,6 +178,13 @@ impl<S: State> Shared<S> {
     }
 }
 
+/// openraft has a ring of 4096 commands for each group, and each command has room for a snapshot. Without the box, it takes 3 MiB.
+pub(super) type BoxedSnapshot = Box<SnapshotData>;
+
+fn boxed(plain: SnapshotOf<Types, SnapshotData>) -> SnapshotOf<Types, BoxedSnapshot> {
+    SnapshotOf::<Types, BoxedSnapshot> { meta: plain.meta, snapshot: Box::new(plain.snapshot) }
+}
+
 /// The state machine of openraft.
 #[derive(Debug)]
 pub(super) struct Machine<S> {
@@ -193,7 +200,7 @@ impl<S> Clone for Machine<S> {
 }
 
 impl<S: State> RaftStateMachine<Types> for Machine<S> {
-    type SnapshotData = SnapshotData;
+    type SnapshotData = BoxedSnapshot;
     type SnapshotBuilder = Machine<S>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
@@ -227,9 +234,9 @@ impl<S: State> RaftStateMachine<Types> for Machine<S> {
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<Types>,
-        snapshot: SnapshotData,
+        snapshot: BoxedSnapshot,
     ) -> io::Result<()> {
-        let reader = self.snapshots.install(meta, snapshot).await?;
+        let reader = self.snapshots.install(meta, *snapshot).await?;
         let installed = read_snapshot(meta, reader)?;
         let next_index = installed.next_index();
         *self.shared.applied() = installed;
@@ -237,8 +244,8 @@ impl<S: State> RaftStateMachine<Types> for Machine<S> {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, SnapshotData>>> {
-        self.snapshots.current()
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, BoxedSnapshot>>> {
+        Ok(self.snapshots.current()?.map(boxed))
     }
 }
 
@@ -257,10 +264,10 @@ pub(super) fn read_snapshot<S: State>(
 }
 
 impl<S: State> RaftSnapshotBuilder<Types> for Machine<S> {
-    type SnapshotData = SnapshotData;
+    type SnapshotData = BoxedSnapshot;
 
     /// A snapshot of the state at its base: the log is kept from there on.
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotData>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, BoxedSnapshot>> {
         let (base_index, last_membership, state) = {
             let applied = self.shared.applied();
             (applied.state.base_index(), applied.membership_at_base(), applied.state.at_base())
@@ -271,6 +278,19 @@ impl<S: State> RaftSnapshotBuilder<Types> for Machine<S> {
         };
         let last_log_id = last.map(|id| log_id(id.term, id.index));
         let meta = SnapshotMetaOf::<Types> { last_log_id, last_membership };
-        self.snapshots.build(&meta, move |out| out.write_all(&state)).await
+        self.snapshots.build(&meta, move |out| out.write_all(&state)).await.map(boxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_takes_little_room_in_the_commands_of_openraft() {
+        fn bytes<S: State>() -> usize {
+            size_of::<SnapshotOf<Types, <Machine<S> as RaftStateMachine<Types>>::SnapshotData>>()
+        }
+        assert!(bytes::<crate::partition::PartitionState>() <= 160);
     }
 }

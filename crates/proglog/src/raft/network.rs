@@ -22,6 +22,7 @@ use openraft::raft::{
 
 use super::entry::Types;
 use super::gate::Gate;
+use super::machine::BoxedSnapshot;
 use super::wire::{self, Message, SnapshotPart, TakenPart};
 use super::written::{WriteError, Written};
 use crate::cluster::{Answer, Lane, Peers};
@@ -191,7 +192,7 @@ impl Peer {
 }
 
 impl RaftNetworkV2<Types> for Peer {
-    type SnapshotData = SnapshotData;
+    type SnapshotData = BoxedSnapshot;
 
     async fn append_entries(
         &mut self,
@@ -253,13 +254,13 @@ impl RaftNetworkV2<Types> for Peer {
     async fn full_snapshot(
         &mut self,
         vote: VoteOf<Types>,
-        snapshot: SnapshotOf<Types, SnapshotData>,
+        snapshot: SnapshotOf<Types, BoxedSnapshot>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         tokio::select! {
             biased;
-            sent = self.send_snapshot(vote, snapshot.snapshot) => sent,
+            sent = self.send_snapshot(vote, *snapshot.snapshot) => sent,
             closed = cancel => Err(closed.into()),
         }
     }

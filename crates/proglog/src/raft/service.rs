@@ -239,7 +239,7 @@ impl<S: State> GroupService<S> {
             return Ok(TakenPart::Next(next));
         }
         self.drop_entries_against(&meta, vote).await?;
-        let snapshot = SnapshotOf::<Types, _> { meta, snapshot: SnapshotData::Received(writer) };
+        let snapshot = SnapshotOf::<Types, _> { meta, snapshot: Box::new(SnapshotData::Received(writer)) };
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         installed.map(|response| TakenPart::Installed(response.vote)).map_err(io::Error::other)
     }
