@@ -69,6 +69,11 @@ pub(super) async fn watch_writes(node: Weak<Node>) {
 }
 
 impl Node {
+    #[cfg(test)]
+    pub(crate) fn save_promises(&self) -> lsfs::Result<()> {
+        self.local_groups.ledger.save()
+    }
+
     async fn hand_over_to_sound_disks(&self) {
         let others = self.peers.iter().flat_map(|peers| peers.others());
         let sound: BTreeSet<u64> = others.filter(|node| self.peer_states.should_lead(*node)).collect();

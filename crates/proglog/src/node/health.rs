@@ -2,6 +2,7 @@
 //!
 //! A log works if its leader says so. Leaders say it when they greet, so the answer comes from memory, also without a majority.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, Weak};
 use std::time::Duration;
@@ -91,12 +92,7 @@ impl Node {
                 health.differing.extend(condition.differing);
             }
         }
-        // Several replicas may miss the same records.
-        let key = |loss: &LostRecords| {
-            (loss.topic.is_empty(), loss.topic.clone(), loss.partition, loss.first_offset, loss.next_offset)
-        };
-        health.losses.sort_by_key(|loss| (key(loss), loss.kept_in.is_none(), loss.time_ms));
-        health.losses.dedup_by_key(|loss| key(loss));
+        merge(&mut health.losses);
 
         let (topics, is_current) = (self.topics(), self.meta.read(|state| self.has_caught_up(state)));
         let mut worked_at = lock(&self.health.worked_at);
@@ -149,6 +145,18 @@ impl Node {
         let (node, cause) = (self.name_of(node), cause.in_words().to_string());
         Some(LostRecords { node, topic, partition, first_offset, next_offset, cause, time_ms, kept_in })
     }
+}
+
+/// Several replicas may miss the same records. The widest account stays, and each other one that has the records.
+fn merge(losses: &mut Vec<LostRecords>) {
+    let start =
+        |loss: &LostRecords| (loss.topic.is_empty(), loss.topic.clone(), loss.partition, loss.first_offset);
+    losses.sort_by_key(|loss| {
+        (start(loss), Reverse(loss.next_offset.unwrap_or(u64::MAX)), loss.kept_in.is_none(), loss.time_ms)
+    });
+    losses.dedup_by(|loss, wider| {
+        start(loss) == start(wider) && (loss.kept_in.is_none() || loss.next_offset == wider.next_offset)
+    });
 }
 
 /// Notes since when logs are down, and writes to the log what is new.

@@ -86,7 +86,7 @@ pub(super) async fn find_callers(options: &mut ClusterOptions) -> Result<Option<
         return Ok(None);
     };
     let callers = stream::poll_fn(|context| options.accepted.poll_recv(context));
-    let greetings = callers.map(|stream| overhear(stream, GREET)).buffer_unordered(CALLERS_MAX);
+    let greetings = callers.map(|stream| overhear(stream, GREET)).buffer_unordered(CALLERS_MAX).boxed();
     let mut greetings = greetings.filter_map(|said| {
         std::future::ready(said.and_then(|said| serde_json::from_slice::<Greeting>(&said).ok()))
     });

@@ -370,7 +370,9 @@ impl Node {
             tier.clone(),
         );
         let partitions = Arc::new(partitions);
-        partitions.remove_deleted(&meta.read(Clone::clone));
+        if !meta.group().promised().is_damaged() {
+            partitions.remove_deleted(&meta.read(Clone::clone));
+        }
         let groups = Coordinator::new(Arc::clone(&meta), Arc::clone(&env.runtime));
         let is_alone = meta.group().is_alone();
         let node = Arc::new(Node {

@@ -70,8 +70,8 @@ pub enum TopicFault {
     },
     /// A node that is away may have the last copy of something.
     #[error(
-        "{partition} has no leader while {node} is away, which may have the last copy of its records: bring the node back first, or \
-         delete the topic"
+        "{partition} has no leader while {node} is away, which may have the last copy of its records: bring the node back first, go on \
+         without it by `proglog cluster recover {partition}`, or delete the topic"
     )]
     Needed {
         /// The node.

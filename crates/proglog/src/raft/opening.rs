@@ -218,7 +218,7 @@ impl Opening {
             held = before.map_or(end, |id| {
                 id.map_or_else(End::default, |id| End { term: id.term, next: id.index + 1 })
             });
-            if end.next > 0 || !is_unknown {
+            if end.next.max(promised.held.next) > 0 {
                 let (has, had) = (held.next, promised.held.next.max(end.next));
                 tracing::warn!(dir = %dir.display(), has, had, mark, "a log is damaged, and may lack entries that it has acknowledged");
             }
@@ -271,12 +271,13 @@ impl Opening {
         let had = if promised.is_kept() { has } else { promised.next_offset };
         let own = Order { term: 0, next_offset: had, is_exact: promised.trust != Trust::Blind };
         let Order { term, next_offset, is_exact } = order.unwrap_or(own);
-        let has_lost_end = has < next_offset
-            || !is_exact
-            || S::NEEDS_ALL && promised.floor.next > opened.applied.next_index();
+        let has_lost_end =
+            has < next_offset || S::NEEDS_ALL && promised.floor.next > opened.applied.next_index();
         let holes = holes::<S>(log, base)?.into_iter().map(|(first, next)| (first, Some(next)));
         let cause = if order.is_some() { Cause::Recovery } else { Cause::Damage };
-        for (first, next) in holes.chain(has_lost_end.then_some((has, is_exact.then_some(next_offset)))) {
+        let ends =
+            [has_lost_end.then_some((has, Some(next_offset))), (!is_exact).then_some((next_offset, None))];
+        for (first, next) in holes.chain(ends.into_iter().flatten()) {
             local_groups.losses.note(Loss::new(&options.env, *group, cause, first, next))?;
         }
         do_without_lost(log)?;
@@ -288,7 +289,8 @@ impl Opening {
         }
         let term = term.max(promised.term.max(log.last_term()?) + 1);
         let skipped = has.max(opened.applied.state.offsets().end)..next_offset;
-        let skip = S::skip_lost(skipped, term, options.env.runtime.wall_clock_ms()).filter(|_| has_lost_end);
+        let skip = S::skip_lost(skipped, term, options.env.runtime.wall_clock_ms())
+            .filter(|_| has_lost_end || !is_exact);
         go_on_alone(log, options.node_id, term, skip.as_deref())?;
         let held = End::of(log)?;
         promise.change(|now| {

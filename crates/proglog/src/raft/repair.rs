@@ -246,11 +246,12 @@ fn put_back(log: &RaftLog, entry: &Copied) -> lsfs_raft::Result<u64> {
     Ok(entry.index + 1)
 }
 
-/// Asks the leader of a log to do without this node, and to take it in again as a new member. If it has agreed, nobody counts on what
-/// this node has promised. Returns the end of the log from which on that is so.
+/// Asks the leader of a log to commit an entry without this node. The log up to there holds all that this node may have promised.
+/// Returns that end.
 pub(super) async fn readmit(peers: &Peers, leader: u64, group: u64) -> Option<End> {
     let ask = async |kind, body| timeout(READMIT_TIME, call(peers, leader, kind, group, body)).await.ok()?;
-    let mut answer = ask(READMIT, Bytes::copy_from_slice(&peers.node().to_le_bytes())).await?;
+    // The last byte says that it can stay a voter meanwhile. An older leader takes it out all the same.
+    let mut answer = ask(READMIT, [&peers.node().to_le_bytes()[..], &[1]].concat().into()).await?;
     let next = answer.try_get_u64_le().ok()?.saturating_add(1);
     if let Ok(term) = answer.try_get_u64_le() {
         return Some(End { term, next });

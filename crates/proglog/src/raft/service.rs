@@ -125,7 +125,13 @@ impl<S: State> LocalGroup for GroupService<S> {
                 WRITE if S::takes(&body) => Some(self.writer.write(body).await.encode()),
                 ENTRIES => self.entries(LostEntries::decode(body)?).await,
                 READMIT => {
-                    let last = self.readmit({ body }.try_get_u64_le()?).await;
+                    let mut body = body;
+                    let node = body.try_get_u64_le()?;
+                    let last = if body.is_empty() {
+                        self.readmit(node).await
+                    } else {
+                        self.commit_without_caller().await
+                    };
                     last.map(|last| [last.index, *last.leader_id].map(u64::to_le_bytes).concat().into())
                 }
                 SNAPSHOT => {
@@ -177,7 +183,16 @@ impl<S: State> GroupService<S> {
         blocking(move || copy_entries(&log, &lost, committed)).await.ok()
     }
 
-    /// Leaves a member out, which comes back as a new one. Returns the last entry of the log once that is so.
+    /// Commits an entry that changes nothing, while the member that asks takes none. So this leader has all that the member may have
+    /// acknowledged, and nobody that it may have voted for can still win.
+    async fn commit_without_caller(&self) -> Option<LogIdOf<Types>> {
+        confirm_lead(&self.raft).await.ok()?;
+        let _turn = self.changing.lock().await;
+        let same = self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
+        Some(timeout(CHANGE_TIME, same).await.ok()?.ok()?.log_id)
+    }
+
+    /// Leaves a member of an older release out, which comes back as a new one. Returns the last entry of the log once that is so.
     async fn readmit(&self, node: u64) -> Option<LogIdOf<Types>> {
         // A leader that others have replaced does not know who counts on that node.
         confirm_lead(&self.raft).await.ok()?;

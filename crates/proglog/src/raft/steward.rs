@@ -1,8 +1,9 @@
 //! Brings a replica that doubts its log back into its group. docs/design/0026-healing.md says why each way is safe.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use lsfs::Env;
 use openraft::Vote;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -15,11 +16,13 @@ use super::error::GroupError;
 use super::group::Replication;
 use super::losses::{Cause, Loss};
 use super::machine::State;
+use super::network::write_at;
 use super::opening::{NOBODY, SHORT};
 use super::promise::{End, Trust};
 use super::repair::readmit;
 use super::service::{GroupService, LocalGroup};
 use super::standing::{LEAP, Standings, answers, leap_from};
+use super::written::WriteError;
 use crate::threads::{blocking, lock};
 
 /// The others are asked again after the first time, and then less and less often.
@@ -31,46 +34,67 @@ pub(super) struct Steward<S: State> {
     pub(super) service: Arc<GroupService<S>>,
     pub(super) replication: Replication,
     pub(super) env: Env,
+    /// What the log must say after a leap, since the missing replicas may have given out numbers.
+    pub(super) unwritten: Mutex<Option<Bytes>>,
 }
 
 impl<S: State> Steward<S> {
     pub(super) async fn run(self) {
-        let GroupService { raft, gate, .. } = &*self.service;
-        let mut remains_of = Some(gate.promise.get().term);
+        let gate = &self.service.gate;
+        let mut opened_in = Some(gate.promise.get().term);
         while gate.closed_by.get().is_none() {
-            let (begun, mut pause, mut most_since, mut is_said) = (Instant::now(), PAUSES.0, None, false);
-            while (!gate.promise.get().is_kept() || lock(&gate.rival).is_some())
-                && gate.closed_by.get().is_none()
-            {
-                raft.runtime_config().elect(gate.may_stand());
-                if let Err(error) = self.step(&mut most_since).await {
-                    tracing::warn!(dir = %gate.log.dir().display(), %error, "a replica could not be healed yet");
-                }
-                raft.runtime_config().elect(gate.may_stand());
-                if !self.is_led() {
-                    if begun.elapsed() > START_TIME && !std::mem::replace(&mut is_said, true) {
-                        let dir = gate.log.dir().display();
-                        tracing::warn!(%dir, "a replica cannot show that it has all it has acknowledged, and waits for the others");
-                    }
-                } else if remains_of.take().is_some_and(|term| gate.promise.get().term < term + LEAP) {
-                    // A leader that was elected in the usual way has all.
-                    let (groups, env, group) = (
-                        Arc::clone(&self.replication.local_groups),
-                        self.env.clone(),
-                        self.replication.group,
-                    );
-                    blocking(move || groups.losses.drop_remains(&env, group)).await;
-                }
-                sleep(pause).await;
-                pause = PAUSES.1.min(2 * pause);
-            }
-            raft.runtime_config().elect(gate.may_stand());
+            self.heal(&mut opened_in).await;
             if gate.log.broken().is_ok_and(|mark| mark.as_deref() == Some(SHORT)) {
                 let log = gate.log.clone();
                 let _at_next_start = blocking(move || log.set_fixed()).await;
             }
-            gate.promise.trouble.notified().await;
+            match self.write_unwritten().await {
+                Ok(()) => gate.promise.trouble.notified().await,
+                Err(_) => sleep(PAUSES.0).await,
+            }
         }
+    }
+
+    /// Returns when the replica has all and follows, or must be opened again.
+    async fn heal(&self, opened_in: &mut Option<u64>) {
+        let GroupService { raft, gate, .. } = &*self.service;
+        let (dir, begun) = (gate.log.dir().display(), Instant::now());
+        let (mut pause, mut most_since, mut is_said) = (PAUSES.0, None, false);
+        loop {
+            let stepped = self.step(&mut most_since).await;
+            let promised = gate.promise.get();
+            raft.runtime_config().elect(gate.may_stand());
+            if self.is_led() && opened_in.take().is_some_and(|term| promised.term < term + LEAP) {
+                // A leader that was elected in the usual way has all.
+                let (Replication { group, local_groups, .. }, env) =
+                    (self.replication.clone(), self.env.clone());
+                blocking(move || local_groups.losses.drop_remains(&env, group)).await;
+            }
+            if promised.is_kept() && lock(&gate.rival).is_none() || gate.closed_by.get().is_some() {
+                return;
+            }
+            if (stepped.is_err() || !self.is_led() && begun.elapsed() > START_TIME)
+                && !std::mem::replace(&mut is_said, true)
+            {
+                let error = stepped.err().map(tracing::field::display);
+                tracing::warn!(%dir, error, "a replica cannot show that it has all it has acknowledged, and waits for the others");
+            }
+            sleep(pause).await;
+            pause = PAUSES.1.min(2 * pause);
+        }
+    }
+
+    async fn write_unwritten(&self) -> Result<(), WriteError> {
+        let Some(command) = lock(&self.unwritten).clone() else { return Ok(()) };
+        let Replication { group, peers, .. } = &self.replication;
+        match self.service.writer.write(command.clone()).await {
+            Err(WriteError::NotLeader { leader: Some(leader) }) => {
+                write_at(peers, leader, *group, command).await
+            }
+            written => written,
+        }?;
+        lock(&self.unwritten).take();
+        Ok(())
     }
 
     /// Whether the leader of the present term has called.
@@ -118,7 +142,9 @@ impl<S: State> Steward<S> {
             }
             Trust::Unsure if has_waited(gate.ledger.patience()) => {
                 tracing::warn!(dir = %gate.log.dir().display(), ?silent, "a replica looks whole, and goes on without the word of these nodes");
-                self.settle(trust, floor.max(held), leap_from(heard.term(), &self.env)).await
+                self.settle(trust, floor.max(held), leap_from(heard.term(), &self.env)).await?;
+                *lock(&self.unwritten) = S::skip_lost(0..0, 0, 0).map(Bytes::from);
+                Ok(())
             }
             Trust::Unsure if !has_waited(START_TIME) => Ok(()),
             Trust::Unsure | Trust::Blind => {

@@ -99,7 +99,7 @@ fn values(producer: usize, sequence: i32, count: i32) -> impl Iterator<Item = St
     (sequence..sequence + count).map(move |number| format!("{producer}:{number}"))
 }
 
-fn batch_of(values: impl Iterator<Item = String>, producer: Producer) -> BytesMut {
+pub(super) fn batch_of(values: impl Iterator<Item = String>, producer: Producer) -> BytesMut {
     let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
     for value in values {
         let record = NewRecord { timestamp: 1, value: Some(value.as_bytes()), ..NewRecord::default() };

@@ -54,6 +54,8 @@ struct Progress {
     still: Duration,
     /// Its disk does nothing for so long.
     disk_still: Duration,
+    /// So many more times, it answers once and then does nothing for so long.
+    disk_slow: (u32, Duration),
 }
 
 pub(super) struct World {
@@ -64,6 +66,8 @@ pub(super) struct World {
     pub(super) has_lost: bool,
     /// Nodes that start remove others that are away for this long.
     pub(super) remove_after: Option<Duration>,
+    /// How long replicas wait for the last of the others after a power failure.
+    pub(super) replica_wait: Duration,
     /// Where old records go, if anywhere.
     pub(super) store: Option<Arc<SimStore>>,
     /// Lives that are over. Their tasks are dropped between two steps.
@@ -114,6 +118,13 @@ impl Machine {
         }
     }
 
+    /// Each of the next writes to its disk takes a time.
+    pub(super) fn slow_disk(&self, writes: u32, time: Duration) {
+        if let Some(running) = &self.running {
+            running.state.borrow_mut().disk_slow = (writes, time);
+        }
+    }
+
     /// Its clock leaps.
     pub(super) fn leap(&self, time: Duration) {
         if let Some(running) = &self.running {
@@ -133,6 +144,9 @@ impl Running {
             }
             let is_disk_still = !state.disk_still.is_zero();
             state.disk_still = state.disk_still.saturating_sub(STEP);
+            if let (false, (writes @ 1.., time)) = (is_disk_still, state.disk_slow) {
+                (state.disk_still, state.disk_slow) = (time, (writes - 1, time));
+            }
             (self.began + state.lived - STEP, self.began + state.lived, is_disk_still)
         };
         self.tasks.block_on(async {
@@ -153,7 +167,16 @@ impl Running {
 impl World {
     pub(super) fn new(net: SimNet, machines: u64, mut choices: Choices) -> World {
         let machines = (1..=machines).map(|number| Machine::new(number, choices.next())).collect();
-        World { net, machines, choices, has_lost: false, remove_after: None, store: None, ended: Vec::new() }
+        World {
+            net,
+            machines,
+            choices,
+            has_lost: false,
+            remove_after: None,
+            replica_wait: Duration::from_secs(20),
+            store: None,
+            ended: Vec::new(),
+        }
     }
 
     pub(super) fn machine(&mut self, number: u64) -> &mut Machine {
@@ -202,10 +225,10 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
             accepted,
             contact: Contact { nodes: address(number), level: LEVEL, ..Contact::default() },
             remove_after: world.remove_after,
-            join: if number == 1 { Vec::new() } else { join.collect() },
+            join: if (number, machine.life) == (1, 1) { Vec::new() } else { join.collect() },
         };
         let env = Env { disk: Arc::new(machine.disk.clone()), runtime: Arc::new(work.clone()) };
-        let (tasks, store) = (runtime(seed), world.store.clone());
+        let (tasks, store, replica_wait) = (runtime(seed), world.store.clone(), world.replica_wait);
         let opening = tasks.spawn(async move {
             let options = NodeOptions {
                 env,
@@ -216,7 +239,7 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
                 cluster: Some(cluster),
                 store: store.map(|store| store.options()),
             };
-            Node::open(options).await
+            Node::open(options).await.inspect(|node| node.set_replica_wait(replica_wait))
         });
         let began = {
             let _its_clock = tasks.enter();
@@ -242,13 +265,18 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
 
 /// Takes a machine's power, or only ends its process. What it has not synced may be lost then.
 pub(super) fn stop(world: &Shared, number: u64) {
+    let style = world.borrow_mut().choices.below(3 * CrashStyle::ALL.len() as u64 / 2) as usize;
+    stop_by(world, number, CrashStyle::ALL.get(style));
+}
+
+/// The same with this power failure, or with none.
+pub(super) fn stop_by(world: &Shared, number: u64, style: Option<&CrashStyle>) {
     let world = &mut *world.borrow_mut();
-    let (seed, style) =
-        (world.choices.next(), world.choices.below(1 + CrashStyle::ALL.len() as u64) as usize);
+    let seed = world.choices.next();
     let machine = &mut world.machines[number as usize - 1];
     let Some(running) = machine.running.take() else { return };
     world.net.end((number, machine.life));
-    machine.disk = match CrashStyle::ALL.get(style) {
+    machine.disk = match style {
         Some(style) => {
             if !world.has_lost {
                 // The others would mend it, so no client notices unless it happens to most nodes at once.

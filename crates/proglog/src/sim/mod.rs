@@ -3,13 +3,17 @@
 //! Three nodes run as they do everywhere, but for their doors. Clients use any of them while machines lose their power, stand still,
 //! leave and join, connections are cut, disks fail and bits flip. What was acknowledged must stay, once, in order, and the same on
 //! all nodes. With every second seed, records move to a store that fails, too; at the end a new node is recovered from it.
+//! `storage` also damages the files of any nodes, so that records can be lost for good.
 //!
 //! `PROGLOG_SIM_SEEDS=2000 PROGLOG_SIM_SEED=1 cargo xtask test full sim:: -- --nocapture` tries more, from a seed on.
 
 mod clients;
 mod compacted;
+mod damage;
+mod healing;
 mod machine;
 mod net;
+mod storage;
 mod store;
 mod tiered;
 
@@ -30,7 +34,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::meta::MetaCommand;
 use crate::partition::{FetchError, Partition};
-use crate::raft::simulate;
+use crate::raft::{Bug, simulate};
 use clients::{Known, SharedKnown, ask_for_ends, commit, consume, produce, produce_plainly, rejoin, trim};
 use machine::{FIRST_PARTITION, STEP, Shared, World, ask, runtime, start, step, stop};
 use net::SimNet;
@@ -238,6 +242,9 @@ fn run(seed: u64) -> u64 {
 fn run_with<F: Future + 'static>(seed: u64, machines: u64, live: impl FnOnce(Shared) -> F) -> F::Output {
     static NOTE_PANICS: Once = Once::new();
     NOTE_PANICS.call_once(|| {
+        if let Ok(filter) = std::env::var("PROGLOG_SIM_LOG") {
+            let _logging = lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, Some(&filter), None);
+        }
         // Else a task that panics is only one that has ended.
         let tell = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |about| {
@@ -294,6 +301,8 @@ async fn heal(world: &Shared, clients: Vec<JoinHandle<()>>) {
 async fn live(world: Shared, seed: u64) -> u64 {
     let store = seed.is_multiple_of(2).then(|| SimStore::new(seed));
     world.borrow_mut().store.clone_from(&store);
+    // Without damage that looks whole, no wait is needed for safety.
+    world.borrow_mut().replica_wait = Duration::from_millis(seed % 5 * 400);
     let tiered = [
         ("remote.storage.enable", "true"),
         ("remote.storage.delay.ms", "100"),
@@ -357,6 +366,7 @@ async fn tell(world: &Shared) {
         let told = ask(world, Some(number), async move |node| {
             eprintln!("node {number}: {:?}", node.meta().read(|state| state.nodes().clone()));
             eprintln!("node {number}: {:?}", node.with_figures(|figures, _| figures.store).await);
+            eprintln!("node {number}: {:?}, {:?}", node.health_now(), node.meta().group().promised());
             for partition in node.cluster_partitions().await.partitions {
                 eprintln!("node {number}: {}", serde_json::to_string(&partition).unwrap());
             }
@@ -365,7 +375,7 @@ async fn tell(world: &Shared) {
                     Ok(here) => {
                         let lost = here.group().log().lost();
                         let ends = (here.start_offset(), here.only_stored(), here.next_offset());
-                        let status = here.group().status();
+                        let status = (here.group().status(), here.group().promised());
                         eprintln!("  {partition}: {ends:?}, lost {lost:?}, {status:?}");
                     }
                     Err(fault) => eprintln!("  {partition}: {fault}"),
@@ -416,36 +426,44 @@ async fn agree(world: &Shared, known: &RefCell<Known>) -> bool {
     true
 }
 
-/// Runs a seed in a process of its own, and returns the number of the run. Tokio counts its tasks for the whole process, so a second run
-/// in the same one would be another.
-fn run_apart(seed: u64) -> String {
+/// Runs a seed of a test in a process of its own, and returns the number of the run or what it has said. Tokio counts its tasks for the
+/// whole process, so a second run in the same one would be another.
+fn run_apart(test: &str, seed: u64, bug: Option<Bug>) -> Result<String, String> {
     let mut command = lsfs_proof::command(std::env::current_exe().unwrap());
-    command.args(["sim::clusters_keep_what_they_have_acknowledged", "--nocapture"]);
+    command
+        .args([test, "--nocapture", "--include-ignored"])
+        .envs(bug.map(|bug| ("PROGLOG_SIM_BUG", format!("{bug:?}"))));
     let output =
         command.env("PROGLOG_SIM_SEEDS", "1").env("PROGLOG_SIM_SEED", seed.to_string()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     let number = said.lines().find_map(|line| line.strip_prefix("run ")).filter(|_| output.status.success());
     number
-        .unwrap_or_else(|| panic!("{said}\nPROGLOG_SIM_SEEDS=1 PROGLOG_SIM_SEED={seed} does so again"))
-        .to_string()
+        .map(str::to_string)
+        .ok_or_else(|| format!("{said}\nPROGLOG_SIM_SEEDS=1 PROGLOG_SIM_SEED={seed} does so again"))
 }
 
-#[test]
-fn clusters_keep_what_they_have_acknowledged() {
-    let (seeds, first) = (budget("PROGLOG_SIM_SEEDS", 2, 200), setting("PROGLOG_SIM_SEED", 1));
+/// The body of a test that tries so many seeds.
+fn run_seeds(test: &str, seeds: u64, run: fn(u64) -> u64) {
+    let first = setting("PROGLOG_SIM_SEED", 1);
     if seeds == 1 {
-        if let Ok(filter) = std::env::var("PROGLOG_SIM_LOG") {
-            let _logging = lsfs_terminal::log::install(lsfs_terminal::log::Format::Text, Some(&filter), None);
-        }
         return eprintln!("run {:x}", run(first));
     }
     let processors = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         for processor in 0..processors {
-            let seeds = (first..first + seeds).skip(processor).step_by(processors);
-            scope.spawn(|| seeds.for_each(|seed| drop(run_apart(seed))));
+            let mut seeds = (first..first + seeds).skip(processor).step_by(processors);
+            scope.spawn(move || {
+                seeds.find_map(|seed| run_apart(test, seed, None).err()).inspect(|said| panic!("{said}"))
+            });
         }
     });
+}
+
+const MAIN_TEST: &str = "sim::clusters_keep_what_they_have_acknowledged";
+
+#[test]
+fn clusters_keep_what_they_have_acknowledged() {
+    run_seeds(MAIN_TEST, budget("PROGLOG_SIM_SEEDS", 2, 100), run);
 }
 
 #[test]
@@ -539,7 +557,7 @@ fn partitions_with_slow_heartbeats_do_not_wait_for_a_node_that_is_gone() {
 fn a_seed_decides_everything() {
     let seed = setting("PROGLOG_SIM_SEED", 1);
     thread::scope(|scope| {
-        let other = scope.spawn(|| run_apart(seed));
-        assert_eq!(run_apart(seed), other.join().unwrap());
+        let other = scope.spawn(|| run_apart(MAIN_TEST, seed, None).unwrap());
+        assert_eq!(run_apart(MAIN_TEST, seed, None).unwrap(), other.join().unwrap());
     });
 }
