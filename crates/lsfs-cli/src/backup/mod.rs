@@ -1,6 +1,6 @@
 //! `lsfs backup`: copies the directory of a node, which may be running.
 //!
-//! What refers to records is copied before them: observers' cursors and the meta log with the groups' offsets, then the partitions,
+//! What refers to records is copied before them: promises, observers' cursors and the meta log with the groups' offsets, then the partitions,
 //! then the store. Each log is as it was at one moment ([`logs`]). The copy becomes a node once it is verified ([`destination`]).
 
 mod destination;
@@ -30,7 +30,6 @@ use store::Heads;
 
 /// The folder that makes a directory a node.
 const IDENTITY: &str = "node";
-const LOSSES: &str = "losses";
 const ASIDE: &str = "aside";
 /// How often the logs are copied, if topics are deleted before their turn.
 const PASSES_MAX: usize = 100;
@@ -54,7 +53,7 @@ pub(crate) struct BackupArgs {
     data_dir: PathBuf,
     /// A new or empty directory outside it
     destination: PathBuf,
-    /// One JSON object
+    /// Print the summary as one JSON object
     #[arg(long)]
     json: bool,
 }
@@ -118,7 +117,6 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
         if !only_stored(&env, &deleted).is_empty() {
             continue;
         }
-        logs.copy_part(&from.join(LOSSES))?;
         plain::copy(&from.join(ASIDE), &to.join(ASIDE), progress)?;
         heads.copy_store(&to.join(OWN_STORE_DIR), progress)?;
         logs.copy_part(&from.join(IDENTITY))?;

@@ -14,16 +14,16 @@ use crate::up::{make_node, stop, wait_until_up};
 /// The records of a round, and the keys.
 const KEYS: u64 = 100;
 
-fn start(dir: &Path) -> (Running, String) {
+pub(crate) fn start(dir: &Path) -> (Running, String) {
     wait_until_up(lsfs!("up", "--rpc-port", "0", "--bind-addr", "127.0.0.1:0", "--data-dir", dir).spawn())
 }
 
-fn at(address: &str, line: &str) -> Lsfs {
+pub(crate) fn at(address: &str, line: &str) -> Lsfs {
     let words: Vec<_> = line.split(' ').chain(["--server", address]).map(std::ffi::OsStr::new).collect();
     Lsfs::new(&words)
 }
 
-fn numbers(address: &str, line: &str) -> Vec<u64> {
+pub(crate) fn numbers(address: &str, line: &str) -> Vec<u64> {
     let consumed = at(address, line).run().expect(0);
     consumed.text().lines().map(|line| line.trim().parse().unwrap()).collect()
 }
@@ -84,18 +84,17 @@ fn a_busy_node_is_copied_with_all_that_it_had_acknowledged() {
 }
 
 #[test]
-fn a_stopped_node_is_copied_without_its_promises() {
+fn a_stopped_node_is_copied_with_what_it_has_noted() {
     let (scratch, data) = Scratch::with_path("data");
     make_node(&data);
     fs::create_dir_all(data.join("aside")).unwrap();
     fs::write(data.join("aside/file"), "kept").unwrap();
-    fs::File::options().create(true).append(true).open(data.join("promises")).unwrap();
     let copy = scratch.path("new/copy");
     let report = lsfs!("backup", "--json", &data, &copy).run().expect(0).json();
     assert!(report["partitions"].as_u64().unwrap() >= 1, "{report}");
     assert_eq!(copy.metadata().unwrap().mode() & 0o777, 0o700);
     assert_eq!(fs::read_to_string(copy.join("aside/file")).unwrap(), "kept");
-    assert!(!copy.join("promises").exists() && !copy.join("unfinished").exists());
+    assert!(copy.join("promises/saved").exists() && !copy.join("unfinished").exists());
     let (running, address) = start(&copy);
     at(&address, "consume greetings").run().expect(0).prints(&["world"]);
     stop(running);

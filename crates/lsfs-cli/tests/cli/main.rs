@@ -14,6 +14,7 @@ mod exit_codes;
 mod follow;
 mod golden;
 mod guides;
+mod healing;
 mod inspect;
 mod interrupt;
 mod kill;

@@ -43,7 +43,7 @@ pub(crate) fn stop(mut running: Running) {
     assert!(running.wait().success(), "{}", running.said());
 }
 
-fn get(address: &str, path: &str) -> String {
+pub(crate) fn get(address: &str, path: &str) -> String {
     ask(address, &format!("GET {path}"), "", "")
 }
 

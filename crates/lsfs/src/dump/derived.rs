@@ -48,6 +48,13 @@ impl Dump<'_> {
         see(part)
     }
 
+    /// A shared page whose words only its owner understands.
+    pub(super) fn page(&self, see: &mut See<'_>) -> Shown {
+        let bytes = self.read(0, ANY_UNIT_BYTES)?;
+        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        see(raw("shared page", 0, &bytes[..used.next_multiple_of(8).min(bytes.len())]))
+    }
+
     /// Shows the items in a range of positions. With `zeros_are_free`, an item of zeros after the first one ends them.
     pub(super) fn items(
         &self,

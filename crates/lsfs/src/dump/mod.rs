@@ -115,6 +115,7 @@ pub fn dump(
     let shown = match name.rsplit('.').next() {
         _ if name == LOCK_NAME => dump.text(&mut see),
         _ if name == LIVE_NAME => dump.live_page(&mut see),
+        Some("page") => dump.page(&mut see),
         Some("idx") => dump.items(0..len, &INDEX_ENTRY_LAYOUT, true, &mut see),
         Some("stats") => dump.statistics(&mut see),
         Some("sparse") => dump.sparse_table(&mut see),

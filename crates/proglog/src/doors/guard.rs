@@ -125,8 +125,9 @@ async fn pass(
     // With another method there is a body, which no stranger may send.
     let path =
         if matches!(*request.method(), Method::GET | Method::HEAD) { request.uri().path() } else { "" };
-    // That of a probe is tiny.
+    // That of a probe is tiny. One that logs in is a client like others, and may keep its connection.
     let is_probe = is_grpc(request.headers())
+        && !request.headers().contains_key(header::AUTHORIZATION)
         && matches!(request.uri().path(), "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch");
     let (is_alive, is_ready) = (path == "/healthz" || is_probe, path == "/readyz");
     let unavailable = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable);

@@ -13,7 +13,8 @@ use super::audit::{event_of, sign};
 use super::command::MetaCommand;
 use super::state::{ACCESS_LEVEL, MetaAnswer, MetaState, Refused, STORE_LEVEL};
 use crate::raft::{
-    Group, GroupError, GroupOptions, Replication, State, WriteError, deadline_after, unreadable,
+    Group, GroupError, GroupOptions, HEALING_LEVEL, Replication, State, WriteError, deadline_after,
+    unreadable,
 };
 
 /// The log begins anew after this many bytes, or as many as the state has if that is more.
@@ -128,6 +129,12 @@ impl State for Replayed {
 
     fn skip_lost(_: std::ops::Range<u64>, _: u64, _: u64) -> Option<Vec<u8>> {
         Some(MetaCommand::SkipNumbers.encode())
+    }
+
+    fn leap(&mut self) {
+        if self.state.level() >= HEALING_LEVEL {
+            let _never_refused = self.state.apply(MetaCommand::SkipNumbers);
+        }
     }
 
     fn base_index(&self) -> u64 {

@@ -16,6 +16,8 @@ const SAVE_EVERY: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// A write has stalled when more looks than these have seen it.
 const STALL_LOOKS: u32 = 4;
+/// After so many, the disk hangs, and the logs that this node still leads do not work.
+const HANG_LOOKS: u32 = 20;
 /// The disk is named as slow after so many looks at stalled writes, and trusted again after so many without.
 const SLOW_LOOKS: u32 = 8;
 const CALM_LOOKS: u32 = 60;
@@ -24,14 +26,17 @@ const CALM_LOOKS: u32 = 60;
 pub(super) struct Stalls {
     count: u32,
     calm_looks: u32,
+    pub(super) is_hanging: bool,
 }
 
 impl Stalls {
-    fn note(&mut self, has_stalled: bool) {
-        *self = match *self {
-            Stalls { count, .. } if has_stalled => Stalls { count: count.saturating_add(1), calm_looks: 0 },
-            Stalls { calm_looks: CALM_LOOKS.., .. } => Stalls::default(),
-            Stalls { count, calm_looks } => Stalls { count, calm_looks: calm_looks + 1 },
+    /// Notes how many looks have seen the oldest write.
+    fn note(&mut self, looks: u32) {
+        self.is_hanging = looks > HANG_LOOKS;
+        (self.count, self.calm_looks) = match self.calm_looks {
+            _ if looks > STALL_LOOKS => (self.count.saturating_add(1), 0),
+            CALM_LOOKS.. => (0, 0),
+            calm_looks => (self.count, calm_looks + 1),
         };
     }
 
@@ -53,7 +58,7 @@ pub(super) async fn watch_writes(node: Weak<Node>) {
         let (was_slow, stalls) = {
             let mut stalls = lock(&node.stalls);
             let was_slow = stalls.are_many();
-            stalls.note(looks.values().any(|looks| *looks > STALL_LOOKS));
+            stalls.note(looks.values().copied().max().unwrap_or(0));
             (was_slow, *stalls)
         };
         if stalls.are_many() && !was_slow {

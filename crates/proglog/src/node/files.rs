@@ -12,7 +12,7 @@ use super::{
     CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, Identity, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR,
 };
 use crate::partition::PartitionState;
-use crate::raft::CHECKPOINT_DIR;
+use crate::raft::{CHECKPOINT_DIR, LOSSES_DIR, PROMISES_DIR, SAVED_DIR};
 use crate::tier::OnlyStored;
 
 /// What is in the directory of a node.
@@ -66,8 +66,11 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     names.sort_unstable();
     let observers = names.into_iter().map(|name| observers.join(name));
     let observers = observers.filter(|observer| FinalData::is_in(env, observer).unwrap_or(false));
+    let notes = [dir.join(PROMISES_DIR).join(SAVED_DIR), dir.join(LOSSES_DIR)].into_iter();
+    let notes = notes.filter(|notes| FinalData::is_in(env, notes).unwrap_or(false));
     let parts = std::iter::once(dir.join(NODE_DIR))
         .chain(contacts)
+        .chain(notes)
         .chain(history)
         .chain(observers)
         .chain(of_groups)

@@ -62,7 +62,11 @@ impl Node {
         let meta = self.meta.group().works().then_some(META_GROUP);
         let stalls = *lock(&self.stalls);
         Condition {
-            works: working.map(|(place, _)| group_of(place)).chain(meta).collect(),
+            works: working
+                .map(|(place, _)| group_of(place))
+                .chain(meta)
+                .filter(|_| !stalls.is_hanging)
+                .collect(),
             has_stalled: stalls.are_recent(),
             is_slow: stalls.are_many(),
             differing: lock(&self.health.differing).clone(),

@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::scrub::mend;
 use super::{DELETED_FILE, NODE_DIR, PartitionFault};
 use crate::cluster::Peers;
 use crate::meta::{MetaState, Topic};
@@ -147,6 +148,10 @@ impl Partitions {
     /// Forgets the partitions that could not be opened and those whose logs have failed, so that they are opened again.
     pub(super) async fn forget_failed(&self) {
         for (_, partition) in self.all().into_iter().filter(|(_, partition)| partition.fault().is_some()) {
+            if !partition.is_stopped() {
+                // It may have failed at a damaged entry, and the next open would not know of that.
+                mend(&partition).await;
+            }
             // Its files are free then. Its writers have heard what went wrong.
             let _known = partition.stop().await;
         }

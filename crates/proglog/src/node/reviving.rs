@@ -39,10 +39,16 @@ impl Node {
         })?;
         let group = group_of(place);
         let heard = Standings::ask(peers, group, self.local_groups.standing(group).await).await;
-        let (node, best) = heard.best().ok_or_else(|| refused("is on no node that answers: start them"))?;
-        if best.holes.is_empty() && !self.health().await.down.contains(&format!("{name}/{partition}")) {
-            return Err(refused("has a leader, or had one a moment ago, so there is nothing to recover"));
-        }
+        let (node, best) = if self.health().await.down.contains(&format!("{name}/{partition}")) {
+            heard.best().ok_or_else(|| refused("is on no node that answers: start them"))?
+        } else {
+            // Only the leader has all that is being acknowledged.
+            let leader = heard.0.iter().filter(|(_, one)| one.leads).max_by_key(|(_, one)| one.promised.term);
+            let with_holes = leader.filter(|(_, one)| !one.holes.is_empty()).map(|(node, one)| (*node, one));
+            with_holes.ok_or_else(|| {
+                refused("has a leader, or had one a moment ago, so there is nothing to recover")
+            })?
+        };
         let remembers = |node| heard.0.get(node).is_some_and(|one| one.promised.trust != Trust::Blind);
         let is_exact =
             heard.remember_without(0) || heard.silent().is_empty() && replicas.iter().all(remembers);
@@ -62,6 +68,10 @@ impl Node {
         let lost_end = (best.next_offset < next_offset).then_some((best.next_offset, next_offset));
         let silent: BTreeSet<u64> =
             replicas.iter().copied().filter(|node| !heard.0.contains_key(node)).collect();
+        let name_of = |node: &u64| match self.meta.read(|state| state.nodes().contains_key(node)) {
+            true => self.name_of(*node),
+            false => format!("the former node {node}"),
+        };
         let recovery = PartitionRecovery {
             topic: name.clone(),
             partition,
@@ -69,7 +79,7 @@ impl Node {
             next_offset: best.next_offset,
             lost: best.holes.iter().copied().chain(lost_end).collect(),
             may_lose_more: !is_exact,
-            silent: silent.union(&heard.silent()).map(|node| self.name_of(*node)).collect(),
+            silent: silent.union(&heard.silent()).map(name_of).collect(),
             is_applied: apply,
         };
         if apply {

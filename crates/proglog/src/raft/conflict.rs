@@ -44,6 +44,7 @@ pub(super) async fn give_way<S: State>(steward: &Steward<S>, rival: Leader) -> R
     .await?;
     let released = gate.change(|promised| {
         (promised.floor, promised.committed, promised.next_offset) = (floor, End::default(), 0);
+        promised.borrowed = promised.borrowed.and(Some(End::default()));
         if has_entries {
             promised.held = End::default();
             gate.closed_by.get_or_init(|| GAVE_WAY);

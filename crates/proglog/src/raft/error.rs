@@ -41,6 +41,14 @@ impl GroupError {
         match self {
             GroupError::Log(lsfs_raft::Error::StateMissing { .. }) => true,
             GroupError::Log(lsfs_raft::Error::Engine(error)) if error.is_foreign() => true,
+            GroupError::State { source, .. }
+                if matches!(
+                    source.get_ref().and_then(|inner| inner.downcast_ref()),
+                    Some(lsfs_raft::Error::Engine(lsfs::Error::NotFound { .. }))
+                ) =>
+            {
+                true
+            }
             _ => self.is_corruption(),
         }
     }

@@ -11,7 +11,7 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use super::entry::{Entry, Types};
 use super::ledger::Ledger;
 use super::planted::Bug;
-use super::promise::{End, Promise, Promised, Trust};
+use super::promise::{End, Promise, Promised};
 use crate::threads::{blocking, lock};
 
 /// A node, and the term in which it leads.
@@ -45,12 +45,12 @@ impl Gate {
     /// The promise, if this replica may say anything to a node.
     fn promised_to(&self, node: u64) -> Option<Promised> {
         let may_speak = self.ledger.has_met(node) && self.closed_by.get().is_none();
-        Some(self.promise.get()).filter(|promised| may_speak && promised.trust == Trust::Sure)
+        Some(self.promise.get()).filter(|promised| may_speak && promised.takes_part())
     }
 
     pub(super) fn may_stand(&self) -> bool {
         let promised = self.promise.get();
-        promised.is_kept() || promised.trust == Trust::Sure && Bug::StandsWhileShort.is_planted()
+        promised.is_kept() || promised.takes_part() && Bug::StandsWhileShort.is_planted()
     }
 
     pub(super) fn may_ask_for_vote(&self, node: u64) -> bool {
@@ -59,7 +59,8 @@ impl Gate {
 
     pub(super) fn may_vote_for(&self, request: &VoteRequest<Types>) -> bool {
         self.promised_to(request.vote.leader_id.voted_for).is_some_and(|promised| {
-            End::after(request.last_log_id) >= promised.floor || Bug::VotesWhileShort.is_planted()
+            End::after(request.last_log_id) >= promised.floor.max(promised.borrowed.unwrap_or_default())
+                || Bug::VotesWhileShort.is_planted()
         })
     }
 

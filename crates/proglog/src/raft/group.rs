@@ -205,9 +205,7 @@ impl<S: State + Default> Group<S> {
             });
             replication.local_groups.add(group, service.clone());
             replication.local_groups.end_waiting(group);
-            steward.spawn(
-                Steward { service, replication, env: options.env.clone(), unwritten: Mutex::default() }.run(),
-            );
+            steward.spawn(Steward { service, replication, env: options.env.clone() }.run());
         }
 
         let (stop_upkeep, stop) = oneshot::channel();

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use crate::threads::lock;
 
 /// In the directory of a node.
 pub(crate) const PROMISES_DIR: &str = "promises";
-const SAVED_DIR: &str = "saved";
+pub(crate) const SAVED_DIR: &str = "saved";
 /// How long an unsure replica waits for the last ones, once most are there.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -47,6 +49,14 @@ struct Book {
     confirmed: BTreeMap<u64, u64>,
     /// Peers that have had no tick since a promise was made.
     due: BTreeSet<u64>,
+    /// The saved notes are gone, but the pages show that this directory is no copy.
+    has_lost_ticks: bool,
+    /// A peer has known a newer directory.
+    is_old: bool,
+}
+
+fn page_in(dir: &Path, group: u64) -> PathBuf {
+    dir.join(format!("{group}.page"))
 }
 
 /// The default has no files, and so takes each log as it finds it.
@@ -55,6 +65,9 @@ pub(crate) struct Ledger {
     place: Option<(Env, PathBuf)>,
     saved: Mutex<Option<(Notes, Saved)>>,
     book: Mutex<Book>,
+    /// How many have asked for a save, and how many of them the last one has served.
+    asked: AtomicU64,
+    served: AtomicU64,
     patience: OnceLock<Duration>,
 }
 
@@ -65,11 +78,16 @@ impl Ledger {
         let pages = env.disk.create_dir_all(&dir).and_then(|()| env.disk.list(&dir));
         let pages = pages.map_err(|source| lsfs::Error::io("list", &dir, source))?;
         let ledger = Ledger { place: Some((env.clone(), dir)), ..Ledger::default() };
-        let groups = pages.iter().filter_map(|page| page.name.parse().ok()).chain(saved.logs.keys().copied());
+        let groups = pages
+            .iter()
+            .filter_map(|page| page.name.strip_suffix(".page")?.parse().ok())
+            .chain(saved.logs.keys().copied());
         let load =
             |group: u64| (group, ledger.load(group, saved.logs.get(&group).copied().unwrap_or_default()));
+        let logs: BTreeMap<_, _> = BTreeSet::from_iter(groups).into_iter().map(load).collect();
         *lock(&ledger.book) = Book {
-            logs: BTreeSet::from_iter(groups).into_iter().map(load).collect(),
+            has_lost_ticks: saved.logs.is_empty() && logs.values().any(|promise| promise.get().serial > 0),
+            logs,
             peers: saved.peers.clone(),
             unmet: saved.peers.keys().copied().collect(),
             ..Book::default()
@@ -81,7 +99,7 @@ impl Ledger {
     /// Takes a promise from its page. What was saved may be a second old.
     fn load(&self, group: u64, saved: Promised) -> Arc<Promise> {
         let page = self.place.as_ref().and_then(|(env, dir)| {
-            let path = dir.join(group.to_string());
+            let path = page_in(dir, group);
             Some(Page {
                 words: env.disk.shared_page(&path, true).ok()?,
                 cache_id: env.disk.cache_id(&path).ok()?,
@@ -100,7 +118,8 @@ impl Ledger {
     pub(super) fn promise(&self, group: u64) -> Arc<Promise> {
         let known = lock(&self.book).logs.get(&group).cloned();
         known.unwrap_or_else(|| {
-            let new = self.load(group, Promised::default());
+            let trust = if lock(&self.book).is_old { Trust::Blind } else { Trust::Unsure };
+            let new = self.load(group, Promised { trust, ..Promised::default() });
             Arc::clone(lock(&self.book).logs.entry(group).or_insert(new))
         })
     }
@@ -109,11 +128,7 @@ impl Ledger {
     pub(super) fn forget(&self, is_gone: impl Fn(u64) -> bool) {
         let groups: Vec<u64> = lock(&self.book).logs.keys().copied().collect();
         for group in groups.into_iter().filter(|group| is_gone(*group)) {
-            if self
-                .place
-                .iter()
-                .all(|(env, dir)| env.disk.remove_if_there(&dir.join(group.to_string())).is_ok())
-            {
+            if self.place.iter().all(|(env, dir)| env.disk.remove_if_there(&page_in(dir, group)).is_ok()) {
                 lock(&self.book).logs.remove(&group);
             }
         }
@@ -121,8 +136,12 @@ impl Ledger {
 
     /// Makes all of it durable. An idle node writes nothing.
     pub(crate) fn save(&self) -> lsfs::Result<()> {
+        let turn = self.asked.fetch_add(1, SeqCst);
         let mut saved = lock(&self.saved);
-        let Some((notes, last)) = &mut *saved else { return Ok(()) };
+        let Some((notes, last)) = saved.as_mut().filter(|_| self.served.load(SeqCst) <= turn) else {
+            return Ok(());
+        };
+        let asked = self.asked.load(SeqCst);
         // The ticks first: one that was taken over from a peer must not be saved without the doubts that came with it.
         let (mut peers, logs) = {
             let book = lock(&self.book);
@@ -147,6 +166,7 @@ impl Ledger {
             }
             *last = now;
         }
+        self.served.store(asked, SeqCst);
         Ok(())
     }
 
@@ -164,12 +184,14 @@ impl Ledger {
     /// Hears what a peer remembers. If that is more than this node does, none of its replicas knows what it has promised.
     pub(crate) fn meet(&self, peer: u64, theirs: Ticks) {
         let book = &mut *lock(&self.book);
-        let ours = book.peers.entry(peer).or_insert(Ticks { told: theirs.heard, heard: 0 });
+        let told = if book.has_lost_ticks { theirs.heard } else { 0 };
+        let ours = book.peers.entry(peer).or_insert(Ticks { told, heard: 0 });
         if theirs.heard > ours.told && !Bug::IgnoresTicks.is_planted() {
             tracing::error!(
                 peer,
                 "this directory is an old copy: another node has known a newer one. Its replicas wait for the others"
             );
+            book.is_old = true;
             for promise in book.logs.values() {
                 promise.change(|promised| promised.trust = Trust::Blind);
                 promise.trouble.notify_one();
@@ -201,5 +223,30 @@ impl Ledger {
 
     pub(crate) fn set_patience(&self, patience: Duration) {
         self.patience.get_or_init(|| patience);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lsfs::io::{Disk, SimDisk};
+    use lsfs_proof::sim_env;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_without_ticks_is_old_unless_its_pages_are_exact() {
+        for (lost, trust) in [("/node/promises/saved", Trust::Sure), ("/node/promises", Trust::Blind)] {
+            let disk = SimDisk::new(1);
+            let open = || Ledger::open(&sim_env(&disk, 1), "/node".as_ref()).unwrap();
+            let ledger = open();
+            ledger.promise(7).change(|promised| promised.trust = Trust::Sure);
+            ledger.close().unwrap();
+            drop(ledger);
+            disk.remove_dir_all(lost.as_ref()).unwrap();
+
+            let ledger = open();
+            ledger.meet(2, Ticks { told: 4, heard: 3 });
+            assert_eq!(ledger.promise(7).get().trust, trust, "{lost}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Records that the logs of a node have lost. They stay on its list until an operator clears it.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -12,10 +13,11 @@ use super::error::GroupError;
 use super::machine::State;
 use super::notes::Notes;
 use super::planted::Bug;
+use super::standing::LEAP;
 use crate::threads::lock;
 
 /// In the directory of a node.
-const LOSSES_DIR: &str = "losses";
+pub(crate) const LOSSES_DIR: &str = "losses";
 const ASIDE_DIR: &str = "aside";
 /// The first record of a stream with commands that were kept aside. The number of their log follows.
 pub(crate) const ASIDE_MARK: &[u8] = b"proglog aside 1";
@@ -133,14 +135,9 @@ impl Losses {
             // An earlier try was interrupted.
             env.disk.remove_dir_all(&dir).map_err(|source| lsfs::Error::io("remove", &dir, source))?;
         }
-        let stream = RecordStream::open_in(env.clone(), &dir, StreamOptions::default())?;
-        stream.append_buffered(0, &[ASIDE_MARK, &loss.group.to_le_bytes()].concat())?;
-        for index in indexes {
-            if let Some(command) = command_at(log, index)? {
-                stream.append_buffered(1, &command)?;
-            }
-        }
-        stream.close()?;
+        // Half a copy would keep a disk full.
+        copy_commands(env, &dir, loss.group, log, indexes)
+            .inspect_err(|_| drop(env.disk.remove_dir_all(&dir)))?;
         Ok(Some(dir.display().to_string()))
     }
 
@@ -149,10 +146,11 @@ impl Losses {
     }
 
     /// Removes a log that cannot be used, but for its entries: until there is a leader, they may be the last of some records.
-    pub(super) fn keep_remains(&self, env: &Env, group: u64, log_dir: &Path) -> io::Result<()> {
+    pub(super) fn keep_remains(&self, env: &Env, group: u64, term: u64, log_dir: &Path) -> io::Result<()> {
         let (disk, entries) = (&env.disk, log_dir.join("entries"));
         if disk.exists(&entries) {
-            let kept = self.place(log_dir, remains_of(group)).join(format!("{:016x}", env.runtime.random()));
+            let kept =
+                self.place(log_dir, remains_of(group)).join(format!("{term}-{:016x}", env.runtime.random()));
             disk.create_dir_all(&kept)?;
             disk.list(&entries)?
                 .iter()
@@ -162,14 +160,36 @@ impl Losses {
         disk.remove_dir_all(log_dir)
     }
 
-    pub(super) fn drop_remains(&self, env: &Env, group: u64) {
-        if let Some(dir) = self.aside.as_ref().map(|aside| aside.join(remains_of(group)))
-            && env.disk.exists(&dir)
-            && let Err(error) = env.disk.remove_dir_all(&dir)
-        {
+    /// Removes the remains that the leader of a term makes needless: one that was elected without a leap has all.
+    pub(super) fn drop_remains(&self, env: &Env, group: u64, term: u64) {
+        let Some(dir) = self.aside.as_ref().map(|aside| aside.join(remains_of(group))) else { return };
+        let Ok(kept) = env.disk.list(&dir) else { return };
+        let term_of = |name: &str| name.split_once('-')?.0.parse::<u64>().ok();
+        let needless =
+            kept.iter().filter(|one| term_of(&one.name).is_some_and(|then| term.saturating_sub(then) < LEAP));
+        let mut gone: Vec<PathBuf> = needless.map(|one| dir.join(&one.name)).collect();
+        gone.extend((gone.len() == kept.len()).then(|| dir.clone()));
+        if let Err(error) = gone.iter().try_for_each(|dir| env.disk.remove_dir_all(dir)) {
             tracing::warn!(dir = %dir.display(), %error, "files that nobody needs are still there");
         }
     }
+}
+
+fn copy_commands(
+    env: &Env,
+    dir: &Path,
+    group: u64,
+    log: &RaftLog,
+    indexes: Range<u64>,
+) -> lsfs_raft::Result<()> {
+    let stream = RecordStream::open_in(env.clone(), dir, StreamOptions::default())?;
+    stream.append_buffered(0, &[ASIDE_MARK, &group.to_le_bytes()].concat())?;
+    for index in indexes {
+        if let Some(command) = command_at(log, index)? {
+            stream.append_buffered(1, &command)?;
+        }
+    }
+    Ok(stream.close()?)
 }
 
 fn remains_of(group: u64) -> String {
@@ -188,7 +208,7 @@ fn command_at(log: &RaftLog, index: u64) -> lsfs_raft::Result<Option<Vec<u8>>> {
 fn first_offsets<S: State>(
     log: &RaftLog,
     indexes: impl Iterator<Item = u64>,
-) -> lsfs_raft::Result<Option<std::ops::Range<u64>>> {
+) -> lsfs_raft::Result<Option<Range<u64>>> {
     // A state that needs all commands has no offsets.
     let commands = indexes.take_while(|_| !S::NEEDS_ALL).map(|index| command_at(log, index));
     commands

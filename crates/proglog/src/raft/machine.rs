@@ -15,6 +15,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use tokio::sync::watch;
 
 use super::entry::{Answer, Entry, Types, log_id};
+use super::standing::LEAP;
 use crate::threads::lock;
 
 /// What [`Group::progress`](super::Group::progress) says once the group has stopped.
@@ -59,6 +60,9 @@ pub trait State: Sized + Send + 'static {
     fn skip_lost(_offsets: Range<u64>, _term: u64, _now_ms: u64) -> Option<Vec<u8>> {
         None
     }
+
+    /// The next entry follows a leap of the term: entries may be forgotten here, with numbers that they have given out.
+    fn leap(&mut self) {}
 
     /// Index of the first entry that the state needs of its log. What lies before it is in a snapshot.
     fn base_index(&self) -> u64;
@@ -105,6 +109,9 @@ impl<S: State> Applied<S> {
             // The log was cut short while it was read. A state with a gap must not go on.
             let reason = format!("entry {} follows the state, which needs entry {next}", log_id.index);
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        }
+        if self.last.is_some_and(|last| log_id.leader_id.saturating_sub(*last.leader_id) >= LEAP) {
+            self.state.leap();
         }
         let answer = match entry.command() {
             Some(command) => Answer(self.state.apply(log_id.index, &command)?),

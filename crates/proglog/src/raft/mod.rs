@@ -51,12 +51,12 @@ pub use error::GroupError;
 pub(crate) use files::is_checkpoint_ahead;
 pub use group::{Group, GroupOptions, Replication};
 pub(crate) use in_sync::LAG_TIME_MAX;
-pub(crate) use ledger::{PROMISES_DIR, Ticks};
+pub(crate) use ledger::{PROMISES_DIR, SAVED_DIR, Ticks};
 pub use local_groups::LocalGroups;
 pub(crate) use local_groups::Session;
 #[cfg(feature = "cli")]
 pub(crate) use losses::ASIDE_MARK;
-pub(crate) use losses::Loss;
+pub(crate) use losses::{LOSSES_DIR, Loss};
 pub(crate) use machine::unreadable;
 pub use machine::{STOPPED, State};
 pub use membership::{GroupStatus, LAG_MAX};

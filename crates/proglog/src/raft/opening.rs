@@ -85,7 +85,10 @@ impl Opening {
         let Replication { group, peers, local_groups, .. } = &self.replication;
         let order = local_groups.take_order(*group);
         let read = self.on_disk(move |this| this.read::<S>(order.is_some())).await;
-        let opened = read.inspect_err(|_| local_groups.note_waiting(*group, self.unreadable()))?;
+        if read.as_ref().is_err_and(GroupError::is_damage) {
+            local_groups.note_waiting(*group, self.unreadable());
+        }
+        let opened = read?;
         let (opened, is_only) = self.on_disk(move |this| this.compare(opened, order.is_some())).await?;
         let restored = match order {
             Some(_) => Ok(restore_each(&opened.log, *group, peers).await?),
@@ -175,7 +178,12 @@ impl Opening {
         let Opening { dir, options, replication, .. } = self;
         tracing::warn!(dir = %dir.display(), %why, "a log cannot be repaired, and is copied from other nodes");
         self.fall_short(End::default())?;
-        let kept = replication.local_groups.losses.keep_remains(&options.env, replication.group, dir);
+        let kept = replication.local_groups.losses.keep_remains(
+            &options.env,
+            replication.group,
+            self.promise.get().term,
+            dir,
+        );
         kept.map_err(|source| GroupError::State { dir: dir.clone(), source })?;
         let opened = read_files::<S>(dir, options)?;
         opened.log.set_broken(SHORT)?;
@@ -248,7 +256,10 @@ impl Opening {
         if is_only { log.set_fixed() } else { log.set_broken(SHORT) }?;
         if let Some(Err(error)) = cut_at.map(|first| log.give_up_from(first)) {
             let _failed = opened.close();
-            return if error.is_corruption() {
+            // The segment in which it would go on may be lost as a whole.
+            return if error.is_corruption()
+                || matches!(error, lsfs_raft::Error::Engine(lsfs::Error::Gone { .. }))
+            {
                 self.compare(self.begin_anew(&error)?, is_ordered)
             } else {
                 Err(error.into())

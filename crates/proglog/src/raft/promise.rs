@@ -65,11 +65,20 @@ pub(crate) struct Promised {
     pub(super) committed: End,
     /// The offset after the last record that it ever had.
     pub(crate) next_offset: u64,
+    /// The newest log of the others, once an unsure replica has heard them. It votes as if it had that, and is sure when it does.
+    /// This is no sign that it ever had as much, so it is neither saved nor told.
+    #[serde(skip)]
+    pub(super) borrowed: Option<End>,
 }
 
 impl Promised {
     pub(super) fn is_short(&self) -> bool {
         self.held < self.floor
+    }
+
+    /// Whether the replica may vote and follow.
+    pub(super) fn takes_part(&self) -> bool {
+        self.trust == Trust::Sure || self.borrowed.is_some()
     }
 
     /// Whether the log has all that the replica has promised.
@@ -83,7 +92,7 @@ impl Promised {
     }
 
     fn to_words(self, cache_id: u64) -> [u64; WORDS] {
-        let Promised { serial, trust, term, held, floor, committed, next_offset } = self;
+        let Promised { serial, trust, term, held, floor, committed, next_offset, .. } = self;
         let mut words = [0; WORDS];
         words[1..6].copy_from_slice(&[VERSION, serial, trust as u64, term, next_offset]);
         words[6..].copy_from_slice([held, floor, committed].map(|end| [end.term, end.next]).as_flattened());
@@ -96,7 +105,7 @@ impl Promised {
         let [_, _, serial, trust, term, next_offset, ..] = words;
         let trust = *[Trust::Blind, Trust::Unsure, Trust::Sure].get(trust as usize)?;
         let [held, floor, committed] = [6, 8, 10].map(|at| End { term: words[at], next: words[at + 1] });
-        let promised = Promised { serial, trust, term, held, floor, committed, next_offset };
+        let promised = Promised { serial, trust, term, held, floor, committed, next_offset, borrowed: None };
         (promised.to_words(cache_id) == words).then_some(promised)
     }
 }
@@ -141,6 +150,10 @@ impl Promise {
         let mut now = lock(&self.now);
         change(&mut now);
         now.serial += 1;
+        if now.trust == Trust::Unsure && now.borrowed.is_some_and(|borrowed| borrowed <= now.held) {
+            now.trust = Trust::Sure;
+        }
+        now.borrowed = now.borrowed.filter(|_| now.trust == Trust::Unsure);
         if !now.is_short() {
             now.floor = End::default();
         }
@@ -177,8 +190,16 @@ mod tests {
     #[test]
     fn a_page_counts_only_if_it_is_whole_and_of_this_cache() {
         let [held, floor, committed] = [7, 9, 6].map(|next| End { term: 2, next });
-        let promised =
-            Promised { serial: 5, trust: Trust::Sure, term: 3, held, floor, committed, next_offset: 40 };
+        let promised = Promised {
+            serial: 5,
+            trust: Trust::Sure,
+            term: 3,
+            held,
+            floor,
+            committed,
+            next_offset: 40,
+            borrowed: None,
+        };
         let words = promised.to_words(11);
         assert_eq!(words[1..], [1, 5, 2, 3, 40, 2, 7, 2, 9, 2, 6]);
         assert_eq!(Promised::from_words(words, 11), Some(promised));

@@ -161,7 +161,7 @@ impl<S: State> GroupService<S> {
         // Raft answers after the entries that it has sent are handed to the log.
         let voters =
             self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
-        let (voters, begun) = (voters.await.ok()?, self.gate.promise.writes().end);
+        let (voters, begun) = (voters.await.ok(), self.gate.promise.writes().end);
         let written = async {
             while self.gate.promise.writes().start < begun {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -171,9 +171,9 @@ impl<S: State> GroupService<S> {
         let (log, base) = (self.log.clone(), self.shared.applied().state.offsets().start);
         let read = move || offset_before::<S>(&log, u64::MAX, base).ok().zip(holes::<S>(&log, base).ok());
         let (next_offset, holes) = blocking(read).await?;
-        let voters = voters.into_iter().map(BTreeSet::from_iter).collect();
+        let runs = voters.is_some() && self.log.failure().is_none();
         let (promised, leads) = (self.gate.promise.get(), self.raft.as_leader().is_ok());
-        Some(Standing { promised, voters, leads, runs: true, next_offset, holes })
+        Some(Standing { promised, voters: voters.unwrap_or_default(), leads, runs, next_offset, holes })
     }
 
     /// Entries for a node that has lost them.

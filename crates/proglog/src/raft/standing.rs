@@ -31,7 +31,7 @@ pub(crate) struct Standing {
     pub(crate) promised: Promised,
     /// The voters as it knows them: two sets while they change.
     pub(super) voters: Vec<BTreeSet<u64>>,
-    pub(super) leads: bool,
+    pub(crate) leads: bool,
     /// Whether its log is open. If not, it waits for entries or for an operator.
     pub(crate) runs: bool,
     /// The offset after the last record in its log.

@@ -1,9 +1,8 @@
 //! Brings a replica that doubts its log back into its group. docs/design/0026-healing.md says why each way is safe.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use lsfs::Env;
 use openraft::Vote;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -16,13 +15,11 @@ use super::error::GroupError;
 use super::group::Replication;
 use super::losses::{Cause, Loss};
 use super::machine::State;
-use super::network::write_at;
 use super::opening::{NOBODY, SHORT};
-use super::promise::{End, Trust};
+use super::promise::{End, Promised, Trust};
 use super::repair::readmit;
 use super::service::{GroupService, LocalGroup};
-use super::standing::{LEAP, Standings, answers, leap_from};
-use super::written::WriteError;
+use super::standing::{Standings, answers, leap_from};
 use crate::threads::{blocking, lock};
 
 /// The others are asked again after the first time, and then less and less often.
@@ -34,29 +31,23 @@ pub(super) struct Steward<S: State> {
     pub(super) service: Arc<GroupService<S>>,
     pub(super) replication: Replication,
     pub(super) env: Env,
-    /// What the log must say after a leap, since the missing replicas may have given out numbers.
-    pub(super) unwritten: Mutex<Option<Bytes>>,
 }
 
 impl<S: State> Steward<S> {
     pub(super) async fn run(self) {
         let gate = &self.service.gate;
-        let mut opened_in = Some(gate.promise.get().term);
         while gate.closed_by.get().is_none() {
-            self.heal(&mut opened_in).await;
+            self.heal().await;
             if gate.log.broken().is_ok_and(|mark| mark.as_deref() == Some(SHORT)) {
                 let log = gate.log.clone();
                 let _at_next_start = blocking(move || log.set_fixed()).await;
             }
-            match self.write_unwritten().await {
-                Ok(()) => gate.promise.trouble.notified().await,
-                Err(_) => sleep(PAUSES.0).await,
-            }
+            gate.promise.trouble.notified().await;
         }
     }
 
     /// Returns when the replica has all and follows, or must be opened again.
-    async fn heal(&self, opened_in: &mut Option<u64>) {
+    async fn heal(&self) {
         let GroupService { raft, gate, .. } = &*self.service;
         let (dir, begun) = (gate.log.dir().display(), Instant::now());
         let (mut pause, mut most_since, mut is_said) = (PAUSES.0, None, false);
@@ -64,11 +55,10 @@ impl<S: State> Steward<S> {
             let stepped = self.step(&mut most_since).await;
             let promised = gate.promise.get();
             raft.runtime_config().elect(gate.may_stand());
-            if self.is_led() && opened_in.take().is_some_and(|term| promised.term < term + LEAP) {
-                // A leader that was elected in the usual way has all.
+            if self.is_led() {
                 let (Replication { group, local_groups, .. }, env) =
                     (self.replication.clone(), self.env.clone());
-                blocking(move || local_groups.losses.drop_remains(&env, group)).await;
+                blocking(move || local_groups.losses.drop_remains(&env, group, promised.term)).await;
             }
             if promised.is_kept() && lock(&gate.rival).is_none() || gate.closed_by.get().is_some() {
                 return;
@@ -84,27 +74,14 @@ impl<S: State> Steward<S> {
         }
     }
 
-    async fn write_unwritten(&self) -> Result<(), WriteError> {
-        let Some(command) = lock(&self.unwritten).clone() else { return Ok(()) };
-        let Replication { group, peers, .. } = &self.replication;
-        match self.service.writer.write(command.clone()).await {
-            Err(WriteError::NotLeader { leader: Some(leader) }) => {
-                write_at(peers, leader, *group, command).await
-            }
-            written => written,
-        }?;
-        lock(&self.unwritten).take();
-        Ok(())
-    }
-
     /// Whether the leader of the present term has called.
     fn is_led(&self) -> bool {
         let gate = &self.service.gate;
         let promised = gate.promise.get();
-        promised.trust == Trust::Sure && gate.leader_after(promised.term.saturating_sub(1)).is_some()
+        promised.takes_part() && gate.leader_after(promised.term.saturating_sub(1)).is_some()
     }
 
-    /// Asks the others once. `most_since` is the time from which on a majority has answered.
+    /// Asks the others once. `most_since` is the time at which a majority first answered, and was not enough.
     async fn step(&self, most_since: &mut Option<Instant>) -> Result<(), GroupError> {
         let (gate, Replication { group, peers, local_groups, has_others, .. }) =
             (&self.service.gate, &self.replication);
@@ -119,12 +96,15 @@ impl<S: State> Steward<S> {
         let mut heard = Standings::ask(peers, *group, self.service.standing().await).await;
         heard.0.retain(|node, one| one.runs && gate.ledger.has_met(*node));
         let Some(own) = heard.0.get(&here) else { return Ok(()) };
-        let (trust, floor, silent) = (own.promised.trust, own.promised.floor, heard.silent());
-        *most_since = heard.are_most().then(|| most_since.unwrap_or_else(Instant::now));
-        let has_waited = |time: Duration| most_since.is_some_and(|since| since.elapsed() >= time);
+        let (Promised { trust, floor, borrowed, .. }, silent) = (own.promised, heard.silent());
         let is_proven = silent.is_empty() && heard.remember_without(here);
         let held = heard.newest_beside(here, |other| other.held);
         let promised = heard.newest_beside(here, |other| other.held.max(other.floor));
+        if borrowed.is_some_and(|borrowed| borrowed <= held) {
+            *most_since = None;
+            return Ok(());
+        }
+        let waited = heard.are_most().then(|| most_since.get_or_insert_with(Instant::now).elapsed());
         match trust {
             // What only this replica had was never committed.
             Trust::Sure if is_proven && promised < floor => self.settle(trust, promised, 0).await,
@@ -138,15 +118,13 @@ impl<S: State> Steward<S> {
             Trust::Unsure
                 if !heard.voters().is_empty() && silent.iter().all(|node| !answers(peers, *node)) =>
             {
-                self.settle(trust, floor.max(held), heard.term()).await
+                self.settle(trust, held, heard.term()).await
             }
-            Trust::Unsure if has_waited(gate.ledger.patience()) => {
+            Trust::Unsure if waited >= Some(gate.ledger.patience()) => {
                 tracing::warn!(dir = %gate.log.dir().display(), ?silent, "a replica looks whole, and goes on without the word of these nodes");
-                self.settle(trust, floor.max(held), leap_from(heard.term(), &self.env)).await?;
-                *lock(&self.unwritten) = S::skip_lost(0..0, 0, 0).map(Bytes::from);
-                Ok(())
+                self.settle(trust, held, leap_from(heard.term(), &self.env)).await
             }
-            Trust::Unsure if !has_waited(START_TIME) => Ok(()),
+            Trust::Unsure if waited < Some(START_TIME) || borrowed.is_some() => Ok(()),
             Trust::Unsure | Trust::Blind => {
                 let may_lead = |node: &u64| heard.0.get(node).map_or(!answers(peers, *node), |one| one.leads);
                 for leader in peers.others().filter(may_lead) {
@@ -170,10 +148,10 @@ impl<S: State> Steward<S> {
             raft.vote(request).await.map_err(stopped)?;
         }
         tracing::debug!(node = raft.node_id(), dir = %gate.log.dir().display(), ?trust, ?floor, term, "a replica knows its promises");
-        let settled = gate.change(|promised| {
-            if promised.trust == trust {
-                (promised.trust, promised.floor) = (Trust::Sure, floor);
-            }
+        let settled = gate.change(|promised| match trust {
+            _ if promised.trust != trust => {}
+            Trust::Unsure => promised.borrowed = Some(floor),
+            Trust::Blind | Trust::Sure => (promised.trust, promised.floor) = (Trust::Sure, floor),
         });
         Ok(settled.await?)
     }

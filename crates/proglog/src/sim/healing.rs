@@ -10,6 +10,7 @@ use super::machine::{ask, stop_by};
 use super::storage::Trial;
 use super::{NODES, TOPIC, run_with};
 use crate::api::RecoverPartition;
+use crate::meta::{MetaAnswer, MetaCommand};
 
 const SECOND: Duration = Duration::from_secs(1);
 const POWER: Option<&CrashStyle> = Some(&CrashStyle::NothingUnsynced);
@@ -129,6 +130,13 @@ fn two_of_three_go_on_at_once_after_a_kill_and_after_their_wait_if_the_power_has
             assert_eq!(trial.write_for(2 * SECOND).await > 0, style == KILL);
         }
         assert!(trial.write_for(3 * SECOND).await > 0);
+        let taken =
+            ask(&trial.world, Some(1), async |node| node.meta().write(&MetaCommand::TakeProducerIds).await)
+                .await;
+        assert!(
+            matches!(taken, Some(Ok(MetaAnswer::ProducerIds(1_000_000..)))),
+            "the third may have given out others"
+        );
         trial.start(3);
         assert_eq!(trial.check(false, false).await, 0);
     });

@@ -370,15 +370,15 @@ async fn tell(world: &Shared) {
             for partition in node.cluster_partitions().await.partitions {
                 eprintln!("node {number}: {}", serde_json::to_string(&partition).unwrap());
             }
-            for partition in 0..PARTITIONS {
-                match node.partition(TOPIC, partition).await {
+            for (topic, partition) in (0..PARTITIONS).map(|number| (TOPIC, number)).chain([("default", 0)]) {
+                match node.partition(topic, partition).await {
                     Ok(here) => {
                         let lost = here.group().log().lost();
                         let ends = (here.start_offset(), here.only_stored(), here.next_offset());
                         let status = (here.group().status(), here.group().promised());
-                        eprintln!("  {partition}: {ends:?}, lost {lost:?}, {status:?}");
+                        eprintln!("  {topic}/{partition}: {ends:?}, lost {lost:?}, {status:?}");
                     }
-                    Err(fault) => eprintln!("  {partition}: {fault}"),
+                    Err(fault) => eprintln!("  {topic}/{partition}: {fault}"),
                 }
             }
         });

@@ -105,6 +105,7 @@ impl Trial {
         };
         let (gone, mut disk) = (values(machine, CrashStyle::EverythingUnsynced), self.disk(machine));
         tracing::info!(machine, ?partitions, "the simulation harms a machine");
+        disk.clear_faults();
         harm(&mut disk, &mut self.world.borrow_mut().choices);
         self.world.borrow_mut().machine(machine).disk = disk;
         let history = &mut *self.history.borrow_mut();

@@ -260,16 +260,14 @@ async fn a_node_that_has_lost_everything_begins_no_second_cluster() {
     gone.stop().await;
     let own = dir.path().join("1");
     std::fs::remove_dir_all(&own).unwrap();
-    let refused = Running::join_at(&at, &own, "n1", &[]).await.err().expect("the others miss it").to_string();
-    assert!(refused.contains("proglog cluster remove 1"), "{refused}");
-    // With an address it is taken in, once its name is free.
-    let joins = [nodes[0].nodes_address.as_str()];
     let refused =
-        Running::join_at(&at, &own, "n1", &joins).await.err().expect("two have one name").to_string();
-    assert!(refused.contains("run `proglog cluster remove 1` first"), "{refused}");
-    until("nobody needs it", async || nodes[0].node.remove_node("1").await.is_ok_and(|has_left| has_left))
-        .await;
-    nodes.push(Running::join_at(&at, &own, "n1", &joins).await.unwrap());
+        Running::join_at(&at, &own, "stranger", &[]).await.err().expect("the others miss n1").to_string();
+    assert!(refused.contains("proglog cluster remove 1"), "{refused}");
+    let refused = Running::join_at("127.0.0.1:0", &own, "n3", &[&nodes[0].nodes_address]).await;
+    let refused = refused.err().expect("two have one name").to_string();
+    assert!(refused.contains("run `proglog cluster remove 3` first"), "{refused}");
+    // With its old name and address, it finds them by their calls.
+    nodes.push(Running::join_at(&at, &own, "n1", &[]).await.unwrap());
     ready(&nodes).await;
     assert_eq!(nodes[2].node.identity().id, 4);
     assert_eq!(texts(&nodes[2].client().await, "orders").await, ["kept"]);

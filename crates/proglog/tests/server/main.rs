@@ -10,6 +10,7 @@ mod console;
 mod foreign;
 mod golden;
 mod groups;
+mod health;
 mod hostile;
 mod http;
 mod kafka;

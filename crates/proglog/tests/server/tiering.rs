@@ -698,6 +698,7 @@ async fn a_log_that_begins_and_ends_within_a_file_keeps_the_beginning_of_that_fi
     running.stop().await;
     fs::remove_dir_all(site.path("a/topics/orders-1/0")).unwrap();
     copy_dir(&site.path("b/topics/orders-1/0"), &site.path("a/topics/orders-1/0"));
+    fs::remove_dir_all(site.path("a/promises")).unwrap();
     let running = Running::with_store(&site.path("a"), "a", &[], None).await.unwrap();
     append(&running.node, 2, 500..600).await;
     running.stop().await;

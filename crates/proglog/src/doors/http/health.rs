@@ -9,7 +9,7 @@ use super::{Answer, Failed, Shared};
 use crate::api::{Health, PartitionRecovery, RecoverPartition};
 use crate::node::NotRecovered;
 
-/// Answers 200 if every partition takes records, whichever node leads it.
+/// Answers 200 if every partition works, whichever node leads it. A full disk does not count: clients must reach it to make room.
 pub(super) async fn ready(State(context): Shared) -> Result<&'static str, Failed> {
     context.node.readiness().await.map(|()| "ok\n").map_err(Failed::unavailable)
 }

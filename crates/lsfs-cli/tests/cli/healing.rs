@@ -1,0 +1,84 @@
+//! What an operator sees and does when records are lost.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::Signal;
+
+use crate::backup::{at, numbers, start};
+use crate::lsfs;
+use crate::support::{Running, Scratch, copy_files, files_with, wait_until};
+use crate::up::{get, stop};
+
+/// Writes each number as a record of 1,000 bytes.
+fn produce(address: &str, numbers: std::ops::Range<u64>) {
+    let lines: String = numbers.map(|number| format!("{number:<1000}\n")).collect();
+    at(address, "produce orders").input(lines.as_bytes()).expect(0);
+}
+
+fn kill(mut running: Running) {
+    running.signal(Signal::KILL);
+    running.wait();
+}
+
+fn until_ready(address: &str) {
+    wait_until("every partition works", || get(address, "/readyz").ends_with("ok\n"));
+}
+
+#[test]
+fn one_node_names_a_zeroed_end_and_is_told_to_go_on_without_a_folder() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let (running, address) = start(&data);
+    (0..3).for_each(|round| produce(&address, 20 * round..20 * round + 20));
+    kill(running);
+    let partition = data.join("topics/orders-1/0");
+    let segment = &files_with(&partition.join("entries"), "seg")[0];
+    let mut bytes = fs::read(segment).unwrap();
+    bytes[32 << 10..].fill(0);
+    fs::write(segment, bytes).unwrap();
+
+    let (running, address) = start(&data);
+    produce(&address, 60..61);
+    let offsets = numbers(&address, r"consume orders --format {offset}\n");
+    let kept = offsets.len() as u64 - 1;
+    assert_eq!(offsets, Vec::from_iter((0..kept).chain([60])), "no offset is used again");
+    let lost = format!("orders/0 has lost the records {kept} to 59");
+    at(&address, "status").run().expect(1).prints(&[&lost, "lsfs cluster losses"]);
+    assert!(get(&address, "/metrics").contains(&format!("first_offset=\"{kept}\",last_offset=\"59\"")));
+    wait_until("the log names it", || running.said().contains(&lost));
+    kill(running);
+
+    fs::remove_dir_all(&partition).unwrap();
+    let (running, address) = start(&data);
+    at(&address, "status").run().expect(1).prints(&[&lost, "lsfs cluster recover orders/0"]);
+    assert!(get(&address, "/readyz").starts_with("HTTP/1.1 503"));
+    at(&address, "cluster recover orders/0").run().expect(0).prints(&["LOST: the records 0 to 60", "--yes"]);
+    at(&address, "cluster recover --all --yes").run().expect(0);
+    produce(&address, 61..62);
+    assert_eq!(numbers(&address, r"consume orders --format {offset}\n"), [61]);
+    at(&address, "cluster losses").run().expect(1).prints(&["0 to 60"]);
+    at(&address, "cluster losses --clear").run().expect(0);
+    at(&address, "cluster losses").run().expect(0);
+    stop(running);
+}
+
+#[test]
+fn golden_losses_are_listed_and_their_records_come_back() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let (running, address) = start(&data);
+    at(&address, "topics create orders").run().expect(0);
+    stop(running);
+    fs::remove_dir_all(data.join("promises")).unwrap();
+    copy_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/level-5"), &data);
+    let (running, address) = start(&data);
+    until_ready(&address);
+    // The first is on the list, and the second follows from the promises.
+    at(&address, "cluster losses")
+        .run()
+        .expect(1)
+        .prints(&["the records 10 to 19: the other", "the records 0 to 14: its only"]);
+    let aside = fs::read_dir(data.join("aside")).unwrap().next().unwrap().unwrap().path();
+    lsfs!("proglog", "import", &aside, "orders", "--server", &address).run().expect(0);
+    assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(10..20));
+    stop(running);
+}
