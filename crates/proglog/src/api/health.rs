@@ -96,8 +96,8 @@ pub struct PartitionRecovery {
     pub next_offset: u64,
     /// Offsets that it lacks: the first of each range, and the one after the last.
     pub lost: Vec<(u64, u64)>,
-    /// Whether there may have been later records that nobody remembers.
-    pub may_lose_more: bool,
+    /// From this offset on, there may have been other records or more, which nobody remembers.
+    pub may_lose_from: Option<u64>,
     /// Nodes that should have the partition, and do not answer.
     pub silent: Vec<String>,
     /// Whether it was done.

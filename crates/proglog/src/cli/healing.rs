@@ -74,7 +74,7 @@ pub(super) async fn recover(RecoverArgs { partition, yes, out, .. }: &RecoverArg
 }
 
 fn in_words(recovery: PartitionRecovery) -> String {
-    let PartitionRecovery { topic, partition, node, next_offset, lost, may_lose_more, silent, is_applied } =
+    let PartitionRecovery { topic, partition, node, next_offset, lost, may_lose_from, silent, is_applied } =
         recovery;
     let goes = if is_applied { "goes" } else { "would go" };
     let mut lines = vec![format!(
@@ -82,10 +82,10 @@ fn in_words(recovery: PartitionRecovery) -> String {
         in_line(&node)
     )];
     lines.extend(lost.iter().map(|(first, next)| format!("LOST: the records {first} to {}", next - 1)));
-    if may_lose_more {
-        lines.push(
-            "MAY BE LOST: any later records, since most of its nodes cannot say what they had".to_string(),
-        );
+    if let Some(first) = may_lose_from {
+        lines.push(format!(
+            "MAY BE LOST: records from offset {first} on, since its nodes cannot say which they had"
+        ));
     } else if lost.is_empty() {
         lines.push("no acknowledged record is lost".to_string());
     }

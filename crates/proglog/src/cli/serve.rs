@@ -335,6 +335,9 @@ pub(super) fn run(
                     format!("its logs verify; {} ms", begun.elapsed().as_millis())
                 }
                 Ok(true) => format!("nothing acknowledged was lost; {} ms", begun.elapsed().as_millis()),
+                Ok(false) if !node.is_only_one() => {
+                    format!("some logs need the other nodes: see {} status", program.as_typed())
+                }
                 Ok(false) => format!("some records cannot be read: see {} status", program.as_typed()),
                 Err(_) => format!("not all is checked yet: see {} status", program.as_typed()),
             };

@@ -168,11 +168,13 @@ pub(super) async fn keep_watching(node: Weak<Node>) {
     let mut said = Health::default();
     while let Some(node) = node.upgrade() {
         let mut health = node.health_now();
-        for loss in health.losses.iter().filter(|loss| !said.losses.contains(loss)) {
-            tracing::error!("{loss}");
-        }
         if node.health.begun.elapsed() < GRACE {
             health.down.clear();
+            // The names of topics may be unknown yet.
+            health.losses.retain(|_| !health.is_metadata_down);
+        }
+        for loss in health.losses.iter().filter(|loss| !said.losses.contains(loss)) {
+            tracing::error!("{loss}");
         }
         if let Some(first) = health.down.first().filter(|_| said.down.is_empty()) {
             tracing::warn!(first, count = health.down.len(), "partitions have no leader");

@@ -31,11 +31,12 @@ fn meta_members(state: &MetaState) -> (BTreeSet<u64>, BTreeSet<u64>) {
 /// Brings the members of a log a step closer to these. One that waits for nodes that have gone must not hold up the others.
 async fn step<S: State>(
     group: &Group<S>,
+    is_current: bool,
     voters: &BTreeSet<u64>,
     learners: &BTreeSet<u64>,
 ) -> Result<bool, WriteError> {
-    if !group.is_heard() {
-        // Most of its nodes are away, or it has just begun to lead.
+    if !group.is_heard() || !is_current {
+        // Most of its nodes are away, or it has just begun to lead. Or this node has just started, and would remove newer members.
         return Ok(true);
     }
     timeout(CHANGE_TIME, group.step_to(voters, learners)).await.unwrap_or(Err(WriteError::Unknown))
@@ -44,8 +45,9 @@ async fn step<S: State>(
 impl Node {
     /// Takes a step for each log that this node leads. Returns whether nothing is left to do.
     async fn lead(&self) -> bool {
+        let is_current = self.meta.read(|state| self.has_caught_up(state));
         let (voters, learners) = self.meta.read(meta_members);
-        let mut is_done = match step(self.meta.group(), &voters, &learners).await {
+        let mut is_done = match step(self.meta.group(), is_current, &voters, &learners).await {
             Ok(is_done) => is_done,
             Err(error) => {
                 tracing::debug!(%error, "the members of the meta log were not changed");
@@ -69,7 +71,7 @@ impl Node {
                     continue;
                 }
                 let wanted = nodes.iter().copied().collect();
-                match step(group, &wanted, &BTreeSet::new()).await {
+                match step(group, is_current, &wanted, &BTreeSet::new()).await {
                     Ok(true) if (nodes[0] != self.identity.id || is_full) && hand_overs < HAND_OVERS => {
                         // With a full disk, anybody else is better.
                         let better = if is_full { &nodes[..] } else { &nodes[..1] };

@@ -56,7 +56,7 @@ impl Node {
             .0
             .values()
             .map(|one| one.promised.next_offset)
-            .filter(|_| !is_exact || !heard.is_best_whole());
+            .filter(|_| !is_exact || best.promised.held < heard.needed());
         // A group that has read further would pass over new records.
         let read = self.meta.read(|state| {
             state.groups().filter_map(|(_, group)| Some(group.offsets.get(&place)?.offset)).max()
@@ -66,6 +66,11 @@ impl Node {
             .filter(|read| !is_exact && read.saturating_sub(best.next_offset) <= u32::MAX.into());
         let next_offset = given.chain(read).fold(best.next_offset, u64::max);
         let lost_end = (best.next_offset < next_offset).then_some((best.next_offset, next_offset));
+        // A later leader may have put other records in place of those that were not committed.
+        let may_be_replaced = best.committed_offset < best.next_offset
+            && (!is_exact || best.promised.held.term < heard.needed().term);
+        let may_lose_from =
+            may_be_replaced.then_some(best.committed_offset).or((!is_exact).then_some(next_offset));
         let silent: BTreeSet<u64> =
             replicas.iter().copied().filter(|node| !heard.0.contains_key(node)).collect();
         let name_of = |node: &u64| match self.meta.read(|state| state.nodes().contains_key(node)) {
@@ -78,14 +83,14 @@ impl Node {
             node: self.name_of(node),
             next_offset: best.next_offset,
             lost: best.holes.iter().copied().chain(lost_end).collect(),
-            may_lose_more: !is_exact,
+            may_lose_from,
             silent: silent.union(&heard.silent()).map(name_of).collect(),
             is_applied: apply,
         };
         if apply {
             let event = json!({"event": "partition.recover", "topic": name, "partition": partition});
             self.meta.write_event(event).await.map_err(TopicFault::from)?;
-            let order = Order { term: leap_from(heard.term(), &self.env), next_offset, is_exact };
+            let order = Order { term: leap_from(heard.term(), &self.env), next_offset, may_lose_from };
             let done = match node == self.identity.id {
                 true => Some(self.recover_here(place, order).await),
                 false => {

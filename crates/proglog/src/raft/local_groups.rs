@@ -170,10 +170,11 @@ impl Session {
 /// Passes entries on, and answers as they are durable.
 async fn take_entries(group: Arc<dyn LocalGroup>, requests: mpsc::UnboundedReceiver<(Append, Reply)>) {
     let replies = Arc::new(Mutex::new(VecDeque::new()));
-    let waiting = Arc::clone(&replies);
+    // The requests outlive the results if the log fails. The leader must hear then that no answer comes.
+    let waiting = Arc::downgrade(&replies);
     let requests = stream::unfold((requests, waiting), async |(mut requests, waiting)| {
         let (request, reply) = requests.recv().await?;
-        lock(&waiting).push_back(reply);
+        lock(&*waiting.upgrade()?).push_back(reply);
         Some((request, (requests, waiting)))
     });
     let mut results = group.append(requests.boxed());

@@ -35,8 +35,8 @@ pub(crate) struct Order {
     pub(crate) term: u64,
     /// The offsets before this one were given out, and are not used again.
     pub(crate) next_offset: u64,
-    /// Whether there were no later ones for sure.
-    pub(crate) is_exact: bool,
+    /// From this offset on, there may have been other records or more.
+    pub(crate) may_lose_from: Option<u64>,
 }
 
 /// Opens a log that no other node ever has.
@@ -130,8 +130,7 @@ impl Opening {
 
     /// Lets an operator see what a log has that cannot run.
     pub(super) fn note_waiting<S: State>(&self, log: &RaftLog, base: u64) -> Result<(), GroupError> {
-        let (next_offset, holes) = (offset_before::<S>(log, u64::MAX, base)?, holes::<S>(log, base)?);
-        let standing = Standing { promised: self.promise.get(), next_offset, holes, ..Standing::default() };
+        let standing = Standing::of_log::<S>(log, base, &self.promise)?;
         self.replication.local_groups.note_waiting(self.replication.group, standing);
         Ok(())
     }
@@ -154,6 +153,12 @@ impl Opening {
             opened => opened?,
         };
         let mark = opened.log.broken()?;
+        let Promised { trust, held, serial, .. } = promise.get();
+        if mark.as_deref() == Some(GIVEN_UP) && serial > 0 && (trust, held) == (Trust::Unsure, End::default())
+        {
+            // It saved its promise when it gave way, and has said nothing since.
+            promise.change(|promised| promised.trust = Trust::Sure);
+        }
         if mark.as_deref() == Some(GIVEN_UP) || may_repair && !opened.has_beginning()? {
             opened.close()?;
             return self.begin_anew(&mark.as_deref().unwrap_or("its beginning is missing"));
@@ -280,14 +285,18 @@ impl Opening {
         let (log, promised, base) = (&opened.log, promise.get(), opened.applied.state.offsets().start);
         let has = offset_before::<S>(log, u64::MAX, base)?;
         let had = if promised.is_kept() { has } else { promised.next_offset };
-        let own = Order { term: 0, next_offset: had, is_exact: promised.trust != Trust::Blind };
-        let Order { term, next_offset, is_exact } = order.unwrap_or(own);
+        let own = Order {
+            term: 0,
+            next_offset: had,
+            may_lose_from: (promised.trust == Trust::Blind).then_some(had),
+        };
+        let Order { term, next_offset, may_lose_from } = order.unwrap_or(own);
         let has_lost_end =
             has < next_offset || S::NEEDS_ALL && promised.floor.next > opened.applied.next_index();
         let holes = holes::<S>(log, base)?.into_iter().map(|(first, next)| (first, Some(next)));
         let cause = if order.is_some() { Cause::Recovery } else { Cause::Damage };
         let ends =
-            [has_lost_end.then_some((has, Some(next_offset))), (!is_exact).then_some((next_offset, None))];
+            [has_lost_end.then_some((has, Some(next_offset))), may_lose_from.map(|first| (first, None))];
         for (first, next) in holes.chain(ends.into_iter().flatten()) {
             local_groups.losses.note(Loss::new(&options.env, *group, cause, first, next))?;
         }
@@ -301,7 +310,7 @@ impl Opening {
         let term = term.max(promised.term.max(log.last_term()?) + 1);
         let skipped = has.max(opened.applied.state.offsets().end)..next_offset;
         let skip = S::skip_lost(skipped, term, options.env.runtime.wall_clock_ms())
-            .filter(|_| has_lost_end || !is_exact);
+            .filter(|_| has_lost_end || may_lose_from.is_some());
         go_on_alone(log, options.node_id, term, skip.as_deref())?;
         let held = End::of(log)?;
         promise.change(|now| {

@@ -22,7 +22,7 @@ const WORDS: usize = 12;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct End {
     /// The term of the last entry.
-    pub(super) term: u64,
+    pub(crate) term: u64,
     /// The index after it.
     pub(super) next: u64,
 }

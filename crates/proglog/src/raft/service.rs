@@ -20,7 +20,6 @@ use tokio::time::timeout;
 use super::entry::{Types, log_id};
 use super::gate::Gate;
 use super::group::Raft;
-use super::losses::{holes, offset_before};
 use super::machine::{Shared, State};
 use super::membership::{confirm_lead, heard};
 use super::network::{ENTRIES, HEARTBEAT, PRE_VOTE, READMIT, SNAPSHOT, TRANSFER, VOTE, WRITE};
@@ -169,11 +168,15 @@ impl<S: State> GroupService<S> {
         };
         timeout(CHANGE_TIME, written).await.ok()?;
         let (log, base) = (self.log.clone(), self.shared.applied().state.offsets().start);
-        let read = move || offset_before::<S>(&log, u64::MAX, base).ok().zip(holes::<S>(&log, base).ok());
-        let (next_offset, holes) = blocking(read).await?;
+        let promise = Arc::clone(&self.gate.promise);
+        let of_log = blocking(move || Standing::of_log::<S>(&log, base, &promise)).await.ok()?;
         let runs = voters.is_some() && self.log.failure().is_none();
-        let (promised, leads) = (self.gate.promise.get(), self.raft.as_leader().is_ok());
-        Some(Standing { promised, voters: voters.unwrap_or_default(), leads, runs, next_offset, holes })
+        Some(Standing {
+            voters: voters.unwrap_or_default(),
+            leads: self.raft.as_leader().is_ok(),
+            runs,
+            ..of_log
+        })
     }
 
     /// Entries for a node that has lost them.

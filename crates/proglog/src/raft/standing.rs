@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use lsfs_raft::RaftLog;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::losses::{holes, offset_before};
+use super::machine::State;
 use super::network::{STANDING, call};
 use super::planted::Bug;
-use super::promise::{End, Promised, Trust};
+use super::promise::{End, Promise, Promised, Trust};
 use crate::cluster::Peers;
 
 /// Nodes answer the question from this level on.
@@ -36,8 +39,27 @@ pub(crate) struct Standing {
     pub(crate) runs: bool,
     /// The offset after the last record in its log.
     pub(crate) next_offset: u64,
+    /// The offset after the last of those that it knows to be committed.
+    pub(crate) committed_offset: u64,
     /// The offsets before that which it cannot read: the first of each range, and the one after the last.
     pub(crate) holes: Vec<(u64, u64)>,
+}
+
+impl Standing {
+    /// What a log has that begins with the offset `base`. It reads from the disk.
+    pub(super) fn of_log<S: State>(
+        log: &RaftLog,
+        base: u64,
+        promise: &Promise,
+    ) -> lsfs_raft::Result<Standing> {
+        Ok(Standing {
+            committed_offset: offset_before::<S>(log, promise.get().committed.next, base)?,
+            next_offset: offset_before::<S>(log, u64::MAX, base)?,
+            holes: holes::<S>(log, base)?,
+            promised: promise.get(),
+            ..Standing::default()
+        })
+    }
 }
 
 /// The replicas that answer, by node.
@@ -97,10 +119,9 @@ impl Standings {
             || Bug::HealsWithoutProof.is_planted()
     }
 
-    /// Whether the newest log has all that any replica remembers.
-    pub(crate) fn is_best_whole(&self) -> bool {
-        let needed = self.0.values().map(|one| one.promised.floor.max(one.promised.committed)).max();
-        self.best().is_some_and(|(_, best)| Some(best.promised.held) >= needed)
+    /// The newest end that any replica remembers.
+    pub(crate) fn needed(&self) -> End {
+        self.0.values().map(|one| one.promised.floor.max(one.promised.committed)).max().unwrap_or_default()
     }
 }
 

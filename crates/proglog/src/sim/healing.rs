@@ -6,7 +6,7 @@ use lsfs::io::{CrashStyle, SimDisk};
 use tokio::time::sleep;
 
 use super::damage::{Damage, META};
-use super::machine::{ask, stop_by};
+use super::machine::{ask, start, stop_by};
 use super::storage::Trial;
 use super::{NODES, TOPIC, run_with};
 use crate::api::RecoverPartition;
@@ -88,10 +88,7 @@ fn a_partition_without_a_whole_copy_is_down_until_it_is_recovered() {
         };
         assert!(recover(1, true).await.unwrap_err().to_string().contains("nothing to recover"));
         let plan = recover(0, false).await.unwrap();
-        assert_eq!(
-            (&*plan.node, plan.may_lose_more, &plan.lost),
-            ("3", false, &recover(0, true).await.unwrap().lost)
-        );
+        assert_eq!((&*plan.node, &plan.lost), ("3", &recover(0, true).await.unwrap().lost));
         let (first, next) = plan.lost[0];
         assert_eq!(trial.check(false, false).await as u64, next - first);
         assert_eq!(
@@ -153,6 +150,23 @@ fn a_wiped_node_comes_back_when_the_others_can_do_without_it() {
         trial.start(3);
         assert_eq!(trial.check(false, false).await, 0);
         assert_eq!(ask(&trial.world, Some(2), async |node| node.identity().id).await, Some(4));
+    });
+}
+
+#[test]
+fn nodes_with_one_list_of_addresses_begin_one_cluster_even_if_the_first_is_wiped() {
+    run_with(1, NODES, async |world| {
+        world.borrow_mut().has_one_list = true;
+        futures_util::future::join_all((1..=NODES).map(|machine| start(&world, machine))).await;
+        let trial = Trial::begin(world).await;
+        trial.write_for(SECOND).await;
+        (1..=NODES).for_each(|machine| stop_by(&trial.world, machine, KILL));
+        trial.put_back(1, &SimDisk::new(0));
+        trial.start(1);
+        sleep(3 * SECOND).await;
+        assert!(trial.health(1).await.is_none());
+        [2, 3].into_iter().for_each(|machine| trial.start(machine));
+        assert_eq!(trial.check(false, false).await, 0);
     });
 }
 

@@ -68,6 +68,8 @@ pub(super) struct World {
     pub(super) remove_after: Option<Duration>,
     /// How long replicas wait for the last of the others after a power failure.
     pub(super) replica_wait: Duration,
+    /// All machines are told all addresses, as the pods of a StatefulSet are.
+    pub(super) has_one_list: bool,
     /// Where old records go, if anywhere.
     pub(super) store: Option<Arc<SimStore>>,
     /// Lives that are over. Their tasks are dropped between two steps.
@@ -174,6 +176,7 @@ impl World {
             has_lost: false,
             remove_after: None,
             replica_wait: Duration::from_secs(20),
+            has_one_list: false,
             store: None,
             ended: Vec::new(),
         }
@@ -217,7 +220,7 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
         }
         machine.life += 1;
         let (net, accepted) = world.net.begin((number, machine.life), &address(number));
-        let join = (1..=others).filter(|other| *other != number).map(address);
+        let join = (1..=others).filter(|other| *other != number || world.has_one_list).map(address);
         let work = SimRuntime::new(seed);
         let cluster = ClusterOptions {
             may_be_missed: true,
@@ -225,7 +228,11 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
             accepted,
             contact: Contact { nodes: address(number), level: LEVEL, ..Contact::default() },
             remove_after: world.remove_after,
-            join: if (number, machine.life) == (1, 1) { Vec::new() } else { join.collect() },
+            join: if (number, machine.life) == (1, 1) && !world.has_one_list {
+                Vec::new()
+            } else {
+                join.collect()
+            },
         };
         let env = Env { disk: Arc::new(machine.disk.clone()), runtime: Arc::new(work.clone()) };
         let (tasks, store, replica_wait) = (runtime(seed), world.store.clone(), world.replica_wait);
