@@ -48,7 +48,7 @@ fn one_node_names_a_zeroed_end_and_is_told_to_go_on_without_a_folder() {
     wait_until("the log names it", || running.said().contains(&lost));
     kill(running);
 
-    fs::remove_dir_all(&partition).unwrap();
+    fs::remove_dir_all(partition.join("state")).unwrap();
     let (running, address) = start(&data);
     at(&address, "status").run().expect(1).prints(&[&lost, "lsfs cluster recover orders/0"]);
     assert!(get(&address, "/readyz").starts_with("HTTP/1.1 503"));
