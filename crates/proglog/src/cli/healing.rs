@@ -89,7 +89,8 @@ fn in_words(recovery: PartitionRecovery) -> String {
     } else if lost.is_empty() {
         lines.push("no acknowledged record is lost".to_string());
     }
-    lines.extend(silent.iter().map(|node| format!("{} does not answer, and may have more", in_line(node))));
+    let more = if may_lose_from.is_none() && lost.is_empty() { "" } else { ", and may have more" };
+    lines.extend(silent.iter().map(|node| format!("{} does not answer{more}", in_line(node))));
     lines.extend((!is_applied).then(|| "Nothing was changed. To do it, add --yes".to_string()));
     lines.join("\n  ") + "\n"
 }

@@ -53,7 +53,11 @@ impl Node {
         if let Some(needed) = self.needing(id).await {
             let is_for_good = needed.replicas.len() < 3;
             let fault = TopicFault::of_needed(known.name.clone(), needed);
-            tracing::warn!(node = known.name, %fault, "a node has lost its directory, and cannot come back yet");
+            // Without the advice of the fault: an election may be all that is needed.
+            tracing::warn!(
+                node = known.name,
+                "a node has lost its directory, and can come back once every log has a leader"
+            );
             return is_for_good.then(|| Err(format!("this node has lost its directory, and {fault}")));
         }
         self.meta.write(&MetaCommand::RemoveNode { id }).await.ok()?;

@@ -14,6 +14,8 @@ use crate::meta::{MetaState, Topic};
 use crate::raft::{HEALING_LEVEL, Order, Standings, Trust, leap_from};
 use crate::threads::blocking;
 
+const TRIES: usize = 3;
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotRecovered {
     #[error(transparent)]
@@ -111,16 +113,19 @@ impl Node {
         place @ (topic, number): (u32, u32),
         order: Order,
     ) -> Result<(), String> {
-        if let Ok(partition) = self.partition_of(topic, number) {
-            let _shows_at_open = partition.stop().await;
+        // An open that is under way does not see the order.
+        for _ in 0..TRIES {
+            if let Ok(partition) = self.partition_of(topic, number) {
+                let _shows_at_open = partition.stop().await;
+            }
+            self.local_groups.order(group_of(place), order);
+            self.open_again().await;
+            let opened = self.partitions.get(topic, number).await;
+            if self.local_groups.take_order(group_of(place)).is_none() {
+                return opened.map(drop).map_err(|fault| fault.to_string());
+            }
         }
-        self.local_groups.order(group_of(place), order);
-        self.open_again().await;
-        let opened = self.partitions.get(topic, number).await;
-        match self.local_groups.take_order(group_of(place)) {
-            Some(_) => Err("it was being opened; try again".to_string()),
-            None => opened.map(drop).map_err(|fault| fault.to_string()),
-        }
+        Err("it was being opened; try again".to_string())
     }
 
     /// Clears the lists of losses of all nodes that are there.

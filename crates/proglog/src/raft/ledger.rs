@@ -71,6 +71,9 @@ pub(crate) struct Ledger {
     patience: OnceLock<Duration>,
 }
 
+// `LocalGroups` is unwind safe. All that changes here is behind a mutex.
+impl std::panic::RefUnwindSafe for Ledger {}
+
 impl Ledger {
     pub(super) fn open(env: &Env, node_dir: &Path) -> lsfs::Result<Ledger> {
         let dir = node_dir.join(PROMISES_DIR);

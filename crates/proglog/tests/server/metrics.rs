@@ -195,6 +195,7 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     // Without a quorum it is needed most.
     nodes.pop().unwrap().stop().await;
     seen.until("proglog_partitions_leaderless", &[], |leaderless| leaderless >= 2.0);
+    seen.until("proglog_cluster_partitions_down", &[], |down| down > 0.0);
     let top = pipe(&["top", "--interval", "0.1", "--server", &server], b"");
     assert!(
         top.contains("! n2 does not answer\n") && top.contains("! partitions without a leader on n1"),
@@ -203,9 +204,11 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     assert!(!top.contains('\x1b'), "there is no terminal");
 
     let constant = ["process_max_fds", "process_start_time_seconds", "proglog_in_flight_limit_bytes"];
-    // Those of the store, of compaction and of observers need tests of their own.
+    // Those of the store, of compaction, of observers and of bad disks need tests of their own.
     let is_elsewhere = |name: &str| {
-        ["store", "compaction", "observer"].iter().any(|part| name.starts_with(&format!("proglog_{part}_")))
+        ["store_", "compaction_", "observer_", "cluster_loss", "disk_slow"]
+            .iter()
+            .any(|part| name.starts_with(&format!("proglog_{part}")))
             || OF_SECURITY.iter().any(|(other, _)| *other == name)
     };
     for name in listed().into_keys().filter(|name| !is_elsewhere(name)) {
