@@ -463,7 +463,7 @@ const MAIN_TEST: &str = "sim::clusters_keep_what_they_have_acknowledged";
 
 #[test]
 fn clusters_keep_what_they_have_acknowledged() {
-    run_seeds(MAIN_TEST, budget("PROGLOG_SIM_SEEDS", 2, 100), run);
+    run_seeds(MAIN_TEST, budget("PROGLOG_SIM_SEEDS", 2, 200), run);
 }
 
 #[test]
