@@ -32,7 +32,7 @@ LEVEL = {"MiB": 4, "descriptors": 3, "mappings": 16, "threads": 4, "removed segm
 # No fault of the soak damages a file. A node would repair one with the help of the others, and say so only in its log.
 NEVER_LOGGED = re.compile(
     "panicked|a log is damaged|cannot be repaired|lost, and restored|lost for ever|the end of a log is lost"
-    "|the checkpoint is damaged|a copy differs"
+    "|the checkpoint is damaged|a copy differs|this directory is an old copy"
 )
 
 

@@ -1,7 +1,7 @@
 //! What an operator sees and does when records are lost.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 
@@ -25,10 +25,9 @@ fn until_ready(address: &str) {
     wait_until("every partition works", || get(address, "/readyz").ends_with("ok\n"));
 }
 
-#[test]
-fn one_node_names_a_zeroed_end_and_is_told_to_go_on_without_a_folder() {
-    let (_scratch, data) = Scratch::with_path("data");
-    let (running, address) = start(&data);
+/// Returns the directory of the partition.
+fn zero_the_end_of_60(data: &Path) -> PathBuf {
+    let (running, address) = start(data);
     (0..3).for_each(|round| produce(&address, 20 * round..20 * round + 20));
     kill(running);
     let partition = data.join("topics/orders-1/0");
@@ -36,7 +35,28 @@ fn one_node_names_a_zeroed_end_and_is_told_to_go_on_without_a_folder() {
     let mut bytes = fs::read(segment).unwrap();
     bytes[32 << 10..].fill(0);
     fs::write(segment, bytes).unwrap();
+    partition
+}
 
+#[test]
+fn a_rescue_names_what_the_node_has_lost() {
+    let (_scratch, data) = Scratch::with_path("data");
+    zero_the_end_of_60(&data);
+    lsfs!("cluster", "rescue", &data, "--yes").run().expect(0);
+    let (running, address) = start(&data);
+    until_ready(&address);
+    let kept = numbers(&address, "consume orders").len();
+    at(&address, "cluster losses")
+        .run()
+        .expect(1)
+        .prints(&[&format!("orders/0 has lost the records {kept} to 59")]);
+    stop(running);
+}
+
+#[test]
+fn one_node_names_a_zeroed_end_and_is_told_to_go_on_without_a_folder() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let partition = zero_the_end_of_60(&data);
     let (running, address) = start(&data);
     produce(&address, 60..61);
     let offsets = numbers(&address, r"consume orders --format {offset}\n");

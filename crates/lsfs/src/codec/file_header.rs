@@ -180,9 +180,9 @@ impl FileHeader {
         let (stored, computed) = (fields.u32(12), crc32c(0, &bytes[16..FILE_HEADER_BYTES]));
         if version == 0 || version > FORMAT_VERSION {
             // The checksum of a later version also covers the version. So if the present one is right, the version is
-            // not newer but damaged.
+            // not newer but damaged. So is one that no program writes.
             let with_version = crc32c(computed, &bytes[8..12]);
-            return Err(match stored == computed {
+            return Err(match stored == computed || !(1..=u16::MAX.into()).contains(&version) {
                 true => FileHeaderFault::Checksum { stored, computed: with_version },
                 false => FileHeaderFault::Version { found: version },
             });
@@ -306,6 +306,10 @@ mod tests {
         let checksum = crc32c(crc32c(0, &newer[16..FILE_HEADER_BYTES]), &newer[8..12]);
         put(&mut newer, 12, &checksum.to_le_bytes());
         assert_eq!(FileHeader::decode(&newer), Err(FileHeaderFault::Version { found: 3 }));
+        for filler in [0, 0xff, b'x'] {
+            newer[8..].fill(filler);
+            assert!(matches!(FileHeader::decode(&newer), Err(FileHeaderFault::Checksum { .. })), "{filler}");
+        }
         for at in 8..FILE_HEADER_BYTES {
             let mut damaged = encoded();
             damaged[at] ^= 1 << 4;

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use hyper::Method;
 use lsfs::Env;
-use lsfs_raft::{LogOptions, RaftLog};
 use lsfs_terminal::exit::with_own_commands;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
@@ -30,6 +29,7 @@ use crate::meta::MetaCommand;
 use crate::node::{META_VOTERS, files_of, leave_old_cluster};
 use crate::partition::last_batch;
 use crate::raft::LAG_MAX;
+use crate::raft::{open_repaired, open_stopped};
 
 /// Show the nodes of a cluster and what they have, and change them
 #[derive(Debug, clap::Args)]
@@ -576,15 +576,10 @@ fn rescue_log(env: &Env, dir: &Path, node: Option<u64>, next: Option<Vec<u8>>) -
         return Ok("CANNOT BE USED: its state is missing; recover it or delete the topic after the start"
             .to_string());
     }
-    let open = || RaftLog::open_in(env.clone(), dir, LogOptions { first_index: 0, ..LogOptions::default() });
-    let mut opened = open();
-    if let Some(error) = opened.as_ref().err().filter(|error| error.is_corruption()) {
-        if node.is_none() {
+    let log = match if node.is_some() { open_repaired(env, dir) } else { open_stopped(env, dir) } {
+        Err(error) if error.is_corruption() && node.is_none() => {
             return Ok(format!("damaged; --yes keeps what verifies: {error}"));
         }
-        opened = lsfs_raft::repair(env, dir).and_then(|_| open());
-    }
-    let log = match opened {
         // The others can be used without it, but nothing without the log of the cluster.
         Err(error) if error.is_corruption() && next.is_none() => {
             return Ok(format!("CANNOT BE USED: {error}"));

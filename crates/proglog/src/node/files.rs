@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use lsfs::{Env, FinalData, RecordStream};
 
 use super::identity::expect_new;
+use super::partitions::place_of_dir;
 use super::{
     CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, Identity, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR,
 };
@@ -82,12 +83,11 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
 /// verification says why.
 pub fn only_stored(env: &Env, files: &NodeFiles) -> Vec<OnlyStored> {
     let of_log = |log: &PathBuf| {
-        let number = log.file_name()?.to_str()?.parse().ok()?;
-        let (topic, id) = log.parent()?.file_name()?.to_str()?.rsplit_once('-')?;
+        let (topic, (topic_id, number)) = place_of_dir(log)?;
         // A log is purged up to its snapshot.
         let state = PartitionState::decode(&lsfs_raft::read_snapshot(env, log).ok()??).ok()?;
         let offsets = state.start_offset()..state.local_start_offset();
-        Some(OnlyStored { topic: topic.to_string(), topic_id: id.parse().ok()?, number, offsets })
+        Some(OnlyStored { topic: topic.to_string(), topic_id, number, offsets })
     };
     files.logs.iter().filter_map(of_log).filter(|records| !records.offsets.is_empty()).collect()
 }

@@ -5,10 +5,13 @@ use std::path::Path;
 use lsfs::{Env, FinalData, FinalDataOptions};
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
+use super::files::files_of;
+use super::partitions::{group_of, place_of_dir};
 use super::peer_states::read_contacts;
 use super::{META_DIR, NODE_DIR, NodeError, TOPICS_DIR};
 use crate::meta::FIRST_NODE;
-use crate::raft::PROMISES_DIR;
+use crate::partition::PartitionState;
+use crate::raft::drop_promises;
 use crate::tier::Owner;
 
 /// The layout of the identity, and of everything in the directory of a node.
@@ -102,13 +105,9 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
     if let Some(mut identity) = saved {
         identity.former_ids.push(std::mem::replace(&mut identity.cluster_id, new_cluster_id(env)));
         file.save(&identity)?;
-        // Nobody counts on them any more.
-        let promises = dir.join(PROMISES_DIR);
-        if env.disk.exists(&promises) {
-            env.disk
-                .remove_dir_all(&promises)
-                .map_err(|source| NodeError::Io { dir: promises.clone(), source })?;
-        }
+        let files = files_of(env, dir).map_err(|source| NodeError::Io { dir: dir.to_path_buf(), source })?;
+        let logs = files.logs.iter().filter_map(|log| Some((group_of(place_of_dir(log)?.1), log.as_path())));
+        drop_promises::<PartitionState>(env, dir, logs)?;
     }
     Ok(file.close()?)
 }

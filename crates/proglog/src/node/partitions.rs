@@ -18,7 +18,7 @@ use crate::meta::{MetaState, Topic};
 use crate::metrics::Metrics;
 use crate::partition::Partition;
 use crate::raft::{GroupError, GroupOptions, LocalGroups, Replication};
-use crate::threads::{Threads, blocking};
+use crate::threads::{Threads, blocking, lock};
 use crate::tier::Tier;
 
 /// Partitions that are opened or stopped at the same time.
@@ -63,6 +63,12 @@ pub(super) fn topic_dir(topics: &Path, name: &str, id: u32) -> PathBuf {
     topics.join(format!("{}-{id}", &name[..name.len().min(NAME_BYTES)]))
 }
 
+/// The name and the id of the topic, and the number of the partition, that a log has by its directory.
+pub(super) fn place_of_dir(log: &Path) -> Option<(&str, (u32, u32))> {
+    let (topic, id) = log.parent()?.file_name()?.to_str()?.rsplit_once('-')?;
+    Some((topic, (id.parse().ok()?, log.file_name()?.to_str()?.parse().ok()?)))
+}
+
 /// The partitions of this node, by topic id and number.
 pub(super) struct Partitions {
     env: Env,
@@ -75,6 +81,8 @@ pub(super) struct Partitions {
     tier: Option<Arc<Tier>>,
     slots: Mutex<BTreeMap<(u32, u32), Slot>>,
     turns: Arc<Semaphore>,
+    /// Why partitions could not be opened the last time. They are tried again and again, and each reason is logged once.
+    logged: Arc<Mutex<BTreeMap<(u32, u32), String>>>,
     /// Changes when there are other slots. `false` once the node stops.
     is_running: watch::Sender<bool>,
 }
@@ -99,6 +107,7 @@ impl Partitions {
             tier,
             slots: Mutex::default(),
             turns: Arc::new(Semaphore::new(AT_ONCE)),
+            logged: Arc::default(),
             is_running: watch::Sender::new(true),
         }
     }
@@ -124,6 +133,7 @@ impl Partitions {
             }
             is_there
         });
+        lock(&self.logged).retain(|(id, _), _| ids.contains(id));
         for (dir, partitions) in gone {
             tokio::spawn(remove_topic(self.env.clone(), dir, partitions));
         }
@@ -216,6 +226,7 @@ impl Partitions {
         });
         let (is_running, identity_dir) = (self.is_running.subscribe(), self.dir.with_file_name(NODE_DIR));
         let folder = self.tier.as_ref().map(|tier| tier.folder(name, topic.id, number));
+        let (logged, place) = (Arc::clone(&self.logged), (topic.id, number));
         self.threads.next().spawn(async move {
             let begun = Instant::now();
             let opened = loop {
@@ -237,8 +248,10 @@ impl Partitions {
                     opened => break opened,
                 }
             };
-            if let Err(error) = &opened {
-                tracing::error!(dir = %dir.display(), %error, "a partition cannot be used");
+            match opened.as_ref().map_err(GroupError::to_string) {
+                Ok(_) => drop(lock(&logged).remove(&place)),
+                Err(error) if lock(&logged).insert(place, error.clone()).as_ref() == Some(&error) => {}
+                Err(error) => tracing::error!(dir = %dir.display(), %error, "a partition cannot be used"),
             }
             sender.send_replace(Some(
                 opened.map(|partition| Arc::new(partition.with_folder(folder))).map_err(Arc::new),

@@ -66,8 +66,10 @@ pub(crate) use opening::Order;
 pub(crate) use planted::{Bug, PLANTED};
 pub(crate) use promise::{Promised, Trust};
 pub use repair::RepairError;
-pub(crate) use rescue::go_on_alone;
 pub use rescue::rescue;
+pub(crate) use rescue::{drop_promises, go_on_alone};
+#[cfg(feature = "cli")]
+pub(crate) use rescue::{open_repaired, open_stopped};
 #[cfg(test)]
 pub(crate) use runtime::simulate;
 pub(crate) use service::CHANGE_TIME;

@@ -134,6 +134,7 @@ pub(super) struct Promise {
     pub(super) trouble: Notify,
     begun_writes: AtomicU64,
     ended_writes: AtomicU64,
+    write_ended: Notify,
 }
 
 impl Promise {
@@ -174,12 +175,25 @@ impl Promise {
     }
 
     pub(super) fn end_write(&self) {
-        self.ended_writes.fetch_add(1, Ordering::Relaxed);
+        self.ended_writes.fetch_add(1, Ordering::Release);
+        self.write_ended.notify_waiters();
+    }
+
+    /// Waits for the writes that have begun by now.
+    pub(super) async fn written(&self) {
+        let begun = self.writes().end;
+        loop {
+            let ended = self.write_ended.notified();
+            if self.writes().start >= begun {
+                return;
+            }
+            ended.await;
+        }
     }
 
     /// The numbers of the writes to the log that wait for the disk.
     pub(super) fn writes(&self) -> Range<u64> {
-        self.ended_writes.load(Ordering::Relaxed)..self.begun_writes.load(Ordering::Relaxed)
+        self.ended_writes.load(Ordering::Acquire)..self.begun_writes.load(Ordering::Relaxed)
     }
 }
 
@@ -209,6 +223,17 @@ mod tests {
             let mut changed = words;
             changed[bit / 64] ^= 1 << (bit % 64);
             assert_eq!(Promised::from_words(changed, 11), None, "bit {bit}");
+        }
+    }
+
+    proptest::proptest! {
+        /// With a right checksum, so that the fields are reached.
+        #[test]
+        fn any_page_is_refused_or_read_exactly(mut words: [u64; WORDS], version in 0..3u64, trust in 0..5u64) {
+            (words[0], words[1], words[3]) = (0, version, trust);
+            words[0] = checksum(CrcAlgorithm::Crc32Iscsi, words.map(u64::to_le_bytes).as_flattened());
+            let read = Promised::from_words(words, 0).map(|promised| promised.to_words(0));
+            assert_eq!(read, (version == VERSION && trust < 3).then_some(words));
         }
     }
 }

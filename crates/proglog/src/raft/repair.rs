@@ -32,7 +32,9 @@ pub enum RepairError {
     #[error(transparent)]
     Log(#[from] lsfs_raft::Error),
     /// No node that answers has them.
-    #[error("{lost}: no other node that can be reached has them now; start the other nodes")]
+    #[error(
+        "{lost}: no other node that can be reached has them now; start any node that is down, or see `proglog cluster recover --help`"
+    )]
     Missing {
         /// What is lost.
         lost: LostRange,

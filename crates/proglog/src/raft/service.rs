@@ -160,13 +160,8 @@ impl<S: State> GroupService<S> {
         // Raft answers after the entries that it has sent are handed to the log.
         let voters =
             self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
-        let (voters, begun) = (voters.await.ok(), self.gate.promise.writes().end);
-        let written = async {
-            while self.gate.promise.writes().start < begun {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        timeout(CHANGE_TIME, written).await.ok()?;
+        let voters = voters.await.ok();
+        timeout(CHANGE_TIME, self.gate.promise.written()).await.ok()?;
         let (log, base) = (self.log.clone(), self.shared.applied().state.offsets().start);
         let promise = Arc::clone(&self.gate.promise);
         let of_log = blocking(move || Standing::of_log::<S>(&log, base, &promise)).await.ok()?;

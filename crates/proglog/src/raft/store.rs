@@ -97,9 +97,7 @@ impl RaftLogStorage<Types> for Store {
     /// The promise is taken back first, or a crash in between would look like damage.
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         // Appends on their way would renew it.
-        while !self.gate.promise.writes().is_empty() {
-            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-        }
+        self.gate.promise.written().await;
         let _write = self.begin();
         let taken_back = self.gate.change(|promised| promised.held = promised.held.min(End::after(last)));
         taken_back.await.map_err(io::Error::other)?;

@@ -6,7 +6,7 @@ use super::cluster::{ready, start};
 use super::running::{Running, stop_all, until};
 
 /// Whether `/readyz`, gRPC and the metrics say that all works.
-async fn probe(running: &Running) -> [bool; 3] {
+pub(crate) async fn probe(running: &Running) -> [bool; 3] {
     let fields = b"\x83\x86\x04\x1c/grpc.health.v1.Health/Check\x01\x01x\x0f\x10\x10application/grpc";
     let frame = |kind, flags, stream, body: &[u8]| {
         [&[0, 0, body.len() as u8, kind, flags, 0, 0, 0, stream], body].concat()

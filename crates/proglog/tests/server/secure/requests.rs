@@ -154,6 +154,9 @@ async fn each_path_of_http_needs_its_rules() {
         ("GET /v1/cluster/partitions", "", &["cluster, describe"]),
         ("POST /v1/cluster/rebalance", "", &["cluster, alter"]),
         ("POST /v1/cluster/remove", "{}", &["cluster, alter"]),
+        ("GET /v1/cluster/health", "", &["cluster, describe"]),
+        ("POST /v1/cluster/recover", "{}", &["cluster, alter"]),
+        ("POST /v1/cluster/losses/clear", "", &["cluster, alter"]),
         ("GET /v1/users?ns=a", "", &["cluster, admin"]),
         ("POST /v1/users", "{}", &["cluster, admin"]),
         ("DELETE /v1/users/u", "", &["cluster, admin"]),
@@ -176,6 +179,7 @@ async fn each_path_of_http_needs_its_rules() {
         let with_body = line.replace("GET", "POST");
         assert!(http(&running, &with_body, "{}").await.starts_with("HTTP/1.1 401"), "{with_body}");
     }
+    assert_eq!(crate::health::probe(&running).await, [true, true, false], "only the metrics need a login");
     running.stop().await;
 }
 
