@@ -7,9 +7,9 @@ import re
 import shutil
 import statistics
 import sys
+import threading
 import time
 import traceback
-from collections import defaultdict
 from pathlib import Path
 
 import clients as all_clients
@@ -82,6 +82,13 @@ def suffer(fault, seconds: float, cluster: Cluster, clients: list[Client]):
     say(f"    well {well:.1f} s later. Longest waits: {'; '.join(seen) or 'none'}")
 
 
+def take_samples(usage: dict[Process, list[dict[str, int]]], done: threading.Event) -> None:
+    """Each second, because memory is a sawtooth: a node gives what it has freed back twice a minute."""
+    while not done.wait(1):
+        for process, samples in usage.items():
+            samples.append(process.usage())
+
+
 def grown_in(process: Process, samples: list[dict[str, int]], minutes: float):
     quarters = [samples[len(samples) * at // 4 : len(samples) * (at + 1) // 4] for at in (1, 2, 3)]
     for unit, (factor, slack) in GROWTH.items():
@@ -103,16 +110,20 @@ def soak(arguments):
         for number in [2, 0, 1]:
             suffer(faults.upgrade(cluster, number), 1, cluster, clients)
         all_clients.fill_caches(cluster)
-        usage = defaultdict(list)
+        usage, done = {process: [] for process in lasting}, threading.Event()
+        sampler = threading.Thread(target=take_samples, args=(usage, done), daemon=True)
+        sampler.start()
         for count, fault in enumerate(faults.draw(cluster, seed)):
             if count >= len(faults.KINDS) and time.monotonic() - BEGUN > arguments.minutes * 60:
                 break
             suffer(fault, seed.choice([2, 10, 25, 70 if arguments.minutes > 30 else 25]), cluster, clients)
             for process in lasting:
                 process.check()
-                usage[process].append(process.usage())
+            expect(sampler.is_alive(), "the samples have ended")
             shown = [", ".join(f"{value} {unit}" for unit, value in usage[one][-1].items()) for one in lasting]
             say("    " + "; ".join(f"{one.name}: {words}" for one, words in zip(lasting, shown, strict=True)))
+        done.set()
+        sampler.join()
         suffer(faults.kill_all(cluster), 2, cluster, clients)
         for client in clients:
             client.stop()
