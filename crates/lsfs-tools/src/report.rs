@@ -10,7 +10,7 @@ use lsfs_log::MmapSegmentInfo;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
 #[cfg(feature = "node")]
-use proglog::tier::StoreDamage;
+use proglog_partition::tier::StoreDamage;
 use serde::Serialize;
 
 /// A range of records.
@@ -252,9 +252,9 @@ impl Damage {
 
     /// The same for the node in a directory.
     #[cfg(feature = "node")]
-    pub fn for_node(&self, dir: &std::path::Path) -> proglog::api::Finding {
+    pub fn for_node(&self, dir: &std::path::Path) -> proglog_node::api::Finding {
         let file = || self.file.strip_prefix(dir).unwrap_or(&self.file).display().to_string();
-        proglog::api::Finding {
+        proglog_node::api::Finding {
             place: self.stored_partition.clone().unwrap_or_else(file),
             is_stored: self.stored_partition.is_some(),
             first: self.first_index,

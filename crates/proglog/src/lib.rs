@@ -19,47 +19,155 @@
 
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "server")]
-pub mod access;
-#[cfg(feature = "server")]
-pub mod api;
-pub mod batch;
+// Names are listed one by one, because the crates below also make public what only their neighbours need.
+
 #[cfg(feature = "cli")]
 pub mod cli;
-pub mod client;
+
+/// Who is who, and who may do what: rules, secrets and callers, as plain values.
 #[cfg(feature = "server")]
-pub mod cluster;
+pub mod access {
+    pub use proglog_node::access::{
+        ANONYMOUS, Action, ClusterKey, Denied, Policy, PolicyFault, RULES_MAX, Resource, ResourceKind, Rule,
+        RuleFault, Rules, Secret,
+    };
+}
+
+/// What the HTTP interface says: JSON objects, for servers and clients. Names of fields are promises.
 #[cfg(feature = "server")]
-pub mod doors;
+pub mod api {
+    pub use proglog_node::api::{
+        AclChange, Acls, AddedSecret, ApiError, Cluster, ClusterFigures, ClusterPartitions, ClusterSize,
+        DoorFigures, Explained, Finding, Findings, GroupChange, GroupInfo, GroupOffset, GroupSummary, Groups,
+        Health, Histogram, LogFigures, LostRecords, MemberInfo, NewSecret, NewTopic, NodeFigures, NodeInfo,
+        ObserverInfo, ObserverState, Observers, PartitionInfo, PartitionNodes, PartitionRecovery, Rebalanced,
+        RecordPlace, RecoverPartition, RemoveNode, Replay, Replica, RuleInfo, S3Key, SecretInfo, Status,
+        StatusFinding, StoreFigures, StoreTrouble, StoredPlace, TopicChange, TopicInfo, TopicSummary,
+        TopicUsage, Topics, Transfer, Trim, Trimmed, UserInfo, Users,
+    };
+}
+
+/// Kafka's record batch, version 2: bytes to values and back, as pure functions.
+///
+/// ```
+/// use proglog::batch::{Batch, BatchBuilder, Compression, NewRecord, Producer};
+///
+/// let mut builder = BatchBuilder::new(Compression::Zstd, 1 << 20);
+/// builder.push(&NewRecord { timestamp: 1000, value: Some(b"paid"), ..NewRecord::default() })?;
+/// let bytes = builder.finish(Producer::NONE).unwrap();
+///
+/// let batch = Batch::decode(bytes, 1 << 20)?;
+/// let mut buffer = Vec::new();
+/// for record in batch.records(1 << 20, &mut buffer)? {
+///     assert_eq!(record?.value, Some(&b"paid"[..]));
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub mod batch {
+    pub use proglog_wire::batch::{
+        BATCH_HEADER_BYTES, Batch, BatchBuilder, BatchFault, BatchFull, BatchHeader, Batches, Compression,
+        DecompressFault, NewRecord, Producer, Record, RecordFault, RecordHeader, RecordHeaders, Records,
+    };
+}
+
+#[doc(inline)]
+pub use proglog_kafka::client;
+
+/// How nodes talk to each other.
 #[cfg(feature = "server")]
-pub mod filter;
+pub mod cluster {
+    pub use proglog_replication::cluster::{Contact, Net, Peers, Tcp, accept};
+}
+
+/// The doors of a node: one port for Kafka's protocol, gRPC and HTTP.
 #[cfg(feature = "server")]
-mod groups;
+pub mod doors {
+    pub use proglog_server::doors::{FileRights, OtherDoors, Server, ServerOptions, Signers};
+}
+
+/// Which records somebody wants to see: words, or an expression in CEL. docs/console.md has the language.
 #[cfg(feature = "server")]
-pub mod meta;
+pub mod filter {
+    pub use proglog_server::filter::{Candidate, Filter, FilterFault};
+}
+
+/// What all nodes know of a cluster: its nodes, its topics and who has them, its users and rules, and what consumer groups have read.
 #[cfg(feature = "server")]
-pub mod metrics;
+pub mod meta {
+    pub use proglog_node::meta::{
+        Access, AccessChange, AccessRefused, ClusterNode, CommittedOffset, ConsumerGroup, Events, Generation,
+        GroupMember, LEVEL, MetaAnswer, MetaCommand, MetaError, MetaLog, MetaState, PARTITIONS_MAX, Refused,
+        Setting, SettingFault, Topic, TopicSettings,
+    };
+}
+
+/// What a node counts while it works. `docs/metrics.md` has the list.
 #[cfg(feature = "server")]
-mod nearest;
+pub mod metrics {
+    pub use proglog_replication::metrics::Metrics;
+}
+
+/// A node: what one process holds open, and everything that doors ask of it.
 #[cfg(feature = "server")]
-pub mod node;
+pub mod node {
+    pub use proglog_node::node::{
+        AppendFault, ClusterOptions, DEFAULT_TOPIC, Identity, META_VOTERS, Node, NodeError, NodeFiles,
+        NodeOptions, PartitionFault, RecoveredPartition, Recovery, TopicFault, files_of, is_in_use, is_node,
+        leave_old_cluster, only_stored,
+    };
+}
+
+/// Observers: consumers that live in the server, and go on where they were after a crash.
 #[cfg(feature = "server")]
-pub mod observers;
+pub mod observers {
+    pub use proglog_server::observers::{
+        Alerts, Analytics, Backup, BackupReader, Counts, Cursor, Field, Forward, LogEventPublisher,
+        LogObserver, ObserverError, ObserverOptions, Period, Progress, PublisherError, Rule,
+    };
+}
+
+/// One partition: from a batch to an offset and back.
 #[cfg(feature = "server")]
-pub mod partition;
-#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "a client needs only some of it"))]
-mod parts;
-#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "a client needs only some of it"))]
-mod protocol;
+pub mod partition {
+    pub use proglog_partition::partition::{
+        ApplyFault, CONTROL_BYTES, Command, CommandFault, Compacted, CompactionError, CompactionOptions,
+        Control, FetchError, FoundRecord, Partition, PartitionState, Pass, Place, Places, ProduceError,
+        Producers, Producing, ReadError, Refusal, Tiered, last_batch,
+    };
+}
+
+/// Replicated logs: the only place that knows openraft.
 #[cfg(feature = "server")]
-pub mod raft;
-#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "a client needs only some of it"))]
-mod scram;
-#[cfg(all(test, feature = "server"))]
-mod sim;
-pub mod socket;
+pub mod raft {
+    pub use proglog_replication::raft::{
+        CHECKPOINT_DIR, Group, GroupError, GroupOptions, GroupStatus, LAG_MAX, LocalGroups, RepairError,
+        Replication, STOPPED, Sequencer, State, WriteError, Writing, rescue,
+    };
+}
+
+/// Bytes in both directions, with or without TLS.
+pub mod socket {
+    pub use proglog_wire::socket::{BoxStream, Stream};
+}
+
+/// Threads that each run their tasks in turn.
 #[cfg(feature = "server")]
-pub mod threads;
+pub mod threads {
+    pub use proglog_wire::threads::Threads;
+}
+
+/// Old records as files in an object store: docs/design/0019-tiering.md.
 #[cfg(feature = "server")]
-pub mod tier;
-pub mod tls;
+pub mod tier {
+    pub use proglog_partition::tier::{
+        Ends, Folder, NAMESPACE, OWN_STORE_DIR, OnlyStored, Owner, StoreDamage, StoreLink, StoreOptions,
+        StoreVerified, StoredPartition, Tier, TierError,
+    };
+}
+
+/// TLS for clients, servers and nodes, from certificates and keys in PEM.
+pub mod tls {
+    pub use proglog_wire::tls::{ClientTls, Pem, TlsFault};
+    #[cfg(feature = "server")]
+    pub use proglog_wire::tls::{Port, ServerPems, ServerTls};
+}

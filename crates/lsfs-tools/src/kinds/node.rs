@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
-use proglog::node::{Identity, files_of, is_node};
-use proglog::raft::CHECKPOINT_DIR;
+use proglog_node::node::{Identity, files_of, is_node};
+use proglog_replication::raft::CHECKPOINT_DIR;
 use serde::Serialize;
 
 use super::{Kind, parts, writer_of};

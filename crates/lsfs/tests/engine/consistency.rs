@@ -161,7 +161,7 @@ fn no_file_has_a_meaningless_name() {
 }
 
 /// The crates of the workspace that each crate may depend on. Add new crates here.
-const EDGES: [(&str, &[&str]); 18] = [
+const EDGES: [(&str, &[&str]); 24] = [
     ("base2histogram", &[]),
     ("console", &[]),
     ("console-tests", &[]),
@@ -189,8 +189,56 @@ const EDGES: [(&str, &[&str]); 18] = [
     ("lsfs-python", &["kvs", "lsfs", "lsfs-raft", "lsfs-tools"]),
     ("lsfs-raft", &["lsfs"]),
     ("lsfs-terminal", &[]),
-    ("lsfs-tools", &["kvs", "lsfs", "lsfs-log", "lsfs-raft", "lsfs-terminal", "proglog"]),
-    ("proglog", &["console", "lsfs", "lsfs-log", "lsfs-raft", "lsfs-terminal", "seekfs"]),
+    (
+        "lsfs-tools",
+        &[
+            "kvs",
+            "lsfs",
+            "lsfs-log",
+            "lsfs-raft",
+            "lsfs-terminal",
+            "proglog-node",
+            "proglog-partition",
+            "proglog-replication",
+        ],
+    ),
+    (
+        "proglog",
+        &[
+            "lsfs",
+            "lsfs-log",
+            "lsfs-raft",
+            "lsfs-terminal",
+            "proglog-kafka",
+            "proglog-node",
+            "proglog-partition",
+            "proglog-replication",
+            "proglog-server",
+            "proglog-wire",
+            "seekfs",
+        ],
+    ),
+    ("proglog-kafka", &["proglog-wire"]),
+    (
+        "proglog-node",
+        &["lsfs", "lsfs-raft", "proglog-partition", "proglog-replication", "proglog-wire", "seekfs"],
+    ),
+    ("proglog-partition", &["lsfs", "lsfs-raft", "proglog-replication", "proglog-wire", "seekfs"]),
+    ("proglog-replication", &["lsfs", "lsfs-raft", "proglog-wire", "seekfs"]),
+    (
+        "proglog-server",
+        &[
+            "console",
+            "lsfs",
+            "proglog-kafka",
+            "proglog-node",
+            "proglog-partition",
+            "proglog-replication",
+            "proglog-wire",
+            "seekfs",
+        ],
+    ),
+    ("proglog-wire", &[]),
     ("seekfs", &["lsfs"]),
     ("seekfs-server", &["console", "lsfs", "lsfs-terminal", "seekfs"]),
     ("xtask", &[]),
@@ -226,6 +274,47 @@ fn crates_depend_downwards() {
         }
     }
     expect_none("dependencies", wrong);
+}
+
+/// The files that one imports by `use super::` or `use crate::`, but for the modules that it is a part of.
+fn imports(source: &Path, file: &Path) -> Vec<PathBuf> {
+    let own = if file.ends_with("mod.rs") { file.parent().unwrap().into() } else { file.with_extension("") };
+    let file_of = |module: &Path| {
+        [module.with_extension("rs"), module.join("mod.rs")].into_iter().find(|file| file.exists())
+    };
+    let import = |line: &str| {
+        let mut module = own.clone();
+        for name in line.strip_prefix("use ")?.trim_end_matches(';').split("::") {
+            module = match name {
+                "crate" => source.to_path_buf(),
+                "super" => module.parent()?.to_path_buf(),
+                _ if file_of(&module.join(name)).is_some() => module.join(name),
+                _ => break,
+            };
+        }
+        file_of(&module).filter(|_| !own.starts_with(&module))
+    };
+    read(file).lines().filter_map(import).collect()
+}
+
+#[test]
+fn files_of_the_log_server_import_each_other_in_no_circle() {
+    let mut left = BTreeMap::new();
+    for (name, _) in EDGES.iter().filter(|(name, _)| name.starts_with("proglog")) {
+        let source = root().join("crates").join(name).join("src");
+        left.extend(
+            files_below(&source, ".rs").into_iter().map(|file| (file.clone(), imports(&source, &file))),
+        );
+    }
+    assert!(left.values().flatten().count() > left.len(), "imports are found");
+    // A file in a circle imports one of it, and is imported by one.
+    let mut count = 0;
+    while std::mem::replace(&mut count, left.len()) != left.len() {
+        let (files, imported): (BTreeSet<_>, BTreeSet<_>) =
+            (left.keys().cloned().collect(), left.values().flatten().cloned().collect());
+        left.retain(|file, imports| imported.contains(file) && imports.iter().any(|one| files.contains(one)));
+    }
+    expect_none("files in circles", left.keys().map(|file| file.display().to_string()).collect());
 }
 
 /// The names in `[dependencies]` and `[build-dependencies]` of a manifest.

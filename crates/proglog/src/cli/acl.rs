@@ -1,11 +1,11 @@
 //! `proglog acl`: who may do what.
 
 use hyper::Method;
+use proglog_node::api::{AclChange, Acls, RuleInfo};
 
 use super::http::call;
 use super::runtime;
 use super::topic::{Out, table};
-use crate::api::{AclChange, Acls, RuleInfo};
 
 /// Add, remove and show the ACLs that say who may do what
 ///

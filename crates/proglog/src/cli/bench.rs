@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
+use proglog_kafka::client::{ProducerOptions, Start};
+use proglog_wire::batch::NewRecord;
 use serde::Serialize;
 
 use super::{ServerArg, runtime};
-use crate::batch::NewRecord;
-use crate::client::{ProducerOptions, Start};
 
 /// Measure how many records a server takes and gives back
 ///

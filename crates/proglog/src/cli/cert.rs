@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use lsfs_terminal::output;
+use proglog_wire::tls::alternative_names;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -17,7 +18,6 @@ use rustls::pki_types::pem::PemObject;
 
 use super::exit::WrongUsage;
 use super::server_arg::read_text;
-use crate::tls::alternative_names;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// A certificate is valid for clocks that are late by this much.
@@ -89,7 +89,7 @@ pub(super) fn run(args: &CertArgs) -> anyhow::Result<()> {
     match &args.command {
         CertCommand::Ca { out } => {
             // Two of them may be in one CA file while one replaces the other.
-            let name = format!("proglog CA {:08x}", u32::from_le_bytes(crate::scram::random()));
+            let name = format!("proglog CA {:08x}", u32::from_le_bytes(proglog_wire::scram::random()));
             let (mut params, key) = (params(&name, Vec::new(), CA_DAYS)?, new_key()?);
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

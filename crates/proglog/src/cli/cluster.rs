@@ -12,24 +12,24 @@ use lsfs_terminal::exit::with_own_commands;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
+use proglog_node::api::{
+    Cluster, ClusterFigures, ClusterPartitions, Explained, Health, NodeInfo, PartitionNodes, Rebalanced,
+    RecordPlace, RemoveNode, Replica, StoreFigures, StoredPlace, Transfer,
+};
+use proglog_node::meta::MetaCommand;
+use proglog_node::node::{META_VOTERS, files_of, leave_old_cluster, open_repaired, open_stopped};
+use proglog_partition::partition::last_batch;
+use proglog_replication::raft::LAG_MAX;
 use serde::Serialize;
 
 use super::exit::{No, WrongUsage};
 use super::healing::{self, HEALTH_PATH, LossesArgs, RecoverArgs};
 use super::http::{Answer, Unavailable, call, get, in_path};
+use super::partition_arg::PartitionArg;
 use super::server_arg::ServerArg;
 use super::store::store_flags;
 use super::topic::{Out, in_line, table};
 use super::{Program, runtime};
-use crate::api::{
-    Cluster, ClusterFigures, ClusterPartitions, Explained, Health, NodeInfo, PartitionNodes, Rebalanced,
-    RecordPlace, RemoveNode, Replica, StoreFigures, StoredPlace, Transfer,
-};
-use crate::meta::MetaCommand;
-use crate::node::{META_VOTERS, files_of, leave_old_cluster};
-use crate::partition::last_batch;
-use crate::raft::LAG_MAX;
-use crate::raft::{open_repaired, open_stopped};
 
 /// Show the nodes of a cluster and what they have, and change them
 #[derive(Debug, clap::Args)]
@@ -116,24 +116,6 @@ Examples:
         #[arg(long)]
         yes: bool,
     },
-}
-
-/// `TOPIC/NUMBER`
-#[derive(Clone, Debug)]
-pub(super) struct PartitionArg {
-    pub(super) topic: String,
-    pub(super) number: u32,
-}
-
-impl std::str::FromStr for PartitionArg {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let expected = || "expected TOPIC/NUMBER, such as orders/0".to_string();
-        let (topic, number) = text.rsplit_once('/').ok_or_else(expected)?;
-        let number = number.parse().map_err(|_| expected())?;
-        Ok(PartitionArg { topic: topic.to_string(), number })
-    }
 }
 
 /// Other nodes take the place of a leader within this time, if they can.
@@ -592,7 +574,7 @@ fn rescue_log(env: &Env, dir: &Path, node: Option<u64>, next: Option<Vec<u8>>) -
         let _written = write!(found, ", next offset {}, last record of {time}", last.next_offset());
     }
     if let Some(node) = node {
-        let doubtful = crate::raft::rescue(env, &log, node, next.as_deref())?;
+        let doubtful = proglog_replication::raft::rescue(env, &log, node, next.as_deref())?;
         if doubtful > 0 {
             let _written = write!(found, "; the last {doubtful} were perhaps not acknowledged");
         }

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use clap::Args;
+use proglog_node::nearest::nearest;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use super::exit::WrongUsage;
 use super::observer_config::{self, Configured};
 use super::server_arg::read_text;
-use crate::nearest::nearest;
 
 /// Parts of the file that other commands read.
 const OF_OTHERS: &[&str] = &["api", "cache", "keys", "mount", "s3"];

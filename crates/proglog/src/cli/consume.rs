@@ -9,15 +9,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use lsfs_terminal::output::{self, CANNOT_WRITE, Output};
 use lsfs_terminal::stop::StopRequest;
+use proglog_kafka::client::{Client, ClientError, Consumer, FetchedRecord, Start};
+use proglog_node::node::DEFAULT_TOPIC;
+use proglog_server::filter::{Candidate, Filter, FilterFault};
 use serde::Serialize;
 
 use super::start::StartArg;
 use super::store::read_store;
 use super::stored::StoreConsumer;
 use super::{ServerArg, runtime, stopped, unless_stopped};
-use crate::client::{Client, ClientError, Consumer, FetchedRecord, Start};
-use crate::filter::{Candidate, Filter, FilterFault};
-use crate::node::DEFAULT_TOPIC;
 
 /// Print the records of a topic, one a line
 ///

@@ -10,13 +10,13 @@ use anyhow::{Context, bail};
 use lsfs::Env;
 use lsfs_terminal::output;
 use lsfs_terminal::stop::StopRequest;
+use proglog_node::api::{Cluster, ClusterPartitions};
+use proglog_node::node::is_node;
+use proglog_partition::tier::OWN_STORE_DIR;
 
 use super::serve::{ADDRESS_FILE, ENDS_WITH_PARENT, RPC_PORT, address_in};
 use super::server_arg::ServerArg;
 use super::{Program, http};
-use crate::api::{Cluster, ClusterPartitions};
-use crate::node::is_node;
-use crate::tier::OWN_STORE_DIR;
 
 /// Start a cluster of three nodes on this machine, to try things out
 ///
@@ -70,7 +70,7 @@ impl Node {
         add("--bind-addr", format!("127.0.0.1:{}", port(args.rpc_port.wrapping_add(1))));
         if std::env::var_os("PROGLOG_STORE").is_none() {
             let store = args.data_dir.join(OWN_STORE_DIR);
-            crate::node::create_closed_dir(&store)?;
+            proglog_node::node::create_closed_dir(&store)?;
             add("--store", store.display().to_string());
         }
         if !join.is_empty() {

@@ -3,12 +3,12 @@
 use std::error::Error as StdError;
 
 use lsfs_terminal::exit::{CORRUPTION, LOCKED, NO, code_of_message};
-pub(super) use lsfs_terminal::exit::{No, WrongUsage};
+use proglog_kafka::client::ClientError;
+use proglog_node::node::NodeError;
+use proglog_partition::tier::TierError;
+use proglog_replication::raft::GroupError;
 
-use crate::client::ClientError;
-use crate::node::NodeError;
-use crate::raft::GroupError;
-use crate::tier::TierError;
+pub(super) use lsfs_terminal::exit::{No, WrongUsage};
 
 /// Another process has it.
 #[derive(Debug, thiserror::Error)]

@@ -4,13 +4,12 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use lsfs::Env;
-use lsfs_raft::{LogOptions, RaftLog};
+use lsfs_terminal::exit::DamageFound;
 use lsfs_terminal::output;
+use proglog_node::node::{files_of, open_stopped};
 
 use super::exit::WrongUsage;
 use super::topic::in_line;
-use crate::node::files_of;
-use lsfs_terminal::exit::DamageFound;
 
 /// Read all records of a stopped node, and say what is damaged
 ///
@@ -42,8 +41,7 @@ pub(super) fn run(args: &FsckArgs) -> anyhow::Result<()> {
             );
             continue;
         }
-        let options = LogOptions { first_index: 0, ..LogOptions::default() };
-        let checked = RaftLog::open_in(env.clone(), part, options).and_then(|log| {
+        let checked = open_stopped(&env, part).and_then(|log| {
             let (lost, next) = (log.check()?, log.next_index()?);
             log.stop()?;
             Ok((lost, next))

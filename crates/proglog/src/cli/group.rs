@@ -1,13 +1,13 @@
 //! `proglog group`: consumer groups, and how far they have read.
 
 use hyper::Method;
+use proglog_node::api::{GroupChange, GroupInfo, GroupOffset, GroupSummary, Groups};
 
 use super::exit::{No, WrongUsage};
 use super::http::{call, get, in_path};
 use super::start::StartArg;
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
-use crate::api::{GroupChange, GroupInfo, GroupOffset, GroupSummary, Groups};
 
 /// Show consumer groups; move and delete them
 #[derive(Debug, clap::Args)]

@@ -2,12 +2,12 @@
 
 use hyper::Method;
 use lsfs_terminal::exit::with_own_commands;
+use proglog_node::api::{Health, LostRecords, PartitionRecovery, RecoverPartition};
 
-use super::cluster::PartitionArg;
 use super::exit::No;
 use super::http::{Answer, call, get};
+use super::partition_arg::PartitionArg;
 use super::topic::{Out, in_line};
-use crate::api::{Health, LostRecords, PartitionRecovery, RecoverPartition};
 
 pub(super) const HEALTH_PATH: &str = "/v1/cluster/health";
 
@@ -63,7 +63,8 @@ pub(super) async fn recover(RecoverArgs { partition, yes, out, .. }: &RecoverArg
     }
     let mut outcome = Ok(());
     for PartitionArg { topic, number } in partitions {
-        let asked = RecoverPartition { topic, partition: number, apply: *yes };
+        let mut asked = RecoverPartition::default();
+        (asked.topic, asked.partition, asked.apply) = (topic, number, *yes);
         if let Err(error) = out.call(Method::POST, "/v1/cluster/recover", Some(&asked), in_words).await
             && let Err(earlier) = std::mem::replace(&mut outcome, Err(error))
         {
@@ -74,8 +75,17 @@ pub(super) async fn recover(RecoverArgs { partition, yes, out, .. }: &RecoverArg
 }
 
 fn in_words(recovery: PartitionRecovery) -> String {
-    let PartitionRecovery { topic, partition, node, next_offset, lost, may_lose_from, silent, is_applied } =
-        recovery;
+    let PartitionRecovery {
+        topic,
+        partition,
+        node,
+        next_offset,
+        lost,
+        may_lose_from,
+        silent,
+        is_applied,
+        ..
+    } = recovery;
     let goes = if is_applied { "goes" } else { "would go" };
     let mut lines = vec![format!(
         "{topic}/{partition} {goes} on from the copy on {}, which ends before offset {next_offset}",

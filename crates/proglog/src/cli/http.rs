@@ -9,16 +9,17 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use proglog_kafka::client::Credentials;
+use proglog_node::api::ApiError;
+use proglog_wire::socket::BoxStream;
+use proglog_wire::tls::explain;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::exit::{No, WrongUsage};
 use super::server_arg::ServerArg;
-use crate::api::ApiError;
-use crate::client::Credentials;
-use crate::socket::BoxStream;
-use crate::tls::explain;
 
 /// A server that does not answer within this time is gone.
 const ANSWER_TIME: Duration = Duration::from_secs(60);
@@ -159,12 +160,6 @@ async fn send_to(
 
 /// A name as part of a path.
 pub(super) fn in_path(name: &str) -> String {
-    let mut path = String::new();
-    for byte in name.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'.' | b'_' | b'-' => path.push(byte.into()),
-            _ => path.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    path
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }

@@ -7,19 +7,19 @@ use hyper::Method;
 use lsfs_log::{Log, LogRecords};
 use lsfs_terminal::progress;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs};
+use proglog_kafka::client::{Producer, ProducerOptions};
+use proglog_node::api::{NewTopic, TopicChange};
+use proglog_node::meta::{CLEANUP_POLICY, REMOTE_ENABLE};
+use proglog_node::node::{DEFAULT_TOPIC, partition_of};
+use proglog_partition::partition::{Command, DECOMPRESSED_BYTES_MAX};
+use proglog_replication::raft::ASIDE_MARK;
+use proglog_server::observers::{BackupReader, ObserverError};
+use proglog_wire::batch::{Batch, Compression, NewRecord, RecordHeader};
 
 use super::exit::WrongUsage;
 use super::http::{call, in_path};
 use super::produce::Summary;
 use super::{ServerArg, runtime};
-use crate::api::{NewTopic, TopicChange};
-use crate::batch::{Batch, Compression, NewRecord, RecordHeader};
-use crate::client::{Producer, ProducerOptions};
-use crate::meta::{CLEANUP_POLICY, REMOTE_ENABLE};
-use crate::node::{DEFAULT_TOPIC, partition_of};
-use crate::observers::{BackupReader, ObserverError};
-use crate::partition::{Command, DECOMPRESSED_BYTES_MAX};
-use crate::raft::ASIDE_MARK;
 
 /// Append the records of a log on this machine to a topic
 ///

@@ -1,7 +1,7 @@
 //! The command `proglog`: a server, and everything that a shell does with one.
 //!
 //! Each subcommand has a module of its own, with its arguments (whose doc comments are the help text) and a `run` function.
-//! `produce`, `consume` and `bench` use the [client](crate::client), the others the HTTP interface (`http`). The command
+//! `produce`, `consume` and `bench` use the [client](proglog_kafka::client), the others the HTTP interface (`http`). The command
 //! `lsfs` has some of them, too: hence [`Program`].
 
 mod acl;
@@ -21,6 +21,7 @@ mod import;
 mod names;
 mod observer;
 mod observer_config;
+mod partition_arg;
 mod port_owner;
 mod produce;
 mod recover;
@@ -46,7 +47,11 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::{CommandFactory, Parser, Subcommand};
 use lsfs_terminal::stop::StopRequest;
+use proglog_partition::tier::StoreOptions;
+use proglog_server::doors::{OtherDoors, Signers};
 use tokio::net::unix::pipe;
+
+use server_arg::ServerArg;
 
 pub use cluster::ClusterArgs;
 pub use consume::ConsumeArgs;
@@ -55,14 +60,10 @@ pub use names::{group_names, topic_names};
 pub use produce::ProduceArgs;
 pub use recover::RecoverArgs;
 pub use serve::ServeArgs;
-use server_arg::ServerArg;
 pub use status::StatusArgs;
 pub use store::read_store;
 pub use topic::TopicArgs;
 pub use verified::tell_node;
-
-use crate::doors::{OtherDoors, Signers};
-use crate::tier::StoreOptions;
 
 /// The program that runs a subcommand, as it calls itself.
 #[derive(Clone, Copy, Debug)]

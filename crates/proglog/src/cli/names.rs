@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::{Args, FromArgMatches};
+use proglog_node::api::{Groups, Topics};
 use serde::de::DeserializeOwned;
 
 use super::{ServerArg, http, runtime};
-use crate::api::{Groups, Topics};
 
 /// The shell stands still meanwhile.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -1,12 +1,12 @@
 //! `proglog observer`: the observers of a node, and how far they have come.
 
 use hyper::Method;
+use proglog_node::api::{ObserverInfo, Observers, Replay};
 
 use super::http::{call, in_path};
 use super::start::StartArg;
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
-use crate::api::{ObserverInfo, Observers, Replay};
 
 /// Show, replay and remove the observers of a server
 ///

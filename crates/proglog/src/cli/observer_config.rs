@@ -1,15 +1,15 @@
 //! The tables `[observers.NAME]` of the configuration file.
 
+use proglog_node::node::Node;
+use proglog_server::observers::{
+    Alerts, Analytics, Backup, Counts, Forward, LogEventPublisher, ObserverError, ObserverOptions, Period,
+    PublisherError,
+};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use super::start::StartArg;
-use crate::node::Node;
-use crate::observers::{
-    Alerts, Analytics, Backup, Counts, Forward, LogEventPublisher, ObserverError, ObserverOptions, Period,
-    PublisherError,
-};
 
 /// An observer that a server is to run.
 #[derive(Clone)]

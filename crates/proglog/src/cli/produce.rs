@@ -14,13 +14,13 @@ use lsfs_terminal::lines::LineReader;
 use lsfs_terminal::progress;
 use lsfs_terminal::stop::StopRequest;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs, transferred};
+use proglog_kafka::client::{Producer, ProducerOptions};
+use proglog_node::node::DEFAULT_TOPIC;
+use proglog_wire::batch::{Compression, NewRecord};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
 use super::{ServerArg, runtime, unless_stopped};
-use crate::batch::{Compression, NewRecord};
-use crate::client::{Producer, ProducerOptions};
-use crate::node::DEFAULT_TOPIC;
 
 /// The longest line. A server may allow less.
 const LINE_BYTES_MAX: u64 = 64 << 20;

@@ -8,6 +8,9 @@ use futures_util::future::join_all;
 use lsfs::Env;
 use lsfs_terminal::output;
 use lsfs_terminal::summary::counted;
+use proglog_node::meta::ClusterNode;
+use proglog_node::node::{RecoveredPartition, Recovery, create_closed_dir};
+use proglog_partition::tier::StoreOptions;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -15,9 +18,6 @@ use super::exit::{InUse, No};
 use super::store::{read_store, store_flags};
 use super::topic::{in_line, table};
 use super::{Program, runtime};
-use crate::meta::ClusterNode;
-use crate::node::{RecoveredPartition, Recovery, create_closed_dir};
-use crate::tier::StoreOptions;
 
 /// A node that runs takes a connection within this time.
 const CONNECT_TIME: Duration = Duration::from_secs(2);

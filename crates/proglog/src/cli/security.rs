@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use proglog_node::access::Policy;
+use proglog_node::node::Node;
+use proglog_wire::threads::blocking;
+use proglog_wire::tls::{Port, ServerPems, ServerTls};
 use prometheus_client::metrics::counter::Counter;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 
 use super::exit::WrongUsage;
 use super::server_arg::{SECURITY, read_pem, read_text};
-use crate::access::Policy;
-use crate::node::Node;
-use crate::threads::blocking;
-use crate::tls::{Port, ServerPems, ServerTls};
 
 /// Files count when two such looks have found the same: somebody may be writing them.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -1,13 +1,12 @@
 //! `proglog serve`: a node that clients can reach.
 
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use anyhow::{Context, anyhow};
 use clap::builder::BoolishValueParser;
@@ -15,6 +14,16 @@ use lsfs::Env;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
+use proglog_node::meta::{LEVEL, PARTITIONS_MAX};
+use proglog_node::node::{
+    ClusterOptions, Defaults, Node, NodeOptions, create_closed_dir, is_in_use, is_node,
+};
+use proglog_partition::tier::StoreOptions;
+use proglog_replication::cluster::{Contact, Tcp, accept};
+use proglog_server::doors::{OtherDoors, Server, ServerOptions, Signers};
+use proglog_server::observers::LogEventPublisher;
+use proglog_wire::socket;
+use proglog_wire::threads::Threads;
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -27,14 +36,6 @@ use super::port_owner::port_owner;
 use super::security::{Secured, SecurityArgs};
 use super::store::{StoreArgs, YES};
 use super::{Program, config, stopped};
-use crate::cluster::{Contact, Tcp, accept};
-use crate::doors::{OtherDoors, Server, ServerOptions, Signers};
-use crate::meta::{LEVEL, PARTITIONS_MAX};
-use crate::node::{ClusterOptions, Defaults, Node, NodeOptions, create_closed_dir, is_in_use, is_node};
-use crate::observers::LogEventPublisher;
-use crate::socket;
-use crate::threads::Threads;
-use crate::tier::StoreOptions;
 
 /// Where a server with the default settings is reached.
 pub(super) const RPC_PORT: u16 = lsfs_terminal::node::PORT;
@@ -292,7 +293,7 @@ pub(super) fn run(
         }
     });
     let Some(node) = node.transpose()? else { return Ok(()) };
-    node.set_defaults(defaults);
+    node.admin().set_defaults(defaults);
     if let Some(seconds) = args.replica_wait_seconds {
         node.set_replica_wait(Duration::from_secs(seconds.into()));
     }
@@ -331,11 +332,11 @@ pub(super) fn run(
             let opened = runtime.block_on(async { timeout(RECOVERY_TIME, node.has_lost_nothing()).await });
             let outcome = match opened {
                 // Only the others can tell whether they have gone on without something.
-                Ok(true) if !node.is_only_one() => {
+                Ok(true) if !node.membership().is_only_one() => {
                     format!("its logs verify; {} ms", begun.elapsed().as_millis())
                 }
                 Ok(true) => format!("nothing acknowledged was lost; {} ms", begun.elapsed().as_millis()),
-                Ok(false) if !node.is_only_one() => {
+                Ok(false) if !node.membership().is_only_one() => {
                     format!("some logs need the other nodes: see {} status", program.as_typed())
                 }
                 Ok(false) => format!("some records cannot be read: see {} status", program.as_typed()),

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use lsfs_terminal::node;
+use proglog_kafka::client::{Client, ClientError, Credentials, Security};
+use proglog_wire::tls::{ClientTls, Pem};
 
 use super::exit::WrongUsage;
-use crate::client::{Client, ClientError, Credentials, Security};
-use crate::tls::{ClientTls, Pem};
 
 pub(super) const SECURITY: &str = "Security";
 /// A server that starts serves within this time, unless it has many partitions.

@@ -1,8 +1,9 @@
 //! `proglog servers`: the nodes of a cluster.
 
+use proglog_node::api::{Cluster, NodeInfo};
+
 use super::runtime;
 use super::topic::{Out, table};
-use crate::api::{Cluster, NodeInfo};
 
 /// Show the nodes of a cluster
 #[derive(Debug, clap::Args)]

@@ -4,9 +4,8 @@ use std::str::FromStr;
 
 use jiff::civil::{DateTime, Time};
 use jiff::{Timestamp, ZonedDateTime};
-
-use crate::client::Start;
-use crate::observers::milliseconds;
+use proglog_kafka::client::Start;
+use proglog_server::observers::milliseconds;
 
 /// `beginning`, `end`, an offset, a number before the end, or a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,11 +6,11 @@ use hyper::Method;
 use lsfs_terminal::exit::NO;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
+use proglog_node::api::{ClusterSize, Status, StatusFinding};
 
 use super::http::call;
 use super::topic::{Out, in_line};
 use super::{Program, report, runtime};
-use crate::api::{ClusterSize, Status, StatusFinding};
 
 /// Say whether the cluster is healthy
 ///

@@ -7,12 +7,12 @@ use std::time::Duration;
 use clap::builder::BoolishValueParser;
 use lsfs::Env;
 use lsfs_terminal::size::ByteSize;
+use proglog_node::node::Identity;
+use proglog_partition::tier::{NAMESPACE, OWN_STORE_DIR, StoreOptions, Tier};
 use serde::Deserialize;
 
 use super::Program;
 use super::exit::WrongUsage;
-use crate::node::Identity;
-use crate::tier::{NAMESPACE, OWN_STORE_DIR, StoreOptions, Tier};
 
 /// What a flag that can be turned off takes.
 pub(super) const YES: &str = "true|false";

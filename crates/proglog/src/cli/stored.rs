@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::bail;
+use proglog_kafka::client::{Fetched, Start};
+use proglog_partition::partition::find_stored_time;
+use proglog_partition::tier::{Ends, Folder, StoreOptions, Tier};
 
 use super::exit::No;
-use crate::client::{Fetched, Start};
-use crate::partition::find_stored_time;
-use crate::tier::{Ends, Folder, StoreOptions, Tier};
 
 /// What is read at a time.
 const READ_BYTES: usize = 4 << 20;

@@ -9,11 +9,11 @@ use anyhow::anyhow;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
+use proglog_node::api::{ClusterFigures, Histogram, LogFigures, NodeFigures};
 use tokio::time::{sleep, timeout};
 
 use super::topic::{Out, in_line, table};
 use super::{http, runtime, stopped};
-use crate::api::{ClusterFigures, Histogram, LogFigures, NodeFigures};
 
 /// Codes for the terminal: to its second screen, without a cursor and with long lines cut; and back.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";

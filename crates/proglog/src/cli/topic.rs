@@ -6,6 +6,11 @@ use hyper::Method;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::spaced;
+use proglog_kafka::client::Start;
+use proglog_node::api::{
+    NewTopic, TopicChange, TopicInfo, TopicSummary, Topics, Trim, Trimmed, in_largest_unit,
+};
+use proglog_node::node::DEFAULT_TOPIC;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -13,9 +18,6 @@ use super::exit::{No, WrongUsage};
 use super::http::{Answer, call, in_path};
 use super::start::StartArg;
 use super::{ServerArg, runtime};
-use crate::api::{NewTopic, TopicChange, TopicInfo, TopicSummary, Topics, Trim, Trimmed, in_largest_unit};
-use crate::client::Start;
-use crate::node::DEFAULT_TOPIC;
 
 /// Show topics; make, change and delete them
 #[derive(Debug, clap::Args)]
@@ -193,7 +195,7 @@ fn setting(text: &str) -> Result<(String, String), String> {
 
 /// What Kafka's plain number is for `7d` or `90 min`. What is neither goes to the server, which says what it expects.
 fn milliseconds(value: &str) -> Option<String> {
-    Some(format!("{:.0}", crate::observers::milliseconds(value)?))
+    Some(format!("{:.0}", proglog_server::observers::milliseconds(value)?))
 }
 
 /// The same for `10GiB`.

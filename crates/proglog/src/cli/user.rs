@@ -3,13 +3,13 @@
 use std::io::{self, IsTerminal};
 
 use hyper::Method;
+use proglog_node::api::{Acls, AddedSecret, NewSecret, RuleInfo, S3Key, Users};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::de::DeserializeOwned;
 
 use super::http::{call, check_private, in_path};
 use super::topic::{Out, table};
 use super::{ServerArg, runtime};
-use crate::api::{Acls, AddedSecret, NewSecret, RuleInfo, S3Key, Users};
 
 /// Add, remove and show users with tokens or passwords
 ///
@@ -88,7 +88,7 @@ Examples:
 }
 
 fn milliseconds(text: &str) -> Result<u64, &'static str> {
-    let time = crate::observers::milliseconds(text).filter(|time| *time >= 1.0);
+    let time = proglog_server::observers::milliseconds(text).filter(|time| *time >= 1.0);
     time.map(|time| time as u64).ok_or("expected a time such as 90s, 12h or 30d")
 }
 

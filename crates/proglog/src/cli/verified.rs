@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Parser;
 use hyper::Method;
+use proglog_node::api::Findings;
 use tokio::time::timeout;
 
 use super::serve::{ADDRESS_FILE, from_here};
 use super::server_arg::{ServerArg, read_text};
 use super::{http, runtime};
-use crate::api::Findings;
 
 /// A verification does not wait longer for a node that hangs.
 const TELL_TIME: Duration = Duration::from_secs(5);

@@ -19,6 +19,10 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
 use seekfs::{Error, SeekFs, View};
 use serde_json::json;
 use tokio::time::timeout;
@@ -214,9 +218,13 @@ async fn metrics(State(fs): State<SeekFs>) -> String {
         ("disk_extents", "Extents on the disk", stats.disk_extents),
         ("memory_bytes", "Bytes of extents in memory", stats.memory_bytes),
     ];
-    let line = |(name, help, value): (&str, &str, u64)| {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        format!("# HELP seekfs_{name} {help}\n# TYPE seekfs_{name} {kind}\nseekfs_{name} {value}\n")
-    };
-    counters.map(line).concat()
+    let (mut registry, mut text) = (Registry::with_prefix("seekfs"), String::new());
+    for (name, help, value) in counters {
+        match name.strip_suffix("_total") {
+            Some(name) => registry.register(name, help, ConstCounter::new(value)),
+            None => registry.register(name, help, ConstGauge::new(value)),
+        }
+    }
+    prometheus_text::encode(&mut text, &registry).expect("a string takes all text");
+    text
 }

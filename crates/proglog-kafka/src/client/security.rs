@@ -1,0 +1,59 @@
+//! How a client protects its connections, and says who it is.
+
+use std::io;
+
+use proglog_wire::socket::BoxStream;
+use proglog_wire::tls::ClientTls;
+use tokio::net::TcpStream;
+
+/// How a client connects. The default is plain text, and no name.
+///
+/// ```no_run
+/// # mod proglog { pub use proglog_kafka::*; pub use proglog_wire::*; }
+/// use proglog::client::{Client, Credentials, Security};
+/// use proglog::tls::{ClientTls, Pem};
+///
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let ca = Pem { name: "ca.pem".to_string(), bytes: std::fs::read("ca.pem")? };
+/// let security = Security {
+///     tls: Some(ClientTls::new(&ca, None)?),
+///     credentials: Some(Credentials::Token(std::env::var("PROGLOG_TOKEN")?)),
+/// };
+/// let client = Client::connect_with("node-1:8400", security).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Default)]
+pub struct Security {
+    /// Whom it trusts, and its certificate if it has one.
+    pub tls: Option<ClientTls>,
+    /// What it logs in with. That name counts instead of a certificate's.
+    pub credentials: Option<Credentials>,
+}
+
+/// A secret of a user.
+#[derive(Clone)]
+pub enum Credentials {
+    /// It is proved by SCRAM-SHA-256.
+    Password {
+        /// The user's name.
+        user: String,
+        /// Its password.
+        password: String,
+    },
+    /// What `proglog user add` has printed. It is sent by OAUTHBEARER.
+    Token(String),
+}
+
+impl Security {
+    /// Connects to an address.
+    #[doc(hidden)]
+    pub async fn connect(&self, address: &str) -> io::Result<BoxStream> {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        match &self.tls {
+            Some(tls) => tls.connect(address, socket).await,
+            None => Ok(Box::new(socket)),
+        }
+    }
+}

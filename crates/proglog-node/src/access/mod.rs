@@ -1,0 +1,18 @@
+//! Who is who, and who may do what: rules, secrets and callers, as plain values.
+//!
+//! The meta log keeps rules and users, and the node decides by them. The reasons are in `docs/design/0017-security.md`.
+//!
+//! **Invariants.** A rule that denies wins over all that allow. Nothing here prints a secret or its hash.
+
+mod caller;
+mod policy;
+mod rule;
+mod secret;
+
+pub use caller::Caller;
+pub use caller::Denied;
+pub use caller::Proof;
+pub use policy::{Policy, PolicyFault};
+pub use rule::{ANONYMOUS, Action, RULES_MAX, Resource, ResourceKind, Rule, RuleFault, Rules};
+pub(crate) use secret::user_of_token;
+pub use secret::{ClusterKey, Secret};

@@ -1,0 +1,145 @@
+//! Policy files: a rule in each line, as `p, PRINCIPAL, RESOURCE, ACTION[, deny]`.
+
+use std::collections::BTreeSet;
+
+use proglog_wire::scram::Hash;
+
+use super::rule::{RULES_MAX, Rule, RuleFault};
+
+/// What a policy file says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Policy {
+    #[doc(hidden)]
+    pub rules: BTreeSet<Rule>,
+    /// The SHA-256 of its text.
+    pub(crate) digest: Vec<u8>,
+}
+
+/// Why a text is no policy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PolicyFault {
+    /// A line is no rule.
+    #[error("line {0}: {1}")]
+    Line(usize, RuleFault),
+    /// It may be a file that is being written.
+    #[error(
+        "it has no rule, which could allow everything to everybody; if that is meant, write the line `{NO_RULES}`"
+    )]
+    Empty,
+    /// It is too long.
+    #[error("it has {0} rules, and {RULES_MAX} are possible: use prefixes")]
+    TooMany(usize),
+}
+
+/// The line by which a file says that it is meant to be without rules.
+const NO_RULES: &str = "# no rules";
+
+impl Policy {
+    /// Reads the text of a file.
+    ///
+    /// # Errors
+    /// If any line is wrong: without it, the others could allow too much.
+    pub fn parse(text: &str) -> Result<Policy, PolicyFault> {
+        let lines =
+            text.trim_start_matches('\u{FEFF}').lines().flat_map(|line| line.split('\r')).map(str::trim);
+        let mut rules = BTreeSet::new();
+        for (number, line) in (1..).zip(lines.clone()).filter(|(_, line)| !line.starts_with('#')) {
+            rules.extend(parse_line(line).map_err(|fault| PolicyFault::Line(number, fault))?);
+        }
+        match rules.len() {
+            0 if !{ lines }.any(|line| line == NO_RULES) => Err(PolicyFault::Empty),
+            count if count > RULES_MAX => Err(PolicyFault::TooMany(count)),
+            _ => Ok(Policy { rules, digest: Hash::Sha256.of(text.as_bytes()) }),
+        }
+    }
+}
+
+fn parse_line(line: &str) -> Result<Vec<Rule>, RuleFault> {
+    let mut is_quoted = false;
+    let fields = line.split(|letter| {
+        is_quoted ^= letter == '"';
+        letter == ',' && !is_quoted
+    });
+    let fields: Vec<&str> = fields.map(|field| field.trim().trim_matches('"')).collect();
+    match fields[..] {
+        // Spreadsheets write empty cells.
+        _ if fields.iter().all(|field| field.is_empty()) => Ok(Vec::new()),
+        ["p", principal, resource, action] | ["p", principal, resource, action, "allow" | ""] => {
+            Rule::parse(principal, resource, action, false)
+        }
+        ["p", principal, resource, action, "deny"] => Rule::parse(principal, resource, action, true),
+        _ => Err(RuleFault(
+            "expected `p, PRINCIPAL, RESOURCE, ACTION`, perhaps followed by `, deny`".to_string(),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rule::Action::{Admin, Consume, Delete, Describe, Produce};
+    use super::super::rule::{Resource, Rules};
+    use super::*;
+
+    #[test]
+    fn rules_allow_what_they_say_and_nothing_near_it() {
+        let text = "\u{FEFF}# the shop\r\n\r\np, root, *, admin\np, shop, orders, produce,\np, report, orders-*, consume\n\
+            p, report, topic:orders-secret, consume, deny\np, *, news, consume\np, *, vault*, admin, deny\n\
+            p, anonymous, v*, consume\np, \"Doe, J.\", group:ü*, consume\np, User:all, *, produce";
+        let rules: Rules = Policy::parse(text).unwrap().rules.iter().collect();
+        let (topic, group) = (Resource::topic, Resource::group);
+        for (principal, action, resource, expected) in [
+            ("root", Admin, Resource::CLUSTER, true),
+            ("root", Delete, topic("orders"), true),
+            ("root", Describe, topic("vault"), false),
+            ("shop", Produce, topic("orders"), true),
+            ("shop", Describe, topic("orders"), true),
+            ("shop", Consume, topic("orders"), false),
+            ("shop", Describe, group("orders"), false),
+            ("shop", Produce, topic("orders-eu"), false),
+            ("shop", Produce, topic("order"), false),
+            ("shop", Produce, topic("*"), false),
+            ("sho", Produce, topic("orders"), false),
+            ("shop2", Produce, topic("orders"), false),
+            ("report", Consume, topic("orders"), false),
+            ("report", Consume, topic("orders-"), true),
+            ("report", Consume, topic("orders-secret"), false),
+            ("report", Describe, topic("orders-secret"), true),
+            ("report", Consume, topic("orders-secrets"), true),
+            ("anybody", Consume, topic("news"), true),
+            ("anonymous", Consume, topic("news"), false),
+            ("anonymous", Consume, topic("views"), true),
+            ("anonymous", Consume, topic("vault"), false),
+            ("Doe, J.", Consume, group("über"), true),
+            ("all", Produce, topic("any"), true),
+            ("all", Describe, Resource::CLUSTER, false),
+        ] {
+            assert_eq!(rules.allow(principal, action, resource), expected, "{principal} {action} {resource}");
+        }
+        assert!(Rules::default().allow("anonymous", Admin, Resource::CLUSTER));
+    }
+
+    #[test]
+    fn a_line_that_could_never_match_is_an_error() {
+        for line in [
+            "p, a, t",
+            "g, a, t, produce",
+            "p, , t, produce",
+            "p, a*, t, produce",
+            "p, a, , produce",
+            "p, a, topic:, produce",
+            "p, a, t*x, produce",
+            "p, a, groups:g, consume",
+            "p, a, group: g, consume",
+            "p, a, group:g, produce",
+            "p, a, t, write",
+            "p, a, t, produce, dny",
+            "p, a\u{1b}, t, produce",
+            "p, \"a, t, produce",
+        ] {
+            let parsed = Policy::parse(&format!("p, root, *, admin\n{line}"));
+            assert!(matches!(parsed, Err(PolicyFault::Line(2, _))), "{line}: {parsed:?}");
+        }
+        assert_eq!(Policy::parse("# the shop\n"), Err(PolicyFault::Empty));
+        assert!(Policy::parse("# no rules\n").unwrap().rules.is_empty());
+    }
+}

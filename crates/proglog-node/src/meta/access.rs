@@ -1,0 +1,327 @@
+//! Users and rules, as part of the meta state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+use serde::{Deserialize, Serialize};
+
+use super::lists::{put_list, put_text, take_list};
+use crate::access::{ANONYMOUS, Action, ClusterKey, Policy, RULES_MAX, Resource, Rule, Rules, Secret};
+
+const ADD_SECRET: u32 = 1;
+const REMOVE_USER: u32 = 2;
+const CHANGE_RULES: u32 = 3;
+const SET_POLICY: u32 = 4;
+const KEEP_NEWEST: u32 = 5;
+
+const USERS_MAX: usize = 10_000;
+/// The most secrets of one user. Several let a new token come into use before the old one expires.
+const SECRETS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 128;
+
+/// A change of users or rules.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccessChange {
+    /// Gives a user a password or one more token, and makes the user if it is new.
+    AddSecret {
+        /// Its name.
+        user: String,
+        /// The hash.
+        secret: Secret,
+        /// Whether all its other secrets go. Else only an earlier password does, for a new one.
+        replaces: bool,
+        /// Its secrets that have expired by this time go, too.
+        time_ms: i64,
+        /// It becomes the cluster's, if that has none yet.
+        key: ClusterKey,
+    },
+    /// Forgets a user's secrets. Rules for its name stay: a certificate may have the same.
+    RemoveUser(String),
+    /// Forgets all secrets of a user but the last one.
+    KeepNewest(String),
+    /// Adds and removes rules, all or none.
+    ChangeRules {
+        /// The principal that asks. It must be an admin afterwards.
+        by: String,
+        /// New rules.
+        add: BTreeSet<Rule>,
+        /// Rules that go.
+        remove: BTreeSet<Rule>,
+    },
+    /// Replaces what policy files have said.
+    SetPolicy {
+        /// The node that has read the file.
+        node: u64,
+        /// What it says.
+        policy: Policy,
+    },
+}
+
+/// Why users and rules stay as they are.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum AccessRefused {
+    /// The name cannot be that of a user.
+    #[error(
+        "the name of a user has 1 to {NAME_BYTES_MAX} of the letters a-z, A-Z, 0-9, '.', '_' and '-', and is not {ANONYMOUS}"
+    )]
+    Name,
+    /// There is no such user.
+    #[error("there is no user {0}")]
+    NoUser(String),
+    /// There is no such rule.
+    #[error("there is no rule `{0}`")]
+    NoRule(String),
+    /// Only a file takes back what a file has said.
+    #[error("the rule `{0}` is of the policy file: remove it there")]
+    OfFile(String),
+    /// Nobody might be left to undo it.
+    #[error(
+        "after this, {0} could not change rules any more: first run `proglog acl add {0} '*' admin`, or let another admin do it"
+    )]
+    LockOut(String),
+    /// The same for a caller without a name, who should not be made an admin.
+    #[error(
+        "after this, you could not change rules any more, since you have no name: run `proglog user add root > root.token`, and then \
+         `proglog acl add root '*' admin --token-file root.token`"
+    )]
+    Nameless,
+    /// Its secrets may be the last way in.
+    #[error(
+        "{0} cannot remove itself: let another admin do it, or run `proglog user add {0} --replace` for a new secret"
+    )]
+    OwnUser(String),
+    /// A limit is reached.
+    #[error(
+        "there can be {USERS_MAX} users with {SECRETS_MAX} secrets each, and {RULES_MAX} rules: remove or replace some"
+    )]
+    TooMany,
+}
+
+/// Who is who, and who may do what.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    key: ClusterKey,
+    users: BTreeMap<String, Vec<Secret>>,
+    added: BTreeSet<Rule>,
+    of_file: BTreeSet<Rule>,
+    /// The digest of the policy file that each node has read last.
+    files: BTreeMap<u64, Vec<u8>>,
+    /// Both kinds of rules, for decisions.
+    rules: Rules,
+}
+
+impl Access {
+    /// It comes with the first user.
+    pub(crate) fn key(&self) -> &ClusterKey {
+        &self.key
+    }
+
+    /// The secrets of each user.
+    #[doc(hidden)]
+    pub fn users(&self) -> &BTreeMap<String, Vec<Secret>> {
+        &self.users
+    }
+
+    /// The secrets of a user; none if it is unknown.
+    pub(crate) fn secrets(&self, user: &str) -> &[Secret] {
+        self.users.get(user).map_or(&[], Vec::as_slice)
+    }
+
+    /// What the rules allow.
+    pub fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    /// Each rule, and whether it is of a policy file.
+    #[doc(hidden)]
+    pub fn listed(&self) -> impl Iterator<Item = (&Rule, bool)> {
+        self.added.union(&self.of_file).map(|rule| (rule, self.of_file.contains(rule)))
+    }
+
+    /// Whether this is the file that a node has read last.
+    pub(crate) fn has_policy(&self, node: u64, policy: &Policy) -> bool {
+        self.files.get(&node) == Some(&policy.digest)
+    }
+
+    /// If a change is refused, nothing has changed.
+    pub(super) fn apply(&mut self, change: AccessChange) -> Result<(), AccessRefused> {
+        match change {
+            AccessChange::AddSecret { user, secret, replaces, time_ms, key } => {
+                let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+                if !(1..=NAME_BYTES_MAX).contains(&user.len())
+                    || !user.bytes().all(is_allowed)
+                    || user == ANONYMOUS
+                {
+                    return Err(AccessRefused::Name);
+                }
+                let mut secrets = if replaces { Vec::new() } else { self.secrets(&user).to_vec() };
+                secrets
+                    .retain(|old| old.is_valid_at(time_ms) && !(old.is_password() && secret.is_password()));
+                secrets.push(secret);
+                if secrets.len() > SECRETS_MAX
+                    || self.users.len() >= USERS_MAX && !self.users.contains_key(&user)
+                {
+                    return Err(AccessRefused::TooMany);
+                }
+                self.users.insert(user, secrets);
+                if self.key.0.is_empty() {
+                    self.key = key;
+                }
+            }
+            AccessChange::RemoveUser(user) => {
+                drop(self.users.remove(&user).ok_or(AccessRefused::NoUser(user))?)
+            }
+            AccessChange::KeepNewest(user) => {
+                let secrets = self.users.get_mut(&user).ok_or(AccessRefused::NoUser(user))?;
+                secrets.drain(..secrets.len().saturating_sub(1));
+            }
+            AccessChange::ChangeRules { by, add, remove } => {
+                if let Some(rule) = remove.intersection(&self.of_file).next() {
+                    return Err(AccessRefused::OfFile(rule.to_string()));
+                }
+                if let Some(rule) = remove.first().filter(|_| remove.is_disjoint(&self.added)) {
+                    return Err(AccessRefused::NoRule(rule.to_string()));
+                }
+                let added = &(&self.added - &remove) | &add;
+                if added.len() > RULES_MAX {
+                    return Err(AccessRefused::TooMany);
+                }
+                let rules: Rules = added.union(&self.of_file).collect();
+                // Before, too: another admin may have taken its right while this was on its way.
+                if [&self.rules, &rules]
+                    .iter()
+                    .any(|rules| !rules.allow(&by, Action::Admin, Resource::CLUSTER))
+                {
+                    return Err(if by == ANONYMOUS {
+                        AccessRefused::Nameless
+                    } else {
+                        AccessRefused::LockOut(by)
+                    });
+                }
+                (self.added, self.rules) = (added, rules);
+            }
+            AccessChange::SetPolicy { node, policy } => {
+                self.files.insert(node, policy.digest);
+                self.of_file = policy.rules;
+                // The file takes these over. Else one would stay unseen when its line goes.
+                self.added = &self.added - &self.of_file;
+                self.rules = self.added.union(&self.of_file).collect();
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn encode(&self, out: &mut FieldWriter) {
+        out.put_bytes(&self.key.0);
+        put_list(out, &self.users, |out, (name, secrets)| {
+            put_text(out, name);
+            put_list(out, secrets, |out, secret| secret.encode(out));
+        });
+        put_rules(out, &self.added);
+        put_rules(out, &self.of_file);
+        put_list(out, &self.files, |out, (node, digest)| {
+            out.put_u64(*node);
+            out.put_bytes(digest);
+        });
+    }
+
+    pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<Access, StateFault> {
+        let key = ClusterKey(fields.bytes("key of the cluster")?.to_vec());
+        let users = take_list(fields, "users", |fields| {
+            Ok((fields.string("user")?, take_list(fields, "secrets", Secret::decode)?))
+        })?;
+        let (added, of_file) = (take_rules(fields)?, take_rules(fields)?);
+        let files = take_list(fields, "policy files", |fields| {
+            Ok((fields.u64("node id")?, fields.bytes("digest")?.to_vec()))
+        })?;
+        let rules = added.union(&of_file).collect();
+        Ok(Access {
+            key,
+            users: users.into_iter().collect(),
+            added,
+            of_file,
+            files: files.into_iter().collect(),
+            rules,
+        })
+    }
+}
+
+fn put_rules(out: &mut FieldWriter, rules: &BTreeSet<Rule>) {
+    put_list(out, rules, |out, rule| {
+        [&rule.principal, &rule.resource(), &rule.action.to_string()]
+            .into_iter()
+            .for_each(|text| put_text(out, text));
+        out.put_u32(rule.denies.into());
+    });
+}
+
+fn take_rules(fields: &mut FieldReader<'_>) -> Result<BTreeSet<Rule>, StateFault> {
+    let mut found = 0;
+    let rules = take_list(fields, "rules", |fields| {
+        let (principal, resource, action) =
+            (fields.string("principal")?, fields.string("resource")?, fields.string("action")?);
+        let rule = Rule::parse(&principal, &resource, &action, fields.truth("whether a rule denies")?);
+        found += 1;
+        rule.map_err(|_| StateFault::Value { field: "number of a rule", found })
+    })?;
+    Ok(rules.into_iter().flatten().collect())
+}
+
+impl AccessChange {
+    pub(super) fn encode(&self, out: &mut FieldWriter) {
+        match self {
+            AccessChange::AddSecret { user, secret, replaces, time_ms, key } => {
+                out.put_u32(ADD_SECRET);
+                put_text(out, user);
+                secret.encode(out);
+                out.put_u32((*replaces).into());
+                out.put_u64(*time_ms as u64);
+                out.put_bytes(&key.0);
+            }
+            AccessChange::RemoveUser(user) => {
+                out.put_u32(REMOVE_USER);
+                put_text(out, user);
+            }
+            AccessChange::KeepNewest(user) => {
+                out.put_u32(KEEP_NEWEST);
+                put_text(out, user);
+            }
+            AccessChange::ChangeRules { by, add, remove } => {
+                out.put_u32(CHANGE_RULES);
+                put_text(out, by);
+                put_rules(out, add);
+                put_rules(out, remove);
+            }
+            AccessChange::SetPolicy { node, policy } => {
+                out.put_u32(SET_POLICY);
+                out.put_u64(*node);
+                out.put_bytes(&policy.digest);
+                put_rules(out, &policy.rules);
+            }
+        }
+    }
+
+    pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<AccessChange, StateFault> {
+        Ok(match fields.u32("change of access")? {
+            ADD_SECRET => AccessChange::AddSecret {
+                user: fields.string("user")?,
+                secret: Secret::decode(fields)?,
+                replaces: fields.truth("whether a secret replaces others")?,
+                time_ms: fields.u64("time of a change")? as i64,
+                key: ClusterKey(fields.bytes("key of the cluster")?.to_vec()),
+            },
+            REMOVE_USER => AccessChange::RemoveUser(fields.string("user")?),
+            KEEP_NEWEST => AccessChange::KeepNewest(fields.string("user")?),
+            CHANGE_RULES => AccessChange::ChangeRules {
+                by: fields.string("principal")?,
+                add: take_rules(fields)?,
+                remove: take_rules(fields)?,
+            },
+            SET_POLICY => AccessChange::SetPolicy {
+                node: fields.u64("node id")?,
+                policy: Policy { digest: fields.bytes("digest")?.to_vec(), rules: take_rules(fields)? },
+            },
+            found => return Err(StateFault::Value { field: "change of access", found }),
+        })
+    }
+}

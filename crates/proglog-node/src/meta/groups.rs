@@ -1,0 +1,279 @@
+//! The table of consumer groups: their members, and how far they have read.
+
+use std::collections::BTreeMap;
+
+use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+
+use super::answer::Refused;
+use super::limits::{GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL};
+use super::lists::{put_list, put_text, take_list, take_partition};
+
+/// How far a group has read a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CommittedOffset {
+    /// The next offset to read.
+    pub offset: i64,
+    /// The epoch of the leader that the consumer had read from; -1 if it is unknown.
+    pub leader_epoch: i32,
+    /// Whatever the consumer wants to remember.
+    pub metadata: String,
+}
+
+/// A generation of a consumer group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Generation {
+    /// Its number. 0 for a group that has only offsets.
+    pub number: i32,
+    /// Kafka's word for what the members do: `consumer`, `connect`.
+    pub protocol_type: String,
+    /// How partitions are shared out.
+    pub protocol: String,
+    /// The member that shares them out.
+    pub leader: String,
+    /// All members.
+    pub members: Vec<GroupMember>,
+}
+
+/// A member of a consumer group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupMember {
+    /// The id that the server gave it.
+    pub id: String,
+    /// The id that it gives itself, and keeps when it is restarted; empty if it has none.
+    pub instance_id: String,
+    /// The name of the client.
+    pub client_id: String,
+    /// Where it is.
+    pub host: String,
+    /// It is taken for dead after this time without a heartbeat.
+    pub session_timeout_ms: i32,
+    /// A rebalance waits this long for it.
+    pub rebalance_timeout_ms: i32,
+    /// What it said when it joined, in the group's protocol.
+    pub metadata: Vec<u8>,
+    /// The partitions that it got, in the words of the group's protocol.
+    pub assignment: Vec<u8>,
+}
+
+impl CommittedOffset {
+    pub(super) fn encode(&self, out: &mut FieldWriter) {
+        out.put_u64(self.offset as u64);
+        out.put_u32(self.leader_epoch as u32);
+        put_text(out, &self.metadata);
+    }
+
+    pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<Self, StateFault> {
+        Ok(CommittedOffset {
+            offset: fields.u64("committed offset")? as i64,
+            leader_epoch: fields.u32("leader epoch")? as i32,
+            metadata: fields.string("metadata of an offset")?,
+        })
+    }
+}
+
+impl Generation {
+    pub(super) fn encode(&self, out: &mut FieldWriter) {
+        out.put_u32(self.number as u32);
+        [&self.protocol_type, &self.protocol, &self.leader].into_iter().for_each(|text| put_text(out, text));
+        put_list(out, &self.members, |out, member| member.encode(out));
+    }
+
+    pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<Self, StateFault> {
+        Ok(Generation {
+            number: fields.u32("generation")? as i32,
+            protocol_type: fields.string("protocol type")?,
+            protocol: fields.string("protocol")?,
+            leader: fields.string("leader of a group")?,
+            members: take_list(fields, "members", GroupMember::decode)?,
+        })
+    }
+}
+
+impl GroupMember {
+    fn encode(&self, out: &mut FieldWriter) {
+        [&self.id, &self.instance_id, &self.client_id, &self.host]
+            .into_iter()
+            .for_each(|text| put_text(out, text));
+        out.put_u32(self.session_timeout_ms as u32);
+        out.put_u32(self.rebalance_timeout_ms as u32);
+        out.put_bytes(&self.metadata);
+        out.put_bytes(&self.assignment);
+    }
+
+    fn decode(fields: &mut FieldReader<'_>) -> Result<Self, StateFault> {
+        Ok(GroupMember {
+            id: fields.string("member id")?,
+            instance_id: fields.string("instance id")?,
+            client_id: fields.string("client id")?,
+            host: fields.string("host")?,
+            session_timeout_ms: fields.u32("session timeout")? as i32,
+            rebalance_timeout_ms: fields.u32("rebalance timeout")? as i32,
+            metadata: fields.bytes("metadata of a member")?.to_vec(),
+            assignment: fields.bytes("assignment")?.to_vec(),
+        })
+    }
+}
+
+/// A consumer group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConsumerGroup {
+    /// Who is in it.
+    pub generation: Generation,
+    /// How far it has read, by topic id and partition.
+    pub offsets: BTreeMap<(u32, u32), CommittedOffset>,
+    /// When it last committed an offset or lost its last member, in milliseconds since 1970.
+    pub last_commit_ms: i64,
+}
+
+/// What the other tables say that decides how many groups there can be.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    pub(super) level: u32,
+    pub(super) has_rules: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Groups {
+    pub(super) by_id: BTreeMap<String, ConsumerGroup>,
+}
+
+impl Groups {
+    pub(super) fn set_generation(
+        &mut self,
+        group: String,
+        generation: Generation,
+        terms: Terms,
+    ) -> Result<(), Refused> {
+        self.check_room_for_group(&group, 0, terms)?;
+        let left_ms = (generation.members.is_empty() && terms.level >= KAFKA_LEVEL).then(|| self.now_ms());
+        let group = self.by_id.entry(group).or_default();
+        (group.generation, group.last_commit_ms) = (generation, left_ms.unwrap_or(group.last_commit_ms));
+        self.forget_old_groups(terms);
+        Ok(())
+    }
+
+    pub(super) fn delete_offsets(&mut self, group: String, partitions: &[(u32, u32)]) -> Result<(), Refused> {
+        let Some(found) = self.by_id.get_mut(&group) else { return Err(Refused::NoGroup(group)) };
+        found.offsets.retain(|partition, _| !partitions.contains(partition));
+        Ok(())
+    }
+
+    pub(super) fn delete(&mut self, group: String) -> Result<(), Refused> {
+        match self.by_id.get(&group) {
+            None => return Err(Refused::NoGroup(group)),
+            Some(found) if !found.generation.members.is_empty() => {
+                return Err(Refused::GroupInUse(group));
+            }
+            Some(_) => drop(self.by_id.remove(&group)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget_topic(&mut self, topic: u32) {
+        for group in self.by_id.values_mut() {
+            group.offsets.retain(|(id, _), _| *id != topic);
+        }
+    }
+
+    /// Forgets all members, and takes offsets back that lie after the end of their partition.
+    pub(super) fn begin_again(&mut self, end_of: impl Fn((u32, u32)) -> i64) {
+        for group in self.by_id.values_mut() {
+            group.generation = Generation { number: group.generation.number, ..Generation::default() };
+            for (place, committed) in
+                group.offsets.iter_mut().filter(|(place, read)| read.offset > end_of(**place))
+            {
+                (committed.offset, committed.leader_epoch) = (end_of(*place), -1);
+            }
+        }
+    }
+
+    /// A commit of an earlier generation is refused, and so is one without a generation while the group has members:
+    /// somebody else reads these partitions now.
+    pub(super) fn commit(
+        &mut self,
+        id: String,
+        generation: Option<i32>,
+        time_ms: i64,
+        offsets: Vec<(u32, u32, CommittedOffset)>,
+        terms: Terms,
+    ) -> Result<(), Refused> {
+        let present = self.by_id.get(&id).map(|group| &group.generation);
+        let has_members = present.is_some_and(|generation| !generation.members.is_empty());
+        let current = present.map_or(0, |generation| generation.number);
+        let is_current = match generation {
+            Some(found) => has_members && found == current,
+            None => !has_members,
+        };
+        if !is_current {
+            return Err(Refused::Generation { group: id, found: generation.unwrap_or(-1), current });
+        }
+        self.check_room_for_group(&id, time_ms, terms)?;
+        let group = self.by_id.entry(id).or_default();
+        group.last_commit_ms = group.last_commit_ms.max(time_ms);
+        group
+            .offsets
+            .extend(offsets.into_iter().map(|(topic, partition, offset)| ((topic, partition), offset)));
+        self.forget_old_groups(terms);
+        Ok(())
+    }
+
+    /// The group without members that has not committed for longest.
+    fn oldest_group(&self) -> Option<(&String, &ConsumerGroup)> {
+        let without_members = self.by_id.iter().filter(|(_, group)| group.generation.members.is_empty());
+        without_members.min_by_key(|(_, group)| group.last_commit_ms)
+    }
+
+    /// The state has no clock. It is as late as the last commit.
+    fn now_ms(&self) -> i64 {
+        self.by_id.values().map(|group| group.last_commit_ms).max().unwrap_or_default()
+    }
+
+    /// Below [`KAFKA_LEVEL`], a new group takes the place of the oldest. With rules, that must be idle. It is at least `time_ms`.
+    fn check_room_for_group(&self, id: &str, time_ms: i64, terms: Terms) -> Result<(), Refused> {
+        if self.by_id.len() < GROUPS_MAX
+            || self.by_id.contains_key(id)
+            || !terms.has_rules
+            || terms.level >= KAFKA_LEVEL
+        {
+            return Ok(());
+        }
+        let now_ms = self.now_ms().max(time_ms);
+        let idle = self.oldest_group().filter(|(_, group)| now_ms - group.last_commit_ms >= GROUP_IDLE_MS);
+        idle.map(drop).ok_or(Refused::TooManyGroups)
+    }
+
+    fn forget_old_groups(&mut self, terms: Terms) {
+        if self.by_id.len() > GROUPS_MAX
+            && terms.level < KAFKA_LEVEL
+            && let Some(oldest) = self.oldest_group().map(|(id, _)| id.clone())
+        {
+            self.by_id.remove(&oldest);
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut FieldWriter) {
+        put_list(out, &self.by_id, |out, (id, group)| {
+            put_text(out, id);
+            out.put_u64(group.last_commit_ms as u64);
+            group.generation.encode(out);
+            put_list(out, &group.offsets, |out, ((topic, partition), offset)| {
+                out.put_u32(*topic);
+                out.put_u32(*partition);
+                offset.encode(out);
+            });
+        });
+    }
+
+    pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<Groups, StateFault> {
+        let groups = take_list(fields, "groups", |fields| {
+            let id = fields.string("group")?;
+            let last_commit_ms = fields.u64("time of a commit")? as i64;
+            let generation = Generation::decode(fields)?;
+            let offsets = take_list(fields, "offsets", |fields| {
+                Ok((take_partition(fields)?, CommittedOffset::decode(fields)?))
+            })?;
+            Ok((id, ConsumerGroup { generation, offsets: offsets.into_iter().collect(), last_commit_ms }))
+        })?;
+        Ok(Groups { by_id: groups.into_iter().collect() })
+    }
+}

@@ -1,0 +1,22 @@
+//! The levels of formats, and the limits on which all nodes must agree.
+
+/// The newest formats that this version understands.
+pub const LEVEL: u32 = 5;
+/// From this level on topics take all of Kafka's settings, and groups stay as long as they do there.
+pub(crate) const KAFKA_LEVEL: u32 = 4;
+/// From this level on records move to a store.
+pub(super) const STORE_LEVEL: u32 = 3;
+/// From this level on there are users, rules and events.
+pub(super) const ACCESS_LEVEL: u32 = 2;
+/// Producer ids are given out in blocks, so that a new producer seldom costs an entry.
+pub(crate) const PRODUCER_IDS_IN_BLOCK: i64 = 1000;
+/// So many nodes and topics, and blocks of producer ids, are left out when the end of the log may be lost.
+pub(super) const SKIPPED: u64 = 10_000;
+/// The most partitions that a topic can have.
+pub const PARTITIONS_MAX: u32 = 10_000;
+/// With more consumer groups, idle ones are forgotten. Below [`KAFKA_LEVEL`] there are never more.
+pub(crate) const GROUPS_MAX: usize = 10_000;
+/// A group is idle if it has had no member and no commit for this long, as in Kafka.
+pub(crate) const GROUP_IDLE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+/// The longest name of a topic, as in Kafka.
+pub(super) const NAME_BYTES_MAX: usize = 249;

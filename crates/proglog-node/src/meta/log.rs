@@ -1,0 +1,387 @@
+//! The meta log, open on this node.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use lsfs_raft::{FieldReader, FieldWriter};
+use proglog_replication::raft::{
+    Group, GroupError, GroupOptions, HEALING_LEVEL, Replication, State, WriteError, deadline_after,
+    unreadable,
+};
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::answer::{MetaAnswer, Refused};
+use super::audit::{event_of, sign};
+use super::change::{Change, decode_change};
+use super::command::MetaCommand;
+use super::limits::{ACCESS_LEVEL, STORE_LEVEL};
+use super::state::MetaState;
+
+/// The log begins anew after this many bytes, or as many as the state has if that is more.
+const BASE_EVERY_BYTES: u64 = 1 << 20;
+/// The largest command, and the largest state that still grows. Final data takes 256 MiB.
+const COMMAND_BYTES_MAX: usize = 32 << 20;
+const STATE_BYTES_MAX: usize = 64 << 20;
+
+/// A command waits this long for a leader.
+const LEADER_TIME: Duration = Duration::from_secs(10);
+/// Time between two tries.
+const TRY_AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// The meta log of a node, and what it leads to.
+pub struct MetaLog {
+    group: Group<Replayed>,
+    env: lsfs::Env,
+    node_id: u64,
+    /// Changes have events, though there are no users or rules yet.
+    pub(crate) wants_events: AtomicBool,
+}
+
+/// Why a command was not carried out.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MetaError {
+    /// The state does not allow it.
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    /// It would make the state too large.
+    #[error("the meta log is full: delete consumer groups or topics")]
+    Full,
+    /// The change would have no room for its event.
+    #[error(
+        "too many events wait for the topic _audit, so only admins can change anything: try again, or see `proglog cluster status`"
+    )]
+    EventsWait,
+    /// Nobody leads the log.
+    #[error(
+        "the cluster has no leader, so topics and groups cannot change: start the nodes that are away. If most are lost for good, stop \
+         one that is left, and run `proglog cluster rescue` on its directory"
+    )]
+    NoLeader,
+    /// The log did not take it.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+/// The state after some entry, and an earlier one from which the log is kept.
+#[derive(Clone, Debug)]
+struct Replayed {
+    state: MetaState,
+    next_index: u64,
+    log_bytes: u64,
+    /// The bytes of the state where the log begins.
+    base: Vec<u8>,
+    base_index: u64,
+    base_log_bytes: u64,
+}
+
+impl Replayed {
+    fn new(state: MetaState, next_index: u64, log_bytes: u64) -> Replayed {
+        let base = encode(&state, next_index, log_bytes);
+        Replayed { state, next_index, log_bytes, base, base_index: next_index, base_log_bytes: log_bytes }
+    }
+}
+
+impl Default for Replayed {
+    fn default() -> Self {
+        Replayed::new(MetaState::default(), 0, 0)
+    }
+}
+
+fn encode(state: &MetaState, next_index: u64, log_bytes: u64) -> Vec<u8> {
+    let mut out = FieldWriter::default();
+    out.put_u64(next_index);
+    out.put_u64(log_bytes);
+    out.put_bytes(&state.encode());
+    out.into_bytes()
+}
+
+impl State for Replayed {
+    /// Numbers of topics and nodes are counted.
+    const NEEDS_ALL: bool = true;
+
+    fn apply(&mut self, index: u64, command: &Bytes) -> io::Result<Bytes> {
+        let decoded = decode_change(command).map_err(unreadable)?;
+        let adds = decoded.adds_to_state();
+        let answer = decoded.apply(&mut self.state)?;
+        (self.next_index, self.log_bytes) = (index + 1, self.log_bytes + command.len() as u64);
+        let due = BASE_EVERY_BYTES.max(self.base.len() as u64);
+        // Nothing is added to a full state. What frees some of it counts at once.
+        let may_end_full = !adds && self.base.len() > STATE_BYTES_MAX;
+        if self.log_bytes - self.base_log_bytes >= due || may_end_full {
+            self.base = self.encode();
+            (self.base_index, self.base_log_bytes) = (self.next_index, self.log_bytes);
+        }
+        Ok(answer.into())
+    }
+
+    fn takes(command: &Bytes) -> bool {
+        decode_change(command).is_ok()
+    }
+
+    fn skip(&mut self, index: u64) {
+        self.next_index = index + 1;
+    }
+
+    /// After a crash, the node must know that there are rules before a leader tells it what is committed.
+    fn landmarks(&self) -> u64 {
+        self.state.events().have_begun().into()
+    }
+
+    fn skip_lost(_: std::ops::Range<u64>, _: u64, _: u64) -> Option<Vec<u8>> {
+        Some(MetaCommand::SkipNumbers.encode())
+    }
+
+    fn leap(&mut self) {
+        if self.state.level() >= HEALING_LEVEL {
+            let _never_refused = self.state.apply(MetaCommand::SkipNumbers);
+        }
+    }
+
+    fn base_index(&self) -> u64 {
+        self.base_index
+    }
+
+    fn log_bytes(&self) -> u64 {
+        self.log_bytes
+    }
+
+    fn at_base(&self) -> Vec<u8> {
+        self.base.clone()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(&self.state, self.next_index, self.log_bytes)
+    }
+
+    /// The log may begin where a state was saved.
+    fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let mut fields = FieldReader::new(bytes);
+        let next_index = fields.u64("index of the next entry").map_err(unreadable)?;
+        let log_bytes = fields.u64("bytes of the log").map_err(unreadable)?;
+        let state = MetaState::decode(fields.bytes("meta state").map_err(unreadable)?).map_err(unreadable)?;
+        fields.end().map_err(unreadable)?;
+        Ok(Replayed::new(state, next_index, log_bytes))
+    }
+}
+
+impl MetaLog {
+    /// Opens the meta log in `dir`, or creates it. If this node is the only one, it can write to it then.
+    ///
+    /// # Errors
+    /// If its files are damaged, or another process has them open.
+    pub async fn open(
+        dir: &Path,
+        options: GroupOptions,
+        replication: Option<Replication>,
+    ) -> Result<MetaLog, GroupError> {
+        let (env, node_id) = (options.env.clone(), options.node_id);
+        let group = Group::open(dir, options, replication).await?;
+        Ok(MetaLog { group, env, node_id, wants_events: AtomicBool::new(false) })
+    }
+
+    /// The replicated log.
+    pub fn group(&self) -> &Group<impl State> {
+        &self.group
+    }
+
+    /// The term in which this node leads the log and knows everything that was written before. `None` also if the others have not
+    /// answered it lately.
+    pub(crate) fn leading_term(&self) -> Option<u64> {
+        let term = self.group.leading_term().ok().filter(|_| self.group.is_heard())?;
+        self.group.with_state_of_term(term, |_| term)
+    }
+
+    /// The same for the coordinator of groups, which outlasts a pause of the others.
+    #[doc(hidden)]
+    pub fn coordinating_term(&self) -> Option<u64> {
+        let term = self.group.leading_term().ok().filter(|_| self.group.is_heard_within(LEADER_TIME))?;
+        self.group.with_state_of_term(term, |_| term)
+    }
+
+    /// Writes a command, whichever node leads. What it has changed is durable then, and known here. Waits for a leader if there is
+    /// none.
+    ///
+    /// # Errors
+    /// See [`MetaError`].
+    pub async fn write(&self, command: &MetaCommand) -> Result<MetaAnswer, MetaError> {
+        let audited = self.admit(command)?;
+        Ok(self.write_change::<Result<_, Refused>>(audited.as_ref().unwrap_or(command)).await??)
+    }
+
+    /// The same for a command of any table, whose answer has this type.
+    pub(super) async fn write_change<A: DeserializeOwned>(
+        &self,
+        change: &impl Change,
+    ) -> Result<A, MetaError> {
+        let bytes = self.encode(change)?;
+        let deadline = deadline_after(LEADER_TIME);
+        let answer = loop {
+            match self.group.write(bytes.clone()).await {
+                Err(WriteError::NotLeader { .. }) if Instant::now() < deadline => {
+                    tokio::time::sleep(TRY_AGAIN_AFTER).await;
+                }
+                Err(WriteError::NotLeader { .. }) => return Err(MetaError::NoLeader),
+                written => break written?,
+            }
+        };
+        Ok(read_answer(&answer))
+    }
+
+    /// Writes a command only if this node leads, at once: it depends on what this node knows, and a later leader may know more.
+    ///
+    /// # Errors
+    /// See [`MetaError`].
+    pub(crate) async fn write_here(&self, command: &MetaCommand) -> Result<MetaAnswer, MetaError> {
+        let bytes = self.encode(self.admit(command)?.as_ref().unwrap_or(command))?;
+        let answer = self.group.write_here(bytes).await.map_err(|error| match error {
+            WriteError::NotLeader { .. } => MetaError::NoLeader,
+            error => error.into(),
+        })?;
+        Ok(read_answer::<Result<_, Refused>>(&answer)?)
+    }
+
+    /// Whether changes are written with their events.
+    pub(crate) fn has_events(&self) -> bool {
+        let is_wanted = self.wants_events.load(Ordering::Relaxed);
+        self.read(|state| state.events().have_begun() || is_wanted && state.level() >= ACCESS_LEVEL)
+    }
+
+    /// Writes a command that has no event as a client's daily work, but has one when somebody gives it by hand.
+    #[doc(hidden)]
+    pub async fn write_with_event(
+        &self,
+        command: &MetaCommand,
+        event: serde_json::Value,
+    ) -> Result<MetaAnswer, MetaError> {
+        match self.has_events() {
+            true => self.write(&self.audited(event, Some(command))?).await,
+            false => self.write(command).await,
+        }
+    }
+
+    /// Writes the event of a change that is no command of this log, if changes have events.
+    #[doc(hidden)]
+    pub async fn write_event(&self, event: serde_json::Value) -> Result<(), MetaError> {
+        if self.has_events() {
+            self.write(&self.audited(event, None)?).await?;
+        }
+        Ok(())
+    }
+
+    fn audited(
+        &self,
+        event: serde_json::Value,
+        command: Option<&MetaCommand>,
+    ) -> Result<MetaCommand, MetaError> {
+        if !self.read(|state| state.events().have_room(state.access())) {
+            return Err(MetaError::EventsWait);
+        }
+        let event = sign(event, self.node_id, self.env.runtime.wall_clock_ms());
+        Ok(MetaCommand::Audited { event, command: command.cloned().map(Box::new) })
+    }
+
+    /// Checks that all nodes understand a command. Returns it with its event, if it needs one.
+    fn admit(&self, command: &MetaCommand) -> Result<Option<MetaCommand>, MetaError> {
+        let (is_access, level) = (matches!(command, MetaCommand::Access(_)), self.read(MetaState::level));
+        if is_access && level < ACCESS_LEVEL {
+            return Err(Refused::Level(level).into());
+        }
+        if command.is_of_store() && level < STORE_LEVEL {
+            return Err(Refused::StoreLevel(level).into());
+        }
+        let event = self.read(|state| event_of(command, state.access(), state.nodes()));
+        event
+            .filter(|_| is_access || self.has_events())
+            .map(|event| self.audited(event, Some(command)))
+            .transpose()
+    }
+
+    fn encode(&self, change: &impl Change) -> Result<Bytes, MetaError> {
+        let bytes = change.encode();
+        let state_bytes = self.group.with_state(|replayed| replayed.base.len());
+        match bytes.len() > COMMAND_BYTES_MAX || state_bytes > STATE_BYTES_MAX && change.adds_to_state() {
+            true => Err(MetaError::Full),
+            false => Ok(bytes.into()),
+        }
+    }
+
+    /// Looks at the state.
+    pub fn read<T>(&self, look: impl FnOnce(&MetaState) -> T) -> T {
+        self.group.with_state(|replayed| look(&replayed.state))
+    }
+
+    /// Why the log has stopped, if it has.
+    pub fn fault(&self) -> Option<String> {
+        self.group.fault()
+    }
+
+    /// Ends the log in good order.
+    ///
+    /// # Errors
+    /// If something could not be written.
+    pub async fn stop(&self) -> Result<(), GroupError> {
+        self.group.stop().await
+    }
+}
+
+fn read_answer<A: DeserializeOwned>(answer: &Bytes) -> A {
+    serde_json::from_slice(answer).expect("the answer is what the state has written")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::{CommittedOffset, Generation};
+
+    /// What groups say when they commit an offset of topic 0, with this much of their own.
+    fn commit(group: usize, metadata_bytes: usize) -> MetaCommand {
+        let metadata = "m".repeat(metadata_bytes);
+        MetaCommand::CommitOffsets {
+            group: group.to_string(),
+            generation: None,
+            time_ms: 1,
+            offsets: vec![(0, 0, CommittedOffset { offset: 7, leader_epoch: 0, metadata })],
+        }
+    }
+
+    fn create() -> MetaCommand {
+        MetaCommand::CreateTopic { name: "t".to_string(), partitions: 1, settings: Vec::new() }
+    }
+
+    #[test]
+    fn the_base_and_the_entries_after_it_lead_to_the_same_state() {
+        let (mut replayed, mut log) = (Replayed::default(), Vec::new());
+        for command in [create()].into_iter().chain((0..30).map(|group| commit(group, 100 << 10))) {
+            log.push(Bytes::from(command.encode()));
+            replayed.apply(log.len() as u64 - 1, &log[log.len() - 1]).unwrap();
+        }
+        assert!(replayed.base_index() > 5, "the log begins anew");
+        let mut rebuilt = Replayed::decode(&replayed.at_base()).unwrap();
+        for (index, command) in log.iter().enumerate().skip(replayed.base_index() as usize) {
+            rebuilt.apply(index as u64, command).unwrap();
+        }
+        assert_eq!((&rebuilt.state, rebuilt.next_index), (&replayed.state, replayed.next_index));
+    }
+
+    #[test]
+    fn a_full_state_has_room_again_once_something_is_deleted() {
+        let mut replayed = Replayed::default();
+        let mut apply = |command: MetaCommand| {
+            replayed.apply(replayed.next_index, &command.encode().into()).unwrap();
+            replayed.base.len()
+        };
+        apply(create());
+        let bytes = (0..6).map(|group| apply(commit(group, 24 << 20))).max();
+        assert!(bytes.unwrap() > STATE_BYTES_MAX);
+        let empty =
+            MetaCommand::SetGeneration { group: "new".to_string(), generation: Generation::default() };
+        assert!(!empty.adds_to_state(), "members can leave a group");
+        let left: Vec<usize> =
+            (0..5).map(|group| apply(MetaCommand::DeleteGroup { group: group.to_string() })).collect();
+        assert!(left[4] < STATE_BYTES_MAX, "{left:?}");
+    }
+}

@@ -1,0 +1,47 @@
+//! What all nodes know of a cluster: its nodes, its topics and who has them, its users and rules, and what consumer groups have read.
+//!
+//! The meta log is a replicated log like that of a partition. Each entry is a [`MetaCommand`], and [`MetaState`] is what
+//! they lead to. Each of its tables has one file: `nodes`, `topics`, `groups`, `access` and `audit`. `change` says how another is added.
+//!
+//! **Invariants.** [`MetaState::apply`] depends on nothing but the state and the command. Ids are never used again.
+
+mod access;
+mod answer;
+mod audit;
+mod catalog;
+mod change;
+mod command;
+mod groups;
+mod limits;
+mod lists;
+mod log;
+mod nodes;
+mod placement;
+mod setting;
+mod settings;
+mod state;
+mod topic;
+mod topics;
+
+pub use access::{Access, AccessChange, AccessRefused};
+pub use answer::{MetaAnswer, Refused};
+pub use audit::AUDIT_TOPIC;
+pub use audit::Events;
+pub use audit::on_behalf_of;
+pub use catalog::{CLEANUP_POLICY, MIN_INSYNC, REMOTE_ENABLE, REPLICATION_FACTOR, SETTINGS};
+pub use command::MetaCommand;
+pub use groups::ConsumerGroup;
+pub use groups::{CommittedOffset, Generation, GroupMember};
+pub(crate) use limits::{GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL, PRODUCER_IDS_IN_BLOCK};
+pub use limits::{LEVEL, PARTITIONS_MAX};
+pub use log::{MetaError, MetaLog};
+pub use nodes::ClusterNode;
+pub(crate) use nodes::FIRST_NODE;
+pub use setting::{Setting, SettingFault};
+pub use setting::{Values, words_of};
+pub use settings::TopicSettings;
+pub(crate) use settings::{Origin, tiered_by_default};
+pub use state::MetaState;
+pub(crate) use topic::HEARTBEAT_MS;
+pub use topic::Topic;
+pub use topics::is_topic_name;

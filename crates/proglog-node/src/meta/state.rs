@@ -1,0 +1,599 @@
+//! What the meta log leads to: its tables, and the rules that span several of them.
+
+use std::collections::BTreeMap;
+
+use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+
+use super::access::Access;
+use super::answer::{MetaAnswer, Refused};
+use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
+use super::catalog::REMOTE_ENABLE;
+use super::command::MetaCommand;
+use super::groups::{CommittedOffset, ConsumerGroup, Groups, Terms};
+use super::limits::{
+    ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PRODUCER_IDS_IN_BLOCK, SKIPPED, STORE_LEVEL,
+};
+use super::lists::{put_list, take_list};
+use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
+use super::placement::{place, rebalance};
+use super::settings::{Origin, is_of_store};
+use super::topic::Topic;
+use super::topics::{Topics, is_topic_name};
+
+/// The layout of an encoded state.
+const VERSION: u32 = 4;
+/// It is written until the log needs [`KAFKA_LEVEL`].
+const VERSION_WITHOUT_MARKS: u32 = 3;
+/// It is written until there are users, rules or events: older nodes read it.
+const VERSION_WITHOUT_ACCESS: u32 = 2;
+/// It had no nodes: all topics were at the first one.
+const VERSION_WITHOUT_NODES: u32 = 1;
+
+/// The state of a cluster after some entry of the meta log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MetaState {
+    topics: Topics,
+    groups: Groups,
+    nodes: Nodes,
+    next_producer_id: i64,
+    changes: u64,
+    access: Access,
+    events: Events,
+    /// The log has had a command that a node of a lower level would not apply in the same way.
+    needs_kafka_level: bool,
+}
+
+impl MetaState {
+    /// A state that has only this topic, if there is one: enough to check what changes it.
+    pub(crate) fn of_topic(&self, name: &str) -> MetaState {
+        MetaState { topics: self.topics.only(name), nodes: self.nodes.clone(), ..MetaState::default() }
+    }
+
+    /// All topics, by name.
+    pub fn topics(&self) -> impl Iterator<Item = (&str, &Topic)> {
+        self.topics.by_name.iter().map(|(name, topic)| (name.as_str(), topic))
+    }
+
+    /// The topic of this name.
+    pub fn topic(&self, name: &str) -> Option<&Topic> {
+        self.topics.by_name.get(name)
+    }
+
+    /// The name of the topic with this id.
+    #[doc(hidden)]
+    pub fn name_of(&self, topic: u32) -> Option<&str> {
+        self.topics.names.get(&topic).map(String::as_str)
+    }
+
+    /// All consumer groups, by id.
+    pub fn groups(&self) -> impl Iterator<Item = (&str, &ConsumerGroup)> {
+        self.groups.by_id.iter().map(|(id, group)| (id.as_str(), group))
+    }
+
+    /// The consumer group with this id.
+    pub fn group(&self, id: &str) -> Option<&ConsumerGroup> {
+        self.groups.by_id.get(id)
+    }
+
+    /// The id that the next topic gets. All smaller ones were given out.
+    pub fn next_topic_id(&self) -> u32 {
+        self.topics.next_id
+    }
+
+    /// Whether a topic had this id, and was deleted. One of an entry that was lost may still have it.
+    pub(crate) fn has_deleted(&self, topic: u32) -> bool {
+        topic < self.topics.next_id && !self.topics.names.contains_key(&topic) && !self.has_skipped(topic)
+    }
+
+    /// Whether an id was left out, since an entry that was lost may have given it to a topic.
+    pub(crate) fn has_skipped(&self, topic: u32) -> bool {
+        self.topics.skipped.iter().any(|(first, next)| (*first..*next).contains(&topic))
+    }
+
+    /// Users and rules.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Events that wait for the topic `_audit`.
+    pub fn events(&self) -> &Events {
+        &self.events
+    }
+
+    /// All nodes, by number.
+    pub fn nodes(&self) -> &BTreeMap<u64, ClusterNode> {
+        &self.nodes.by_id
+    }
+
+    /// The newest formats that all nodes understand. No other ones are written.
+    #[doc(hidden)]
+    pub fn level(&self) -> u32 {
+        self.nodes.by_id.values().map(|node| node.contact.level).min().unwrap_or(LEVEL)
+    }
+
+    /// Whether a node was in the cluster, and is not any more.
+    pub(crate) fn has_removed(&self, node: u64) -> bool {
+        (FIRST_NODE..self.nodes.next_id).contains(&node) && !self.nodes.by_id.contains_key(&node)
+    }
+
+    /// How often a topic, a node, a user or a rule was added, changed or removed.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Notes that topics or nodes are others now.
+    fn note_change(&mut self) {
+        self.changes += 1;
+        place(&self.nodes.by_id, &mut self.topics.by_name);
+    }
+
+    /// Applies a command. If it is refused, nothing has changed.
+    ///
+    /// # Errors
+    /// See [`Refused`].
+    pub fn apply(&mut self, command: MetaCommand) -> Result<MetaAnswer, Refused> {
+        self.needs_kafka_level |= command.has_marks();
+        match command {
+            MetaCommand::CreateTopic { name, partitions, settings } => {
+                return self.create_topic(name, partitions, &settings).map(MetaAnswer::Topic);
+            }
+            MetaCommand::SetTopic { name, settings } => {
+                // Other settings could keep events out, and with them that of this change.
+                let is_harmless = |key: &str| key.starts_with("retention.") || key == "replication.factor";
+                if name == AUDIT_TOPIC && !settings.iter().all(|(key, _)| is_harmless(Origin::of(key).1)) {
+                    return Err(Refused::Setting(format!(
+                        "only the retention and the copies of {name} can be changed"
+                    )));
+                }
+                self.topics.set(&name, &settings)?;
+                self.note_change();
+            }
+            MetaCommand::DeleteTopic { name } => {
+                self.groups.forget_topic(self.topics.delete(name)?);
+                self.note_change();
+            }
+            MetaCommand::AddPartitions { name, .. } if name == AUDIT_TOPIC && self.events.have_begun() => {
+                return Err(Refused::Setting(format!(
+                    "{name} has one partition, so that its events have an order"
+                )));
+            }
+            MetaCommand::AddPartitions { name, partitions } => {
+                self.topics.add_partitions(name, partitions)?;
+                self.note_change();
+            }
+            MetaCommand::TakeProducerIds => {
+                let first = self.next_producer_id;
+                self.next_producer_id += PRODUCER_IDS_IN_BLOCK;
+                return Ok(MetaAnswer::ProducerIds(first));
+            }
+            MetaCommand::SkipNumbers => {
+                self.nodes.next_id += SKIPPED;
+                self.topics.skip_ids();
+                self.next_producer_id += SKIPPED as i64 * PRODUCER_IDS_IN_BLOCK;
+            }
+            MetaCommand::SetGeneration { group, generation } => {
+                self.groups.set_generation(group, generation, self.terms())?;
+                self.note_groups();
+            }
+            MetaCommand::CommitOffsets { group, generation, time_ms, offsets } => {
+                self.commit(group, generation, time_ms, offsets)?;
+            }
+            MetaCommand::DeleteOffsets { group, partitions } => {
+                self.groups.delete_offsets(group, &partitions)?
+            }
+            MetaCommand::DeleteGroup { group } => self.groups.delete(group)?,
+            MetaCommand::AddNode { is_named, node } => {
+                return self.add_node(is_named, node).map(MetaAnswer::Node);
+            }
+            MetaCommand::SetNode { id, node } => {
+                if self.nodes.set(id, node)? {
+                    self.note_change();
+                }
+            }
+            MetaCommand::NoteBegun { topic, partitions } => {
+                self.topics.note_begun(topic, partitions)?;
+                // Their nodes may be others now.
+                self.note_change();
+            }
+            MetaCommand::SetLeader { topic, partition, node } => {
+                self.topics.set_leader(topic, partition, node)?;
+                self.changes += 1;
+            }
+            MetaCommand::Access(change) => {
+                self.access.apply(change)?;
+                self.changes += 1;
+            }
+            MetaCommand::Audited { event, command } => {
+                let answer = command.map_or(Ok(MetaAnswer::Done), |command| self.apply(*command))?;
+                let retention = ("retention.ms".to_string(), RETENTION_MS.to_string());
+                let _exists = self.create_topic(AUDIT_TOPIC.to_string(), 1, &[retention]);
+                self.events.push(match answer {
+                    MetaAnswer::Node(id) => with_member(&event, id, &self.nodes.by_id[&id].name),
+                    _ => event,
+                });
+                return Ok(answer);
+            }
+            MetaCommand::NoteCopied { next } => self.events.forget_before(next),
+            MetaCommand::Recover { state } => match MetaState::decode(&state) {
+                Ok(state) if self.topics.next_id == 0 => *self = state,
+                _ => {
+                    return Err(Refused::Setting(
+                        "only a new cluster can be recovered, from a sound state".to_string(),
+                    ));
+                }
+            },
+            MetaCommand::Rebalance => {
+                let moved = rebalance(&self.nodes.by_id, &mut self.topics.by_name);
+                self.note_change();
+                return Ok(MetaAnswer::Moved(moved));
+            }
+            MetaCommand::RemoveNode { id } => {
+                self.nodes.remove(id)?;
+                self.note_change();
+            }
+        }
+        Ok(MetaAnswer::Done)
+    }
+
+    /// Makes sure of a partition that has files in the store: its topic may be newer than this copy of a state. Topics must come in the
+    /// order of their ids. Returns whether there is one, and it was not deleted.
+    pub(crate) fn expect_partition(&mut self, name: &str, id: u32, number: u32) -> bool {
+        if id >= self.topics.next_id && id < u32::MAX - SKIPPED as u32 && is_topic_name(name) {
+            let _not_there = self.apply(MetaCommand::DeleteTopic { name: name.to_string() });
+            self.topics.next_id = id;
+            let _checked =
+                self.create_topic(name.to_string(), 1, &[(REMOTE_ENABLE.to_string(), "true".to_string())]);
+        }
+        let topic =
+            self.topics.by_name.get_mut(name).filter(|topic| topic.id == id && number < PARTITIONS_MAX);
+        topic.map(|topic| topic.partitions = topic.partitions.max(number + 1)).is_some()
+    }
+
+    /// Makes a copy the state of a new cluster, which has no nodes or members of groups yet. `end_of` says where a partition goes on, by
+    /// topic id and number: a group that was further would pass over new records.
+    pub(crate) fn begin_again(&mut self, end_of: impl Fn((u32, u32)) -> i64) {
+        self.nodes.by_id.clear();
+        for topic in self.topics.by_name.values_mut() {
+            (topic.begun, topic.replicas) = Default::default();
+        }
+        self.groups.begin_again(end_of);
+        self.note_change();
+    }
+
+    fn add_node(&mut self, is_named: bool, node: ClusterNode) -> Result<u64, Refused> {
+        if let Some((id, _)) = self.nodes.by_id.iter().find(|(_, known)| known.key == node.key) {
+            return Ok(*id);
+        }
+        if self.events.have_begun() && node.contact.level < ACCESS_LEVEL {
+            return Err(Refused::Level(node.contact.level));
+        }
+        let knows_store = |topic: &Topic| topic.settings.explicit().any(|(name, _)| is_of_store(name));
+        if node.contact.level < STORE_LEVEL && self.topics.by_name.values().any(knows_store) {
+            return Err(Refused::StoreLevel(node.contact.level));
+        }
+        if node.contact.level < KAFKA_LEVEL && self.needs_kafka_level {
+            let level = node.contact.level;
+            return Err(Refused::Setting(format!(
+                "the cluster uses level {KAFKA_LEVEL}, and the node has level {level}: upgrade it first"
+            )));
+        }
+        self.nodes.add(is_named, node).inspect(|_| self.note_change())
+    }
+
+    fn create_topic(
+        &mut self,
+        name: String,
+        partitions: u32,
+        explicit: &[(String, String)],
+    ) -> Result<u32, Refused> {
+        self.topics.create(name, partitions, explicit).inspect(|_| self.note_change())
+    }
+
+    fn commit(
+        &mut self,
+        id: String,
+        generation: Option<i32>,
+        time_ms: i64,
+        mut offsets: Vec<(u32, u32, CommittedOffset)>,
+    ) -> Result<(), Refused> {
+        // The topic may have been deleted while the commit was on its way.
+        offsets.retain(|(id, ..)| self.topics.names.contains_key(id));
+        self.groups.commit(id, generation, time_ms, offsets, self.terms()).inspect(|()| self.note_groups())
+    }
+
+    fn terms(&self) -> Terms {
+        Terms { level: self.level(), has_rules: self.access.listed().next().is_some() }
+    }
+
+    /// Notes that there may be one more group.
+    fn note_groups(&mut self) {
+        self.needs_kafka_level |= self.groups.by_id.len() > GROUPS_MAX && self.level() >= KAFKA_LEVEL;
+    }
+
+    /// The state's bytes, for checkpoints and snapshots.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = FieldWriter::default();
+        let version = match self.events.have_begun() || self.access != Access::default() {
+            _ if self.needs_kafka_level => VERSION,
+            true => VERSION_WITHOUT_MARKS,
+            false => VERSION_WITHOUT_ACCESS,
+        };
+        out.put_u32(version);
+        out.put_u32(self.topics.next_id);
+        out.put_u64(self.next_producer_id as u64);
+        out.put_u64(self.changes);
+        out.put_u64(self.nodes.next_id);
+        put_list(&mut out, &self.topics.skipped, |out, (first, next)| {
+            out.put_u32(*first);
+            out.put_u32(*next);
+        });
+        self.nodes.encode(&mut out);
+        self.topics.encode(&mut out);
+        self.groups.encode(&mut out);
+        if version != VERSION_WITHOUT_ACCESS {
+            self.access.encode(&mut out);
+            self.events.encode(&mut out);
+        }
+        out.into_bytes()
+    }
+
+    /// Reads a state back.
+    ///
+    /// # Errors
+    /// If a later version has written it, or these are not the bytes of a state.
+    pub fn decode(bytes: &[u8]) -> Result<MetaState, StateFault> {
+        let fields = &mut FieldReader::new(bytes);
+        let version = fields.u32("version of the meta state")?;
+        let (has_nodes, has_access) = match version {
+            VERSION | VERSION_WITHOUT_MARKS => (true, true),
+            VERSION_WITHOUT_ACCESS => (true, false),
+            VERSION_WITHOUT_NODES => (false, false),
+            found => return Err(StateFault::Version { found, known: VERSION }),
+        };
+        let (next_topic_id, next_producer_id) =
+            (fields.u32("next topic id")?, fields.u64("next producer id")? as i64);
+        let changes = fields.u64("changes")?;
+        let (mut skipped, mut nodes) = Default::default();
+        if has_nodes {
+            let next_node_id = fields.u64("next node id")?;
+            skipped = take_list(fields, "ids of topics that were left out", |fields| {
+                Ok((fields.u32("topic id")?, fields.u32("topic id")?))
+            })?;
+            nodes = Nodes::decode(fields, next_node_id)?;
+        }
+        let topics = Topics::decode(fields, has_nodes, next_topic_id, skipped)?;
+        let groups = Groups::decode(fields)?;
+        let (access, events) =
+            if has_access { (Access::decode(fields)?, Events::decode(fields)?) } else { Default::default() };
+        fields.end()?;
+        let mut state = MetaState {
+            topics,
+            groups,
+            nodes,
+            next_producer_id,
+            changes,
+            access,
+            events,
+            needs_kafka_level: version > VERSION_WITHOUT_MARKS,
+        };
+        if !has_nodes {
+            place(&state.nodes.by_id, &mut state.topics.by_name);
+        }
+        Ok(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::groups::{Generation, GroupMember};
+    use super::super::limits::GROUP_IDLE_MS;
+    use super::*;
+
+    fn create(name: &str, partitions: u32) -> MetaCommand {
+        let settings = vec![("retention.ms".to_string(), "1000".to_string())];
+        MetaCommand::CreateTopic { name: name.to_string(), partitions, settings }
+    }
+
+    fn commit(generation: Option<i32>, topic: u32, offset: i64) -> MetaCommand {
+        let offset = CommittedOffset { offset, leader_epoch: 1, metadata: "here".to_string() };
+        let offsets = vec![(topic, 0, offset)];
+        MetaCommand::CommitOffsets { group: "readers".to_string(), generation, time_ms: 5, offsets }
+    }
+
+    fn generation(number: i32, members: usize) -> MetaCommand {
+        let member = GroupMember { id: "a".to_string(), assignment: vec![1, 2], ..GroupMember::default() };
+        let generation = Generation { number, members: vec![member; members], ..Generation::default() };
+        MetaCommand::SetGeneration { group: "readers".to_string(), generation }
+    }
+
+    /// Applies a command as the log has it, and checks that the state can be written and read back.
+    fn apply(state: &mut MetaState, command: &MetaCommand) -> Result<MetaAnswer, Refused> {
+        let before = state.clone();
+        let read_back = MetaCommand::decode(&command.encode()).unwrap();
+        assert_eq!(read_back, *command);
+        let answer = state.apply(read_back);
+        assert_eq!(MetaState::decode(&state.encode()).as_ref(), Ok(&*state));
+        assert!(answer.is_ok() || *state == before, "what is refused changes nothing");
+        answer
+    }
+
+    #[test]
+    fn partitions_that_are_added_have_slower_heartbeats() {
+        let (mut state, name) = (MetaState::default(), "t".to_string());
+        state.create_topic(name.clone(), 1, &[]).unwrap();
+        state.apply(MetaCommand::AddPartitions { name, partitions: 1000 }).unwrap();
+        assert_eq!(
+            [0, 19, 999].map(|number| state.topic("t").unwrap().heartbeat_ms_of(number)),
+            [50, 50, 1520]
+        );
+    }
+
+    #[test]
+    fn topics_come_and_go_and_ids_are_used_once() {
+        let state = &mut MetaState::default();
+        assert_eq!(apply(state, &create("orders", 3)), Ok(MetaAnswer::Topic(0)));
+        assert_eq!(apply(state, &create("orders", 3)), Err(Refused::TopicExists("orders".to_string())));
+        for name in ["", ".", "..", "a/b", "a b", "é", &"x".repeat(250)] {
+            assert!(matches!(apply(state, &create(name, 1)), Err(Refused::Name(_))), "{name}");
+        }
+        for partitions in [0, PARTITIONS_MAX + 1] {
+            let refused = apply(state, &create("x", partitions));
+            assert!(matches!(refused, Err(Refused::Partitions { has: 0, .. })), "{refused:?}");
+        }
+        let add = |partitions| MetaCommand::AddPartitions { name: "orders".to_string(), partitions };
+        assert!(matches!(apply(state, &add(3)), Err(Refused::Partitions { has: 3, .. })));
+        assert_eq!(apply(state, &add(4)), Ok(MetaAnswer::Done));
+        let set = |settings: &[(&str, Option<&str>)]| {
+            let settings =
+                settings.iter().map(|(name, value)| (name.to_string(), value.map(str::to_string))).collect();
+            MetaCommand::SetTopic { name: "orders".to_string(), settings }
+        };
+        let refused = apply(state, &set(&[("retention.ms", None), ("colour", Some("red"))]));
+        assert!(matches!(refused, Err(Refused::Setting(_))), "{refused:?}");
+        assert_eq!(state.topic("orders").unwrap().settings.retention_ms(), Some(1000));
+        assert_eq!(apply(state, &set(&[("retention.ms", None)])), Ok(MetaAnswer::Done));
+        assert_eq!(state.topic("orders").unwrap().settings.retention_ms(), None);
+
+        assert_eq!(apply(state, &commit(None, 0, 7)), Ok(MetaAnswer::Done));
+        let delete = MetaCommand::DeleteTopic { name: "orders".to_string() };
+        assert_eq!(apply(state, &delete), Ok(MetaAnswer::Done));
+        assert!(state.group("readers").unwrap().offsets.is_empty());
+        assert_eq!(apply(state, &delete), Err(Refused::NoTopic("orders".to_string())));
+        assert_eq!(apply(state, &create("orders", 1)), Ok(MetaAnswer::Topic(1)));
+        assert_eq!(apply(state, &commit(None, 0, 8)), Ok(MetaAnswer::Done));
+        assert!(state.group("readers").unwrap().offsets.is_empty(), "of the topic that was deleted");
+    }
+
+    #[test]
+    fn no_log_is_begun_twice_and_a_new_topic_has_new_ones() {
+        let state = &mut MetaState::default();
+        let begun = |state: &MetaState| state.topic("orders").unwrap().begun.len();
+        let note =
+            |topic, partitions: u32| MetaCommand::NoteBegun { topic, partitions: (0..partitions).collect() };
+        apply(state, &create("orders", 2)).unwrap();
+        apply(state, &note(0, 2)).unwrap();
+        apply(state, &MetaCommand::AddPartitions { name: "orders".to_string(), partitions: 4 }).unwrap();
+        assert_eq!(begun(state), 2, "those that were there have logs");
+        apply(state, &MetaCommand::DeleteTopic { name: "orders".to_string() }).unwrap();
+        apply(state, &create("orders", 2)).unwrap();
+        assert!(apply(state, &note(0, 2)).is_err(), "it was said of the topic before");
+        assert_eq!(begun(state), 0);
+    }
+
+    #[test]
+    fn a_node_that_leaves_still_does_when_its_address_changes() {
+        let mut state = MetaState::default();
+        let here = ClusterNode::default();
+        let leaving = ClusterNode { is_leaving: true, ..ClusterNode::default() };
+        apply(&mut state, &MetaCommand::SetNode { id: 1, node: here.clone() }).unwrap();
+        apply(
+            &mut state,
+            &MetaCommand::AddNode { is_named: false, node: ClusterNode { key: 2, ..here.clone() } },
+        )
+        .unwrap();
+        for node in [leaving, here] {
+            apply(&mut state, &MetaCommand::SetNode { id: 2, node }).unwrap();
+            assert!(state.nodes()[&2].is_leaving);
+        }
+    }
+
+    #[test]
+    fn no_group_pushes_out_another() {
+        let mut state = MetaState::default();
+        state.apply(generation(1, 1)).unwrap();
+        for number in 1..=GROUPS_MAX as i64 {
+            state.commit(number.to_string(), None, number, Vec::new()).unwrap();
+        }
+        state.apply(generation(2, 0)).unwrap();
+        assert_eq!(state.groups().count(), GROUPS_MAX + 1);
+        assert!(
+            state.groups().all(|(_, group)| group.last_commit_ms > 0),
+            "its week begins when its last member leaves"
+        );
+    }
+
+    #[test]
+    fn a_mark_that_a_client_has_sent_to_an_older_node_stays_refused() {
+        let settings = vec![(Origin::User.mark("retention.ms"), "1".to_string())];
+        let mut bytes = MetaCommand::CreateTopic { name: "t".to_string(), partitions: 1, settings }.encode();
+        for (number, is_taken) in [(21, true), (1, false)] {
+            bytes[0] = number;
+            assert_eq!(MetaState::default().apply(MetaCommand::decode(&bytes).unwrap()).is_ok(), is_taken);
+        }
+    }
+
+    #[test]
+    fn with_rules_no_group_pushes_out_one_that_is_in_use() {
+        let mut state = MetaState::default();
+        let contact = proglog_replication::cluster::Contact { level: STORE_LEVEL, ..Default::default() };
+        state
+            .apply(MetaCommand::SetNode { id: 1, node: ClusterNode { contact, ..Default::default() } })
+            .unwrap();
+        let policy = crate::access::Policy::parse("p, root, *, admin").unwrap();
+        state.apply(MetaCommand::Access(super::super::AccessChange::SetPolicy { node: 1, policy })).unwrap();
+        for number in 0..GROUPS_MAX as i64 {
+            state.commit(number.to_string(), None, number + 1, Vec::new()).unwrap();
+        }
+        assert_eq!(
+            state.commit("new".to_string(), None, GROUP_IDLE_MS, Vec::new()),
+            Err(Refused::TooManyGroups)
+        );
+        assert_eq!(state.apply(generation(1, 1)), Err(Refused::TooManyGroups));
+        state.commit("5".to_string(), None, GROUP_IDLE_MS + 1, Vec::new()).unwrap();
+        state.apply(generation(1, 1)).unwrap();
+        assert!(state.group("0").is_none() && state.groups().count() == GROUPS_MAX);
+    }
+
+    #[test]
+    fn only_the_present_generation_commits() {
+        let state = &mut MetaState::default();
+        apply(state, &create("orders", 1)).unwrap();
+        let refused =
+            |found, current| Err(Refused::Generation { group: "readers".to_string(), found, current });
+        assert_eq!(apply(state, &commit(Some(1), 0, 1)), refused(1, 0));
+        apply(state, &generation(4, 2)).unwrap();
+        assert_eq!(apply(state, &commit(Some(4), 0, 10)), Ok(MetaAnswer::Done));
+        assert_eq!(apply(state, &commit(Some(3), 0, 11)), refused(3, 4));
+        assert_eq!(apply(state, &commit(None, 0, 11)), refused(-1, 4));
+        assert_eq!(state.group("readers").unwrap().offsets[&(0, 0)].offset, 10);
+        let delete = MetaCommand::DeleteGroup { group: "readers".to_string() };
+        assert_eq!(apply(state, &delete), Err(Refused::GroupInUse("readers".to_string())));
+        apply(state, &generation(5, 0)).unwrap();
+        assert_eq!(apply(state, &commit(None, 0, 12)), Ok(MetaAnswer::Done));
+        let partitions = vec![(0, 0)];
+        let forget = MetaCommand::DeleteOffsets { group: "readers".to_string(), partitions };
+        assert_eq!(apply(state, &forget), Ok(MetaAnswer::Done));
+        assert!(state.group("readers").unwrap().offsets.is_empty());
+        assert_eq!(apply(state, &delete), Ok(MetaAnswer::Done));
+        assert_eq!(apply(state, &delete), Err(Refused::NoGroup("readers".to_string())));
+    }
+
+    #[test]
+    fn the_example_of_the_document_is_what_is_written() {
+        let delete = MetaCommand::DeleteTopic { name: "t".to_string() };
+        assert_eq!(delete.encode(), lsfs_proof::format_examples("node example")["delete-topic"]);
+    }
+
+    #[test]
+    fn numbers_that_may_have_been_given_out_are_left_out() {
+        let mut state = MetaState::default();
+        apply(&mut state, &MetaCommand::TakeProducerIds).unwrap();
+        apply(&mut state, &MetaCommand::SkipNumbers).unwrap();
+        assert!(
+            matches!(apply(&mut state, &MetaCommand::TakeProducerIds), Ok(MetaAnswer::ProducerIds(first)) if first > 1_000_000)
+        );
+        assert_eq!(apply(&mut state, &create("orders", 1)), Ok(MetaAnswer::Topic(SKIPPED as u32)));
+        apply(&mut state, &MetaCommand::DeleteTopic { name: "orders".to_string() }).unwrap();
+        let deleted = [0, SKIPPED as u32, SKIPPED as u32 + 1].map(|topic| state.has_deleted(topic));
+        assert_eq!(deleted, [false, true, false], "somebody may need what lies there of the first");
+    }
+
+    #[test]
+    fn producer_ids_come_in_blocks() {
+        let mut state = MetaState::default();
+        for block in 0..3 {
+            let taken = apply(&mut state, &MetaCommand::TakeProducerIds);
+            assert_eq!(taken, Ok(MetaAnswer::ProducerIds(block * PRODUCER_IDS_IN_BLOCK)));
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! What a node chooses where its clients say nothing.
+
+use super::Admin;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Defaults {
+    /// Of a topic that is made on first use, or without a number.
+    pub partitions: u32,
+    /// The shortest session that a member of a group may ask for.
+    pub session_min_ms: i32,
+}
+
+impl Defaults {
+    /// Those of Kafka.
+    pub const USUAL: Defaults = Defaults { partitions: 1, session_min_ms: 6000 };
+}
+
+impl Admin {
+    pub fn defaults(&self) -> Defaults {
+        self.defaults.get().copied().unwrap_or(Defaults::USUAL)
+    }
+
+    /// Sets them once, before clients are served.
+    pub fn set_defaults(&self, defaults: Defaults) {
+        self.defaults.set(defaults).expect("they are set once");
+    }
+}

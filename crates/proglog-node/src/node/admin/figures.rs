@@ -1,0 +1,194 @@
+//! The figures of a node at one moment. They come from its memory: no leader is asked, so they are there without a quorum.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use proglog_partition::partition::Partition;
+use proglog_replication::metrics::{BOUNDS_US, Door, Kind};
+use proglog_replication::raft::LAG_MAX;
+use proglog_wire::threads::blocking;
+use tokio::sync::Semaphore;
+
+use super::Admin;
+use crate::api::{ClusterFigures, DoorFigures, LogFigures, NodeFigures};
+use crate::meta::ConsumerGroup;
+use crate::node::clock::now_ms;
+use crate::node::layout::META_GROUP;
+use crate::node::membership::questions::FIGURES;
+
+/// The most consumer groups that are named: clients choose how many there are.
+const GROUPS_MAX: usize = 100;
+/// The most characters that are shown of a group's name.
+const NAME_CHARS_MAX: usize = 128;
+
+/// A partition that is open on this node.
+pub struct PartitionFigures {
+    pub topic: String,
+    pub number: u32,
+    pub start_offset: i64,
+    pub next_offset: i64,
+    pub log: LogFigures,
+    /// Entries that other nodes lack, by their names. Empty unless this node leads.
+    pub replica_lags: BTreeMap<String, u64>,
+    /// Records that consumer groups have not read. Empty unless this node leads, so that each counts once in a cluster.
+    pub group_lags: BTreeMap<Arc<str>, u64>,
+}
+
+impl Admin {
+    /// The figures of all nodes that answer soon.
+    pub(crate) async fn cluster_figures(self: &Arc<Self>) -> ClusterFigures {
+        let others = self.membership.peers.iter().flat_map(|peers| peers.others());
+        let asked = others.map(async |node| match self.membership.is_alive(node) {
+            true => self.membership.ask(node, FIGURES, META_GROUP, Bytes::new()).await.ok_or(node),
+            false => Err(node),
+        });
+        let (mut nodes, mut silent) = (vec![self.with_figures(|node, _| node).await], Vec::new());
+        for answer in join_all(asked).await {
+            match answer {
+                Ok(figures) => nodes.push(figures),
+                Err(node) => silent.push(self.membership.name_of(node)),
+            }
+        }
+        nodes.sort_by_key(|node| node.id);
+        ClusterFigures { bounds_ms: BOUNDS_US.map(|us| us as f64 / 1e3).to_vec(), nodes, silent }
+    }
+
+    /// Looks at the figures of this node, on another thread: thousands of partitions would hold up requests.
+    pub async fn with_figures<T: Send + 'static>(
+        self: &Arc<Self>,
+        look: impl FnOnce(NodeFigures, Vec<PartitionFigures>) -> T + Send + 'static,
+    ) -> T {
+        static TURNS: Semaphore = Semaphore::const_new(2);
+
+        let (turn, node) = (TURNS.acquire().await, Arc::clone(self));
+        blocking(move || {
+            // Also if who asked has gone.
+            let _turn = turn;
+            let partitions = node.partition_figures();
+            look(node.sum_up(&partitions), partitions)
+        })
+        .await
+    }
+
+    fn sum_up(&self, partitions: &[PartitionFigures]) -> NodeFigures {
+        let metrics = &self.metrics;
+        let door = |door: Door| {
+            let counted = metrics.door(door);
+            let requests = |kind: &Kind| (kind.name().to_string(), counted.requests(*kind).read());
+            let figures = DoorFigures {
+                received_bytes: counted.received_bytes.get(),
+                sent_bytes: counted.sent_bytes.get(),
+                requests: door.kinds().iter().map(requests).collect(),
+            };
+            (door.name().to_string(), figures)
+        };
+        let mut node = NodeFigures {
+            id: self.membership.identity.id,
+            name: self.membership.identity.name.clone(),
+            time_ms: now_ms(&self.env),
+            connections: metrics.connections.get() as u64,
+            elections: metrics.elections.get(),
+            stopped_logs: self.replicas.partitions.failed() as u64 + u64::from(self.meta.fault().is_some()),
+            doors: Door::ALL.map(door).into(),
+            sync: metrics.sync.read(),
+            commit: metrics.commit.read(),
+            end_to_end: metrics.end_to_end.read(),
+            store: self.replicas.store_figures(),
+            ..NodeFigures::default()
+        };
+        for partition in partitions {
+            node.topics.entry(partition.topic.clone()).or_default().add(&partition.log);
+            for (replica, lag) in &partition.replica_lags {
+                *node.replica_lags.entry(replica.clone()).or_default() += lag;
+            }
+            for (group, lag) in &partition.group_lags {
+                *node.group_lags.entry(group.to_string()).or_default() += lag;
+            }
+        }
+        node
+    }
+
+    fn partition_figures(&self) -> Vec<PartitionFigures> {
+        let names: BTreeMap<u32, String> = self
+            .meta
+            .read(|state| state.topics().map(|(name, topic)| (topic.id, name.to_string())).collect());
+        let open = self.replicas.partitions.all().into_iter().filter_map(|(place, partition)| {
+            Some((place, self.figures_of(names.get(&place.0)?, place, &partition)))
+        });
+        let mut partitions: BTreeMap<_, _> = open.collect();
+        self.meta.read(|state| {
+            let mut groups: Vec<_> = state.groups().collect();
+            let sum = |group| lags(group, &partitions).map(|(_, lag)| lag).reduce(u64::saturating_add);
+            groups.sort_by_cached_key(|(_, group)| Reverse(sum(group)));
+            for (name, group) in groups.into_iter().take(GROUPS_MAX) {
+                let name: Arc<str> = shown(name).into();
+                for (place, lag) in lags(group, &partitions).collect::<Vec<_>>() {
+                    // Two names may look the same.
+                    partitions.entry(place).and_modify(|partition| {
+                        *partition.group_lags.entry(Arc::clone(&name)).or_default() += lag;
+                    });
+                }
+            }
+        });
+        partitions.into_values().collect()
+    }
+
+    fn figures_of(&self, topic: &str, (id, number): (u32, u32), partition: &Partition) -> PartitionFigures {
+        let (here, group, traffic) = (self.membership.identity.id, partition.group(), partition.traffic());
+        let leader = self.router.leader_of(id, number).map(|(leader, _)| leader);
+        let led = (leader == Some(here)).then(|| group.status());
+        let is_short = led.as_ref().is_some_and(|led| {
+            let follows = |node| {
+                self.membership.is_alive(node) && led.lags.get(&node).is_some_and(|lag| *lag <= LAG_MAX)
+            };
+            led.voters.union(&led.learners).any(|node| *node != here && !follows(*node))
+        });
+        let others = led.iter().flat_map(|led| &led.lags).filter(|(node, _)| **node != here);
+        let (stored_bytes, segments) =
+            group.log().stream_stats().map_or((0, 0), |stats| (stats.live_bytes, stats.segments));
+        let (start_offset, next_offset, places) =
+            group.with_state(|state| (state.start_offset(), state.next_offset(), state.places().count()));
+        PartitionFigures {
+            topic: topic.to_string(),
+            number,
+            start_offset,
+            next_offset,
+            log: LogFigures {
+                partitions: 1,
+                led: led.is_some().into(),
+                leaderless: leader.is_none().into(),
+                under_replicated: is_short.into(),
+                damaged: group.log().lost().is_ok_and(|lost| !lost.is_empty()).into(),
+                stored_bytes,
+                segments,
+                places: places as u64,
+                produced_records: traffic.produced_records.get(),
+                produced_bytes: traffic.produced_bytes.get(),
+                consumed_bytes: traffic.consumed_bytes.get(),
+            },
+            replica_lags: others.map(|(node, lag)| (shown(&self.membership.name_of(*node)), *lag)).collect(),
+            group_lags: BTreeMap::new(),
+        }
+    }
+}
+
+/// Records that a group can still read, in each of its partitions that this node leads.
+fn lags(
+    group: &ConsumerGroup,
+    partitions: &BTreeMap<(u32, u32), PartitionFigures>,
+) -> impl Iterator<Item = ((u32, u32), u64)> {
+    group.offsets.iter().filter_map(|(place, committed)| {
+        let partition = partitions.get(place).filter(|partition| partition.log.led > 0)?;
+        let lag = partition.next_offset - committed.offset.max(partition.start_offset);
+        Some((*place, lag.max(0) as u64))
+    })
+}
+
+/// A name that somebody else has chosen: short, and without codes for terminals.
+fn shown(name: &str) -> String {
+    let harmless = |letter: char| if letter.is_control() { char::REPLACEMENT_CHARACTER } else { letter };
+    name.chars().take(NAME_CHARS_MAX).map(harmless).collect()
+}

@@ -1,0 +1,160 @@
+//! Cheap questions of people who watch. Any copy of a partition answers, and nobody confirms who leads: an answer may be a moment old.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use proglog_partition::partition::{Age, Outline, Partition};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::Admin;
+use crate::api::{Histogram, PartitionInfo, TopicUsage};
+use crate::node::clock::now_ms;
+use crate::node::layout::{META_GROUP, group_of};
+use crate::node::membership::questions::{GLANCE, PULSE};
+use crate::node::replicas::fault::PartitionFault;
+
+/// A search by time may wait for the store.
+const GLANCE_TIME: Duration = Duration::from_secs(7);
+/// The rate of a topic is taken over this time.
+const RATE_SECONDS: u64 = 5;
+/// A node that takes longer is counted with its next answer.
+const PULSE_TIME: Duration = Duration::from_millis(400);
+
+/// A question about a partition. Each says of which type its answer is.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Glance {
+    /// `(i64, i64)`: the first offset, and the one after the last.
+    Ends,
+    /// `i64`: the first offset with this time or a later one, or the one after the last.
+    OffsetAt { time_ms: i64 },
+    /// [`Outline`]
+    Outline,
+    /// `(Vec<Moment>, u64)`
+    Timeline { read_bytes: u64 },
+    /// [`Age`]
+    Age { offset: i64, may_read: bool },
+    /// `Option<(Home, String)>`
+    Home { offset: i64 },
+}
+
+/// The counters of a node that its history is made of.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Pulse {
+    pub node: u64,
+    pub produced_records: u64,
+    pub produced_bytes: u64,
+    pub consumed_bytes: u64,
+    pub commit: Histogram,
+}
+
+impl Admin {
+    /// Asks about a partition: here if this node has it, else at its leader.
+    ///
+    /// # Errors
+    /// Why there is no answer.
+    pub async fn glance<T: DeserializeOwned>(
+        &self,
+        place: (u32, u32),
+        question: Glance,
+    ) -> Result<T, String> {
+        let answer =
+            match (self.replicas.partition_of(place.0, place.1), self.router.leader_of(place.0, place.1)) {
+                (Ok(partition), _) => self.look_at(&partition, question).await?,
+                (Err(_), Some((leader, _))) if leader != self.membership.identity.id => {
+                    let asked = self.membership.ask_bytes(
+                        leader,
+                        GLANCE,
+                        group_of(place),
+                        json!(question).to_string().into(),
+                    );
+                    let answer = timeout(GLANCE_TIME, asked).await.ok().flatten();
+                    let answer = answer
+                        .and_then(|answer| serde_json::from_slice::<Result<Value, String>>(&answer).ok());
+                    answer.ok_or_else(|| format!("{} does not answer", self.membership.name_of(leader)))??
+                }
+                (Err(PartitionFault::Elsewhere), _) => return Err(PartitionFault::NoLeader.to_string()),
+                (Err(fault), _) => return Err(fault.to_string()),
+            };
+        serde_json::from_value(answer).map_err(|error| error.to_string())
+    }
+
+    /// How large, how busy and how old these partitions of a topic are.
+    pub async fn usage(&self, topic: u32, partitions: &[PartitionInfo]) -> TopicUsage {
+        let time_ms = now_ms(&self.env) - 1000 * RATE_SECONDS as i64;
+        let (mut usage, mut recent) = (TopicUsage::default(), 0);
+        for info in partitions.iter().filter(|info| info.start_offset < info.next_offset) {
+            let place = (topic, info.partition);
+            // Who does not answer once is not waited for again.
+            let Ok(outline) = self.glance::<Outline>(place, Glance::Outline).await else { continue };
+            usage.bytes += outline.blocks.iter().map(|block| block.bytes).sum::<u64>();
+            let age =
+                self.glance::<Age>(place, Glance::Age { offset: info.start_offset, may_read: true }).await;
+            usage.oldest_ms = usage.oldest_ms.into_iter().chain(age.ok().and_then(|age| age.time_ms)).min();
+            if info.newest_timestamp >= Some(time_ms)
+                && let Ok(first) = self.glance::<i64>(place, Glance::OffsetAt { time_ms }).await
+            {
+                recent += (info.next_offset - first).max(0) as u64;
+            }
+        }
+        TopicUsage { records_a_second: recent.div_ceil(RATE_SECONDS), ..usage }
+    }
+
+    /// Answers the question of another node.
+    pub(crate) async fn glance_here(
+        &self,
+        (topic, number): (u32, u32),
+        question: Glance,
+    ) -> Result<Value, String> {
+        let partition = self.replicas.partition_of(topic, number).map_err(|fault| fault.to_string())?;
+        self.look_at(&partition, question).await
+    }
+
+    async fn look_at(&self, partition: &Partition, question: Glance) -> Result<Value, String> {
+        Ok(match question {
+            Glance::Ends => json!((partition.start_offset(), partition.next_offset())),
+            Glance::OffsetAt { time_ms } => {
+                let next = partition.next_offset();
+                let found = partition.find_time(time_ms).await.map_err(|error| error.to_string())?;
+                json!(found.map_or(next, |found| found.offset))
+            }
+            Glance::Outline => json!(partition.outline()),
+            Glance::Timeline { read_bytes } => json!(partition.timeline(read_bytes).await),
+            Glance::Age { offset, may_read } => {
+                json!(partition.age_of(offset, now_ms(&self.env), may_read).await)
+            }
+            Glance::Home { offset } => {
+                json!(partition.home_of(offset).await.map_err(|error| error.to_string())?)
+            }
+        })
+    }
+
+    pub(crate) fn pulse(&self) -> Pulse {
+        let traffic = &self.metrics.traffic;
+        Pulse {
+            node: self.membership.identity.id,
+            produced_records: traffic.produced_records.get(),
+            produced_bytes: traffic.produced_bytes.get(),
+            consumed_bytes: traffic.consumed_bytes.get(),
+            commit: self.metrics.commit.read(),
+        }
+    }
+
+    /// The pulses of all nodes that answer at once.
+    pub async fn pulses(&self) -> Vec<Pulse> {
+        let others = self
+            .membership
+            .peers
+            .iter()
+            .flat_map(|peers| peers.others())
+            .filter(|node| self.membership.is_alive(*node));
+        let asked = others.map(|node| {
+            timeout(PULSE_TIME, self.membership.ask::<Pulse>(node, PULSE, META_GROUP, Bytes::new()))
+        });
+        let own = self.pulse();
+        join_all(asked).await.into_iter().flatten().flatten().chain([own]).collect()
+    }
+}

@@ -1,0 +1,55 @@
+//! What operators ask of a cluster: its topics, nodes, health and figures.
+
+mod admitting;
+pub(super) mod defaults;
+pub(super) mod figures;
+pub(super) mod glance;
+pub(super) mod health;
+mod nodes;
+mod report;
+pub(super) mod reviving;
+pub(super) mod topics;
+
+use std::sync::{Arc, OnceLock};
+
+use lsfs::Env;
+use proglog_replication::metrics::Metrics;
+use proglog_replication::raft::LocalGroups;
+
+use super::membership::Membership;
+use super::replicas::Replicas;
+use super::routing::Router;
+use crate::groups::Coordinator;
+use crate::meta::MetaLog;
+use defaults::Defaults;
+use health::HealthWatch;
+
+pub struct Admin {
+    membership: Arc<Membership>,
+    replicas: Arc<Replicas>,
+    router: Arc<Router>,
+    env: Env,
+    meta: Arc<MetaLog>,
+    metrics: Arc<Metrics>,
+    local_groups: Arc<LocalGroups>,
+    groups: Arc<Coordinator>,
+    pub(super) health: HealthWatch,
+    defaults: OnceLock<Defaults>,
+}
+
+impl Admin {
+    pub(super) fn new(replicas: &Arc<Replicas>, router: &Arc<Router>, groups: Arc<Coordinator>) -> Admin {
+        Admin {
+            membership: Arc::clone(&replicas.membership),
+            replicas: Arc::clone(replicas),
+            router: Arc::clone(router),
+            env: replicas.env.clone(),
+            meta: Arc::clone(&replicas.meta),
+            metrics: Arc::clone(&replicas.metrics),
+            local_groups: Arc::clone(&replicas.local_groups),
+            groups,
+            health: HealthWatch::new(),
+            defaults: OnceLock::new(),
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! What a node says of itself and of the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Admin;
+use crate::api::NodeInfo;
+use crate::meta::{ClusterNode, MetaState, Topic};
+use crate::node::layout::group_of;
+use crate::node::membership::in_sync::InSync;
+use crate::node::membership::peer_states::Greeting;
+
+impl Admin {
+    /// All nodes of the cluster. `address` is where the client has reached this one.
+    pub(crate) fn nodes(&self, address: &str) -> Vec<NodeInfo> {
+        let here = self.membership.identity.id;
+        let mut nodes = self.meta.read(|state| state.nodes().clone());
+        // A node that is always alone is not written down.
+        let itself = || ClusterNode { name: self.membership.identity.name.clone(), ..ClusterNode::default() };
+        nodes.entry(here).or_insert_with(itself).contact.clients = address.to_string();
+        let leader = self.meta.group().leader().map(|(leader, _)| leader);
+        let room = |id| match id == here {
+            true => (self.replicas.is_nearly_full(), self.replicas.free_bytes()),
+            false => self.membership.peer_states.room(id),
+        };
+        let info = |(id, node): (u64, ClusterNode)| {
+            let (is_full, free_bytes) = room(id);
+            NodeInfo {
+                id,
+                name: node.name,
+                address: node.contact.clients,
+                nodes_address: node.contact.nodes,
+                is_leader: leader == Some(id) && self.membership.is_alive(id),
+                is_alive: self.membership.is_alive(id),
+                is_ready: if id == here {
+                    self.replicas.is_ready()
+                } else {
+                    self.membership.peer_states.is_ready(id)
+                },
+                is_full,
+                free_bytes,
+                is_leaving: node.is_leaving,
+                rack: node.contact.rack,
+            }
+        };
+        nodes.into_iter().map(info).collect()
+    }
+
+    /// Whether every log has a leader, and none of them needs this node.
+    pub(crate) fn is_spare(&self, node: u64) -> bool {
+        let (here, changes) = (self.membership.identity.id, self.meta.read(MetaState::changes));
+        let has_said = |topic: u32, number: u32| {
+            let leader = self.router.leader_of(topic, number);
+            let group = group_of((topic, number));
+            leader.is_some_and(|leader| {
+                leader.0 == here || self.membership.peer_states.has_said(leader, group, changes)
+            })
+        };
+        let all_have = |(_, topic): (String, Topic)| (0..topic.partitions).all(|it| has_said(topic.id, it));
+        let meta = self.meta.group();
+        // It follows the meta log until it has left.
+        let is_voter = meta.members().is_none() || meta.status().voters.contains(&node);
+        !is_voter
+            && self.replicas.topics().into_iter().all(all_have)
+            && !self.greeting().needs.contains(&node)
+            && !self.membership.peer_states.is_needed(node)
+    }
+
+    /// What this node says to others.
+    fn greeting(&self) -> Greeting {
+        let here = self.membership.identity.id;
+        let (all, changes) = self.meta.read(|state| {
+            let all: BTreeSet<u64> = state.nodes().keys().copied().collect();
+            (all, state.changes())
+        });
+        let (mut leads, mut in_sync, mut needs) = (BTreeMap::new(), InSync::new(), BTreeSet::new());
+        for (place, partition) in self.replicas.partitions.all() {
+            if let Ok(term) = partition.group().leading_term() {
+                leads.insert(group_of(place), term);
+                in_sync.extend(
+                    self.replicas.in_sync_here(&partition).map(|nodes| (group_of(place), (term, nodes))),
+                );
+                needs.extend(partition.group().members().unwrap_or_else(|| all.clone()));
+            }
+        }
+        self.membership.hear_in_sync(in_sync.clone());
+        Greeting {
+            node: here,
+            contacts: self.membership.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default(),
+            leads,
+            in_sync: Some(in_sync),
+            is_ready: self.replicas.is_ready(),
+            is_full: self.replicas.is_nearly_full(),
+            free_bytes: self.replicas.free_bytes(),
+            needs,
+            changes,
+            has_left: false,
+            ticks: self.local_groups.ledger.ticks(),
+            condition: Some(self.condition()),
+        }
+    }
+
+    /// Hears what another node says, and answers the same.
+    pub(crate) fn greeted(&self, greeting: Greeting) -> Greeting {
+        let has_left = self.meta.read(|state| state.has_removed(greeting.node));
+        if !has_left {
+            let node = greeting.node;
+            self.membership.hear(greeting);
+            self.membership.peer_states.note_call(node);
+        }
+        Greeting { has_left, ..self.greeting() }
+    }
+
+    /// Greets the other nodes once. `join` are addresses where some of them may be.
+    pub(crate) async fn greet_all(&self, join: &[String]) {
+        self.membership.greet_with(|| self.greeting(), join).await;
+    }
+}

@@ -1,0 +1,355 @@
+//! What a cluster looks like: which node has what, and where a record is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use proglog_partition::partition::Digests;
+use proglog_replication::raft::{GroupStatus, LAG_MAX};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Admin;
+use super::topics::TopicFault;
+use crate::api::{ClusterPartitions, Explained, PartitionNodes, RecordPlace, Replica};
+use crate::meta::{MetaAnswer, MetaCommand, MetaError, Refused, Topic};
+use crate::node::layout::{META_GROUP, group_of, partition_of};
+use crate::node::membership::questions::{EXPLAIN, REPORT};
+use crate::node::replicas::fault::PartitionFault;
+
+/// The others have new leaders within this time, if they can.
+const ELECTION_TIME: Duration = Duration::from_secs(5);
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+/// A log on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Report {
+    group: u64,
+    status: GroupStatus,
+    stored_bytes: u64,
+    #[serde(flatten)]
+    digests: Digests,
+    fault: Option<String>,
+    /// It may lack what it has acknowledged.
+    #[serde(default)]
+    waits: bool,
+}
+
+impl Admin {
+    /// All logs of this node.
+    pub(crate) fn reports(&self) -> Vec<Report> {
+        let meta = Report {
+            group: META_GROUP,
+            status: self.meta.group().status(),
+            stored_bytes: self.meta.group().log().stream_stats().map_or(0, |stats| stats.live_bytes),
+            fault: self.meta.fault(),
+            waits: !self.meta.group().promised().is_kept(),
+            ..Report::default()
+        };
+        let partitions = self.replicas.partitions.all().into_iter().map(|(place, partition)| Report {
+            group: group_of(place),
+            status: partition.group().status(),
+            stored_bytes: partition.stored_bytes().unwrap_or_default(),
+            digests: partition.digests(),
+            fault: partition.fault(),
+            waits: !partition.group().promised().is_kept(),
+        });
+        std::iter::once(meta).chain(partitions).collect()
+    }
+
+    /// What all nodes say of their logs, by node and log. Nodes that do not answer are missing.
+    async fn all_reports(&self) -> BTreeMap<(u64, u64), Report> {
+        let others = self.membership.peers.iter().flat_map(|peers| peers.others());
+        let asked = others.map(async |node| {
+            let reports = self.membership.ask::<Vec<Report>>(node, REPORT, META_GROUP, Bytes::new()).await;
+            (node, reports.unwrap_or_default())
+        });
+        let mut all = join_all(asked).await;
+        all.push((self.membership.identity.id, self.reports()));
+        let by_log = |(node, reports): (u64, Vec<Report>)| {
+            reports.into_iter().map(move |report| ((report.group, node), report))
+        };
+        all.into_iter().flat_map(by_log).collect()
+    }
+
+    /// Which nodes have which partition, and how many may fail.
+    pub(crate) async fn cluster_partitions(&self) -> ClusterPartitions {
+        self.partitions_without(None).await
+    }
+
+    /// The same, as if a node were away.
+    async fn partitions_without(&self, gone: Option<u64>) -> ClusterPartitions {
+        let mut reports = self.all_reports().await;
+        reports.retain(|(_, node), _| Some(*node) != gone);
+        let mut wanted: BTreeMap<u64, (String, BTreeSet<u64>)> = BTreeMap::new();
+        let nodes = self.meta.read(|state| state.nodes().keys().copied().collect::<BTreeSet<u64>>());
+        wanted.insert(META_GROUP, (String::new(), nodes));
+        for (name, topic) in self.replicas.topics() {
+            for (number, replicas) in (0u32..).zip(topic.replicas) {
+                let nodes = replicas.into_iter().collect();
+                wanted.insert(group_of((topic.id, number)), (name.clone(), nodes));
+            }
+        }
+        let mut may_fail = u32::MAX;
+        let mut partitions = Vec::with_capacity(wanted.len());
+        for (group, (topic, nodes)) in wanted {
+            let of_group: BTreeMap<u64, &Report> = reports
+                .range((group, 0)..=(group, u64::MAX))
+                .map(|((_, node), report)| (*node, report))
+                .collect();
+            let partition = partition_of(group).map_or(0, |(_, number)| number);
+            let seen = assess(&nodes, &of_group);
+            may_fail = may_fail.min(seen.may_fail);
+            partitions.push(PartitionNodes { topic, partition, ..seen });
+        }
+        ClusterPartitions { may_fail, partitions }
+    }
+
+    /// The number of a node that is named by it, or by its name.
+    async fn node_id(&self, node: &str) -> Result<u64, MetaError> {
+        self.membership.hear_all().await;
+        let found = self.meta.read(|state| {
+            let by_name = state.nodes().iter().find(|(_, known)| known.name == node).map(|(id, _)| *id);
+            by_name.or_else(|| node.parse().ok().filter(|id| state.nodes().contains_key(id)))
+        });
+        found.ok_or_else(|| MetaError::Refused(Refused::NoNode(node.to_string())))
+    }
+
+    /// Takes a node out of the cluster. One that runs first gives up its copies. One that is away is removed only if the others can do without
+    /// them. Returns whether it has left already.
+    pub(crate) async fn remove_node(&self, node: &str) -> Result<bool, TopicFault> {
+        let id = self.node_id(node).await?;
+        if self.membership.is_alive(id) {
+            let known = self.meta.read(|state| state.nodes().get(&id).cloned());
+            let mut leaving = known.ok_or_else(|| MetaError::Refused(Refused::NoNode(node.to_string())))?;
+            leaving.is_leaving = true;
+            self.meta.write(&MetaCommand::SetNode { id, node: leaving }).await?;
+            return Ok(false);
+        }
+        self.remove_away(id).await.map(|()| true)
+    }
+
+    /// A log that may be unable to go on without a node.
+    pub(super) async fn needing(&self, node: u64) -> Option<PartitionNodes> {
+        self.partitions_without(Some(node))
+            .await
+            .partitions
+            .into_iter()
+            .find(|partition| needs(partition, node))
+    }
+
+    /// Removes a node that is away, if the others can do without it.
+    pub(crate) async fn remove_away(&self, id: u64) -> Result<(), TopicFault> {
+        let node = self.membership.name_of(id);
+        let begun = Instant::now();
+        while let Some(needed) = self.needing(id).await {
+            // It may have led a moment ago.
+            if begun.elapsed() < ELECTION_TIME {
+                tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+                continue;
+            }
+            return Err(TopicFault::of_needed(node, needed));
+        }
+        if self.membership.is_alive(id) {
+            return Err(TopicFault::Back { node });
+        }
+        self.meta.write(&MetaCommand::RemoveNode { id }).await?;
+        Ok(())
+    }
+
+    /// Moves copies from nodes that have many to nodes that have few, and returns how many are on their way.
+    pub(crate) async fn rebalance(&self) -> Result<u32, MetaError> {
+        match self.meta.write(&MetaCommand::Rebalance).await? {
+            MetaAnswer::Moved(copies) => Ok(copies),
+            _ => Ok(0),
+        }
+    }
+
+    /// Lets a node lead a partition that it has.
+    pub(crate) async fn transfer(&self, topic: &str, partition: u32, node: &str) -> Result<(), TopicFault> {
+        let node = self.node_id(node).await?;
+        let topic = topic.to_string();
+        self.meta.write(&MetaCommand::SetLeader { topic, partition, node }).await?;
+        Ok(())
+    }
+
+    /// Where a record is on each node.
+    pub(crate) async fn explain(
+        &self,
+        topic: &str,
+        partition: i32,
+        offset: i64,
+    ) -> Result<Explained, PartitionFault> {
+        let (found, number) = self.replicas.find(topic, partition, Topic::clone)?;
+        let place = (found.id, number);
+        let others = self.membership.peers.iter().flat_map(|peers| peers.others());
+        let asked = others.map(async |node| {
+            let question = Bytes::copy_from_slice(&offset.to_le_bytes());
+            self.membership.ask::<RecordPlace>(node, EXPLAIN, group_of(place), question).await
+        });
+        let mut nodes: Vec<RecordPlace> = join_all(asked).await.into_iter().flatten().collect();
+        nodes.extend(self.explain_here(place, offset).await);
+        nodes.sort_by_key(|place| place.node);
+        let is_silent =
+            |node: &u64| !self.membership.is_alive(*node) && nodes.iter().all(|place| place.node != *node);
+        let silent = found.replicas[number as usize].iter().filter(|node| is_silent(node));
+        let silent = silent.map(|node| self.membership.name_of(*node)).collect();
+        // A topic that was never tiered does not wait for a store.
+        let tier =
+            self.replicas.tier.as_ref().filter(|tier| found.settings.is_tiered() || tier.known(0).is_some());
+        let (store, store_fault) = match tier {
+            Some(tier) => match tier.folder(topic, found.id, number).locate(offset).await {
+                Ok(place) => (place, None),
+                Err(error) => (None, Some(error.to_string())),
+            },
+            None => (None, None),
+        };
+        Ok(Explained { nodes, silent, store, store_fault })
+    }
+
+    /// Where a record is on this node. `None` if it is not here.
+    pub(crate) async fn explain_here(&self, (topic, number): (u32, u32), offset: i64) -> Option<RecordPlace> {
+        let partition = self.replicas.partitions.opened(topic, number).ok()?;
+        let located = partition.locate(offset).await.ok().flatten()?;
+        Some(RecordPlace {
+            node: self.membership.identity.id,
+            name: self.membership.identity.name.clone(),
+            is_leader: partition.group().leading_term().is_ok(),
+            dir: partition.dir().display().to_string(),
+            ..located
+        })
+    }
+}
+
+impl TopicFault {
+    pub(super) fn of_needed(
+        node: String,
+        PartitionNodes { topic, partition, .. }: PartitionNodes,
+    ) -> TopicFault {
+        match topic.is_empty() {
+            true => TopicFault::NoMajority { node },
+            false => TopicFault::Needed { node, partition: format!("{topic}/{partition}") },
+        }
+    }
+}
+
+/// Whether a log may be unable to go on without a node that is away.
+fn needs(partition: &PartitionNodes, node: u64) -> bool {
+    let mut replicas = partition.replicas.iter();
+    // If none is there, nobody knows who has been a member.
+    (partition.leader.is_none() || partition.is_changing)
+        && (replicas.clone().any(|replica| replica.node == node)
+            || replicas.all(|replica| replica.role == "missing"))
+}
+
+/// What the nodes of a log say comes to.
+fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> PartitionNodes {
+    // The leader of the latest term knows most.
+    let leading = reports.iter().filter(|(node, report)| report.status.leader == Some(**node));
+    let leader = leading.max_by_key(|(_, report)| report.status.term);
+    let Some((leader, led)) = leader else {
+        // Former members may be needed, though others should have the log.
+        let standings = reports.values().map(|report| &report.status);
+        let known = standings.flat_map(|status| status.voters.iter().chain(&status.learners));
+        let members: BTreeSet<u64> = wanted.iter().chain(known).copied().collect();
+        let replicas = members.iter().map(|node| Replica {
+            node: *node,
+            role: reports
+                .get(node)
+                .map_or("missing", |report| if report.waits { "waiting" } else { "voter" })
+                .to_string(),
+            fault: reports.get(node).and_then(|report| report.fault.clone()),
+            ..Replica::default()
+        });
+        return PartitionNodes { replicas: replicas.collect(), ..PartitionNodes::default() };
+    };
+    let GroupStatus { term, voters, learners, lags, .. } = &led.status;
+    let members: BTreeSet<u64> = wanted.iter().chain(voters).chain(learners).copied().collect();
+    let replica = |node: &u64| {
+        let report = reports.get(node);
+        let role = match report {
+            None => "missing",
+            Some(_) if node == leader => "leader",
+            Some(report) if report.waits && voters.contains(node) => "waiting",
+            Some(_) if voters.contains(node) => "voter",
+            Some(_) => "learner",
+        };
+        let (digest_index, digest) =
+            report.and_then(|report| report.digests.sums.first().copied()).unwrap_or_default();
+        Replica {
+            node: *node,
+            role: role.to_string(),
+            lag: if node == leader { Some(0) } else { lags.get(node).copied() },
+            stored_bytes: report.map_or(0, |report| report.stored_bytes),
+            digest,
+            digest_index,
+            differs: report.is_some_and(|report| report.digests.differ(&led.digests)),
+            fault: report.and_then(|report| report.fault.clone()),
+        }
+    };
+    let replicas: Vec<Replica> = members.iter().map(replica).collect();
+    let is_there = |replica: &&Replica| {
+        voters.contains(&replica.node)
+            && !matches!(&*replica.role, "missing" | "waiting")
+            && replica.fault.is_none()
+    };
+    let there = replicas.iter().filter(is_there);
+    let sound = there.clone().filter(|replica| replica.lag.is_some_and(|lag| lag <= LAG_MAX)).count();
+    let needed = voters.len() / 2 + 1;
+    // Without most of them it can write nothing, whatever it thinks.
+    let leader = (there.count() >= needed).then_some(*leader);
+    let may_fail = if led.status.is_changing { 0 } else { sound.saturating_sub(needed) as u32 };
+    PartitionNodes {
+        leader,
+        term: *term,
+        may_fail,
+        is_changing: led.status.is_changing,
+        replicas,
+        ..PartitionNodes::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(leader: u64, digest: u64) -> Report {
+        let status = GroupStatus {
+            leader: Some(leader),
+            term: 3,
+            voters: BTreeSet::from([1, 2, 3]),
+            lags: BTreeMap::from([(2, 0), (3, 7)]),
+            ..GroupStatus::default()
+        };
+        let mut digests = Digests::default();
+        digests.sums = vec![(90, digest), (50, 1)];
+        Report { status, digests, ..Report::default() }
+    }
+
+    #[test]
+    fn as_many_nodes_may_fail_as_leave_most_of_them() {
+        let (same, other) = (report(1, 5), report(1, 6));
+        let wanted = BTreeSet::from([1, 2, 3]);
+        let seen = assess(&wanted, &BTreeMap::from([(1, &same), (2, &same), (3, &other)]));
+        assert_eq!((seen.leader, seen.term, seen.may_fail), (Some(1), 3, 1));
+        assert_eq!(
+            seen.replicas.iter().map(|replica| replica.differs).collect::<Vec<_>>(),
+            [false, false, true]
+        );
+        let seen = assess(&wanted, &BTreeMap::from([(1, &same), (3, &same)]));
+        assert_eq!((seen.replicas[1].role.as_str(), seen.may_fail), ("missing", 0));
+        let seen = assess(&wanted, &BTreeMap::from([(1, &same)]));
+        assert_eq!((seen.leader, seen.may_fail), (None, 0), "it has lost the others");
+        let mut changing = same.clone();
+        changing.status.is_changing = true;
+        let seen = assess(&wanted, &BTreeMap::from([(1, &changing), (2, &same), (3, &same)]));
+        assert_eq!(seen.may_fail, 0, "most of the former ones are needed, too");
+        assert!(needs(&seen, 2) && !needs(&seen, 4));
+        let follower = report(2, 5);
+        let seen = assess(&BTreeSet::from([1, 4]), &BTreeMap::from([(1, &follower)]));
+        assert_eq!(seen.replicas.len(), 4, "nodes 2 and 3 may have what the others lack");
+        let seen = assess(&wanted, &BTreeMap::from([(1, &follower)]));
+        assert_eq!((seen.leader, seen.may_fail), (None, 0));
+    }
+}

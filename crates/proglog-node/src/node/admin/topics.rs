@@ -1,0 +1,268 @@
+//! Making, changing and deleting topics and their records: one function for each act, whichever door asks.
+
+use proglog_replication::raft::WriteError;
+
+use super::Admin;
+use crate::api::PartitionInfo;
+use crate::meta::{
+    KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, Refused, Setting, SettingFault,
+    Topic, Values, tiered_by_default,
+};
+use crate::node::replicas::fault::PartitionFault;
+
+/// The longest value of a setting. Zeros before a number would fill the meta state and hide the event of a change.
+const VALUE_BYTES_MAX: usize = 64;
+/// The same for a list of replicas, as in Kafka.
+const REPLICAS_BYTES_MAX: usize = i16::MAX as usize;
+
+/// Checks a setting, and returns its value in the usual spelling.
+fn normal(name: &str, value: Option<&str>) -> Result<Option<String>, MetaError> {
+    let refuse = |fault: SettingFault| Refused::Setting(fault.to_string());
+    let setting = Setting::of(name).map_err(refuse)?;
+    let most = if setting.values == Values::Replicas { REPLICAS_BYTES_MAX } else { VALUE_BYTES_MAX };
+    if let Some(found) = value.map(str::len).filter(|found| *found > most) {
+        return Err(
+            Refused::Setting(format!("the value of {name} has {found} bytes; {most} are possible")).into()
+        );
+    }
+    Ok(value.map(|value| setting.normal(value)).transpose().map_err(refuse)?)
+}
+
+/// Why a topic was not changed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum TopicFault {
+    /// The meta log refuses it.
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+    /// A partition cannot be used.
+    #[error(transparent)]
+    Partition(#[from] PartitionFault),
+    /// A partition did not take it.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    /// The system allows no more open files.
+    #[error(
+        "{asked} more partitions are too many: the limit of open files allows {most} in all, and {has} are there; raise it \
+         with ulimit -n"
+    )]
+    TooMany {
+        /// How many were asked for.
+        asked: usize,
+        /// How many are possible.
+        most: usize,
+        /// How many there are.
+        has: usize,
+    },
+    /// There is hardly any space left.
+    #[error(
+        "the disk is nearly full: {asked} more partitions have no room; delete records or topics, or make room"
+    )]
+    DiskFull {
+        /// How many were asked for.
+        asked: usize,
+    },
+    /// Most nodes are away, or would be.
+    #[error(
+        "the cluster's log has no leader while {node} is away: bring most nodes back first. If they are lost for good, stop one that is left, \
+         and run `proglog cluster rescue` on its directory"
+    )]
+    NoMajority {
+        /// The node that should go.
+        node: String,
+    },
+    /// A node that is away may have the last copy of something.
+    #[error(
+        "{partition} has no leader while {node} is away, which may have the last copy of its records: bring the node back first, go on \
+         without it by `proglog cluster recover {partition}`, or delete the topic"
+    )]
+    Needed {
+        /// The node.
+        node: String,
+        /// What it has.
+        partition: String,
+    },
+    /// A node that was away has come back while it was being removed.
+    #[error("{node} has just come back; if it should leave all the same, say so again")]
+    Back {
+        /// The node.
+        node: String,
+    },
+    /// There is no such offset.
+    #[error("offset {offset} is not in the partition, which holds {start} to {next} (exclusive)")]
+    OutOfRange {
+        /// What was asked for.
+        offset: i64,
+        /// The first offset that can be read.
+        start: i64,
+        /// The offset after the last record.
+        next: i64,
+    },
+}
+
+impl Admin {
+    /// Makes a topic. With `only_check` it is only said whether that would work.
+    pub(crate) async fn create_topic(
+        &self,
+        name: &str,
+        partitions: u32,
+        settings: Vec<(String, String)>,
+        only_check: bool,
+    ) -> Result<Topic, TopicFault> {
+        self.check_room(partitions as usize)?;
+        let chosen = match &self.replicas.tier {
+            Some(tier) if tier.options().tiers_new_topics && self.replicas.check_reach(tier).is_ok() => {
+                tiered_by_default(&settings)
+            }
+            _ => &[],
+        };
+        // Later ones count.
+        let mut marked: Vec<_> =
+            chosen.iter().map(|(name, value)| (self.mark(Origin::Node, name), value.to_string())).collect();
+        for (name, value) in &settings {
+            marked.extend(normal(name, Some(value))?.map(|value| (self.mark(Origin::User, name), value)));
+        }
+        let command = MetaCommand::CreateTopic { name: name.to_string(), partitions, settings: marked };
+        if only_check {
+            return Ok(self.try_out(name, command)?.topic(name).cloned().unwrap_or_default());
+        }
+        self.change(name, command, false).await?;
+        let topic = self.meta.read(|state| state.topic(name).cloned());
+        match topic {
+            Some(topic) => {
+                for partition in 0..topic.partitions {
+                    // One that cannot be opened is a topic nevertheless; who uses it hears why.
+                    let _opened = self.replicas.partition_here(topic.id, partition).await;
+                }
+                self.router.wait_for_leaders(&topic).await;
+                Ok(topic)
+            }
+            // This node has not heard of it yet.
+            None => {
+                let replicas = vec![Vec::new(); partitions as usize];
+                Ok(Topic { partitions, replicas, ..Topic::default() })
+            }
+        }
+    }
+
+    /// Changes settings of a topic; `None` goes back to the default.
+    pub(crate) async fn set_topic(
+        &self,
+        name: &str,
+        settings: Vec<(String, Option<String>)>,
+        only_check: bool,
+    ) -> Result<(), TopicFault> {
+        let marked = settings
+            .iter()
+            .map(|(name, value)| Ok((self.mark(Origin::User, name), normal(name, value.as_deref())?)));
+        let settings = marked.collect::<Result<_, MetaError>>()?;
+        self.change(name, MetaCommand::SetTopic { name: name.to_string(), settings }, only_check).await
+    }
+
+    /// Gives a topic more partitions.
+    pub(crate) async fn add_partitions(
+        &self,
+        name: &str,
+        partitions: u32,
+        only_check: bool,
+    ) -> Result<(), TopicFault> {
+        let has = self.meta.read(|state| state.topic(name).map_or(0, |topic| topic.partitions));
+        self.check_room(partitions.saturating_sub(has) as usize)?;
+        self.change(name, MetaCommand::AddPartitions { name: name.to_string(), partitions }, only_check).await
+    }
+
+    /// Deletes a topic with its records.
+    pub(crate) async fn delete_topic(&self, name: &str) -> Result<(), TopicFault> {
+        self.replicas.room.need();
+        self.change(name, MetaCommand::DeleteTopic { name: name.to_string() }, false).await
+    }
+
+    fn check_room(&self, asked: usize) -> Result<(), TopicFault> {
+        let (most, has) = (self.replicas.partitions_max(), self.replicas.partitions.count());
+        if has + asked > most {
+            return Err(TopicFault::TooMany { asked, most, has });
+        }
+        match asked == 0 || self.replicas.room.has_partitions(asked, has) {
+            true => Ok(()),
+            false => Err(TopicFault::DiskFull { asked }),
+        }
+    }
+
+    /// The name of a setting as all nodes understand it in a command.
+    fn mark(&self, origin: Origin, name: &str) -> String {
+        if self.meta.read(MetaState::level) >= KAFKA_LEVEL { origin.mark(name) } else { name.to_string() }
+    }
+
+    /// What a command would make of a topic.
+    fn try_out(&self, topic: &str, command: MetaCommand) -> Result<MetaState, MetaError> {
+        let mut state = self.meta.read(|state| state.of_topic(topic));
+        state.apply(command)?;
+        Ok(state)
+    }
+
+    pub(super) async fn change(
+        &self,
+        topic: &str,
+        command: MetaCommand,
+        only_check: bool,
+    ) -> Result<(), TopicFault> {
+        if only_check {
+            return Ok(self.try_out(topic, command).map(drop)?);
+        }
+        self.meta.write(&command).await?;
+        tracing::info!(?command, "topics have changed");
+        self.replicas.open_partitions();
+        Ok(())
+    }
+
+    /// Makes a topic that somebody uses for the first time. Returns it, also if somebody else was faster.
+    ///
+    /// # Errors
+    /// If it cannot have this name.
+    pub async fn use_topic(&self, name: &str) -> Result<Topic, TopicFault> {
+        if let Some(topic) = self.meta.read(|state| state.topic(name).cloned()) {
+            return Ok(topic);
+        }
+        match self.create_topic(name, self.defaults().partitions, Vec::new(), false).await {
+            Err(TopicFault::Meta(MetaError::Refused(Refused::TopicExists(_)))) => {
+                let topic = self.meta.read(|state| state.topic(name).cloned());
+                topic.ok_or_else(|| MetaError::Refused(Refused::NoTopic(name.to_string())).into())
+            }
+            made => made,
+        }
+    }
+
+    /// Deletes the records of a partition before an offset; -1 is its end. Returns the first offset that is left.
+    pub(crate) async fn trim(&self, topic: &str, partition: i32, offset: i64) -> Result<i64, TopicFault> {
+        let (found, number) = self.replicas.find(topic, partition, Topic::clone)?;
+        let PartitionInfo { start_offset: start, next_offset: next, .. } =
+            self.router.describe(&found, number).await?;
+        let offset = if offset == -1 { next } else { offset };
+        if !(0..=next).contains(&offset) {
+            return Err(TopicFault::OutOfRange { offset, start, next });
+        }
+        self.replicas.room.need();
+        // First, so that no crash hides it.
+        let event =
+            serde_json::json!({"event": "topic.trim", "topic": topic, "partition": number, "before": offset});
+        self.meta.write_event(event).await?;
+        match self.router.leader_of(found.id, number) {
+            Some((leader, _)) if leader != self.membership.identity.id => {
+                self.router.trim_at(leader, &found, number, offset).await?;
+                Ok(self.router.describe(&found, number).await?.start_offset)
+            }
+            _ => Ok(self.replicas.partition_here(found.id, number).await?.trim(offset).await?),
+        }
+    }
+
+    /// Forgets a consumer group.
+    ///
+    /// # Errors
+    /// If there is none, or it has members.
+    pub async fn delete_group(&self, id: &str) -> Result<MetaAnswer, MetaError> {
+        // The meta log does not know members that are still joining.
+        if self.groups.has_members(id) {
+            return Err(Refused::GroupInUse(id.to_string()).into());
+        }
+        self.meta.write(&MetaCommand::DeleteGroup { group: id.to_string() }).await
+    }
+}

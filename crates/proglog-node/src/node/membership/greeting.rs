@@ -1,0 +1,79 @@
+//! Greets the other nodes, and keeps what they say.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use proglog_replication::cluster::{Lane, Link, LinkError};
+use tokio::time::timeout;
+
+use super::Membership;
+use super::peer_states::Greeting;
+use super::questions::GREET;
+
+/// How often the others are greeted.
+pub(crate) const GREET_EVERY: Duration = Duration::from_secs(1);
+
+impl Membership {
+    pub(crate) fn hear(&self, mut greeting: Greeting) {
+        if greeting.has_left {
+            self.has_left.store(true, Ordering::Relaxed);
+        }
+        let Some(peers) = &self.peers else { return };
+        let is_member = |id: &u64| !self.meta.read(|state| state.has_removed(*id));
+        // Others may still know nodes that are gone.
+        let contacts = std::mem::take(&mut greeting.contacts).into_iter().filter(|(id, _)| is_member(id));
+        contacts.for_each(|(id, contact)| peers.learn(id, contact));
+        if greeting.node != self.identity.id {
+            self.local_groups
+                .ledger
+                .meet(greeting.node, greeting.ticks.remove(&self.identity.id).unwrap_or_default());
+            let all_members = || {
+                greeting
+                    .leads
+                    .iter()
+                    .map(|(group, term)| (*group, (*term, greeting.needs.iter().copied().collect())))
+                    .collect()
+            };
+            self.hear_in_sync(greeting.in_sync.take().unwrap_or_else(all_members));
+            self.peer_states.note(greeting);
+        }
+    }
+
+    async fn greet(&self, link: &Link, greeting: &[u8]) -> Result<(), LinkError> {
+        let answer = link.ask(GREET, 0, bytes::Bytes::copy_from_slice(greeting).into()).await?.wait().await?;
+        match serde_json::from_slice(&answer) {
+            Ok(greeting) => self.hear(greeting),
+            Err(error) => tracing::warn!(%error, "another node greets in words that nobody understands"),
+        }
+        Ok(())
+    }
+
+    /// Says this to the other nodes, and hears their answers.
+    pub(crate) async fn greet_with(&self, greeting: impl FnOnce() -> Greeting, join: &[String]) {
+        let Some(peers) = &self.peers else { return };
+        let greeting = serde_json::to_vec(&greeting()).expect("it has only text and numbers");
+        let contacts = peers.contacts();
+        let known = contacts.keys().filter(|id| **id != self.identity.id);
+        let mut links: Vec<Arc<Link>> = known.filter_map(|id| peers.link(*id, Lane::Votes)).collect();
+        // Those that are known are greeted already.
+        let strangers = join.iter().filter(|address| contacts.values().all(|known| known.nodes != **address));
+        links.extend(strangers.map(|address| Arc::new(peers.link_at(address.clone(), 0, Lane::Votes))));
+        let greetings = links.iter().map(|link| timeout(GREET_EVERY, self.greet(link, &greeting)));
+        // Those that do not answer are greeted again.
+        for greeted in join_all(greetings).await {
+            if let Ok(Err(LinkError::OtherCluster { address, .. })) = greeted
+                && join.contains(&address)
+                && self.is_only_one()
+            {
+                // It was started before without an address to join, and takes records that nobody else has.
+                let _known = self.wrong_cluster.set(format!(
+                        "{} belongs to a cluster of its own, and {address} to another one. To join that, start with an empty directory; to \
+                         keep this one, leave --start-join-addrs out",
+                        self.dir.display()
+                    ));
+            }
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Which replicas have the records of a partition. Its leader knows, and tells the other nodes when it greets them.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use proglog_wire::threads::lock;
+
+use super::Membership;
+use crate::node::layout::partition_of;
+
+/// The term of a leader and the replicas that it finds in sync, by log.
+pub(crate) type InSync = BTreeMap<u64, (u64, Vec<u64>)>;
+
+/// The last that was said of each log. It holds until a new leader says something.
+#[derive(Default)]
+pub(super) struct HeardInSync(Mutex<InSync>);
+
+impl Membership {
+    pub(crate) fn last_in_sync(&self, group: u64) -> Option<Vec<u64>> {
+        lock(&self.heard_in_sync.0).get(&group).map(|(_, nodes)| nodes.clone())
+    }
+
+    /// Keeps what a leader has said.
+    pub(crate) fn hear_in_sync(&self, said: InSync) {
+        let mut heard = lock(&self.heard_in_sync.0);
+        for (group, said) in said {
+            if heard.get(&group).is_none_or(|(term, _)| *term <= said.0) {
+                heard.insert(group, said);
+            }
+        }
+    }
+
+    pub(crate) fn forget_in_sync_of_deleted(&self) {
+        self.meta.read(|state| {
+            lock(&self.heard_in_sync.0)
+                .retain(|group, _| partition_of(*group).is_some_and(|(topic, _)| !state.has_deleted(topic)));
+        });
+    }
+}

@@ -1,0 +1,127 @@
+//! Who this node is, which others there are, and how they are asked.
+
+pub(super) mod contacts;
+pub(super) mod greeting;
+pub(super) mod identity;
+pub(super) mod in_sync;
+pub(super) mod joining;
+pub(super) mod peer_states;
+pub(super) mod questions;
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use lsfs::Env;
+use proglog_replication::cluster::{Contact, Peers};
+use proglog_replication::raft::LocalGroups;
+use tokio::sync::Notify;
+
+use crate::meta::{MetaLog, MetaState};
+use identity::Identity;
+use in_sync::HeardInSync;
+use peer_states::PeerStates;
+
+pub struct Membership {
+    pub(super) env: Env,
+    pub(super) dir: PathBuf,
+    pub(super) meta: Arc<MetaLog>,
+    pub(super) local_groups: Arc<LocalGroups>,
+    pub(super) identity: Identity,
+    /// The way to the other nodes. `None` for a node that is always alone.
+    pub(super) peers: Option<Arc<Peers>>,
+    pub(super) peer_states: Arc<PeerStates>,
+    /// The others are greeted now, and not only when it is time.
+    pub(super) greets_early: Notify,
+    heard_in_sync: HeardInSync,
+    /// Held while a node is taken in, and while records leave this one for a store that only it reaches.
+    pub(super) admitting: tokio::sync::Mutex<()>,
+    /// [`MetaState::changes`] of the leader when this node started; `MAX` until it has heard that. Before it knows them, it makes no logs:
+    /// they may have been begun, and lost here.
+    pub(super) changes_at_start: AtomicU64,
+    /// Its meta log did not name it when it started, or had lost entries, so what it has heard since may be of long ago.
+    pub(super) is_new_member: bool,
+    /// It is not in the cluster any more.
+    pub(super) has_left: AtomicBool,
+    /// It has begun its cluster in this process.
+    pub(super) has_begun_cluster: bool,
+    /// Why it should be in another cluster than it is.
+    pub(super) wrong_cluster: OnceLock<String>,
+}
+
+impl Membership {
+    pub(super) fn new(
+        env: Env,
+        dir: PathBuf,
+        identity: Identity,
+        has_begun_cluster: bool,
+        meta: Arc<MetaLog>,
+        peers: Option<Arc<Peers>>,
+        local_groups: Arc<LocalGroups>,
+    ) -> Membership {
+        Membership {
+            is_new_member: meta.read(|state| !state.nodes().contains_key(&identity.id))
+                || meta.group().promised().is_damaged(),
+            changes_at_start: AtomicU64::new(if meta.group().is_alone() { 0 } else { u64::MAX }),
+            env,
+            dir,
+            meta,
+            local_groups,
+            identity,
+            peers,
+            peer_states: Arc::default(),
+            greets_early: Notify::new(),
+            heard_in_sync: HeardInSync::default(),
+            admitting: tokio::sync::Mutex::default(),
+            has_left: AtomicBool::new(false),
+            has_begun_cluster,
+            wrong_cluster: OnceLock::new(),
+        }
+    }
+
+    /// Notes where the nodes are that the meta log knows, and forgets those that it does not know any more.
+    pub(super) fn learn_nodes(&self) {
+        let Some(peers) = &self.peers else { return };
+        let nodes = self.meta.read(|state| state.nodes().clone());
+        // A log that is being filled does not know the newest ones yet.
+        for id in peers.contacts().into_keys().filter(|id| self.meta.read(|state| state.has_removed(*id))) {
+            peers.forget(id);
+            self.peer_states.forget(id);
+            self.local_groups.ledger.forget_peer(id);
+        }
+        nodes.into_iter().for_each(|(id, node)| peers.learn(id, node.contact));
+    }
+
+    /// Whether nobody else has what this node has written.
+    pub fn is_only_one(&self) -> bool {
+        self.meta.read(|state| state.nodes().len() <= 1)
+    }
+
+    /// Whether the state has all that the cluster knew when this node started.
+    pub fn has_caught_up(&self, state: &MetaState) -> bool {
+        state.changes() >= self.changes_at_start.load(Ordering::Relaxed)
+    }
+
+    /// Whether a node can be reached, as far as this one knows.
+    pub fn is_alive(&self, node: u64) -> bool {
+        node == self.identity.id || self.peer_states.is_alive(node)
+    }
+
+    /// The other nodes, but for those that are dead.
+    pub fn others_known(&self) -> Vec<(u64, Contact)> {
+        let contacts = self.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default();
+        contacts.into_iter().filter(|(id, _)| self.peer_states.is_known(*id)).collect()
+    }
+
+    /// The rack of this node; empty if it has none.
+    pub fn rack(&self) -> String {
+        let own = self.peers.as_ref().and_then(|peers| peers.contacts().remove(&self.identity.id));
+        own.unwrap_or_default().rack
+    }
+
+    /// What a node is called; its number if nobody knows.
+    pub fn name_of(&self, node: u64) -> String {
+        let known = self.meta.read(|state| state.nodes().get(&node).map(|known| known.name.clone()));
+        known.unwrap_or_else(|| node.to_string())
+    }
+}

@@ -1,0 +1,246 @@
+//! What a node knows of the others: where they are, who lives, and which logs they lead.
+//!
+//! Each node greets every other one each second. It says where nodes are, as far as it knows, and hears the same. So a node that comes
+//! back under another address is found as soon as it reaches one of them, or one of them reaches it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use proglog_replication::cluster::Contact;
+use proglog_replication::raft::{Loss, Ticks};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::in_sync::InSync;
+use crate::node::layout::META_GROUP;
+
+/// A node that was not heard of for this long is away.
+const AWAY_AFTER: Duration = Duration::from_secs(5);
+/// Clients are told of a dead node for this long after it was heard of last. Some stumble when the leader that they wait for vanishes.
+const GONE_AFTER: Duration = Duration::from_secs(3);
+
+/// What a node tells the others about its health.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Condition {
+    /// The logs that it leads and can write to.
+    pub(crate) works: BTreeSet<u64>,
+    /// Its disk has stalled lately, so it should not lead.
+    pub(crate) has_stalled: bool,
+    pub(crate) is_slow: bool,
+    pub(crate) differing: Vec<String>,
+    pub(crate) losses: Vec<Loss>,
+}
+
+impl Condition {
+    /// That of a node which tells only what it leads.
+    pub(super) fn of_older_node(works: impl Iterator<Item = u64>) -> Condition {
+        Condition { works: works.collect(), ..Condition::default() }
+    }
+}
+
+/// What nodes say when they greet each other.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    /// Who says it.
+    pub(crate) node: u64,
+    /// Where nodes are, as far as it knows.
+    pub(crate) contacts: BTreeMap<u64, Contact>,
+    /// The logs that it leads, and in which terms.
+    pub(crate) leads: BTreeMap<u64, u64>,
+    /// Who has their records. Nodes of level 3 do not say it.
+    pub(crate) in_sync: Option<InSync>,
+    /// Whether it has everything that it should have, so that it can take another one's place.
+    pub(crate) is_ready: bool,
+    /// Whether its disk is nearly full.
+    pub(crate) is_full: bool,
+    pub(crate) free_bytes: Option<u64>,
+    /// The nodes that the logs need which it leads.
+    pub(crate) needs: BTreeSet<u64>,
+    /// How many changes of topics and nodes it knows.
+    pub(crate) changes: u64,
+    /// The node that hears this was taken out of the cluster.
+    pub(crate) has_left: bool,
+    /// What it remembers of each other node. Nodes below level 5 say neither this nor their condition.
+    #[serde(default)]
+    pub(crate) ticks: BTreeMap<u64, Ticks>,
+    pub(crate) condition: Option<Condition>,
+}
+
+/// What was heard of the other nodes.
+#[derive(Default)]
+pub(crate) struct PeerStates(Mutex<BTreeMap<u64, PeerState>>);
+
+#[derive(Default)]
+struct PeerState {
+    /// The number that its process has chosen.
+    incarnation: u64,
+    /// Connections that it has to this node. A process that ends loses them at once.
+    connections: usize,
+    /// The last that it has said, and when.
+    said: Greeting,
+    at: Option<Instant>,
+    /// When it last said something by itself.
+    called_at: Option<Instant>,
+}
+
+impl PeerState {
+    fn is_alive(&self) -> bool {
+        self.connections > 0 && self.at.is_some_and(|at| at.elapsed() < AWAY_AFTER)
+    }
+}
+
+impl PeerStates {
+    fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, PeerState>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The node that leads a log, and the term, if one says so.
+    pub(crate) fn leader(&self, group: u64) -> Option<(u64, u64)> {
+        let heard = self.heard();
+        let leaders = heard.iter().filter_map(|(node, heard)| Some((*node, *heard.said.leads.get(&group)?)));
+        leaders.max_by_key(|(_, term)| *term)
+    }
+
+    /// Notes a new connection of a node, until that is dropped.
+    ///
+    /// # Errors
+    /// If another process is this node already.
+    pub(crate) fn connected(
+        self: &Arc<Self>,
+        node: u64,
+        incarnation: u64,
+    ) -> Result<ConnectionGuard, String> {
+        let mut heard = self.heard();
+        let heard = heard.entry(node).or_default();
+        // What it answers says nothing about the connections that it had: its machine may have lost its power.
+        let has_called = heard.called_at.is_some_and(|at| at.elapsed() < AWAY_AFTER);
+        if heard.connections > 0 && has_called && heard.incarnation != incarnation {
+            return Err(format!(
+                "two processes are node {node}: one has a copy of the other's directory. Stop it, and let it join with an empty one"
+            ));
+        }
+        let now = Some(Instant::now());
+        (heard.incarnation, heard.connections, heard.at, heard.called_at) =
+            (incarnation, heard.connections + 1, now, now);
+        Ok(ConnectionGuard { peer_states: Arc::clone(self), node })
+    }
+
+    /// Whether a node is alive, and something is so of what it said.
+    fn is(&self, node: u64, so: impl FnOnce(&PeerState) -> bool) -> bool {
+        self.heard().get(&node).filter(|heard| heard.is_alive()).is_some_and(so)
+    }
+
+    /// Whether a node is there, or was a moment ago.
+    pub(crate) fn is_known(&self, node: u64) -> bool {
+        let is_recent = |heard: &PeerState| heard.at.is_some_and(|at| at.elapsed() < GONE_AFTER);
+        self.heard().get(&node).is_some_and(|heard| heard.is_alive() || is_recent(heard))
+    }
+
+    /// Whether a living node has said anything yet.
+    pub(crate) fn has_greeted(&self, node: u64) -> bool {
+        self.is(node, |heard| heard.said.node == node)
+    }
+
+    /// Whether a node is there and was heard of lately.
+    pub(crate) fn is_alive(&self, node: u64) -> bool {
+        self.is(node, |_| true)
+    }
+
+    /// Whether a node has called this process, and is not there any more. One that has not called yet may well be there.
+    pub(crate) fn is_gone(&self, node: u64) -> bool {
+        self.heard().get(&node).is_some_and(|heard| heard.called_at.is_some() && !heard.is_alive())
+    }
+
+    /// Whether a living node says that it leads this log in this term, and knows at least so many changes.
+    pub(crate) fn has_said(&self, (node, term): (u64, u64), group: u64, changes: u64) -> bool {
+        self.is(node, |heard| heard.said.leads.get(&group) == Some(&term) && heard.said.changes >= changes)
+    }
+
+    /// Whether a node is alive and can take another one's place.
+    pub(crate) fn is_ready(&self, node: u64) -> bool {
+        self.is(node, |heard| heard.said.is_ready)
+    }
+
+    /// The same, and its disk keeps up.
+    pub(crate) fn should_lead(&self, node: u64) -> bool {
+        self.is(node, |heard| {
+            heard.said.is_ready && !heard.said.condition.as_ref().is_some_and(|it| it.has_stalled)
+        })
+    }
+
+    /// The last that each node has said of its health.
+    pub(crate) fn conditions(&self, meta_leader: Option<u64>) -> Vec<(u64, Condition)> {
+        let of_node = |(node, PeerState { said, .. }): (&u64, &PeerState)| {
+            let leads = said.leads.keys().copied().chain((meta_leader == Some(*node)).then_some(META_GROUP));
+            (*node, said.condition.clone().unwrap_or_else(|| Condition::of_older_node(leads)))
+        };
+        self.heard().iter().map(of_node).collect()
+    }
+
+    /// Whether a living node leads a log that needs this one.
+    pub(crate) fn is_needed(&self, node: u64) -> bool {
+        self.heard().values().any(|heard| heard.is_alive() && heard.said.needs.contains(&node))
+    }
+
+    pub(crate) fn note(&self, greeting: Greeting) {
+        let mut heard = self.heard();
+        let state = heard.entry(greeting.node).or_default();
+        (state.said, state.at) = (greeting, Some(Instant::now()));
+    }
+
+    /// Notes that a node has said something by itself.
+    pub(crate) fn note_call(&self, node: u64) {
+        self.heard().entry(node).or_default().called_at = Some(Instant::now());
+    }
+
+    /// Forgets what a node has said that is no member any more.
+    pub(crate) fn forget(&self, node: u64) {
+        self.heard().entry(node).and_modify(|heard| heard.said = Greeting::default());
+    }
+
+    /// Whether the disk of a node that is alive is nearly full, and how much is free.
+    pub(crate) fn room(&self, node: u64) -> (bool, Option<u64>) {
+        let heard = self.heard();
+        let alive = heard.get(&node).filter(|heard| heard.is_alive());
+        alive.map_or((false, None), |heard| (heard.said.is_full, heard.said.free_bytes))
+    }
+}
+
+/// A connection of another node.
+pub(crate) struct ConnectionGuard {
+    peer_states: Arc<PeerStates>,
+    node: u64,
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        if let Some(heard) = self.peer_states.heard().get_mut(&self.node) {
+            heard.connections -= 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_one_process_is_a_node() {
+        let others = Arc::<PeerStates>::default();
+        assert!(!others.is_gone(2), "nothing is known of it yet");
+        let first = others.connected(2, 7).unwrap();
+        let again = others.connected(2, 7).unwrap();
+        assert!(others.connected(2, 8).err().unwrap().contains("two processes are node 2"));
+        drop(first);
+        assert!(others.connected(2, 8).is_err(), "it has another connection");
+        drop(again);
+        assert!(others.is_gone(2));
+        let restarted = others.connected(2, 8).unwrap();
+        // Its machine has lost its power, and its connection does not know that yet.
+        tokio::time::advance(AWAY_AFTER).await;
+        assert!(others.connected(2, 9).is_ok());
+        drop(restarted);
+    }
+}

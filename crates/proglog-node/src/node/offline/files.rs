@@ -1,0 +1,110 @@
+//! The directory of a node, looked at without opening the node.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use lsfs::{Env, FinalData, RecordStream};
+use proglog_partition::partition::PartitionState;
+use proglog_partition::tier::OnlyStored;
+use proglog_replication::raft::{CHECKPOINT_DIR, LOSSES_DIR, PROMISES_DIR, SAVED_DIR};
+
+use crate::node::layout::{
+    CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR, place_of_dir,
+};
+use crate::node::membership::identity::{Identity, expect_new};
+
+/// What is in the directory of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeFiles {
+    /// Who it is. `None` if its first start was cut short.
+    pub identity: Option<Identity>,
+    /// All directories that hold data, the node's own first.
+    pub parts: Vec<PathBuf>,
+    /// Those of its replicated logs, that of the cluster first.
+    pub logs: Vec<PathBuf>,
+}
+
+/// Whether a directory is that of a node.
+pub fn is_node(env: &Env, dir: &Path) -> lsfs::Result<bool> {
+    Ok(env.disk.exists(&dir.join(META_DIR)) && FinalData::is_in(env, &dir.join(NODE_DIR))?)
+}
+
+/// Looks what is in the directory of a node. Takes no lock.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
+    let saved = FinalData::read_in(env.clone(), dir.join(NODE_DIR)).map_err(io::Error::other)?;
+    if saved.is_none() {
+        expect_new(env, dir).map_err(io::Error::other)?;
+    }
+    let identity = saved.map(|saved| Identity::decode(&saved.bytes)).transpose().map_err(io::Error::other)?;
+    let mut groups = vec![dir.join(META_DIR)];
+    let topics = dir.join(TOPICS_DIR);
+    let mut names = if env.disk.exists(&topics) { env.disk.list_dirs(&topics)? } else { Vec::new() };
+    names.sort_unstable();
+    for topic in names.into_iter().map(|name| topics.join(name)) {
+        if env.disk.exists(&topic.join(DELETED_FILE)) {
+            continue;
+        }
+        let mut partitions = match env.disk.list_dirs(&topic) {
+            // The node has deleted it meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            listed => listed?,
+        };
+        partitions.sort_unstable_by_key(|name| name.parse::<u32>().ok());
+        groups.extend(partitions.into_iter().map(|name| topic.join(name)));
+    }
+    let of_groups = groups.iter().flat_map(|group| [group.clone(), group.join(CHECKPOINT_DIR)]);
+    let contacts = Some(dir.join(CONTACTS_DIR)).filter(|contacts| env.disk.exists(contacts));
+    let history =
+        Some(dir.join(HISTORY_DIR)).filter(|history| RecordStream::is_in(env, history).unwrap_or(false));
+    let observers = dir.join(OBSERVERS_DIR);
+    let mut names = if env.disk.exists(&observers) { env.disk.list_dirs(&observers)? } else { Vec::new() };
+    names.sort_unstable();
+    let observers = names.into_iter().map(|name| observers.join(name));
+    let observers = observers.filter(|observer| FinalData::is_in(env, observer).unwrap_or(false));
+    let notes = [dir.join(PROMISES_DIR).join(SAVED_DIR), dir.join(LOSSES_DIR)].into_iter();
+    let notes = notes.filter(|notes| FinalData::is_in(env, notes).unwrap_or(false));
+    let parts = std::iter::once(dir.join(NODE_DIR))
+        .chain(contacts)
+        .chain(notes)
+        .chain(history)
+        .chain(observers)
+        .chain(of_groups)
+        .collect();
+    Ok(NodeFiles { identity, parts, logs: groups })
+}
+
+/// The records that a node has given up, since its store has them. Takes no lock. A log that cannot be read is left out: its own
+/// verification says why.
+pub fn only_stored(env: &Env, files: &NodeFiles) -> Vec<OnlyStored> {
+    let of_log = |log: &PathBuf| {
+        let (topic, (topic_id, number)) = place_of_dir(log)?;
+        // A log is purged up to its snapshot.
+        let state = PartitionState::decode(&lsfs_raft::read_snapshot(env, log).ok()??).ok()?;
+        let offsets = state.start_offset()..state.local_start_offset();
+        Some(OnlyStored { topic: topic.to_string(), topic_id, number, offsets })
+    };
+    files.logs.iter().filter_map(of_log).filter(|records| !records.offsets.is_empty()).collect()
+}
+
+/// Creates a directory that other users cannot enter, unless there is one. Who can read that of a node needs no rule, and has the S3
+/// secrets of all users.
+pub fn create_closed_dir(dir: &Path) -> lsfs::Result<()> {
+    let (disk, failed) = (Env::default().disk, |error| lsfs::Error::io("create", dir, error));
+    let whole = std::path::absolute(dir).map_err(failed)?;
+    let Some(parent) = whole.parent().filter(|_| !disk.exists(&whole)) else { return Ok(()) };
+    disk.create_dir_all(parent).map_err(failed)?;
+    match DirBuilder::new().mode(0o700).create(&whole) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed(error)),
+        _ => disk.sync_dir(parent).map_err(failed),
+    }
+}
+
+/// Whether a process has the node in this directory open.
+pub fn is_in_use(env: &Env, dir: &Path) -> bool {
+    env.disk.is_locked(&dir.join(NODE_DIR).join("lock")).unwrap_or(false)
+}

@@ -1,0 +1,44 @@
+//! Opens the logs of a stopped node, to check or to rescue them.
+
+use std::path::Path;
+
+use lsfs::Env;
+use lsfs_raft::{LogOptions, RaftLog};
+use proglog_partition::partition::PartitionState;
+use proglog_replication::raft::drop_promises;
+
+use super::files::files_of;
+use crate::node::layout::{group_of, place_of_dir};
+use crate::node::membership::identity::{IdentityFile, new_cluster_id};
+use crate::node::options::NodeError;
+
+/// Opens a log of a stopped node as it is.
+pub fn open_stopped(env: &Env, dir: &Path) -> lsfs_raft::Result<RaftLog> {
+    RaftLog::open_in(env.clone(), dir, LogOptions { first_index: 0, ..LogOptions::default() })
+}
+
+/// Opens it with all that verifies of it.
+pub fn open_repaired(env: &Env, dir: &Path) -> lsfs_raft::Result<RaftLog> {
+    match open_stopped(env, dir) {
+        Err(error) if error.is_corruption() => {
+            lsfs_raft::repair(env, dir).and_then(|_| open_stopped(env, dir))
+        }
+        opened => opened,
+    }
+}
+
+/// Makes the cluster of a stopped node another one. Nodes that knew the old one are refused, and refuse this one.
+///
+/// # Errors
+/// If the directory is in use, or none of a node.
+pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
+    let (file, saved) = IdentityFile::open(env, dir, None)?;
+    if let Some(mut identity) = saved {
+        identity.former_ids.push(std::mem::replace(&mut identity.cluster_id, new_cluster_id(env)));
+        file.save(&identity)?;
+        let files = files_of(env, dir).map_err(|source| NodeError::Io { dir: dir.to_path_buf(), source })?;
+        let logs = files.logs.iter().filter_map(|log| Some((group_of(place_of_dir(log)?.1), log.as_path())));
+        drop_promises::<PartitionState>(env, dir, logs, |log| open_repaired(env, log))?;
+    }
+    Ok(file.close()?)
+}

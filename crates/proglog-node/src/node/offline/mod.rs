@@ -1,0 +1,5 @@
+//! The directory of a node that does not run. No other part of the server opens its logs.
+
+pub(super) mod files;
+pub(super) mod logs;
+pub(super) mod recovery;

@@ -1,0 +1,367 @@
+//! The partitions that a node has open.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use lsfs::io::OpenMode;
+use lsfs::{Env, StreamOptions};
+use proglog_partition::partition::Partition;
+use proglog_partition::tier::Tier;
+use proglog_replication::cluster::Peers;
+use proglog_replication::metrics::Metrics;
+use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replication};
+use proglog_wire::threads::{Threads, blocking, lock};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::fault::PartitionFault;
+use super::scrub::mend;
+use crate::meta::{MetaState, Topic};
+use crate::node::layout::{DELETED_FILE, NODE_DIR, group_of, topic_dir};
+
+/// Partitions that are opened or stopped at the same time.
+const AT_ONCE: usize = 32;
+/// A partition that needs the help of other nodes waits this long for it, before it is given up for a while.
+const HELP_TIME: Duration = Duration::from_secs(5);
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// A request waits this long for a partition that is being opened.
+const OPENING_WAIT: Duration = Duration::from_secs(10);
+/// Memory for the newest entries of a partition: there can be thousands of them.
+const CACHE_BYTES: usize = 512 << 10;
+
+type Opened = Option<Result<Arc<Partition>, Arc<GroupError>>>;
+
+struct Slot {
+    /// The directory of the topic.
+    topic_dir: PathBuf,
+    opened: watch::Receiver<Opened>,
+}
+
+impl Slot {
+    fn open(&self) -> Option<Arc<Partition>> {
+        self.opened.borrow().as_ref()?.as_ref().ok().cloned()
+    }
+}
+
+/// The partitions of this node, by topic id and number.
+pub(crate) struct Partitions {
+    env: Env,
+    dir: PathBuf,
+    node_id: u64,
+    /// The way to the other nodes, and from them. `None` for a node that is never in a cluster.
+    cluster: Option<(Arc<Peers>, Arc<LocalGroups>)>,
+    threads: Threads,
+    metrics: Arc<Metrics>,
+    tier: Option<Arc<Tier>>,
+    slots: Mutex<BTreeMap<(u32, u32), Slot>>,
+    turns: Arc<Semaphore>,
+    /// Why partitions could not be opened the last time. They are tried again and again, and each reason is logged once.
+    logged: Arc<Mutex<BTreeMap<(u32, u32), String>>>,
+    /// Changes when there are other slots. `false` once the node stops.
+    is_running: watch::Sender<bool>,
+}
+
+impl Partitions {
+    pub(crate) fn new(
+        env: Env,
+        dir: PathBuf,
+        node_id: u64,
+        cluster: Option<(Arc<Peers>, Arc<LocalGroups>)>,
+        threads: Threads,
+        metrics: Arc<Metrics>,
+        tier: Option<Arc<Tier>>,
+    ) -> Partitions {
+        Partitions {
+            env,
+            dir,
+            node_id,
+            cluster,
+            threads,
+            metrics,
+            tier,
+            slots: Mutex::default(),
+            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            logged: Arc::default(),
+            is_running: watch::Sender::new(true),
+        }
+    }
+
+    fn slots(&self) -> MutexGuard<'_, BTreeMap<(u32, u32), Slot>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Opens the partitions that are missing, and removes those of topics that are gone. The topics are read when nobody else
+    /// does so: an older list would lack topics that are there. New logs are made only if `is_present`.
+    pub(super) fn follow(&self, is_present: bool, read_topics: impl FnOnce() -> Vec<(String, Topic)>) {
+        let mut slots = self.slots();
+        if !*self.is_running.borrow() {
+            return;
+        }
+        let topics = read_topics();
+        let ids: BTreeSet<u32> = topics.iter().map(|(_, topic)| topic.id).collect();
+        let mut gone = BTreeMap::<PathBuf, Vec<watch::Receiver<Opened>>>::new();
+        slots.retain(|(id, _), slot| {
+            let is_there = ids.contains(id);
+            if !is_there {
+                gone.entry(slot.topic_dir.clone()).or_default().push(slot.opened.clone());
+            }
+            is_there
+        });
+        lock(&self.logged).retain(|(id, _), _| ids.contains(id));
+        for (dir, partitions) in gone {
+            tokio::spawn(remove_topic(self.env.clone(), dir, partitions));
+        }
+        for (name, topic) in topics {
+            let topic_dir = topic_dir(&self.dir, &name, topic.id);
+            for (number, nodes) in (0..).zip(&topic.replicas) {
+                if slots.contains_key(&(topic.id, number)) {
+                    continue;
+                }
+                // What lies here counts until the others do without it.
+                let is_here = is_present && nodes.contains(&self.node_id)
+                    || self.env.disk.exists(&topic_dir.join(number.to_string()));
+                if is_here {
+                    slots.insert((topic.id, number), self.open(&topic_dir, &name, &topic, number));
+                }
+            }
+        }
+        drop(slots);
+        self.is_running.send_modify(|_| {});
+    }
+
+    /// Forgets the partitions that could not be opened and those whose logs have failed, so that they are opened again.
+    pub(super) async fn forget_failed(&self) {
+        for (_, partition) in self.all().into_iter().filter(|(_, partition)| partition.fault().is_some()) {
+            if !partition.is_stopped() {
+                // It may have failed at a damaged entry, and the next open would not know of that.
+                mend(&partition).await;
+            }
+            // Its files are free then. Its writers have heard what went wrong.
+            let _known = partition.stop().await;
+        }
+        // Others may have failed meanwhile. They are stopped the next time.
+        self.slots().retain(|_, slot| match &*slot.opened.borrow() {
+            Some(Ok(partition)) => !partition.is_stopped(),
+            Some(Err(_)) => false,
+            None => true,
+        });
+    }
+
+    /// Removes a copy that nobody needs, with its files.
+    pub(crate) async fn remove_copy(&self, place: (u32, u32)) {
+        let found = self.slots().get(&place).map(|slot| (slot.topic_dir.clone(), slot.opened.clone()));
+        let Some((topic_dir, opened)) = found else { return };
+        remove_files(self.env.clone(), topic_dir.join(place.1.to_string()), vec![opened]).await;
+        if let Some((_, groups)) = self.cluster.clone() {
+            blocking(move || groups.forget(|group| group == group_of(place))).await;
+        }
+        // Not before: it would be opened again.
+        self.slots().remove(&place);
+    }
+
+    /// Whether a partition is here, open or not.
+    pub(crate) fn has(&self, place: (u32, u32)) -> bool {
+        self.slots().contains_key(&place)
+    }
+
+    /// How many partitions there are.
+    pub(crate) fn count(&self) -> usize {
+        self.slots().len()
+    }
+
+    /// How many could not be opened, or have failed since.
+    pub(crate) fn failed(&self) -> usize {
+        let opened: Vec<_> = self.slots().values().filter_map(|slot| slot.opened.borrow().clone()).collect();
+        opened.iter().filter(|opened| !opened.as_ref().is_ok_and(|open| open.fault().is_none())).count()
+    }
+
+    fn open(&self, topic_dir: &Path, name: &str, topic: &Topic, number: u32) -> Slot {
+        let (sender, opened) = watch::channel(None);
+        let (dir, turns) = (topic_dir.join(number.to_string()), Arc::clone(&self.turns));
+        let stream = StreamOptions {
+            segment_bytes: topic.settings.segment_bytes(),
+            cache_bytes: CACHE_BYTES,
+            ..StreamOptions::default()
+        };
+        let metrics = Arc::clone(&self.metrics);
+        let options = GroupOptions { env: self.env.clone(), node_id: self.node_id, stream, metrics };
+        let replication = self.cluster.as_ref().map(|(peers, local_groups)| {
+            let nodes = topic.replicas[number as usize].clone();
+            let has_others = nodes.iter().any(|node| *node != self.node_id);
+            let begins = nodes.contains(&self.node_id) && !topic.begun.contains(&number);
+            Replication {
+                group: group_of((topic.id, number)),
+                begins_with: if begins { nodes } else { Vec::new() },
+                has_others,
+                heartbeat_ms: topic.heartbeat_ms_of(number).into(),
+                peers: Arc::clone(peers),
+                local_groups: Arc::clone(local_groups),
+            }
+        });
+        let (is_running, identity_dir) = (self.is_running.subscribe(), self.dir.with_file_name(NODE_DIR));
+        let folder = self.tier.as_ref().map(|tier| tier.folder(name, topic.id, number));
+        let (logged, place) = (Arc::clone(&self.logged), (topic.id, number));
+        self.threads.next().spawn(async move {
+            let begun = Instant::now();
+            let opened = loop {
+                let turn = turns.acquire().await;
+                if !*is_running.borrow() {
+                    return;
+                }
+                // Else a new log would be made where the node's directory was, and be missing where it is.
+                if !options.env.disk.exists(&identity_dir) {
+                    let source = std::io::Error::other("the directory of the node was moved or removed");
+                    break Err(GroupError::State { dir: dir.clone(), source });
+                }
+                match Partition::open(&dir, options.clone(), replication.clone()).await {
+                    // There may be a leader in a moment, who can help.
+                    Err(GroupError::Repair(_)) if begun.elapsed() < HELP_TIME => {
+                        drop(turn);
+                        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+                    }
+                    opened => break opened,
+                }
+            };
+            match opened.as_ref().map_err(GroupError::to_string) {
+                Ok(_) => drop(lock(&logged).remove(&place)),
+                Err(error) if lock(&logged).insert(place, error.clone()).as_ref() == Some(&error) => {}
+                Err(error) => tracing::error!(dir = %dir.display(), %error, "a partition cannot be used"),
+            }
+            sender.send_replace(Some(
+                opened.map(|partition| Arc::new(partition.with_folder(folder))).map_err(Arc::new),
+            ));
+        });
+        Slot { topic_dir: topic_dir.to_path_buf(), opened }
+    }
+
+    /// A partition, when it is open.
+    pub(crate) async fn get(&self, topic: u32, number: u32) -> Result<Arc<Partition>, PartitionFault> {
+        let waited = tokio::time::timeout(OPENING_WAIT, self.wait_for(topic, number)).await;
+        waited.unwrap_or(Err(PartitionFault::Opening))
+    }
+
+    /// A partition, if it is open by now.
+    pub(crate) fn opened(&self, topic: u32, number: u32) -> Result<Arc<Partition>, PartitionFault> {
+        let slots = self.slots();
+        let opened = slots.get(&(topic, number)).and_then(|slot| slot.opened.borrow().clone());
+        opened.map_or(Err(PartitionFault::Opening), |result| result.map_err(PartitionFault::Failed))
+    }
+
+    async fn wait_for(&self, topic: u32, number: u32) -> Result<Arc<Partition>, PartitionFault> {
+        let mut changes = self.is_running.subscribe();
+        loop {
+            if !*changes.borrow_and_update() {
+                return Err(PartitionFault::Stopping);
+            }
+            let opened = self.slots().get(&(topic, number)).map(|slot| slot.opened.clone());
+            match opened {
+                Some(mut opened) => {
+                    // It was removed before it was open.
+                    let Ok(opened) = opened.wait_for(Option::is_some).await else { continue };
+                    return match opened.clone() {
+                        Some(result) => result.map_err(PartitionFault::Failed),
+                        None => Err(PartitionFault::Opening),
+                    };
+                }
+                // The topic was made a moment ago, or is being deleted.
+                None => drop(changes.changed().await),
+            }
+        }
+    }
+
+    /// All open partitions.
+    pub(crate) fn all(&self) -> Vec<((u32, u32), Arc<Partition>)> {
+        self.slots().iter().filter_map(|(place, slot)| Some((*place, slot.open()?))).collect()
+    }
+
+    /// Removes what is left of topics that were deleted just before the node stopped. Directories that the meta log does not
+    /// know are left alone.
+    pub(crate) fn remove_deleted(&self, state: &MetaState) {
+        let Ok(names) = self.env.disk.list_dirs(&self.dir) else { return };
+        for name in names {
+            let id = name.rsplit_once('-').and_then(|(_, id)| id.parse::<u32>().ok());
+            let dir = self.dir.join(&name);
+            match id {
+                // A meta log from a backup may bring a marked topic back.
+                Some(id) if state.topics().any(|(_, topic)| topic.id == id) => {
+                    let mark = dir.join(DELETED_FILE);
+                    if self.env.disk.exists(&mark)
+                        && let Err(error) = self.env.disk.remove(&mark)
+                    {
+                        tracing::warn!(file = %mark.display(), %error, "verify skips this topic until the file is removed");
+                    }
+                }
+                Some(id) if state.has_deleted(id) => {
+                    tokio::spawn(remove_topic(self.env.clone(), dir, Vec::new()));
+                }
+                _ => tracing::warn!(dir = %dir.display(), "no topic has this directory; it is left alone"),
+            }
+        }
+    }
+
+    /// Stops all partitions, and returns the first error.
+    pub(crate) async fn stop(&self) -> Result<(), GroupError> {
+        let slots = {
+            let mut slots = self.slots();
+            self.is_running.send_replace(false);
+            std::mem::take(&mut *slots)
+        };
+        let mut stopping = JoinSet::new();
+        for (_, mut slot) in slots {
+            let turns = Arc::clone(&self.turns);
+            stopping.spawn(async move {
+                // Those that are being opened have a turn themselves.
+                let _never_opened = slot.opened.wait_for(Option::is_some).await.is_err();
+                let _turn = turns.acquire().await;
+                stop_opened(slot.opened).await
+            });
+        }
+        let mut result = Ok(());
+        while let Some(stopped) = stopping.join_next().await {
+            let stopped = stopped.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
+            result = result.and(stopped);
+        }
+        result
+    }
+}
+
+/// Stops a partition, also one that is still being opened.
+async fn stop_opened(mut opened: watch::Receiver<Opened>) -> Result<(), GroupError> {
+    let partition = match opened.wait_for(Option::is_some).await.as_deref() {
+        Ok(Some(Ok(partition))) => Arc::clone(partition),
+        _ => return Ok(()),
+    };
+    partition.stop().await
+}
+
+/// Marks the directory of a deleted topic, and removes it. The mark goes last, since files go after directories.
+async fn remove_topic(env: Env, dir: PathBuf, partitions: Vec<watch::Receiver<Opened>>) {
+    let (disk, marked) = (Arc::clone(&env.disk), dir.clone());
+    let mark = move || {
+        // Its partitions may still wait for their turn to be made.
+        disk.create_dir_all(&marked)?;
+        disk.open(&marked.join(DELETED_FILE), OpenMode::CreateNew, 4096)?;
+        disk.sync_dir(&marked)
+    };
+    // It may be there already. And a full disk needs the removal all the more.
+    let _only_for_verify: std::io::Result<()> = blocking(mark).await;
+    remove_files(env, dir, partitions).await;
+}
+
+/// Removes the directory of partitions that are not needed any more.
+async fn remove_files(env: Env, dir: PathBuf, partitions: Vec<watch::Receiver<Opened>>) {
+    for opened in partitions {
+        if let Err(error) = stop_opened(opened).await {
+            tracing::warn!(dir = %dir.display(), %error, "a partition that is removed did not stop in good order");
+        }
+    }
+    let remove = move || {
+        if let Err(error) = env.disk.remove_dir_all(&dir) {
+            tracing::warn!(dir = %dir.display(), %error, "files that nobody needs are still there");
+        }
+    };
+    blocking(remove).await;
+}

@@ -1,0 +1,85 @@
+//! Passes writes on to the leader of their partition.
+
+use bytes::{Bytes, BytesMut};
+use proglog_partition::partition::{Control, ProduceError};
+use proglog_replication::raft::{WriteError, write_at};
+use serde::{Deserialize, Serialize};
+
+use super::Router;
+use crate::meta::Topic;
+use crate::node::layout::group_of;
+use crate::node::membership::questions::PRODUCE;
+use crate::node::replicas::appending::AppendFault;
+use crate::node::replicas::fault::PartitionFault;
+
+impl Router {
+    /// Has another node delete the records of a partition before an offset.
+    pub(crate) async fn trim_at(
+        &self,
+        leader: u64,
+        topic: &Topic,
+        number: u32,
+        offset: i64,
+    ) -> Result<(), WriteError> {
+        let nobody = WriteError::NotLeader { leader: None };
+        let peers = self.membership.peers.as_ref().ok_or(nobody)?;
+        let command = Control::Trim { start_offset: offset }.encode();
+        write_at(peers, leader, group_of((topic.id, number)), Bytes::copy_from_slice(&command))
+            .await
+            .map(drop)
+    }
+
+    /// Appends a batch, whichever node leads its partition, and returns the offset of its first record.
+    pub(crate) async fn append_at_leader(
+        &self,
+        topic: &str,
+        partition: i32,
+        batch: BytesMut,
+    ) -> Result<i64, AppendFault> {
+        let (id, number) = self.replicas.find(topic, partition, |topic| topic.id)?;
+        let leader = match self.leader_of(id, number) {
+            Some((leader, _)) if leader != self.membership.identity.id => leader,
+            _ => return Ok(self.replicas.append(topic, partition, batch).await?.offset().await?),
+        };
+        let unknown = || AppendFault::Produce(ProduceError::Write(WriteError::Unknown));
+        let answer = self.membership.ask_bytes(leader, PRODUCE, group_of((id, number)), batch.freeze()).await;
+        let answer = answer.and_then(|answer| serde_json::from_slice(&answer).ok());
+        match answer.ok_or_else(unknown)? {
+            ForwardedAppend::Appended(offset) => Ok(offset),
+            ForwardedAppend::NotNow => Err(PartitionFault::NoLeader.into()),
+            ForwardedAppend::Unknown => Err(unknown()),
+            ForwardedAppend::DiskFull => Err(AppendFault::DiskFull),
+            ForwardedAppend::Refused(reason) => Err(AppendFault::Refused(reason)),
+        }
+    }
+}
+
+/// What became of a batch that was passed on to the leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum ForwardedAppend {
+    /// Its first record has this offset.
+    Appended(i64),
+    /// It was not taken now. It can be sent again.
+    NotNow,
+    /// It may be in the log or not.
+    Unknown,
+    /// The leader's disk is nearly full.
+    DiskFull,
+    /// It was refused.
+    Refused(String),
+}
+
+impl ForwardedAppend {
+    pub(crate) fn of(appended: Result<i64, AppendFault>) -> ForwardedAppend {
+        match appended {
+            Ok(offset) => ForwardedAppend::Appended(offset),
+            Err(
+                AppendFault::Partition(_)
+                | AppendFault::Produce(ProduceError::Write(WriteError::NotLeader { .. })),
+            ) => ForwardedAppend::NotNow,
+            Err(AppendFault::Produce(ProduceError::Write(_))) => ForwardedAppend::Unknown,
+            Err(AppendFault::DiskFull) => ForwardedAppend::DiskFull,
+            Err(fault) => ForwardedAppend::Refused(fault.to_string()),
+        }
+    }
+}

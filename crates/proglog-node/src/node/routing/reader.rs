@@ -1,0 +1,227 @@
+//! Reads a partition, whichever node has it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use proglog_partition::partition::{FetchError, Partition, ReadError};
+use tokio::time::timeout;
+
+use super::Router;
+use crate::api::PartitionInfo;
+use crate::meta::Topic;
+use crate::node::layout::group_of;
+use crate::node::membership::questions::{READ, WAIT};
+use crate::node::replicas::fault::PartitionFault;
+
+/// Another node waits this long for news before it answers. Less than it may be silent.
+const WAIT_TIME: Duration = Duration::from_secs(2);
+/// What the leader has acknowledged comes to this node within this time.
+const FOLLOW_TIME: Duration = Duration::from_secs(5);
+/// After a failed question, the next one follows after this time.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// The beginning of an answer with batches, and of one without.
+const BATCHES: u8 = 0;
+const OUT_OF_RANGE: u8 = 1;
+/// The store has failed, and the rest says how.
+const STORE_FAILED: u8 = 2;
+/// The same for damage. Only who watches is told.
+const DAMAGED: u8 = 3;
+/// The end of a question of somebody who is no consumer.
+const WATCHING: u8 = 1;
+
+/// A way to read a partition.
+#[derive(Clone)]
+pub enum Reader {
+    /// This node has it.
+    Local(Arc<Partition>),
+    /// Other nodes have it.
+    Remote(RemotePartition),
+}
+
+/// A partition that other nodes have.
+#[derive(Clone)]
+pub struct RemotePartition {
+    router: Arc<Router>,
+    topic: Topic,
+    number: u32,
+}
+
+impl Router {
+    /// A way to read a partition.
+    ///
+    /// # Errors
+    /// See [`PartitionFault`].
+    pub async fn reader(self: &Arc<Self>, topic: &str, partition: i32) -> Result<Reader, PartitionFault> {
+        match self.replicas.partition(topic, partition).await {
+            Err(PartitionFault::Elsewhere) => {
+                let (topic, number) = self.replicas.find(topic, partition, Topic::clone)?;
+                Ok(Reader::Remote(RemotePartition { router: Arc::clone(self), topic, number }))
+            }
+            partition => Ok(Reader::Local(partition?)),
+        }
+    }
+
+    /// Returns when this node can read an offset, if there is a record there.
+    ///
+    /// # Errors
+    /// [`FetchError::OutOfRange`] if there is none, as the leader says.
+    pub async fn wait_for_offset(
+        &self,
+        reader: &Reader,
+        (topic, partition): (&str, i32),
+        offset: i64,
+    ) -> Result<(), FetchError> {
+        let Reader::Local(local) = reader else { return Ok(()) };
+        if offset < local.next_offset() {
+            return Ok(());
+        }
+        let elsewhere = |fault: PartitionFault| FetchError::Elsewhere(fault.to_string());
+        let (topic, number) = self.replicas.find(topic, partition, Topic::clone).map_err(elsewhere)?;
+        let PartitionInfo { start_offset: start, next_offset: next, .. } =
+            self.describe(&topic, number).await.map_err(elsewhere)?;
+        if offset >= next {
+            return Err(FetchError::OutOfRange { offset, start, next });
+        }
+        let followed = timeout(FOLLOW_TIME, local.wait_for(offset)).await;
+        followed.map_err(|_| FetchError::Elsewhere("this node is far behind the leader".to_string()))
+    }
+
+    /// Batches for another node that does not have the partition.
+    pub(crate) async fn read_for(&self, (topic, number): (u32, u32), mut wanted: Bytes) -> Option<Bytes> {
+        let (offset, enough, most) =
+            (wanted.try_get_i64_le().ok()?, wanted.try_get_u64_le().ok()?, wanted.try_get_u64_le().ok()?);
+        let partition = self.replicas.partition_here(topic, number).await.ok()?;
+        let mut answer = BytesMut::new();
+        let is_watching = wanted.try_get_u8() == Ok(WATCHING);
+        let read = match is_watching {
+            true => partition.peek(offset, enough as usize, most as usize).await,
+            false => partition.fetch_from_leader(offset, enough.min(most) as usize, true).await,
+        };
+        match read {
+            Ok(batches) => {
+                answer.reserve(1 + batches.len());
+                answer.put_u8(BATCHES);
+                answer.put_slice(&batches);
+            }
+            Err(FetchError::OutOfRange { start, next, .. }) => {
+                answer.put_u8(OUT_OF_RANGE);
+                answer.put_i64_le(start);
+                answer.put_i64_le(next);
+            }
+            Err(FetchError::Read(error)) if is_watching && error.is_corruption() => {
+                answer.put_u8(DAMAGED);
+                answer.put_slice(error.to_string().as_bytes());
+            }
+            Err(FetchError::Read(ReadError::Store(error))) => {
+                answer.put_u8(STORE_FAILED);
+                answer.put_slice(error.to_string().as_bytes());
+            }
+            Err(_) => return None,
+        }
+        Some(answer.freeze())
+    }
+
+    /// Waits until a partition has more than the records before an offset, or for a while.
+    pub(crate) async fn wait_for_other(
+        &self,
+        (topic, number): (u32, u32),
+        mut offset: Bytes,
+    ) -> Option<Bytes> {
+        let offset = offset.try_get_i64_le().ok()?;
+        let partition = self.replicas.partition_here(topic, number).await.ok()?;
+        partition.group().leading_term().ok()?;
+        let _late = timeout(WAIT_TIME, partition.wait_for(offset)).await;
+        Some(Bytes::from(vec![u8::from(partition.next_offset() > offset)]))
+    }
+}
+
+impl Reader {
+    /// Whole batches from an offset on: see [`Partition::fetch`].
+    pub async fn fetch(&self, offset: i64, enough: usize, most: usize) -> Result<Bytes, FetchError> {
+        match self {
+            Reader::Local(partition) => partition.fetch(offset, enough, most).await,
+            Reader::Remote(remote) => {
+                remote.fetch(offset, enough, most, false).await?.map_err(FetchError::Elsewhere)
+            }
+        }
+    }
+
+    /// The same for somebody who only watches. The inner error says what is damaged.
+    pub async fn peek(&self, offset: i64, bytes: usize) -> Result<Result<Bytes, String>, FetchError> {
+        match self {
+            Reader::Local(partition) => match partition.peek(offset, bytes, bytes).await {
+                Err(FetchError::Read(error)) if error.is_corruption() => Ok(Err(error.to_string())),
+                read => read.map(Ok),
+            },
+            Reader::Remote(remote) => remote.fetch(offset, bytes, bytes, true).await,
+        }
+    }
+
+    /// Returns when there are more than the records before an offset, or nothing can be read any more.
+    pub async fn wait_for(&self, offset: i64) {
+        match self {
+            Reader::Local(partition) => partition.wait_for(offset).await,
+            Reader::Remote(remote) => remote.wait_for(offset).await,
+        }
+    }
+
+    /// Whether reading an offset is known to wait for the store.
+    pub fn is_only_stored(&self, offset: i64) -> bool {
+        matches!(self, Reader::Local(partition) if partition.is_only_stored(offset))
+    }
+
+    /// Whether nothing can be read any more.
+    pub fn is_stopped(&self) -> bool {
+        match self {
+            Reader::Local(partition) => partition.is_stopped(),
+            Reader::Remote(RemotePartition { router, topic, .. }) => {
+                router.meta.read(|state| state.topics().all(|(_, known)| known.id != topic.id))
+            }
+        }
+    }
+}
+
+impl RemotePartition {
+    async fn ask(&self, kind: u8, body: Bytes) -> Option<Bytes> {
+        let (leader, _) = self.router.leader_of(self.topic.id, self.number)?;
+        self.router.membership.ask_bytes(leader, kind, group_of((self.topic.id, self.number)), body).await
+    }
+
+    async fn fetch(
+        &self,
+        offset: i64,
+        enough: usize,
+        most: usize,
+        is_watching: bool,
+    ) -> Result<Result<Bytes, String>, FetchError> {
+        let mut wanted = BytesMut::new();
+        wanted.put_i64_le(offset);
+        wanted.put_u64_le(enough as u64);
+        wanted.put_u64_le(most as u64);
+        wanted.extend(is_watching.then_some(WATCHING));
+        let nobody = || FetchError::Elsewhere("the nodes that have the partition do not answer".to_string());
+        let mut answer = self.ask(READ, wanted.freeze()).await.ok_or_else(nobody)?;
+        match answer.try_get_u8().map_err(|_| nobody())? {
+            BATCHES => Ok(Ok(answer)),
+            DAMAGED => Ok(Err(String::from_utf8_lossy(&answer).into_owned())),
+            STORE_FAILED => Err(FetchError::Elsewhere(String::from_utf8_lossy(&answer).into_owned())),
+            _ => {
+                let (start, next) = (answer.try_get_i64_le(), answer.try_get_i64_le());
+                let (start, next) = start.and_then(|start| Ok((start, next?))).map_err(|_| nobody())?;
+                Err(FetchError::OutOfRange { offset, start, next })
+            }
+        }
+    }
+
+    async fn wait_for(&self, offset: i64) {
+        let wanted = Bytes::copy_from_slice(&offset.to_le_bytes());
+        loop {
+            match self.ask(WAIT, wanted.clone()).await.as_deref() {
+                Some([1]) => return,
+                Some(_) => {}
+                None => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+            }
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The two questions that doors ask: who calls, and may it do this.
+
+mod audit;
+pub(super) mod denials;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use lsfs::Env;
+use proglog_replication::metrics::Metrics;
+use proglog_replication::raft::deadline_after;
+use proglog_wire::threads::blocking;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::clock::now_ms;
+use super::membership::Membership;
+use super::replicas::Replicas;
+use super::routing::Router;
+use crate::access::{ANONYMOUS, Action, Caller, Denied, Policy, Proof, Resource, Secret, user_of_token};
+use crate::meta::{AUDIT_TOPIC, Access, AccessChange, MetaCommand, MetaError, MetaLog};
+use denials::Denials;
+
+/// A caller waits this long for a node that does not know the rules yet.
+const RULES_TIME: Duration = Duration::from_secs(3);
+/// One that wants to change something waits this long for the leader of the meta log.
+const LEADER_TIME: Duration = Duration::from_secs(10);
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+pub struct Authorizer {
+    membership: Arc<Membership>,
+    replicas: Arc<Replicas>,
+    router: Arc<Router>,
+    env: Env,
+    meta: Arc<MetaLog>,
+    metrics: Arc<Metrics>,
+    /// It has a policy file that is not in force yet.
+    lacks_policy: AtomicBool,
+    /// Passwords are checked one after the other: guesses must not take all processors.
+    hashing: Arc<tokio::sync::Mutex<()>>,
+    denials: Denials,
+}
+
+impl Authorizer {
+    pub(super) fn new(replicas: &Arc<Replicas>, router: &Arc<Router>) -> Authorizer {
+        Authorizer {
+            membership: Arc::clone(&replicas.membership),
+            replicas: Arc::clone(replicas),
+            router: Arc::clone(router),
+            env: replicas.env.clone(),
+            meta: Arc::clone(&replicas.meta),
+            metrics: Arc::clone(&replicas.metrics),
+            lacks_policy: AtomicBool::new(false),
+            hashing: Arc::default(),
+            denials: Denials::default(),
+        }
+    }
+
+    /// Whether this node's users and rules can be trusted. Waits a moment for that.
+    pub async fn knows_rules(&self, caller: &Caller) -> bool {
+        let knows = || {
+            !self.lacks_policy.load(Ordering::Acquire)
+                && self.meta.read(|state| {
+                    let is_open =
+                        !caller.has_tls && !state.events().have_begun() && !self.membership.is_new_member;
+                    is_open || self.membership.has_caught_up(state)
+                })
+        };
+        let mut begun = None;
+        while !knows() {
+            if begun.get_or_insert_with(Instant::now).elapsed() > RULES_TIME {
+                return false;
+            }
+            sleep(LOOK_AGAIN_AFTER).await;
+        }
+        true
+    }
+
+    /// Returns when this node knows the users and rules of this moment. A change waits for that: through a node that has stood
+    /// still, an admin that was removed could make a new one. So could anybody, if the node has missed the first rule.
+    pub async fn hear_present_rules(&self) -> Result<(), MetaError> {
+        let heard = async {
+            while !self.membership.hear_all().await {
+                sleep(LOOK_AGAIN_AFTER).await;
+            }
+        };
+        timeout_at(deadline_after(LEADER_TIME), heard).await.map_err(|_| MetaError::NoLeader)
+    }
+
+    /// Serves nobody until [`Self::set_policy`] has succeeded.
+    pub(crate) fn expect_policy(&self) {
+        self.lacks_policy.store(true, Ordering::Release);
+    }
+
+    /// Replaces what policy files have said, on all nodes, unless this is the file that this node has read last.
+    pub(crate) async fn set_policy(&self, policy: Policy) -> Result<(), MetaError> {
+        let node = self.membership.identity.id;
+        let is_known = || self.meta.read(|state| state.access().has_policy(node, &policy));
+        // An old state may have another file than the last one.
+        while !self.meta.read(|state| self.membership.has_caught_up(state)) {
+            sleep(LOOK_AGAIN_AFTER).await;
+        }
+        if !is_known() {
+            self.change_access(AccessChange::SetPolicy { node, policy: policy.clone() }).await?;
+        }
+        // The leader may have it long before this node does.
+        is_known().then(|| self.lacks_policy.store(false, Ordering::Release)).ok_or(MetaError::NoLeader)
+    }
+
+    /// Changes users or rules.
+    ///
+    /// # Errors
+    /// If the meta log refuses it.
+    pub async fn change_access(&self, change: AccessChange) -> Result<(), MetaError> {
+        self.meta.write(&MetaCommand::Access(change)).await?;
+        // The first change makes the topic for events.
+        self.replicas.open_partitions();
+        Ok(())
+    }
+
+    fn verify_by(&self, access: &Access, caller: &Caller) -> Result<(), Denied> {
+        let holds = match caller.proof {
+            Proof::Unneeded if access.rules().admit_strangers() => true,
+            Proof::Unneeded | Proof::Missing => return Err(Denied::Nameless),
+            Proof::Certificate { expires_ms } => now_ms(&self.env) <= expires_ms,
+            Proof::Secret(salt) => {
+                let mut secrets = access.secrets(&caller.principal).iter();
+                secrets.any(|secret| secret.salt == salt && secret.is_valid_at(now_ms(&self.env)))
+            }
+        };
+        if holds { Ok(()) } else { Err(Denied::Expired) }
+    }
+
+    /// Whether a caller has shown who it is, and that still holds.
+    pub fn verify(&self, caller: &Caller) -> Result<(), Denied> {
+        self.meta.read(|state| self.verify_by(state.access(), caller))
+    }
+
+    /// Whether a caller may do something, without a trace: lists leave out what it may not see.
+    pub fn permits(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
+        self.meta.read(|state| {
+            let allow = |action, resource| state.access().rules().allow(&caller.principal, action, resource);
+            let keeps_audit = match action {
+                _ if resource != Resource::topic(AUDIT_TOPIC) => true,
+                Action::Consume | Action::Describe => true,
+                Action::Alter => allow(Action::Admin, Resource::CLUSTER),
+                Action::Produce | Action::Create | Action::Delete | Action::Admin => false,
+            };
+            keeps_audit && self.verify_by(state.access(), caller).is_ok() && allow(action, resource)
+        })
+    }
+
+    /// Decides whether a caller may do something. The decision is counted, and a denial logged.
+    pub fn authorize(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> Result<(), Denied> {
+        if self.permits(caller, action, resource) {
+            self.metrics.acl_allowed.inc();
+            return Ok(());
+        }
+        let forbidden = || Denied::Forbidden {
+            principal: caller.principal.clone(),
+            action,
+            resource: resource.to_string(),
+        };
+        Err(self.deny(caller, self.verify(caller).err().unwrap_or_else(forbidden)))
+    }
+
+    /// Counts and logs a denial.
+    pub fn deny(&self, caller: &Caller, denied: Denied) -> Denied {
+        match denied {
+            Denied::Forbidden { .. } => self.metrics.acl_denied.inc(),
+            _ => self.metrics.authentication_failures.inc(),
+        };
+        self.denials.note(caller, &denied);
+        denied
+    }
+
+    /// The hash of a user's password, or a decoy.
+    pub fn password_of(&self, user: &str) -> Secret {
+        self.meta.read(|state| {
+            let decoy = Secret::decoy(user, state.access().key());
+            state.access().secrets(user).iter().find(|secret| secret.is_password()).cloned().unwrap_or(decoy)
+        })
+    }
+
+    /// The S3 secret of a user, and the password or token that it ends with: the oldest that is valid. Without one, it is a decoy.
+    pub fn s3_secret(&self, user: &str) -> (String, Option<Secret>) {
+        self.meta.read(|state| {
+            let (key, secrets) = (state.access().key(), state.access().secrets(user));
+            let (decoy, oldest) = (
+                Secret::decoy(user, key),
+                secrets.iter().find(|secret| secret.is_valid_at(now_ms(&self.env))),
+            );
+            (oldest.unwrap_or(&decoy).for_s3(user, key), oldest.cloned())
+        })
+    }
+
+    fn token_of(&self, user: &str, token: &str) -> Option<Secret> {
+        let secrets = self.meta.read(|state| state.access().secrets(user).to_vec());
+        secrets.into_iter().find(|secret| !secret.is_password() && secret.matches(token))
+    }
+
+    /// Gives a caller the name of a user, if it has proved that it knows one of that user's secrets.
+    pub fn log_in(&self, caller: &Caller, user: &str, proved: Option<Secret>) -> Result<Arc<Caller>, Denied> {
+        let Some(secret) = proved else {
+            // A name that nobody has may be a secret in the wrong field, so it is not logged.
+            let is_known = self.meta.read(|state| {
+                state.access().users().contains_key(user) || state.access().rules().are_about(user)
+            });
+            let claimed = caller.named(if is_known { user } else { ANONYMOUS }, Proof::Missing);
+            return Err(self.deny(&claimed, Denied::Wrong));
+        };
+        let named = caller.named(user, Proof::Secret(secret.salt));
+        self.verify(&named).map_err(|denied| self.deny(&named, denied))?;
+        Ok(Arc::new(named))
+    }
+
+    pub fn log_in_by_token(&self, caller: &Caller, token: &str) -> Result<Arc<Caller>, Denied> {
+        let user = user_of_token(token);
+        self.log_in(caller, user, self.token_of(user, token))
+    }
+
+    /// A token of the user is a password, too: many tools have no other field.
+    pub async fn log_in_by_password(
+        &self,
+        caller: &Caller,
+        user: &str,
+        password: &str,
+    ) -> Result<Arc<Caller>, Denied> {
+        let mut proved = self.token_of(user, password);
+        if proved.is_none() {
+            // The turn goes along: the work does not end when its caller hangs up.
+            let turn = Arc::clone(&self.hashing).lock_owned().await;
+            let (secret, password) = (self.password_of(user), password.to_string());
+            (proved, _) = blocking(move || (secret.matches(&password).then_some(secret), turn)).await;
+        }
+        self.log_in(caller, user, proved)
+    }
+}

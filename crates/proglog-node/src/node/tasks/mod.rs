@@ -1,0 +1,98 @@
+//! What a node does by itself: one loop in each file, with the parts that it needs.
+
+mod alarms;
+mod audit;
+mod catching_up;
+mod compacting;
+mod disk;
+mod greeting;
+mod health;
+pub(super) mod leading;
+mod promises;
+mod requests;
+mod retention;
+mod tiering;
+
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use super::admin::Admin;
+use super::options::ClusterOptions;
+use super::replicas::Replicas;
+use super::routing::Router;
+use super::security::Authorizer;
+use crate::groups::Coordinator;
+use compacting::Compactor;
+use leading::Leader;
+use requests::Requests;
+use retention::Retention;
+use tiering::Tiering;
+
+/// Starts all loops. They end when the set is dropped.
+pub(super) fn start(
+    replicas: &Arc<Replicas>,
+    router: &Arc<Router>,
+    authorizer: &Arc<Authorizer>,
+    admin: &Arc<Admin>,
+    groups: &Arc<Coordinator>,
+    scrub_days: u32,
+    cluster: Option<ClusterOptions>,
+) -> JoinSet<()> {
+    let Replicas { membership, env, dir, meta, metrics, local_groups, .. } = &**replicas;
+    let mut tasks = JoinSet::new();
+    let retention = Retention {
+        replicas: replicas.clone(),
+        router: router.clone(),
+        meta: meta.clone(),
+        groups: groups.clone(),
+    };
+    tasks.spawn(retention.run(scrub_days));
+    tasks.spawn(health::keep_watching(admin.clone()));
+    tasks.spawn(audit::keep_audit(authorizer.clone(), meta.clone()));
+    let compactor = Compactor {
+        replicas: replicas.clone(),
+        router: router.clone(),
+        meta: meta.clone(),
+        metrics: metrics.clone(),
+    };
+    tasks.spawn(compactor.run());
+    if let Some(tier) = &replicas.tier {
+        let tiering = Arc::new(Tiering {
+            membership: membership.clone(),
+            replicas: replicas.clone(),
+            router: router.clone(),
+            admin: admin.clone(),
+            env: env.clone(),
+            meta: meta.clone(),
+        });
+        tasks.spawn_on(tiering::keep_tiering(tiering, tier.clone()), tier.options().writing.threads.next());
+    }
+    if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
+        tasks.spawn(promises::keep_saving(meta.clone(), local_groups.clone()));
+        tasks.spawn(disk::watch_writes(replicas.clone(), dir.clone(), local_groups.clone()));
+        tasks.spawn(alarms::look_out(membership.clone(), admin.clone(), meta.clone(), remove_after));
+        let requests = Arc::new(Requests {
+            membership: membership.clone(),
+            replicas: replicas.clone(),
+            router: router.clone(),
+            admin: admin.clone(),
+            meta: meta.clone(),
+            local_groups: local_groups.clone(),
+        });
+        tasks.spawn(requests::take_connections(requests, accepted));
+        tasks.spawn(greeting::keep_greeting(membership.clone(), admin.clone(), join));
+        let leader = Leader {
+            membership: membership.clone(),
+            replicas: replicas.clone(),
+            router: router.clone(),
+            admin: admin.clone(),
+            meta: meta.clone(),
+        };
+        tasks.spawn(leader.run());
+        if !meta.read(|state| membership.has_caught_up(state)) {
+            tasks.spawn(catching_up::hear_of_changes(membership.clone(), replicas.clone()));
+        }
+    }
+    tasks
+}

@@ -1,0 +1,199 @@
+//! Each fault of storage by itself, with what an operator may expect of it.
+
+use std::time::Duration;
+
+use lsfs::io::{CrashStyle, SimDisk};
+use tokio::time::sleep;
+
+use super::damage::{Damage, META};
+use super::machine::{ask, start, stop_by};
+use super::storage::Trial;
+use super::{NODES, TOPIC, run_with};
+use crate::api::RecoverPartition;
+use crate::meta::{MetaAnswer, MetaCommand};
+
+const SECOND: Duration = Duration::from_secs(1);
+const POWER: Option<&CrashStyle> = Some(&CrashStyle::NothingUnsynced);
+const KILL: Option<&CrashStyle> = None;
+
+/// Three nodes with some records, whose replicas wait for so long after a power failure.
+fn with_records(wait: Duration, test: impl AsyncFnOnce(Trial) + 'static) {
+    run_with(1, NODES, async move |world| {
+        world.borrow_mut().replica_wait = wait;
+        let trial = Trial::begin(world).await;
+        trial.write_for(SECOND).await;
+        sleep(SECOND / 5).await;
+        test(trial).await;
+    });
+}
+
+#[test]
+fn a_zeroed_end_does_not_outvote_the_sound_copy() {
+    for style in [KILL, POWER] {
+        with_records(Duration::ZERO, async move |trial| {
+            stop_by(&trial.world, 3, KILL);
+            trial.write_for(2 * SECOND).await;
+            sleep(SECOND).await;
+            [1, 2].into_iter().for_each(|machine| stop_by(&trial.world, machine, style));
+            [0, 1].into_iter().for_each(|partition| trial.damage(2, partition, Damage::ZeroedEnd));
+            [2, 3].into_iter().for_each(|machine| trial.start(machine));
+            assert_eq!(trial.write_for(2 * SECOND).await, 0);
+            trial.start(1);
+            assert_eq!(trial.check(false, false).await, 0);
+        });
+    }
+}
+
+#[test]
+fn two_damaged_replicas_heal_from_the_third() {
+    with_records(Duration::MAX, async |trial| {
+        for (damage, is_meta) in
+            [(Damage::CutSegment, false), (Damage::MissingAll, false), (Damage::CutSegment, true)]
+        {
+            for machine in [1, 2] {
+                stop_by(&trial.world, machine, KILL);
+                match is_meta {
+                    true => trial.harm(machine, &[], |disk, choices| damage.strike(disk, META, choices)),
+                    false => trial.damage(machine, 0, damage),
+                }
+                trial.start(machine);
+            }
+            assert_eq!(trial.check(false, false).await, 0, "{damage:?}");
+            assert_eq!(trial.health(3).await.unwrap().losses, []);
+        }
+    });
+}
+
+#[test]
+fn a_partition_without_a_whole_copy_is_down_until_it_is_recovered() {
+    with_records(Duration::MAX, async |trial| {
+        stop_by(&trial.world, 3, KILL);
+        trial.write_for(2 * SECOND).await;
+        for machine in [1, 2] {
+            stop_by(&trial.world, machine, KILL);
+            trial.damage(machine, 0, Damage::MissingAll);
+        }
+        (1..=NODES).for_each(|machine| trial.start(machine));
+        sleep(4 * SECOND).await;
+        for machine in (1..=NODES).cycle().take(9) {
+            assert_eq!(trial.health(machine).await.unwrap().down, ["t/0"]);
+            assert!(
+                ask(&trial.world, Some(machine), async |node| node.admin().readiness().await)
+                    .await
+                    .unwrap()
+                    .is_err()
+            );
+            sleep(SECOND / 5).await;
+        }
+        let recover = async |partition, apply| {
+            let asked = RecoverPartition { topic: TOPIC.to_string(), partition, apply };
+            ask(&trial.world, Some(1), async |node| node.admin().recover_partition(asked).await)
+                .await
+                .unwrap()
+        };
+        assert!(recover(1, true).await.unwrap_err().to_string().contains("nothing to recover"));
+        let plan = recover(0, false).await.unwrap();
+        assert_eq!((&*plan.node, &plan.lost), ("3", &recover(0, true).await.unwrap().lost));
+        let (first, next) = plan.lost[0];
+        assert_eq!(trial.check(false, false).await as u64, next - first);
+        assert_eq!(
+            trial.until_well(false).await[0].range(first as i64..next as i64).count(),
+            0,
+            "no offset is used again"
+        );
+        assert_eq!(trial.health(2).await.unwrap().losses.len(), 1);
+        ask(&trial.world, Some(2), async |node| node.admin().clear_losses().await).await.unwrap().unwrap();
+        assert_eq!(trial.health(2).await.unwrap().losses, []);
+    });
+}
+
+#[test]
+#[ignore = "full"]
+fn an_old_directory_waits_is_noticed_or_leads_to_a_finding_that_stays() {
+    for (wait, is_noticed, loses) in
+        [(Duration::MAX, false, false), (Duration::ZERO, true, false), (Duration::ZERO, false, true)]
+    {
+        with_records(wait, async move |trial| {
+            trial.go_back_in_time(1, is_noticed).await;
+            assert_eq!(trial.check(false, loses).await > 0, loses);
+            stop_by(&trial.world, 3, POWER);
+            trial.start(3);
+            assert_eq!(trial.check(false, loses).await > 0, loses);
+        });
+    }
+}
+
+#[test]
+fn two_of_three_go_on_at_once_after_a_kill_and_after_their_wait_if_the_power_has_failed() {
+    with_records(3 * SECOND, async |trial| {
+        for style in [KILL, POWER] {
+            (1..=NODES).for_each(|machine| stop_by(&trial.world, machine, style));
+            [1, 2].into_iter().for_each(|machine| trial.start(machine));
+            assert_eq!(trial.write_for(2 * SECOND).await > 0, style == KILL);
+        }
+        assert!(trial.write_for(3 * SECOND).await > 0);
+        let taken =
+            ask(&trial.world, Some(1), async |node| node.meta().write(&MetaCommand::TakeProducerIds).await)
+                .await;
+        assert!(
+            matches!(taken, Some(Ok(MetaAnswer::ProducerIds(1_000_000..)))),
+            "the third may have given out others"
+        );
+        trial.start(3);
+        assert_eq!(trial.check(false, false).await, 0);
+    });
+}
+
+#[test]
+fn a_wiped_node_comes_back_when_the_others_can_do_without_it() {
+    with_records(Duration::MAX, async |trial| {
+        [2, 3].into_iter().for_each(|machine| stop_by(&trial.world, machine, KILL));
+        trial.put_back(2, &SimDisk::new(0));
+        trial.start(2);
+        sleep(2 * SECOND).await;
+        assert!(trial.health(2).await.is_none());
+        trial.start(3);
+        assert_eq!(trial.check(false, false).await, 0);
+        assert_eq!(ask(&trial.world, Some(2), async |node| node.identity().id).await, Some(4));
+    });
+}
+
+#[test]
+fn nodes_with_one_list_of_addresses_begin_one_cluster_even_if_the_first_is_wiped() {
+    run_with(1, NODES, async |world| {
+        world.borrow_mut().has_one_list = true;
+        futures_util::future::join_all((1..=NODES).map(|machine| start(&world, machine))).await;
+        let trial = Trial::begin(world).await;
+        trial.write_for(SECOND).await;
+        (1..=NODES).for_each(|machine| stop_by(&trial.world, machine, KILL));
+        trial.put_back(1, &SimDisk::new(0));
+        trial.start(1);
+        sleep(3 * SECOND).await;
+        assert!(trial.health(1).await.is_none());
+        [2, 3].into_iter().for_each(|machine| trial.start(machine));
+        assert_eq!(trial.check(false, false).await, 0);
+    });
+}
+
+#[test]
+fn a_slow_disk_is_named_and_leads_nothing() {
+    with_records(Duration::MAX, async |trial| {
+        let leads = async || {
+            let leading = ask(&trial.world, Some(1), async |node| {
+                let partitions = [0, 1].map(|number| {
+                    node.replicas().partition_now(TOPIC, number).unwrap().group().leading_term().is_ok()
+                });
+                partitions.contains(&true) || node.meta().group().leading_term().is_ok()
+            });
+            leading.await.unwrap()
+        };
+        assert!(leads().await);
+        trial.world.borrow_mut().machine(1).slow_disk(100, 2 * SECOND);
+        trial.write_for(3 * SECOND).await;
+        for _ in 0..4 {
+            assert!(!leads().await && trial.write_for(SECOND).await > 0);
+        }
+        let health = trial.health(2).await.unwrap();
+        assert!(health.works() && health.slow_disks == ["1"], "{health:?}");
+    });
+}

@@ -1,0 +1,279 @@
+//! What idempotent producers have sent: a repeated batch is recognised, and a missing one noticed.
+
+use std::collections::HashMap;
+
+use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+use proglog_wire::batch::{BatchHeader, Producer};
+
+use super::command::Refusal;
+
+/// Batches that are remembered of each producer. Kafka's clients have at most this many on their way.
+const BATCHES_MAX: usize = 5;
+/// A producer is forgotten after this much time of the log without a batch: a day.
+const FORGOTTEN_AFTER_MS: i64 = 24 * 60 * 60 * 1000;
+/// If there are more producers, the oldest are forgotten.
+const PRODUCERS_MAX: usize = 100_000;
+/// Bytes of a producer and of a batch in a snapshot, at least.
+const PRODUCER_BYTES: usize = 24;
+const BATCH_BYTES: usize = 16;
+
+/// The idempotent producers of a partition.
+///
+/// **Invariant.** Of each known producer there is at least one batch. All are of its greatest epoch, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Producers(HashMap<i64, Known>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Known {
+    epoch: i16,
+    /// The log's time when the last batch was appended.
+    last_used: i64,
+    batches: Vec<Sent>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Sent {
+    base_sequence: i32,
+    records: u32,
+    base_offset: i64,
+}
+
+impl Sent {
+    fn new(header: &BatchHeader) -> Sent {
+        let (base_sequence, records) = (header.producer.base_sequence, header.last_offset_delta + 1);
+        Sent { base_sequence, records, base_offset: header.base_offset }
+    }
+
+    /// The sequence after the batch. 0 comes after `i32::MAX`.
+    fn next_sequence(&self) -> i32 {
+        (self.base_sequence as u32).wrapping_add(self.records) as i32 & i32::MAX
+    }
+}
+
+impl Producers {
+    /// Looks whether a batch is its producer's next one. If the log has it already, returns its offset there.
+    ///
+    /// # Errors
+    /// If it is neither.
+    pub fn check(&self, header: &BatchHeader) -> Result<Option<i64>, Refusal> {
+        let Producer { id, epoch, base_sequence: found } = header.producer;
+        if id < 0 {
+            return Ok(None);
+        }
+        // It may begin anywhere, as in Kafka: it was forgotten, or has written to an earlier topic of this name.
+        let Some(known) = self.0.get(&id) else { return Ok(None) };
+        if epoch < known.epoch {
+            return Err(Refusal::Fenced { found: epoch, newest: known.epoch });
+        }
+        if epoch > known.epoch {
+            return if found == 0 { Ok(None) } else { Err(Refusal::Gap { found, expected: 0 }) };
+        }
+        let this = Sent::new(header);
+        let is_same = |sent: &&Sent| (sent.base_sequence, sent.records) == (this.base_sequence, this.records);
+        if let Some(same) = known.batches.iter().find(is_same) {
+            return Ok(Some(same.base_offset));
+        }
+        let expected = known.batches.last().map_or(0, Sent::next_sequence);
+        let sequences_ago = (expected as u32).wrapping_sub(found as u32) & i32::MAX as u32;
+        match sequences_ago {
+            0 => Ok(None),
+            // Half of all sequences lie before the next one. As long as fewer batches than clients have on their way are known,
+            // this one may never have come: a client that heard that it is here would give it up.
+            ago if known.batches.len() == BATCHES_MAX
+                && ago >= this.records
+                && ago <= i32::MAX as u32 / 2 =>
+            {
+                Err(Refusal::Old { found, expected })
+            }
+            _ => Err(Refusal::Gap { found, expected }),
+        }
+    }
+
+    /// The base offsets of the batches that are remembered.
+    pub(super) fn base_offsets(&self) -> impl Iterator<Item = i64> {
+        self.0.values().flat_map(|known| &known.batches).map(|sent| sent.base_offset)
+    }
+
+    /// Whether a producer has sent anything lately.
+    pub(super) fn knows(&self, id: i64) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    #[cfg(test)]
+    pub(super) fn next_sequence(&self, id: i64) -> i32 {
+        self.0.get(&id).and_then(|known| known.batches.last()).map_or(0, Sent::next_sequence)
+    }
+
+    /// Notes a batch that was appended at this time of the log.
+    #[doc(hidden)]
+    pub fn note(&mut self, header: &BatchHeader, log_time: i64) {
+        let Producer { id, epoch, .. } = header.producer;
+        if id < 0 {
+            return;
+        }
+        let known = self.0.entry(id).or_insert(Known { epoch, last_used: log_time, batches: Vec::new() });
+        if known.epoch != epoch {
+            known.epoch = epoch;
+            known.batches.clear();
+        }
+        known.last_used = log_time;
+        if known.batches.len() == BATCHES_MAX {
+            known.batches.remove(0);
+        }
+        known.batches.push(Sent::new(header));
+    }
+
+    /// Forgets producers that were not used for long.
+    pub(crate) fn forget_old(&mut self, log_time: i64) {
+        let mut forget_until = log_time.saturating_sub(FORGOTTEN_AFTER_MS);
+        if self.0.len() > PRODUCERS_MAX {
+            let mut times: Vec<i64> = self.0.values().map(|known| known.last_used).collect();
+            let excess = times.len() - PRODUCERS_MAX;
+            forget_until = forget_until.max(*times.select_nth_unstable(excess).1);
+        }
+        self.0.retain(|_, known| known.last_used >= forget_until);
+    }
+
+    /// What is known of batches before an offset. With the batches from there on, it leads to this state again.
+    pub(crate) fn before(&self, offset: i64) -> Producers {
+        let mut known = self.0.clone();
+        known.retain(|_, known| {
+            known.batches.retain(|sent| sent.base_offset < offset);
+            !known.batches.is_empty()
+        });
+        Producers(known)
+    }
+
+    pub(super) fn encode(&self, out: &mut FieldWriter) {
+        let mut known: Vec<_> = self.0.iter().collect();
+        known.sort_unstable_by_key(|(id, _)| **id);
+        out.put_u32(known.len() as u32);
+        for (&id, Known { epoch, last_used, batches }) in known {
+            out.put_u64(id as u64);
+            out.put_u64(*last_used as u64);
+            out.put_u32(*epoch as u32);
+            out.put_u32(batches.len() as u32);
+            for sent in batches {
+                out.put_u32(sent.base_sequence as u32);
+                out.put_u32(sent.records);
+                out.put_u64(sent.base_offset as u64);
+            }
+        }
+    }
+
+    pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<Producers, StateFault> {
+        let mut known = HashMap::new();
+        for _ in 0..fields.count(PRODUCER_BYTES, "producers")? {
+            let id = fields.u64("producer id")? as i64;
+            let last_used = fields.u64("time of a producer")? as i64;
+            let epoch = fields.u32("producer epoch")? as i16;
+            let mut batches = Vec::new();
+            for _ in 0..fields.count(BATCH_BYTES, "batches of a producer")? {
+                batches.push(Sent {
+                    base_sequence: fields.u32("sequence")? as i32,
+                    records: fields.u32("records of a batch")?,
+                    base_offset: fields.u64("offset of a batch")? as i64,
+                });
+            }
+            known.insert(id, Known { epoch, last_used, batches });
+        }
+        Ok(Producers(known))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proglog_wire::batch::{BATCH_HEADER_BYTES, Compression};
+
+    fn header(id: i64, epoch: i16, base_sequence: i32, records: u32, base_offset: i64) -> BatchHeader {
+        BatchHeader {
+            base_offset,
+            batch_bytes: BATCH_HEADER_BYTES,
+            leader_epoch: 0,
+            checksum: 0,
+            compression: Compression::None,
+            log_append_time: false,
+            transactional: false,
+            control: false,
+            delete_horizon: false,
+            last_offset_delta: records - 1,
+            base_timestamp: 0,
+            max_timestamp: 0,
+            producer: Producer { id, epoch, base_sequence },
+            record_count: records,
+        }
+    }
+
+    #[test]
+    fn batches_are_new_repeated_or_refused() {
+        let mut producers = Producers::default();
+        // Seven batches of two records; the first two are forgotten.
+        for n in 0..7 {
+            producers.note(&header(5, 1, 2 * n, 2, 100 + i64::from(n)), 0);
+        }
+        let fenced = |found| Err(Refusal::Fenced { found, newest: 1 });
+        let gap = |found, expected| Err(Refusal::Gap { found, expected });
+        for (id, epoch, base_sequence, records, expected) in [
+            (-1, -1, -1, 1, Ok(None)),
+            (5, 1, 14, 3, Ok(None)),
+            (5, 1, 12, 2, Ok(Some(106))),
+            (5, 1, 4, 2, Ok(Some(102))),
+            (5, 1, 2, 2, Err(Refusal::Old { found: 2, expected: 14 })),
+            (5, 1, 12, 3, gap(12, 14)),
+            (5, 1, 15, 1, gap(15, 14)),
+            (5, 0, 14, 1, fenced(0)),
+            (5, 2, 0, 1, Ok(None)),
+            (5, 2, 14, 1, gap(14, 0)),
+            (6, 0, 0, 1, Ok(None)),
+            (6, 0, 1, 1, Ok(None)),
+        ] {
+            let found = producers.check(&header(id, epoch, base_sequence, records, 0));
+            assert_eq!(found, expected, "{id} {epoch} {base_sequence} {records}");
+        }
+    }
+
+    #[test]
+    fn sequences_begin_again_at_0() {
+        let mut producers = Producers::default();
+        producers.note(&header(1, 0, i32::MAX - 1, 3, 7), 0);
+        assert_eq!(producers.check(&header(1, 0, 1, 1, 0)), Ok(None));
+        assert_eq!(producers.check(&header(1, 0, i32::MAX - 1, 3, 0)), Ok(Some(7)));
+        assert_eq!(producers.check(&header(1, 0, 0, 1, 0)), Err(Refusal::Gap { found: 0, expected: 1 }));
+    }
+
+    #[test]
+    fn a_forgotten_producer_may_go_on() {
+        let mut producers = Producers::default();
+        producers.note(&header(3, 0, 0, 1, 0), 1000);
+        producers.note(&header(4, 0, 0, 1, 1), 2000);
+        producers.forget_old(1000 + FORGOTTEN_AFTER_MS);
+        assert_eq!(producers.0.len(), 2);
+        producers.forget_old(1001 + FORGOTTEN_AFTER_MS);
+        assert_eq!(producers.0.len(), 1);
+        assert_eq!(producers.check(&header(3, 0, 9, 1, 0)), Ok(None));
+        // The batch with sequence 8 was refused while the disk was full, and comes again after the next one.
+        producers.note(&header(3, 0, 9, 1, 2), 3000);
+        assert_eq!(producers.check(&header(3, 0, 8, 1, 0)), Err(Refusal::Gap { found: 8, expected: 10 }));
+    }
+
+    #[test]
+    fn too_many_producers_are_not_kept() {
+        let mut producers = Producers::default();
+        for id in 0..PRODUCERS_MAX as i64 + 10 {
+            producers.note(&header(id, 0, 0, 1, id), id);
+        }
+        producers.forget_old(0);
+        assert!(producers.0.len() == PRODUCERS_MAX && !producers.0.contains_key(&9));
+    }
+
+    #[test]
+    fn batches_of_an_older_epoch_are_no_repetitions() {
+        let mut producers = Producers::default();
+        for sequence in 0..3 {
+            producers.note(&header(1, 0, sequence, 1, i64::from(sequence)), 0);
+        }
+        producers.note(&header(1, 1, 0, 1, 3), 0);
+        assert_eq!(producers.check(&header(1, 1, 1, 1, 0)), Ok(None));
+    }
+}

@@ -1,0 +1,95 @@
+//! What travels between nodes: frames, each with its checksum. docs/design/0016-cluster.md has their bytes.
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use crc_fast::{CrcAlgorithm, Digest};
+use proglog_wire::parts::Parts;
+use proglog_wire::tls::ALERT;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// The largest batch has 100 MiB.
+pub(super) const BODY_BYTES_MAX: usize = 101 << 20;
+/// Kind, number and group.
+const HEAD_BYTES: usize = 13;
+/// What a frame has beside its body: length and checksum come first.
+pub(super) const FRAME_BYTES: usize = 8 + HEAD_BYTES;
+/// Memory grows in such steps while a frame arrives: a length alone costs its sender nothing.
+const STEP_BYTES: usize = 256 << 10;
+
+/// A question, or the answer to it.
+#[derive(Clone, Debug, Default)]
+pub struct Frame {
+    pub kind: u8,
+    /// An answer has the number of its question.
+    pub number: u32,
+    /// The log that it is about.
+    pub group: u64,
+    pub body: Parts,
+}
+
+fn invalid(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
+}
+
+impl Frame {
+    /// Appends the bytes of the frame. Those of records are not copied.
+    pub(super) fn put(self, out: &mut Parts) {
+        let mut head = BytesMut::with_capacity(HEAD_BYTES);
+        head.put_u8(self.kind);
+        head.put_u32_le(self.number);
+        head.put_u64_le(self.group);
+        let mut checksum = Digest::new(CrcAlgorithm::Crc32Iscsi);
+        checksum.update(&head);
+        self.body.iter().for_each(|part| checksum.update(part));
+        let mut start = BytesMut::with_capacity(FRAME_BYTES);
+        start.put_u32_le((HEAD_BYTES + self.body.remaining()) as u32);
+        start.put_u32_le(checksum.finalize() as u32);
+        start.extend_from_slice(&head);
+        out.push(start.freeze());
+        out.append(self.body);
+    }
+
+    /// Reads the next frame, whose body has no more bytes than `most`. `None` at the end of the connection.
+    pub(super) async fn read(
+        stream: &mut (impl AsyncRead + Unpin),
+        most: usize,
+    ) -> io::Result<Option<Frame>> {
+        let length = match stream.read_u32_le().await {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            length => length? as usize,
+        };
+        if (length as u32).to_le_bytes()[..2] == ALERT[..2] && length > HEAD_BYTES + most {
+            return Err(invalid("it speaks TLS, and this node does not: see --peer-tls-cert-file"));
+        }
+        if !(HEAD_BYTES..=HEAD_BYTES + most).contains(&length) {
+            return Err(invalid(format!(
+                "a frame of {length} bytes, where {} are allowed",
+                HEAD_BYTES + most
+            )));
+        }
+        let expected = stream.read_u32_le().await?;
+        let mut bytes = BytesMut::new();
+        while bytes.len() < length {
+            let step = (length - bytes.len()).min(STEP_BYTES.max(bytes.len()));
+            bytes.reserve(step);
+            if (&mut *stream).take(step as u64).read_buf(&mut bytes).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        let found = crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, &bytes) as u32;
+        if found != expected {
+            return Err(invalid(format!(
+                "a frame with the checksum {expected:#010x}, whose bytes have {found:#010x}"
+            )));
+        }
+        let mut body = bytes.freeze();
+        let (kind, number, group) = (body.get_u8(), body.get_u32_le(), body.get_u64_le());
+        Ok(Some(Frame { kind, number, group, body: body.into() }))
+    }
+
+    /// The body of a frame that was read.
+    pub fn into_body(self) -> Bytes {
+        self.body.into_bytes()
+    }
+}

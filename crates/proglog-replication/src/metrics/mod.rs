@@ -1,0 +1,92 @@
+//! What a node counts while it works. `docs/metrics.md` has the list.
+//!
+//! Each node has its own [`Metrics`]. Only events are counted here: what can be looked up, such as the size of a log, is
+//! looked up when somebody asks (`node::figures`), and `doors::metrics` gives all of it its names.
+//!
+//! **Invariants.** Counting takes no lock and no memory. Nothing that a node does depends on what it has counted.
+
+mod latency;
+mod request;
+mod traffic;
+
+use std::sync::{Arc, OnceLock};
+
+use proglog_wire::tls::ServerTls;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+
+pub use latency::BOUNDS_US;
+pub use latency::Histogram;
+pub(crate) use latency::Latency;
+pub(crate) use request::DoorMetrics;
+pub use request::{Door, Kind, TRACE, TimedRequest};
+pub use traffic::{Commit, PartitionMetrics, Traffic};
+
+/// The counters of one node.
+#[derive(Debug, Default)]
+pub struct Metrics {
+    /// Decisions of the ACLs that have allowed something.
+    #[doc(hidden)]
+    pub acl_allowed: Counter,
+    /// Decisions of the ACLs that have denied something.
+    #[doc(hidden)]
+    pub acl_denied: Counter,
+    /// Passwords and tokens that were wrong, expired or missing.
+    #[doc(hidden)]
+    pub authentication_failures: Counter,
+    /// Files that have changed and could not be used.
+    pub reload_failures: Counter,
+    /// TLS of the ports for clients and for nodes. It counts for itself, since it is there before the node.
+    pub tls: [OnceLock<Arc<ServerTls>>; 2],
+    #[doc(hidden)]
+    pub connections: Gauge,
+    #[doc(hidden)]
+    pub refused: RefusedConnections,
+    /// Elections that this node has won.
+    #[doc(hidden)]
+    pub elections: Counter,
+    /// The sum over all partitions, also those that are gone.
+    #[doc(hidden)]
+    pub traffic: Traffic,
+    #[doc(hidden)]
+    pub compaction: CompactionMetrics,
+    /// From handing entries to a log until they are on this node's disk.
+    #[doc(hidden)]
+    pub sync: Latency,
+    /// From handing a batch to its log until a quorum has it on its disks.
+    #[doc(hidden)]
+    pub commit: Latency,
+    /// From the timestamp of a record until it is read.
+    #[doc(hidden)]
+    pub end_to_end: Latency,
+    doors: [DoorMetrics; Door::ALL.len()],
+    /// Gives traced requests their numbers.
+    traced: Counter,
+}
+
+/// Connections that the server has ended or could not take, by reason.
+#[derive(Debug, Default)]
+pub struct RefusedConnections {
+    /// What the client sent is no request, or too large.
+    pub invalid: Counter,
+    /// The client was silent, or sent or read too slowly.
+    pub slow: Counter,
+    /// The server had no memory or no file for it.
+    pub busy: Counter,
+}
+
+/// Passes over compacted partitions.
+#[derive(Debug, Default)]
+pub struct CompactionMetrics {
+    /// Those that have come to their end.
+    pub passes: Counter,
+    pub failures: Counter,
+    pub read_bytes: Counter,
+}
+
+impl Metrics {
+    #[doc(hidden)]
+    pub fn door(&self, door: Door) -> &DoorMetrics {
+        &self.doors[door as usize]
+    }
+}

@@ -1,0 +1,124 @@
+//! Stands between a replica and the others. Raft assumes that a log has all that it has acknowledged, so the gate keeps from it
+//! every message that it could answer wrongly if that is not so.
+
+use std::sync::{Arc, Mutex, OnceLock};
+
+use lsfs_raft::RaftLog;
+use openraft::alias::{LogIdOf, VoteOf};
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use proglog_wire::threads::{blocking, lock};
+
+use super::entry::{Entry, Types};
+use super::ledger::Ledger;
+use super::planted::Bug;
+use super::promise::{End, Promise, Promised};
+
+/// A node, and the term in which it leads.
+pub(super) type Leader = (u64, u64);
+
+pub(super) struct Gate {
+    pub(super) log: RaftLog,
+    pub(super) promise: Arc<Promise>,
+    pub(super) ledger: Arc<Ledger>,
+    /// The latest leader that has called. Raft knows it only once the disk has the new term.
+    latest: Mutex<Option<Leader>>,
+    /// A leader that lacks entries which were committed.
+    pub(super) rival: Mutex<Option<Leader>>,
+    /// Why the log must be opened again.
+    pub(super) closed_by: OnceLock<&'static str>,
+}
+
+impl Gate {
+    pub(super) fn new(log: RaftLog, promise: Arc<Promise>, ledger: Arc<Ledger>) -> Arc<Gate> {
+        let (latest, rival, closed_by) = Default::default();
+        Arc::new(Gate { log, promise, ledger, latest, rival, closed_by })
+    }
+
+    /// Changes the promise; durable on return.
+    pub(super) async fn change(&self, change: impl FnOnce(&mut Promised)) -> lsfs::Result<()> {
+        self.promise.change(change);
+        let ledger = Arc::clone(&self.ledger);
+        blocking(move || ledger.save()).await
+    }
+
+    /// The promise, if this replica may say anything to a node.
+    fn promised_to(&self, node: u64) -> Option<Promised> {
+        let may_speak = self.ledger.has_met(node) && self.closed_by.get().is_none();
+        Some(self.promise.get()).filter(|promised| may_speak && promised.takes_part())
+    }
+
+    pub(super) fn may_stand(&self) -> bool {
+        let promised = self.promise.get();
+        promised.is_kept() || promised.takes_part() && Bug::StandsWhileShort.is_planted()
+    }
+
+    pub(super) fn may_ask_for_vote(&self, node: u64) -> bool {
+        self.promised_to(node).is_some() && self.may_stand()
+    }
+
+    pub(super) fn may_vote_for(&self, request: &VoteRequest<Types>) -> bool {
+        self.promised_to(request.vote.leader_id.voted_for).is_some_and(|promised| {
+            End::after(request.last_log_id) >= promised.floor.max(promised.borrowed.unwrap_or_default())
+                || Bug::VotesWhileShort.is_planted()
+        })
+    }
+
+    pub(super) fn may_append(&self, request: &AppendEntriesRequest<Types>) -> bool {
+        self.may_follow(
+            request.vote,
+            request.prev_log_id.into_iter().chain(request.entries.iter().map(Entry::log_id)),
+        )
+    }
+
+    /// Whether Raft may hear a leader whose log has these entries.
+    pub(super) fn may_follow(
+        &self,
+        vote: VoteOf<Types>,
+        entries: impl IntoIterator<Item = LogIdOf<Types>>,
+    ) -> bool {
+        let leader @ (node, term) = (vote.leader_id.voted_for, vote.leader_id.term);
+        let Some(promised) = self.promised_to(node) else { return false };
+        if term < promised.term {
+            // Raft tells it that its time is over.
+            return true;
+        }
+        let is_new = lock(&self.latest).replace(leader) != Some(leader);
+        let is_rival = is_new && self.has_other_leader(leader)
+            || entries.into_iter().any(|id| self.contradicts(End::after(Some(id)), promised.committed));
+        let mut rival = lock(&self.rival);
+        if is_rival && !Bug::FollowsAnyLeader.is_planted() {
+            *rival = Some(leader);
+            self.promise.trouble.notify_one();
+        }
+        rival.take_if(|(_, earlier)| *earlier < term);
+        *rival != Some(leader)
+    }
+
+    /// Whether another node has won the same term. Then a voter has forgotten its vote.
+    pub(super) fn has_other_leader(&self, (node, term): Leader) -> bool {
+        let own = self.log.vote().ok().flatten();
+        own.is_some_and(|own| own.is_committed && own.term == term && own.candidate != node)
+    }
+
+    /// Whether a log with an entry that ends here lacks a committed one. Terms never fall along a log.
+    fn contradicts(&self, entry: End, committed: End) -> bool {
+        if entry.next >= committed.next {
+            return entry.term < committed.term
+                || entry.next == committed.next && entry.term > committed.term;
+        }
+        let index = entry.next - 1;
+        let own = self
+            .log
+            .id_of(index)
+            .ok()
+            .flatten()
+            .filter(|_| self.log.commit_index().ok().flatten() >= Some(index));
+        entry.term > committed.term || own.is_some_and(|own| own.term != entry.term)
+    }
+
+    /// The leader of a later term, if one has called.
+    pub(super) fn leader_after(&self, term: u64) -> Option<Leader> {
+        lock(&self.latest).filter(|(_, later)| *later > term)
+    }
+}

@@ -1,0 +1,396 @@
+//! A replicated log that runs.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
+use lsfs_raft::RaftLog;
+use lsfs_raft::openraft::LogStore;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Config, RaftMetrics, SnapshotPolicy};
+use proglog_wire::threads::{blocking, lock};
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinHandle, JoinSet};
+
+use super::checkpoint::Checkpoint;
+use super::entry::{Sequencer, Types};
+use super::error::GroupError;
+use super::files::Opened;
+use super::gate::Gate;
+use super::in_sync::Followers;
+use super::lead::leading_term;
+use super::machine::{Machine, Raft, STOPPED, Shared, State};
+use super::network::{Network, write_at};
+use super::opening::{GIVEN_UP, Opening, exchange_lost, open_alone};
+use super::options::{GroupOptions, Replication};
+use super::repair::{RepairError, restore};
+use super::runtime::ELECTION_MS;
+use super::service::GroupService;
+use super::steward::Steward;
+use super::store::Store;
+use super::upkeep::Upkeep;
+use super::writer::{Writer, Writing};
+use super::written::{WriteError, Written};
+
+/// The heartbeat of a node that is alone: nobody hears it.
+const ALONE_HEARTBEAT_MS: u64 = 20_000;
+/// A node that has passed a command on waits this long until it has heard of it itself.
+const HEAR_TIME: Duration = Duration::from_secs(5);
+
+/// A replicated log, and the state that its entries lead to.
+pub struct Group<S: State> {
+    pub(super) raft: Raft<S>,
+    writer: Arc<Writer<S>>,
+    pub(super) followers: Mutex<Followers>,
+    /// Members change one after the other.
+    pub(super) changing: Arc<tokio::sync::Mutex<()>>,
+    log: RaftLog,
+    shared: Arc<Shared<S>>,
+    replication: Option<Replication>,
+    restores: AtomicU64,
+    pub(super) gate: Arc<Gate>,
+    /// It ends with the group.
+    steward: Mutex<JoinSet<()>>,
+    /// `None` once the group is stopped.
+    upkeep: Mutex<Option<(oneshot::Sender<()>, JoinHandle<Checkpoint>)>>,
+}
+
+impl<S: State + Default> Group<S> {
+    /// Opens the group in `dir`, or creates it. Without replication, this node is its only member. If it is, it leads on return.
+    ///
+    /// # Errors
+    /// If the files are damaged, or another process has them open.
+    pub async fn open(
+        dir: &Path,
+        options: GroupOptions,
+        replication: Option<Replication>,
+    ) -> Result<Group<S>, GroupError> {
+        let raft_fault = |reason: String| GroupError::Raft { dir: dir.to_path_buf(), reason };
+        let node_id = options.node_id;
+        let (group, ledger) = replication
+            .as_ref()
+            .map(|it| (it.group, Arc::clone(&it.local_groups.ledger)))
+            .unwrap_or_default();
+        let (promise, ledger) = blocking(move || (ledger.promise(group), ledger)).await;
+        let opening = replication.clone().map(|replication| Opening {
+            dir: dir.to_path_buf(),
+            options: options.clone(),
+            replication,
+            promise: Arc::clone(&promise),
+        });
+        let Opened { log, snapshots, mut checkpoint, applied, has_lost_end } = match &opening {
+            Some(opening) => opening.open::<S>().await?,
+            None => open_alone(dir, &options).await?,
+        };
+        let (is_new, base) = (log.next_index()? == 1, applied.state.offsets().start);
+        let gate = Gate::new(log.clone(), promise, ledger);
+        let heartbeat_ms =
+            replication.as_ref().map_or(ALONE_HEARTBEAT_MS, |replication| replication.heartbeat_ms);
+        let config = Config {
+            cluster_name: "proglog".to_string(),
+            // The state says where the log begins: a snapshot is built when that has moved.
+            snapshot_policy: SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: 0,
+            purge_batch_size: 1,
+            heartbeat_interval: heartbeat_ms,
+            // A follower waits as long as the longest time, and then a random one.
+            election_timeout_min: (heartbeat_ms * 3 / 2).max(ELECTION_MS),
+            election_timeout_max: (heartbeat_ms * 5 / 2).max(2 * ELECTION_MS),
+            enable_elect: gate.may_stand(),
+            enable_pre_vote: Some(replication.is_some()),
+            // Each start leads in a new term. So what an earlier life wrote is applied when the first entry of the term is.
+            enable_leader_restore: Some(false),
+            // A follower may have lost the end of its log. It gets that again.
+            allow_log_reversion: Some(true),
+            ..Config::default()
+        };
+        let config = config.validate().map_err(|error| raft_fault(error.to_string()))?;
+        let shared = Arc::new(Shared::new(applied));
+        if has_lost_end {
+            tracing::error!(dir = %dir.display(), "the end of a log is lost, and no other node has it");
+            // The old one knows of entries that others will take the place of.
+            checkpoint.save(&log, &shared)?;
+        }
+        let machine = Machine { shared: Arc::clone(&shared), snapshots: snapshots.clone(), log: log.clone() };
+        let metrics = Arc::clone(&options.metrics);
+        let store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
+        let store = Store { log: store, gate: Arc::clone(&gate), offsets_of: S::offsets_of };
+        let network = Network {
+            peers: replication.as_ref().map(|replication| Arc::clone(&replication.peers)),
+            group,
+            gate: Some(Arc::clone(&gate)),
+        };
+        let raft = match Raft::new(node_id, Arc::new(config), network, store, machine).await {
+            Ok(raft) => raft,
+            Err(error) => {
+                // openraft has read the log, and may have met damage that nobody knew of.
+                let restored = match &replication {
+                    Some(replication) => exchange_lost(&log, replication).await,
+                    None => Ok(0),
+                };
+                // The next open would not know of it either, and end here again.
+                let is_given_up = restored.as_ref().is_err_and(RepairError::is_final)
+                    && replication.as_ref().is_some_and(|replication| replication.has_others);
+                if is_given_up {
+                    tracing::error!(dir = %dir.display(), %error, "a log cannot be repaired, and begins anew");
+                    log.set_broken(GIVEN_UP)?;
+                } else if let Some(opening) = &opening {
+                    let log = log.clone();
+                    opening.on_disk(move |opening| opening.note_waiting::<S>(&log, base)).await?;
+                }
+                checkpoint.close()?;
+                log.stop()?;
+                return match is_given_up || restored? > 0 {
+                    true => Box::pin(Self::open(dir, options, replication)).await,
+                    false => Err(raft_fault(error.to_string())),
+                };
+            }
+        };
+        let writer = Writer::new(raft.clone());
+        let changing = Arc::<tokio::sync::Mutex<()>>::default();
+        let mut steward = JoinSet::new();
+        if let Some(replication) = replication.clone() {
+            let (raft, log, changing) = (raft.clone(), log.clone(), Arc::clone(&changing));
+            let service = Arc::new(GroupService {
+                gate: Arc::clone(&gate),
+                shared: Arc::clone(&shared),
+                opened_at: gate.promise.get().next_offset,
+                raft,
+                writer: Arc::clone(&writer),
+                snapshots,
+                log,
+                changing,
+                receiving: tokio::sync::Mutex::default(),
+            });
+            replication.local_groups.add(group, service.clone());
+            replication.local_groups.end_waiting(group);
+            steward.spawn(Steward { service, replication, env: options.env.clone() }.run());
+        }
+
+        let (stop_upkeep, stop) = oneshot::channel();
+        let upkeep = Upkeep {
+            raft: raft.clone(),
+            log: log.clone(),
+            shared: Arc::clone(&shared),
+            checkpoint,
+            metrics: options.metrics,
+        };
+        let upkeep = Mutex::new(Some((stop_upkeep, tokio::spawn(upkeep.run(stop)))));
+        let group = Group {
+            raft,
+            writer,
+            followers: Mutex::default(),
+            changing,
+            log,
+            shared,
+            replication,
+            restores: AtomicU64::new(0),
+            gate,
+            steward: Mutex::new(steward),
+            upkeep,
+        };
+        if let Err(error) = group.begin(is_new).await {
+            // Its files must be free when it is opened again.
+            let _known = group.stop().await;
+            return Err(raft_fault(error));
+        }
+        Ok(group)
+    }
+
+    /// Leads a log that nobody else can lead, and one that is new if this node should.
+    async fn begin(&self, is_new: bool) -> Result<(), String> {
+        // Once it answers, it has said who the members are.
+        self.raft.is_initialized().await.map_err(|error| error.to_string())?;
+        let is_alone = self.is_alone();
+        if is_alone {
+            // Nobody needs heartbeats.
+            self.raft.runtime_config().tick(false);
+        }
+        let begins_with = self.replication.iter().flat_map(|replication| &replication.begins_with);
+        if is_alone || is_new && self.gate.may_stand() && begins_with.take(1).eq([self.raft.node_id()]) {
+            self.raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
+        }
+        match is_alone {
+            true => self.wait_for_lead().await.map_err(|error| error.to_string()),
+            false => Ok(()),
+        }
+    }
+}
+
+impl<S: State> Group<S> {
+    /// The term in which this node leads.
+    ///
+    /// # Errors
+    /// [`WriteError::NotLeader`] if it does not.
+    pub fn leading_term(&self) -> Result<u64, WriteError> {
+        let term = leading_term(&self.raft)?;
+        self.gate
+            .leader_after(term)
+            .map_or(Ok(term), |(leader, _)| Err(WriteError::NotLeader { leader: Some(leader) }))
+    }
+
+    /// What this replica has promised, and whether it has that.
+    #[doc(hidden)]
+    pub fn promised(&self) -> super::Promised {
+        self.gate.promise.get()
+    }
+
+    /// Returns when this node leads the log and can write to it.
+    ///
+    /// # Errors
+    /// [`WriteError::Stopped`] if it never will.
+    pub async fn wait_for_lead(&self) -> Result<(), WriteError> {
+        // From the first applied entry of its term on, the leader knows all entries before.
+        let leads = |metrics: &RaftMetrics<Types>| {
+            metrics.state.is_leader()
+                && metrics.last_applied.is_some_and(|last| *last.leader_id == metrics.current_term)
+        };
+        let Err(error) = self.raft.wait(None).metrics(leads, "this node leads").await else { return Ok(()) };
+        // The wait does not know why openraft has stopped. Each call to it does.
+        self.raft.is_initialized().await.map_err(|fatal| WriteError::stopped(&fatal))?;
+        Err(WriteError::Stopped(error.to_string()))
+    }
+
+    /// Puts a command into the log, after those that were put in before. It gets its final bytes from the sequencer, and
+    /// only in this term.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn put(
+        &self,
+        term: u64,
+        command: BytesMut,
+        sequencer: Arc<dyn Sequencer>,
+    ) -> Result<Writing<S>, WriteError> {
+        self.writer.begin(term, move || sequencer.place(command)).await
+    }
+
+    /// Writes a command that has its final bytes already, and returns the answer of the state to it. It is durable then,
+    /// and applied. If another node leads, it is passed on, and applied here, too.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn write(&self, command: Bytes) -> Result<Bytes, WriteError> {
+        match (self.write_here(command.clone()).await, &self.replication) {
+            (Err(WriteError::NotLeader { leader: Some(leader) }), Some(Replication { group, peers, .. })) => {
+                let Written { index, answer } = write_at(peers, leader, *group, command).await?;
+                let mut progress = self.progress();
+                let heard = progress.wait_for(|next| *next > index);
+                // If it takes longer, the command is written all the same.
+                let _late = tokio::time::timeout(HEAR_TIME, heard).await;
+                Ok(answer)
+            }
+            (written, _) => written,
+        }
+    }
+
+    /// The same, but only if this node leads.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn write_here(&self, command: Bytes) -> Result<Bytes, WriteError> {
+        Ok(self.writer.write(command).await?.answer)
+    }
+
+    /// The same, but only in this term.
+    #[doc(hidden)]
+    pub async fn write_in(&self, term: u64, command: Bytes) -> Result<(), WriteError> {
+        self.writer.begin(term, move || command).await?.written().await.map(drop)
+    }
+
+    /// Lets the state say that it needs less of this node's log. The rest is purged then.
+    #[doc(hidden)]
+    pub fn release(&self, release: impl FnOnce(&mut S)) {
+        release(&mut self.shared.applied().state);
+        // It wakes the upkeep.
+        self.shared.progress.send_modify(|_| {});
+    }
+
+    /// Why the log has stopped, if it has.
+    pub fn fault(&self) -> Option<String> {
+        if let Some(reason) = self.gate.closed_by.get() {
+            return Some(reason.to_string());
+        }
+        let mut metrics = self.raft.metrics();
+        let fatal = metrics.borrow_and_update().running_state.as_ref().err().map(ToString::to_string);
+        // A task that has panicked says nothing more, not even that.
+        let has_ended = matches!(metrics.changed().now_or_never(), Some(Err(_)));
+        // Raft hears of a failed compaction or rotation only with the next entry, which may never come.
+        let fatal = fatal.or_else(|| self.log.failure().map(|failure| failure.to_string()));
+        fatal.or_else(|| has_ended.then(|| "its task has ended".to_string()))
+    }
+
+    /// Puts back the entries that are known to be lost, as other nodes have them. Returns how many these were.
+    ///
+    /// # Errors
+    /// If no other node has them now.
+    pub async fn restore_lost(&self) -> Result<u64, RepairError> {
+        match &self.replication {
+            Some(Replication { group, peers, .. }) if !self.log.lost()?.is_empty() => {
+                self.restores.fetch_add(1, Ordering::SeqCst);
+                restore(&self.log, *group, peers).await
+            }
+            _ => Ok(0),
+        }
+    }
+
+    /// How often other nodes were asked for lost entries since the group was opened.
+    #[doc(hidden)]
+    pub fn restores(&self) -> u64 {
+        self.restores.load(Ordering::SeqCst)
+    }
+
+    /// Looks at the state.
+    pub fn with_state<T>(&self, look: impl FnOnce(&S) -> T) -> T {
+        look(&self.shared.applied().state)
+    }
+
+    /// Looks at the state, if an entry of this term is applied already.
+    pub fn with_state_of_term<T>(&self, term: u64, look: impl FnOnce(&S) -> T) -> Option<T> {
+        let applied = self.shared.applied();
+        applied.last.is_some_and(|last| *last.leader_id == term).then(|| look(&applied.state))
+    }
+
+    /// Index of the next entry to be applied; changes whenever that does.
+    pub fn progress(&self) -> watch::Receiver<u64> {
+        self.shared.progress.subscribe()
+    }
+
+    /// The log, for reading.
+    pub fn log(&self) -> &RaftLog {
+        &self.log
+    }
+
+    /// Ends the group in good order. Commands on their way fail or are written. The second call does nothing.
+    ///
+    /// # Errors
+    /// If something could not be written.
+    pub async fn stop(&self) -> Result<(), GroupError> {
+        let upkeep = lock(&self.upkeep).take();
+        let Some((stop_upkeep, upkeep)) = upkeep else { return Ok(()) };
+        if let Some(Replication { group, local_groups, .. }) = &self.replication {
+            local_groups.remove(*group);
+        }
+        lock(&self.steward).abort_all();
+        // It may have ended with its runtime.
+        let _ended = stop_upkeep.send(());
+        let raft_fault = |reason: String| GroupError::Raft { dir: self.log.dir().to_path_buf(), reason };
+        let mut checkpoint = upkeep.await.map_err(|error| raft_fault(error.to_string()))?;
+        let ended = self.raft.shutdown().await.map_err(|error| raft_fault(error.to_string()));
+        // Readers that wait for entries should not wait for ever.
+        self.shared.progress.send_replace(STOPPED);
+        let (log, shared) = (self.log.clone(), Arc::clone(&self.shared));
+        let close = move || {
+            // All of it is closed, whatever fails: somebody may open it again.
+            let saved = checkpoint.save(&log, &shared);
+            let closed = checkpoint.close();
+            log.stop()?;
+            saved?;
+            closed
+        };
+        ended.and(blocking(close).await)
+    }
+}

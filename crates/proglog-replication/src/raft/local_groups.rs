@@ -1,0 +1,208 @@
+//! The replicated logs of this node, for other nodes that ask about them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use proglog_wire::threads::{blocking, lock};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use super::ledger::Ledger;
+use super::losses::{Loss, Losses};
+use super::network::{APPEND, APPEND_ANEW, STANDING};
+use super::service::{Append, LocalGroup};
+use super::standing::Standing;
+use super::wire::{self, Malformed, Message};
+use crate::cluster::{Answers, Frame, Reply};
+
+/// All logs of a node that take part in a cluster, by their numbers.
+#[derive(Default)]
+pub struct LocalGroups {
+    groups: Mutex<BTreeMap<u64, Arc<dyn LocalGroup>>>,
+    /// How logs stood when they could not be opened.
+    waiting: Mutex<BTreeMap<u64, Standing>>,
+    /// What logs do when they are opened next.
+    orders: Mutex<BTreeMap<u64, Order>>,
+    #[doc(hidden)]
+    pub ledger: Arc<Ledger>,
+    #[doc(hidden)]
+    pub losses: Losses,
+}
+
+impl LocalGroups {
+    /// Reads the promises and losses in the directory of a node.
+    #[doc(hidden)]
+    pub fn open(env: &lsfs::Env, dir: &Path) -> lsfs::Result<LocalGroups> {
+        Ok(LocalGroups {
+            ledger: Arc::new(Ledger::open(env, dir)?),
+            losses: Losses::open(env, dir)?,
+            ..LocalGroups::default()
+        })
+    }
+
+    /// Closes their files, once all logs are stopped.
+    #[doc(hidden)]
+    pub fn close(&self) -> lsfs::Result<()> {
+        self.ledger.close()
+    }
+
+    pub(super) fn add(&self, number: u64, group: Arc<dyn LocalGroup>) {
+        lock(&self.groups).insert(number, group);
+    }
+
+    pub(super) fn remove(&self, number: u64) {
+        lock(&self.groups).remove(&number);
+    }
+
+    /// Forgets all about logs whose files are removed. It can wait for the disk.
+    #[doc(hidden)]
+    pub fn forget(&self, is_gone: impl Fn(u64) -> bool) {
+        lock(&self.waiting).retain(|number, _| !is_gone(*number));
+        self.ledger.forget(is_gone);
+    }
+
+    pub(super) async fn note(self: &Arc<Self>, loss: Loss) -> lsfs::Result<()> {
+        let groups = Arc::clone(self);
+        blocking(move || groups.losses.note(loss)).await
+    }
+
+    pub(super) fn note_waiting(&self, number: u64, standing: Standing) {
+        lock(&self.waiting).insert(number, standing);
+    }
+
+    pub(super) fn end_waiting(&self, number: u64) {
+        lock(&self.waiting).remove(&number);
+    }
+
+    /// How a log stands here, whether it runs or not.
+    #[doc(hidden)]
+    pub async fn standing(&self, number: u64) -> Option<Standing> {
+        let (waiting, group) =
+            (lock(&self.waiting).get(&number).cloned(), lock(&self.groups).get(&number).cloned());
+        match waiting {
+            None => group?.standing().await,
+            waiting => waiting,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn order(&self, number: u64, order: Order) {
+        lock(&self.orders).insert(number, order);
+    }
+
+    #[doc(hidden)]
+    pub fn take_order(&self, number: u64) -> Option<Order> {
+        lock(&self.orders).remove(&number)
+    }
+
+    /// Answers the questions of one connection.
+    #[doc(hidden)]
+    pub fn session(self: &Arc<Self>) -> Session {
+        Session { groups: Arc::clone(self), appending: BTreeMap::new() }
+    }
+}
+
+/// What one connection asks of the logs.
+pub struct Session {
+    groups: Arc<LocalGroups>,
+    /// Entries go to each log in their order.
+    appending: BTreeMap<u64, mpsc::UnboundedSender<(Append, Reply)>>,
+}
+
+impl Answers for Session {
+    fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
+        let (kind, number) = (question.kind, question.group);
+        let group = lock(&self.groups.groups).get(&number).cloned();
+        // A log that is not here gives no answer.
+        if kind == STANDING {
+            let groups = Arc::clone(&self.groups);
+            tokio::spawn(async move {
+                if let Some(standing) = groups.standing(number).await {
+                    reply.send(Bytes::from(serde_json::to_vec(&standing).expect("it has only numbers")));
+                }
+            });
+        } else if let Some(group) = group {
+            match kind {
+                APPEND | APPEND_ANEW => {
+                    let taken = self.append(group, number, kind == APPEND_ANEW, question.into_body(), reply);
+                    warn_if_malformed(kind, number, taken);
+                }
+                _ => {
+                    tokio::spawn(async move {
+                        let answered = group.answer(kind, question.into_body()).await;
+                        let answered =
+                            answered.map(|answer| answer.map(|answer| reply.send(answer)).is_some());
+                        warn_if_malformed(kind, number, answered.map(drop));
+                    });
+                }
+            }
+        }
+        std::future::ready(()).boxed()
+    }
+}
+
+fn warn_if_malformed(kind: u8, group: u64, taken: Result<(), Malformed>) {
+    if let Err(error) = taken {
+        tracing::warn!(kind, group, %error, "another node asks what nobody understands");
+    }
+}
+
+impl Session {
+    fn append(
+        &mut self,
+        group: Arc<dyn LocalGroup>,
+        number: u64,
+        is_anew: bool,
+        body: Bytes,
+        reply: Reply,
+    ) -> Result<(), Malformed> {
+        let request = wire::decode_append(body)?;
+        if is_anew {
+            let (requests, receiver) = mpsc::unbounded_channel();
+            let groups = lock(&self.groups.groups);
+            self.appending.retain(|number, _| groups.contains_key(number));
+            self.appending.insert(number, requests);
+            tokio::spawn(take_entries(group, receiver));
+        }
+        if let Some(requests) = self.appending.get(&number) {
+            // If the last ones were refused, so are these.
+            let _refused = requests.send((request, reply));
+        }
+        Ok(())
+    }
+}
+
+/// Passes entries on, and answers as they are durable.
+async fn take_entries(group: Arc<dyn LocalGroup>, requests: mpsc::UnboundedReceiver<(Append, Reply)>) {
+    let replies = Arc::new(Mutex::new(VecDeque::new()));
+    // The requests outlive the results if the log fails. The leader must hear then that no answer comes.
+    let waiting = Arc::downgrade(&replies);
+    let requests = stream::unfold((requests, waiting), async |(mut requests, waiting)| {
+        let (request, reply) = requests.recv().await?;
+        lock(&*waiting.upgrade()?).push_back(reply);
+        Some((request, (requests, waiting)))
+    });
+    let mut results = group.append(requests.boxed());
+    // The log may be deleted while nobody sends anything. Its files are closed then.
+    drop(group);
+    while let Some(result) = results.next().await {
+        let reply = lock(&replies).pop_front();
+        if let Some(reply) = reply {
+            reply.send(result.encode());
+        }
+    }
+}
+
+/// The word of an operator that a replica goes on with what it has.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Order {
+    pub term: u64,
+    /// The offsets before this one were given out, and are not used again.
+    pub next_offset: u64,
+    /// From this offset on, there may have been other records or more.
+    pub may_lose_from: Option<u64>,
+}

@@ -1,0 +1,236 @@
+//! Records that the logs of a node have lost. They stay on its list until an operator clears it.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use lsfs::{Env, RecordStream, StreamOptions};
+use lsfs_raft::{EntryKind, RaftLog};
+use proglog_wire::threads::lock;
+use serde::{Deserialize, Serialize};
+
+use super::error::GroupError;
+use super::leap::LEAP;
+use super::machine::State;
+use super::notes::Notes;
+use super::planted::Bug;
+
+/// In the directory of a node.
+pub const LOSSES_DIR: &str = "losses";
+const ASIDE_DIR: &str = "aside";
+/// The first record of a stream with commands that were kept aside. The number of their log follows.
+pub const ASIDE_MARK: &[u8] = b"proglog aside 1";
+/// Further losses of a log widen its last one.
+const LOSSES_OF_A_LOG_MAX: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    Damage,
+    OldCopy,
+    Conflict,
+    Recovery,
+}
+
+impl Cause {
+    pub fn in_words(self) -> &'static str {
+        match self {
+            Cause::Damage => "its only copy was damaged",
+            Cause::OldCopy => "its only copy was put back from an old directory",
+            Cause::Conflict => "the other nodes went on without them",
+            Cause::Recovery => "it was recovered without them",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    pub group: u64,
+    pub cause: Cause,
+    pub first_offset: u64,
+    /// `None` if nobody knows how far the log had come.
+    pub next_offset: Option<u64>,
+    pub time_ms: u64,
+    /// The directory that has the records.
+    pub kept_in: Option<String>,
+}
+
+impl Loss {
+    pub(super) fn new(
+        env: &Env,
+        group: u64,
+        cause: Cause,
+        first_offset: u64,
+        next_offset: Option<u64>,
+    ) -> Loss {
+        Loss { group, cause, first_offset, next_offset, time_ms: env.runtime.wall_clock_ms(), kept_in: None }
+    }
+}
+
+/// The default has no files.
+#[derive(Default)]
+pub struct Losses {
+    aside: Option<PathBuf>,
+    notes: Mutex<Option<Notes>>,
+    all: Mutex<Vec<Loss>>,
+}
+
+impl Losses {
+    pub(super) fn open(env: &Env, node_dir: &Path) -> lsfs::Result<Losses> {
+        let (mut notes, all) = Notes::open(env, node_dir.join(LOSSES_DIR))?;
+        notes.close()?;
+        Ok(Losses {
+            aside: Some(node_dir.join(ASIDE_DIR)),
+            notes: Mutex::new(Some(notes)),
+            all: Mutex::new(all),
+        })
+    }
+
+    pub fn all(&self) -> Vec<Loss> {
+        lock(&self.all).clone()
+    }
+
+    /// Durable on return.
+    pub fn change(&self, change: impl FnOnce(&mut Vec<Loss>)) -> lsfs::Result<()> {
+        let (mut notes, mut all) = (lock(&self.notes), self.all());
+        change(&mut all);
+        if let Some(notes) = notes.as_mut().filter(|_| all != self.all()) {
+            notes.save(&all).and_then(|()| notes.close())?;
+        }
+        *lock(&self.all) = all;
+        Ok(())
+    }
+
+    /// Notes a loss before the log goes on. After a crash in between, it is noted once more.
+    pub(super) fn note(&self, mut loss: Loss) -> lsfs::Result<()> {
+        if Bug::LosesInSilence.is_planted() {
+            return Ok(());
+        }
+        self.change(|all| {
+            all.retain(|known| Loss { time_ms: loss.time_ms, ..known.clone() } != loss);
+            let of_log: Vec<usize> = (0..all.len()).filter(|at| all[*at].group == loss.group).collect();
+            if let Some(last) = of_log.get(LOSSES_OF_A_LOG_MAX - 1).map(|at| all.remove(*at)) {
+                loss.first_offset = loss.first_offset.min(last.first_offset);
+                loss.next_offset = loss.next_offset.zip(last.next_offset).map(|(one, other)| one.max(other));
+            }
+            all.push(loss);
+        })
+    }
+
+    /// Copies the commands of a log from an index on, and returns where to. `None` if there are none.
+    pub(super) fn keep_aside(
+        &self,
+        env: &Env,
+        loss: &Loss,
+        log: &RaftLog,
+        from: u64,
+    ) -> Result<Option<String>, GroupError> {
+        let indexes = from..log.next_index()?;
+        if indexes.is_empty() {
+            return Ok(None);
+        }
+        let dir = self.place(log.dir(), format!("{}-{}-{from}", loss.group, log.last_term()?));
+        if env.disk.exists(&dir) {
+            // An earlier try was interrupted.
+            env.disk.remove_dir_all(&dir).map_err(|source| lsfs::Error::io("remove", &dir, source))?;
+        }
+        // Half a copy would keep a disk full.
+        copy_commands(env, &dir, loss.group, log, indexes)
+            .inspect_err(|_| drop(env.disk.remove_dir_all(&dir)))?;
+        Ok(Some(dir.display().to_string()))
+    }
+
+    fn place(&self, log_dir: &Path, name: String) -> PathBuf {
+        self.aside.clone().unwrap_or_else(|| log_dir.with_extension(ASIDE_DIR)).join(name)
+    }
+
+    /// Removes a log that cannot be used, but for its entries: until there is a leader, they may be the last of some records.
+    pub(super) fn keep_remains(&self, env: &Env, group: u64, term: u64, log_dir: &Path) -> io::Result<()> {
+        let (disk, entries) = (&env.disk, log_dir.join("entries"));
+        if disk.exists(&entries) {
+            let kept =
+                self.place(log_dir, remains_of(group)).join(format!("{term}-{:016x}", env.runtime.random()));
+            disk.create_dir_all(&kept)?;
+            disk.list(&entries)?
+                .iter()
+                .try_for_each(|file| disk.rename(&entries.join(&file.name), &kept.join(&file.name)))?;
+            disk.sync_dir(&kept)?;
+        }
+        disk.remove_dir_all(log_dir)
+    }
+
+    /// Removes the remains that the leader of a term makes needless: one that was elected without a leap has all.
+    pub(super) fn drop_remains(&self, env: &Env, group: u64, term: u64) {
+        let Some(dir) = self.aside.as_ref().map(|aside| aside.join(remains_of(group))) else { return };
+        let Ok(kept) = env.disk.list(&dir) else { return };
+        let term_of = |name: &str| name.split_once('-')?.0.parse::<u64>().ok();
+        let needless =
+            kept.iter().filter(|one| term_of(&one.name).is_some_and(|then| term.saturating_sub(then) < LEAP));
+        let mut gone: Vec<PathBuf> = needless.map(|one| dir.join(&one.name)).collect();
+        gone.extend((gone.len() == kept.len()).then(|| dir.clone()));
+        if let Err(error) = gone.iter().try_for_each(|dir| env.disk.remove_dir_all(dir)) {
+            tracing::warn!(dir = %dir.display(), %error, "files that nobody needs are still there");
+        }
+    }
+}
+
+fn copy_commands(
+    env: &Env,
+    dir: &Path,
+    group: u64,
+    log: &RaftLog,
+    indexes: Range<u64>,
+) -> lsfs_raft::Result<()> {
+    let stream = RecordStream::open_in(env.clone(), dir, StreamOptions::default())?;
+    stream.append_buffered(0, &[ASIDE_MARK, &group.to_le_bytes()].concat())?;
+    for index in indexes {
+        if let Some(command) = command_at(log, index)? {
+            stream.append_buffered(1, &command)?;
+        }
+    }
+    Ok(stream.close()?)
+}
+
+fn remains_of(group: u64) -> String {
+    format!("{group}-damaged")
+}
+
+/// The command of an entry, if it has one that can be read.
+fn command_at(log: &RaftLog, index: u64) -> lsfs_raft::Result<Option<Vec<u8>>> {
+    match log.read(index) {
+        Err(error) if error.is_corruption() => Ok(None),
+        entry => Ok(Some(entry?).filter(|entry| entry.kind == EntryKind::Command).map(|entry| entry.command)),
+    }
+}
+
+/// The offsets of the first of these entries that has records.
+fn first_offsets<S: State>(
+    log: &RaftLog,
+    indexes: impl Iterator<Item = u64>,
+) -> lsfs_raft::Result<Option<Range<u64>>> {
+    // A state that needs all commands has no offsets.
+    let commands = indexes.take_while(|_| !S::NEEDS_ALL).map(|index| command_at(log, index));
+    commands
+        .filter_map(|command| command.map(|command| S::offsets_of(&command?)).transpose())
+        .next()
+        .transpose()
+}
+
+/// The offset after the last record that can be read before an entry. The log begins with the offset `base`.
+pub(super) fn offset_before<S: State>(log: &RaftLog, index: u64, base: u64) -> lsfs_raft::Result<u64> {
+    let before = log.first_index()?.unwrap_or(u64::MAX)..index.min(log.next_index()?);
+    Ok(first_offsets::<S>(log, before.rev())?.map_or(base, |offsets| offsets.end))
+}
+
+/// The offsets that are known to be lost before the last record that can be read.
+pub(super) fn holes<S: State>(log: &RaftLog, base: u64) -> lsfs_raft::Result<Vec<(u64, u64)>> {
+    let mut holes = Vec::new();
+    for lost in log.lost()? {
+        let first = offset_before::<S>(log, lost.indexes.start, base)?;
+        let after = first_offsets::<S>(log, lost.indexes.end..log.next_index()?)?;
+        holes.extend(after.map(|after| (first, after.start)).filter(|(first, next)| first < next));
+    }
+    holes.dedup();
+    Ok(holes)
+}

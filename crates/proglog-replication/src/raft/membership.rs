@@ -1,0 +1,329 @@
+//! Who has a log, who leads it, and how that changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft::alias::InstantOf;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::impls::EmptyNode;
+use openraft::raft::TransferLeaderRequest;
+use openraft::{ChangeMembers, Instant};
+use proglog_wire::threads::lock;
+use serde::{Deserialize, Serialize};
+
+use super::entry::Types;
+use super::group::Group;
+use super::lead::{HEARD_WITHIN, confirm_lead, heard, is_heard, is_heard_within};
+use super::machine::State;
+use super::written::WriteError;
+
+/// A member that lacks no more entries than these can vote, or lead: the others wait for it then.
+pub const LAG_MAX: u64 = 256;
+/// With a quicker heartbeat, the timeout finds a lost leader before the node does.
+const SLOW_HEARTBEAT_MS: u64 = 250;
+/// A hand-over is given up after this time. It takes some milliseconds.
+const HAND_OVER_TIME: Duration = Duration::from_millis(300);
+
+/// What a node knows of a log that it has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupStatus {
+    /// The node that leads the log, as far as this one knows.
+    pub leader: Option<u64>,
+    /// The term.
+    pub term: u64,
+    /// Members whose word counts.
+    pub voters: BTreeSet<u64>,
+    /// Members that only follow.
+    pub learners: BTreeSet<u64>,
+    /// The voters are about to change: most of the former ones are needed, and most of the new ones.
+    pub is_changing: bool,
+    /// Entries that each other member lacks, if it has answered. Only the leader knows.
+    pub lags: BTreeMap<u64, u64>,
+}
+
+impl GroupStatus {
+    /// Entries that a member lacks. One that has not answered lacks all.
+    fn lag(&self, node: &u64) -> u64 {
+        self.lags.get(node).copied().unwrap_or(u64::MAX)
+    }
+}
+
+impl<S: State> Group<S> {
+    /// What this node knows of the log now.
+    pub fn status(&self) -> GroupStatus {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let next = metrics.last_log_index.map_or(0, |last| last + 1);
+        let answered = metrics.replication.iter().flatten();
+        let lags = answered.filter_map(|(node, matched)| {
+            matched.as_ref().map(|matched| (*node, next.saturating_sub(matched.index + 1)))
+        });
+        GroupStatus {
+            leader: metrics.current_leader,
+            term: metrics.current_term,
+            voters: membership.voter_ids().collect(),
+            learners: membership.learner_ids().collect(),
+            is_changing: membership.get_joint_config().len() > 1,
+            lags: lags.collect(),
+        }
+    }
+
+    /// The node that leads the log, as far as this one knows, and the term.
+    pub fn leader(&self) -> Option<(u64, u64)> {
+        // Metrics must not be borrowed twice at the same time: a writer between the two would wait for ever.
+        let (leader, term) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.current_leader, metrics.current_term)
+        };
+        let (leader, term) = self.gate.leader_after(term).or(leader.zip(Some(term)))?;
+        // If this one leads, and most others are silent, they may have another leader.
+        let is_known = leader != *self.raft.node_id() || is_heard(&self.raft);
+        is_known.then_some((leader, term))
+    }
+
+    /// All members. `None` until their last change is committed: the former ones may still be needed.
+    pub fn members(&self) -> Option<BTreeSet<u64>> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let changed_at = metrics.membership_config.log_id().map(|id| id.index);
+        let is_committed = changed_at <= metrics.last_applied.map(|id| id.index);
+        let membership = metrics.membership_config.membership();
+        is_committed.then(|| membership.voter_ids().chain(membership.learner_ids()).collect())
+    }
+
+    /// Whether this node is the only member, and may lead.
+    pub fn is_alone(&self) -> bool {
+        let GroupStatus { voters, learners, .. } = self.status();
+        learners.is_empty() && voters.iter().eq([self.raft.node_id()]) && self.gate.may_stand()
+    }
+
+    /// Whether most members have answered this leader lately.
+    pub fn is_heard(&self) -> bool {
+        is_heard(&self.raft)
+    }
+
+    /// Whether this node leads the log, and can write to it.
+    #[doc(hidden)]
+    pub fn works(&self) -> bool {
+        let has_written =
+            self.leading_term().is_ok_and(|term| self.with_state_of_term(term, |_| ()).is_some());
+        has_written && self.is_heard() && self.fault().is_none()
+    }
+
+    /// Whether most members have answered this leader no longer ago.
+    #[doc(hidden)]
+    pub fn is_heard_within(&self, time: Duration) -> bool {
+        is_heard_within(&self.raft.metrics().borrow_watched(), time)
+    }
+
+    /// Whether the word of this node counts.
+    pub fn is_voter(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().voter_ids().any(|node| node == *self.raft.node_id())
+            && self.gate.may_stand()
+    }
+
+    /// Takes a step towards these members, if this node leads the log. A new one gets the log first, and votes when it has nearly all
+    /// of it; who is to go, goes when all others are there. Returns whether nothing is left to do.
+    ///
+    /// # Errors
+    /// If the change was not written. It can be tried again.
+    pub async fn step_to(
+        &self,
+        voters: &BTreeSet<u64>,
+        learners: &BTreeSet<u64>,
+    ) -> Result<bool, WriteError> {
+        let here = *self.raft.node_id();
+        let _turn = self.changing.lock().await;
+        let now = self.status();
+        if now.leader != Some(here) || voters.is_empty() {
+            return Ok(true);
+        }
+        let wanted: BTreeSet<u64> = voters | learners;
+        let present: BTreeSet<u64> = &now.voters | &now.learners;
+        let missing: BTreeMap<_, _> =
+            wanted.difference(&present).map(|node| (*node, EmptyNode::new())).collect();
+        // A change whose leader went away has begun, and not ended. Until it does, nobody can be added.
+        if !missing.is_empty() && !now.is_changing {
+            // A node alone sent no heartbeats until now.
+            self.raft.runtime_config().tick(true);
+            self.change(ChangeMembers::AddNodes(missing)).await?;
+            return Ok(false);
+        }
+        let heard = heard(&self.raft);
+        // A member that lacks the entry which made it one may lack others that it must have to vote.
+        let (next, members_at) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let members_at = metrics.membership_config.log_id().map_or(0, |id| id.index);
+            (metrics.last_log_index.map_or(0, |last| last + 1), members_at)
+        };
+        let has_log = |node: &u64| {
+            let lag = now.lag(node);
+            let has_news = next.saturating_sub(lag) > members_at;
+            now.voters.contains(node) || heard.contains(node) && lag <= LAG_MAX && has_news
+        };
+        let ready: BTreeSet<u64> = voters.iter().copied().filter(has_log).collect();
+        let next = if ready == *voters { ready } else { &now.voters | &ready };
+        let is_there = |node: &&u64| **node == here || heard.contains(node) && now.lag(node) <= LAG_MAX;
+        if !now.is_changing && next.iter().filter(is_there).count() <= next.len() / 2 {
+            // Without those that go, nothing could be written, nor the change undone.
+            return Ok(false);
+        }
+        if next != now.voters || now.is_changing {
+            // A leader that is to go hands over first: nobody waits for an election then.
+            if !next.contains(&here) && self.hand_over(Some(&next)).await {
+                return Ok(false);
+            }
+            // One that was heard a moment ago may have lost its log since. It comes back only with the help of a leader.
+            if now.is_changing || next.is_superset(&now.voters) || self.most_answer_now(&next).await {
+                self.change(ChangeMembers::ReplaceAllVoters(next)).await?;
+            }
+            return Ok(false);
+        }
+        let gone: BTreeSet<u64> = now.learners.difference(&wanted).copied().collect();
+        if !gone.is_empty() {
+            self.change(ChangeMembers::RemoveNodes(gone)).await?;
+            return Ok(false);
+        }
+        if self.is_alone() {
+            self.raft.runtime_config().tick(false);
+        }
+        // For one that is away nothing can be done.
+        Ok(voters.iter().all(|node| now.voters.contains(node) || !heard.contains(node)))
+    }
+
+    /// Whether most of these members answer a new heartbeat.
+    async fn most_answer_now(&self, members: &BTreeSet<u64>) -> bool {
+        let (here, asked_at) = (*self.raft.node_id(), InstantOf::<Types>::now());
+        let have_answered = |metrics: &openraft::RaftMetrics<Types>| {
+            let heartbeats = metrics.heartbeat.iter().flatten().filter(|(node, _)| members.contains(node));
+            let fresh =
+                heartbeats.filter(|(node, at)| **node != here && at.is_some_and(|at| *at >= asked_at));
+            fresh.count() + usize::from(members.contains(&here)) > members.len() / 2
+        };
+        self.raft.trigger().heartbeat().await.is_ok()
+            && self.raft.wait(Some(HEARD_WITHIN)).metrics(have_answered, "most answer").await.is_ok()
+    }
+
+    /// Changes the members. Voters that are left out still follow.
+    async fn change(&self, change: ChangeMembers<u64, EmptyNode>) -> Result<(), WriteError> {
+        match self.raft.change_membership(change, true).await {
+            Ok(_) => Ok(()),
+            Err(RaftError::Fatal(fatal)) => Err(WriteError::stopped(&fatal)),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+                Err(WriteError::NotLeader { leader: forward.leader_id })
+            }
+            // Another change is under way.
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(_))) => {
+                Err(WriteError::NotLeader { leader: None })
+            }
+            Err(RaftError::APIError(_)) => Err(WriteError::Unknown),
+        }
+    }
+
+    /// Hands the lead over to the voter that has most of the log, of these if some are named. Returns whether somebody else leads then.
+    pub async fn hand_over(&self, of: Option<&BTreeSet<u64>>) -> bool {
+        let here = *self.raft.node_id();
+        let now = self.status();
+        if now.leader != Some(here) {
+            return true;
+        }
+        let heard = heard(&self.raft);
+        // Nothing is written until the successor has the whole log.
+        let can_lead = |node: &u64| {
+            *node != here
+                && heard.contains(node)
+                && now.lag(node) <= LAG_MAX
+                && of.is_none_or(|of| of.contains(node))
+        };
+        let Some(successor) = now.voters.iter().copied().filter(can_lead).min_by_key(|node| now.lag(node))
+        else {
+            return false;
+        };
+        if self.raft.trigger().transfer_leader(successor).await.is_err() {
+            return false;
+        }
+        let led = self.raft.wait(Some(HAND_OVER_TIME));
+        let is_other = move |metrics: &openraft::RaftMetrics<Types>| {
+            metrics.current_leader.is_some_and(|leader| leader != here)
+        };
+        // If none does yet, this one takes no writes any more, nor sends heartbeats. So another one leads soon.
+        led.metrics(is_other, "another node leads").await.is_ok()
+    }
+
+    /// Stops waiting for a leader that is known to be gone: with slow heartbeats that would take many seconds. If this node `stands`, it
+    /// asks whether the others would elect it. They agree only if they have given up that leader, too.
+    pub async fn give_up_leader(&self, is_gone: impl Fn(u64) -> bool, stands: bool) {
+        if self.raft.config().heartbeat_interval < SLOW_HEARTBEAT_MS {
+            return;
+        }
+        let (vote, is_follower) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            // A new log has had no leader, and all its nodes would stand at once.
+            (metrics.vote, metrics.state.is_follower() && metrics.current_term > 0)
+        };
+        let chosen = vote.leader_id.voted_for;
+        // A follower that has voted for itself has led before it was restarted.
+        let is_other = chosen != *self.raft.node_id();
+        if !is_follower || is_other && !is_gone(chosen) || !self.gate.may_stand() {
+            return;
+        }
+        if is_other {
+            // A hand-over to nobody new ends the lease for this term. If the leader lives after all, this node is only less patient.
+            let _stopped =
+                self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, chosen, None)).await;
+        }
+        if stands || !is_other {
+            let _stopped = self.raft.trigger().elect(true).await;
+        }
+    }
+
+    /// Makes sure that this node leads the log at this moment, and has applied everything that was acknowledged before.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn confirm_lead(&self) -> Result<(), WriteError> {
+        confirm_lead(&self.raft).await
+    }
+}
+
+impl<S: State> Group<S> {
+    /// The voters that are in sync, if this node leads and knows what is committed. It must be asked about once a second.
+    #[doc(hidden)]
+    pub fn in_sync(&self, is_alive: impl Fn(u64) -> bool) -> Option<Vec<u64>> {
+        let (term, heard) = (self.leading_term().ok()?, heard(&self.raft));
+        let (committed, mut voters, matched) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let committed = metrics.last_applied.filter(|last| *last.leader_id == term)?.index;
+            (
+                committed,
+                metrics.membership_config.voter_ids().collect::<Vec<u64>>(),
+                metrics.replication.clone()?,
+            )
+        };
+        voters.retain(|node| is_alive(*node));
+        let mut followers = lock(&self.followers);
+        let is_same_term = std::mem::replace(&mut followers.term, term) == term;
+        followers.known.retain(|node, _| is_same_term && voters.contains(node));
+        voters.retain(|node| {
+            let matched = matched.get(node).copied().flatten().filter(|_| heard.contains(node));
+            let follower = followers.known.entry(*node).or_default();
+            node == self.raft.node_id()
+                || follower.note(matched.map(|id| id.index), committed, tokio::time::Instant::now())
+        });
+        Some(voters)
+    }
+
+    /// How many members have an entry when it is committed.
+    #[doc(hidden)]
+    pub fn majority(&self) -> usize {
+        self.raft.metrics().borrow_watched().membership_config.voter_ids().count() / 2 + 1
+    }
+}

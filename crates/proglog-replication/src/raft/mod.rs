@@ -1,0 +1,82 @@
+//! Replicated logs: the only place that knows openraft.
+//!
+//! A [`Group`] is a Raft log on the disk and a [`State`] that its entries lead to. A writer gets the entry's
+//! answer when the entry is committed and applied.
+//!
+//! A replica notes each `promise` outside its log. `opening` compares the two, the `gate` keeps a replica from acting on a log that
+//! may have less, and the `steward` asks the others until it may. What nobody has any more is named in `losses`.
+//!
+//! **Invariants.** A command gets its final bytes where openraft forms the entry, in the order of the log
+//! ([`Sequencer`]). A checkpoint never says more than is durable in the log.
+
+mod checkpoint;
+mod conflict;
+mod deadline;
+mod entry;
+mod error;
+mod files;
+mod gate;
+mod group;
+mod in_sync;
+mod lead;
+mod leap;
+mod ledger;
+mod local_groups;
+mod losses;
+mod machine;
+mod membership;
+mod network;
+mod notes;
+mod opening;
+mod options;
+mod planted;
+mod promise;
+mod repair;
+mod rescue;
+mod runtime;
+mod service;
+mod standing;
+mod steward;
+mod store;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+mod wire;
+mod writer;
+mod written;
+
+pub use checkpoint::CHECKPOINT_DIR;
+pub use conflict::GAVE_WAY;
+pub use deadline::{deadline_after, waiting_until};
+pub use entry::Sequencer;
+pub use error::GroupError;
+#[cfg(feature = "testing")]
+pub use files::is_checkpoint_ahead;
+pub use group::Group;
+pub use in_sync::LAG_TIME_MAX;
+pub use leap::leap_from;
+pub use ledger::{PROMISES_DIR, SAVED_DIR, Ticks};
+pub use local_groups::LocalGroups;
+pub use local_groups::Order;
+pub use local_groups::Session;
+pub use losses::ASIDE_MARK;
+pub use losses::{LOSSES_DIR, Loss};
+pub use machine::unreadable;
+pub use machine::{STOPPED, State};
+pub use membership::{GroupStatus, LAG_MAX};
+pub use network::write_at;
+pub use options::{GroupOptions, Replication};
+pub use planted::Bug;
+#[cfg(feature = "testing")]
+pub use planted::PLANTED;
+pub(crate) use promise::Promised;
+pub use promise::Trust;
+pub use repair::RepairError;
+pub use rescue::rescue;
+pub use rescue::{drop_promises, go_on_alone};
+#[cfg(feature = "testing")]
+pub use runtime::simulate;
+pub use service::CHANGE_TIME;
+pub use standing::{HEALING_LEVEL, Standings};
+pub use writer::Writing;
+pub use written::WriteError;

@@ -1,0 +1,316 @@
+//! openraft's network on top of the links between nodes.
+
+use std::collections::VecDeque;
+use std::future::{Future, ready};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
+use lsfs_raft::SnapshotChunk;
+use lsfs_raft::openraft::SnapshotData;
+use openraft::OptionalSend;
+use openraft::alias::{SnapshotOf, VoteOf};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::impls::EmptyNode;
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use proglog_wire::parts::Parts;
+use proglog_wire::threads::{blocking, lock};
+
+use super::entry::Types;
+use super::gate::Gate;
+use super::machine::BoxedSnapshot;
+use super::wire::{self, Message, SnapshotPart, TakenPart};
+use super::written::{WriteError, Written};
+use crate::cluster::{Answer, Lane, Peers};
+
+/// What is asked.
+pub(super) const APPEND: u8 = 16;
+pub(super) const VOTE: u8 = 17;
+pub(super) const PRE_VOTE: u8 = 18;
+pub(super) const TRANSFER: u8 = 19;
+pub(super) const SNAPSHOT: u8 = 20;
+pub(super) const WRITE: u8 = 21;
+/// As `APPEND`, for the first entries after an answer that was no. What was sent before them means nothing any more.
+pub(super) const APPEND_ANEW: u8 = 22;
+pub(super) const HEARTBEAT: u8 = 23;
+/// What a node asks that has lost entries, and one that may have forgotten a vote.
+pub(super) const ENTRIES: u8 = 24;
+pub(super) const READMIT: u8 = 25;
+/// What a replica has, and what it has promised.
+pub(super) const STANDING: u8 = 26;
+
+/// What is sent of a snapshot at once.
+const PART_BYTES: usize = 1 << 20;
+/// Messages of a log that are on their way to one node.
+const ON_THEIR_WAY: usize = 8;
+
+/// How a log reaches the other nodes.
+#[derive(Clone)]
+pub(super) struct Network {
+    /// `None` for a node that is alone.
+    pub(crate) peers: Option<Arc<Peers>>,
+    /// The number of the log.
+    pub(crate) group: u64,
+    pub(super) gate: Option<Arc<Gate>>,
+}
+
+/// The way to one of them.
+pub(super) struct Peer {
+    network: Network,
+    target: u64,
+    lane: Lane,
+}
+
+/// How many entries each request of a stream has that waits for its answer.
+///
+/// openraft matches answers with requests by their last entry. A request without entries ends where the one before it does, so the
+/// answer to that one would count for both. A leader that stood still would take an old answer for a new one, and believe that it still
+/// leads. So only the later answer is passed on: it says the same.
+#[derive(Clone, Default)]
+struct Unanswered(Arc<Mutex<VecDeque<usize>>>);
+
+impl Unanswered {
+    fn push(&self, entries: usize) {
+        lock(&self.0).push_back(entries);
+    }
+
+    /// Notes the next answer, and returns whether it counts for its own request alone.
+    fn pop(&self) -> bool {
+        let mut requests = lock(&self.0);
+        requests.pop_front();
+        requests.front() != Some(&0)
+    }
+}
+
+fn unreachable(reason: impl ToString) -> Unreachable<Types> {
+    Unreachable::from_string(reason.to_string())
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Peer;
+
+    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Peer {
+        Peer { network: self.clone(), target, lane: Lane::Entries }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, _node: &EmptyNode) -> Peer {
+        Peer { network: self.clone(), target, lane: Lane::Votes }
+    }
+}
+
+/// Sends a question after those before it.
+async fn ask(
+    network: Network,
+    (target, lane): (u64, Lane),
+    kind: u8,
+    body: Parts,
+) -> Result<Answer, Unreachable<Types>> {
+    let peers = network.peers.ok_or_else(|| unreachable("this node is the only one"))?;
+    let link = peers
+        .link(target, lane)
+        .ok_or_else(|| unreachable(format!("nobody knows where node {target} is")))?;
+    link.ask(kind, network.group, body).await.map_err(unreachable)
+}
+
+/// Waits for the answer.
+async fn answer<A: Message>(asked: Result<Answer, Unreachable<Types>>) -> Result<A, RPCError<Types>> {
+    let answer = asked?.wait().await.map_err(unreachable)?;
+    A::decode(answer).map_err(|malformed| unreachable(malformed).into())
+}
+
+/// Asks another node about a log. `None` if it does not answer.
+pub(super) async fn call(peers: &Peers, node: u64, kind: u8, group: u64, body: Bytes) -> Option<Bytes> {
+    let lane = if kind == ENTRIES { Lane::Entries } else { Lane::Votes };
+    peers.link(node, lane)?.ask(kind, group, body.into()).await.ok()?.wait().await.ok()
+}
+
+/// Has the leader of a log write a command.
+///
+/// # Errors
+/// See [`WriteError`].
+pub async fn write_at(peers: &Peers, leader: u64, group: u64, command: Bytes) -> Result<Written, WriteError> {
+    let nobody = WriteError::NotLeader { leader: None };
+    let link = peers.link(leader, Lane::Entries).ok_or(nobody.clone())?;
+    let asked = link.ask(WRITE, group, command.into()).await.map_err(|_| nobody)?;
+    let answer = asked.wait().await.map_err(|_| WriteError::Unknown)?;
+    Message::decode(answer).unwrap_or(Err(WriteError::Unknown))
+}
+
+impl Peer {
+    async fn call<A: Message>(&self, lane: Lane, kind: u8, body: Parts) -> Result<A, RPCError<Types>> {
+        answer(ask(self.network.clone(), (self.target, lane), kind, body).await).await
+    }
+
+    async fn ask_for_vote(
+        &self,
+        kind: u8,
+        request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if self.network.gate.as_ref().is_some_and(|gate| !gate.may_ask_for_vote(self.target)) {
+            return Err(unreachable("this replica may not stand for election yet").into());
+        }
+        self.call(Lane::Votes, kind, request.encode().into()).await
+    }
+
+    async fn send_snapshot(
+        &self,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotData,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let SnapshotData::Stored(mut reader) = snapshot else {
+            return Err(unreachable("the snapshot is not stored yet").into());
+        };
+        let about = reader.meta().clone();
+        // The first part has no bytes: the other side says what it has already.
+        let mut part = SnapshotPart { vote, about, offset: 0, is_last: false, bytes: Bytes::new() };
+        loop {
+            let offset = match self.call(Lane::Entries, SNAPSHOT, part.encode().into()).await? {
+                TakenPart::Installed(vote) => return Ok(SnapshotResponse::new(vote)),
+                TakenPart::Next(offset) => offset,
+            };
+            let read = move || {
+                let chunk = reader.chunk(offset, PART_BYTES);
+                (reader, chunk)
+            };
+            let chunk;
+            (reader, chunk) = blocking(read).await;
+            let SnapshotChunk { offset, bytes, is_last } = chunk.map_err(unreachable)?;
+            part = SnapshotPart { offset, is_last, bytes: bytes.into(), ..part };
+        }
+    }
+}
+
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = BoxedSnapshot;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let appended: StreamAppendResult<Types> =
+            self.call(self.lane, HEARTBEAT, wire::encode_append(&request)).await?;
+        Ok(appended.into())
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        _option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let (network, to) = (self.network.clone(), (self.target, self.lane));
+        // openraft makes a stream of each heartbeat. The other side needs none for it.
+        let (first, rest) = match self.lane {
+            Lane::Entries => (APPEND_ANEW, APPEND),
+            Lane::Votes => (HEARTBEAT, HEARTBEAT),
+        };
+        let kinds = std::iter::once(first).chain(std::iter::repeat(rest));
+        // One after the other is sent, and several answers are waited for.
+        let unanswered = Unanswered::default();
+        let sent = unanswered.clone();
+        let requests = requests.inspect(move |request| sent.push(request.entries.len()));
+        let asked = requests.zip(stream::iter(kinds)).then(move |(request, kind)| {
+            let network = network.clone();
+            async move { ask(network, to, kind, wire::encode_append(&request)).await }
+        });
+        let answered = asked.map(answer).buffered(ON_THEIR_WAY);
+        let answered = answered.filter(move |answer| ready(unanswered.pop() || !matches!(answer, Ok(Ok(_)))));
+        ready(Ok(answered.boxed())).boxed()
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.ask_for_vote(VOTE, request).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.ask_for_vote(PRE_VOTE, request).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, BoxedSnapshot>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        tokio::select! {
+            biased;
+            sent = self.send_snapshot(vote, *snapshot.snapshot) => sent,
+            closed = cancel => Err(closed.into()),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        self.call(Lane::Votes, TRANSFER, request.encode().into()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::Vote;
+
+    use super::*;
+    use crate::cluster::memory::Memory;
+    use crate::cluster::{Answers, Contact, Frame, Reply, serve};
+
+    /// Says yes to the first request of a stream, and has another leader then.
+    struct Follower;
+
+    impl Answers for Follower {
+        fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
+            if question.kind == APPEND_ANEW {
+                reply.send(StreamAppendResult::<Types>::Ok(None).encode());
+            }
+            ready(()).boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn an_answer_does_not_count_for_a_later_request() {
+        let net = Memory::default();
+        let mut accepted = net.listen("two");
+        tokio::spawn(async move {
+            serve(accepted.recv().await?, ("c", 2), |_| Ok(Box::new(Follower))).await.ok()
+        });
+        let peers = Arc::new(Peers::new(Arc::new(net), "c", 1, 1));
+        peers.learn(2, Contact { nodes: "two".to_string(), ..Contact::default() });
+        let mut peer =
+            Network { peers: Some(peers), group: 1, gate: None }.new_client(2, &EmptyNode::new()).await;
+        for (count, expected) in [(1, [true]), (2, [false])] {
+            let vote = Vote::new_committed(1, 1);
+            let request = move |_| AppendEntriesRequest {
+                vote,
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+            let option = RPCOption::new(std::time::Duration::from_secs(60));
+            let answers = peer.stream_append(stream::iter(0..count).map(request), option).await.unwrap();
+            assert_eq!(answers.map(|answer| answer.is_ok()).collect::<Vec<_>>().await, expected);
+        }
+    }
+}

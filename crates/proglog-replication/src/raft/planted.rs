@@ -1,0 +1,40 @@
+//! Each rule of healing can be switched off in a simulation, to show that it notices. No other build has the switches.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// A replica votes for a log that is shorter than its own was.
+    VotesWhileShort,
+    /// It stands for election before it is filled up.
+    StandsWhileShort,
+    /// It believes a log that verifies, whatever it has promised.
+    BelievesItsLog,
+    /// It does not wait for the others after its machine has started.
+    TrustsSavedPromises,
+    /// It does not mind that a peer has known a newer directory.
+    IgnoresTicks,
+    /// It goes back to an earlier term with its log.
+    ForgetsTerm,
+    /// The others fill it up although most do not know what they had.
+    HealsWithoutProof,
+    /// It follows a leader that lacks committed entries.
+    FollowsAnyLeader,
+    /// Losses are not noted.
+    LosesInSilence,
+}
+
+#[cfg(feature = "testing")]
+thread_local! {
+    pub static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
+
+impl Bug {
+    #[cfg(feature = "testing")]
+    pub(super) fn is_planted(self) -> bool {
+        PLANTED.get() == Some(self)
+    }
+
+    #[cfg(not(feature = "testing"))]
+    pub(super) const fn is_planted(self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,304 @@
+//! What one replicated log answers to other nodes.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream as Requests};
+use futures_util::{FutureExt, StreamExt};
+use lsfs_raft::RaftLog;
+use lsfs_raft::openraft::{SnapshotData, SnapshotStore, SnapshotWriter};
+use openraft::ChangeMembers;
+use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest};
+use proglog_wire::threads::blocking;
+use tokio::time::timeout;
+
+use super::entry::{Types, log_id};
+use super::gate::Gate;
+use super::lead::{confirm_lead, heard};
+use super::machine::{Raft, Shared, State};
+use super::network::{ENTRIES, HEARTBEAT, PRE_VOTE, READMIT, SNAPSHOT, TRANSFER, VOTE, WRITE};
+use super::repair::{LostEntries, copy_entries};
+use super::standing::Standing;
+use super::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
+use super::writer::Writer;
+
+pub(super) type Append = AppendEntriesRequest<Types>;
+
+/// A change of members that takes longer waits for nodes that have gone. A later leader ends it.
+pub const CHANGE_TIME: Duration = Duration::from_secs(5);
+
+/// A log of this node, whatever its state is.
+pub(super) trait LocalGroup: Send + Sync {
+    /// Takes entries. The results come in the order of the requests, and end with the first refusal.
+    fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>>;
+    /// How it stands, if it runs.
+    fn standing(&self) -> BoxFuture<'_, Option<Standing>> {
+        std::future::ready(None).boxed()
+    }
+    /// Answers any other question. `None` if there is no answer now.
+    fn answer(self: Arc<Self>, kind: u8, body: Bytes)
+    -> BoxFuture<'static, Result<Option<Bytes>, Malformed>>;
+}
+
+/// Answers for a log that runs.
+pub(super) struct GroupService<S: State> {
+    pub(super) raft: Raft<S>,
+    pub(super) writer: Arc<Writer<S>>,
+    pub(super) snapshots: SnapshotStore<Types>,
+    pub(super) log: RaftLog,
+    pub(super) gate: Arc<Gate>,
+    pub(super) shared: Arc<Shared<S>>,
+    /// The offset after the last record when the log was opened.
+    pub(super) opened_at: u64,
+    pub(super) changing: Arc<tokio::sync::Mutex<()>>,
+    /// The snapshot that is on its way to this node, and what openraft is told of it.
+    pub(super) receiving: tokio::sync::Mutex<Option<(SnapshotMetaOf<Types>, SnapshotWriter)>>,
+}
+
+impl<S: State> LocalGroup for GroupService<S> {
+    fn standing(&self) -> BoxFuture<'_, Option<Standing>> {
+        self.look_at_itself().boxed()
+    }
+
+    fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
+        let gate = Arc::downgrade(&self.gate);
+        let requests = requests.take_while(move |request| {
+            std::future::ready(gate.upgrade().is_some_and(|gate| gate.may_append(request)))
+        });
+        self.raft.stream_append(requests).filter_map(async |result| result.ok()).boxed()
+    }
+
+    fn answer(
+        self: Arc<Self>,
+        kind: u8,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, Malformed>> {
+        async move {
+            Ok(match kind {
+                HEARTBEAT => {
+                    let request = wire::decode_append(body)?;
+                    let before = request.prev_log_id;
+                    if !request.entries.is_empty() {
+                        return Err(Malformed);
+                    }
+                    if !self.gate.may_append(&request) {
+                        return Ok(None);
+                    }
+                    let response = self.raft.append_entries(request).await.ok();
+                    response.map(|response| response.into_stream_result(before, before).encode())
+                }
+                VOTE | PRE_VOTE => {
+                    let request = Message::decode(body)?;
+                    if !self.gate.may_vote_for(&request) {
+                        return Ok(None);
+                    }
+                    let response = match kind == PRE_VOTE {
+                        true => self.raft.pre_vote(request).await,
+                        false => self.raft.vote(request).await,
+                    };
+                    let response = response.ok();
+                    if let Some(granted) =
+                        response.as_ref().filter(|response| kind == VOTE && response.vote_granted)
+                    {
+                        let is_saved =
+                            || self.log.term().ok().is_none_or(|saved| saved >= granted.vote.leader_id.term);
+                        debug_assert!(is_saved(), "a vote is granted before it is durable");
+                    }
+                    response.map(|response| response.encode())
+                }
+                TRANSFER => {
+                    let request = TransferLeaderRequest::<Types>::decode(body)?;
+                    if request.to_node_id() == self.raft.node_id() && !self.gate.may_stand() {
+                        return Ok(None);
+                    }
+                    let handled = self.raft.handle_transfer_leader(request).await;
+                    handled.ok().map(|response| response.encode())
+                }
+                WRITE if S::takes(&body) => Some(self.writer.write(body).await.encode()),
+                ENTRIES => self.entries(LostEntries::decode(body)?).await,
+                READMIT => {
+                    let mut body = body;
+                    let node = body.try_get_u64_le()?;
+                    let last = if body.is_empty() {
+                        self.readmit(node).await
+                    } else {
+                        self.commit_without_caller().await
+                    };
+                    last.map(|last| [last.index, *last.leader_id].map(u64::to_le_bytes).concat().into())
+                }
+                SNAPSHOT => {
+                    let part = SnapshotPart::decode(body)?;
+                    if !self
+                        .gate
+                        .may_follow(part.vote, part.about.last.map(|last| log_id(last.term, last.index)))
+                    {
+                        return Ok(None);
+                    }
+                    let taken = self.take_part(part).await;
+                    let warn = |error: &io::Error| {
+                        tracing::warn!(%error, "a snapshot of another node was not taken");
+                    };
+                    taken.inspect_err(warn).ok().map(|taken| taken.encode())
+                }
+                _ => return Err(Malformed),
+            })
+        }
+        .boxed()
+    }
+}
+
+impl<S: State> GroupService<S> {
+    /// How this replica stands, once its writes of this moment are durable: the one that asks may have acknowledged them already.
+    async fn look_at_itself(&self) -> Option<Standing> {
+        // Raft answers after the entries that it has sent are handed to the log.
+        let voters =
+            self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
+        let voters = voters.await.ok();
+        timeout(CHANGE_TIME, self.gate.promise.written()).await.ok()?;
+        let (log, base) = (self.log.clone(), self.shared.applied().state.offsets().start);
+        let promise = Arc::clone(&self.gate.promise);
+        let of_log = blocking(move || Standing::of_log::<S>(&log, base, &promise)).await.ok()?;
+        let runs = voters.is_some() && self.log.failure().is_none();
+        Some(Standing {
+            voters: voters.unwrap_or_default(),
+            leads: self.raft.as_leader().is_ok(),
+            runs,
+            ..of_log
+        })
+    }
+
+    /// Entries for a node that has lost them.
+    async fn entries(&self, lost: LostEntries) -> Option<Bytes> {
+        let log = self.log.clone();
+        let committed = self.raft.metrics().borrow_watched().last_applied.map_or(0, |last| last.index + 1);
+        blocking(move || copy_entries(&log, &lost, committed)).await.ok()
+    }
+
+    /// Commits an entry that changes nothing, while the member that asks takes none. So this leader has all that the member may have
+    /// acknowledged, and nobody that it may have voted for can still win.
+    async fn commit_without_caller(&self) -> Option<LogIdOf<Types>> {
+        confirm_lead(&self.raft).await.ok()?;
+        let _turn = self.changing.lock().await;
+        let same = self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
+        Some(timeout(CHANGE_TIME, same).await.ok()?.ok()?.log_id)
+    }
+
+    /// Leaves a member of an older release out, which comes back as a new one. Returns the last entry of the log once that is so.
+    async fn readmit(&self, node: u64) -> Option<LogIdOf<Types>> {
+        // A leader that others have replaced does not know who counts on that node.
+        confirm_lead(&self.raft).await.ok()?;
+        let _turn = self.changing.lock().await;
+        let (committed, others, is_voter, has_something) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            // Before that, a leader does not know all changes of members.
+            let committed = metrics.last_applied.filter(|last| *last.leader_id == metrics.current_term)?;
+            let mut others: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
+            let is_voter = others.remove(&node);
+            let copied = metrics.replication.as_ref().and_then(|copied| copied.get(&node));
+            (committed, others, is_voter, copied.is_some_and(Option::is_some))
+        };
+        if !is_voter && !has_something {
+            // It is new, and nobody has counted on it.
+            return Some(committed);
+        }
+        let heard = heard(&self.raft);
+        let there = others.iter().filter(|other| heard.contains(other) || *other == self.raft.node_id());
+        if there.count() <= others.len().div_ceil(2) {
+            // They could not go on without it.
+            return None;
+        }
+        // Wholly, and at once: what it had is not what it will have.
+        let (gone, keeps) = match is_voter {
+            true => (ChangeMembers::RemoveVoters(BTreeSet::from([node])), false),
+            false => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
+        };
+        let changed = timeout(CHANGE_TIME, self.raft.change_membership(gone, keeps)).await;
+        let changed = changed.ok()?.ok()?;
+        tracing::warn!(
+            node,
+            "a node may have forgotten what it has promised, and comes back as a new member"
+        );
+        Some(changed.log_id)
+    }
+
+    /// Takes a piece of a snapshot.
+    async fn take_part(&self, part: SnapshotPart) -> io::Result<TakenPart> {
+        let SnapshotPart { vote, about, offset, is_last, bytes } = part;
+        let mut receiving = self.receiving.lock().await;
+        let (meta, mut writer) = match receiving.take().filter(|(_, writer)| *writer.meta() == about) {
+            Some(known) => known,
+            None => {
+                let snapshots = self.snapshots.clone();
+                blocking(move || snapshots.receive_described(about)).await?
+            }
+        };
+        let is_next = offset == writer.position();
+        if is_next && !bytes.is_empty() {
+            let written;
+            (writer, written) = writer.write_chunk_async(offset, bytes.into()).await;
+            written.map_err(io::Error::other)?;
+        }
+        if !is_next || !is_last {
+            let next = writer.position();
+            *receiving = Some((meta, writer));
+            return Ok(TakenPart::Next(next));
+        }
+        self.drop_entries_against(&meta, vote).await?;
+        let snapshot = SnapshotOf::<Types, _> { meta, snapshot: Box::new(SnapshotData::Received(writer)) };
+        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
+        installed.map(|response| TakenPart::Installed(response.vote)).map_err(io::Error::other)
+    }
+
+    /// Removes entries that lie before the end of a snapshot and have a later term, and so were never committed. openraft looks for them
+    /// only in a log that reaches the snapshot's end, and takes a shorter one that has them for the newer of both.
+    async fn drop_entries_against(
+        &self,
+        meta: &SnapshotMetaOf<Types>,
+        vote: VoteOf<Types>,
+    ) -> io::Result<()> {
+        let Some(last) = meta.last_log_id else { return Ok(()) };
+        let is_later = |index: &u64| {
+            self.log.id_of(*index).is_ok_and(|id| id.is_some_and(|id| id.term > *last.leader_id))
+        };
+        let end = self.log.next_index().map_err(io::Error::other)?.min(last.index);
+        if let Some(first) = (0..end).rev().take_while(is_later).last() {
+            // openraft cuts the log where it differs from what a leader says.
+            let prev_log_id = Some(log_id(*last.leader_id, first));
+            let request =
+                AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+            self.raft.append_entries(request).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}
+
+/// A log that cannot run before it has its lost entries. It gives others theirs meanwhile: each copy may be damaged in another place.
+pub(super) struct DamagedLog(pub(super) RaftLog);
+
+impl LocalGroup for DamagedLog {
+    fn append(&self, _: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
+        stream::empty().boxed()
+    }
+
+    fn answer(
+        self: Arc<Self>,
+        kind: u8,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, Malformed>> {
+        async move {
+            if kind != ENTRIES {
+                return Ok(None);
+            }
+            let lost = LostEntries::decode(body)?;
+            Ok(blocking(move || copy_entries(&self.0, &lost, 0)).await.ok())
+        }
+        .boxed()
+    }
+}

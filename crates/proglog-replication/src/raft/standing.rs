@@ -1,0 +1,127 @@
+//! What the replicas of a log tell each other about their promises, and what follows from that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use lsfs_raft::RaftLog;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::losses::{holes, offset_before};
+use super::machine::State;
+use super::network::{STANDING, call};
+use super::planted::Bug;
+use super::promise::{End, Promise, Promised, Trust};
+use crate::cluster::Peers;
+
+/// Nodes answer the question from this level on.
+pub const HEALING_LEVEL: u32 = 5;
+const ANSWER_TIME: Duration = Duration::from_secs(1);
+
+/// How one replica stands.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Standing {
+    pub promised: Promised,
+    /// The voters as it knows them: two sets while they change.
+    pub(super) voters: Vec<BTreeSet<u64>>,
+    pub leads: bool,
+    /// Whether its log is open. If not, it waits for entries or for an operator.
+    pub(crate) runs: bool,
+    /// The offset after the last record in its log.
+    pub next_offset: u64,
+    /// The offset after the last of those that it knows to be committed.
+    pub committed_offset: u64,
+    /// The offsets before that which it cannot read: the first of each range, and the one after the last.
+    pub holes: Vec<(u64, u64)>,
+}
+
+impl Standing {
+    /// What a log has that begins with the offset `base`. It reads from the disk.
+    pub(super) fn of_log<S: State>(
+        log: &RaftLog,
+        base: u64,
+        promise: &Promise,
+    ) -> lsfs_raft::Result<Standing> {
+        Ok(Standing {
+            committed_offset: offset_before::<S>(log, promise.get().committed.next, base)?,
+            next_offset: offset_before::<S>(log, u64::MAX, base)?,
+            holes: holes::<S>(log, base)?,
+            promised: promise.get(),
+            ..Standing::default()
+        })
+    }
+}
+
+/// The replicas that answer, by node.
+pub struct Standings(pub BTreeMap<u64, Standing>);
+
+impl Standings {
+    pub async fn ask(peers: &Peers, group: u64, own: Option<Standing>) -> Standings {
+        let asked = peers.others().filter(|node| answers(peers, *node)).map(async |node| {
+            let answer =
+                timeout(ANSWER_TIME, call(peers, node, STANDING, group, Bytes::new())).await.ok()??;
+            Some((node, serde_json::from_slice(&answer).ok()?))
+        });
+        Standings(
+            join_all(asked).await.into_iter().flatten().chain(own.map(|own| (peers.node(), own))).collect(),
+        )
+    }
+
+    /// The replica with the newest log.
+    pub fn best(&self) -> Option<(u64, &Standing)> {
+        let best = self.0.iter().max_by_key(|(_, one)| (one.promised.held, one.holes.is_empty(), one.runs));
+        best.map(|(node, standing)| (*node, standing))
+    }
+
+    /// The voters by the newest log that names any.
+    pub(super) fn voters(&self) -> &[BTreeSet<u64>] {
+        let naming = self.0.values().filter(|one| one.voters.iter().any(|voters| !voters.is_empty()));
+        naming.max_by_key(|one| one.promised.held).map_or(&[], |newest| &newest.voters)
+    }
+
+    /// The voters that have not answered.
+    pub fn silent(&self) -> BTreeSet<u64> {
+        self.voters().iter().flatten().copied().filter(|node| !self.0.contains_key(node)).collect()
+    }
+
+    /// Whether those that have answered could elect a leader.
+    pub(super) fn are_most(&self) -> bool {
+        self.voters().iter().all(|voters| is_majority(voters, |node| self.0.contains_key(&node)))
+    }
+
+    pub fn term(&self) -> u64 {
+        self.0.values().map(|one| one.promised.term).max().unwrap_or_default()
+    }
+
+    /// The newest log of the voters beside a node, by some measure, and no less than anybody knows to be committed.
+    pub(super) fn newest_beside(&self, node: u64, end: impl Fn(&Promised) -> End) -> End {
+        let others = self.voters().iter().flatten().filter(|other| **other != node);
+        let ends = others.filter_map(|other| self.0.get(other)).map(|one| end(&one.promised));
+        ends.chain(self.0.values().map(|one| one.promised.committed)).max().unwrap_or_default()
+    }
+
+    /// Whether each majority has a replica that has answered and knows what it had, if this node does not count as one.
+    pub fn remember_without(&self, node: u64) -> bool {
+        let is_blind = |voter: u64| {
+            voter == node || self.0.get(&voter).is_none_or(|one| one.promised.trust == Trust::Blind)
+        };
+        !self.voters().is_empty() && !self.voters().iter().any(|voters| is_majority(voters, is_blind))
+            || Bug::HealsWithoutProof.is_planted()
+    }
+
+    /// The newest end that any replica remembers.
+    pub fn needed(&self) -> End {
+        self.0.values().map(|one| one.promised.floor.max(one.promised.committed)).max().unwrap_or_default()
+    }
+}
+
+fn is_majority(voters: &BTreeSet<u64>, is_one: impl Fn(u64) -> bool) -> bool {
+    voters.iter().filter(|voter| is_one(**voter)).count() > voters.len() / 2
+}
+
+/// Whether a node understands the question, as far as this one knows.
+pub(super) fn answers(peers: &Peers, node: u64) -> bool {
+    peers.contacts().get(&node).is_none_or(|contact| contact.level >= HEALING_LEVEL)
+}

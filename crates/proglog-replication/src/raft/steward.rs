@@ -1,0 +1,159 @@
+//! Brings a replica that doubts its log back into its group. docs/design/0026-healing.md says why each way is safe.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lsfs::Env;
+use openraft::Vote;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::VoteRequest;
+use proglog_wire::threads::{blocking, lock};
+use tokio::time::{Instant, sleep};
+
+use super::conflict::give_way;
+use super::entry::log_id;
+use super::error::GroupError;
+use super::leap::leap_from;
+use super::losses::{Cause, Loss};
+use super::machine::State;
+use super::opening::{NOBODY, SHORT};
+use super::options::Replication;
+use super::promise::{End, Promised, Trust};
+use super::repair::readmit;
+use super::service::{GroupService, LocalGroup};
+use super::standing::{Standings, answers};
+
+/// The others are asked again after the first time, and then less and less often.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+/// After this time, the last voters are not just about to answer.
+const START_TIME: Duration = Duration::from_secs(3);
+
+pub(super) struct Steward<S: State> {
+    pub(super) service: Arc<GroupService<S>>,
+    pub(super) replication: Replication,
+    pub(super) env: Env,
+}
+
+impl<S: State> Steward<S> {
+    pub(super) async fn run(self) {
+        let gate = &self.service.gate;
+        while gate.closed_by.get().is_none() {
+            self.heal().await;
+            if gate.log.broken().is_ok_and(|mark| mark.as_deref() == Some(SHORT)) {
+                let log = gate.log.clone();
+                let _at_next_start = blocking(move || log.set_fixed()).await;
+            }
+            gate.promise.trouble.notified().await;
+        }
+    }
+
+    /// Returns when the replica has all and follows, or must be opened again.
+    async fn heal(&self) {
+        let GroupService { raft, gate, .. } = &*self.service;
+        let (dir, begun) = (gate.log.dir().display(), Instant::now());
+        let (mut pause, mut most_since, mut is_said) = (PAUSES.0, None, false);
+        loop {
+            let stepped = self.step(&mut most_since).await;
+            let promised = gate.promise.get();
+            raft.runtime_config().elect(gate.may_stand());
+            if self.is_led() {
+                let (Replication { group, local_groups, .. }, env) =
+                    (self.replication.clone(), self.env.clone());
+                blocking(move || local_groups.losses.drop_remains(&env, group, promised.term)).await;
+            }
+            if promised.is_kept() && lock(&gate.rival).is_none() || gate.closed_by.get().is_some() {
+                return;
+            }
+            if (stepped.is_err() || !self.is_led() && begun.elapsed() > START_TIME)
+                && !std::mem::replace(&mut is_said, true)
+            {
+                let error = stepped.err().map(tracing::field::display);
+                tracing::warn!(%dir, error, "a replica cannot show that it has all it has acknowledged, and waits for the others");
+            }
+            sleep(pause).await;
+            pause = PAUSES.1.min(2 * pause);
+        }
+    }
+
+    /// Whether the leader of the present term has called.
+    fn is_led(&self) -> bool {
+        let gate = &self.service.gate;
+        let promised = gate.promise.get();
+        promised.takes_part() && gate.leader_after(promised.term.saturating_sub(1)).is_some()
+    }
+
+    /// Asks the others once. `most_since` is the time at which a majority first answered, and was not enough.
+    async fn step(&self, most_since: &mut Option<Instant>) -> Result<(), GroupError> {
+        let (gate, Replication { group, peers, local_groups, has_others, .. }) =
+            (&self.service.gate, &self.replication);
+        let rival = *lock(&gate.rival);
+        if let Some(rival) = rival {
+            give_way(&self.service, &self.replication, &self.env, rival).await?;
+        }
+        if gate.promise.get().is_kept() || gate.closed_by.get().is_some() {
+            return Ok(());
+        }
+        let here = peers.node();
+        let mut heard = Standings::ask(peers, *group, self.service.standing().await).await;
+        heard.0.retain(|node, one| one.runs && gate.ledger.has_met(*node));
+        let Some(own) = heard.0.get(&here) else { return Ok(()) };
+        let (Promised { trust, floor, borrowed, .. }, silent) = (own.promised, heard.silent());
+        let is_proven = silent.is_empty() && heard.remember_without(here);
+        let held = heard.newest_beside(here, |other| other.held);
+        let promised = heard.newest_beside(here, |other| other.held.max(other.floor));
+        if borrowed.is_some_and(|borrowed| borrowed <= held) {
+            *most_since = None;
+            return Ok(());
+        }
+        let waited = heard.are_most().then(|| most_since.get_or_insert_with(Instant::now).elapsed());
+        match trust {
+            // What only this replica had was never committed.
+            Trust::Sure if is_proven && promised < floor => self.settle(trust, promised, 0).await,
+            Trust::Sure => Ok(()),
+            Trust::Blind if is_proven => self.settle(trust, promised, heard.term()).await,
+            Trust::Blind if !has_others && own.leads && own.voters.iter().flatten().eq([&here]) => {
+                let loss = Loss::new(&self.env, *group, Cause::OldCopy, self.service.opened_at, None);
+                local_groups.note(loss).await?;
+                self.settle(trust, floor, 0).await
+            }
+            Trust::Unsure
+                if !heard.voters().is_empty() && silent.iter().all(|node| !answers(peers, *node)) =>
+            {
+                self.settle(trust, held, heard.term()).await
+            }
+            Trust::Unsure if waited >= Some(gate.ledger.patience()) => {
+                tracing::warn!(dir = %gate.log.dir().display(), ?silent, "a replica looks whole, and goes on without the word of these nodes");
+                self.settle(trust, held, leap_from(heard.term(), &self.env)).await
+            }
+            Trust::Unsure if waited < Some(START_TIME) || borrowed.is_some() => Ok(()),
+            Trust::Unsure | Trust::Blind => {
+                let may_lead = |node: &u64| heard.0.get(node).map_or(!answers(peers, *node), |one| one.leads);
+                for leader in peers.others().filter(may_lead) {
+                    if let Some(floor) = readmit(peers, leader, *group).await {
+                        return self.settle(trust, floor, floor.term).await;
+                    }
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Lets the replica act as if it had this log and had voted in this term, unless it has new doubts since it had that trust.
+    async fn settle(&self, trust: Trust, floor: End, term: u64) -> Result<(), GroupError> {
+        let GroupService { raft, gate, .. } = &*self.service;
+        if raft.metrics().borrow_watched().current_term < term {
+            let mut request = VoteRequest::new(Vote::new(term, NOBODY), Some(log_id(term, 0)));
+            request.leadership_transfer = true;
+            let stopped =
+                |fatal: _| GroupError::Raft { dir: gate.log.dir().to_path_buf(), reason: format!("{fatal}") };
+            raft.vote(request).await.map_err(stopped)?;
+        }
+        tracing::debug!(node = raft.node_id(), dir = %gate.log.dir().display(), ?trust, ?floor, term, "a replica knows its promises");
+        let settled = gate.change(|promised| match trust {
+            _ if promised.trust != trust => {}
+            Trust::Unsure => promised.borrowed = Some(floor),
+            Trust::Blind | Trust::Sure => (promised.trust, promised.floor) = (Trust::Sure, floor),
+        });
+        Ok(settled.await?)
+    }
+}

@@ -1,0 +1,115 @@
+//! The storage that openraft writes to: the log, and after it the promise. Only then does openraft hear that a write is done.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use lsfs_raft::openraft::{LogReader, LogStore};
+use openraft::OptionalSend;
+use openraft::alias::{LogIdOf, VoteOf};
+use openraft::entry::RaftEntry;
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use proglog_wire::threads::blocking;
+
+use super::entry::{Entry, Types};
+use super::gate::Gate;
+use super::promise::{End, Promise, Promised};
+
+pub(super) struct Store {
+    pub(super) log: LogStore<Types>,
+    pub(super) gate: Arc<Gate>,
+    /// [`State::offsets_of`](super::State::offsets_of)
+    pub(super) offsets_of: fn(&[u8]) -> Option<Range<u64>>,
+}
+
+/// A write that waits for the disk, until this is dropped.
+struct Write(Arc<Promise>);
+
+impl Write {
+    fn promise(self, change: impl FnOnce(&mut Promised)) {
+        self.0.change(change);
+        self.0.publish();
+    }
+}
+
+impl Drop for Write {
+    fn drop(&mut self) {
+        self.0.end_write();
+    }
+}
+
+impl Store {
+    fn begin(&self) -> Write {
+        self.gate.promise.begin_write();
+        Write(Arc::clone(&self.gate.promise))
+    }
+}
+
+impl RaftLogStorage<Types> for Store {
+    type LogReader = LogReader<Types>;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        self.log.get_log_state().await
+    }
+
+    async fn get_log_reader(&mut self) -> LogReader<Types> {
+        self.log.get_log_reader().await
+    }
+
+    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
+        let (write, term) = (self.begin(), vote.leader_id.term);
+        self.log.save_vote(vote).await?;
+        blocking(move || write.promise(|promised| promised.term = term)).await;
+        Ok(())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
+        self.gate
+            .promise
+            .change(|promised| promised.committed = promised.committed.max(End::after(committed)));
+        self.log.save_committed(committed).await
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {
+        self.log.read_committed().await
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let (write, entries) = (self.begin(), Vec::from_iter(entries));
+        let end = End::after(entries.last().map(Entry::log_id));
+        let offsets = entries.iter().rev().find_map(|entry| (self.offsets_of)(&entry.command()?));
+        let done = move |outcome: io::Result<()>| {
+            if outcome.is_ok() {
+                write.promise(|promised| {
+                    promised.held = promised.held.max(end);
+                    promised.next_offset = promised.next_offset.max(offsets.unwrap_or_default().end);
+                });
+            }
+            callback.io_completed(outcome);
+        };
+        self.log.append_then(entries, done).await
+    }
+
+    /// The promise is taken back first, or a crash in between would look like damage.
+    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
+        // Appends on their way would renew it.
+        self.gate.promise.written().await;
+        let _write = self.begin();
+        let taken_back = self.gate.change(|promised| promised.held = promised.held.min(End::after(last)));
+        taken_back.await.map_err(io::Error::other)?;
+        self.log.truncate_after(last).await
+    }
+
+    /// After a snapshot of the leader, the log ends where that does.
+    async fn purge(&mut self, last: LogIdOf<Types>) -> io::Result<()> {
+        self.log.purge(last).await?;
+        let write = self.begin();
+        blocking(move || write.promise(|promised| promised.held = promised.held.max(End::after(Some(last)))))
+            .await;
+        Ok(())
+    }
+}

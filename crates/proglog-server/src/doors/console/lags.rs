@@ -1,0 +1,248 @@
+//! How far consumer groups lag: the age of the oldest record that each has not committed, and where that goes.
+
+use std::cmp::Reverse;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use proglog_node::node::{Glance, Node};
+use proglog_partition::partition::Age;
+use serde::Serialize;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::guest::{GLANCE_BYTES, Guest, SEARCH_BYTES};
+
+/// Lags are looked up this often while somebody watches, and this often for their history.
+const WATCHED_EVERY: Duration = Duration::from_millis(700);
+const STEP: Duration = Duration::from_secs(10);
+const HOUR_MS: i64 = 3_600_000;
+/// Who asks waits this long for a new survey, and then takes the last one.
+const SURVEY_TIME: Duration = Duration::from_millis(300);
+/// Records that one survey reads for their timestamps. For the others, the places of the log give a lower bound.
+const READS_MAX: usize = 8;
+/// Only this many of the worst have a history.
+const HISTORIES_MAX: usize = 1000;
+
+/// A group on one topic.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Lag {
+    pub(super) group: String,
+    pub(super) topic: String,
+    pub(super) members: usize,
+    /// That of its worst partition.
+    pub(super) lag_ms: i64,
+    pub(super) records: u64,
+    pub(super) trend: Trend,
+    /// Partitions that do not answer.
+    pub(super) unknown: usize,
+    /// Times and lags in milliseconds, one a minute once there are many.
+    #[serde(skip)]
+    pub(super) hour: Vec<(i64, i64)>,
+    #[serde(skip)]
+    pub(super) partitions: Vec<PartitionLag>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct PartitionLag {
+    partition: u32,
+    offset: i64,
+    lag_ms: Option<i64>,
+    records: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Trend {
+    Growing,
+    Steady,
+    Shrinking,
+}
+
+/// Compares a lag with that of a minute ago. Commits come every few seconds, so small changes mean nothing.
+fn trend(hour: &VecDeque<(i64, i64)>, now_ms: i64, lag_ms: i64) -> Trend {
+    let earlier = hour.iter().find(|(time_ms, _)| now_ms - time_ms <= 70_000);
+    match earlier.map(|(time_ms, was_ms)| (lag_ms - was_ms, ((now_ms - time_ms) / 10).max(6000))) {
+        Some((change, least)) if change > least => Trend::Growing,
+        Some((change, least)) if change < -least && lag_ms > 0 => Trend::Shrinking,
+        _ => Trend::Steady,
+    }
+}
+
+/// The last survey, the worst first.
+#[derive(Default)]
+pub(super) struct Lags {
+    surveyed: watch::Sender<Option<(Instant, Arc<Vec<Lag>>)>>,
+    wanted: Notify,
+}
+
+/// What a survey keeps for the next.
+#[derive(Default)]
+struct Surveyor {
+    /// The offsets that were read with their timestamps, by topic, partition and committed offset. A group that stands still costs one read.
+    times: HashMap<(u32, u32, i64), (i64, i64)>,
+    hours: HashMap<(String, String), VecDeque<(i64, i64)>>,
+    /// Reading begins with this one of all offsets, so that each gets its turn.
+    first_read: usize,
+}
+
+impl Lags {
+    pub(super) async fn now(&self) -> Arc<Vec<Lag>> {
+        self.wanted.notify_one();
+        let mut surveyed = self.surveyed.subscribe();
+        let is_new =
+            |last: &Option<(Instant, _)>| last.as_ref().is_some_and(|(at, _)| at.elapsed() < WATCHED_EVERY);
+        let _late = timeout(SURVEY_TIME, surveyed.wait_for(is_new)).await.is_err();
+        surveyed.borrow().as_ref().map(|(_, lags)| Arc::clone(lags)).unwrap_or_default()
+    }
+
+    pub(super) async fn keep_surveying(&self, node: &Node, guest: &Guest) {
+        let mut surveyor = Surveyor::default();
+        loop {
+            let begun = Instant::now();
+            let lags = surveyor.survey(node, guest).await;
+            self.surveyed.send_replace(Some((Instant::now(), Arc::new(lags))));
+            // Thousands of partitions are looked at more rarely.
+            sleep(WATCHED_EVERY.max(begun.elapsed() * 4).min(STEP)).await;
+            let _nobody = timeout(STEP.saturating_sub(begun.elapsed()), self.wanted.notified()).await;
+        }
+    }
+}
+
+impl Surveyor {
+    async fn survey(&mut self, node: &Node, guest: &Guest) -> Vec<Lag> {
+        let mut lags: Vec<(u32, Lag)> = Vec::new();
+        node.meta().read(|state| {
+            for (name, group) in state.groups() {
+                for (&(id, partition), committed) in &group.offsets {
+                    let Some(topic) = state.name_of(id) else { continue };
+                    if lags.last().is_none_or(|(last_id, last)| *last_id != id || last.group != *name) {
+                        lags.push((id, Lag::new(name, topic, group.generation.members.len())));
+                    }
+                    let last = lags.len() - 1;
+                    lags[last].1.partitions.push(PartitionLag {
+                        partition,
+                        offset: committed.offset,
+                        lag_ms: None,
+                        records: None,
+                    });
+                }
+            }
+        });
+        let (known, first_read) = (std::mem::take(&mut self.times), std::mem::take(&mut self.first_read));
+        let (mut number, mut reads) = (0, 0);
+        for (id, lag) in &mut lags {
+            for one in &mut lag.partitions {
+                let key = (*id, one.partition, one.offset);
+                let read = known.get(&key).or(self.times.get(&key)).copied();
+                let may_read = read.is_none() && number >= first_read && reads < READS_MAX;
+                number += 1;
+                // Searches must not make lags old, so it waits for them only now and then.
+                if number % 256 == 0 {
+                    guest.wait().await;
+                }
+                let age = node
+                    .admin()
+                    .glance::<Age>((*id, one.partition), Glance::Age { offset: one.offset, may_read })
+                    .await;
+                let Ok(Age { offset, records, time_ms, is_read, is_exact }) = age else {
+                    lag.unknown += 1;
+                    continue;
+                };
+                guest.charge(if is_read { SEARCH_BYTES } else { GLANCE_BYTES }, Duration::ZERO);
+                reads += usize::from(is_read);
+                if is_read && reads == READS_MAX {
+                    self.first_read = number;
+                }
+                // Retention may have deleted the record that was read.
+                let read = read
+                    .filter(|(read_offset, _)| *read_offset == offset)
+                    .or(time_ms.filter(|_| is_exact).map(|time_ms| (offset, time_ms)));
+                self.times.extend(read.map(|read| (key, read)));
+                // A record without a time has -1.
+                let time_ms = read.map(|(_, time_ms)| time_ms).or(time_ms).filter(|time_ms| *time_ms >= 0);
+                let lag_ms = match records {
+                    0 => Some(0),
+                    _ => time_ms.map(|time_ms| node.now_ms().saturating_sub(time_ms).max(0)),
+                };
+                (one.records, one.lag_ms) = (Some(records), lag_ms);
+                (lag.records, lag.lag_ms) = (lag.records + records, lag.lag_ms.max(lag_ms.unwrap_or(0)));
+            }
+        }
+        let mut lags: Vec<Lag> = lags.into_iter().map(|(_, lag)| lag).collect();
+        lags.sort_by_key(|lag| Reverse((lag.lag_ms, lag.records)));
+        self.follow(&mut lags, node.now_ms());
+        lags
+    }
+
+    /// Adds to the histories, and gives each lag its own.
+    fn follow(&mut self, lags: &mut [Lag], now_ms: i64) {
+        let mut known = std::mem::take(&mut self.hours);
+        for lag in lags.iter_mut().take(HISTORIES_MAX) {
+            let key = (lag.group.clone(), lag.topic.clone());
+            let mut hour = known.remove(&key).unwrap_or_default();
+            hour.retain(|(time_ms, _)| (now_ms - HOUR_MS..=now_ms).contains(time_ms));
+            lag.trend = trend(&hour, now_ms, lag.lag_ms);
+            if lag.unknown == 0
+                && hour.back().is_none_or(|(time_ms, _)| now_ms - time_ms >= STEP.as_millis() as i64 - 1000)
+            {
+                hour.push_back((now_ms, lag.lag_ms));
+            }
+            lag.hour = hour
+                .iter()
+                .copied()
+                .step_by(hour.len().div_ceil(60).max(1))
+                .chain([(now_ms, lag.lag_ms)])
+                .collect();
+            self.hours.insert(key, hour);
+        }
+    }
+}
+
+impl Lag {
+    /// Without its history and its partitions.
+    pub(super) fn in_short(&self) -> Lag {
+        Lag { lag_ms: self.lag_ms, trend: self.trend, ..Lag::new(&self.group, &self.topic, self.members) }
+    }
+
+    pub(super) fn new(group: &str, topic: &str, members: usize) -> Lag {
+        let (group, topic) = (group.to_string(), topic.to_string());
+        Lag {
+            group,
+            topic,
+            members,
+            lag_ms: 0,
+            records: 0,
+            trend: Trend::Steady,
+            unknown: 0,
+            hour: Vec::new(),
+            partitions: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lag_has_a_direction_and_an_hour() {
+        let stands: fn(i64) -> i64 = |now_ms| now_ms;
+        let commits_every_five_seconds: fn(i64) -> i64 = |now_ms| now_ms % 5000;
+        let catches_up: fn(i64) -> i64 = |now_ms| 10_000_000 - now_ms;
+        for (lag_at, expected) in [
+            (stands, Trend::Growing),
+            (commits_every_five_seconds, Trend::Steady),
+            (catches_up, Trend::Shrinking),
+        ] {
+            let mut surveyor = Surveyor::default();
+            for now_ms in (0..2 * HOUR_MS).step_by(1300) {
+                let mut lags = [Lag { lag_ms: lag_at(now_ms), ..Lag::new("g", "t", 1) }];
+                surveyor.follow(&mut lags, now_ms);
+                let [Lag { trend, hour, .. }] = lags;
+                assert!(now_ms < 10_000 || trend == expected, "{trend:?} at {now_ms}");
+                assert!(hour.len() <= 61 && (now_ms - hour[0].0 - now_ms.min(HOUR_MS)).abs() < 20_000);
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Looks through the records of a partition, one part at a time, within the budget of guests.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use axum::http::StatusCode;
+use console::Shown;
+use proglog_node::node::TopicFault;
+use proglog_partition::partition::{DECOMPRESSED_BYTES_MAX, FetchError};
+use proglog_wire::batch::Batches;
+use serde::Serialize;
+
+use super::Watcher;
+use super::guest::GLANCE_BYTES;
+use crate::doors::http::Failed;
+use crate::filter::{Candidate, Filter, FilterFault};
+
+/// What a list shows of a value. Keys and each header get a quarter.
+const LISTED_BYTES: usize = 512;
+const HEADERS_MAX: usize = 100;
+/// One step ends after the record with which it has worked this long.
+const STEP_MS: u128 = 50;
+
+/// A record in JSON.
+#[derive(Debug, Serialize)]
+pub(super) struct Record {
+    pub(super) partition: i32,
+    pub(super) offset: i64,
+    pub(super) time_ms: i64,
+    key: Option<Shown>,
+    value: Option<Shown>,
+    /// Lists have none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headers: Option<Vec<(Shown, Option<Shown>)>>,
+    header_count: usize,
+}
+
+impl Record {
+    pub(super) fn listed(record: &Candidate<'_>) -> Record {
+        Record {
+            partition: record.partition,
+            offset: record.offset,
+            time_ms: record.timestamp,
+            key: record.key.map(|key| Shown::of(key, LISTED_BYTES / 4)),
+            value: record.value.map(|value| Shown::of(value, LISTED_BYTES)),
+            headers: None,
+            header_count: record.headers.len(),
+        }
+    }
+
+    /// With up to `most_bytes` of its value, and less of its key and headers.
+    pub(super) fn opened(record: &Candidate<'_>, most_bytes: usize) -> Record {
+        let small = |bytes| Shown::of(bytes, most_bytes / 64);
+        let headers =
+            record.headers.iter().take(HEADERS_MAX).map(|(name, value)| (small(name), value.map(small)));
+        let value = record.value.map(|value| Shown::of(value, most_bytes));
+        Record {
+            key: record.key.map(small),
+            value,
+            headers: Some(headers.collect()),
+            ..Record::listed(record)
+        }
+    }
+}
+
+/// The filter of a request, and how it has fared.
+#[derive(Default)]
+pub(super) struct Sieve {
+    pub(super) filter: Option<Filter>,
+    /// Records that were looked at, and their batches' bytes.
+    pub(super) records: u64,
+    pub(super) bytes: u64,
+    /// The damage at which a partition has ended.
+    pub(super) damage: Option<String>,
+    fitted: bool,
+    unfit: Option<String>,
+}
+
+impl Sieve {
+    pub(super) fn new(text: Option<&str>) -> Result<Sieve, Failed> {
+        let filter = text.filter(|text| !text.trim().is_empty()).map(str::parse).transpose();
+        Ok(Sieve {
+            filter: filter.map_err(|reason| Failed(StatusCode::BAD_REQUEST, reason))?,
+            ..Sieve::default()
+        })
+    }
+
+    /// Why the filter has fitted no record so far. A wrong name would else look like a rare one.
+    pub(super) fn hint(&self) -> Option<String> {
+        self.unfit.clone().filter(|_| !self.fitted)
+    }
+
+    fn passes(&mut self, record: &Candidate<'_>) -> Result<bool, Failed> {
+        self.records += 1;
+        match self.filter.as_ref().map_or(Ok(true), |filter| filter.matches(record)) {
+            Ok(matches) => {
+                self.fitted = true;
+                Ok(matches)
+            }
+            Err(FilterFault::Unfit(reason)) => {
+                self.unfit = Some(reason);
+                Ok(false)
+            }
+            Err(fault) => Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, fault.to_string())),
+        }
+    }
+}
+
+/// A way through a partition.
+pub(super) struct Scan {
+    topic: String,
+    pub(super) partition: u32,
+    /// The next offset to look at.
+    pub(super) next: i64,
+    /// The greatest timestamp that was looked at.
+    pub(super) reached_ms: i64,
+    pub(super) is_at_end: bool,
+    pub(super) found: VecDeque<Record>,
+}
+
+impl Scan {
+    pub(super) fn new(topic: &str, partition: u32, next: i64) -> Scan {
+        Scan {
+            topic: topic.to_string(),
+            partition,
+            next,
+            reached_ms: i64::MIN,
+            is_at_end: false,
+            found: VecDeque::new(),
+        }
+    }
+
+    /// Reads about `bytes`, and hands over the records that pass, as long as `take` wants more.
+    pub(super) async fn step(
+        &mut self,
+        watcher: &Watcher,
+        sieve: &mut Sieve,
+        bytes: usize,
+        mut take: impl FnMut(&mut VecDeque<Record>, &Candidate<'_>) -> bool,
+    ) -> Result<(), Failed> {
+        let partition = self.partition;
+        let unreadable = |reason: String| Failed::unavailable(format!("partition {partition}: {reason}"));
+        watcher.guest.wait().await;
+        // Each time: the partition may have moved.
+        let reader = watcher
+            .context
+            .node
+            .router()
+            .reader(&self.topic, partition as i32)
+            .await
+            .map_err(TopicFault::from)?;
+        let mut read = reader.peek(self.next, bytes).await;
+        if matches!(read, Ok(Err(_))) {
+            // What lies before the damage is shown.
+            read = reader.peek(self.next, 1).await;
+        }
+        let batches = match read {
+            Ok(Ok(batches)) => batches,
+            Ok(Err(error)) => {
+                sieve.damage = Some(format!(
+                    "partition {partition} is damaged at offset {}, and can be read from a later one: {error}",
+                    self.next
+                ));
+                bytes::Bytes::new()
+            }
+            Err(FetchError::OutOfRange { start, .. }) if self.next < start => {
+                self.next = start;
+                return Ok(());
+            }
+            Err(FetchError::OutOfRange { .. }) => bytes::Bytes::new(),
+            Err(error) => return Err(unreadable(error.to_string())),
+        };
+        self.is_at_end = batches.is_empty();
+        let (begun, mut buffer) = (Instant::now(), Vec::new());
+        let mut look = || {
+            for batch in Batches::new(&batches, usize::MAX) {
+                let batch = batch.map_err(|fault| unreadable(fault.to_string()))?;
+                let (header, records) = (*batch.header(), batch.records(DECOMPRESSED_BYTES_MAX, &mut buffer));
+                for record in
+                    records.map_err(|fault| unreadable(fault.to_string()))?.filter(|_| !header.control)
+                {
+                    let record = record.map_err(|fault| unreadable(fault.to_string()))?;
+                    let (offset, timestamp) = (header.offset_of(&record), header.timestamp_of(&record));
+                    if offset < self.next {
+                        continue;
+                    }
+                    let headers = record
+                        .headers
+                        .take(100 * HEADERS_MAX)
+                        .map(|header| (header.key, header.value))
+                        .collect();
+                    let record = Candidate {
+                        partition: partition as i32,
+                        offset,
+                        timestamp,
+                        key: record.key,
+                        value: record.value,
+                        headers,
+                    };
+                    (self.next, self.reached_ms) = (offset + 1, self.reached_ms.max(timestamp));
+                    if sieve.passes(&record)? && !take(&mut self.found, &record)
+                        || begun.elapsed().as_millis() > STEP_MS
+                    {
+                        return Ok(());
+                    }
+                }
+                self.next = self.next.max(header.next_offset());
+            }
+            Ok(())
+        };
+        let looked = look();
+        sieve.bytes += batches.len() as u64;
+        watcher.guest.charge(GLANCE_BYTES + batches.len() as u64, begun.elapsed());
+        looked
+    }
+}

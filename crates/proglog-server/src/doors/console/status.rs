@@ -1,0 +1,379 @@
+//! Whether all is well, in words. The most important thing comes first.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proglog_node::api::{
+    ClusterFigures, ClusterSize, Health, NodeFigures, NodeInfo, Status, StatusFinding, in_largest_unit,
+};
+use proglog_partition::reports::quoted;
+use tokio::time::Instant;
+
+use super::lags::{Lag, Trend};
+
+/// A lag is worth a word from here on.
+const LAG_MS: i64 = 30_000;
+/// The beginning of 2025. A clock before it was never set.
+const SET_CLOCK_MS: i64 = 1_735_689_600_000;
+/// Groups, partitions and losses that are named.
+const NAMED_MAX: usize = 3;
+
+/// The cluster at one moment.
+pub(super) struct Survey {
+    pub(super) at: Instant,
+    nodes: Vec<NodeInfo>,
+    figures: ClusterFigures,
+    /// The fewest copies that any partition has.
+    copies: usize,
+    pub(super) topics: u64,
+    /// Places that `lsfs verify` has found damaged on the node that is asked.
+    pub(super) damaged_places: u64,
+    /// Observers of the node that is asked.
+    pub(super) failing_observers: Vec<String>,
+    pub(super) health: Health,
+    /// The entries that each node lacks, and when it will have them.
+    lacks: BTreeMap<String, (u64, Option<Duration>)>,
+}
+
+fn counted(count: u64, what: &str) -> String {
+    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+}
+
+fn in_words(ms: i64) -> String {
+    let (count, unit) = in_largest_unit(ms, ["day", "hour", "minute", "second"]);
+    counted(count, unit)
+}
+
+fn some_of(names: &[String]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+impl Survey {
+    pub(super) fn new(
+        nodes: Vec<NodeInfo>,
+        figures: ClusterFigures,
+        copies: usize,
+        before: Option<&Survey>,
+    ) -> Survey {
+        let mut lacks = BTreeMap::<String, (u64, Option<Duration>)>::new();
+        for (name, entries) in figures.nodes.iter().flat_map(|node| &node.replica_lags) {
+            lacks.entry(name.clone()).or_default().0 += entries;
+        }
+        for (name, (entries, left)) in &mut lacks {
+            *left = before.and_then(|before| {
+                let gained = before.lacks.get(name)?.0.checked_sub(*entries).filter(|gained| *gained > 0)?;
+                Duration::try_from_secs_f64(
+                    before.at.elapsed().as_secs_f64() * *entries as f64 / gained as f64,
+                )
+                .ok()
+            });
+        }
+        Survey {
+            at: Instant::now(),
+            nodes,
+            figures,
+            copies,
+            topics: 0,
+            damaged_places: 0,
+            failing_observers: Vec::new(),
+            health: Health::default(),
+            lacks,
+        }
+    }
+
+    fn away(&self) -> Vec<&str> {
+        self.nodes.iter().filter(|node| !node.is_alive).map(|node| node.name.as_str()).collect()
+    }
+
+    fn findings(&self, now_ms: i64) -> Vec<StatusFinding> {
+        let mut found = Vec::new();
+        let mut say = |is_alarm, text: String, command: &str| {
+            found.push(StatusFinding { text, is_alarm, command: command.to_string() })
+        };
+        let (away, cluster) = (self.away(), "proglog cluster status");
+        if now_ms < SET_CLOCK_MS {
+            let text = "The clock of this node is not set, so it refuses records with the time of today";
+            say(true, text.to_string(), "timedatectl set-ntp true");
+        }
+        if !away.is_empty() {
+            let who = format!("{} {} away", away.join(" and "), if away.len() == 1 { "is" } else { "are" });
+            let has_majority = 2 * away.len() < self.nodes.len();
+            say(
+                true,
+                if has_majority { who } else { format!("{who}, and the rest is no majority") },
+                cluster,
+            );
+        }
+        let Health { is_metadata_down, down, below_min_insync, slow_disks, differing, losses, .. } =
+            &self.health;
+        if let Some(first) = down.first() {
+            let count = counted(down.len() as u64, "partition");
+            let recover =
+                format!("proglog cluster recover {}{first}", if first.starts_with('-') { "-- " } else { "" });
+            let command = if away.is_empty() && !is_metadata_down { &recover } else { cluster };
+            say(
+                true,
+                format!("No records can be written to {count} without a leader: {}", some_of(down)),
+                command,
+            );
+        }
+        if *is_metadata_down {
+            say(
+                true,
+                "The cluster's log has no leader, so topics and groups cannot change".to_string(),
+                cluster,
+            );
+        }
+        for loss in losses.iter().take(NAMED_MAX) {
+            say(true, loss.to_string(), "proglog cluster losses");
+        }
+        for (before, names, after) in [
+            (
+                "Too few copies of",
+                below_min_insync,
+                "are in sync for min.insync.replicas, so writes are refused",
+            ),
+            ("The copies of", differing, "differ"),
+            ("The disk of", slow_disks, "is slow: writes take over a second"),
+        ] {
+            if !names.is_empty() {
+                say(true, format!("{before} {} {after}", some_of(names)), cluster);
+            }
+        }
+        for node in self.nodes.iter().filter(|node| node.is_alive && node.is_full) {
+            say(
+                true,
+                format!(
+                    "The disk of {} is nearly full: with less than 48 MiB free, it takes no records",
+                    node.name
+                ),
+                "proglog topic list",
+            );
+        }
+        for node @ NodeFigures { name, stopped_logs, .. } in &self.figures.nodes {
+            if *stopped_logs > 0 {
+                say(
+                    true,
+                    format!("{name} cannot use {}", counted(*stopped_logs, "log")),
+                    "proglog topic list",
+                );
+            }
+            if let damaged @ 1.. = node.logs().damaged {
+                say(
+                    true,
+                    format!("{name} has lost records of {}", counted(damaged, "partition")),
+                    "proglog fsck DIR",
+                );
+            }
+        }
+        if self.damaged_places > 0 {
+            say(
+                true,
+                format!("lsfs verify has found damage in {}", counted(self.damaged_places, "place")),
+                "lsfs verify DIR",
+            );
+        }
+        if let Some(name) = self.failing_observers.first() {
+            say(true, format!("The observer {name} fails"), "proglog observer list");
+        }
+        let stores = || self.figures.nodes.iter().filter_map(|node| node.store.as_ref());
+        let trouble =
+            stores().filter_map(|store| store.trouble.as_ref()).min_by_key(|trouble| trouble.since_ms);
+        match trouble {
+            // A node that began alone has tiered topics. Others could join only since it had all their records.
+            Some(_) if self.nodes.len() > 1 && stores().all(|store| store.is_own) => {
+                say(false, "Old records stay on the nodes, since these share no store".to_string(), cluster);
+            }
+            Some(trouble) => {
+                let time = in_words(now_ms - trouble.since_ms);
+                say(true, format!("Work with the object store has failed for {time}"), cluster);
+            }
+            None if stores().any(|store| store.is_used && store.is_paused) => {
+                say(
+                    false,
+                    "Uploads pause, since the disk has less than 512 MiB free".to_string(),
+                    "proglog topic list",
+                );
+            }
+            None => {}
+        }
+        let short: u64 = self.figures.nodes.iter().map(|node| node.logs().under_replicated).sum();
+        let lacking =
+            self.lacks.iter().filter(|(name, (entries, _))| *entries > 0 && !away.contains(&name.as_str()));
+        if let Some((name, (_, left))) =
+            lacking.max_by_key(|(_, (entries, _))| *entries).filter(|_| short > 0 && away.is_empty())
+        {
+            let left = left
+                .map(|left| format!(", {} left", in_words(left.as_millis() as i64 + 999)))
+                .unwrap_or_default();
+            say(false, format!("{name} catches up on {}{left}", counted(short, "partition")), cluster);
+        }
+        found
+    }
+
+    fn size(&self) -> ClusterSize {
+        ClusterSize {
+            nodes: self.nodes.len() as u64,
+            topics: self.topics,
+            stored_bytes: self.figures.nodes.iter().map(|node| node.logs().stored_bytes).sum(),
+            disks: self.copies as u64 / 2 + 1,
+            uses_store: self
+                .figures
+                .nodes
+                .iter()
+                .flat_map(|node| &node.store)
+                .any(|store| store.is_used && !store.is_own),
+        }
+    }
+
+    fn detail(&self) -> String {
+        let (count, there) = (self.nodes.len(), self.nodes.len() - self.away().len());
+        let has_lost = self.figures.nodes.iter().any(|node| node.logs().damaged > 0);
+        match (count, self.size().disks) {
+            _ if has_lost => "The page Storage of that node shows where.".to_string(),
+            _ if self.damaged_places > 0 => "The page Storage shows those in topics.".to_string(),
+            _ if !self.health.losses.is_empty() => {
+                "This stays until the list of losses is cleared.".to_string()
+            }
+            _ if !self.health.works() && there == count => "All nodes answer.".to_string(),
+            (1, _) => "One node, and every acknowledged record on its disk.".to_string(),
+            _ if there < count => {
+                format!("{there} of {count} nodes {}.", if there == 1 { "answers" } else { "answer" })
+            }
+            (_, 1) => format!("{count} nodes. Some records are on only one disk."),
+            (_, disks) => format!("{count} nodes, every acknowledged record on at least {disks} disks."),
+        }
+    }
+}
+
+/// `cluster` is `None` for who may not see it. `lags` have the worst first.
+pub(super) fn status_of<'a>(
+    cluster: Option<&Survey>,
+    lags: impl Iterator<Item = &'a Lag>,
+    records_a_second: f32,
+    now_ms: i64,
+) -> Status {
+    let mut findings = cluster.map(|cluster| cluster.findings(now_ms)).unwrap_or_default();
+    // A group that was left long ago must not hide one that runs.
+    let mut lags: Vec<_> = lags.take_while(|lag| lag.lag_ms >= LAG_MS).collect();
+    lags.sort_by_key(|lag| lag.members == 0);
+    for Lag { group, topic, members, lag_ms, trend, .. } in lags.into_iter().take(NAMED_MAX) {
+        let (is_alarm, outlook) = match (members, trend) {
+            (_, Trend::Shrinking) => (false, ", and catching up"),
+            (0, _) => (false, ", and has no members"),
+            (_, Trend::Growing) => (true, ", and losing ground"),
+            (_, Trend::Steady) => (false, ""),
+        };
+        let text = format!("{group:.100} is {} behind {topic}{outlook}", in_words(*lag_ms));
+        findings.push(StatusFinding {
+            text,
+            is_alarm,
+            command: format!(
+                "proglog group describe {}{}",
+                if group.starts_with('-') { "-- " } else { "" },
+                quoted(group)
+            ),
+        });
+    }
+    findings.sort_by_key(|finding| !finding.is_alarm);
+    let headline = match (findings.first(), cluster, records_a_second.ceil() as u64) {
+        (Some(first), ..) => first.text.clone(),
+        (None, None, _) => "Your consumers keep up".to_string(),
+        (None, Some(_), 0) => "All is well, and no records arrive right now".to_string(),
+        (None, Some(_), 1) => "All is well, and one record arrives each second".to_string(),
+        (None, Some(_), rate @ ..10_000) => format!("All is well, and {rate} records arrive each second"),
+        (None, Some(_), rate) => {
+            format!("All is well, and {} thousand records arrive each second", rate / 1000)
+        }
+    };
+    let detail = cluster.map_or_else(|| "You have no right to see the cluster.".to_string(), Survey::detail);
+    let is_well = findings.iter().all(|finding| !finding.is_alarm);
+    Status { is_well, headline, detail, findings, cluster: cluster.map(Survey::size) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proglog_node::api::{LogFigures, StoreFigures, StoreTrouble};
+
+    fn survey(away: &[u64], first: NodeFigures, before: Option<&Survey>) -> Survey {
+        let node = |id: u64| {
+            let known =
+                serde_json::json!({"id": id, "name": format!("n{id}"), "address": "", "is_leader": false});
+            NodeInfo { is_alive: !away.contains(&id), ..serde_json::from_value(known).unwrap() }
+        };
+        let figures = ClusterFigures {
+            nodes: vec![NodeFigures { name: "n1".into(), ..first }],
+            ..ClusterFigures::default()
+        };
+        Survey::new((1..=3).map(node).collect(), figures, 3, before)
+    }
+
+    fn with(logs: LogFigures) -> NodeFigures {
+        NodeFigures { topics: [("t".to_string(), logs)].into(), ..NodeFigures::default() }
+    }
+
+    fn said(survey: &Survey, lags: &[Lag]) -> (bool, String) {
+        let status = status_of(Some(survey), lags.iter(), 12.0, SET_CLOCK_MS + 600_000);
+        (status.is_well, status.headline)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_headline_is_the_most_important_thing() {
+        let lag =
+            |group, members, lag_ms, trend| Lag { lag_ms, trend, ..Lag::new(group, "payments", members) };
+        let lags = [lag("old", 0, 9_000_000, Trend::Growing), lag("fraud-check", 1, 570_000, Trend::Growing)];
+        let well = survey(&[], NodeFigures::default(), None);
+        let trouble = Some(StoreTrouble { since_ms: SET_CLOCK_MS, reason: String::new(), count: 1 });
+        let store = NodeFigures {
+            store: Some(StoreFigures { trouble, ..StoreFigures::default() }),
+            ..NodeFigures::default()
+        };
+        let mut own = store.clone();
+        own.store.iter_mut().for_each(|store| store.is_own = true);
+        let mut health = Health::default();
+        health.down = vec!["t/0".into(), "t/1".into()];
+        let leaderless =
+            |away| Survey { health: health.clone(), ..survey(away, NodeFigures::default(), None) };
+        let lacking = |entries| NodeFigures {
+            replica_lags: [("n3".to_string(), entries)].into(),
+            ..with(LogFigures { under_replicated: 2, ..LogFigures::default() })
+        };
+        let before = survey(&[], lacking(5000), None);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        for (survey, lags, is_well, headline) in [
+            (
+                &well,
+                &[lag("near", 1, 29_000, Trend::Growing)][..],
+                true,
+                "All is well, and 12 records arrive each second",
+            ),
+            (&well, &lags, false, "fraud-check is 9 minutes behind payments, and losing ground"),
+            (&well, &lags[..1], true, "old is 2 hours behind payments, and has no members"),
+            (&leaderless(&[3]), &lags, false, "n3 is away"),
+            (&leaderless(&[2, 3]), &[], false, "n2 and n3 are away, and the rest is no majority"),
+            (
+                &leaderless(&[]),
+                &[],
+                false,
+                "No records can be written to 2 partitions without a leader: t/0, t/1",
+            ),
+            (&survey(&[], own, None), &[], true, "Old records stay on the nodes, since these share no store"),
+            (&survey(&[], store, None), &lags, false, "Work with the object store has failed for 10 minutes"),
+            (
+                &survey(&[], lacking(4000), Some(&before)),
+                &[],
+                true,
+                "n3 catches up on 2 partitions, 4 seconds left",
+            ),
+        ] {
+            assert_eq!(said(survey, lags), (is_well, headline.to_string()));
+        }
+        let in_1970 = status_of(Some(&well), [].iter(), 0.0, 600_000);
+        assert!(!in_1970.is_well && in_1970.headline.contains("clock"), "{}", in_1970.headline);
+        assert_eq!(quoted("a'; rm\n"), r"'a'\''; rm?'");
+    }
+}

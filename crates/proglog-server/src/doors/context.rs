@@ -1,0 +1,41 @@
+//! What all doors get from the listener.
+
+use std::sync::Arc;
+
+use proglog_node::access::Caller;
+use proglog_node::node::Node;
+use tokio::sync::watch;
+
+use super::budget::Budget;
+use crate::observers::LogEventPublisher;
+
+/// What the functions for requests need.
+#[derive(Clone)]
+pub(super) struct Context {
+    pub(super) node: Arc<Node>,
+    pub(super) observers: Arc<LogEventPublisher>,
+    pub(super) budget: Budget,
+    /// The address that clients are told, as host and port.
+    pub(super) address: (String, u16),
+    /// Who the client is. Requests of HTTP and gRPC have their own.
+    pub(super) caller: Arc<Caller>,
+    /// Whether topics are made when they are first used.
+    pub(super) creates_topics: bool,
+    /// Says when the server stops.
+    pub(super) stop: watch::Receiver<bool>,
+}
+
+/// Returns when the server stops.
+pub(super) async fn stopping(stop: &mut watch::Receiver<bool>) {
+    let _dropped = stop.wait_for(|stopping| *stopping).await;
+}
+
+/// Where the client of a request is told to reach this server. Each request has it as an extension.
+#[derive(Clone)]
+pub(super) struct ToldAddress(pub(super) Arc<str>);
+
+impl ToldAddress {
+    pub(super) fn of((host, port): &(String, u16)) -> ToldAddress {
+        ToldAddress(proglog_wire::socket::address(host, port).into())
+    }
+}

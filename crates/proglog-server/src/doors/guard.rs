@@ -1,0 +1,219 @@
+//! Stands before all paths of HTTP and gRPC: finds out who calls, and whether it may.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::rejection::RawPathParamsRejection;
+use axum::extract::{Extension, Query, RawPathParams, Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use console::Sites;
+use proglog_node::access::{Action, Caller, Denied, Resource, ResourceKind};
+use proglog_node::api::ApiError;
+use proglog_node::meta::on_behalf_of;
+use proglog_node::node::{DEFAULT_TOPIC, Node};
+use tonic::Code;
+
+use super::lobby::Seat;
+
+/// A wrong password is answered after this time, as in Kafka.
+pub(super) const WRONG_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a path needs. `name` is the topic or group in it.
+fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &str) -> Result<(), Denied> {
+    use Action::{Admin, Alter, Consume, Delete, Describe, Produce};
+
+    let may = |action, resource: Resource<'_>| node.authorizer().authorize(caller, action, resource);
+    let (topic, group, default) =
+        (Resource::topic(name), Resource::group(name), Resource::topic(DEFAULT_TOPIC));
+    let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+    match (method, &uri.path().split('/').skip(1).collect::<Vec<_>>()[..]) {
+        (_, ["log.v1.Log", "Produce" | "ProduceStream"]) => may(Produce, default),
+        (_, ["log.v1.Log", "Consume" | "ConsumeStream"]) => may(Consume, default),
+        (_, ["log.v1.Log", _]) => may(Describe, default),
+        // Health and reflection.
+        (_, [service, _]) if service.starts_with("grpc.") => Ok(()),
+        // Lists leave out what the caller may not see, and the name of a new topic is in the body.
+        (_, ["v1", "topics" | "groups"]) => Ok(()),
+        ("GET", ["v1", "parts" | "status" | "live" | "lags" | "storage" | "files"]) => Ok(()),
+        (
+            "GET",
+            ["v1", "topics", _] | ["v1", "topics", _, "explain" | "storage" | "timeline" | "offsets"],
+        ) => may(Describe, topic),
+        ("GET", ["v1", "topics", _, "records" | "tail", ..]) => may(Consume, topic),
+        ("POST", ["v1", "topics", _, "records"]) => may(Produce, topic),
+        ("PATCH", ["v1", "topics", _]) => may(Alter, topic),
+        ("DELETE", ["v1", "topics", _]) | ("POST", ["v1", "topics", _, "trim"]) => may(Delete, topic),
+        ("GET", ["v1", "groups", _]) => may(Describe, group),
+        ("PATCH", ["v1", "groups", _]) => may(Consume, group),
+        ("DELETE", ["v1", "groups", _]) => may(Delete, group),
+        ("GET", ["metrics"] | ["v1", "metrics" | "history"] | ["v1", "cluster" | "observers", ..]) => {
+            may(Describe, Resource::CLUSTER)
+        }
+        ("POST", ["v1", "cluster", ..]) => may(Alter, Resource::CLUSTER),
+        // The files of `lsfs up`.
+        ("GET", ["v1", "files", _]) => may(Consume, Resource(ResourceKind::Namespace, name)),
+        (_, ["blob" | "readv" | "list" | "hints" | "advisor"]) => {
+            let Query(mut named) = Query::<Vec<(String, String)>>::try_from_uri(uri).unwrap_or_default();
+            named.retain(|(key, _)| key == "ns");
+            named.resize(named.len().max(1), Default::default());
+            named
+                .iter()
+                .try_for_each(|(_, namespace)| may(Consume, Resource(ResourceKind::Namespace, namespace)))
+        }
+        _ => may(Admin, Resource::CLUSTER),
+    }
+}
+
+/// Who has sent a request: the user that it names, else the caller of its connection.
+async fn identify(
+    node: &Node,
+    connected: Arc<Caller>,
+    headers: &HeaderMap,
+    token: Option<String>,
+) -> Result<Arc<Caller>, Denied> {
+    if let Some(token) = token {
+        return node.authorizer().log_in_by_token(&connected, &token);
+    }
+    let Some(shown) = headers.get(header::AUTHORIZATION) else {
+        node.authorizer().verify(&connected).map_err(|denied| node.authorizer().deny(&connected, denied))?;
+        return Ok(connected);
+    };
+    let (scheme, shown) = shown.to_str().unwrap_or_default().split_once(' ').unwrap_or_default();
+    let is_private = connected.has_tls || connected.address.ip().to_canonical().is_loopback();
+    let pair = BASE64_STANDARD.decode(shown.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
+    match pair.as_ref().and_then(|pair| pair.split_once(':')) {
+        Some((user, password)) if is_private && scheme.eq_ignore_ascii_case("basic") => {
+            node.authorizer().log_in_by_password(&connected, user, password).await
+        }
+        _ => Err(node.authorizer().deny(&connected, Denied::Wrong)),
+    }
+}
+
+/// Passes a request on with its caller, or refuses it before its body is read.
+pub(super) async fn guard(
+    State((node, sites)): State<(Arc<Node>, Arc<Sites>)>,
+    Extension(connected): Extension<Arc<Caller>>,
+    Extension(seat): Extension<Arc<Seat>>,
+    names: Result<RawPathParams, RawPathParamsRejection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let has_streams = request.version() == Version::HTTP_2;
+    let name = names.iter().flatten().next().map_or("", |(_, name)| name);
+    let response = match sites.admit(&request) {
+        Ok(()) => pass(&node, connected, &seat, name, request, next).await,
+        Err(reason) => of_other_site(reason),
+    };
+    if has_streams {
+        seat.count_stream();
+    }
+    response
+}
+
+async fn pass(
+    node: &Node,
+    connected: Arc<Caller>,
+    seat: &Seat,
+    name: &str,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    // With another method there is a body, which no stranger may send.
+    let path =
+        if matches!(*request.method(), Method::GET | Method::HEAD) { request.uri().path() } else { "" };
+    // That of a probe is tiny. One that logs in is a client like others, and may keep its connection.
+    let is_probe = is_grpc(request.headers())
+        && !request.headers().contains_key(header::AUTHORIZATION)
+        && matches!(request.uri().path(), "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch");
+    let (is_alive, is_ready) = (path == "/healthz" || is_probe, path == "/readyz");
+    let unavailable = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable);
+    if !is_alive && !node.authorizer().knows_rules(&connected).await {
+        return rules_unknown(request.headers());
+    }
+    if is_alive || is_ready {
+        if node.authorizer().verify(&connected).is_ok() {
+            seat.admit();
+        }
+        return next.run(request).await;
+    }
+    // A password takes long, and each request that waits for its turn holds memory.
+    let shown = request.headers().get(header::AUTHORIZATION).map_or(&[][..], |shown| shown.as_bytes());
+    let has_password = shown.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic"));
+    let turn = match has_password.then(|| seat.guessing.try_lock()) {
+        Some(Err(_)) if seat.is_stranger() => {
+            let reason =
+                "the first password of this connection is still being checked; try again, or use a token";
+            let codes = (StatusCode::TOO_MANY_REQUESTS, Code::Unavailable);
+            return refusal(request.headers(), codes, reason.to_string());
+        }
+        Some(Err(_)) => Some(seat.guessing.lock().await),
+        turn => turn.and_then(Result::ok),
+    };
+    let token = console::token(&request);
+    let identified = identify(node, connected, request.headers(), token).await;
+    match identified {
+        Ok(_) => seat.admit(),
+        Err(_) if has_password => tokio::time::sleep(WRONG_PAUSE).await,
+        Err(_) => {}
+    }
+    drop(turn);
+    let is_change = !request.method().is_safe() && request.uri().path().starts_with("/v1/");
+    if is_change
+        && identified.is_ok()
+        && let Err(error) = Box::pin(node.authorizer().hear_present_rules()).await
+    {
+        return refusal(request.headers(), unavailable, error.to_string());
+    }
+    let allowed = identified
+        .and_then(|caller| authorize(node, &caller, request.method(), request.uri(), name).map(|()| caller));
+    match allowed {
+        Ok(caller) => {
+            request.extensions_mut().insert(Arc::clone(&caller));
+            on_behalf_of(caller, next.run(request)).await
+        }
+        Err(denied) => refusal(request.headers(), codes_of(&denied), denied.to_string()),
+    }
+}
+
+/// What HTTP and gRPC call a denial.
+pub(super) fn codes_of(denied: &Denied) -> (StatusCode, Code) {
+    match denied {
+        Denied::Forbidden { .. } => (StatusCode::FORBIDDEN, Code::PermissionDenied),
+        Denied::Nameless | Denied::Wrong | Denied::Expired => {
+            (StatusCode::UNAUTHORIZED, Code::Unauthenticated)
+        }
+    }
+}
+
+pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+pub(super) fn rules_unknown(headers: &HeaderMap) -> Response {
+    let reason = "this node does not know yet who may do what: it waits for most nodes of its cluster";
+    refusal(headers, (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable), reason.to_string())
+}
+
+/// The answer for a page that is not this server's.
+pub(super) fn of_other_site(error: String) -> Response {
+    (StatusCode::FORBIDDEN, Json(ApiError { error })).into_response()
+}
+
+/// The answer for a path that no door has.
+pub(super) async fn unknown(request: Request) -> Response {
+    let error = format!("there is no {}", request.uri().path());
+    refusal(request.headers(), (StatusCode::NOT_FOUND, Code::Unimplemented), error)
+}
+
+/// An error in the protocol of the request that has these headers.
+pub(super) fn refusal(headers: &HeaderMap, (status, code): (StatusCode, Code), error: String) -> Response {
+    if is_grpc(headers) {
+        return tonic::Status::new(code, error).into_http();
+    }
+    let wanted = (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+    (status, wanted, Json(ApiError { error })).into_response()
+}

@@ -1,0 +1,502 @@
+//! The door for HTTP: what there is, as JSON, and changes to it. `guard` has checked what each path needs.
+
+mod access;
+mod health;
+mod observers;
+mod query;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{Path, Query, Request, State};
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{delete, get, post};
+use axum::{Extension, Json, Router};
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use proglog_kafka::protocol::groups::{ConsumerProtocolAssignment, decode_said};
+use proglog_node::access::{Action, Caller, Denied, Resource};
+use proglog_node::api::{
+    ApiError, Cluster, ClusterPartitions, Explained, Findings, GroupChange, GroupInfo, GroupOffset,
+    GroupSummary, Groups, MemberInfo, NewTopic, PartitionInfo, Rebalanced, RemoveNode, TopicChange,
+    TopicInfo, TopicSummary, Topics, Transfer, Trim, Trimmed,
+};
+use proglog_node::meta::{
+    AccessRefused, CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaState, Refused, Topic,
+};
+use proglog_node::node::{ENDS_AT_ONCE, PartitionFault, TopicFault, info};
+
+use super::budget::{Budget, Taken};
+use super::context::{Context, ToldAddress};
+use super::guard::codes_of;
+use super::receive::FREE_BYTES;
+
+pub(super) use query::{Asked, Page};
+
+/// The largest change that is read, and how long that may take.
+const BODY_BYTES_MAX: usize = 1 << 20;
+const BODY_TIME: Duration = Duration::from_secs(5);
+
+/// The routes. Those of gRPC are added to them.
+pub(super) fn routes(context: Arc<Context>) -> Router {
+    let guard = middleware::from_fn_with_state(Arc::clone(&context), check_change);
+    Router::new()
+        .route("/v1/cluster", get(cluster))
+        .route("/v1/cluster/damage", post(damage))
+        .route("/v1/cluster/health", get(health::health))
+        .route("/v1/cluster/losses/clear", post(health::clear_losses))
+        .route("/v1/cluster/recover", post(health::recover))
+        .route("/v1/cluster/partitions", get(cluster_partitions))
+        .route("/v1/cluster/rebalance", post(rebalance))
+        .route("/v1/cluster/remove", post(remove_node))
+        .route("/v1/cluster/transfer", post(transfer))
+        .route("/v1/topics", get(topics).post(create_topic))
+        .route("/v1/topics/{name}", get(topic).patch(change_topic).delete(delete_topic))
+        .route("/v1/topics/{name}/trim", post(trim))
+        .route("/v1/topics/{name}/explain", get(explain))
+        .route("/v1/groups", get(groups))
+        .route("/v1/groups/{name}", get(group).patch(change_group).delete(delete_group))
+        .route("/v1/observers", get(observers::list))
+        .route(
+            "/v1/observers/{name}",
+            get(observers::describe).patch(observers::replay).delete(observers::remove),
+        )
+        .route("/v1/users", get(access::users).post(access::add_secret))
+        .route("/v1/users/{name}", delete(access::remove_user))
+        .route("/v1/users/{name}/older", delete(access::remove_older_secrets))
+        // No GET: like a change, it waits for the rules of this moment.
+        .route("/v1/users/{name}/s3-key", post(access::s3_key))
+        .route("/v1/acls", get(access::rules).patch(access::change_rules))
+        .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(health::ready))
+        .layer(guard)
+        .with_state(context)
+}
+
+/// An answer that is an error.
+pub(super) struct Failed(pub(super) StatusCode, pub(super) String);
+
+impl Failed {
+    /// One that may pass.
+    pub(super) fn unavailable(reason: impl ToString) -> Failed {
+        Failed(StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
+    }
+}
+
+impl IntoResponse for Failed {
+    fn into_response(self) -> Response {
+        (self.0, Json(ApiError { error: self.1 })).into_response()
+    }
+}
+
+impl From<JsonRejection> for Failed {
+    fn from(rejection: JsonRejection) -> Self {
+        Failed(rejection.status(), rejection.body_text())
+    }
+}
+
+impl From<Denied> for Failed {
+    fn from(denied: Denied) -> Self {
+        Failed(codes_of(&denied).0, denied.to_string())
+    }
+}
+
+impl From<MetaError> for Failed {
+    fn from(error: MetaError) -> Self {
+        let status = match &error {
+            MetaError::Refused(
+                Refused::NoTopic(_)
+                | Refused::NoGroup(_)
+                | Refused::NoNode(_)
+                | Refused::Access(AccessRefused::NoUser(_) | AccessRefused::NoRule(_)),
+            ) => StatusCode::NOT_FOUND,
+            MetaError::Refused(
+                Refused::TopicExists(_) | Refused::GroupInUse(_) | Refused::Generation { .. },
+            ) => StatusCode::CONFLICT,
+            MetaError::Refused(_) => StatusCode::BAD_REQUEST,
+            MetaError::NoLeader | MetaError::Write(_) | MetaError::Full | MetaError::EventsWait => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+        };
+        Failed(status, error.to_string())
+    }
+}
+
+impl From<TopicFault> for Failed {
+    fn from(fault: TopicFault) -> Self {
+        let status = match fault {
+            TopicFault::Meta(error) => return error.into(),
+            TopicFault::OutOfRange { .. } | TopicFault::TooMany { .. } => StatusCode::BAD_REQUEST,
+            TopicFault::Needed { .. } | TopicFault::Back { .. } | TopicFault::NoMajority { .. } => {
+                StatusCode::CONFLICT
+            }
+            TopicFault::DiskFull { .. } => StatusCode::INSUFFICIENT_STORAGE,
+            TopicFault::Partition(PartitionFault::NoTopic(_) | PartitionFault::NoPartition { .. }) => {
+                StatusCode::NOT_FOUND
+            }
+            TopicFault::Partition(_) | TopicFault::Write(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Failed(status, fault.to_string())
+    }
+}
+
+pub(super) type Answer<T> = Result<Json<T>, Failed>;
+type Shared = State<Arc<Context>>;
+pub(super) type Called = Extension<Arc<Caller>>;
+
+/// The topics that a caller may see.
+pub(super) fn topics_for(context: &Context, caller: &Caller) -> Vec<(String, Topic)> {
+    let mut topics = context.node.replicas().topics();
+    topics.retain(|(name, _)| {
+        context.node.authorizer().permits(caller, Action::Describe, Resource::topic(name))
+    });
+    topics
+}
+
+/// A change is JSON. No form can send that, and no script of another site without asking first.
+pub(super) async fn check_change(State(context): Shared, request: Request, next: Next) -> Response {
+    if request.method() == Method::GET || request.method() == Method::HEAD {
+        return next.run(request).await;
+    }
+    let headers = request.headers();
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() != "application/json" {
+        let has_body =
+            !text(header::CONTENT_LENGTH).is_empty() || headers.contains_key(header::TRANSFER_ENCODING);
+        let hint = if has_body { "" } else { ", also without a body" };
+        let reason = format!("a change needs Content-Type: application/json{hint}");
+        return Failed(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason).into_response();
+    }
+    with_body(&context.budget, request, next).await.into_response()
+}
+
+/// Passes a change on when all of it is there. A caller must not keep one half sent until it has lost its right.
+async fn with_body(budget: &Budget, request: Request, next: Next) -> Result<Response, Failed> {
+    let (head, body) = request.into_parts();
+    let body = tokio::time::timeout(BODY_TIME, read_body(budget, body)).await;
+    let (body, _taken) = body.map_err(|_| {
+        Failed(StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come".to_string())
+    })??;
+    Ok(next.run(Request::from_parts(head, body.into())).await)
+}
+
+/// A large body takes memory as large requests of other doors do, and so holds up no small ones.
+async fn read_body(budget: &Budget, body: Body) -> Result<(Vec<u8>, Taken), Failed> {
+    let (mut parts, mut whole, mut taken) =
+        (body.into_data_stream(), Vec::new(), budget.take_request(0).await);
+    while let Some(part) = parts.next().await {
+        let part = part.map_err(|error| Failed(StatusCode::BAD_REQUEST, error.to_string()))?;
+        if whole.len() + part.len() > BODY_BYTES_MAX {
+            return Err(Failed(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("a change has at most {BODY_BYTES_MAX} bytes"),
+            ));
+        }
+        if whole.len() + part.len() > FREE_BYTES {
+            budget.take_more(&mut taken, part.len()).await;
+        }
+        whole.extend_from_slice(&part);
+    }
+    Ok((whole, taken))
+}
+
+async fn cluster(State(context): Shared, Extension(address): Extension<ToldAddress>) -> Answer<Cluster> {
+    let identity = context.node.identity();
+    if context.node.has_left() {
+        let reason = format!("{} has left the cluster: ask another node", identity.name);
+        return Err(Failed(StatusCode::SERVICE_UNAVAILABLE, reason));
+    }
+    Ok(Json(Cluster {
+        cluster_id: identity.cluster_id.clone(),
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        level: context.node.meta().read(MetaState::level),
+        nodes: context.node.nodes(&address.0),
+    }))
+}
+
+async fn cluster_partitions(State(context): Shared) -> Json<ClusterPartitions> {
+    Json(context.node.cluster_partitions().await)
+}
+
+/// Answers 200 if the node has left, and 202 if it gives up what it has.
+async fn remove_node(
+    State(context): Shared,
+    node: Result<Json<RemoveNode>, JsonRejection>,
+) -> Result<StatusCode, Failed> {
+    let Json(RemoveNode { node }) = node?;
+    let has_left = context.node.remove_node(&node).await?;
+    Ok(if has_left { StatusCode::OK } else { StatusCode::ACCEPTED })
+}
+
+async fn damage(
+    State(context): Shared,
+    findings: Result<Json<Findings>, JsonRejection>,
+) -> Result<(), Failed> {
+    context.node.replicas().take_findings(findings?.0).await;
+    Ok(())
+}
+
+async fn rebalance(State(context): Shared) -> Answer<Rebalanced> {
+    Ok(Json(Rebalanced { copies: context.node.rebalance().await? }))
+}
+
+async fn transfer(
+    State(context): Shared,
+    transfer: Result<Json<Transfer>, JsonRejection>,
+) -> Result<StatusCode, Failed> {
+    let Json(Transfer { topic, partition, node }) = transfer?;
+    context.node.transfer(&topic, partition, &node).await?;
+    Ok(StatusCode::OK)
+}
+
+/// A record that somebody asks for.
+#[derive(serde::Deserialize)]
+struct Wanted {
+    #[serde(default)]
+    partition: i32,
+    offset: i64,
+}
+
+async fn explain(
+    State(context): Shared,
+    Path(name): Path<String>,
+    Query(Wanted { partition, offset }): Query<Wanted>,
+) -> Answer<Explained> {
+    let explained = context.node.explain(&name, partition, offset).await;
+    Ok(Json(explained.map_err(TopicFault::from)?))
+}
+
+/// The partitions of a topic, also those that cannot be used.
+async fn partitions(context: &Context, name: &str, topic: &Topic, page: &Page) -> Vec<PartitionInfo> {
+    let (_, numbers) = page.of((0..topic.partitions).collect(), |_| "", usize::MAX);
+    let partitions = stream::iter(numbers).map(|number| async move {
+        let nodes = topic.replicas[number as usize]
+            .iter()
+            .map(|node| context.node.membership().name_of(*node))
+            .collect();
+        match context.node.router().describe(topic, number).await {
+            Ok(info) => PartitionInfo { nodes, ..info },
+            // Without a leader, what is here is better than nothing.
+            Err(fault) => {
+                let here = context.node.partition(name, number as i32).await;
+                let known =
+                    here.map_or_else(|_| PartitionInfo::default(), |partition| info(&partition, number));
+                PartitionInfo {
+                    partition: number,
+                    fault: known.fault.or(Some(fault.to_string())),
+                    nodes,
+                    ..known
+                }
+            }
+        }
+    });
+    partitions.buffered(ENDS_AT_ONCE).collect().await
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Details {
+    usage: bool,
+}
+
+async fn topics(
+    State(context): Shared,
+    Extension(caller): Called,
+    Asked(page): Asked<Page>,
+    Asked(details): Asked<Details>,
+) -> Json<Topics> {
+    let ((total, wanted), mut topics) =
+        (page.of(topics_for(&context, &caller), |(name, _)| name, usize::MAX), Vec::new());
+    for (name, topic) in wanted {
+        let partitions = partitions(&context, &name, &topic, &Page::default()).await;
+        topics.push(TopicSummary {
+            name,
+            partitions: topic.partitions,
+            records: partitions.iter().map(|info| (info.next_offset - info.start_offset) as u64).sum(),
+            stored_bytes: partitions.iter().map(|info| info.stored_bytes).sum(),
+            fault: partitions
+                .iter()
+                .find_map(|info| Some(format!("partition {}: {}", info.partition, info.fault.as_ref()?))),
+            usage: if details.usage {
+                Some(context.node.admin().usage(topic.id, &partitions).await)
+            } else {
+                None
+            },
+        });
+    }
+    Json(Topics { topics, total })
+}
+
+async fn describe(context: &Context, name: String, page: &Page) -> Answer<TopicInfo> {
+    let topic = context.node.meta().read(|state| state.topic(&name).cloned());
+    let topic = topic.ok_or_else(|| MetaError::Refused(Refused::NoTopic(name.clone())))?;
+    let settings = topic.settings.explicit().map(|(name, value)| (name.to_string(), value.to_string()));
+    let (settings, partitions) = (settings.collect(), partitions(context, &name, &topic, page).await);
+    Ok(Json(TopicInfo { name, id: topic.id, partitions, settings }))
+}
+
+async fn topic(
+    State(context): Shared,
+    Path(name): Path<String>,
+    Asked(page): Asked<Page>,
+) -> Answer<TopicInfo> {
+    describe(&context, name, &page).await
+}
+
+async fn create_topic(
+    State(context): Shared,
+    Extension(caller): Called,
+    new: Result<Json<NewTopic>, JsonRejection>,
+) -> Result<(StatusCode, Json<TopicInfo>), Failed> {
+    let Json(NewTopic { name, partitions, settings }) = new?;
+    context.node.authorizer().authorize(&caller, Action::Create, Resource::topic(&name))?;
+    context.node.create_topic(&name, partitions, settings.into_iter().collect(), false).await?;
+    Ok((StatusCode::CREATED, describe(&context, name, &Page::default()).await?))
+}
+
+async fn change_topic(
+    State(context): Shared,
+    Path(name): Path<String>,
+    change: Result<Json<TopicChange>, JsonRejection>,
+) -> Answer<TopicInfo> {
+    let Json(TopicChange { partitions, settings }) = change?;
+    let settings: Vec<_> = settings.into_iter().collect();
+    let has = context.node.meta().read(|state| state.topic(&name).map(|topic| topic.partitions));
+    let partitions = partitions.filter(|partitions| Some(*partitions) != has || settings.is_empty());
+    // If one of them is refused, nothing is changed.
+    if let Some(partitions) = partitions {
+        context.node.add_partitions(&name, partitions, true).await?;
+    }
+    if !settings.is_empty() {
+        context.node.set_topic(&name, settings, false).await?;
+    }
+    if let Some(partitions) = partitions {
+        context.node.add_partitions(&name, partitions, false).await?;
+    }
+    describe(&context, name, &Page::default()).await
+}
+
+async fn delete_topic(State(context): Shared, Path(name): Path<String>) -> Result<StatusCode, Failed> {
+    context.node.delete_topic(&name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn trim(
+    State(context): Shared,
+    Path(name): Path<String>,
+    trim: Result<Json<Trim>, JsonRejection>,
+) -> Answer<Trimmed> {
+    let Json(Trim { partition, before }) = trim?;
+    let number = i32::try_from(partition).unwrap_or(i32::MAX);
+    let start_offset = context.node.trim(&name, number, before.unwrap_or(-1)).await?;
+    Ok(Json(Trimmed { partition, start_offset }))
+}
+
+/// How far a group has read, with what is left.
+async fn offsets(context: &Context, topics: &[(String, Topic)], group: &ConsumerGroup) -> Vec<GroupOffset> {
+    let offset = async |(&(id, partition), committed): (&(u32, u32), &CommittedOffset)| {
+        let (name, topic) = topics.iter().find(|(_, topic)| topic.id == id)?;
+        let next = context
+            .node
+            .router()
+            .describe(topic, partition)
+            .await
+            .map_or(committed.offset, |seen| seen.next_offset);
+        Some(GroupOffset {
+            topic: name.clone(),
+            partition,
+            offset: committed.offset,
+            lag: u64::try_from(next.saturating_sub(committed.offset)).unwrap_or(0),
+        })
+    };
+    join_all(group.offsets.iter().map(offset)).await.into_iter().flatten().collect()
+}
+
+async fn groups(State(context): Shared, Extension(caller): Called) -> Json<Groups> {
+    let mut groups = context.node.groups().look_at_all();
+    groups.retain(|(name, ..)| {
+        context.node.authorizer().permits(&caller, Action::Describe, Resource::group(name))
+    });
+    let topics = topics_for(&context, &caller);
+    let groups = groups.into_iter().map(async |(name, group, state)| GroupSummary {
+        state: state.to_string(),
+        members: group.generation.members.len() as u32,
+        lag: offsets(&context, &topics, &group).await.iter().map(|offset| offset.lag).sum(),
+        name,
+    });
+    Json(Groups { groups: join_all(groups).await })
+}
+
+async fn group(
+    State(context): Shared,
+    Extension(caller): Called,
+    Path(name): Path<String>,
+) -> Answer<GroupInfo> {
+    let found = context.node.groups().look(&name);
+    let (group, state) = found.ok_or_else(|| MetaError::Refused(Refused::NoGroup(name.clone())))?;
+    let members = group.generation.members.iter().map(|member| MemberInfo {
+        id: member.id.clone(),
+        client_id: member.client_id.clone(),
+        host: member.host.trim_start_matches('/').to_string(),
+        partitions: decode_said::<ConsumerProtocolAssignment>(member.assignment.clone().into())
+            .assigned_partitions
+            .iter()
+            .flat_map(|of_topic| {
+                of_topic.partitions.iter().map(|partition| format!("{}/{partition}", of_topic.topic))
+            })
+            .collect(),
+    });
+    Ok(Json(GroupInfo {
+        state: state.to_string(),
+        members: members.collect(),
+        offsets: offsets(&context, &topics_for(&context, &caller), &group).await,
+        name,
+    }))
+}
+
+async fn change_group(
+    State(context): Shared,
+    Extension(caller): Called,
+    Path(name): Path<String>,
+    change: Result<Json<GroupChange>, JsonRejection>,
+) -> Answer<GroupInfo> {
+    let Json(GroupChange { offsets }) = change?;
+    for offset in &offsets {
+        context.node.authorizer().authorize(&caller, Action::Consume, Resource::topic(&offset.topic))?;
+    }
+    let topics: BTreeSet<&String> = offsets.iter().map(|offset| &offset.topic).collect();
+    let event = serde_json::json!({"event": "group.reset", "group": name, "topics": topics});
+    let known: BTreeMap<String, Topic> = context.node.replicas().topics().into_iter().collect();
+    let offsets =
+        offsets.into_iter().map(|GroupOffset { topic, partition, offset, .. }| match known.get(&topic) {
+            Some(found) if partition < found.partitions => {
+                let offset = CommittedOffset { offset, leader_epoch: -1, metadata: String::new() };
+                Ok((found.id, partition, offset))
+            }
+            Some(found) => {
+                let (partitions, partition) = (found.partitions, partition as i32);
+                Err(TopicFault::Partition(PartitionFault::NoPartition { topic, partition, partitions }))
+            }
+            None => Err(TopicFault::Meta(MetaError::Refused(Refused::NoTopic(topic)))),
+        });
+    let offsets = offsets.collect::<Result<_, _>>()?;
+    let time_ms = context.node.now_ms();
+    let command = MetaCommand::CommitOffsets { group: name.clone(), generation: None, time_ms, offsets };
+    match context.node.meta().write_with_event(&command, event).await {
+        Err(MetaError::Refused(Refused::Generation { .. })) => {
+            return Err(MetaError::Refused(Refused::GroupInUse(name)).into());
+        }
+        other => other?,
+    };
+    group(State(context), Extension(caller), Path(name)).await
+}
+
+async fn delete_group(State(context): Shared, Path(name): Path<String>) -> Result<StatusCode, Failed> {
+    context.node.admin().delete_group(&name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

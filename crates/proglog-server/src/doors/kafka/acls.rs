@@ -1,0 +1,212 @@
+//! Rules, in the words of Kafka. It has none for namespaces, so their rules are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proglog_kafka::protocol::ErrorCode;
+use proglog_kafka::protocol::access::{
+    AclCreation, AclCreationResult, AclDescription, CreateAclsRequest, CreateAclsResponse,
+    DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
+    DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
+};
+use proglog_node::access::{Action, Resource, ResourceKind, Rule};
+use proglog_node::meta::AccessChange;
+
+use super::Context;
+use super::faults::{Because, Coded, Failure};
+
+/// In a filter, any value of a field.
+const ANY: i8 = 1;
+/// How a name is meant. `MATCH` asks for all rules that are about it.
+const MATCH: i8 = 2;
+const LITERAL: i8 = 3;
+const PREFIXED: i8 = 4;
+const DENY: i8 = 2;
+const ALLOW: i8 = 3;
+const KINDS: [(ResourceKind, i8); 3] =
+    [(ResourceKind::Topic, 2), (ResourceKind::Group, 3), (ResourceKind::Cluster, 4)];
+const ACTIONS: [(Action, i8); 7] = [
+    (Action::Admin, 2),
+    (Action::Consume, 3),
+    (Action::Produce, 4),
+    (Action::Create, 5),
+    (Action::Delete, 6),
+    (Action::Alter, 7),
+    (Action::Describe, 8),
+];
+
+/// Kafka's operations on settings, and those on the cluster that need no rule of their own here.
+const CREATE: i8 = 5;
+const CLUSTER_ACTION: i8 = 9;
+const DESCRIBE_CONFIGS: i8 = 10;
+const ALTER_CONFIGS: i8 = 11;
+const IDEMPOTENT_WRITE: i8 = 12;
+
+impl Context {
+    /// What the client may do, with a bit for each of Kafka's operations, if it has asked for that.
+    pub(super) fn operations(&self, is_asked: bool, resource: Resource<'_>) -> i32 {
+        if !is_asked {
+            return i32::MIN;
+        }
+        let own = ACTIONS
+            .into_iter()
+            .filter(|(action, _)| *action != Action::Admin && resource.0.actions().contains(action));
+        let implied: &[(Action, i8)] = match resource.0 {
+            ResourceKind::Topic => &[(Action::Describe, DESCRIBE_CONFIGS), (Action::Alter, ALTER_CONFIGS)],
+            ResourceKind::Group => &[DESCRIBE_CONFIGS, ALTER_CONFIGS].map(|bit| (Action::Admin, bit)),
+            _ => &[CREATE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE]
+                .map(|bit| (Action::Admin, bit)),
+        };
+        let allowed = own
+            .chain(implied.iter().copied())
+            .filter(|(action, _)| self.node.authorizer().permits(&self.caller, *action, resource));
+        allowed.fold(0, |bits, (_, bit)| bits | 1 << bit)
+    }
+}
+
+fn to_kafka(rule: &Rule) -> Option<AclCreation> {
+    let (name, pattern_type) = match rule.stem() {
+        _ if rule.kind == ResourceKind::Cluster => ("kafka-cluster", LITERAL),
+        "" => ("*", LITERAL),
+        stem => (stem, if stem == rule.pattern { LITERAL } else { PREFIXED }),
+    };
+    Some(AclCreation {
+        resource_type: KINDS.iter().find(|(kind, _)| *kind == rule.kind)?.1,
+        resource_name: name.to_string(),
+        pattern_type,
+        principal: format!("User:{}", rule.principal),
+        host: "*".to_string(),
+        operation: ACTIONS.iter().find(|(action, _)| *action == rule.action)?.1,
+        permission_type: if rule.denies { DENY } else { ALLOW },
+    })
+}
+
+fn from_kafka(acl: &AclCreation) -> Result<Rule, String> {
+    const POSSIBLE: &str = "rules are for User:NAME on all hosts, about a topic, a group or the cluster, and for READ, WRITE, CREATE, DELETE, ALTER, \
+        DESCRIBE or ALL; ALTER and DESCRIBE cover configs, and idempotent writes need no rule";
+    let (kind, _) = KINDS.iter().find(|(_, code)| *code == acl.resource_type).ok_or(POSSIBLE)?;
+    let (action, _) = ACTIONS.iter().find(|(_, code)| *code == acl.operation).ok_or(POSSIBLE)?;
+    let name = if *kind == ResourceKind::Cluster { "" } else { &acl.resource_name };
+    let resource =
+        format!("{}{}", Resource(*kind, name), if acl.pattern_type == PREFIXED { "*" } else { "" });
+    let rules = Rule::parse(&acl.principal, &resource, &action.to_string(), acl.permission_type == DENY);
+    // Only a rule that means exactly what was asked.
+    let rule =
+        rules.map_err(|fault| fault.to_string())?.pop().filter(|rule| to_kafka(rule).as_ref() == Some(acl));
+    rule.ok_or_else(|| POSSIBLE.to_string())
+}
+
+/// The rules that a filter asks for.
+fn matching(context: &Context, filter: &DescribeAclsRequest) -> Vec<(Rule, AclCreation)> {
+    let is_code = |wanted: i8, found: i8| wanted == ANY || wanted == found;
+    let is_text =
+        |wanted: &Option<String>, found: &str| wanted.as_deref().is_none_or(|wanted| wanted == found);
+    let is_wanted = |(rule, acl): &(Rule, AclCreation)| {
+        let has_name = is_text(&filter.resource_name, &acl.resource_name);
+        let is_about = match filter.pattern_type {
+            MATCH => has_name || filter.resource_name.as_deref().is_some_and(|name| rule.names(name)),
+            wanted => has_name && is_code(wanted, acl.pattern_type),
+        };
+        is_about
+            && is_code(filter.resource_type, acl.resource_type)
+            && is_code(filter.operation, acl.operation)
+            && is_code(filter.permission_type, acl.permission_type)
+            && is_text(&filter.principal, &acl.principal)
+            && is_text(&filter.host, &acl.host)
+    };
+    context.node.meta().read(|state| {
+        state
+            .access()
+            .listed()
+            .filter_map(|(rule, _)| Some((rule.clone(), to_kafka(rule)?)))
+            .filter(is_wanted)
+            .collect()
+    })
+}
+
+async fn change(context: &Context, add: BTreeSet<Rule>, remove: BTreeSet<Rule>) -> (i16, Option<String>) {
+    if add.is_empty() && remove.is_empty() {
+        return (ErrorCode::NONE.0, None);
+    }
+    let by = context.caller.principal.clone();
+    let changed =
+        context.node.authorizer().change_access(AccessChange::ChangeRules { by, add, remove }).await;
+    Failure::fields(&changed.map_err(|error| error.code().because(error)))
+}
+
+/// Shows rules.
+pub(super) async fn describe(context: &Context, filter: DescribeAclsRequest) -> DescribeAclsResponse {
+    if let Err(code) = context.may(Action::Admin, Resource::CLUSTER) {
+        return DescribeAclsResponse { error_code: code.0, ..DescribeAclsResponse::default() };
+    }
+    let mut resources = BTreeMap::<_, Vec<AclDescription>>::new();
+    for (_, acl) in matching(context, &filter) {
+        let AclCreation {
+            resource_type,
+            resource_name,
+            pattern_type,
+            principal,
+            host,
+            operation,
+            permission_type,
+        } = acl;
+        let acls = resources.entry((resource_type, resource_name, pattern_type)).or_default();
+        acls.push(AclDescription { principal, host, operation, permission_type });
+    }
+    let resource = |((resource_type, resource_name, pattern_type), acls)| DescribeAclsResource {
+        resource_type,
+        resource_name,
+        pattern_type,
+        acls,
+    };
+    DescribeAclsResponse {
+        resources: resources.into_iter().map(resource).collect(),
+        ..DescribeAclsResponse::default()
+    }
+}
+
+/// Adds rules.
+pub(super) async fn create(context: &Context, request: CreateAclsRequest) -> CreateAclsResponse {
+    let allowed = context.may(Action::Admin, Resource::CLUSTER);
+    let read = |acl| {
+        allowed.map_err(|code| (code.0, None))?;
+        from_kafka(acl).map_err(|reason| (ErrorCode::INVALID_REQUEST.0, Some(reason)))
+    };
+    let rules: Vec<Result<Rule, _>> = request.creations.iter().map(read).collect();
+    let added = change(context, rules.iter().flatten().cloned().collect(), BTreeSet::new()).await;
+    let results = rules.into_iter().map(|rule| {
+        let (error_code, error_message) = rule.err().unwrap_or_else(|| added.clone());
+        AclCreationResult { error_code, error_message }
+    });
+    CreateAclsResponse { throttle_time_ms: 0, results: results.collect() }
+}
+
+/// Removes rules.
+pub(super) async fn delete(context: &Context, request: DeleteAclsRequest) -> DeleteAclsResponse {
+    let allowed = context.may(Action::Admin, Resource::CLUSTER);
+    let mut filter_results = Vec::with_capacity(request.filters.len());
+    for filter in request.filters {
+        if let Err(code) = allowed {
+            filter_results.push(DeleteAclsFilterResult { error_code: code.0, ..Default::default() });
+            continue;
+        }
+        let (rules, acls): (_, Vec<_>) = matching(context, &filter).into_iter().unzip();
+        let (error_code, error_message) = change(context, BTreeSet::new(), rules).await;
+        let removed =
+            acls.into_iter().filter(|_| error_code == ErrorCode::NONE.0).map(|acl| DeleteAclsMatchingAcl {
+                resource_type: acl.resource_type,
+                resource_name: acl.resource_name,
+                pattern_type: acl.pattern_type,
+                principal: acl.principal,
+                host: acl.host,
+                operation: acl.operation,
+                permission_type: acl.permission_type,
+                ..DeleteAclsMatchingAcl::default()
+            });
+        filter_results.push(DeleteAclsFilterResult {
+            error_code,
+            error_message,
+            matching_acls: removed.collect(),
+        });
+    }
+    DeleteAclsResponse { throttle_time_ms: 0, filter_results }
+}

@@ -1,0 +1,212 @@
+//! How far groups have read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proglog_kafka::protocol::ErrorCode;
+use proglog_kafka::protocol::groups::{
+    OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+    OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponseGroup,
+    OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+};
+use proglog_node::access::{Action, Resource};
+use proglog_node::groups::{CONSUMER, Caller, subscribed_topics};
+use proglog_node::meta::{CommittedOffset, MetaCommand, MetaState};
+
+use super::faults::{Coded, code_of};
+use super::groups::{ID_BYTES_MAX, check_group};
+use super::repeats::once;
+use super::{Asked, Context};
+
+/// The longest text that can be kept with an offset, in the letters of Java, as in Kafka.
+const METADATA_LETTERS_MAX: usize = 4096;
+
+/// The id and the partitions of a topic that the client may read.
+fn consumed(context: &Context, name: &str) -> Result<(u32, u32), ErrorCode> {
+    context.may(Action::Consume, Resource::topic(name))?;
+    let found = context.node.meta().read(|state| state.topic(name).map(|topic| (topic.id, topic.partitions)));
+    found.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+}
+
+/// Notes how far a group has read.
+pub(super) async fn commit(context: &Context, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    let (mut offsets, mut refused) = (Vec::new(), BTreeMap::new());
+    let is_member = context.may(Action::Consume, Resource::group(&request.group_id));
+    for (at, topic) in request.topics.iter().enumerate() {
+        let known = is_member.and_then(|()| consumed(context, &topic.name));
+        for partition in &topic.partitions {
+            let index = partition.partition_index;
+            let metadata = partition.committed_metadata.clone().unwrap_or_default();
+            let code = match known {
+                Ok((_, partitions)) if !(0..partitions as i32).contains(&index) => {
+                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                }
+                Ok(_) if metadata.encode_utf16().count() > METADATA_LETTERS_MAX => {
+                    ErrorCode::OFFSET_METADATA_TOO_LARGE
+                }
+                Ok((id, _)) => {
+                    let offset = CommittedOffset {
+                        offset: partition.committed_offset,
+                        leader_epoch: partition.committed_leader_epoch,
+                        metadata,
+                    };
+                    offsets.push((id, index as u32, offset));
+                    continue;
+                }
+                Err(code) => code,
+            };
+            refused.insert((at, index), code.0);
+        }
+    }
+    let caller = Caller {
+        member_id: &request.member_id,
+        instance_id: request.group_instance_id.as_deref(),
+        generation: request.generation_id,
+    };
+    let code = match offsets.is_empty() {
+        _ if request.group_id.len() > ID_BYTES_MAX => ErrorCode::INVALID_GROUP_ID.0,
+        true => ErrorCode::NONE.0,
+        false => code_of(&context.node.groups().commit(&request.group_id, &caller, offsets).await),
+    };
+    let topics = request.topics.into_iter().enumerate().map(|(at, topic)| {
+        let partitions = topic.partitions.iter().map(|partition| OffsetCommitResponsePartition {
+            partition_index: partition.partition_index,
+            error_code: *refused.get(&(at, partition.partition_index)).unwrap_or(&code),
+        });
+        OffsetCommitResponseTopic { partitions: partitions.collect(), name: topic.name }
+    });
+    OffsetCommitResponse {
+        throttle_time_ms: 0,
+        topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(),
+    }
+}
+
+/// How far groups have read.
+pub(super) async fn committed(
+    context: &Context,
+    asked: &Asked,
+    request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    // Only the coordinator knows the last commit.
+    let confirmed = context.node.groups().confirm().await.map_err(|fault| fault.code());
+    let read = |group_id: &str, wanted: Option<_>| {
+        let allowed = context.may(Action::Describe, Resource::group(group_id)).and(confirmed);
+        let are_named = wanted.is_some();
+        let mut topics = context.node.meta().read(|state| offsets_of(state, group_id, wanted));
+        topics.retain(|topic| are_named || allowed.is_ok() && context.sees(Resource::topic(&topic.name)));
+        for topic in &mut topics {
+            let Err(code) =
+                allowed.and_then(|()| context.may(Action::Describe, Resource::topic(&topic.name)))
+            else {
+                continue;
+            };
+            for partition in &mut topic.partitions {
+                (partition.error_code, partition.metadata) = (code.0, Some(String::new()));
+                (partition.committed_offset, partition.committed_leader_epoch) = (-1, -1);
+            }
+        }
+        (topics, allowed.err().unwrap_or(ErrorCode::NONE).0)
+    };
+    if asked.version < 8 {
+        let (topics, error_code) = read(&request.group_id, request.topics);
+        return OffsetFetchResponse { topics, error_code, ..OffsetFetchResponse::default() };
+    }
+    let groups = once(request.groups, |group| group.group_id.clone()).into_iter().map(|group| {
+        let (topics, error_code) = read(&group.group_id, group.topics);
+        OffsetFetchResponseGroup { group_id: group.group_id, topics, error_code }
+    });
+    OffsetFetchResponse { groups: groups.collect(), ..OffsetFetchResponse::default() }
+}
+
+/// The offsets that a group has committed: for some partitions, or all that it has.
+fn offsets_of(
+    state: &MetaState,
+    group_id: &str,
+    wanted: Option<Vec<OffsetFetchRequestTopic>>,
+) -> Vec<OffsetFetchResponseTopic> {
+    let none = BTreeMap::new();
+    let offsets = state.group(group_id).map_or(&none, |group| &group.offsets);
+    let wanted = wanted.unwrap_or_else(|| {
+        let of_topic = |id: u32| offsets.range((id, 0)..=(id, u32::MAX)).map(|((_, index), _)| *index as i32);
+        let topics = state.topics().map(|(name, topic)| OffsetFetchRequestTopic {
+            name: name.to_string(),
+            partition_indexes: of_topic(topic.id).collect(),
+        });
+        topics.filter(|topic| !topic.partition_indexes.is_empty()).collect()
+    });
+    let partition = |id: Option<u32>, index: i32| {
+        let offset = id.and_then(|id| offsets.get(&(id, index as u32)));
+        OffsetFetchResponsePartition {
+            partition_index: index,
+            committed_offset: offset.map_or(-1, |offset| offset.offset),
+            committed_leader_epoch: offset.map_or(-1, |offset| offset.leader_epoch),
+            metadata: Some(offset.map_or(String::new(), |offset| offset.metadata.clone())),
+            error_code: ErrorCode::NONE.0,
+        }
+    };
+    // Each once, since a text can go with an offset. Some clients name a topic more than once, with other partitions.
+    let mut seen = BTreeMap::<String, BTreeSet<i32>>::new();
+    let topics = wanted.into_iter().map(|topic| {
+        let id = state.topic(&topic.name).map(|topic| topic.id);
+        // By name: whether there is such a topic may be a secret.
+        let seen = seen.entry(topic.name.clone()).or_default();
+        let indexes = topic.partition_indexes.into_iter().filter(|index| seen.insert(*index));
+        OffsetFetchResponseTopic {
+            partitions: indexes.map(|index| partition(id, index)).collect(),
+            name: topic.name,
+        }
+    });
+    topics.collect()
+}
+
+/// Forgets how far a group has read some partitions, unless its members read them.
+pub(super) async fn delete(context: &Context, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
+    match delete_unread(context, request).await {
+        Ok(topics) => OffsetDeleteResponse { topics, ..OffsetDeleteResponse::default() },
+        Err(ErrorCode(error_code)) => OffsetDeleteResponse { error_code, ..OffsetDeleteResponse::default() },
+    }
+}
+
+async fn delete_unread(
+    context: &Context,
+    request: OffsetDeleteRequest,
+) -> Result<Vec<OffsetDeleteResponseTopic>, ErrorCode> {
+    check_group(context, Action::Delete, &request.group_id)?;
+    let (group, _) = context.node.groups().look(&request.group_id).unwrap_or_default();
+    let (members, kind) = (group.generation.members, group.generation.protocol_type);
+    if !members.is_empty() && kind != CONSUMER {
+        return Err(ErrorCode::NON_EMPTY_GROUP);
+    }
+    // A member that does not say may read any topic.
+    let read: Option<Vec<_>> =
+        members.iter().map(|member| subscribed_topics(&kind, &member.metadata)).collect();
+    let read: Option<BTreeSet<String>> = read.map(|read| read.into_iter().flatten().collect());
+    let (mut topics, mut partitions) = (Vec::new(), Vec::new());
+    for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
+        let known = consumed(context, &topic.name);
+        let answers = topic.partitions.iter().map(|partition| {
+            let partition_index = partition.partition_index;
+            let ErrorCode(error_code) = match known {
+                Err(code) => code,
+                Ok((_, count)) if !(0..count as i32).contains(&partition_index) => {
+                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                }
+                Ok(_) if read.as_ref().is_none_or(|read| read.contains(&topic.name)) => {
+                    ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC
+                }
+                Ok((id, _)) => {
+                    partitions.push((id, partition_index as u32));
+                    ErrorCode::NONE
+                }
+            };
+            OffsetDeleteResponsePartition { partition_index, error_code }
+        });
+        topics.push(OffsetDeleteResponseTopic { partitions: answers.collect(), name: topic.name });
+    }
+    // The meta log may not know a group whose first members are joining.
+    if !partitions.is_empty() || members.is_empty() {
+        let command = MetaCommand::DeleteOffsets { group: request.group_id, partitions };
+        context.node.meta().write(&command).await.map_err(|error| error.code())?;
+    }
+    Ok(topics)
+}

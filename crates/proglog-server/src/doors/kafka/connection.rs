@@ -1,0 +1,253 @@
+//! One connection: requests take effect and are answered in their order, and several may be on their way.
+//!
+//! Batches go into their logs when they are read. Any other request acts when all before it are answered, and later batches wait for that.
+
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::FutureExt;
+use proglog_kafka::protocol::records::ProduceRequest;
+use proglog_kafka::protocol::{PLAIN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, Request};
+use proglog_replication::metrics::{Door, Metrics};
+use proglog_wire::socket::BoxStream;
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::login::Login;
+use super::requests::begin;
+use super::{Answer, Context, Response};
+use crate::doors::budget::{Budget, Taken};
+use crate::doors::context::stopping;
+use crate::doors::lobby::Seat;
+use crate::doors::receive::{FREE_BYTES, NotReceived, receive};
+
+/// Requests of one connection that wait for their answers.
+const ON_THEIR_WAY_MAX: usize = 64;
+/// A connection without requests is closed after this time, as in Kafka.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+/// The longest request of a stranger that is not logging in. Its answer can be many times as long.
+const STRANGER_BYTES_MAX: usize = 2 << 10;
+/// If others need the memory of its answer, a client must take some of it within this time.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// What was begun is answered within this time after the client has closed its side.
+const LAST_ANSWERS_TIME: Duration = Duration::from_secs(10);
+/// What is read at once; larger requests are read into their own memory.
+const INBOX_BYTES: usize = 8 << 10;
+
+/// Why a connection was ended from this side.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::doors) enum Ended {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Refused(#[from] super::Refused),
+    #[error("the client sends a request of {0} bytes, which is over the limit")]
+    TooLarge(usize),
+    #[error(transparent)]
+    NotReceived(#[from] NotReceived),
+    #[error("the client reads too slowly")]
+    Slow,
+}
+
+impl Ended {
+    fn count(&self, metrics: &Metrics) {
+        let reason = match self {
+            Ended::Io(_) | Ended::NotReceived(NotReceived::Io(_)) => return,
+            Ended::Refused(super::Refused::Meta(_)) => return,
+            Ended::Slow | Ended::NotReceived(NotReceived::Slow) => &metrics.refused.slow,
+            Ended::Refused(super::Refused::Busy) | Ended::NotReceived(NotReceived::Busy) => {
+                &metrics.refused.busy
+            }
+            Ended::Refused(_) | Ended::TooLarge(_) => &metrics.refused.invalid,
+        };
+        reason.inc();
+    }
+}
+
+/// Serves a connection until the client ends it, or the server stops. What was begun is answered then.
+pub(in crate::doors) async fn serve(context: Context, seat: &Seat, stream: BoxStream) -> Result<(), Ended> {
+    let (reader, writer) = tokio::io::split(stream);
+    let (begun, answers) = mpsc::channel(ON_THEIR_WAY_MAX);
+    let budget = context.budget.clone();
+    let requests = Requests { reader, inbox: BytesMut::new(), acting: None };
+    let metrics = Arc::clone(context.node.metrics());
+    let writing = write_answers(writer, answers, &budget, &metrics);
+    tokio::pin!(writing);
+    let read = tokio::select! {
+        written = &mut writing => return written.inspect_err(|ended| ended.count(&metrics)),
+        read = read_requests(context, seat, requests, begun) => read,
+    };
+    // Also if a later request was none: who does not hear of a batch sends it again.
+    let written = timeout(LAST_ANSWERS_TIME, writing).await.unwrap_or(Err(Ended::Slow));
+    read.and(written).inspect_err(|ended| ended.count(&metrics))
+}
+
+/// Reads requests, and begins each before the next one is read.
+async fn read_requests(
+    mut context: Context,
+    seat: &Seat,
+    mut requests: Requests,
+    begun: mpsc::Sender<Response>,
+) -> Result<(), Ended> {
+    let mut stop = context.stop.clone();
+    let mut login = Login::default();
+    let mut is_known = false;
+    while !login.has_failed {
+        is_known = is_known || context.node.authorizer().verify(&context.caller).is_ok();
+        // A stranger gets no memory of the budget, and no queue of requests.
+        let bytes_max = match is_known {
+            true => REQUEST_BYTES_MAX,
+            false if begun.reserve_many(ON_THEIR_WAY_MAX).await.is_err() => break,
+            false if login.has_begun() => FREE_BYTES,
+            false => STRANGER_BYTES_MAX,
+        };
+        // One that was sent in part when the server stops was not begun.
+        let next = tokio::select! {
+            next = requests.next(&context.budget, bytes_max) => next?,
+            () = stopping(&mut stop) => None,
+        };
+        let Some((request, taken)) = next else { return Ok(()) };
+        let mut taken = Some(taken);
+        let acting = (!request.starts_with(&ProduceRequest::API.key.to_be_bytes())).then(|| {
+            let (acting, acted) = oneshot::channel();
+            requests.acting = Some(acted);
+            acting
+        });
+        let checking = seat.guessing.try_lock();
+        let answered = login.take(&mut context, &request).await?;
+        if seat.is_stranger() && context.node.authorizer().verify(&context.caller).is_ok() {
+            seat.admit();
+        }
+        drop(checking);
+        let response: Response = match answered {
+            Some(frame) => Box::pin(async { Ok(Some(frame.into())) }),
+            // Its state is large, and an idle connection should not have room for it.
+            None => Box::pin(begin(&context, request, &mut taken)).await?,
+        };
+        // In one box: the queue has room for 32, also while the connection is idle.
+        let response = match (taken, acting) {
+            (None, None) => response,
+            held => Box::pin(response.inspect(|_| drop(held))),
+        };
+        if begun.send(response).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Writes answers in the order of their requests.
+async fn write_answers(
+    mut writer: WriteHalf<BoxStream>,
+    mut answers: mpsc::Receiver<Response>,
+    budget: &Budget,
+    metrics: &Metrics,
+) -> Result<(), Ended> {
+    let mut next = next_answer(&mut answers).await;
+    while let Some(answer) = next? {
+        metrics.door(Door::Kafka).sent_bytes.inc_by(answer.frame.remaining() as u64);
+        // The next answer is made while this one is being sent, and not before: it would hold memory as long as this one waits.
+        let making = async { Ok(next_answer(&mut answers).await) };
+        ((), next) = tokio::try_join!(write(&mut writer, answer, budget), making)?;
+    }
+    Ok(())
+}
+
+/// The answer to the next request that wants one. `None` if there are no more.
+async fn next_answer(answers: &mut mpsc::Receiver<Response>) -> Result<Option<Answer>, Ended> {
+    while let Some(response) = answers.recv().await {
+        if let Some(answer) = response.await? {
+            return Ok(Some(answer));
+        }
+    }
+    Ok(None)
+}
+
+async fn write(writer: &mut WriteHalf<BoxStream>, mut answer: Answer, budget: &Budget) -> Result<(), Ended> {
+    let (frame, mut paused) = (&mut answer.frame, Duration::ZERO);
+    loop {
+        let written = match frame.has_remaining() {
+            true => timeout(PAUSE_MAX, writer.write_buf(frame)).await,
+            false => match timeout(PAUSE_MAX, writer.flush()).await {
+                Ok(flushed) => return Ok(flushed?),
+                Err(late) => Err(late),
+            },
+        };
+        match written.ok().transpose()? {
+            Some(0) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
+            Some(_) => paused = Duration::ZERO,
+            None => paused += PAUSE_MAX,
+        }
+        // The requests after this one hold memory, too.
+        let is_needed = || budget.is_short() || budget.is_crowded();
+        if paused >= IDLE_MAX || paused >= PAUSE_MAX && is_needed() {
+            return Err(Ended::Slow);
+        }
+    }
+}
+
+/// The requests of a connection, each after its length.
+struct Requests {
+    reader: ReadHalf<BoxStream>,
+    /// What was read and is not part of an earlier request. Without any, it has no memory.
+    inbox: BytesMut,
+    /// It closes when the last request that brings no records has had its effect.
+    acting: Option<oneshot::Receiver<()>>,
+}
+
+impl Requests {
+    /// The next request. `None` if the client has closed its side, or is silent for so long that it is gone.
+    async fn next(&mut self, budget: &Budget, bytes_max: usize) -> Result<Option<(Bytes, Taken)>, Ended> {
+        match timeout(IDLE_MAX, self.next_length()).await.unwrap_or(Ok(None)) {
+            Ok(Some(length)) if length > bytes_max => Err(Ended::TooLarge(length)),
+            Ok(Some(length)) => self.body(length, budget).await.map(Some),
+            Ok(None) | Err(Ended::Io(_)) => Ok(None),
+            Err(ended) => Err(ended),
+        }
+    }
+
+    /// The length of the next request. `None` at the end of the connection.
+    async fn next_length(&mut self) -> Result<Option<usize>, Ended> {
+        // Enough for the length and the kind of request.
+        while self.inbox.len() < 6 {
+            if self.inbox.is_empty() {
+                // While it is silent, a connection takes no buffer.
+                self.inbox = BytesMut::new();
+            }
+            let reading = poll_fn(|context| {
+                let mut bytes = [MaybeUninit::uninit(); INBOX_BYTES];
+                let mut read = ReadBuf::uninit(&mut bytes);
+                let polled = Pin::new(&mut self.reader).poll_read(context, &mut read);
+                self.inbox.extend_from_slice(read.filled());
+                polled.map_ok(|()| read.filled().len())
+            });
+            if reading.await? == 0 {
+                return match self.inbox.is_empty() {
+                    true => Ok(None),
+                    false => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                };
+            }
+        }
+        let length = self.inbox.get_u32() as usize;
+        let kind = i16::from_be_bytes([self.inbox[0], self.inbox[1]]);
+        let has_records = kind == ProduceRequest::API.key;
+        // Before its body is read, so that it holds no memory meanwhile.
+        if let Some(acting) = self.acting.take_if(|_| has_records) {
+            let _closed = acting.await;
+        }
+        let limit = if has_records { REQUEST_BYTES_MAX } else { PLAIN_REQUEST_BYTES_MAX };
+        if length > limit { Err(Ended::TooLarge(length)) } else { Ok(Some(length)) }
+    }
+
+    /// The bytes of the next request, in memory of their own: then a batch in it gets its offset without a copy.
+    async fn body(&mut self, length: usize, budget: &Budget) -> Result<(Bytes, Taken), Ended> {
+        let first = self.inbox.split_to(length.min(self.inbox.len()));
+        Ok(receive(&mut self.reader, &first, length, budget).await?)
+    }
+}

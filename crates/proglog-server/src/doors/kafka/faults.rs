@@ -1,0 +1,207 @@
+//! Which error of ours is which of Kafka's. Clients decide by it whether they try again.
+
+use proglog_kafka::protocol::ErrorCode;
+use proglog_node::groups::GroupFault;
+use proglog_node::meta::{MetaError, Refused};
+use proglog_node::node::{AppendFault, NotAppended, PartitionFault, TopicFault};
+use proglog_partition::partition::{FetchError, ProduceError, Refusal};
+use proglog_replication::raft::WriteError;
+use proglog_wire::batch::{BadRecord, BatchFault, Rejected};
+
+/// An error of ours that has a number in Kafka's protocol.
+pub(super) trait Coded {
+    fn code(&self) -> ErrorCode;
+}
+
+impl Coded for PartitionFault {
+    fn code(&self) -> ErrorCode {
+        match self {
+            PartitionFault::NoTopic(_) | PartitionFault::NoPartition { .. } => {
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+            }
+            PartitionFault::Opening
+            | PartitionFault::NotKnownYet
+            | PartitionFault::Stopping
+            | PartitionFault::Elsewhere
+            | PartitionFault::NoLeader => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            PartitionFault::Failed(_) => ErrorCode::KAFKA_STORAGE_ERROR,
+        }
+    }
+}
+
+impl Coded for WriteError {
+    fn code(&self) -> ErrorCode {
+        match self {
+            // An idempotent producer repeats the batch, and gets the offset that it has.
+            WriteError::NotLeader { .. } | WriteError::Unknown => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            WriteError::Stopped(_) => ErrorCode::KAFKA_STORAGE_ERROR,
+        }
+    }
+}
+
+impl Coded for BatchFault {
+    fn code(&self) -> ErrorCode {
+        match self {
+            // Producers send it again.
+            BatchFault::Checksum { .. } | BatchFault::Length { .. } | BatchFault::Magic(2..) => {
+                ErrorCode::CORRUPT_MESSAGE
+            }
+            BatchFault::Transactional => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+            BatchFault::OverLimit { .. } => ErrorCode::MESSAGE_TOO_LARGE,
+            _ => ErrorCode::INVALID_RECORD,
+        }
+    }
+}
+
+impl Coded for AppendFault {
+    fn code(&self) -> ErrorCode {
+        match self {
+            AppendFault::Partition(fault) => fault.code(),
+            AppendFault::Refused(_) => ErrorCode::INVALID_RECORD,
+            AppendFault::TooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
+            AppendFault::Timestamp { .. } => ErrorCode::INVALID_TIMESTAMP,
+            AppendFault::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
+            AppendFault::Produce(ProduceError::Batch(fault)) => fault.code(),
+            AppendFault::Produce(ProduceError::Write(error)) => error.code(),
+            AppendFault::Produce(ProduceError::Refused(refusal)) => match refusal {
+                Refusal::Fenced { .. } => ErrorCode::INVALID_PRODUCER_EPOCH,
+                Refusal::Gap { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+                Refusal::Old { .. } => ErrorCode::DUPLICATE_SEQUENCE_NUMBER,
+            },
+        }
+    }
+}
+
+impl Coded for NotAppended {
+    fn code(&self) -> ErrorCode {
+        let is_of_time =
+            |(_, bad): &(u32, BadRecord)| matches!(bad, BadRecord::Ahead { .. } | BadRecord::Behind { .. });
+        match self {
+            NotAppended::Fault(fault) => fault.code(),
+            NotAppended::Rejected(Rejected::Batch(fault)) => fault.code(),
+            NotAppended::Rejected(Rejected::Records(bad)) if bad.iter().any(is_of_time) => {
+                ErrorCode::INVALID_TIMESTAMP
+            }
+            NotAppended::Rejected(Rejected::Records(_)) => ErrorCode::INVALID_RECORD,
+            NotAppended::TooFewReplicas { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
+        }
+    }
+}
+
+impl Coded for FetchError {
+    fn code(&self) -> ErrorCode {
+        match self {
+            FetchError::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
+            FetchError::NotLeader(error) => error.code(),
+            FetchError::Elsewhere(_) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            FetchError::Read(error) if error.is_corruption() => ErrorCode::CORRUPT_MESSAGE,
+            FetchError::Read(_) => ErrorCode::KAFKA_STORAGE_ERROR,
+        }
+    }
+}
+
+impl Coded for MetaError {
+    fn code(&self) -> ErrorCode {
+        let refused = match self {
+            MetaError::NoLeader | MetaError::Write(_) | MetaError::Full | MetaError::EventsWait => {
+                return ErrorCode::COORDINATOR_NOT_AVAILABLE;
+            }
+            MetaError::Refused(refused) => refused,
+        };
+        match refused {
+            Refused::TopicExists(_) => ErrorCode::TOPIC_ALREADY_EXISTS,
+            Refused::NoTopic(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            Refused::Name(_) => ErrorCode::INVALID_TOPIC_EXCEPTION,
+            Refused::Partitions { .. } => ErrorCode::INVALID_PARTITIONS,
+            Refused::Setting(_) | Refused::StoreLevel(_) => ErrorCode::INVALID_CONFIG,
+            Refused::NoGroup(_) => ErrorCode::GROUP_ID_NOT_FOUND,
+            Refused::GroupInUse(_) => ErrorCode::NON_EMPTY_GROUP,
+            Refused::TooManyGroups => ErrorCode::GROUP_MAX_SIZE_REACHED,
+            Refused::Generation { .. } => ErrorCode::ILLEGAL_GENERATION,
+            Refused::NodeName { .. }
+            | Refused::Access(_)
+            | Refused::Level(_)
+            | Refused::NoNode(_)
+            | Refused::LastNode(_)
+            | Refused::NotThere { .. } => ErrorCode::INVALID_REQUEST,
+        }
+    }
+}
+
+impl Coded for TopicFault {
+    fn code(&self) -> ErrorCode {
+        match self {
+            TopicFault::Meta(MetaError::NoLeader | MetaError::Write(_)) => ErrorCode::REQUEST_TIMED_OUT,
+            TopicFault::Meta(error) => error.code(),
+            TopicFault::Partition(fault) => fault.code(),
+            TopicFault::Write(error) => error.code(),
+            TopicFault::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
+            TopicFault::Needed { .. } | TopicFault::Back { .. } | TopicFault::NoMajority { .. } => {
+                ErrorCode::INVALID_REQUEST
+            }
+            TopicFault::TooMany { .. } => ErrorCode::INVALID_PARTITIONS,
+            TopicFault::DiskFull { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
+        }
+    }
+}
+
+impl Coded for GroupFault {
+    fn code(&self) -> ErrorCode {
+        match self {
+            GroupFault::ReturnWith(_) => ErrorCode::MEMBER_ID_REQUIRED,
+            GroupFault::UnknownMember => ErrorCode::UNKNOWN_MEMBER_ID,
+            GroupFault::Fenced => ErrorCode::FENCED_INSTANCE_ID,
+            GroupFault::Generation => ErrorCode::ILLEGAL_GENERATION,
+            GroupFault::Rebalancing => ErrorCode::REBALANCE_IN_PROGRESS,
+            GroupFault::Protocol => ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
+            GroupFault::Full => ErrorCode::GROUP_MAX_SIZE_REACHED,
+            GroupFault::Elsewhere => ErrorCode::NOT_COORDINATOR,
+            GroupFault::Unavailable => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        }
+    }
+}
+
+/// Why a part of a request is not carried out, for programs and for people.
+#[derive(Clone, Debug)]
+pub(super) struct Failure(ErrorCode, Option<String>);
+
+impl Failure {
+    /// The two fields of an answer.
+    pub(super) fn fields<T>(outcome: &Result<T, Failure>) -> (i16, Option<String>) {
+        outcome
+            .as_ref()
+            .err()
+            .map_or((ErrorCode::NONE.0, None), |Failure(code, message)| (code.0, message.clone()))
+    }
+}
+
+impl From<ErrorCode> for Failure {
+    fn from(code: ErrorCode) -> Self {
+        Failure(code, None)
+    }
+}
+
+impl From<TopicFault> for Failure {
+    fn from(fault: TopicFault) -> Self {
+        fault.code().because(fault)
+    }
+}
+
+/// Gives an error code its words.
+pub(super) trait Because {
+    fn because(self, reason: impl ToString) -> Failure;
+}
+
+impl Because for ErrorCode {
+    fn because(self, reason: impl ToString) -> Failure {
+        Failure(self, Some(reason.to_string()))
+    }
+}
+
+/// The number of an outcome.
+pub(super) fn code_of<T>(outcome: &Result<T, impl Coded>) -> i16 {
+    match outcome {
+        Ok(_) => ErrorCode::NONE.0,
+        Err(error) => error.code().0,
+    }
+}

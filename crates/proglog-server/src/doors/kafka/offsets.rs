@@ -1,0 +1,141 @@
+//! Looking for offsets: by time, at the ends, and where the epochs of leaders end.
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
+use proglog_kafka::protocol::ErrorCode;
+use proglog_kafka::protocol::records::{
+    EpochEndOffset, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest,
+    ListOffsetsResponse, ListOffsetsTopicResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
+    OffsetForLeaderPartition, OffsetForLeaderTopicResult,
+};
+use proglog_node::access::{Action, Resource};
+use proglog_node::node::ENDS_AT_ONCE;
+use proglog_partition::partition::{FoundRecord, Partition, ReadError};
+
+use super::faults::Coded;
+use super::repeats::{once, repeated};
+use super::{Asked, Context};
+
+/// Times that stand for places.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const NEWEST_TIMESTAMP: i64 = -3;
+/// The first versions of `ListOffsets` with epochs, and with [`NEWEST_TIMESTAMP`].
+const WITH_EPOCHS: i16 = 4;
+const WITH_NEWEST: i16 = 7;
+
+/// Compares the epoch that a client knows with the one in which this node leads, and returns that.
+pub(super) fn check_epoch(partition: &Partition, known: i32) -> Result<i32, ErrorCode> {
+    match partition.leader_epoch().map_err(|error| error.code())? {
+        // No leader has epoch 0. Clients that leave the field at that work with a new topic of Kafka.
+        epoch if known <= 0 || known == epoch => Ok(epoch),
+        epoch if known < epoch => Err(ErrorCode::FENCED_LEADER_EPOCH),
+        _ => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
+    }
+}
+
+/// A partition that this node leads at this moment, and its epoch.
+async fn led(
+    context: &Context,
+    topic: &str,
+    index: i32,
+    known_epoch: i32,
+) -> Result<(Arc<Partition>, i32), ErrorCode> {
+    context.may(Action::Describe, Resource::topic(topic))?;
+    let partition = context.node.partition(topic, index).await.map_err(|fault| fault.code())?;
+    // Another leader may know a later end.
+    partition.group().confirm_lead().await.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    let epoch = check_epoch(&partition, known_epoch)?;
+    Ok((partition, epoch))
+}
+
+fn unreadable(error: ReadError) -> ErrorCode {
+    if !matches!(error, ReadError::Store(_)) {
+        tracing::error!(%error, "records cannot be read");
+    }
+    ErrorCode::KAFKA_STORAGE_ERROR
+}
+
+/// Finds the offset for a time in each partition.
+pub(super) async fn list(
+    context: &Context,
+    asked: &Asked,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let (version, mut topics) = (asked.version, Vec::with_capacity(request.topics.len()));
+    for topic in request.topics {
+        if topic.partitions.is_empty() {
+            continue;
+        }
+        let (name, twice) =
+            (&topic.name, &repeated(topic.partitions.iter().map(|asked| asked.partition_index)));
+        let partitions = once(topic.partitions, |asked| asked.partition_index);
+        let partitions = stream::iter(partitions).map(|asked| async move {
+            let found = match twice.contains(&asked.partition_index) {
+                true => Err(ErrorCode::INVALID_REQUEST),
+                false => find(context, name, &asked, version).await,
+            };
+            let ErrorCode(error_code) = found.err().unwrap_or(ErrorCode::NONE);
+            let nothing = FoundRecord { offset: -1, timestamp: -1, leader_epoch: -1 };
+            let FoundRecord { offset, timestamp, leader_epoch } = found.ok().flatten().unwrap_or(nothing);
+            let partition_index = asked.partition_index;
+            ListOffsetsPartitionResponse { partition_index, error_code, timestamp, offset, leader_epoch }
+        });
+        let partitions = partitions.buffered(ENDS_AT_ONCE).collect().await;
+        topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });
+    }
+    ListOffsetsResponse { throttle_time_ms: 0, topics }
+}
+
+async fn find(
+    context: &Context,
+    topic: &str,
+    asked: &ListOffsetsPartition,
+    version: i16,
+) -> Result<Option<FoundRecord>, ErrorCode> {
+    let (partition, epoch) = led(context, topic, asked.partition_index, asked.current_leader_epoch).await?;
+    let place = |offset, leader_epoch| Ok(Some(FoundRecord { offset, timestamp: -1, leader_epoch }));
+    let (start, next) = (partition.start_offset(), partition.next_offset());
+    match asked.timestamp {
+        LATEST => place(next, epoch),
+        EARLIEST if start == next || version < WITH_EPOCHS => place(start, epoch),
+        // Tools commit this epoch, and consumers then commit no older one.
+        EARLIEST => place(start, partition.oldest_batch(start).await.map_or(-1, |batch| batch.leader_epoch)),
+        NEWEST_TIMESTAMP if version >= WITH_NEWEST => partition.find_newest().await.map_err(unreadable),
+        ..0 => Err(ErrorCode::UNSUPPORTED_VERSION),
+        timestamp => partition.find_time(timestamp).await.map_err(unreadable),
+    }
+}
+
+/// Finds where the records of a leader end in each partition.
+pub(super) async fn ends_of_epochs(
+    context: &Context,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in request.topics {
+        let name = &topic.topic;
+        let partitions = stream::iter(topic.partitions).map(|asked| async move {
+            let end = end_of(context, name, &asked).await;
+            let ErrorCode(error_code) = end.err().unwrap_or(ErrorCode::NONE);
+            let (leader_epoch, end_offset) = end.ok().flatten().unwrap_or((-1, -1));
+            EpochEndOffset { error_code, partition: asked.partition, leader_epoch, end_offset }
+        });
+        let partitions = partitions.buffered(ENDS_AT_ONCE).collect().await;
+        topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions });
+    }
+    OffsetForLeaderEpochResponse { throttle_time_ms: 0, topics }
+}
+
+async fn end_of(
+    context: &Context,
+    topic: &str,
+    asked: &OffsetForLeaderPartition,
+) -> Result<Option<(i32, i64)>, ErrorCode> {
+    let (partition, _) = led(context, topic, asked.partition, asked.current_leader_epoch).await?;
+    match asked.leader_epoch {
+        ..0 => Ok(None),
+        epoch => partition.end_of_epoch(epoch).await.map_err(unreadable),
+    }
+}

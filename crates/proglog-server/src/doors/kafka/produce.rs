@@ -1,0 +1,256 @@
+//! Appending batches.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use proglog_kafka::protocol::records::{
+    BatchIndexAndErrorMessage, InitProducerIdRequest, InitProducerIdResponse, PartitionProduceData,
+    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
+};
+use proglog_kafka::protocol::{ErrorCode, encode_response};
+use proglog_node::access::{Action, Resource};
+use proglog_node::node::NotAppended;
+use proglog_partition::partition::Producing;
+use proglog_replication::raft::waiting_until;
+use proglog_wire::batch::{BatchHeader, Compression, Rejected};
+use tokio::time::{Instant, timeout_at};
+use tracing::Instrument;
+
+use super::faults::Coded;
+use super::row::time_of;
+use super::{Answer, Asked, Context, Refused, Response};
+use crate::doors::budget::Taken;
+
+/// Oldest version of batches that are stored. Older requests are named only because old clients look for them.
+const OLDEST_VERSION: i16 = 3;
+/// The first version whose batches may have Zstandard.
+const WITH_ZSTD: i16 = 7;
+/// `acks` of a producer that wants `min.insync.replicas`.
+const ALL: i16 = -1;
+/// A batch that is sent away waits no longer for an election to end.
+const ELECTION_TIME: Duration = Duration::from_secs(5);
+/// The compression of a topic can make batches larger, and no budget has room for that. Beyond this much in a request, each is
+/// finished before the next begins.
+const GROWN_BYTES_MAX: usize = 1 << 20;
+/// A producer that sets no time has this much.
+const TIME_MIN: Duration = Duration::from_secs(1);
+
+/// Batches of one topic on their way, by partition. Those that were refused or finished have their answers.
+type Begun = (String, Vec<(i32, Result<Producing, PartitionProduceResponse>)>);
+
+/// Puts the batches into their logs, and returns the response that will be there when they are durable.
+pub(super) async fn begin(
+    context: &Context,
+    asked: Asked,
+    request: ProduceRequest,
+    frame_bytes: usize,
+    taken: Option<Taken>,
+) -> Response {
+    let refused = match request {
+        _ if asked.version < OLDEST_VERSION => Some(ErrorCode::UNSUPPORTED_VERSION),
+        ProduceRequest { transactional_id: Some(ref id), .. } if !id.is_empty() => {
+            Some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        }
+        ProduceRequest { acks: -1..=1, .. } => None,
+        _ => Some(ErrorCode::INVALID_REQUIRED_ACKS),
+    };
+    let (wants_answer, deadline) =
+        (request.acks != 0, Instant::now() + time_of(&request, false).max(TIME_MIN));
+    let mut begun: Vec<Begun> = Vec::new();
+    if let Some(code) = refused {
+        let partition = |data: PartitionProduceData| refuse(data.index, code);
+        let responses = request.topic_data.into_iter().map(|topic| TopicProduceResponse {
+            name: topic.name,
+            partition_responses: topic.partition_data.into_iter().map(partition).collect(),
+        });
+        let response = ProduceResponse { responses: responses.collect(), throttle_time_ms: 0 };
+        return Box::pin(async move { answer(&asked, wants_answer, &response) });
+    }
+    let mut grown_bytes = 0;
+    for topic in request.topic_data {
+        let mut partitions = Vec::with_capacity(topic.partition_data.len());
+        let allowed = context.may(Action::Produce, Resource::topic(&topic.name));
+        for PartitionProduceData { index, records } in topic.partition_data {
+            let batch = records.unwrap_or_default();
+            let is_late = grown_bytes > GROWN_BYTES_MAX && Instant::now() >= deadline;
+            let in_time = if is_late { Err(ErrorCode::REQUEST_TIMED_OUT) } else { Ok(()) };
+            if let Err(code) = allowed.and(in_time).and_then(|()| check_compression(&batch, asked.version)) {
+                partitions.push((index, Err(refuse(index, code))));
+                continue;
+            }
+            let sent_bytes = batch.len();
+            let appending = context.node.replicas().append_for(
+                &topic.name,
+                index,
+                own(batch, frame_bytes),
+                request.acks == ALL,
+            );
+            let producing = waiting_until(deadline, appending).await;
+            grown_bytes +=
+                producing.as_ref().map_or(0, |producing| producing.bytes.saturating_sub(sent_bytes));
+            let producing = match producing {
+                Ok(producing) if grown_bytes > GROWN_BYTES_MAX => {
+                    Err(finish(context, &topic.name, index, producing, deadline).await)
+                }
+                producing => producing.map_err(|fault| explain(context, &topic.name, index, &fault)),
+            };
+            partitions.push((index, producing));
+        }
+        if !partitions.is_empty() {
+            begun.push((topic.name, partitions));
+        }
+    }
+    let (context, span) = (context.clone(), asked.timed.span.clone());
+    // It goes on while answers before it are not there yet: its memory is given back when it is durable.
+    let answering = async move {
+        let mut responses = Vec::with_capacity(begun.len());
+        for (name, partitions) in begun {
+            let mut partition_responses = Vec::with_capacity(partitions.len());
+            for (index, producing) in partitions {
+                partition_responses.push(match producing {
+                    Ok(producing) => finish(&context, &name, index, producing, deadline).await,
+                    Err(refused) => refused,
+                });
+            }
+            responses.push(TopicProduceResponse { name, partition_responses });
+        }
+        drop(taken);
+        let _late =
+            timeout_at(deadline.min(Instant::now() + ELECTION_TIME), wait_for_leaders(&context, &responses))
+                .await;
+        answer(&asked, wants_answer, &ProduceResponse { responses, throttle_time_ms: 0 })
+    };
+    let answered = tokio::spawn(answering.instrument(span));
+    Box::pin(async {
+        answered.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
+    })
+}
+
+fn check_compression(batch: &[u8], version: i16) -> Result<(), ErrorCode> {
+    match version < WITH_ZSTD
+        && BatchHeader::decode(batch).is_ok_and(|header| header.compression == Compression::Zstd)
+    {
+        true => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
+        false => Ok(()),
+    }
+}
+
+/// Returns when each batch that is sent away has somewhere to go.
+async fn wait_for_leaders(context: &Context, responses: &[TopicProduceResponse]) {
+    for topic in responses {
+        for partition in &topic.partition_responses {
+            if partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER.0 {
+                context.node.router().wait_for_leader(&topic.name, partition.index).await;
+            }
+        }
+    }
+}
+
+fn start_offset(context: &Context, topic: &str, index: i32) -> i64 {
+    context.node.replicas().partition_now(topic, index).map_or(-1, |partition| partition.start_offset())
+}
+
+/// The batch's own memory. It is not copied if it is most of its request: the log keeps the newest batches for a while, and
+/// with them all the memory that they lie in.
+fn own(records: Bytes, frame_bytes: usize) -> BytesMut {
+    if records.len() < frame_bytes / 2 {
+        return BytesMut::from(&records[..]);
+    }
+    records.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]))
+}
+
+fn refuse(index: i32, code: ErrorCode) -> PartitionProduceResponse {
+    PartitionProduceResponse { index, error_code: code.0, base_offset: -1, ..Default::default() }
+}
+
+/// Says why a batch was refused.
+fn explain(context: &Context, topic: &str, index: i32, fault: &NotAppended) -> PartitionProduceResponse {
+    tracing::debug!(topic, partition = index, peer = %context.caller.address, %fault, "a batch was refused");
+    let code = fault.code();
+    // Who names a partition that does not exist knows its name. With it for each of them, the answer would be much larger than the
+    // request.
+    let is_known = code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+    let bad = if let NotAppended::Rejected(Rejected::Records(bad)) = fault { &bad[..] } else { &[] };
+    // Only the first has a message, for the same reason.
+    let record_errors = bad.iter().enumerate().map(|(at, (index, bad))| BatchIndexAndErrorMessage {
+        batch_index: *index as i32,
+        batch_index_error_message: (at == 0).then(|| bad.to_string()),
+    });
+    PartitionProduceResponse {
+        // Clients look at it when the server does not know them any more.
+        log_start_offset: start_offset(context, topic, index),
+        record_errors: record_errors.collect(),
+        error_message: is_known.then(|| fault.to_string()),
+        ..refuse(index, code)
+    }
+}
+
+/// Waits until a batch is durable.
+async fn finish(
+    context: &Context,
+    topic: &str,
+    index: i32,
+    producing: Producing,
+    deadline: Instant,
+) -> PartitionProduceResponse {
+    let append_time = producing.append_time().unwrap_or(-1);
+    match timeout_at(deadline, producing.offset()).await {
+        Ok(Ok(base_offset)) => PartitionProduceResponse {
+            index,
+            base_offset,
+            log_append_time_ms: append_time,
+            log_start_offset: start_offset(context, topic, index),
+            ..PartitionProduceResponse::default()
+        },
+        Ok(Err(error)) => explain(context, topic, index, &error.into()),
+        Err(_) => refuse(index, ErrorCode::REQUEST_TIMED_OUT),
+    }
+}
+
+/// The response. Who wants none hears of an error by the end of the connection.
+fn answer(asked: &Asked, wants_answer: bool, response: &ProduceResponse) -> Result<Option<Answer>, Refused> {
+    if wants_answer {
+        let frame = encode_response::<ProduceRequest>(response, asked.version, asked.correlation_id);
+        return Ok(Some(frame.into()));
+    }
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    match partitions.find(|partition| partition.error_code != ErrorCode::NONE.0) {
+        Some(refused) => Err(Refused::Unanswered(ErrorCode(refused.error_code).name().to_string())),
+        None => Ok(None),
+    }
+}
+
+/// Gives an idempotent producer its id.
+pub(super) async fn producer_id(context: &Context, request: InitProducerIdRequest) -> InitProducerIdResponse {
+    let refused = |code: ErrorCode| InitProducerIdResponse {
+        error_code: code.0,
+        producer_epoch: -1,
+        ..InitProducerIdResponse::default()
+    };
+    if request.transactional_id.as_deref() == Some("")
+        || request.producer_id != -1 && request.producer_epoch == -1
+    {
+        return refused(ErrorCode::INVALID_REQUEST);
+    }
+    if request.transactional_id.is_some() {
+        return refused(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+    }
+    match context.node.producer_id().await {
+        Ok(producer_id) => InitProducerIdResponse { producer_id, ..InitProducerIdResponse::default() },
+        Err(error) => refused(error.code()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_batch_does_not_hold_the_memory_of_its_request() {
+        let frame = Bytes::from(vec![7; 100_000]);
+        assert!(own(frame.slice(..100), frame.len()).capacity() < 1000);
+        // Nor does one that is alone in it: a client can send more than it says.
+        let alone = Bytes::from(vec![7; 100_000]).split_to(100);
+        assert!(own(alone, 100_000).capacity() < 1000);
+    }
+}

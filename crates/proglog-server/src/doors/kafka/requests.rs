@@ -1,0 +1,128 @@
+//! The table of all requests that the server answers, and the way from a frame to the function of its row.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use proglog_kafka::protocol::cluster::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use proglog_kafka::protocol::{Api, ErrorCode, Fault, Request, RequestHeader, encode_response};
+use proglog_kafka::protocol::{access as a, cluster as c, groups as g, records as r, topics as t};
+use proglog_node::meta::on_behalf_of;
+use proglog_replication::metrics::{Door, Kind};
+use proglog_replication::raft::waiting_until;
+use proglog_wire::parts::Parts;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use super::row::{Rights, Row, UNCOUNTED_BYTES, handle, requests, time_of};
+use super::{Answer, Asked, Context, Refused, Response, Taken};
+use super::{acls, cluster, commits, fetch, groups, offsets, produce, settings, topics};
+
+// In the order of their numbers: message, versions, `Rights`, flags of `Row`, and how `handle!` calls which function.
+requests! {
+    r::ProduceRequest, 0..=9, Known => begins(produce::begin);
+    r::FetchRequest, 4..=13, Known => answers(fetch::fetch);
+    r::ListOffsetsRequest, 1..=7, Known, is_brief => calls_with_asked(offsets::list);
+    c::MetadataRequest, 0..=12, Open, can_repeat, is_brief => calls_with_asked(cluster::metadata);
+    g::OffsetCommitRequest, 2..=8, Known => calls(commits::commit);
+    g::OffsetFetchRequest, 1..=8, Known, can_repeat => calls_with_asked(commits::committed);
+    c::FindCoordinatorRequest, 0..=4, Open => calls_with_asked(cluster::coordinator);
+    g::JoinGroupRequest, 0..=9, Known => calls_with_asked(groups::join);
+    g::HeartbeatRequest, 0..=4, Known => calls(groups::heartbeat);
+    g::LeaveGroupRequest, 0..=5, Known => calls_with_asked(groups::leave);
+    g::SyncGroupRequest, 0..=5, Known => calls(groups::sync);
+    g::DescribeGroupsRequest, 0..=5, Known, can_repeat => calls(groups::describe);
+    g::ListGroupsRequest, 0..=4, Known, can_repeat => calls(groups::list);
+    a::SaslHandshakeRequest, 0..=1, Open => logs_in();
+    c::ApiVersionsRequest, 0..=3, Open => calls(api_versions);
+    t::CreateTopicsRequest, 2..=7, Fresh => calls(topics::create);
+    t::DeleteTopicsRequest, 1..=6, Fresh => calls(topics::delete);
+    t::DeleteRecordsRequest, 0..=2, Fresh => calls(topics::delete_records);
+    r::InitProducerIdRequest, 0..=4, Known => calls(produce::producer_id);
+    r::OffsetForLeaderEpochRequest, 2..=4, Known, is_brief => calls(offsets::ends_of_epochs);
+    a::DescribeAclsRequest, 1..=3, Known => calls(acls::describe);
+    a::CreateAclsRequest, 1..=3, Fresh => calls(acls::create);
+    a::DeleteAclsRequest, 1..=3, Fresh => calls(acls::delete);
+    t::DescribeConfigsRequest, 1..=4, Known, can_repeat => calls(settings::describe);
+    t::AlterConfigsRequest, 0..=2, Fresh => calls(settings::replace);
+    c::DescribeLogDirsRequest, 1..=4, Known, can_repeat => calls(cluster::log_dirs);
+    a::SaslAuthenticateRequest, 0..=2, Open => logs_in();
+    t::CreatePartitionsRequest, 0..=3, Fresh => calls(topics::add_partitions);
+    g::DeleteGroupsRequest, 0..=2, Fresh => calls(groups::delete);
+    t::IncrementalAlterConfigsRequest, 0..=1, Fresh => calls(settings::change);
+    g::OffsetDeleteRequest, 0..=0, Fresh => calls(commits::delete);
+    c::DescribeClusterRequest, 0..=1, Known => calls(cluster::describe);
+}
+
+pub(super) fn row_of(key: i16) -> Option<&'static Row> {
+    REQUESTS.iter().find(|row| row.api.key == key)
+}
+
+/// Reads the header of a request, and returns its row and what follows.
+pub(super) fn read_header(frame: Bytes) -> Result<(RequestHeader, Option<&'static Row>, Bytes), Fault> {
+    let (header, body) = RequestHeader::decode(frame, |key| Some(&row_of(key)?.api))?;
+    let row = row_of(header.api_key);
+    Ok((header, row, body))
+}
+
+/// Begins to answer a request. What must happen in the order of requests has happened when this returns. Its memory is held until it
+/// is answered, unless that is taken.
+pub(super) async fn begin(
+    context: &Context,
+    frame: Bytes,
+    taken: &mut Option<Taken>,
+) -> Result<Response, Refused> {
+    context.node.metrics().door(Door::Kafka).received_bytes.inc_by((size_of::<u32>() + frame.len()) as u64);
+    let fault = |name, version| move |fault| Refused::Fault { name, version, fault };
+    let (header, row, body) = read_header(frame).map_err(fault("request header", 0))?;
+    let RequestHeader { api_key: key, api_version: version, correlation_id, client_id } = header;
+    let Some(row @ Row { api, .. }) = row else { return Err(Refused::Unknown { key, version }) };
+    let timed =
+        context.node.metrics().request(Door::Kafka, kind_of(api), api.name, Some(context.caller.address));
+    let asked = Asked { version, correlation_id, client_id: client_id.unwrap_or_default(), timed };
+    if !api.versions.contains(&version) {
+        // A client that is too new asks again, with the first version.
+        return match key == ApiVersionsRequest::API.key {
+            true => Ok(Box::pin(async move { Ok(Some(refuse_version(correlation_id).into())) })),
+            false => Err(Refused::Unknown { key, version }),
+        };
+    }
+    let span = asked.timed.span.clone();
+    let response = answer(context, row, asked, body, taken).instrument(span.clone()).await;
+    let response = response.map_err(fault(api.name, version))?;
+    Ok(if span.is_disabled() { response } else { Box::pin(response.instrument(span)) })
+}
+
+fn kind_of(api: &Api) -> Kind {
+    match api.key {
+        key if key == r::ProduceRequest::API.key => Kind::Produce,
+        key if key == r::FetchRequest::API.key => Kind::Consume,
+        _ => Kind::Other,
+    }
+}
+
+async fn api_versions(_: &Context, _: ApiVersionsRequest) -> ApiVersionsResponse {
+    versions(ErrorCode::NONE)
+}
+
+/// The versions of requests that the server understands.
+fn versions(code: ErrorCode) -> ApiVersionsResponse {
+    let api_keys = REQUESTS.iter().map(|Row { api, .. }| ApiVersion {
+        api_key: api.key,
+        min_version: *api.versions.start(),
+        max_version: *api.versions.end(),
+    });
+    ApiVersionsResponse { error_code: code.0, api_keys: api_keys.collect(), throttle_time_ms: 0 }
+}
+
+/// The answer to a client that asks in a version which is too new: one that every client can read.
+fn refuse_version(correlation_id: i32) -> Parts {
+    encode_response::<ApiVersionsRequest>(&versions(ErrorCode::UNSUPPORTED_VERSION), 0, correlation_id)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn each_request_is_listed_once_and_in_order() {
+        assert!(super::REQUESTS.is_sorted_by(|one, next| one.api.key < next.api.key));
+    }
+}

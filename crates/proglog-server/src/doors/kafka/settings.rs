@@ -1,0 +1,294 @@
+//! Showing the settings of topics and nodes, and changing those of topics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proglog_kafka::protocol::topics::{
+    AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse, AlterableConfig, AlteredConfigs,
+    DescribeConfigsRequest, DescribeConfigsResourceResult as Shown, DescribeConfigsResponse,
+    DescribeConfigsResult, DescribeConfigsSynonym, IncrementalAlterConfigsRequest,
+};
+use proglog_kafka::protocol::{ErrorCode, REQUEST_BYTES_MAX};
+use proglog_node::access::{Action, Resource};
+use proglog_node::meta::{
+    MIN_INSYNC, REPLICATION_FACTOR, SETTINGS, Setting, Topic, TopicSettings, Values, is_topic_name, words_of,
+};
+use proglog_replication::raft::LAG_TIME_MAX;
+
+use super::Context;
+use super::faults::{Because, Failure};
+use super::repeats::repeated;
+
+/// What settings can belong to.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
+/// Where the value of a setting comes from.
+const SET_FOR_TOPIC: i8 = 1;
+const SET_AT_START: i8 = 4;
+const SET_BY_DEFAULT: i8 = 5;
+/// What is done to a setting.
+const SET: i8 = 0;
+const UNSET: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+/// Types of values.
+const BOOLEAN: i8 = 1;
+const STRING: i8 = 2;
+const INT: i8 = 3;
+const LONG: i8 = 5;
+const DOUBLE: i8 = 6;
+const LIST: i8 = 7;
+
+/// A resource is described so often in one answer: that is much larger than its name.
+const REPEATS_MAX: usize = 4;
+/// How long a node waits for the newest settings before it says those that it knows.
+const CATCH_UP_TIME: Duration = Duration::from_secs(2);
+
+fn synonym(name: &str, value: impl ToString, source: i8) -> DescribeConfigsSynonym {
+    DescribeConfigsSynonym { name: name.to_string(), value: Some(value.to_string()), source }
+}
+
+/// A setting of a topic with so many replicas. What the node has chosen is shown as the default: tools copy and compare all else.
+fn show(setting: &Setting, settings: &TopicSettings, replicas: usize) -> Shown {
+    let (is_set, text) = (settings.is_set_by_user(setting.name), settings.text(setting.name));
+    let default = match setting.name {
+        MIN_INSYNC => (replicas / 2 + 1).to_string(),
+        _ => if is_set { setting.default } else { text }.to_string(),
+    };
+    let own = is_set.then(|| synonym(setting.name, text, SET_FOR_TOPIC));
+    let of_broker =
+        (!setting.broker_name.is_empty()).then(|| synonym(setting.broker_name, &default, SET_BY_DEFAULT));
+    Shown {
+        name: setting.name.to_string(),
+        value: Some(if is_set { text.to_string() } else { default }),
+        config_source: if is_set { SET_FOR_TOPIC } else { SET_BY_DEFAULT },
+        synonyms: own.into_iter().chain(of_broker).collect(),
+        config_type: match setting.values {
+            Values::Truth => BOOLEAN,
+            Values::OneOf(_) => STRING,
+            Values::Int(..) => INT,
+            Values::Long(_) => LONG,
+            Values::Share => DOUBLE,
+            Values::SomeOf(_) | Values::Replicas => LIST,
+        },
+        documentation: Some(setting.about.to_string()),
+        ..Shown::default()
+    }
+}
+
+pub(super) fn of_topic(topic: &Topic) -> impl Iterator<Item = Shown> {
+    SETTINGS.iter().map(|setting| show(setting, &topic.settings, topic.replicas.first().map_or(1, Vec::len)))
+}
+
+/// The settings of this node under Kafka's names, with the defaults of topics.
+fn of_broker(context: &Context) -> Vec<Shown> {
+    let (usual, defaults, (host, port)) =
+        (TopicSettings::default(), context.node.admin().defaults(), &context.address);
+    // Clients name this number when they make topics, so it must be possible.
+    let replicas = context.node.meta().read(|state| state.nodes().len()).clamp(1, usual.replication_factor());
+    let of_topics = SETTINGS.iter().filter(|setting| !setting.broker_name.is_empty()).map(|setting| {
+        let shown = show(setting, &usual, replicas);
+        let value = if setting.name == REPLICATION_FACTOR { Some(replicas.to_string()) } else { shown.value };
+        Shown { name: setting.broker_name.to_string(), value, ..shown }
+    });
+    let scheme = if context.caller.has_tls { "SSL" } else { "PLAINTEXT" };
+    let own = [
+        ("advertised.listeners", format!("{scheme}://{}", proglog_wire::socket::address(host, port)), LIST),
+        ("auto.create.topics.enable", context.creates_topics.to_string(), BOOLEAN),
+        ("broker.id", context.node_id().to_string(), INT),
+        ("broker.rack", context.node.membership().rack(), STRING),
+        ("delete.topic.enable", true.to_string(), BOOLEAN),
+        ("group.max.session.timeout.ms", super::groups::SESSION_MAX_MS.to_string(), INT),
+        ("group.min.session.timeout.ms", defaults.session_min_ms.to_string(), INT),
+        ("node.id", context.node_id().to_string(), INT),
+        ("num.partitions", defaults.partitions.to_string(), INT),
+        ("replica.lag.time.max.ms", LAG_TIME_MAX.as_millis().to_string(), LONG),
+        ("socket.request.max.bytes", REQUEST_BYTES_MAX.to_string(), INT),
+    ];
+    let own = own.into_iter().map(|(name, value, config_type)| Shown {
+        name: name.to_string(),
+        value: Some(value).filter(|value| !value.is_empty()),
+        config_source: SET_AT_START,
+        config_type,
+        ..Shown::default()
+    });
+    let fixed = |shown: Shown| {
+        let synonyms =
+            shown.value.iter().map(|value| synonym(&shown.name, value, shown.config_source)).collect();
+        Shown { read_only: true, synonyms, ..shown }
+    };
+    own.chain(of_topics).map(fixed).collect()
+}
+
+fn with_topic<T>(
+    context: &Context,
+    action: Action,
+    name: &str,
+    look: impl FnOnce(&Topic) -> T,
+) -> Result<T, Failure> {
+    context.may(action, Resource::topic(name))?;
+    let missing = if is_topic_name(name) {
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+    } else {
+        ErrorCode::INVALID_TOPIC_EXCEPTION
+    };
+    context
+        .node
+        .meta()
+        .read(|state| state.topic(name).map(look))
+        .ok_or_else(|| missing.because(format!("there is no topic {name:.250}")))
+}
+
+/// Shows settings.
+pub(super) async fn describe(context: &Context, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+    // A client may have changed them through another node a moment ago. Without a leader, what is here is better than nothing.
+    let _late = tokio::time::timeout(CATCH_UP_TIME, context.node.authorizer().hear_present_rules()).await;
+    let mut seen = BTreeMap::<_, usize>::new();
+    let resources = request.resources.into_iter().filter(|resource| {
+        *seen
+            .entry((resource.resource_type, resource.resource_name.clone()))
+            .and_modify(|count| *count += 1)
+            .or_insert(1)
+            <= REPEATS_MAX
+    });
+    let results = resources.map(|resource| {
+        let found = match (resource.resource_type, resource.resource_name.as_str()) {
+            (TOPIC, name) => with_topic(context, Action::Describe, name, |topic| of_topic(topic).collect()),
+            (BROKER, "") | (LOGGER | CLIENT_METRICS | GROUP, _) => Ok(Vec::new()),
+            (BROKER, id) if id == context.node_id().to_string() => Ok(of_broker(context)),
+            (BROKER, _) => {
+                Err(ErrorCode::INVALID_REQUEST.because(format!("this is node {}", context.node_id())))
+            }
+            _ => Err(ErrorCode::INVALID_REQUEST.because("there is no such kind of resource")),
+        };
+        let (error_code, error_message) = Failure::fields(&found);
+        let (mut configs, keys) =
+            (found.unwrap_or_default(), resource.configuration_keys.unwrap_or_default());
+        configs.retain(|shown| keys.is_empty() || keys.contains(&shown.name));
+        configs.shrink_to_fit();
+        for shown in &mut configs {
+            shown.synonyms.retain(|_| request.include_synonyms);
+            shown.documentation.take_if(|_| !request.include_documentation);
+        }
+        DescribeConfigsResult {
+            error_code,
+            error_message,
+            configs,
+            resource_type: resource.resource_type,
+            resource_name: resource.resource_name,
+        }
+    });
+    DescribeConfigsResponse { throttle_time_ms: 0, results: results.collect() }
+}
+
+/// Sets all settings of topics anew: those that a user has set and that are not named go back to the default.
+pub(super) async fn replace(context: &Context, request: AlterConfigsRequest) -> AlterConfigsResponse {
+    let resources = request.resources.into_iter().map(|resource| {
+        let set = resource.configs.into_iter().map(|config| AlterableConfig {
+            name: config.name,
+            config_operation: SET,
+            value: config.value,
+        });
+        let configs = set.collect();
+        AlteredConfigs {
+            resource_type: resource.resource_type,
+            resource_name: resource.resource_name,
+            configs,
+        }
+    });
+    let request = IncrementalAlterConfigsRequest {
+        resources: resources.collect(),
+        validate_only: request.validate_only,
+    };
+    alter(context, request, true).await
+}
+
+/// Changes single settings of topics.
+pub(super) async fn change(
+    context: &Context,
+    request: IncrementalAlterConfigsRequest,
+) -> AlterConfigsResponse {
+    alter(context, request, false).await
+}
+
+async fn alter(
+    context: &Context,
+    request: IncrementalAlterConfigsRequest,
+    replaces: bool,
+) -> AlterConfigsResponse {
+    let twice = repeated(
+        request.resources.iter().map(|resource| (resource.resource_type, resource.resource_name.clone())),
+    );
+    let mut responses = Vec::with_capacity(request.resources.len());
+    for AlteredConfigs { resource_type, resource_name, configs } in request.resources {
+        let invalid = |reason: &str| Err(ErrorCode::INVALID_REQUEST.because(reason));
+        let changed = match resource_type {
+            _ if twice.contains(&(resource_type, resource_name.clone())) => {
+                invalid("the request names the resource twice")
+            }
+            _ if !repeated(configs.iter().map(|config| &config.name)).is_empty() => {
+                invalid("the request names a setting twice")
+            }
+            TOPIC if !resource_name.is_empty() => {
+                change_topic(context, &resource_name, configs, replaces, request.validate_only).await
+            }
+            _ => invalid("only topics have settings that can be changed while the server runs"),
+        };
+        let (error_code, error_message) = Failure::fields(&changed);
+        responses.push(AlterConfigsResourceResponse {
+            error_code,
+            error_message,
+            resource_type,
+            resource_name,
+        });
+    }
+    AlterConfigsResponse { throttle_time_ms: 0, responses }
+}
+
+async fn change_topic(
+    context: &Context,
+    topic: &str,
+    configs: Vec<AlterableConfig>,
+    replaces: bool,
+    only_check: bool,
+) -> Result<(), Failure> {
+    let settings = with_topic(context, Action::Alter, topic, |topic| topic.settings.clone())?;
+    let unnamed =
+        settings.replaceable().filter(|name| replaces && configs.iter().all(|config| config.name != *name));
+    let mut changes: Vec<_> = unnamed.map(|name| (name.to_string(), None)).collect();
+    for AlterableConfig { name, config_operation, value } in configs {
+        let is_list = || Setting::of(&name).is_ok_and(|setting| setting.values.is_list());
+        let value = match (config_operation, value) {
+            (UNSET, _) if settings.is_set_by_user(&name) => None,
+            // MirrorMaker resets all that its source has not set, also what only a later Kafka knows.
+            (UNSET, _) => continue,
+            (_, None) => return Err(ErrorCode::INVALID_REQUEST.because(format!("{name:.200} has no value"))),
+            (SET, value) => value,
+            (APPEND | SUBTRACT, _) if !is_list() => {
+                return Err(ErrorCode::INVALID_CONFIG.because(format!("{name:.200} is no list")));
+            }
+            (APPEND, Some(more)) => {
+                Some([words_of(settings.text(&name)), words_of(&more)].concat().join(","))
+            }
+            (SUBTRACT, Some(less)) => {
+                let (mut words, less) =
+                    (words_of(settings.text(&name)), BTreeSet::from_iter(words_of(&less)));
+                words.retain(|word| !less.contains(word));
+                Some(words.join(","))
+            }
+            (other, _) => {
+                return Err(
+                    ErrorCode::INVALID_REQUEST.because(format!("there is no operation {other} on settings"))
+                );
+            }
+        };
+        changes.push((name, value));
+    }
+    if !changes.is_empty() {
+        context.node.set_topic(topic, changes, only_check).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,316 @@
+//! The names of all metrics. A test compares them with `docs/metrics.md` and the dashboard.
+
+use std::fmt;
+use std::sync::Arc;
+
+use proglog_node::api::{Histogram, NodeFigures, ObserverInfo, ObserverState};
+use proglog_node::node::PartitionFigures;
+use proglog_replication::metrics::{BOUNDS_US, CompactionMetrics, RefusedConnections};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet, text,
+};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::{MetricType, TypedMetric};
+use prometheus_client::registry::Registry;
+
+use super::process::Process;
+use crate::doors::context::Context;
+
+/// One answer to Prometheus.
+pub(super) struct Scrape {
+    pub(super) context: Arc<Context>,
+    pub(super) figures: NodeFigures,
+    pub(super) observers: Vec<ObserverInfo>,
+    /// `None` unless they were asked for.
+    pub(super) partitions: Option<Vec<PartitionFigures>>,
+}
+
+impl fmt::Debug for Scrape {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Scrape").finish_non_exhaustive()
+    }
+}
+
+impl Collector for Scrape {
+    fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
+        let out = &mut Out(encoder);
+        self.requests(out)?;
+        self.connections(out)?;
+        self.records(out)?;
+        self.logs(out)?;
+        self.health(out)?;
+        self.compaction(out)?;
+        self.observers(out)?;
+        self.store(out)?;
+        self.access(out)?;
+        process(out)?;
+        self.partitions.as_ref().map_or(Ok(()), |partitions| by_partition(out, partitions))
+    }
+}
+
+impl Scrape {
+    pub(super) fn into_text(self) -> String {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        registry.register_collector(Box::new(self));
+        text::encode(&mut text, &registry).expect("a string takes all that is written");
+        text
+    }
+
+    fn requests(&self, out: &mut Out) -> fmt::Result {
+        let doors = || self.figures.doors.iter().map(|(name, door)| ([("door", name)], door));
+        let kinds = doors().flat_map(|([label], door)| {
+            door.requests.iter().map(move |(kind, times)| ([label, ("kind", kind)], times))
+        });
+        let counts = kinds.clone().map(|(labels, times)| (labels, counter(times.counts.iter().sum())));
+        out.many("proglog_requests", "Requests that have ended.", counts)?;
+        let times = kinds.map(|(labels, times)| (labels, Seconds(times)));
+        out.many("proglog_request_seconds", "From a request until its answer is ready.", times)?;
+        let received = doors().map(|(labels, door)| (labels, counter(door.received_bytes)));
+        out.many("proglog_received_bytes", "Bytes of requests.", received)?;
+        let sent = doors().map(|(labels, door)| (labels, counter(door.sent_bytes)));
+        out.many("proglog_sent_bytes", "Bytes of answers.", sent)
+    }
+
+    fn connections(&self, out: &mut Out) -> fmt::Result {
+        let Context { node, budget, .. } = &*self.context;
+        out.one("proglog_connections", "Open connections of clients.", gauge(self.figures.connections))?;
+        out.one(
+            "proglog_connections_limit",
+            "More connections wait.",
+            gauge(node.replicas().connections_max() as u64),
+        )?;
+        let RefusedConnections { invalid, slow, busy } = &node.metrics().refused;
+        let refused = [("invalid", invalid), ("slow", slow), ("busy", busy)];
+        let refused = refused.map(|(reason, count)| ([("reason", reason)], count.clone()));
+        out.many("proglog_connections_refused", "Connections that were ended or not taken.", refused)?;
+        let taken = budget.parts().map(|(part, taken, _)| ([("part", part)], gauge(taken as u64)));
+        out.many("proglog_in_flight_bytes", "Memory of requests and answers on their way.", taken)?;
+        let limits = budget.parts().map(|(part, _, limit)| ([("part", part)], gauge(limit as u64)));
+        out.many("proglog_in_flight_limit_bytes", "Memory that there is for them.", limits)
+    }
+
+    fn records(&self, out: &mut Out) -> fmt::Result {
+        let traffic = &self.context.node.metrics().traffic;
+        let NodeFigures { sync, commit, end_to_end, group_lags, .. } = &self.figures;
+        out.one("proglog_produced_records", "Records appended as leader.", traffic.produced_records.clone())?;
+        out.one("proglog_produced_bytes", "Bytes appended as leader.", traffic.produced_bytes.clone())?;
+        out.one("proglog_consumed_bytes", "Bytes read for consumers.", traffic.consumed_bytes.clone())?;
+        out.one("proglog_sync_seconds", "Until entries are on this disk.", Seconds(sync))?;
+        out.one("proglog_commit_seconds", "Until a batch is on the disks of a quorum.", Seconds(commit))?;
+        out.one("proglog_end_to_end_seconds", "Age of records when they are read.", Seconds(end_to_end))?;
+        let lags = group_lags.iter().map(|(group, lag)| ([("group", group)], gauge(*lag)));
+        out.many("proglog_group_lag_records", "Unread records of partitions led here.", lags)
+    }
+
+    fn logs(&self, out: &mut Out) -> fmt::Result {
+        let (figures, logs) = (&self.figures, self.figures.logs());
+        for (name, help, value) in [
+            ("proglog_partitions", "Partitions that are open here.", logs.partitions),
+            ("proglog_partitions_led", "Partitions that this node leads.", logs.led),
+            ("proglog_partitions_leaderless", "Partitions without a known leader.", logs.leaderless),
+            ("proglog_partitions_under_replicated", "Led here and short of a copy.", logs.under_replicated),
+            ("proglog_logs_stopped", "Logs that have failed or cannot be opened.", figures.stopped_logs),
+            ("proglog_log_bytes", "What partitions take on the disk.", logs.stored_bytes),
+            ("proglog_log_segments", "Segment files of partitions.", logs.segments),
+            ("proglog_log_places", "Places where a search can begin.", logs.places),
+        ] {
+            out.one(name, help, gauge(value))?;
+        }
+        if let Some(free) = self.context.node.replicas().free_bytes() {
+            out.one("proglog_disk_free_bytes", "Free space of the disk.", gauge(free))?;
+        }
+        let away = self.context.node.nodes("").iter().filter(|node| !node.is_alive).count();
+        out.one("proglog_nodes_away", "Members that this node does not hear.", gauge(away as u64))?;
+        out.one("proglog_elections", "Elections that this node has won.", counter(figures.elections))?;
+        let lags = figures.replica_lags.iter().map(|(node, lag)| ([("replica", node)], gauge(*lag)));
+        out.many("proglog_replica_lag_entries", "What a node lacks of partitions led here.", lags)
+    }
+
+    fn health(&self, out: &mut Out) -> fmt::Result {
+        let health = self.context.node.admin().health_now();
+        let is_slow = health.slow_disks.contains(&self.figures.name);
+        for (name, help, value) in [
+            ("proglog_cluster_works", "1 if every partition takes records.", health.works().into()),
+            (
+                "proglog_cluster_partitions_down",
+                "Partitions of the cluster that take none.",
+                health.down.len() + health.below_min_insync.len(),
+            ),
+            ("proglog_cluster_losses", "Losses of records that nobody has cleared.", health.losses.len()),
+            ("proglog_disk_slow", "1 if writes to this disk take over a second.", is_slow.into()),
+        ] {
+            out.one(name, help, gauge(value as u64))?;
+        }
+        let losses = health.losses.iter().map(|loss| {
+            let last = loss
+                .next_offset
+                .and_then(|next| next.checked_sub(1))
+                .map(|last| last.to_string())
+                .unwrap_or_default();
+            let offsets = [("first_offset", loss.first_offset.to_string()), ("last_offset", last)];
+            (
+                ([("topic", loss.topic.clone()), ("partition", loss.partition.to_string())], offsets),
+                gauge(loss.time_ms / 1000),
+            )
+        });
+        out.many(
+            "proglog_cluster_loss_time_seconds",
+            "When these offsets were found lost, since 1970.",
+            losses,
+        )
+    }
+
+    fn compaction(&self, out: &mut Out) -> fmt::Result {
+        let CompactionMetrics { passes, failures, read_bytes } = &self.context.node.metrics().compaction;
+        out.one("proglog_compaction_passes", "Passes that have come to their end.", passes.clone())?;
+        out.one("proglog_compaction_failures", "Passes that have failed.", failures.clone())?;
+        out.one("proglog_compaction_read_bytes", "Bytes that passes have read.", read_bytes.clone())
+    }
+
+    fn observers(&self, out: &mut Out) -> fmt::Result {
+        let all = || self.observers.iter().map(|one| ([("observer", &one.name)], one));
+        let lags = all().filter_map(|(name, one)| Some((name, gauge(one.lag?))));
+        out.many("proglog_observer_lag_records", "Offsets after its saved cursor.", lags)?;
+        let failing = all().map(|(name, one)| (name, gauge((one.state == ObserverState::Failing).into())));
+        out.many("proglog_observer_failing", "1 if it has failed, and not worked since.", failing)?;
+        out.many(
+            "proglog_observer_restarts",
+            "Its failures.",
+            all().map(|(name, one)| (name, counter(one.restarts))),
+        )?;
+        let skipped = all().map(|(name, one)| (name, counter(one.skipped)));
+        out.many("proglog_observer_skipped_records", "Offsets that it was not shown.", skipped)?;
+        let series = self.context.observers.series();
+        let counts = series.iter().flat_map(|(name, counts)| {
+            counts.iter().map(move |(value, count)| ([("observer", name), ("value", value)], counter(*count)))
+        });
+        out.many("proglog_observer_counted_records", "Records by the value of a field.", counts)
+    }
+
+    fn store(&self, out: &mut Out) -> fmt::Result {
+        let store = self.figures.store.clone().unwrap_or_default();
+        out.one("proglog_store_uploaded_bytes", "Bytes of files uploaded.", counter(store.uploaded_bytes))?;
+        out.one("proglog_store_waiting_records", "Led here and not uploaded.", gauge(store.waiting_records))?;
+        out.one("proglog_store_reads", "Ranges requested of the store.", counter(store.reads))?;
+        out.one("proglog_store_read_bytes", "Bytes that came from the store.", counter(store.read_bytes))?;
+        let since = store.trouble.map_or(0, |trouble| trouble.since_ms / 1000);
+        out.one(
+            "proglog_store_failing_since_seconds",
+            "Since 1970; 0 if nothing fails.",
+            ConstGauge::new(since),
+        )
+    }
+
+    fn access(&self, out: &mut Out) -> fmt::Result {
+        let metrics = self.context.node.metrics();
+        let decisions = [("allowed", &metrics.acl_allowed), ("denied", &metrics.acl_denied)];
+        let decisions = decisions.map(|(decision, count)| ([("decision", decision)], count.clone()));
+        out.many("proglog_acl_decisions", "Decisions of the ACLs.", decisions)?;
+        let unknown = metrics.authentication_failures.clone();
+        out.one("proglog_authentication_failures", "Clients that did not prove who they are.", unknown)?;
+        let broken = metrics.reload_failures.clone();
+        out.one("proglog_reload_failures", "Changed files that could not be used.", broken)?;
+        let ports = [[("port", "clients")], [("port", "nodes")]].into_iter().zip(&metrics.tls);
+        let ports = ports.filter_map(|(port, tls)| Some((port, tls.get()?)));
+        let failures = ports.clone().map(|(port, tls)| (port, ConstCounter::new(tls.failures())));
+        out.many("proglog_tls_handshake_failures", "TLS handshakes that have failed.", failures)?;
+        let expiries = ports.map(|(port, tls)| (port, ConstGauge::new(tls.expires_ms() / 1000)));
+        out.many("proglog_tls_certificate_expiry_seconds", "When it expires, since 1970.", expiries)
+    }
+}
+
+/// These have the names that Prometheus's own clients give them.
+fn process(out: &mut Out) -> fmt::Result {
+    let Some(process) = Process::read() else { return Ok(()) };
+    out.one("process_cpu_seconds", "User and system time.", ConstCounter::new(process.cpu_seconds))?;
+    out.one("process_start_time_seconds", "When it started, since 1970.", gauge(process.start_time))?;
+    out.one("process_resident_memory_bytes", "Memory in use.", gauge(process.resident_bytes))?;
+    out.one("process_threads", "Threads.", gauge(process.threads))?;
+    out.one("process_open_fds", "Open files and connections.", gauge(process.files))?;
+    out.one("process_max_fds", "The limit of open files.", gauge(process.files_max))
+}
+
+/// These have names of their own, so that no sum counts anything twice.
+fn by_partition(out: &mut Out, partitions: &[PartitionFigures]) -> fmt::Result {
+    type Figure = fn(&PartitionFigures) -> u64;
+
+    let all = || partitions.iter().map(|one| (([("topic", &one.topic)], [("partition", one.number)]), one));
+    let gauges: [(&str, &str, Figure); 6] = [
+        ("proglog_partition_leader", "1 if this node leads it.", |one| one.log.led),
+        ("proglog_partition_start_offset", "Its first offset.", |one| one.start_offset as u64),
+        ("proglog_partition_next_offset", "The offset of its next record.", |one| one.next_offset as u64),
+        ("proglog_partition_log_bytes", "What it takes on the disk.", |one| one.log.stored_bytes),
+        ("proglog_partition_log_segments", "Its segment files.", |one| one.log.segments),
+        ("proglog_partition_log_places", "Places where a search can begin.", |one| one.log.places),
+    ];
+    for (name, help, figure) in gauges {
+        out.many(name, help, all().map(|(labels, one)| (labels, gauge(figure(one)))))?;
+    }
+    let counters: [(&str, &str, Figure); 3] = [
+        ("proglog_partition_produced_records", "Records appended as leader.", |one| one.log.produced_records),
+        ("proglog_partition_produced_bytes", "Bytes appended as leader.", |one| one.log.produced_bytes),
+        ("proglog_partition_consumed_bytes", "Bytes read for consumers.", |one| one.log.consumed_bytes),
+    ];
+    for (name, help, figure) in counters {
+        out.many(name, help, all().map(|(labels, one)| (labels, counter(figure(one)))))?;
+    }
+    let groups = all().flat_map(|(labels, one)| {
+        one.group_lags.iter().map(move |(group, lag)| ((labels, [("group", &**group)]), gauge(*lag)))
+    });
+    out.many("proglog_partition_group_lag_records", "Records that a group has not read.", groups)?;
+    let replicas = all().flat_map(|(labels, one)| {
+        one.replica_lags.iter().map(move |(node, lag)| ((labels, [("replica", node)]), gauge(*lag)))
+    });
+    out.many("proglog_partition_replica_lag_entries", "Entries that a node lacks.", replicas)
+}
+
+struct Out<'a>(DescriptorEncoder<'a>);
+
+impl Out<'_> {
+    /// Writes a metric without labels.
+    fn one(&mut self, name: &str, help: &str, value: impl EncodeMetric) -> fmt::Result {
+        value.encode(self.0.encode_descriptor(name, help, None, value.metric_type())?)
+    }
+
+    /// Writes a metric with a value for each set of labels.
+    fn many<L: EncodeLabelSet, M: EncodeMetric + TypedMetric>(
+        &mut self,
+        name: &str,
+        help: &str,
+        values: impl IntoIterator<Item = (L, M)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, M::TYPE)?;
+        values.into_iter().try_for_each(|(labels, value)| value.encode(family.encode_family(&labels)?))
+    }
+}
+
+fn counter(value: u64) -> ConstCounter {
+    ConstCounter::new(value)
+}
+
+fn gauge(value: u64) -> ConstGauge {
+    ConstGauge::new(value.try_into().unwrap_or(i64::MAX))
+}
+
+/// A histogram in Prometheus's unit.
+#[derive(Debug)]
+struct Seconds<'a>(&'a Histogram);
+
+impl TypedMetric for Seconds<'_> {
+    const TYPE: MetricType = MetricType::Histogram;
+}
+
+impl EncodeMetric for Seconds<'_> {
+    fn encode(&self, mut encoder: MetricEncoder) -> fmt::Result {
+        let Histogram { counts, sum_ms } = self.0;
+        let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
+        let buckets: Vec<(f64, u64)> = bounds.zip(counts.iter().copied()).collect();
+        encoder.encode_histogram::<NoLabelSet>(sum_ms / 1e3, counts.iter().sum(), &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        Self::TYPE
+    }
+}

@@ -1,0 +1,26 @@
+//! The doors of a node: one port for Kafka's protocol, gRPC and HTTP.
+//!
+//! `listener` tells by the first byte of a connection what it speaks. Each door turns requests into calls of
+//! [`Node`](proglog_node::node::Node) and back, and knows nothing of files or replication.
+//!
+//! **Invariants.** Requests and answers that are on their way take no more memory than the `Budget` has; without room,
+//! nothing more is read from sockets. A client that sends or reads too slowly loses its own connection, and no other.
+//! Connections that do no work have a limited number of seats in the `Lobby`.
+
+mod budget;
+mod console;
+mod context;
+pub(crate) mod grpc;
+mod guard;
+mod http;
+mod kafka;
+mod listener;
+mod lobby;
+mod metrics;
+mod receive;
+mod signers;
+
+pub use listener::{OtherDoors, Server, ServerOptions};
+pub use signers::{FileRights, Signers};
+
+pub(crate) use budget::Budget;

@@ -1,0 +1,176 @@
+//! Users and rules for an S3 door that another part of the program has on this port.
+//!
+//! Only that door can check a signature, and only it knows which bucket a request is about. So its requests pass the guard without a
+//! name, and it asks here before it answers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::extract::{Extension, Request, State};
+use axum::http::{Extensions, StatusCode, Version, header};
+use axum::middleware::Next;
+use axum::response::Response;
+use console::Sites;
+use proglog_node::access::{Action, Caller, Denied, Resource, ResourceKind};
+use proglog_node::node::Node;
+use proglog_partition::tier::topic_of;
+use seekfs::manifest::Tree;
+
+use super::guard::{is_grpc, of_other_site, rules_unknown, unknown};
+use super::lobby::Seat;
+
+/// The users of a node, as an S3 door needs them. The access key of a user is its name.
+#[derive(Clone)]
+pub struct Signers(Arc<Node>);
+
+/// Whether the door has asked about a request. If it refuses one without, the signature was wrong.
+#[derive(Clone, Default)]
+struct WasAsked(Arc<AtomicBool>);
+
+/// Says when the server stops. Requests for the routes of other parts have it.
+#[derive(Clone)]
+pub(super) struct Stopping(pub(super) tokio::sync::watch::Receiver<bool>);
+
+impl Signers {
+    /// Those of a node.
+    pub fn new(node: Arc<Node>) -> Signers {
+        Signers(node)
+    }
+
+    /// Whether there is any user.
+    pub fn are_there(&self) -> bool {
+        self.0.meta().read(|state| !state.access().users().is_empty())
+    }
+
+    /// The S3 secret of a user. For one that has none it is one that nobody knows, so strangers cannot look for users.
+    pub fn secret(&self, user: &str) -> String {
+        self.0.authorizer().s3_secret(user).0
+    }
+
+    /// The user that has signed, else the caller of the connection.
+    fn caller(&self, request: &Extensions, signer: Option<&str>) -> Result<Arc<Caller>, Denied> {
+        request.get::<WasAsked>().inspect(|asked| asked.0.store(true, Ordering::Relaxed));
+        let connected = request.get::<Arc<Caller>>().ok_or(Denied::Nameless)?;
+        let caller = match signer {
+            Some(user) => {
+                self.0.authorizer().log_in(connected, user, self.0.authorizer().s3_secret(user).1)?
+            }
+            None => {
+                self.0
+                    .authorizer()
+                    .verify(connected)
+                    .map_err(|denied| self.0.authorizer().deny(connected, denied))?;
+                Arc::clone(connected)
+            }
+        };
+        request.get::<Arc<Seat>>().inspect(|seat| seat.admit());
+        Ok(caller)
+    }
+
+    /// Decides whether a request may read a namespace, or without one ask which there are.
+    ///
+    /// # Errors
+    /// If it has no name and needs one, or no rule allows it.
+    pub fn admit(
+        &self,
+        request: &Extensions,
+        signer: Option<&str>,
+        namespace: Option<&str>,
+    ) -> Result<(), Denied> {
+        let caller = self.caller(request, signer)?;
+        let may = |name| {
+            self.0.authorizer().authorize(&caller, Action::Consume, Resource(ResourceKind::Namespace, name))
+        };
+        namespace.map_or(Ok(()), may)
+    }
+
+    /// Whether a version has the records and secrets of another cluster, for which the rules of this one do not count.
+    pub fn is_of_other_cluster(&self, namespace: &str, version: &Tree) -> bool {
+        self.0.replicas().tier().is_none_or(|tier| tier.is_of_other_cluster(namespace, version))
+    }
+
+    /// Which files a request may read.
+    pub fn rights(&self, request: &Extensions, signer: Option<&str>) -> FileRights {
+        FileRights { node: Arc::clone(&self.0), caller: self.caller(request, signer) }
+    }
+
+    /// Whether a stream for an admin may go on: its caller still is one, and the server does not stop.
+    pub fn may_stream(&self, request: &Extensions) -> bool {
+        let is_admin =
+            |caller: &Arc<Caller>| self.0.authorizer().permits(caller, Action::Admin, Resource::CLUSTER);
+        request.get().is_some_and(is_admin) && request.get().is_some_and(|Stopping(stop)| !*stop.borrow())
+    }
+
+    /// Whether it may, without a trace.
+    pub fn permits(&self, request: &Extensions, signer: Option<&str>, namespace: &str) -> bool {
+        let resource = Resource(ResourceKind::Namespace, namespace);
+        self.caller(request, signer)
+            .is_ok_and(|caller| self.0.authorizer().permits(&caller, Action::Consume, resource))
+    }
+}
+
+/// What one caller may read of the namespaces that it may enter: the files of a topic are for those who may consume it.
+pub struct FileRights {
+    node: Arc<Node>,
+    caller: Result<Arc<Caller>, Denied>,
+}
+
+impl FileRights {
+    /// What a path needs. `None` if it has no records.
+    fn needed<'a>(&self, namespace: &str, path: &'a str) -> Option<(Action, Resource<'a>)> {
+        self.node.store().filter(|store| store.namespace == namespace)?;
+        // The state of the cluster has the secrets of its users.
+        Some(
+            topic_of(path).map_or((Action::Admin, Resource::CLUSTER), |topic| {
+                (Action::Consume, Resource::topic(topic))
+            }),
+        )
+    }
+
+    /// Decides whether a file may be read.
+    ///
+    /// # Errors
+    /// If no rule allows it.
+    pub fn admit(&self, namespace: &str, path: &str) -> Result<(), Denied> {
+        let Some((action, resource)) = self.needed(namespace, path) else { return Ok(()) };
+        self.node.authorizer().authorize(self.caller.as_ref().map_err(Denied::clone)?, action, resource)
+    }
+
+    /// Whether a listing shows a file or a folder.
+    pub fn shows(&self, namespace: &str, path: &str) -> bool {
+        let Some((action, resource)) = self.needed(namespace, path) else { return true };
+        self.caller.as_ref().is_ok_and(|caller| self.node.authorizer().permits(caller, action, resource))
+    }
+}
+
+/// Stands before the S3 door.
+pub(super) async fn guard_buckets(
+    State((node, sites)): State<(Arc<Node>, Arc<Sites>)>,
+    Extension(connected): Extension<Arc<Caller>>,
+    Extension(seat): Extension<Arc<Seat>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let has_streams = request.version() == Version::HTTP_2;
+    let response = if let Err(reason) = sites.admit(&request) {
+        of_other_site(reason)
+    } else if is_grpc(request.headers()) || request.uri().path().starts_with("/v1/") {
+        unknown(request).await
+    } else if !node.authorizer().knows_rules(&connected).await {
+        rules_unknown(request.headers())
+    } else {
+        let is_presigned = request.uri().query().is_some_and(|query| query.contains("Signature="));
+        let is_signed = is_presigned || request.headers().contains_key(header::AUTHORIZATION);
+        let (is_signed_read, asked) = (is_signed && request.method().is_safe(), WasAsked::default());
+        request.extensions_mut().insert(asked.clone());
+        let response = next.run(request).await;
+        if is_signed_read && response.status() == StatusCode::FORBIDDEN && !asked.0.load(Ordering::Relaxed) {
+            node.authorizer().deny(&connected, Denied::Wrong);
+        }
+        response
+    };
+    if has_streams {
+        seat.count_stream();
+    }
+    response
+}

@@ -1,0 +1,315 @@
+//! One life of an observer: from its saved state until it fails or is stopped.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use proglog_kafka::client::Start;
+use proglog_node::meta::Topic;
+use proglog_node::node::{Node, PartitionFault};
+use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
+use proglog_wire::batch::Batches;
+
+use super::progress::{Cursor, ObserverError, Post, Progress};
+use super::source;
+use crate::filter::Candidate;
+
+/// An observer at the end of its topic looks this often, or less often for over 100 partitions. Were it woken for each batch, producers would pay for that.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The cursor is saved this often, and so much later for each [`STATE_BYTES_A_SECOND`] of state.
+const SAVE_EVERY: Duration = Duration::from_secs(1);
+const STATE_BYTES_A_SECOND: usize = 256 << 10;
+
+/// Code that is shown the records of a topic, those of each partition in their order.
+///
+/// It has a thread of its own, and may wait. After an error, a panic or a crash, a new one is made from the last state that was saved, and
+/// is shown the records after the last cursor. So each record counts once in its [state](LogObserver::state). What it does elsewhere
+/// happens at least once, or exactly once if it keeps the [cursor](LogObserver::cursor) there, too.
+///
+/// ```no_run
+/// # use proglog_server as proglog;
+/// use proglog::filter::Candidate;
+/// use proglog::observers::{LogEventPublisher, LogObserver, ObserverError, ObserverOptions, Progress};
+///
+/// struct Bytes(u64);
+///
+/// impl LogObserver for Bytes {
+///     fn observe(&mut self, record: &Candidate<'_>, _: &mut Progress) -> Result<(), ObserverError> {
+///         self.0 += record.value.map_or(0, <[u8]>::len) as u64;
+///         Ok(())
+///     }
+///
+///     fn state(&self) -> Vec<u8> {
+///         self.0.to_le_bytes().to_vec()
+///     }
+/// }
+///
+/// # fn add(publisher: &LogEventPublisher) -> Result<(), Box<dyn std::error::Error>> {
+/// publisher.add("bytes", ObserverOptions::of("orders"), |state| Ok(Bytes(state.try_into().map_or(0, u64::from_le_bytes))))?;
+/// # Ok(())
+/// # }
+/// ```
+#[allow(clippy::missing_errors_doc, reason = "any error ends this observer")]
+pub trait LogObserver {
+    /// Takes a record. The cursor is after it already.
+    fn observe(&mut self, record: &Candidate<'_>, progress: &mut Progress) -> Result<(), ObserverError>;
+
+    /// Makes durable what it has done outside of its state. It is called before the first record, before each save, and ten times a
+    /// second at the end of the topic.
+    fn flush(&mut self, _progress: &mut Progress) -> Result<(), ObserverError> {
+        Ok(())
+    }
+
+    /// What is saved with the cursor, and given to the next observer. A first one gets no bytes.
+    fn state(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    /// The cursor that it has kept itself, or the default if it would keep one. That counts instead of the saved one.
+    fn cursor(&self) -> Option<Cursor> {
+        None
+    }
+
+    /// Hears that its topic is gone, and that the records that follow are of a new one with the same name.
+    fn change_topic(&mut self) -> Result<(), ObserverError> {
+        Ok(())
+    }
+
+    /// What `/v1/observers/NAME` shows.
+    fn report(&self) -> serde_json::Value {
+        serde_json::Value::Null
+    }
+
+    /// Counters for `/metrics`, each with the value of its label.
+    fn series(&self) -> Vec<(String, u64)> {
+        Vec::new()
+    }
+}
+
+/// Makes an observer from a state.
+pub(super) type Make = dyn Fn(&[u8]) -> Result<Box<dyn LogObserver>, ObserverError> + Send + Sync;
+
+struct Life<'a> {
+    observer: Box<dyn LogObserver>,
+    progress: Progress,
+    is_stopping: &'a AtomicBool,
+    save_at: Instant,
+    /// Records that it was shown.
+    shown: u64,
+    /// The life before has failed. This one saves after 1, 2, 4... records, so that it comes nearer to the one that is to blame.
+    is_careful: bool,
+}
+
+/// Runs an observer until it is asked to stop.
+pub(super) fn live(
+    post: Arc<Post>,
+    life: u64,
+    make: &Make,
+    is_stopping: &AtomicBool,
+) -> Result<(), ObserverError> {
+    let (mut now, state) = post.load(life)?;
+    let observer = make(&state)?;
+    match observer.cursor() {
+        Some(own) if !own.has_begun() => now.cursor = Cursor { replays: now.cursor.replays, ..own },
+        Some(own) if own.replays >= now.cursor.replays => now.cursor = own,
+        _ => {}
+    }
+    let is_careful = post.seen().failure.is_some();
+    let progress = Progress { post, life, now, is_at_end: false };
+    Life { observer, progress, is_stopping, save_at: Instant::now(), shown: 0, is_careful }.run()
+}
+
+impl Life<'_> {
+    fn run(mut self) -> Result<(), ObserverError> {
+        let mut has_started = false;
+        while !self.is_stopping.load(Ordering::Relaxed) {
+            let observed = self.progress.cursor().clone();
+            let mut obstacle = None;
+            match self.follow_topic()? {
+                // Before the first record: a start at the end is then the same after a crash.
+                _ if !has_started && self.progress.cursor().has_begun() => {
+                    self.save()?;
+                    has_started = true;
+                    continue;
+                }
+                Ok(topic) => self.read_all(topic, &mut obstacle)?,
+                Err(reason) => obstacle = Some(reason),
+            }
+            let has_moved = observed != *self.progress.cursor();
+            let is_due = Instant::now() >= self.save_at;
+            if has_started && is_due && self.progress.now != self.progress.post.seen().saved {
+                self.save()?;
+            } else if has_started && self.progress.is_at_end {
+                self.observer.flush(&mut self.progress)?;
+            }
+            self.progress.step()?;
+            let mut seen = self.progress.post.seen();
+            seen.obstacle = obstacle;
+            if is_due && has_started {
+                (seen.failure, self.is_careful) = (None, false);
+            }
+            drop(seen);
+            if self.progress.is_at_end || !has_moved {
+                let partitions = self.progress.cursor().offsets.len() as u32;
+                std::thread::sleep((LOOK_EVERY * partitions / 100).clamp(LOOK_EVERY, SAVE_EVERY));
+            }
+        }
+        if has_started { self.save() } else { Ok(()) }
+    }
+
+    fn save(&mut self) -> Result<(), ObserverError> {
+        self.observer.flush(&mut self.progress)?;
+        let state = self.observer.state();
+        let (report, series) = (self.observer.report(), self.observer.series());
+        self.progress.save(&state)?;
+        self.save_at = Instant::now() + SAVE_EVERY * (1 + state.len() / STATE_BYTES_A_SECOND) as u32;
+        let mut seen = self.progress.post.seen();
+        (seen.saved, seen.report, seen.series) = (self.progress.now.clone(), report, series);
+        Ok(())
+    }
+
+    /// Lets the node do something, however long that takes: it is not the observer's fault.
+    fn ask<T: Send + 'static, F>(&self, question: impl FnOnce(Arc<Node>) -> F) -> Result<T, ObserverError>
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
+        let (node, (sender, answer)) = (&self.progress.post.node, mpsc::channel());
+        let asking = question(Arc::clone(node));
+        node.threads().next().spawn(async move { sender.send(asking.await).is_ok() });
+        loop {
+            match answer.recv_timeout(LOOK_EVERY) {
+                Err(mpsc::RecvTimeoutError::Timeout) => self.progress.step()?,
+                answer => return answer.map_err(|_| PartitionFault::Stopping.into()),
+            }
+        }
+    }
+
+    /// Brings the cursor in line with the topic as it is now. The inner error says why nothing can be read.
+    fn follow_topic(&mut self) -> Result<Result<Topic, String>, ObserverError> {
+        self.progress.is_at_end = false;
+        let (post, mut cursor) = (Arc::clone(&self.progress.post), self.progress.cursor().clone());
+        let identity = post.node.identity();
+        let topic = match source::find(&post.node, &post.options.topic) {
+            Ok(Some(topic)) => topic,
+            Ok(None) => {
+                if !cursor.has_begun() {
+                    self.progress.now.cursor.cluster_id.clone_from(&identity.cluster_id);
+                }
+                self.progress.is_at_end = true;
+                return Ok(Err(PartitionFault::NoTopic(post.options.topic.clone()).to_string()));
+            }
+            Err(reason) => return Ok(Err(reason)),
+        };
+        let is_same_topic = cursor.topic_id == Some(topic.id);
+        if !is_same_topic || cursor.cluster_id != identity.cluster_id {
+            // A cluster that was rescued or recovered has the same records, but may lack the last ones.
+            let is_recovered = is_same_topic && identity.former_ids.contains(&cursor.cluster_id);
+            let start = match (is_recovered, cursor.has_begun()) {
+                (true, _) => Start::End,
+                (false, true) => Start::Beginning,
+                (false, false) => post.options.from,
+            };
+            let offsets = match self.ask(|node| source::offsets_of(node, topic.clone(), start))? {
+                Ok(offsets) => offsets,
+                Err(reason) => return Ok(Err(reason)),
+            };
+            if is_recovered {
+                cursor.offsets =
+                    cursor.offsets.iter().zip(offsets).map(|(known, end)| end.min(*known)).collect();
+            } else {
+                if cursor.topic_id.is_some() {
+                    self.observer.change_topic()?;
+                }
+                cursor.offsets = offsets;
+            }
+            (cursor.cluster_id, cursor.topic_id) = (identity.cluster_id.clone(), Some(topic.id));
+        }
+        cursor.offsets.resize(topic.partitions as usize, 0);
+        self.progress.now.cursor = cursor;
+        Ok(Ok(topic))
+    }
+
+    /// Gives each partition a turn. One that cannot be read holds up no other.
+    fn read_all(&mut self, topic: Topic, obstacle: &mut Option<String>) -> Result<(), ObserverError> {
+        let (named, mut is_at_end) = ((self.progress.topic().to_string(), topic.id), true);
+        for (partition, ends) in self.ask(|node| source::ends(node, topic))?.into_iter().enumerate() {
+            let read = match ends.map(|(start, end)| (self.skip(partition, start, end), end)) {
+                Ok((offset, end)) if offset >= end => continue,
+                Ok((offset, end)) => self
+                    .ask(|node| source::read(node, named.clone(), partition, offset))?
+                    .map(|batches| (batches, end)),
+                Err(reason) => Err(reason),
+            };
+            is_at_end &= match read {
+                Ok((batches, end)) => self.show(partition, &batches)? >= end,
+                Err(reason) => {
+                    *obstacle = Some(format!("partition {partition}: {reason}"));
+                    false
+                }
+            };
+        }
+        self.progress.is_at_end = is_at_end;
+        Ok(())
+    }
+
+    /// Passes over records that were deleted, or are too many. Returns the next offset.
+    fn skip(&mut self, partition: usize, start: i64, end: i64) -> i64 {
+        let Progress { post, now, .. } = &mut self.progress;
+        let least = post.options.max_lag.map_or(start, |lag| start.max(end.saturating_sub_unsigned(lag)));
+        let offset = &mut now.cursor.offsets[partition];
+        now.skipped += (least - *offset).max(0) as u64;
+        *offset = least.max(*offset);
+        *offset
+    }
+
+    /// Shows the records after the cursor. Returns the next offset.
+    fn show(&mut self, partition: usize, batches: &[u8]) -> Result<i64, ObserverError> {
+        let (mut next, mut decompressed) = (self.progress.cursor().offsets[partition], Vec::new());
+        for batch in Batches::new(batches, usize::MAX) {
+            let batch = batch?;
+            let header = batch.header();
+            for record in batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
+                let record = record?;
+                let (offset, timestamp) = (header.offset_of(&record), header.timestamp_of(&record));
+                if offset < next {
+                    continue;
+                }
+                if self.is_stopping.load(Ordering::Relaxed) {
+                    return Ok(next);
+                }
+                let headers = record.headers.map(|header| (header.key, header.value)).collect();
+                let (key, value) = (record.key, record.value);
+                self.progress.now.skipped += (offset - next) as u64;
+                self.show_one(&Candidate {
+                    partition: partition as i32,
+                    offset,
+                    timestamp,
+                    key,
+                    value,
+                    headers,
+                })?;
+                next = offset + 1;
+            }
+            self.progress.now.skipped += (header.next_offset() - next).max(0) as u64;
+            next = next.max(header.next_offset());
+            self.progress.now.cursor.offsets[partition] = next;
+        }
+        Ok(next)
+    }
+
+    fn show_one(&mut self, record: &Candidate<'_>) -> Result<(), ObserverError> {
+        let Candidate { partition, offset, .. } = *record;
+        self.progress.step()?;
+        self.progress.now.cursor.offsets[partition as usize] = offset + 1;
+        (self.progress.now.observed, self.shown) = (self.progress.now.observed + 1, self.shown + 1);
+        let observed = self.observer.observe(record, &mut self.progress);
+        observed.map_err(|error| format!("at offset {offset} of partition {partition}: {error}"))?;
+        if Instant::now() >= self.save_at {
+            self.save()?;
+            (self.progress.post.seen().failure, self.is_careful) = (None, false);
+        } else if self.is_careful && self.shown.is_power_of_two() {
+            self.save()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,274 @@
+//! Where an observer is, and the file that keeps this.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use lsfs::{FinalData, FinalDataOptions};
+use proglog_kafka::client::Start;
+use proglog_node::api::{ObserverInfo, ObserverState};
+use proglog_node::node::{Node, OBSERVERS_DIR};
+use serde::{Deserialize, Serialize};
+
+/// Why an observer cannot go on. It is started again after a pause.
+pub type ObserverError = Box<dyn std::error::Error + Send + Sync>;
+
+/// What an observer is shown.
+#[derive(Clone, Debug)]
+pub struct ObserverOptions {
+    /// The topic. It need not exist yet.
+    pub topic: String,
+    /// Where the observer begins if it has no cursor.
+    pub from: Start,
+    /// With more records than these before it in a partition, it skips the oldest. Without this it skips none.
+    pub max_lag: Option<u64>,
+    /// If one of its calls takes longer, another observer takes its place.
+    pub patience: Duration,
+}
+
+impl ObserverOptions {
+    /// All records of a topic, with a minute for each call.
+    pub fn of(topic: impl Into<String>) -> ObserverOptions {
+        ObserverOptions {
+            topic: topic.into(),
+            from: Start::Beginning,
+            max_lag: None,
+            patience: Duration::from_secs(60),
+        }
+    }
+}
+
+/// The place of an observer in its topic. The default is that of one that has not begun.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    pub(super) cluster_id: String,
+    /// `None` while there never was such a topic.
+    pub(super) topic_id: Option<u32>,
+    /// A cursor with fewer replays is out of date.
+    pub(super) replays: u64,
+    pub(super) offsets: Vec<i64>,
+}
+
+impl Cursor {
+    /// For each partition, the offset of the first record that was not observed.
+    pub fn offsets(&self) -> &[i64] {
+        &self.offsets
+    }
+
+    /// How often its observer was replayed. One that keeps its state itself sees by this that records come again.
+    pub fn replays(&self) -> u64 {
+        self.replays
+    }
+
+    /// Its bytes, for an observer that keeps it.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("numbers and a text are JSON")
+    }
+
+    /// The cursor with these bytes.
+    ///
+    /// # Errors
+    /// If they are none.
+    pub fn decode(bytes: &[u8]) -> Result<Cursor, ObserverError> {
+        serde_json::from_slice(bytes).map_err(|error| format!("a cursor cannot be read: {error}").into())
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        !self.cluster_id.is_empty()
+    }
+}
+
+/// The first line of an observer's file. Its state follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Saved {
+    pub(super) topic: String,
+    pub(super) cursor: Cursor,
+    pub(super) observed: u64,
+    pub(super) skipped: u64,
+}
+
+/// What others can see of an observer.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    pub(super) saved: Saved,
+    pub(super) report: serde_json::Value,
+    pub(super) series: Vec<(String, u64)>,
+    pub(super) restarts: u64,
+    /// Why its last life has ended, until the next one works.
+    pub(super) failure: Option<String>,
+    /// Why some records cannot be read now.
+    pub(super) obstacle: Option<String>,
+}
+
+/// What an observer has through all its lives.
+pub(super) struct Post {
+    pub(super) name: String,
+    pub(super) options: ObserverOptions,
+    pub(super) node: Arc<Node>,
+    /// The number of the life that counts. Others cannot save anything.
+    life: AtomicU64,
+    /// It grows while that life gets on.
+    pub(super) steps: AtomicU64,
+    file: Mutex<Option<FinalData>>,
+    seen: Mutex<Seen>,
+}
+
+impl Post {
+    pub(super) fn new(node: Arc<Node>, name: String, options: ObserverOptions) -> Post {
+        let (life, steps, file, seen) = Default::default();
+        Post { name, options, node, life, steps, file, seen }
+    }
+
+    pub(super) fn dir(&self) -> PathBuf {
+        self.node.dir().join(OBSERVERS_DIR).join(&self.name)
+    }
+
+    pub(super) fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the present life, whether it notices or not, and returns the number of the next.
+    pub(super) fn next_life(&self) -> u64 {
+        self.life.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    pub(super) fn check_life(&self, life: u64) -> Result<(), ObserverError> {
+        match self.life.load(Ordering::SeqCst) == life {
+            true => Ok(()),
+            false => Err("the observer was stopped".into()),
+        }
+    }
+
+    /// A file that has failed is opened again by the next call.
+    fn with_file<T>(
+        &self,
+        life: u64,
+        work: impl FnOnce(&FinalData) -> lsfs::Result<T>,
+    ) -> Result<T, ObserverError> {
+        let mut place = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check_life(life)?;
+        let file = match place.take() {
+            Some(file) => file,
+            None => FinalData::open_in(self.node.env().clone(), self.dir(), FinalDataOptions::default())?,
+        };
+        let done = work(&file)?;
+        *place = Some(file);
+        Ok(done)
+    }
+
+    pub(super) fn close_file(&self) {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    /// What was saved last, unless that was about another topic.
+    pub(super) fn load(&self, life: u64) -> Result<(Saved, Vec<u8>), ObserverError> {
+        let topic = self.options.topic.clone();
+        if let Some(last) = self.with_file(life, |file| Ok(file.get()))? {
+            let mut parts = last.bytes.splitn(2, |byte| *byte == b'\n');
+            let saved: Saved = serde_json::from_slice(parts.next().unwrap_or_default())
+                .map_err(|error| format!("{} holds no cursor: {error}", self.dir().display()))?;
+            if saved.topic == topic {
+                self.seen().saved = saved.clone();
+                return Ok((saved, parts.next().unwrap_or_default().to_vec()));
+            }
+        }
+        Ok((Saved { topic, ..Saved::default() }, Vec::new()))
+    }
+
+    pub(super) fn save(&self, life: u64, saved: &Saved, state: &[u8]) -> Result<(), ObserverError> {
+        let bytes = [&serde_json::to_vec(saved)?, &b"\n"[..], state].concat();
+        self.with_file(life, |file| match file.get() {
+            Some(last) if *last.bytes == *bytes => Ok(()),
+            _ => file.set(&bytes).map(drop),
+        })
+    }
+
+    /// All but its lag and its report.
+    pub(super) fn info(&self) -> ObserverInfo {
+        let Seen { saved, restarts, failure, obstacle, .. } = &*self.seen();
+        ObserverInfo {
+            name: self.name.clone(),
+            topic: self.options.topic.clone(),
+            state: match (failure, obstacle) {
+                (Some(_), _) => ObserverState::Failing,
+                (None, Some(_)) => ObserverState::Waiting,
+                (None, None) => ObserverState::Running,
+            },
+            reason: failure.clone().or_else(|| obstacle.clone()),
+            offsets: saved.cursor.offsets.clone(),
+            lag: None,
+            observed: saved.observed,
+            skipped: saved.skipped,
+            restarts: *restarts,
+            report: serde_json::Value::Null,
+        }
+    }
+}
+
+/// What an observer knows of its run.
+pub struct Progress {
+    pub(super) post: Arc<Post>,
+    pub(super) life: u64,
+    pub(super) now: Saved,
+    pub(super) is_at_end: bool,
+}
+
+impl Progress {
+    /// The observer's name.
+    pub fn name(&self) -> &str {
+        &self.post.name
+    }
+
+    /// Its topic.
+    pub fn topic(&self) -> &str {
+        &self.now.topic
+    }
+
+    /// The place after the record that it was shown last.
+    pub fn cursor(&self) -> &Cursor {
+        &self.now.cursor
+    }
+
+    /// Whether it has seen all records that there were a moment ago.
+    pub fn is_at_end(&self) -> bool {
+        self.is_at_end
+    }
+
+    /// Milliseconds since 1970.
+    pub fn now_ms(&self) -> i64 {
+        self.post.node.now_ms()
+    }
+
+    /// Saves the cursor and this state now, and durably. All records so far must be done with, or be part of the state.
+    ///
+    /// # Errors
+    /// If the disk fails, or the observer was stopped.
+    pub fn save(&mut self, state: &[u8]) -> Result<(), ObserverError> {
+        self.post.save(self.life, &self.now, state)?;
+        self.step()
+    }
+
+    /// Shows that the observer gets on. Fails if another life has begun.
+    pub(super) fn step(&self) -> Result<(), ObserverError> {
+        self.post.check_life(self.life)?;
+        self.post.steps.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// The state of a built-in observer. A new one has none.
+pub(super) fn state_of<T: Default + serde::de::DeserializeOwned>(state: &[u8]) -> Result<T, ObserverError> {
+    if state.is_empty() {
+        return Ok(T::default());
+    }
+    let other = |error| {
+        format!("its state is that of another kind of observer ({error}); a replay begins with none").into()
+    };
+    serde_json::from_slice(state).map_err(other)
+}
+
+/// The bytes of such a state.
+pub(super) fn bytes_of(state: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(state).expect("numbers and texts are JSON")
+}

@@ -1,0 +1,62 @@
+//! What observers ask their node. It runs on the node's threads, where its connections to other nodes live.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use proglog_kafka::client::Start;
+use proglog_node::meta::Topic;
+use proglog_node::node::{ENDS_AT_ONCE, Glance, Node, PartitionFault};
+
+/// So much of one partition is read before the next one has its turn.
+const READ_BYTES: usize = 1 << 20;
+
+/// The first offset of a partition and the one after its last, or why they are not known.
+pub(super) type Ends = Result<(i64, i64), String>;
+
+/// The topic, if there is one.
+pub(super) fn find(node: &Node, name: &str) -> Result<Option<Topic>, String> {
+    let found =
+        node.meta().read(|state| node.membership().has_caught_up(state).then(|| state.topic(name).cloned()));
+    found.ok_or_else(|| PartitionFault::NotKnownYet.to_string())
+}
+
+/// The ends of all partitions, as the nearest copies have them.
+pub(super) async fn ends(node: Arc<Node>, topic: Topic) -> Vec<Ends> {
+    let asked =
+        stream::iter(0..topic.partitions).map(|number| node.admin().glance((topic.id, number), Glance::Ends));
+    asked.buffered(ENDS_AT_ONCE).collect().await
+}
+
+/// Where a start is in each partition, as their leaders say.
+pub(super) async fn offsets_of(node: Arc<Node>, topic: Topic, start: Start) -> Result<Vec<i64>, String> {
+    let (node, topic) = (&node, &topic);
+    let offsets = stream::iter(0..topic.partitions).map(|number| async move {
+        let known = node.router().describe(topic, number).await.map_err(|fault| fault.to_string())?;
+        let offset = match start {
+            Start::Beginning => known.start_offset,
+            Start::End => known.next_offset,
+            Start::Offset(offset) => offset,
+            Start::Last(count) => known.next_offset.saturating_sub(count),
+            Start::Time(time_ms) => {
+                node.admin().glance((topic.id, number), Glance::OffsetAt { time_ms }).await?
+            }
+        };
+        Ok(offset.min(known.next_offset).max(known.start_offset))
+    });
+    offsets.buffered(ENDS_AT_ONCE).try_collect().await
+}
+
+/// Whole batches from an offset on.
+pub(super) async fn read(
+    node: Arc<Node>,
+    (name, id): (String, u32),
+    partition: usize,
+    offset: i64,
+) -> Result<Bytes, String> {
+    let reader = node.router().reader(&name, partition as i32).await.map_err(|fault| fault.to_string())?;
+    if find(&node, &name)?.is_none_or(|topic| topic.id != id) {
+        return Err(PartitionFault::NoTopic(name).to_string());
+    }
+    reader.peek(offset, READ_BYTES).await.map_err(|error| error.to_string())?
+}

@@ -1,0 +1,328 @@
+//! The side that listens. Its certificates can be replaced while it runs.
+
+use std::fmt::{self, Display};
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
+};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use x509_parser::extensions::GeneralName;
+use x509_parser::parse_x509_certificate;
+
+use super::client::{ClientTls, explain};
+use super::pem::{Pem, TlsFault, provider};
+use crate::socket::{BoxStream, ReadAhead};
+use crate::threads::lock;
+
+/// A handshake ends within this time.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+/// Time between two warnings about handshakes. All failures are counted.
+const WARN_EVERY: Duration = Duration::from_secs(1);
+
+/// Who connects to a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// Clients. They may show a certificate of the CA.
+    Clients,
+    /// Other nodes. They must show a server's certificate of the CA.
+    Nodes,
+}
+
+/// What a port shows, and whom it trusts.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ServerPems {
+    /// Its certificate, followed by those between it and the CA.
+    pub certificate: Pem,
+    /// The key of that certificate.
+    pub key: Pem,
+    /// The CA of those who connect. Nodes need one.
+    pub ca: Option<Pem>,
+}
+
+/// TLS of one port.
+#[derive(Debug)]
+pub struct ServerTls {
+    port: Port,
+    in_force: Mutex<InForce>,
+    /// What its certificates must name.
+    host: OnceLock<String>,
+    failures: AtomicU64,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+/// It has a key.
+impl fmt::Debug for ServerPems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.certificate.name)
+    }
+}
+
+#[derive(Debug)]
+struct InForce {
+    pems: ServerPems,
+    accepting: Arc<ServerConfig>,
+    /// How a node connects to others. There is none without a CA.
+    dialling: Option<ClientTls>,
+    expires_ms: i64,
+}
+
+impl InForce {
+    fn new(port: Port, pems: &ServerPems) -> Result<InForce, TlsFault> {
+        let ServerPems { certificate, key, ca } = pems;
+        let chain = certificate.certificates()?;
+        let (_, own) = parse_x509_certificate(&chain[0]).map_err(|error| certificate.fault(error))?;
+        let validity = own.validity();
+        if !validity.is_valid() {
+            let (from, to) = (validity.not_before, validity.not_after);
+            return Err(certificate.fault(format!("it is valid from {from} to {to}, and not now")));
+        }
+        if is_for_servers(&chain[0]) == Some(false) {
+            return Err(
+                certificate.fault("this is a client's certificate; `proglog cert server` makes a server's")
+            );
+        }
+        let verifier = match (port, ca) {
+            (Port::Clients, None) => WebPkiClientVerifier::no_client_auth(),
+            (Port::Clients, Some(ca)) => {
+                let builder = WebPkiClientVerifier::builder_with_provider(ca.roots()?, provider());
+                builder.allow_unauthenticated().build().map_err(|error| ca.fault(error))?
+            }
+            (Port::Nodes, None) => {
+                return Err(certificate.fault("nodes need a CA, by which they know each other"));
+            }
+            (Port::Nodes, Some(ca)) => {
+                let verifier = NodeVerifier {
+                    roots: ca.roots()?,
+                    algorithms: provider().signature_verification_algorithms,
+                };
+                // With such files, this node would cut itself off.
+                verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
+                    certificate
+                        .fault(format!("it is no server's certificate of the CA in {}: {error}", ca.name))
+                })?;
+                Arc::new(verifier)
+            }
+        };
+        let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let builder = builder.expect("ring has them").with_client_cert_verifier(verifier);
+        let mut config = builder.with_cert_resolver(certificate.with_key(key)?);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(InForce {
+            pems: pems.clone(),
+            accepting: Arc::new(config),
+            dialling: ca.as_ref().map(|ca| ClientTls::new(ca, Some((certificate, key)))).transpose()?,
+            expires_ms: validity.not_after.timestamp() * 1000,
+        })
+    }
+}
+
+impl ServerTls {
+    /// TLS for a port.
+    ///
+    /// # Errors
+    /// If the certificate is not valid now, or does not fit the key or the port.
+    pub fn new(port: Port, pems: &ServerPems) -> Result<Arc<ServerTls>, TlsFault> {
+        let in_force = Mutex::new(InForce::new(port, pems)?);
+        Ok(Arc::new(ServerTls {
+            port,
+            in_force,
+            host: OnceLock::new(),
+            failures: AtomicU64::new(0),
+            warned_at: Mutex::default(),
+        }))
+    }
+
+    /// Uses other certificates for new connections.
+    ///
+    /// # Errors
+    /// As [`ServerTls::new`]. The old ones stay in force then.
+    pub fn replace(&self, pems: &ServerPems) -> Result<(), TlsFault> {
+        if lock(&self.in_force).pems != *pems {
+            let new = InForce::new(self.port, pems)?;
+            self.host.get().map_or(Ok(()), |host| check_host(&pems.certificate, host))?;
+            *lock(&self.in_force) = new;
+        }
+        Ok(())
+    }
+
+    /// From now on, only certificates that name this host are used.
+    ///
+    /// # Errors
+    /// If the present one does not.
+    pub fn expect_host(&self, host: &str) -> Result<(), TlsFault> {
+        check_host(&lock(&self.in_force).pems.certificate, self.host.get_or_init(|| host.to_string()))
+    }
+
+    /// Who connects to it.
+    pub fn port(&self) -> Port {
+        self.port
+    }
+
+    /// Whether those who connect are asked for certificates.
+    #[doc(hidden)]
+    pub fn has_ca(&self) -> bool {
+        lock(&self.in_force).dialling.is_some()
+    }
+
+    /// When its certificate expires, in milliseconds since 1970.
+    #[doc(hidden)]
+    pub fn expires_ms(&self) -> i64 {
+        lock(&self.in_force).expires_ms
+    }
+
+    /// How many handshakes have failed.
+    #[doc(hidden)]
+    pub fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
+    /// Counts a handshake that has failed, and logs it unless there are many.
+    #[doc(hidden)]
+    pub fn note_failure(&self, peer: impl Display, reason: &str) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        let mut warned_at = lock(&self.warned_at);
+        if warned_at.is_none_or(|at| at.elapsed() > WARN_EVERY) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(%peer, port = ?self.port, reason, "a TLS handshake has failed");
+        }
+    }
+
+    /// Begins TLS on a connection that was accepted. `None` if that fails.
+    #[doc(hidden)]
+    pub async fn accept(&self, socket: TcpStream) -> Option<Box<TlsStream<ReadAhead>>> {
+        let peer = socket.peer_addr().ok()?;
+        let acceptor = TlsAcceptor::from(Arc::clone(&lock(&self.in_force).accepting));
+        let reason = match timeout(HANDSHAKE_TIME, acceptor.accept(ReadAhead::new(socket))).await {
+            Ok(Ok(stream)) => return Some(Box::new(stream)),
+            Ok(Err(error)) => explain(&error).unwrap_or_else(|| error.to_string()),
+            Err(_) => "it takes too long".to_string(),
+        };
+        self.note_failure(peer, &reason);
+        None
+    }
+
+    /// Begins TLS on a connection to another node.
+    #[doc(hidden)]
+    pub async fn dial(&self, address: &str, socket: TcpStream) -> io::Result<BoxStream> {
+        let dialling =
+            lock(&self.in_force).dialling.clone().ok_or_else(|| io::Error::other("there is no CA"))?;
+        dialling.connect(address, socket).await.map_err(|error| {
+            let reason = explain(&error).unwrap_or_else(|| format!("{error}; does that node have TLS?"));
+            self.note_failure(address, &reason);
+            io::Error::other(reason)
+        })
+    }
+}
+
+fn check_host(certificate: &Pem, host: &str) -> Result<(), TlsFault> {
+    let chain = certificate.certificates()?;
+    let parsed = ParsedCertificate::try_from(&chain[0]).map_err(|error| certificate.fault(error))?;
+    let is_named = ServerName::try_from(host).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok());
+    is_named.then_some(()).ok_or_else(|| {
+        certificate.fault(format!(
+            "it does not name {host}, where other nodes reach this one: make one with --san {host}, or see --advertise-addr"
+        ))
+    })
+}
+
+/// Whom a certificate names, and when it expires: its common name, else its first alternative name.
+pub fn certified_name(certificate: &CertificateDer<'_>) -> Option<(String, i64)> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let name = match parsed.subject().iter_common_name().next() {
+        Some(common) => common.as_str().ok()?.to_string(),
+        None => text_of(parsed.subject_alternative_name().ok()??.value.general_names.first()?)?,
+    };
+    Some((name, parsed.validity().not_after.timestamp() * 1000))
+}
+
+/// The hosts that a certificate names.
+#[cfg(feature = "cli")]
+pub fn alternative_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return Vec::new() };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    names.iter().flat_map(|names| &names.value.general_names).filter_map(text_of).collect()
+}
+
+fn text_of(name: &GeneralName<'_>) -> Option<String> {
+    Some(match name {
+        GeneralName::DNSName(name) | GeneralName::RFC822Name(name) | GeneralName::URI(name) => {
+            name.to_string()
+        }
+        GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
+            Ok(short) => std::net::IpAddr::from(short).to_string(),
+            Err(_) => std::net::IpAddr::from(<[u8; 16]>::try_from(*bytes).ok()?).to_string(),
+        },
+        _ => return None,
+    })
+}
+
+/// Whether a certificate says that it is a server's. `None` if it names no purpose.
+fn is_for_servers(certificate: &CertificateDer<'_>) -> Option<bool> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    Some(parsed.extended_key_usage().ok()??.value.server_auth)
+}
+
+/// Accepts only certificates of servers: clients may have the same CA.
+#[derive(Debug)]
+struct NodeVerifier {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ClientCertVerifier for NodeVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let parsed = ParsedCertificate::try_from(shown)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, self.algorithms.all)?;
+        // One without a purpose has passed so far, and many of clients have none.
+        match is_for_servers(shown) {
+            Some(true) => Ok(ClientCertVerified::assertion()),
+            _ => Err(CertificateError::InvalidPurpose.into()),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, shown, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, shown, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
