@@ -34,7 +34,7 @@ ci:
 
 # The benches of the engine; bench/README.md has the others
 bench *ARGS:
-    cd bench && cargo run --release -- {{ARGS}}
+    cd bench && cargo run --release --features peers -- {{ARGS}}
 
 # Serve a directory
 run-fs DIR="seekfs-objects":

@@ -1,19 +1,19 @@
 //! Loads that nobody has tuned a key-value store for: what a first program does.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
 
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::contenders::kv::KeyValue;
 use crate::disk::{self, Traffic};
 use crate::kv_data::{self, Random, Zipf};
-use crate::kv_job::{Clock, KvContent, fill, open, random_numbers, set_numbers};
+use crate::kv_order::{Everyday, KvContent};
+use crate::kv_steps::{Clock, fill, open, random_numbers, set_numbers};
 use crate::machine::{self, CpuClock};
 use crate::metric::{Metric, Sample, median};
 
@@ -24,36 +24,6 @@ const REPEATS: usize = 11;
 /// Parts of a churn that are compared.
 const CHURN_PARTS: usize = 10;
 const MIB: f64 = (1 << 20) as f64;
-
-/// What is done with a store.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Everyday {
-    /// Set all keys, one by one.
-    Load,
-    /// Fill, close, empty the page cache, open, and set a quarter of the keys at random.
-    ColdSets,
-    /// Fill; then two threads get and set, half and half, some keys far more often than others.
-    Mixed {
-        /// For how long.
-        seconds: f64,
-    },
-    /// Fill, close, open, read a short range, and scan twice.
-    Order {
-        /// The command `kvs`, whose `list` is timed if it is there.
-        program: PathBuf,
-    },
-    /// Fill, and read a short range at once.
-    RangeAfterLoad,
-    /// Make a store, set one key, and close it.
-    OneKey,
-    /// Fill, set all keys twice more, and compact.
-    Compact,
-    /// Fill; then set, get and remove at random.
-    Churn {
-        /// For how long.
-        seconds: f64,
-    },
-}
 
 /// Times of single calls.
 struct Times(Histogram<u64>);

@@ -1,131 +1,27 @@
 //! One measurement of a key-value store, in a process of its own.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use serde::{Deserialize, Serialize};
 
-use crate::contenders::ContenderId;
-use crate::contenders::kv::{self, KeyValue, KvPlan, Tuning};
+use crate::contender::ContenderId;
+use crate::contenders::kv::KeyValue;
 use crate::disk::{self, Traffic};
-use crate::everyday_job::{self, Everyday};
-use crate::kv_data::{self, KEY_BYTES, Random, Zipf};
+use crate::everyday_job;
+use crate::kv_data::{self, Random, Zipf};
+use crate::kv_order::{KvContent, KvJob, Rounds};
+use crate::kv_steps::{Clock, FILL_BATCH, KEYS_PER_LOOK, fill, open, random_numbers, set_numbers};
 use crate::machine::{self, CpuClock};
 use crate::metric::{Metric, Sample, median};
 
-/// Keys of one batch where a store is only filled.
-const FILL_BATCH: usize = 1000;
 /// Between two looks at the space that a store takes.
 const SPACE_PAUSE: Duration = Duration::from_millis(20);
-/// Between two looks at the clock, in keys.
-const KEYS_PER_LOOK: u64 = 64;
 /// The most that is read once before gets are measured, in bytes of values.
 const WARM_UP_BYTES: u64 = 1 << 30;
-
-/// The keys of a store, which have the numbers from 0 on.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct KvContent {
-    /// How many.
-    pub keys: u64,
-    /// Bytes of each value.
-    pub value_bytes: usize,
-    /// What the store is told.
-    pub tuning: Tuning,
-}
-
-impl KvContent {
-    /// Bytes of all keys and values.
-    pub fn bytes(&self) -> u64 {
-        self.keys * (KEY_BYTES + self.value_bytes) as u64
-    }
-}
-
-/// In which order keys are overwritten.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub enum Rounds {
-    /// All keys once, then all once more, and so on.
-    InTurn,
-    /// Any key at any time.
-    Random,
-}
-
-/// What a child process is asked to do.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum KvJob {
-    /// Set all keys, by `batch` of them as one and without a sync for each; then sync.
-    Load {
-        /// What to write.
-        content: KvContent,
-        /// Keys of one write.
-        batch: usize,
-        /// The load ends here, whatever is left.
-        cap_seconds: f64,
-    },
-    /// In a store that holds this, set keys at random, one by one and without a sync for each; then sync.
-    Set {
-        /// What it holds.
-        content: KvContent,
-        /// For how long.
-        seconds: f64,
-    },
-    /// Get keys of a store that holds this.
-    Get {
-        /// What it holds.
-        content: KvContent,
-        /// How many of each kind and for each thread.
-        reads: u64,
-        /// Whether also few keys often, keys that are not there, and two threads.
-        all_kinds: bool,
-    },
-    /// Read a store that holds this in order.
-    Scan(KvContent),
-    /// Set all keys, then remove them one by one and without a sync for each; then sync. Only the removes are timed.
-    Delete {
-        /// What to write and remove.
-        content: KvContent,
-        /// The removes end here, whatever is left.
-        cap_seconds: f64,
-    },
-    /// Set all keys, then again and again.
-    Overwrite {
-        /// The keys.
-        content: KvContent,
-        /// How often each is overwritten; in random order, on average.
-        times: u64,
-        /// In which order.
-        order: Rounds,
-        /// It ends here, whatever is left.
-        cap_seconds: f64,
-    },
-    /// Set keys of a store that holds this at random, without a sync for each, until killed; the line `ready` comes
-    /// after `sets` of them.
-    SetUntilKilled {
-        /// What it holds.
-        content: KvContent,
-        /// Sets before it is ready.
-        sets: u64,
-    },
-    /// Something that nobody has tuned a store for.
-    Everyday {
-        /// What the store holds.
-        content: KvContent,
-        /// What is done.
-        job: Everyday,
-    },
-    /// Start the command `kvs get` on the store.
-    Command {
-        /// What the store holds.
-        content: KvContent,
-        /// The command.
-        program: PathBuf,
-        /// How often, cached and not.
-        runs: u32,
-    },
-}
 
 /// Carries out a job.
 pub fn carry_out(id: ContenderId, dir: &Path, job: &KvJob) -> Result<Sample> {
@@ -141,83 +37,6 @@ pub fn carry_out(id: ContenderId, dir: &Path, job: &KvJob) -> Result<Sample> {
         KvJob::SetUntilKilled { content, sets } => set_until_killed(id, dir, content, *sets),
         KvJob::Everyday { content, job } => everyday_job::carry_out(id, dir, content, job),
         KvJob::Command { content, program, runs } => command(dir, content, program, *runs),
-    }
-}
-
-/// Opens the store without a sync for each write.
-pub fn open(id: ContenderId, dir: &Path, content: &KvContent) -> Result<Box<dyn KeyValue>> {
-    let KvContent { value_bytes, tuning, .. } = *content;
-    kv::open(id, dir, &KvPlan { durable: false, value_bytes, tuning })
-}
-
-/// Sets keys by their numbers until all are done or the time is up; returns how many.
-pub fn set_numbers(
-    store: &dyn KeyValue,
-    numbers: impl Iterator<Item = (u64, u64)>,
-    value_bytes: usize,
-    batch: usize,
-    deadline: Option<Instant>,
-) -> Result<u64> {
-    let (mut set, mut pairs) = (0, Vec::with_capacity(batch));
-    for (number, version) in numbers {
-        let (key, value) = (kv_data::key(number), kv_data::value(number, version, value_bytes));
-        if batch == 1 {
-            store.set(&key, value)?;
-            set += 1;
-        } else {
-            pairs.push((key, value));
-            if pairs.len() < batch {
-                continue;
-            }
-            store.set_batch(&pairs)?;
-            set += pairs.len() as u64;
-            pairs.clear();
-        }
-        let is_look = batch > 1 || set % KEYS_PER_LOOK == 0;
-        if is_look && deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            return Ok(set);
-        }
-    }
-    if !pairs.is_empty() {
-        store.set_batch(&pairs)?;
-    }
-    Ok(set + pairs.len() as u64)
-}
-
-/// Fills a store as fast as it can be.
-pub fn fill(store: &dyn KeyValue, content: &KvContent) -> Result<()> {
-    let batch = (FILL_BATCH * kv_data::VALUE_BYTES / content.value_bytes).max(1);
-    set_numbers(store, (0..content.keys).map(|number| (number, 0)), content.value_bytes, batch, None)?;
-    store.sync()
-}
-
-/// What is measured beside the time of a part of a run.
-pub struct Clock {
-    cpu: CpuClock,
-    begun: Instant,
-}
-
-impl Clock {
-    /// From now on.
-    pub fn start() -> Self {
-        machine::reset_peak_rss();
-        Clock { cpu: CpuClock::now(), begun: Instant::now() }
-    }
-
-    fn deadline(&self, seconds: f64) -> Option<Instant> {
-        Some(self.begun + Duration::from_secs_f64(seconds))
-    }
-
-    /// The figures of `keys` that were written or read since the start.
-    pub fn stop(&self, keys: u64, value_bytes: usize) -> Sample {
-        let seconds = self.begun.elapsed().as_secs_f64();
-        Sample::of([
-            (Metric::RecordsPerSecond, keys as f64 / seconds),
-            (Metric::MbPerSecond, keys as f64 * value_bytes as f64 / seconds / 1e6),
-            (Metric::CpuUsPerRecord, self.cpu.own_seconds_since() * 1e6 / keys.max(1) as f64),
-            (Metric::OthersCpuPercent, self.cpu.others_percent_since()),
-            (Metric::PeakRssMib, machine::peak_rss_mib()),
-        ])
     }
 }
 
@@ -247,12 +66,6 @@ fn load(id: ContenderId, dir: &Path, content: &KvContent, batch: usize, cap_seco
         sample.0.insert(Metric::IndexBytesPerKey, bytes as f64 / set as f64);
     }
     Ok(sample)
-}
-
-/// Keys at random, with a version that grows.
-pub fn random_numbers(content: &KvContent, seed: u64) -> impl Iterator<Item = (u64, u64)> {
-    let (keys, mut random) = (content.keys, Random::new(seed));
-    (1..).map(move |version| (random.below(keys), version))
 }
 
 fn set(id: ContenderId, dir: &Path, content: &KvContent, seconds: f64) -> Result<Sample> {

@@ -3,18 +3,22 @@
 
 mod cases;
 mod cli;
+mod contender;
 mod contenders;
 mod disk;
 mod everyday_job;
-#[cfg(feature = "lsfs")]
+#[cfg(any(feature = "lsfs", feature = "raft-log"))]
 mod executor;
 mod goal;
 mod job;
 mod kv_data;
 mod kv_job;
+mod kv_order;
+mod kv_steps;
 mod machine;
 mod measure;
 mod metric;
+mod order;
 mod payload;
 mod report;
 mod runner;

@@ -9,7 +9,7 @@ use anyhow::Result;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::contenders::{Contender, Producer};
+use crate::contender::{Contender, Producer};
 use crate::machine::{self, CpuClock};
 use crate::metric::{Metric, Sample};
 use crate::payload::Feed;

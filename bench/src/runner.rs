@@ -11,11 +11,11 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::cases::{self, Case, Entry};
 use crate::cli::Options;
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::disk;
-use crate::job::{Job, Order};
 use crate::machine::Machine;
 use crate::metric::Sample;
+use crate::order::{Job, Order};
 use crate::report::{CaseReport, Report, Rounds};
 
 /// How long a writer goes on after it said that it is ready, before it is killed.

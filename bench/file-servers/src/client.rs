@@ -9,19 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+use crate::load::Load;
 use crate::servers::Running;
 
 const CLIENTS: usize = 16;
 /// What an item of a readv has.
 const ITEM_BYTES: u64 = 4 << 10;
-
-/// What is read at random places.
-pub(crate) enum Load {
-    /// So many bytes in one request.
-    Range(u64),
-    /// So many items of 4 KiB in one request.
-    Readv(usize),
-}
 
 /// Files, and the length of each.
 #[derive(Clone, Copy)]

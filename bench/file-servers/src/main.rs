@@ -3,8 +3,11 @@
 //! **Warm**, all is in the caches, and the figure is processor time of the server for each read: it does not depend on how fast
 //! the clients are. **Cold**, the caches are empty, and the store answers 20 ms after each request.
 
+#![forbid(unsafe_code)]
+
 mod client;
 mod head;
+mod load;
 mod mounts;
 mod origin;
 mod sendfile;
@@ -18,7 +21,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::Parser;
 
-use client::{Files, Load};
+use client::Files;
+use load::Load;
 use origin::Origin;
 use servers::{Kind, Running};
 

@@ -11,7 +11,7 @@ use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use serde_json::json;
 
-use crate::client::Load;
+use crate::load::Load;
 use crate::origin::{BUCKET, Origin};
 
 /// A server that can be measured.

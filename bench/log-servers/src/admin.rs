@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use proglog::api::{ClusterPartitions, PartitionNodes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::servers::Door;
+use crate::door::Door;
 
 /// Nothing is waited for longer.
 const PATIENCE: Duration = Duration::from_secs(180);

@@ -12,8 +12,9 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use crate::door::Door;
 use crate::producers::{self, Client};
-use crate::servers::{Door, Kind, Running};
+use crate::servers::{Kind, Running};
 use crate::{WARM_UP, percentile};
 
 /// So many connections are being opened at once.

@@ -9,8 +9,9 @@ use proglog::client::{Producer, ProducerOptions};
 
 use crate::admin::{ask, create_topic, has_leader, is_whole, retry, wait_for_all};
 use crate::disk;
-use crate::producers::record;
-use crate::servers::{Door, Kind, NAME, Running};
+use crate::door::Door;
+use crate::producers::{NAME, record};
+use crate::servers::{Kind, Running};
 
 /// Nodes are watched at rest for this long.
 const REST: Duration = Duration::from_secs(10);

@@ -1,13 +1,16 @@
 //! What log servers take from many producers, and what that costs: proglog, NATS JetStream and etcd, on one node or several.
 //!
-//! `cargo run --release -- --nats PATH --etcd PATH --nodes 3`. Each producer has one record on its way, and sends the next one when the
+//! `cargo run --release --features nats -- --nats PATH --etcd PATH --nodes 3`. Each producer has one record on its way, and sends the next one when the
 //! last is durable. All servers use the same disk, one after the other in each round, and sync each record before they answer.
 //! Beside them stands the disk: one thread that writes and syncs a record of each producer at once, again and again. Figures are medians of the rounds.
+
+#![forbid(unsafe_code)]
 
 mod admin;
 mod bucket;
 mod console;
 mod disk;
+mod door;
 mod failover;
 mod gathered;
 mod hostile;
@@ -169,10 +172,16 @@ fn percentile(times: &mut [u32], part: f64) -> f64 {
 
 async fn run(args: &Args) -> Result<()> {
     ensure!(!args.follower_down || args.nodes >= 3, "--follower-down needs --nodes 3");
+    ensure!(
+        cfg!(feature = "nats") || args.nats.is_none(),
+        "NATS is not in this build; build with `--features nats`"
+    );
     let proglog = args.proglog.clone().map_or_else(std::env::current_exe, Ok)?;
     let mut kinds = vec![Kind::Proglog(proglog.clone(), false)];
     kinds.extend(args.secure.then_some(Kind::Proglog(proglog, true)));
+    #[cfg(feature = "nats")]
     kinds.extend(args.nats.clone().map(|program| Kind::Nats(program, true)));
+    #[cfg(feature = "nats")]
     kinds.extend(args.nats.clone().filter(|_| args.unsynced).map(|program| Kind::Nats(program, false)));
     kinds.extend(args.etcd.clone().map(Kind::Etcd));
     match &args.case {

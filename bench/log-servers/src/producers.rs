@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
+#[cfg(feature = "nats")]
 use async_nats::{Subject, jetstream};
 use bytes::Bytes;
 use proglog::batch::NewRecord;
@@ -16,7 +17,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::servers::NAME;
+/// The subject, stream or key that is written.
+pub(crate) const NAME: &str = "bench";
 
 /// A connection that producers can share.
 #[derive(Clone)]
@@ -24,6 +26,7 @@ pub(crate) enum Client {
     Proglog(Channel),
     /// proglog and a topic, with Kafka's protocol: `log.v1` has only one log.
     Kafka(proglog::client::Client, String),
+    #[cfg(feature = "nats")]
     Nats(jetstream::Context, Subject),
     Etcd(Channel),
 }
@@ -108,6 +111,7 @@ impl Client {
         Ok(Client::Etcd(channel))
     }
 
+    #[cfg(feature = "nats")]
     pub(crate) async fn nats(address: &str, nodes: usize) -> Result<Client> {
         let context = jetstream::new(async_nats::connect(address).await?);
         nats_stream(&context, NAME, nodes).await?;
@@ -115,6 +119,7 @@ impl Client {
     }
 }
 
+#[cfg(feature = "nats")]
 async fn nats_stream(
     context: &jetstream::Context,
     name: &str,
@@ -131,6 +136,7 @@ async fn nats_stream(
 }
 
 /// The number of the node that leads a stream, which is made if there is none. Nodes are called after theirs.
+#[cfg(feature = "nats")]
 pub(crate) async fn nats_leader(address: &str, name: &str, nodes: usize) -> Result<usize> {
     let context = jetstream::new(async_nats::connect(address).await?);
     // What is asked before the nodes have a leader is never answered.
@@ -187,6 +193,7 @@ pub(crate) fn record(value: &[u8]) -> NewRecord<'_> {
 pub(crate) enum Producer {
     Proglog(mpsc::Sender<ProduceRequest>, Box<Streaming<ProduceResponse>>),
     Kafka(Box<proglog::client::Producer>),
+    #[cfg(feature = "nats")]
     Nats(jetstream::Context, Subject),
     /// With the next key: each record is one of its own, as in a log.
     Etcd(Grpc<Channel>, usize, u64),
@@ -208,6 +215,7 @@ impl Producer {
             Client::Kafka(client, topic) => {
                 Producer::Kafka(Box::new(client.producer(topic, ProducerOptions::default()).await?))
             }
+            #[cfg(feature = "nats")]
             Client::Nats(context, subject) => Producer::Nats(context.clone(), subject.clone()),
             Client::Etcd(channel) => Producer::Etcd(Grpc::new(channel.clone()), number, 0),
         })
@@ -225,6 +233,7 @@ impl Producer {
             Producer::Kafka(producer) => {
                 producer.append(&record(&value)).await?;
             }
+            #[cfg(feature = "nats")]
             Producer::Nats(context, subject) => {
                 context.publish(subject.clone(), value).await?.await?;
             }

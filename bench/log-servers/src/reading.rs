@@ -1,17 +1,13 @@
 //! Reading back everything that was written, with one consumer.
 
-use anyhow::{Context, Result};
-use async_nats::jetstream::{self, consumer};
+use anyhow::Result;
 use proglog::client::Start;
 use prost::Message;
 use prost::bytes::Bytes;
-use tokio_stream::StreamExt;
 use tonic::Request;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
-
-use crate::servers::NAME;
 
 /// Keys in one answer of etcd.
 const PAGE: i64 = 1000;
@@ -57,7 +53,14 @@ pub(crate) async fn proglog(client: proglog::client::Client) -> Result<u64> {
 }
 
 /// Bytes of all messages in the stream.
+#[cfg(feature = "nats")]
 pub(crate) async fn nats(address: &str) -> Result<u64> {
+    use anyhow::Context;
+    use async_nats::jetstream::{self, consumer};
+    use tokio_stream::StreamExt;
+
+    use crate::producers::NAME;
+
     let context = jetstream::new(async_nats::connect(address).await?);
     let mut stream = context.get_stream(NAME).await?;
     let mut left = stream.info().await?.state.messages;

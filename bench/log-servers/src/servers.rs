@@ -6,19 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use hyper_util::rt::TokioIo;
-use proglog::client::Security;
-use proglog::socket::BoxStream;
 use proglog::tls::ClientTls;
-use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
 
+use crate::door::Door;
 use crate::gathered::Gathered;
-use crate::producers::{self, Client};
+use crate::producers::{self, Client, NAME};
 use crate::{admin, reading, secure};
-
-/// The subject, stream or key that is written.
-pub(crate) const NAME: &str = "bench";
 
 /// A server that can be measured.
 #[derive(Clone, Debug)]
@@ -26,6 +21,7 @@ pub(crate) enum Kind {
     /// proglog, and whether it has TLS and rules.
     Proglog(PathBuf, bool),
     /// NATS with JetStream, and whether it syncs before it answers.
+    #[cfg(feature = "nats")]
     Nats(PathBuf, bool),
     /// etcd.
     Etcd(PathBuf),
@@ -36,34 +32,12 @@ impl Kind {
         match self {
             Kind::Proglog(_, false) => "proglog",
             Kind::Proglog(_, true) => "secure",
+            #[cfg(feature = "nats")]
             Kind::Nats(_, true) => "NATS",
+            #[cfg(feature = "nats")]
             Kind::Nats(_, false) => "unsynced",
             Kind::Etcd(_) => "etcd",
         }
-    }
-}
-
-/// How clients reach a node.
-#[derive(Clone)]
-pub(crate) struct Door {
-    pub(crate) address: String,
-    tls: Option<ClientTls>,
-}
-
-impl Door {
-    pub(crate) async fn connect(&self) -> std::io::Result<BoxStream> {
-        let socket = TcpStream::connect(&self.address).await?;
-        socket.set_nodelay(true)?;
-        match &self.tls {
-            Some(tls) => tls.connect(&self.address, socket).await,
-            None => Ok(Box::new(socket)),
-        }
-    }
-
-    /// Connects with Kafka's protocol.
-    pub(crate) async fn kafka(&self) -> Result<proglog::client::Client> {
-        let security = Security { tls: self.tls.clone(), credentials: None };
-        Ok(proglog::client::Client::connect_with(&self.address, security).await?)
     }
 }
 
@@ -95,10 +69,6 @@ fn free_port() -> Result<u16> {
 fn command(kind: &Kind, dir: &Path, number: usize, all: &[Ports]) -> Result<Command> {
     let Ports { clients, nodes } = all[number];
     let data = dir.join(format!("data-{number}"));
-    let others = |from: &str| {
-        let others = all.iter().enumerate().filter(|(other, _)| *other != number);
-        others.map(|(_, ports)| format!("{from}127.0.0.1:{}", ports.nodes)).collect::<Vec<_>>()
-    };
     Ok(match kind {
         Kind::Proglog(program, _) => {
             let mut command = Command::new(program);
@@ -111,7 +81,12 @@ fn command(kind: &Kind, dir: &Path, number: usize, all: &[Ports]) -> Result<Comm
             }
             command
         }
+        #[cfg(feature = "nats")]
         Kind::Nats(program, sync) => {
+            let others = |from: &str| {
+                let others = all.iter().enumerate().filter(|(other, _)| *other != number);
+                others.map(|(_, ports)| format!("{from}127.0.0.1:{}", ports.nodes)).collect::<Vec<_>>()
+            };
             let config = dir.join(format!("nats-{number}.conf"));
             let store = data.display().to_string();
             let sync = if *sync { ", sync_interval: always" } else { "" };
@@ -189,6 +164,7 @@ impl Running {
                 let port = producers::proglog_leader(self.channel().await?, nodes).await?;
                 self.ports.iter().position(|known| *known == port).context("an unknown leader")
             }
+            #[cfg(feature = "nats")]
             Kind::Nats(..) => producers::nats_leader(&self.address(), NAME, nodes).await,
             Kind::Etcd(_) => {
                 for node in 0..nodes {
@@ -206,6 +182,7 @@ impl Running {
         (self.leader + 1) % self.ports.len()
     }
 
+    #[cfg(feature = "nats")]
     pub(crate) fn address(&self) -> String {
         self.address_of(self.leader)
     }
@@ -246,13 +223,14 @@ impl Running {
         match &self.kind {
             Kind::Proglog(..) => Client::proglog(self.channel_to(node).await?).await,
             Kind::Etcd(_) => Client::etcd(self.channel_to(node).await?).await,
+            #[cfg(feature = "nats")]
             Kind::Nats(..) => Client::nats(&self.address_of(node), self.ports.len()).await,
         }
     }
 
     /// Makes topics or streams, and a client for each that talks to its leader. They share so many connections to each node.
     pub(crate) async fn clients_of_logs(&self, logs: usize, connections: usize) -> Result<Vec<Client>> {
-        let (address, door, nodes) = (self.address(), self.door(self.leader), self.ports.len());
+        let door = self.door(self.leader);
         let names = (0..logs).map(|log| (format!("{NAME}-{log}"), log % connections));
         let mut clients = Vec::new();
         match &self.kind {
@@ -267,7 +245,9 @@ impl Running {
                 }
                 admin::wait_for_all(&door, admin::is_whole).await?;
             }
+            #[cfg(feature = "nats")]
             Kind::Nats(..) => {
+                let (address, nodes) = (self.address(), self.ports.len());
                 let mut shared = Vec::new();
                 for number in 0..connections * nodes {
                     shared.push(async_nats::jetstream::new(
@@ -289,6 +269,7 @@ impl Running {
     pub(crate) async fn read_all(&self) -> Result<u64> {
         match &self.kind {
             Kind::Proglog(..) => reading::proglog(self.door(self.leader).kafka().await?).await,
+            #[cfg(feature = "nats")]
             Kind::Nats(..) => reading::nats(&self.address()).await,
             Kind::Etcd(_) => reading::etcd(self.channel().await?).await,
         }

@@ -16,8 +16,9 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::admin::{ask, create_topic};
+use crate::door::Door;
 use crate::producers::{self, Client, Producer, record};
-use crate::servers::{Door, Kind, Running};
+use crate::servers::{Kind, Running};
 use crate::{Args, WARM_UP, disk, median, percentile};
 
 const PRODUCERS: usize = 64;

@@ -10,8 +10,9 @@ use serde_json::json;
 
 use crate::admin::{ask, is_whole, retry, wait_for_all};
 use crate::bucket::Bucket;
+use crate::door::Door;
 use crate::producers::{self, record};
-use crate::servers::{Door, Kind, Running};
+use crate::servers::{Kind, Running};
 use crate::{Args, WARM_UP, median};
 
 const PRODUCERS: usize = 64;

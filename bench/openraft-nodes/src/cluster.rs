@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures_util::{Stream, StreamExt};
-use lsfs_raft::openraft::{LogStore, Stored};
+use lsfs_raft::openraft::LogStore;
 use lsfs_raft::{LogOptions, RaftLog};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::entry::{RaftEntry, RaftPayload};
@@ -22,39 +22,11 @@ use openraft::raft::{
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{Config, OptionalSend, SnapshotPolicy};
 
+use crate::command::{Command, Types};
 use crate::memory_log::MemoryLog;
 
 /// How long an election may take.
 const ELECTION_LIMIT: Duration = Duration::from_secs(20);
-
-/// A command: bytes that nobody looks into. Copies share them, as the messages of a network library would.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Command(pub Arc<[u8]>);
-
-impl std::fmt::Display for Command {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} bytes", self.0.len())
-    }
-}
-
-impl Stored for Command {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0);
-    }
-
-    fn decode(bytes: &[u8]) -> io::Result<Self> {
-        Ok(Command(bytes.into()))
-    }
-}
-
-openraft::declare_raft_types!(
-    /// Bytes for commands, nothing for responses.
-    pub Types:
-        D = Command,
-        R = (),
-        Node = EmptyNode,
-        AsyncRuntime = openraft_rt_tokio::TokioRuntime,
-);
 
 /// A node.
 pub type Raft = openraft::Raft<Types, Machine>;

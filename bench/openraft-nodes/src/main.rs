@@ -2,14 +2,17 @@
 //!
 //! `cargo run --release -- [SECONDS] [ROUNDS] [DIR] [CASE...]`; the case `3x256` is three nodes and commands of 256 bytes.
 //! Sixty-four clients write to the leader, each waits until its command is applied. Every round starts new nodes for every row;
-//! figures are medians over the rounds. The program uses nothing of `lsfs-raft` that older versions lack: copy this folder into
+//! figures are medians over the rounds. The program uses nothing of `lsfs-raft` that older versions lack: copy `src/` into
 //! an older checkout to compare (bench/README.md).
 //!
 //! Beside `lsfs-raft` stand its ceilings. *raw file*: the same nodes with logs in memory that wait for a plain synced write
 //! of as many bytes; *ratio* is ours to it, within each round. *memory*: the same without the write. *disk*: plain synced
 //! writes alone, each with one command of every client.
 
+#![forbid(unsafe_code)]
+
 mod cluster;
+mod command;
 mod disk;
 mod memory_log;
 
@@ -22,7 +25,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use rustix::time::{ClockId, clock_gettime};
 
-use cluster::{Cluster, Command, Storage};
+use cluster::{Cluster, Storage};
+use command::Command;
 
 /// Clients; each has one command under way.
 const CLIENTS: usize = 64;

@@ -13,7 +13,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 
-use crate::cluster::Types;
+use crate::command::Types;
 use crate::disk::RawFile;
 
 /// A log in memory. Its copies share the entries.

@@ -2,12 +2,12 @@
 
 use super::{Case, Entry};
 use crate::cli::Options;
-use crate::contenders::{ContenderId, StorePlan};
+use crate::contender::{ContenderId, StorePlan};
 use crate::disk::BLOCK_BYTES;
 use crate::goal::Goal;
-use crate::job::Job;
 use crate::measure::Load;
 use crate::metric::Metric;
+use crate::order::Job;
 
 /// Producers of the concurrent case.
 const PRODUCERS: usize = 64;

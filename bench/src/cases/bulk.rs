@@ -3,11 +3,11 @@
 use super::append::{COLUMNS, warmup_seconds};
 use super::{Case, Entry};
 use crate::cli::Options;
-use crate::contenders::{ContenderId, StorePlan};
+use crate::contender::{ContenderId, StorePlan};
 use crate::goal::Goal;
-use crate::job::Job;
 use crate::measure::Load;
 use crate::metric::Metric;
+use crate::order::Job;
 
 /// Most payload bytes of a measured window.
 const CAP_BYTES: u64 = 512 << 20;

@@ -2,14 +2,12 @@
 
 use super::{Case, Entry};
 use crate::cli::Options;
-use crate::contenders::ContenderId::{self, Fjall, Kvs, KvsSlowSync, Lmdb, Redb, RocksDb};
-use crate::contenders::kv::Tuning;
-use crate::everyday_job::Everyday;
+use crate::contender::ContenderId::{self, Fjall, Kvs, KvsSlowSync, Lmdb, Redb, RocksDb};
 use crate::goal::Goal;
-use crate::job::Job;
 use crate::kv_data::KEY_BYTES;
-use crate::kv_job::{KvContent, KvJob};
+use crate::kv_order::{Everyday, KvContent, KvJob, Tuning};
 use crate::metric::Metric::{self, *};
+use crate::order::Job;
 
 /// The B-trees take minutes where each set is a transaction.
 const LOGS: [ContenderId; 3] = [Kvs, Fjall, RocksDb];

@@ -4,10 +4,10 @@
 use super::append::{self, COLUMNS};
 use super::{Case, Entry};
 use crate::cli::Options;
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::goal::Goal;
-use crate::job::{Content, Job};
 use crate::metric::Metric;
+use crate::order::{Content, Job};
 
 /// Payload bytes of the stores that are indexed and read at random.
 const STORE_BYTES: u64 = 512 << 20;

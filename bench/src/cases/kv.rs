@@ -3,13 +3,12 @@
 use super::append::{self, COLUMNS};
 use super::{Case, Entry};
 use crate::cli::Options;
-use crate::contenders::ContenderId;
-use crate::contenders::kv::Tuning;
+use crate::contender::ContenderId;
 use crate::goal::Goal;
-use crate::job::Job;
 use crate::kv_data::{KEY_BYTES, VALUE_BYTES};
-use crate::kv_job::{KvContent, KvJob, Rounds};
+use crate::kv_order::{KvContent, KvJob, Rounds, Tuning};
 use crate::metric::Metric;
+use crate::order::Job;
 
 /// Who meets in most cases.
 const STORES: [ContenderId; 6] = [

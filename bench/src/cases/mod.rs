@@ -15,11 +15,11 @@ mod stores;
 use std::collections::HashSet;
 
 use crate::cli::Options;
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::goal::Goal;
-use crate::job::Job;
-use crate::kv_job::Rounds;
+use crate::kv_order::Rounds;
 use crate::metric::Metric;
+use crate::order::Job;
 
 /// One comparison, which becomes one table.
 pub struct Case {
@@ -144,6 +144,11 @@ pub fn selected(options: &Options) -> anyhow::Result<Vec<Case>> {
     let mut cases = all(options);
     check_names("case", &options.cases, cases.iter().map(|case| case.name))?;
     check_names("contender", &options.contenders, ContenderId::ALL.iter().map(|id| id.name()))?;
+    for id in ContenderId::ALL {
+        if options.contenders.iter().any(|name| name == id.name()) {
+            id.ensure_available()?;
+        }
+    }
     cases.retain(|case| match options.cases.is_empty() {
         true => options.large || !case.is_large,
         false => options.cases.iter().any(|name| is_named(name, case.name)),

@@ -1,10 +1,10 @@
 //! Opening a large store, closed cleanly or after its writer was killed.
 
 use super::{Case, Entry};
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::goal::Goal;
-use crate::job::{Content, Job};
 use crate::metric::Metric;
+use crate::order::{Content, Job};
 
 /// Payload bytes of a record.
 const RECORD_BYTES: usize = 1024;

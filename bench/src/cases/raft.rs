@@ -3,10 +3,10 @@
 use super::append::{self, COLUMNS};
 use super::{Case, Entry};
 use crate::cli::Options;
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::goal::Goal;
-use crate::job::{Content, Job};
 use crate::metric::Metric;
+use crate::order::{Content, Job};
 
 /// Appends on their way in the concurrent rows.
 const IN_FLIGHT: usize = 64;

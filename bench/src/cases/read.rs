@@ -1,10 +1,10 @@
 //! Sequential read-back of a whole store, cold.
 
 use super::{Case, Entry};
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::goal::Goal;
-use crate::job::{Content, Job};
 use crate::metric::Metric;
+use crate::order::{Content, Job};
 
 /// Payload bytes of the store.
 const STORE_BYTES: u64 = 512 << 20;

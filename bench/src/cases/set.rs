@@ -4,10 +4,10 @@ use super::append::{self, COLUMNS};
 use super::index::READS;
 use super::{Case, Entry};
 use crate::cli::Options;
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::goal::Goal;
-use crate::job::{Content, Job};
 use crate::metric::Metric;
+use crate::order::{Content, Job};
 
 /// Body bytes of a small entry.
 const SMALL_BYTES: usize = 256;

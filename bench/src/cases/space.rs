@@ -1,10 +1,10 @@
 //! Bytes on disk beyond the payload.
 
 use super::{Case, Entry};
-use crate::contenders::ContenderId;
+use crate::contender::ContenderId;
 use crate::goal::Goal;
-use crate::job::{Content, Job};
 use crate::metric::Metric;
+use crate::order::{Content, Job};
 
 /// Most bytes lsfs may add to a record.
 const GOAL_BYTES: f64 = 48.0;

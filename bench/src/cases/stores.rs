@@ -4,9 +4,9 @@ use super::append::{self, COLUMNS};
 use super::index::READS;
 use super::{Case, Entry};
 use crate::cli::Options;
-use crate::contenders::ContenderId;
-use crate::job::{Content, Job};
+use crate::contender::ContenderId;
 use crate::metric::Metric;
+use crate::order::{Content, Job};
 
 /// Payload bytes of a record.
 const RECORD_BYTES: usize = 256;

@@ -9,12 +9,12 @@ use lsfs::io::{Disk, FileMap, OpenMode, OsDisk};
 use lsfs::{Clerk, Env, Reader, RecordStream, StreamOptions};
 
 use super::raw::Places;
-use super::{Contender, ContenderId, Producer, RandomReader, ReadBack};
+use crate::contender::{Contender, ContenderId, Producer, RandomReader, ReadBack};
 use crate::disk;
 use crate::executor;
-use crate::job::{Job, Order};
 use crate::measure::{self, Load, Stage, Tally};
 use crate::metric::Sample;
+use crate::order::{Job, Order};
 use crate::payload::Feed;
 
 /// The user type code of every benchmark record.

@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::Result;
 use lsfs_log::{Log, LogOptions, StoreKind};
 
-use super::{Contender, ContenderId, Producer, RandomReader, ReadBack, StorePlan};
+use crate::contender::{Contender, ContenderId, Producer, RandomReader, ReadBack, StorePlan};
 use crate::disk;
 
 /// The mapped store has no place for another one.

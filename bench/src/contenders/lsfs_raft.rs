@@ -14,7 +14,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderIdExt;
 
-use super::{Contender, Producer};
+use crate::contender::{Contender, Producer};
 use crate::disk;
 use crate::executor;
 use crate::measure::{self, Load, Stage, Tally};

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use lsfs::codec::Pointer;
 use lsfs::{Durability, SegmentSet, SegmentSetReader, SetKind, SetOptions};
 
-use super::{Contender, ContenderId, Producer, RandomReader, StorePlan};
+use crate::contender::{Contender, ContenderId, Producer, RandomReader, StorePlan};
 
 /// The user's byte of every entry.
 const KIND: u8 = 1;

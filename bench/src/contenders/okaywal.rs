@@ -11,7 +11,7 @@ use okaywal::{
     Configuration, Entry, EntryId, LogManager, LogVoid, ReadChunkResult, SegmentReader, WriteAheadLog,
 };
 
-use super::{Contender, Producer, ReadBack, StorePlan};
+use crate::contender::{Contender, Producer, ReadBack, StorePlan};
 use crate::disk;
 
 /// Opens it: recycling as by default, or keeping everything.

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use raft_engine::{Config, Engine, LogBatch, ReadableSize};
 
 use super::raft_entry::{RaftEntry, RaftEntryExt};
-use super::{Contender, Producer, RandomReader, ReadBack, StorePlan};
+use crate::contender::{Contender, Producer, RandomReader, ReadBack, StorePlan};
 use crate::disk;
 use crate::payload::Feed;
 

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Callback, Config, RaftLog, Types};
 
-use super::{Contender, Producer};
+use crate::contender::{Contender, Producer};
 use crate::disk;
 use crate::executor;
 use crate::measure::{self, Load, Stage, Tally};

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use rustix::fs::FallocateFlags;
 use rustix::io::ReadWriteFlags;
 
-use super::{Contender, ContenderId, Producer, RandomReader, ReadBack, StorePlan};
+use crate::contender::{Contender, ContenderId, Producer, RandomReader, ReadBack, StorePlan};
 use crate::disk::{self, AlignedBuffer, BLOCK_BYTES, CHUNK_BYTES};
 
 /// Most bytes of a prepared file. A run that writes more starts over at its front: that is what recycling is.

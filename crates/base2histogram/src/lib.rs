@@ -10,12 +10,11 @@ use std::fmt;
 use std::marker::PhantomData;
 
 /// Takes values, and forgets them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
     /// One without values.
-    #[allow(clippy::new_without_default, reason = "openraft needs no more")]
     pub fn new() -> Self {
         Histogram(PhantomData)
     }

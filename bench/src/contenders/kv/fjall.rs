@@ -5,8 +5,9 @@ use std::path::Path;
 use anyhow::Result;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode};
 
-use super::{CACHE_BYTES, KeyReader, KeyValue, KvPlan, ScanTally, Tuning, copy_into};
+use super::{CACHE_BYTES, KeyReader, KeyValue, KvPlan, ScanTally, copy_into};
 use crate::kv_data::Key;
+use crate::kv_order::Tuning;
 
 /// Opens it; its build here has no compression. Large values are kept apart from keys.
 pub fn open(dir: &Path, plan: &KvPlan) -> Result<Box<dyn KeyValue>> {

@@ -7,8 +7,9 @@ use anyhow::Result;
 use kvs::{Batch, Durability, KvStore, Options};
 
 use super::slow_disk::Slow;
-use super::{Counters, KeyReader, KeyValue, KvPlan, ScanTally, Tuning};
+use super::{Counters, KeyReader, KeyValue, KvPlan, ScanTally};
 use crate::kv_data::Key;
+use crate::kv_order::Tuning;
 
 /// Opens it with its default options, but for the budget of the index, and when it sorts.
 pub fn open(

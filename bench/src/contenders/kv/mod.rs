@@ -1,12 +1,16 @@
 //! Key-value stores behind one door: kvs and its peers, each in a small adapter.
 
+#[cfg(feature = "fjall")]
 mod fjall;
 #[cfg(feature = "lsfs")]
 mod kvs;
+#[cfg(feature = "lmdb")]
 mod lmdb;
+#[cfg(feature = "redb")]
 mod redb;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
+#[cfg(feature = "sled")]
 mod sled;
 #[cfg(feature = "lsfs")]
 mod slow_disk;
@@ -17,8 +21,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::{Contender, ContenderId, Producer};
+use crate::contender::{Contender, ContenderId, Producer};
 use crate::kv_data::{self, Key};
+use crate::kv_order::Tuning;
 
 /// Memory for pages or blocks that every store gets which can be told, and the most that the index of kvs may take.
 pub const CACHE_BYTES: usize = 256 << 20;
@@ -38,19 +43,9 @@ pub struct KvPlan {
     pub tuning: Tuning,
 }
 
-/// What a store is told about its load.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub enum Tuning {
-    /// Nothing: all options but durability are as they come.
-    None,
-    /// It has [`CACHE_BYTES`], knows the size of values, and is asked for single keys.
-    Points,
-    /// The same, but it will be scanned.
-    Scans,
-}
-
 impl KvPlan {
     /// Whether a store that can keep values apart from keys should.
+    #[cfg_attr(not(feature = "peers"), allow(dead_code, reason = "only peers use it"))]
     fn separates_values(&self) -> bool {
         self.tuning != Tuning::None && self.value_bytes >= 1024
     }
@@ -111,6 +106,7 @@ pub trait KeyReader {
 }
 
 /// Replaces what is in `target`.
+#[cfg_attr(not(feature = "peers"), allow(dead_code, reason = "only peers use it"))]
 fn copy_into(target: &mut Vec<u8>, bytes: &[u8]) {
     target.clear();
     target.extend_from_slice(bytes);
@@ -143,10 +139,15 @@ pub fn open(id: ContenderId, dir: &Path, plan: &KvPlan) -> Result<Box<dyn KeyVal
         ContenderId::KvsSlowSync => kvs::open(dir, plan, CACHE_BYTES, true),
         #[cfg(feature = "lsfs")]
         ContenderId::KvsSmall => kvs::open(dir, plan, SMALL_BUDGET_BYTES, false),
+        #[cfg(feature = "fjall")]
         ContenderId::Fjall => fjall::open(dir, plan),
+        #[cfg(feature = "redb")]
         ContenderId::Redb => redb::open(dir, plan),
+        #[cfg(feature = "sled")]
         ContenderId::Sled => sled::open(dir, plan),
+        #[cfg(feature = "lmdb")]
         ContenderId::Lmdb => lmdb::open(dir, plan, lmdb::View::Newest),
+        #[cfg(feature = "lmdb")]
         ContenderId::LmdbView => lmdb::open(dir, plan, lmdb::View::Kept),
         #[cfg(feature = "rocksdb")]
         ContenderId::RocksDb => rocksdb::open(dir, plan),

@@ -5,8 +5,9 @@ use std::path::Path;
 use anyhow::Result;
 use rocksdb::{BlockBasedOptions, Cache, DB, Options, ReadOptions, WriteBatch, WriteOptions};
 
-use super::{CACHE_BYTES, KeyReader, KeyValue, KvPlan, ScanTally, Tuning, copy_into};
+use super::{CACHE_BYTES, KeyReader, KeyValue, KvPlan, ScanTally, copy_into};
 use crate::kv_data::Key;
+use crate::kv_order::Tuning;
 
 /// Bits for each key in the Bloom filters.
 const FILTER_BITS: f64 = 10.0;
