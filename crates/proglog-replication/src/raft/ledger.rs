@@ -127,10 +127,14 @@ impl Ledger {
         })
     }
 
+    /// The logs that have a promise.
+    pub(super) fn groups(&self) -> Vec<u64> {
+        lock(&self.book).logs.keys().copied().collect()
+    }
+
     /// Forgets logs that this node does not have any more.
     pub(super) fn forget(&self, is_gone: impl Fn(u64) -> bool) {
-        let groups: Vec<u64> = lock(&self.book).logs.keys().copied().collect();
-        for group in groups.into_iter().filter(|group| is_gone(*group)) {
+        for group in self.groups().into_iter().filter(|group| is_gone(*group)) {
             if self.place.iter().all(|(env, dir)| env.disk.remove_if_there(&page_in(dir, group)).is_ok()) {
                 lock(&self.book).logs.remove(&group);
             }

@@ -1,16 +1,19 @@
 //! Makes a stopped node the only member of its logs, when most of the others are gone for good.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use lsfs::Env;
-use lsfs_raft::{EntryKind, LogOptions, NewEntry, RaftLog};
+use lsfs_raft::openraft::Stored;
+use lsfs_raft::{EntryKind, NewEntry, RaftLog};
+use openraft::Membership;
+use openraft::impls::EmptyNode;
 
 use super::checkpoint::{covered_by_checkpoint, remove_checkpoint};
 use super::ledger::{Ledger, PROMISES_DIR};
 use super::losses::{Cause, Loss, Losses, holes, offset_before};
 use super::machine::State;
-use super::membership::put_members;
-use super::promise::End;
+use super::promise::{End, Promised, Trust};
 use super::repair::{do_without_lost, empty_from};
 
 /// Makes a node the only member of a log. What it has counts from now on: what the others had beyond that is lost, and they must never come
@@ -63,45 +66,69 @@ pub fn drop_promises<'a, S: State>(
     env: &Env,
     node_dir: &Path,
     logs: impl Iterator<Item = (u64, &'a Path)>,
-) -> lsfs::Result<()> {
+    open: impl Fn(&Path) -> lsfs_raft::Result<RaftLog>,
+) -> lsfs_raft::Result<()> {
     let (ledger, losses) = (Ledger::open(env, node_dir)?, Losses::open(env, node_dir)?);
-    for (group, dir) in logs {
+    let mut dirs: BTreeMap<_, _> = ledger.groups().into_iter().map(|group| (group, None)).collect();
+    dirs.extend(logs.map(|(group, dir)| (group, Some(dir))));
+    for (group, dir) in dirs {
         let promised = ledger.promise(group).get();
-        let lacking = || {
-            let log = open_repaired(env, dir)?;
-            let base = lsfs_raft::read_snapshot(env, dir)?
-                .and_then(|bytes| S::decode(&bytes).ok())
-                .map_or(0, |state| state.offsets().start);
-            let is_short = !log.check()?.is_empty() || End::of(&log)? < promised.held.max(promised.floor);
-            let mut lacking = holes::<S>(&log, base)?;
-            lacking.extend(
-                is_short.then_some((offset_before::<S>(&log, u64::MAX, base)?, promised.next_offset)),
-            );
-            log.stop().map(|()| lacking)
+        let all = vec![(0, Some(promised.next_offset))];
+        let lacking = match dir {
+            Some(dir) if lsfs_raft::is_log(env, dir)? => {
+                match open(dir).and_then(|log| lacking::<S>(env, &log, promised)) {
+                    Err(error) if error.is_corruption() => all,
+                    lacking => lacking?,
+                }
+            }
+            _ => all,
         };
-        // The rescue itself says which logs cannot be opened.
-        let lacking =
-            lsfs_raft::is_log(env, dir).is_ok_and(|is_log| is_log).then(lacking).and_then(Result::ok);
-        for (first, next) in lacking.into_iter().flatten().filter(|(first, next)| first < next) {
-            losses.note(Loss::new(env, group, Cause::Recovery, first, Some(next)))?;
+        for (first, next) in lacking {
+            if next.is_none_or(|next| first < next) {
+                losses.note(Loss::new(env, group, Cause::Recovery, first, next))?;
+            }
         }
     }
     ledger.close()?;
     let dir = node_dir.join(PROMISES_DIR);
-    env.disk.remove_dir_all(&dir).map_err(|source| lsfs::Error::io("remove", &dir, source))
+    Ok(env.disk.remove_dir_all(&dir).map_err(|source| lsfs::Error::io("remove", &dir, source))?)
 }
 
-/// Opens a log of a stopped node as it is.
-pub fn open_stopped(env: &Env, dir: &Path) -> lsfs_raft::Result<RaftLog> {
-    RaftLog::open_in(env.clone(), dir, LogOptions { first_index: 0, ..LogOptions::default() })
-}
-
-/// Opens it with all that verifies of it.
-pub fn open_repaired(env: &Env, dir: &Path) -> lsfs_raft::Result<RaftLog> {
-    match open_stopped(env, dir) {
-        Err(error) if error.is_corruption() => {
-            lsfs_raft::repair(env, dir).and_then(|_| open_stopped(env, dir))
-        }
-        opened => opened,
+/// The offsets that a log lacks of its promise, without an end where that is not known. Stops the log.
+fn lacking<S: State>(
+    env: &Env,
+    log: &RaftLog,
+    promised: Promised,
+) -> lsfs_raft::Result<Vec<(u64, Option<u64>)>> {
+    // Without its snapshot, a loss at the beginning is only named wider than it is.
+    let base = lsfs_raft::read_snapshot(env, log.dir())
+        .ok()
+        .and_then(|bytes| S::decode(&bytes?).ok())
+        .map_or(0, |state| state.offsets().start);
+    let next = log.next_index()?;
+    let is_short = log.check()?.iter().any(|lost| lost.indexes.end >= next)
+        || End::of(log)? < promised.held.max(promised.floor);
+    let has = offset_before::<S>(log, u64::MAX, base)?;
+    let mut lacking: Vec<_> =
+        holes::<S>(log, base)?.into_iter().map(|(first, next)| (first, Some(next))).collect();
+    if is_short || !log.lost()?.is_empty() {
+        lacking.push((has, Some(promised.next_offset)));
     }
+    if promised.trust == Trust::Blind || promised.trust == Trust::Unsure && is_short {
+        lacking.push((has.max(promised.next_offset), None));
+    }
+    log.stop().map(|()| lacking)
+}
+
+/// Appends an entry that names the members of a log, which nobody else uses.
+pub(super) fn put_members(
+    log: &RaftLog,
+    term: u64,
+    nodes: impl IntoIterator<Item = u64>,
+) -> lsfs_raft::Result<()> {
+    let voters = nodes.into_iter().collect::<BTreeSet<u64>>();
+    let mut command = Vec::new();
+    Membership::<u64, EmptyNode>::new_with_defaults(vec![voters], []).encode(&mut command);
+    let kind = EntryKind::Configuration;
+    log.append(&NewEntry { term, leader: 0, serial: 0, kind, command: &command }).map(drop)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use lsfs::Env;
 use lsfs_raft::{LogOptions, RaftLog};
 use proglog_partition::partition::PartitionState;
-use proglog_replication::raft::drop_promises;
+use proglog_replication::raft::{GroupError, drop_promises};
 
 use super::files::files_of;
 use crate::node::layout::{group_of, place_of_dir};
@@ -38,7 +38,8 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
         file.save(&identity)?;
         let files = files_of(env, dir).map_err(|source| NodeError::Io { dir: dir.to_path_buf(), source })?;
         let logs = files.logs.iter().filter_map(|log| Some((group_of(place_of_dir(log)?.1), log.as_path())));
-        drop_promises::<PartitionState>(env, dir, logs, |log| open_repaired(env, log))?;
+        drop_promises::<PartitionState>(env, dir, logs, |log| open_repaired(env, log))
+            .map_err(GroupError::from)?;
     }
     Ok(file.close()?)
 }
