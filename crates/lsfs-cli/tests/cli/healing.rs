@@ -58,6 +58,7 @@ fn a_rescue_names_the_records_of_a_log_that_is_gone() {
     for gone in ["", "state"] {
         let (_scratch, data) = Scratch::with_path("data");
         fs::remove_dir_all(zero_the_end_of_60(&data).join(gone)).unwrap();
+        lsfs!("cluster", "rescue", &data).run().expect(0).prints(&["/0: CANNOT BE USED"]);
         lsfs!("cluster", "rescue", &data, "--yes").run().expect(0);
         let (running, address) = start(&data);
         at(&address, "cluster losses").run().expect(1).prints(&["orders/0 has lost the records 0 to 59"]);

@@ -51,7 +51,9 @@ pub use admin::topics::TopicFault;
 pub use layout::{DEFAULT_TOPIC, HISTORY_DIR, OBSERVERS_DIR, partition_of};
 pub use membership::Membership;
 pub use membership::identity::Identity;
-pub use offline::files::{NodeFiles, create_closed_dir, files_of, is_in_use, is_node, only_stored};
+pub use offline::files::{
+    NodeFiles, create_closed_dir, files_of, is_in_use, is_node, missing_logs, only_stored,
+};
 pub use offline::logs::{leave_old_cluster, open_repaired, open_stopped};
 pub use offline::recovery::{RecoveredPartition, Recovery};
 pub use options::{ClusterOptions, NodeError, NodeOptions};

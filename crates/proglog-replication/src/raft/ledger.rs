@@ -59,6 +59,13 @@ fn page_in(dir: &Path, group: u64) -> PathBuf {
     dir.join(format!("{group}.page"))
 }
 
+/// The logs for which the directory of a node has a page. Takes no lock.
+pub fn promised_groups(env: &Env, node_dir: &Path) -> std::io::Result<BTreeSet<u64>> {
+    let dir = node_dir.join(PROMISES_DIR);
+    let pages = if env.disk.exists(&dir) { env.disk.list(&dir)? } else { Vec::new() };
+    Ok(pages.iter().filter_map(|page| page.name.strip_suffix(".page")?.parse().ok()).collect())
+}
+
 /// The default has no files, and so takes each log as it finds it.
 #[derive(Default)]
 pub struct Ledger {
@@ -78,13 +85,10 @@ impl Ledger {
     pub(super) fn open(env: &Env, node_dir: &Path) -> lsfs::Result<Ledger> {
         let dir = node_dir.join(PROMISES_DIR);
         let (notes, saved) = Notes::open::<Saved>(env, dir.join(SAVED_DIR))?;
-        let pages = env.disk.create_dir_all(&dir).and_then(|()| env.disk.list(&dir));
+        let pages = env.disk.create_dir_all(&dir).and_then(|()| promised_groups(env, node_dir));
         let pages = pages.map_err(|source| lsfs::Error::io("list", &dir, source))?;
         let ledger = Ledger { place: Some((env.clone(), dir)), ..Ledger::default() };
-        let groups = pages
-            .iter()
-            .filter_map(|page| page.name.strip_suffix(".page")?.parse().ok())
-            .chain(saved.logs.keys().copied());
+        let groups = pages.into_iter().chain(saved.logs.keys().copied());
         let load =
             |group: u64| (group, ledger.load(group, saved.logs.get(&group).copied().unwrap_or_default()));
         let logs: BTreeMap<_, _> = BTreeSet::from_iter(groups).into_iter().map(load).collect();

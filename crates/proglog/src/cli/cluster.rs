@@ -17,7 +17,9 @@ use proglog_node::api::{
     RecordPlace, RemoveNode, Replica, StoreFigures, StoredPlace, Transfer,
 };
 use proglog_node::meta::MetaCommand;
-use proglog_node::node::{META_VOTERS, files_of, leave_old_cluster, open_repaired, open_stopped};
+use proglog_node::node::{
+    META_VOTERS, files_of, leave_old_cluster, missing_logs, open_repaired, open_stopped,
+};
 use proglog_partition::partition::last_batch;
 use proglog_replication::raft::LAG_MAX;
 use serde::Serialize;
@@ -520,6 +522,7 @@ fn stored_place(place: &StoredPlace) -> String {
 fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
     let env = Env::default();
     let files = files_of(&env, dir)?;
+    let missing = missing_logs(&env, dir, &files)?;
     let Some(identity) = files.identity.filter(|identity| identity.id != 0) else {
         return Err(WrongUsage(format!("{} is not the directory of a node", dir.display())).into());
     };
@@ -540,9 +543,13 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
         let found = rescue_log(&env, log_dir, yes.then_some(identity.id), next.take())?;
         let _written = writeln!(text, "  {name}: {found}");
     }
+    for name in missing {
+        let _written = writeln!(text, "  {}: CANNOT BE USED: its directory is missing", name.display());
+    }
     text += match yes {
         true => {
-            "It is a cluster of its own now, which refuses the other nodes. Start it, and remove them: `proglog cluster remove NODE`\n"
+            "It is a cluster of its own now, which refuses the other nodes. Start it, and remove them: `proglog cluster remove NODE`\n\
+             Partitions that it lacks need `proglog cluster recover --all` before that. `proglog cluster losses` names lost records\n"
         }
         false => {
             "Nothing was changed. If more nodes are left, look at each, and take the one that has most. With --yes \
@@ -576,7 +583,8 @@ fn rescue_log(env: &Env, dir: &Path, node: Option<u64>, next: Option<Vec<u8>>) -
     if let Some(node) = node {
         let doubtful = proglog_replication::raft::rescue(env, &log, node, next.as_deref())?;
         if doubtful > 0 {
-            let _written = write!(found, "; the last {doubtful} were perhaps not acknowledged");
+            let _written =
+                write!(found, "; {} at the end may not have been acknowledged", counted(doubtful, "entry"));
         }
     }
     log.stop()?;

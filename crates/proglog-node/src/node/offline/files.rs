@@ -1,5 +1,6 @@
 //! The directory of a node, looked at without opening the node.
 
+use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -8,10 +9,11 @@ use std::path::{Path, PathBuf};
 use lsfs::{Env, FinalData, RecordStream};
 use proglog_partition::partition::PartitionState;
 use proglog_partition::tier::OnlyStored;
-use proglog_replication::raft::{CHECKPOINT_DIR, LOSSES_DIR, PROMISES_DIR, SAVED_DIR};
+use proglog_replication::raft::{CHECKPOINT_DIR, LOSSES_DIR, PROMISES_DIR, SAVED_DIR, promised_groups};
 
 use crate::node::layout::{
-    CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR, place_of_dir,
+    CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR, partition_of,
+    place_of_dir,
 };
 use crate::node::membership::identity::{Identity, expect_new};
 
@@ -76,6 +78,18 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
         .chain(of_groups)
         .collect();
     Ok(NodeFiles { identity, parts, logs: groups })
+}
+
+/// The directories of partitions that a node has had and lacks, within its own. `*` stands for the name of a topic of which nothing is left.
+pub fn missing_logs(env: &Env, dir: &Path, files: &NodeFiles) -> io::Result<Vec<PathBuf>> {
+    let there: BTreeMap<_, _> =
+        files.logs.iter().filter_map(|log| place_of_dir(log)).map(|(name, place)| (place, name)).collect();
+    let path_of = |(id, number): (u32, u32)| {
+        let name = there.range((id, 0)..=(id, u32::MAX)).next().map_or("*", |(_, name)| name);
+        Path::new(TOPICS_DIR).join(format!("{name}-{id}/{number}"))
+    };
+    let promised = promised_groups(env, dir)?.into_iter().filter_map(partition_of);
+    Ok(promised.filter(|place| !there.contains_key(place)).map(path_of).collect())
 }
 
 /// The records that a node has given up, since its store has them. Takes no lock. A log that cannot be read is left out: its own
