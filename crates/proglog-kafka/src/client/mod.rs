@@ -171,6 +171,7 @@ impl ClientError {
 /// A cluster that can be reached.
 ///
 /// ```no_run
+/// # use proglog_kafka as proglog;
 /// use std::time::Duration;
 ///
 /// use proglog::client::Client;
