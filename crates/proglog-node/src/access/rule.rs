@@ -111,6 +111,7 @@ impl fmt::Display for Resource<'_> {
 
 /// Allows or denies one action to a principal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct Rule {
     /// A name, or `*`.
     #[doc(hidden)]

@@ -2,6 +2,7 @@
 
 /// A setting that topics can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Setting {
     /// Kafka's name for it.
     pub name: &'static str,
