@@ -31,11 +31,24 @@ fn zero_the_end_of_60(data: &Path) -> PathBuf {
     (0..3).for_each(|round| produce(&address, 20 * round..20 * round + 20));
     kill(running);
     let partition = data.join("topics/orders-1/0");
+    zero_the_end(&partition);
+    partition
+}
+
+fn zero_the_end(partition: &Path) {
     let segment = &files_with(&partition.join("entries"), "seg")[0];
     let mut bytes = fs::read(segment).unwrap();
     bytes[32 << 10..].fill(0);
     fs::write(segment, bytes).unwrap();
-    partition
+}
+
+/// Makes a node with 60 records and without the pages of its promises, and returns the directory of the partition.
+fn with_only_saved_promises(data: &Path) -> PathBuf {
+    let (running, address) = start(data);
+    (0..3).for_each(|round| produce(&address, 20 * round..20 * round + 20));
+    stop(running);
+    files_with(&data.join("promises"), "page").iter().for_each(|page| fs::remove_file(page).unwrap());
+    data.join("topics/orders-1/0")
 }
 
 #[test]
@@ -64,6 +77,27 @@ fn a_rescue_names_the_records_of_a_log_that_is_gone() {
         at(&address, "cluster losses").run().expect(1).prints(&["orders/0 has lost the records 0 to 59"]);
         stop(running);
     }
+}
+
+#[test]
+fn a_rescue_of_a_copy_cannot_know_where_its_loss_ends() {
+    let (_scratch, data) = Scratch::with_path("data");
+    zero_the_end(&with_only_saved_promises(&data));
+    lsfs!("cluster", "rescue", &data, "--yes").run().expect(0);
+    let (running, address) = start(&data);
+    at(&address, "cluster losses").run().expect(1).prints(&["orders/0 may have lost records from offset"]);
+    stop(running);
+}
+
+#[test]
+fn a_rescue_misses_no_log_of_a_deleted_topic() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let partition = with_only_saved_promises(&data);
+    fs::remove_dir_all(&partition).unwrap();
+    lsfs!("cluster", "rescue", &data).run().expect(0).prints(&["topics/orders-1/0: CANNOT BE USED"]);
+    fs::write(partition.with_file_name("deleted"), "").unwrap();
+    lsfs!("cluster", "rescue", &data, "--yes").run().expect(0);
+    assert!(!data.join("losses").exists());
 }
 
 #[test]

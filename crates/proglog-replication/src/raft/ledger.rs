@@ -59,11 +59,19 @@ fn page_in(dir: &Path, group: u64) -> PathBuf {
     dir.join(format!("{group}.page"))
 }
 
-/// The logs for which the directory of a node has a page. Takes no lock.
+/// The logs for which the directory of a node has a promise. Takes no lock.
 pub fn promised_groups(env: &Env, node_dir: &Path) -> std::io::Result<BTreeSet<u64>> {
     let dir = node_dir.join(PROMISES_DIR);
-    let pages = if env.disk.exists(&dir) { env.disk.list(&dir)? } else { Vec::new() };
-    Ok(pages.iter().filter_map(|page| page.name.strip_suffix(".page")?.parse().ok()).collect())
+    if !env.disk.exists(&dir) {
+        return Ok(BTreeSet::new());
+    }
+    groups_in(env, &dir, &Notes::peek(env, &dir.join(SAVED_DIR)).unwrap_or_default())
+}
+
+fn groups_in(env: &Env, dir: &Path, saved: &Saved) -> std::io::Result<BTreeSet<u64>> {
+    let files = env.disk.list(dir)?;
+    let pages = files.iter().filter_map(|page| page.name.strip_suffix(".page")?.parse().ok());
+    Ok(pages.chain(saved.logs.keys().copied()).collect())
 }
 
 /// The default has no files, and so takes each log as it finds it.
@@ -85,13 +93,12 @@ impl Ledger {
     pub(super) fn open(env: &Env, node_dir: &Path) -> lsfs::Result<Ledger> {
         let dir = node_dir.join(PROMISES_DIR);
         let (notes, saved) = Notes::open::<Saved>(env, dir.join(SAVED_DIR))?;
-        let pages = env.disk.create_dir_all(&dir).and_then(|()| promised_groups(env, node_dir));
-        let pages = pages.map_err(|source| lsfs::Error::io("list", &dir, source))?;
+        let groups = env.disk.create_dir_all(&dir).and_then(|()| groups_in(env, &dir, &saved));
+        let groups = groups.map_err(|source| lsfs::Error::io("list", &dir, source))?;
         let ledger = Ledger { place: Some((env.clone(), dir)), ..Ledger::default() };
-        let groups = pages.into_iter().chain(saved.logs.keys().copied());
         let load =
             |group: u64| (group, ledger.load(group, saved.logs.get(&group).copied().unwrap_or_default()));
-        let logs: BTreeMap<_, _> = BTreeSet::from_iter(groups).into_iter().map(load).collect();
+        let logs: BTreeMap<_, _> = groups.into_iter().map(load).collect();
         *lock(&ledger.book) = Book {
             has_lost_ticks: saved.logs.is_empty() && logs.values().any(|promise| promise.get().serial > 0),
             logs,
@@ -132,7 +139,7 @@ impl Ledger {
     }
 
     /// The logs that have a promise.
-    pub(super) fn groups(&self) -> Vec<u64> {
+    fn groups(&self) -> Vec<u64> {
         lock(&self.book).logs.keys().copied().collect()
     }
 

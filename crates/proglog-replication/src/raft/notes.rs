@@ -1,6 +1,6 @@
 //! What a node notes about its logs, as JSON in final data.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use lsfs::{Env, FinalData, FinalDataOptions};
 use serde::Serialize;
@@ -29,6 +29,11 @@ impl Notes {
         let read = saved.map(|saved| serde_json::from_slice(&saved.bytes)).transpose();
         let read = read.map_err(|error| lsfs::Error::io("understand", &notes.dir, error.into()))?;
         Ok((notes, read.unwrap_or_default()))
+    }
+
+    /// Reads what was noted, if that is possible. Takes no lock, and changes nothing.
+    pub(super) fn peek<T: DeserializeOwned>(env: &Env, dir: &Path) -> Option<T> {
+        serde_json::from_slice(&FinalData::read_in(env.clone(), dir).ok()??.bytes).ok()
     }
 
     fn take_file(&mut self) -> lsfs::Result<FinalData> {

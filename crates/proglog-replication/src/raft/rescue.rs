@@ -1,6 +1,6 @@
 //! Makes a stopped node the only member of its logs, when most of the others are gone for good.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use lsfs::Env;
@@ -65,13 +65,11 @@ pub fn go_on_alone<'a>(
 pub fn drop_promises<'a, S: State>(
     env: &Env,
     node_dir: &Path,
-    logs: impl Iterator<Item = (u64, &'a Path)>,
+    logs: impl Iterator<Item = (u64, Option<&'a Path>)>,
     open: impl Fn(&Path) -> lsfs_raft::Result<RaftLog>,
 ) -> lsfs_raft::Result<()> {
     let (ledger, losses) = (Ledger::open(env, node_dir)?, Losses::open(env, node_dir)?);
-    let mut dirs: BTreeMap<_, _> = ledger.groups().into_iter().map(|group| (group, None)).collect();
-    dirs.extend(logs.map(|(group, dir)| (group, Some(dir))));
-    for (group, dir) in dirs {
+    for (group, dir) in logs {
         let promised = ledger.promise(group).get();
         let all = vec![(0, Some(promised.next_offset))];
         let lacking = match dir {

@@ -522,7 +522,7 @@ fn stored_place(place: &StoredPlace) -> String {
 fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
     let env = Env::default();
     let files = files_of(&env, dir)?;
-    let missing = missing_logs(&env, dir, &files)?;
+    let missing = missing_logs(&env, dir)?;
     let Some(identity) = files.identity.filter(|identity| identity.id != 0) else {
         return Err(WrongUsage(format!("{} is not the directory of a node", dir.display())).into());
     };
@@ -543,7 +543,7 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
         let found = rescue_log(&env, log_dir, yes.then_some(identity.id), next.take())?;
         let _written = writeln!(text, "  {name}: {found}");
     }
-    for name in missing {
+    for name in missing.values() {
         let _written = writeln!(text, "  {}: CANNOT BE USED: its directory is missing", name.display());
     }
     text += match yes {

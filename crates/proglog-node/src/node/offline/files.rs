@@ -80,16 +80,20 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     Ok(NodeFiles { identity, parts, logs: groups })
 }
 
-/// The directories of partitions that a node has had and lacks, within its own. `*` stands for the name of a topic of which nothing is left.
-pub fn missing_logs(env: &Env, dir: &Path, files: &NodeFiles) -> io::Result<Vec<PathBuf>> {
-    let there: BTreeMap<_, _> =
-        files.logs.iter().filter_map(|log| place_of_dir(log)).map(|(name, place)| (place, name)).collect();
-    let path_of = |(id, number): (u32, u32)| {
-        let name = there.range((id, 0)..=(id, u32::MAX)).next().map_or("*", |(_, name)| name);
-        Path::new(TOPICS_DIR).join(format!("{name}-{id}/{number}"))
+/// The partitions that a node has had and lacks, by the numbers of their logs, with their directories within its own. `*` stands for the name
+/// of a topic of which nothing is left.
+pub fn missing_logs(env: &Env, dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
+    let topics = dir.join(TOPICS_DIR);
+    let names = if env.disk.exists(&topics) { env.disk.list_dirs(&topics)? } else { Vec::new() };
+    let missing = |group: u64| {
+        let (id, number) = partition_of(group)?;
+        let end = format!("-{id}");
+        let name = names.iter().find(|name| name.ends_with(&end)).cloned().unwrap_or(format!("*{end}"));
+        let log = Path::new(TOPICS_DIR).join(name).join(number.to_string());
+        let has = |path: &Path| env.disk.exists(&dir.join(path));
+        (!has(&log) && !has(&log.with_file_name(DELETED_FILE))).then_some((group, log))
     };
-    let promised = promised_groups(env, dir)?.into_iter().filter_map(partition_of);
-    Ok(promised.filter(|place| !there.contains_key(place)).map(path_of).collect())
+    Ok(promised_groups(env, dir)?.into_iter().filter_map(missing).collect())
 }
 
 /// The records that a node has given up, since its store has them. Takes no lock. A log that cannot be read is left out: its own

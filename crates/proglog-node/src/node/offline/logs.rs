@@ -7,7 +7,7 @@ use lsfs_raft::{LogOptions, RaftLog};
 use proglog_partition::partition::PartitionState;
 use proglog_replication::raft::{GroupError, drop_promises};
 
-use super::files::files_of;
+use super::files::{files_of, missing_logs};
 use crate::node::layout::{group_of, place_of_dir};
 use crate::node::membership::identity::{IdentityFile, new_cluster_id};
 use crate::node::options::NodeError;
@@ -36,8 +36,11 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
     if let Some(mut identity) = saved {
         identity.former_ids.push(std::mem::replace(&mut identity.cluster_id, new_cluster_id(env)));
         file.save(&identity)?;
-        let files = files_of(env, dir).map_err(|source| NodeError::Io { dir: dir.to_path_buf(), source })?;
-        let logs = files.logs.iter().filter_map(|log| Some((group_of(place_of_dir(log)?.1), log.as_path())));
+        let failed = |source| NodeError::Io { dir: dir.to_path_buf(), source };
+        let (files, missing) = (files_of(env, dir).map_err(failed)?, missing_logs(env, dir).map_err(failed)?);
+        let logs =
+            files.logs.iter().filter_map(|log| Some((group_of(place_of_dir(log)?.1), Some(log.as_path()))));
+        let logs = logs.chain(missing.into_keys().map(|group| (group, None)));
         drop_promises::<PartitionState>(env, dir, logs, |log| open_repaired(env, log))
             .map_err(GroupError::from)?;
     }
