@@ -13,6 +13,22 @@ use tracing_subscriber::prelude::*;
 #[cfg(feature = "opentelemetry")]
 use crate::traces::Export;
 
+/// A filter names a module of the log server as `proglog::raft`, whichever crate has it, and one of the node without its part.
+const ALIASES: [(&str, &str); 12] = [
+    ("proglog::", "proglog_kafka::"),
+    ("proglog::", "proglog_node::"),
+    ("proglog::", "proglog_partition::"),
+    ("proglog::", "proglog_replication::"),
+    ("proglog::", "proglog_server::"),
+    ("proglog::", "proglog_wire::"),
+    ("proglog::node::", "proglog_node::node::admin::"),
+    ("proglog::node::", "proglog_node::node::membership::"),
+    ("proglog::node::", "proglog_node::node::offline::"),
+    ("proglog::node::", "proglog_node::node::replicas::"),
+    ("proglog::node::", "proglog_node::node::security::"),
+    ("proglog::node::", "proglog_node::node::tasks::"),
+];
+
 /// What a line of the log looks like.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 #[allow(missing_docs, reason = "their texts would be in the help of every subcommand")]
@@ -49,7 +65,7 @@ pub fn install(format: Format, filter: Option<&str>, usual: Option<&str>) -> Log
     // wants that names them.
     let quiet = |text: String, name| if text.contains(name) { text } else { format!("{text},{name}=off") };
     let asked = asked.map(|text| ["openraft", "h2", "s3s"].into_iter().fold(text, quiet));
-    let asked = asked.map(EnvFilter::new);
+    let asked = asked.map(|text| EnvFilter::new(with_aliases(&text)));
     let warnings = filter_fn(|event| *event.level() == Level::WARN);
     let has_colour =
         io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
@@ -73,6 +89,17 @@ pub fn install(format: Format, filter: Option<&str>, usual: Option<&str>) -> Log
         registry.init();
         Logging {}
     }
+}
+
+/// Repeats each directive of a filter for the targets that its own is an alias of.
+fn with_aliases(filter: &str) -> String {
+    let mut whole = filter.to_string();
+    for (alias, target) in ALIASES {
+        for rest in filter.split(',').filter_map(|directive| directive.trim().strip_prefix(alias)) {
+            whole.extend([",", target, rest]);
+        }
+    }
+    whole
 }
 
 /// Control characters as JSON writes them. Text of a client could else forge a line, or steer a terminal.

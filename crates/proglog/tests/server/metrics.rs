@@ -295,9 +295,13 @@ fn top_is_live_in_a_terminal_and_gives_it_back() {
 
 /// What a server logs while it is used.
 fn log_of(format: &str, work: impl FnOnce(&str)) -> String {
+    filtered_log_of("proglog=debug,request=debug", format, work)
+}
+
+fn filtered_log_of(filter: &str, format: &str, work: impl FnOnce(&str)) -> String {
     let dir = tempfile::tempdir().unwrap();
     let (data, log) = (dir.path().join("data"), dir.path().join("log"));
-    let mut command = proglog(&["serve", "--log", "proglog=debug,request=debug", "--log-format", format]);
+    let mut command = proglog(&["serve", "--log", filter, "--log-format", format]);
     command.args(["--rpc-port", "0", "--data-dir"]).arg(data).stderr(File::create(&log).unwrap());
     let serving = Serving::spawn(&mut command);
     work(&serving.server);
@@ -315,6 +319,20 @@ fn first_write(log: &str, call: &str) -> Vec<Value> {
         .filter(|event| event["spans"][0] == *request)
         .map(|event| event["message"].clone())
         .collect()
+}
+
+#[test]
+fn a_filter_names_a_module_without_its_crate() {
+    let work =
+        |server: &str| send(server, &produce(HOSTILE.as_bytes(), b"")).read_exact(&mut [0; 4]).unwrap();
+    for (filter, is_logged) in [
+        ("proglog::doors::kafka=debug", true),
+        ("proglog::raft=debug", false),
+        ("proglog=debug,proglog::doors=warn", false),
+    ] {
+        let log = filtered_log_of(filter, "text", work);
+        assert_eq!(log.contains("there is no topic evil"), is_logged, "{filter}: {log}");
+    }
 }
 
 #[test]
