@@ -212,7 +212,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time for a question to a node that does not serve yet.
 const PUT_OFF_TIME: Duration = Duration::from_secs(1);
 /// A server that was killed has its port and its directory for a moment longer. One that starts needs a moment to answer.
-const DYING_TIME: Duration = Duration::from_secs(2);
+pub(super) const DYING_TIME: Duration = Duration::from_secs(2);
 /// After a crash, the greeting waits this long to say whether all is there. Clients are served meanwhile.
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
 /// Connections that the system keeps until the server takes them. With the usual 128, a crowd has to try again after seconds.
@@ -237,6 +237,7 @@ pub(super) fn run(
     }
     let stop = StopRequest::install()?;
     raise_open_files_limit();
+    lsfs::io::limit_arenas();
     let threads = Threads::start()?;
     let runtime = threads.next().clone();
     let data_dir = args.data_dir(program);
