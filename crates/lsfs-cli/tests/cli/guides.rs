@@ -212,7 +212,15 @@ impl Terminal {
     fn follow(&mut self, page: &str) {
         let steps = steps(page);
         assert!(steps.len() > 3, "{page} has hardly any commands");
-        steps.iter().for_each(|(line, shown)| self.enter(line, shown));
+        for (line, shown) in &steps {
+            self.enter(line, shown);
+            if line.starts_with("kill ") {
+                // A process that waits for a busy disk outlives its kill.
+                crate::support::wait_until("the killed node is gone", || {
+                    self.others.iter_mut().any(|(process, _)| process.try_wait().unwrap().is_some())
+                });
+            }
+        }
         for (process, screen) in &mut self.others {
             // Only a signal ends what stays.
             let ended = process.try_wait().unwrap().and_then(|status| status.code());

@@ -12,9 +12,10 @@ use proglog_node::meta::ClusterNode;
 use proglog_node::node::{RecoveredPartition, Recovery, create_closed_dir};
 use proglog_partition::tier::StoreOptions;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::exit::{InUse, No};
+use super::serve::DYING_TIME;
 use super::store::{read_store, store_flags};
 use super::topic::{in_line, table};
 use super::{Program, runtime};
@@ -64,7 +65,9 @@ pub(super) fn run(program: Program, args: &RecoverArgs) -> anyhow::Result<()> {
         recovery.ok_or_else(|| No(format!("no cluster has used the namespace {namespace} in {url}")))?;
     let dir = args.data_dir.clone().unwrap_or_else(|| program.data_dir.into());
     if !args.dry_run {
-        if let Some(node) = runtime.block_on(running(&recovery.nodes)).filter(|_| !args.force) {
+        if !args.force
+            && let Some(node) = runtime.block_on(running(&recovery.nodes))
+        {
             let (name, address) = (in_line(&node.name), in_line(&node.contact.nodes));
             let reason = format!(
                 "something answers at {address}, where the node {name} was. If it is that node, see `proglog cluster rescue --help`; if \
@@ -85,6 +88,12 @@ pub(super) fn run(program: Program, args: &RecoverArgs) -> anyhow::Result<()> {
 
 /// An old node that may still run.
 async fn running(nodes: &[ClusterNode]) -> Option<&ClusterNode> {
+    answering(nodes).await?;
+    sleep(DYING_TIME).await;
+    answering(nodes).await
+}
+
+async fn answering(nodes: &[ClusterNode]) -> Option<&ClusterNode> {
     let asked = nodes.iter().map(async |node| {
         matches!(timeout(CONNECT_TIME, TcpStream::connect(&node.contact.nodes)).await, Ok(Ok(_)))
             .then_some(node)
