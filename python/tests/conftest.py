@@ -69,7 +69,7 @@ def run(python):
 
 @pytest.fixture(scope="session")
 def command():
-    built = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "full/lsfs"
+    built = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug/lsfs"
     return (
         shutil.which(os.environ.get("LSFS_COMMAND", built)) or shutil.which("lsfs") or pytest.skip("lsfs is not built")
     )

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "full"]
+    #[ignore = "slow"]
     fn a_key_that_was_set_very_often_is_applied_in_time() {
         const SETS: u32 = 200_000;
         let mut slots = SegmentSlots::default();

@@ -40,11 +40,12 @@ const LONG: [(&str, &str); 25] = [
 ];
 
 /// The arguments of `cargo test` for the tests of the product, and for those in a browser, which only wait for it.
-const PRODUCT: &[&str] = &["--profile", "full", "--workspace", "--exclude", "lsfs-console-tests"];
+const PRODUCT: &[&str] = &["--workspace", "--exclude", "lsfs-console-tests"];
 const BROWSER: &[&str] = &["--package", "lsfs-console-tests"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Tier {
+    Slow,
     Full,
     Interop,
     Long,
@@ -54,9 +55,18 @@ impl Tier {
     /// Whether it runs a test that is ignored for this reason, or not at all.
     fn has(self, reason: Option<&str>) -> bool {
         match self {
-            Tier::Full => matches!(reason, None | Some("full")),
+            Tier::Slow => reason == Some("slow"),
+            Tier::Full => matches!(reason, None | Some("slow" | "full")),
             Tier::Interop => reason == Some("interop"),
-            Tier::Long => matches!(reason, None | Some("full" | "interop" | "long")),
+            Tier::Long => matches!(reason, None | Some("slow" | "full" | "interop" | "long")),
+        }
+    }
+
+    /// Its profile, and the folder of that. The tiers of CI share the build of `cargo test`: a second one would double its time.
+    fn profile(self) -> (&'static str, &'static str) {
+        match self {
+            Tier::Slow | Tier::Interop => ("test", "debug"),
+            Tier::Full | Tier::Long => ("full", "full"),
         }
     }
 }
@@ -78,6 +88,7 @@ impl<'a> Request<'a> {
             None => (arguments, &[][..]),
         };
         let tier = match *own.first()? {
+            "slow" => Tier::Slow,
             "full" => Tier::Full,
             "interop" => Tier::Interop,
             "long" => Tier::Long,
@@ -99,8 +110,9 @@ impl<'a> Request<'a> {
         if self.installs {
             tools::install(&target.join("tools"))?;
         }
-        let mut count = self.run_tests(PRODUCT, &target)?;
-        if self.tier != Tier::Full {
+        let mut count =
+            self.run_tests(&[PRODUCT, &["--profile", self.tier.profile().0]].concat(), &target)?;
+        if self.tier.has(Some("interop")) {
             count += self.run_tests(BROWSER, &target)?;
         }
         if count == 0 {
@@ -136,7 +148,8 @@ impl<'a> Request<'a> {
     }
 
     fn set_variables<'c>(&self, command: &'c mut Command, target: &Path) -> Result<&'c mut Command> {
-        command.env("LSFS_TESTS", "full").env("LSFS", target.join("full/lsfs"));
+        command.env("LSFS_TESTS", if self.tier == Tier::Slow { "quick" } else { "full" });
+        command.env("LSFS", target.join(self.tier.profile().1).join("lsfs"));
         if self.installs {
             command.env("LSFS_TOOLS_INSTALLED", "1");
         }
@@ -184,12 +197,13 @@ mod tests {
         let listed =
             "a::plain: test\na::mutants: test\nb::kcat: test\nb::hour: test\nb::writes: test\n\n5 tests";
         let reasons = reasons(
-            "test a::mutants ... ignored, full\ntest b::kcat ... ignored, interop\ntest b::hour ... ignored, long\n\
+            "test a::mutants ... ignored, slow\ntest b::kcat ... ignored, interop\ntest b::hour ... ignored, long\n\
              test b::writes ... ignored\ntest result: ok. 0 passed; 0 failed; 4 ignored",
         );
         let of = |tier: Tier| {
             names(listed).filter(|name| tier.has(reasons.get(name).copied())).collect::<Vec<_>>()
         };
+        assert_eq!(of(Tier::Slow), ["a::mutants"]);
         assert_eq!(of(Tier::Full), ["a::plain", "a::mutants"]);
         assert_eq!(of(Tier::Interop), ["b::kcat"]);
         assert_eq!(of(Tier::Long), ["a::plain", "a::mutants", "b::kcat", "b::hour"]);

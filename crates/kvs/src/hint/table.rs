@@ -375,7 +375,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    #[ignore = "full"]
+    #[ignore = "slow"]
     fn long_offsets_leave_room_for_the_prefix() {
         // Each segment but for its first and last command is empty: offsets of 7 bytes.
         let places: Vec<HashedPlace> = (0..1 << 20)

@@ -173,7 +173,7 @@ proptest! {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_power_failure_leaves_the_last_checkpoint() {
     let disk = SimDisk::new(5);
     let mut checked = Checked::new(&disk, 5, 16);
@@ -277,7 +277,7 @@ fn the_file_does_not_grow_with_the_number_of_checkpoints() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_checkpoint_gives_back_the_space_of_the_one_before_whatever_power_failures_leave() {
     let disk = SimDisk::new(9);
     let mut checked = Checked::new(&disk, 9, 16);

@@ -369,7 +369,7 @@ fn compact_stats_verify_and_repair() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_damaged_index_changes_no_answer_and_mends_itself() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

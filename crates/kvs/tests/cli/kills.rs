@@ -239,7 +239,7 @@ fn a_killed_backup_is_never_taken_for_a_whole_one() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_long_load_makes_checkpoints_so_that_little_is_read_after_a_kill() {
     const LINES: u64 = 14_000;
     let dir = tempfile::tempdir().unwrap();

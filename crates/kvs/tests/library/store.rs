@@ -71,7 +71,7 @@ fn an_engine_is_shared_by_cloning_it() -> Result<()> {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn any_bytes_and_all_sizes() -> Result<()> {
     let dir = temporary();
     for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
@@ -201,7 +201,7 @@ fn a_thousand_threads_set_and_get_through_clones() -> Result<()> {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_thousand_keys_overwritten_a_thousand_times_shrink_and_reopen_right() -> Result<()> {
     let dir = temporary();
     let store = KvStore::open(dir.path())?.with_durability(Durability::Buffer);
@@ -227,7 +227,7 @@ fn a_thousand_keys_overwritten_a_thousand_times_shrink_and_reopen_right() -> Res
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_small_index_budget_only_costs_speed() -> Result<()> {
     let dir = temporary();
     let options = || Options { index_bytes: 64 << 10, ..Options::default() };
@@ -349,7 +349,7 @@ fn a_reader_beside_the_writer_never_goes_back() -> Result<()> {
 /// All files of the directory count, the index too, but not what is made ready for the next writes: that is bounded by
 /// itself.
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn space_at_rest_is_at_most_1_3_times_the_data_after_overwriting_everything_ten_times() -> Result<()> {
     const KEYS: u64 = 12_000;
     let value = |n: u64, round: u64| format!("{round} {n:01000}");

@@ -227,7 +227,7 @@ proptest! {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn overwriting_everything_ten_times_leaves_little() {
     let disk = SimDisk::new(3);
     let options = Options { segment_bytes: 256 << 10, ..options(sim_env(&disk, 3)) };

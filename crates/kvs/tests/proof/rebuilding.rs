@@ -84,7 +84,7 @@ fn damaged_pages(pages: u64) -> impl Iterator<Item = u64> {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_page_damaged_while_the_store_is_open_is_rebuilt() {
     let (disk, model) = filled(1);
     let pages = pages_of(&disk, &index_file(&disk));
@@ -117,7 +117,7 @@ fn a_page_damaged_while_the_store_is_open_is_rebuilt() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_page_damaged_while_the_store_is_closed_is_rebuilt_and_readers_go_around_it() {
     let (disk, model) = filled(2);
     let path = index_file(&disk);
@@ -156,7 +156,7 @@ fn a_page_damaged_while_the_store_is_closed_is_rebuilt_and_readers_go_around_it(
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_cut_or_missing_index_file_is_rebuilt() {
     let (disk, model) = filled(3);
     let path = index_file(&disk);
@@ -196,7 +196,7 @@ fn damage_all(disk: &SimDisk) {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn every_kind_of_call_rebuilds() {
     let (disk, model) = filled(4);
     type Call = fn(&KvStore, &mut Model);
@@ -315,7 +315,7 @@ fn where_the_log_is_damaged_too_the_error_is_the_logs_and_repair_mends_both() {
 
 /// What compaction lets go is in the index again when that is rebuilt: then the segment is needed still.
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_compaction_that_rebuilds_the_index_on_its_way_keeps_the_segment() {
     let many_segments = |disk: &SimDisk, seed| Options { background: false, ..options(sim_env(disk, seed)) };
     let disk = SimDisk::new(20);

@@ -76,7 +76,7 @@ fn record_and_kill(dir: &Path, round: u64, random: &mut Random) -> Vec<u64> {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn two_hundred_kills_lose_nothing_that_was_acknowledged() {
     let (_scratch, dir) = Scratch::with_path("stream");
     let mut random = Random::seeded();

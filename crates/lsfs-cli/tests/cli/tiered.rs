@@ -158,7 +158,7 @@ enum Readers {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_topic_in_a_bucket_is_read_by_our_commands() {
     tier_and_read(Readers::Own, lsfs_proof::setting("LSFS_TIERED_MB", 20));
 }

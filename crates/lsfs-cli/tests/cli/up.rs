@@ -574,7 +574,7 @@ fn move_a_record(data: &Path) {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
     let scratch = Scratch::new();
     let (data, other, early) = (scratch.path("data"), scratch.path("other"), scratch.path("early"));

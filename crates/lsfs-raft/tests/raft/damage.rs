@@ -345,7 +345,7 @@ impl Replacements {
 /// Bits flipped in every region of every file, and files cut anywhere: of the replaced entries exactly those are lost
 /// whose bytes are gone, of their names none.
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn exactly_the_damaged_replacements_are_lost() {
     for is_stopped in [true, false] {
         let made = Replacements::new(is_stopped);
@@ -417,7 +417,7 @@ fn replacements_without_an_id_are_all_lost() {
 
 /// Power fails anywhere while the log saves what is left of damaged replacements.
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_crash_while_replacements_are_saved_loses_no_more() {
     let made = Replacements::new(true);
     let path = made.files("replaced-0").into_iter().find(|path| path.extension().is_some()).unwrap();

@@ -175,7 +175,7 @@ fn a_replacement_without_room_fails_alone() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn every_fault_at_every_operation_is_reported_and_loses_nothing() {
     let (mut fired, reported, survived) = (0, Cell::new(0), Cell::new(0));
     for seed in 1..=setting("LSFS_RAFT_FAULT_SEEDS", 1) {

@@ -74,7 +74,7 @@ fn compact(log: &RaftLog, model: &mut Model, choices: &mut Choices) -> Result<()
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_run_is_replaced_as_a_whole_or_not_at_all_wherever_power_fails() {
     for seed in 1..=6 {
         let (disk, mut choices) = (SimDisk::new(seed), Choices::new(seed));

@@ -541,7 +541,7 @@ fn every_length_of_a_segment() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn every_sector_of_a_segment() {
     for name in ["segment-sealed", "segment-closed", "segment-open"] {
         expect(name, Original::sectors);

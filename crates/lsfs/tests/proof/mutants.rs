@@ -96,7 +96,7 @@ fn finding(mutant: Mutant, driver: Driver) -> Option<String> {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn every_mutant_is_caught_by_its_drivers() {
     let mut survived = Vec::new();
     for (mutant, drivers) in CAUGHT_BY {

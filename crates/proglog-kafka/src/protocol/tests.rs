@@ -62,7 +62,7 @@ macro_rules! compare_all {
         const COMPARED: &[i16] = &[$($module::$request::API.key),*];
 
         #[test]
-        #[ignore = "full"]
+        #[ignore = "slow"]
         fn every_version_is_what_others_read_and_write() {
             let mut samples = 0;
             $(

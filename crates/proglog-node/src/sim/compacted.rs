@@ -157,7 +157,7 @@ async fn live(world: Shared, seed: u64) {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn all_copies_of_a_compacted_topic_end_with_the_last_values() {
     let first = setting("PROGLOG_SIM_SEED", 1);
     for seed in first..first + budget("PROGLOG_SIM_COMPACTED_SEEDS", 1, 24) {
@@ -186,7 +186,7 @@ async fn offsets_later(world: &Shared) -> Vec<Vec<i64>> {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_tombstone_stays_while_any_copy_has_the_value() {
     run_with(1, NODES, async |world| {
         begin(&world, &[&EAGER[..], &[("min.compaction.lag.ms", "3600000")]].concat()).await;
@@ -203,7 +203,7 @@ fn a_tombstone_stays_while_any_copy_has_the_value() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_tombstone_stays_while_the_store_has_the_value() {
     run_with(1, NODES, async |world| {
         world.borrow_mut().store.insert(SimStore::new(1)).heal();

@@ -108,7 +108,7 @@ fn a_partition_without_a_whole_copy_is_down_until_it_is_recovered() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn an_old_directory_waits_is_noticed_or_leads_to_a_finding_that_stays() {
     for (wait, is_noticed, loses) in
         [(Duration::MAX, false, false), (Duration::ZERO, true, false), (Duration::ZERO, false, true)]

@@ -467,7 +467,7 @@ fn clusters_keep_what_they_have_acknowledged() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_node_that_stays_away_is_removed_if_that_is_wanted_and_three_are_left() {
     let limit = Some(Duration::from_secs(10));
     for (machines, remove_after, expected) in [(4, limit, 3), (4, None, 4), (3, limit, 3)] {
@@ -486,7 +486,7 @@ fn a_node_that_stays_away_is_removed_if_that_is_wanted_and_three_are_left() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_node_that_comes_back_while_it_is_being_removed_stays() {
     run_with(1, 5, async |world| {
         world.borrow_mut().remove_after = Some(Duration::from_secs(5));

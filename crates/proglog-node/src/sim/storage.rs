@@ -401,7 +401,7 @@ const BUGS: [Bug; 9] = [
 ];
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn damaged_clusters_heal_or_name_their_losses() {
     run_seeds(TEST, budget("PROGLOG_SIM_SEEDS", 2, 100), |seed| {
         PLANTED.set(BUGS.into_iter().find(|bug| std::env::var("PROGLOG_SIM_BUG") == Ok(format!("{bug:?}"))));

@@ -172,7 +172,7 @@ async fn readers_go_on_after_records_that_were_deleted_before_they_came_to_them(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn partitions_that_are_added_are_written_and_read() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;

@@ -129,7 +129,7 @@ async fn all_nodes_may_come_back_elsewhere_if_one_can_be_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn a_fourth_node_serves_what_the_others_have_and_takes_the_place_of_one_that_leaves() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(dir.path(), 4).await;
@@ -227,7 +227,7 @@ async fn without_most_nodes_nothing_is_acknowledged_and_nothing_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn topics_are_made_while_any_node_is_away() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = start(dir.path(), 3).await;
@@ -325,7 +325,7 @@ fn lose_end(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn what_one_node_has_lost_comes_back_from_the_others() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = start(dir.path(), 3).await;
@@ -421,7 +421,7 @@ async fn what_a_repair_has_left_of_a_single_node_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn fewer_copies_take_less_room() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(dir.path(), 3).await;
@@ -519,7 +519,7 @@ async fn what_strangers_say_stops_no_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn copies_that_are_all_damaged_in_different_places_repair_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(dir.path(), 3).await;

@@ -190,7 +190,7 @@ fn a_group_prints_each_record_once_and_deleting_spares_other_partitions() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_pipe_may_pause_for_long() {
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(&dir.path().join("data"), 0);
@@ -365,7 +365,7 @@ fn who_follows_waits_for_the_topic_and_nothing_is_trimmed_by_mistake() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_full_disk_refuses_records_until_there_is_room_again() {
     let Some(disk) = SmallDisk::mount("200m") else { return };
     let serving = Serving::start(&disk.path("data"), 0);

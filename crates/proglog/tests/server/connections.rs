@@ -238,7 +238,7 @@ async fn who_takes_large_answers_slowly_holds_up_no_small_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn requests_that_are_only_announced_hold_up_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::with_memory(dir.path(), 8 << 20).await;

@@ -68,7 +68,7 @@ impl Events {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn records_come_by_time_in_parts_and_none_twice() {
     let dir = tempfile::tempdir().unwrap();
     let running = &Running::start(dir.path()).await;

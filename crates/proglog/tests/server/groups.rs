@@ -53,7 +53,7 @@ async fn a_group_goes_on_where_it_stopped_also_after_a_restart_of_the_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn two_members_share_and_one_that_dies_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;

@@ -35,7 +35,7 @@ async fn send(address: &str, bytes: &[u8]) -> TcpStream {
 }
 
 #[tokio::test]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn strangers_that_read_no_answers_take_little_memory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("policy.csv"), "p, root, *, admin").unwrap();
@@ -112,25 +112,25 @@ async fn withstands(said: Vec<u8>) {
 }
 
 #[tokio::test]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn idle_connections_take_little_memory() {
     withstands([PREFACE, &get(1, b"")].concat()).await;
 }
 
 #[tokio::test]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn heads_that_never_end_take_little_memory() {
     withstands([&GET[..GET.len() - 2], b"Long: ", &[b'x'; 15_000]].concat()).await;
 }
 
 #[tokio::test]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn requests_that_never_end_take_little_memory() {
     withstands([&b"\x06\0\0\0\0\0\0\x07"[..], &[1; 8000]].concat()).await;
 }
 
 #[tokio::test]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn rapid_resets_take_little_memory() {
     let reset = |stream: u32| {
         [&get(stream, b""), &[0, 0, 4, 3, 0][..], &stream.to_be_bytes(), &[0, 0, 0, 8]].concat()

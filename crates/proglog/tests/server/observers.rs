@@ -297,7 +297,7 @@ async fn records_of(server: &str, topic: &str) -> BTreeMap<i32, Vec<FetchedRecor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn the_five_kinds_are_exact_after_kills() {
     const RECORDS: u64 = 12_000;
     let (dir, (url, alerts)) = (tempfile::tempdir().unwrap(), webhook());

@@ -274,7 +274,7 @@ async fn one_old_record_costs_little_and_a_second_reader_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn a_fetch_asks_the_store_for_its_partitions_side_by_side_and_new_records_do_not_wait_for_it() {
     const STORED: i32 = 8;
     let site = Site::new();
@@ -425,7 +425,7 @@ async fn what_is_collected_while_the_store_is_verified_is_no_damage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn retention_counts_both_places_together_and_garbage_goes() {
     let site = Site::new();
     let options = StoreOptions { grace: Duration::from_millis(500), ..site.options() };

@@ -42,7 +42,7 @@ fn ask(server: &Running, request: &str, body: &str) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn a_thousand_files_twenty_publishers_and_a_collector_on_an_s3_server() {
     let (place, _line) = Place::on_s3();
     let files: BTreeMap<String, Vec<u8>> =

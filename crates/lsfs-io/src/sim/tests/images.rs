@@ -220,7 +220,7 @@ fn random_run(seed: u64, steps: usize) -> (SimDisk, Trace) {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn the_same_seeds_give_the_same_images_however_they_are_made() {
     for seed in 0..10 {
         let ((_, one), (_, two)) = (random_run(seed, 60), random_run(seed, 60));
@@ -260,7 +260,7 @@ fn the_extreme_images_agree_with_the_live_disk() {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn random_runs_lose_nothing_if_everything_survives_and_never_invent_bytes() {
     for seed in 0..60 {
         let (disk, trace) = random_run(seed, 80);

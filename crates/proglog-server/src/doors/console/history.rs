@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "full"]
+    #[ignore = "slow"]
     fn a_month_of_two_nodes_takes_little_memory_and_has_their_sum() {
         let (mut history, end) = (History::default(), 31 * 24 * 3600);
         let mut minutes = 0;

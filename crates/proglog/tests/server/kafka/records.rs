@@ -217,7 +217,7 @@ async fn a_batch_does_not_overtake_an_earlier_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full"]
+#[ignore = "slow"]
 async fn retention_acts_on_a_quiet_topic() {
     let (_dir, running, at) = start().await;
     let now = running.node.now_ms();

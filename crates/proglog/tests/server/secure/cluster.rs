@@ -20,7 +20,7 @@ fn nodes_address(serving: &Serving) -> &str {
 }
 
 #[test]
-#[ignore = "full"]
+#[ignore = "slow"]
 fn rules_are_the_same_on_all_nodes_and_outlive_the_leader() {
     let site = Site::new();
     let start = |name: &str, join: Option<&Serving>| {
