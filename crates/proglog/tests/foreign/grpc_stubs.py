@@ -44,6 +44,6 @@ for offset in [1003, 1 << 63]:
 # Many large records at the same time on one channel: each waits for its turn, and none is refused.
 with ThreadPoolExecutor(16) as pool:
     large = [request(bytes([number]) * 3_000_000) for number in range(48)]
-    offsets = set(pool.map(lambda one: stub.Produce(one, timeout=240).offset, large))
+    offsets = set(pool.map(lambda one: stub.Produce(one, timeout=60).offset, large))
 assert offsets == set(range(1003, 1051)), offsets
 print("done")
