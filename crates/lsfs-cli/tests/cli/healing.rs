@@ -68,9 +68,13 @@ fn a_rescue_names_what_the_node_has_lost() {
 
 #[test]
 fn a_rescue_names_the_records_of_a_log_that_is_gone() {
-    for gone in ["", "state"] {
+    for (gone, is_file) in [("", false), ("", true), ("state", false)] {
         let (_scratch, data) = Scratch::with_path("data");
-        fs::remove_dir_all(zero_the_end_of_60(&data).join(gone)).unwrap();
+        let partition = zero_the_end_of_60(&data);
+        fs::remove_dir_all(partition.join(gone)).unwrap();
+        if is_file {
+            fs::write(partition, "").unwrap();
+        }
         lsfs!("cluster", "rescue", &data).run().expect(0).prints(&["/0: CANNOT BE USED"]);
         lsfs!("cluster", "rescue", &data, "--yes").run().expect(0);
         let (running, address) = start(&data);

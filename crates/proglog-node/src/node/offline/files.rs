@@ -90,8 +90,11 @@ pub fn missing_logs(env: &Env, dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>>
         let end = format!("-{id}");
         let name = names.iter().find(|name| name.ends_with(&end)).cloned().unwrap_or(format!("*{end}"));
         let log = Path::new(TOPICS_DIR).join(name).join(number.to_string());
-        let has = |path: &Path| env.disk.exists(&dir.join(path));
-        (!has(&log) && !has(&log.with_file_name(DELETED_FILE))).then_some((group, log))
+        let is_missing = env.disk.list_dirs(&dir.join(&log)).is_err_and(|error| {
+            matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+        });
+        let is_deleted = env.disk.exists(&dir.join(&log).with_file_name(DELETED_FILE));
+        (is_missing && !is_deleted).then_some((group, log))
     };
     Ok(promised_groups(env, dir)?.into_iter().filter_map(missing).collect())
 }
