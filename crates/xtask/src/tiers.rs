@@ -56,9 +56,9 @@ impl Tier {
     fn has(self, reason: Option<&str>) -> bool {
         match self {
             Tier::Slow => reason == Some("slow"),
-            Tier::Full => matches!(reason, None | Some("slow" | "full")),
+            Tier::Full => matches!(reason, None | Some("slow")),
             Tier::Interop => reason == Some("interop"),
-            Tier::Long => matches!(reason, None | Some("slow" | "full" | "interop" | "long")),
+            Tier::Long => matches!(reason, None | Some("slow" | "interop" | "long")),
         }
     }
 
