@@ -83,7 +83,7 @@ def suffer(fault, seconds: float, cluster: Cluster, clients: list[Client]):
 
 
 def take_samples(usage: dict[Process, list[dict[str, int]]], done: threading.Event) -> None:
-    """Each second, because memory is a sawtooth: a node gives what it has freed back twice a minute."""
+    """Each second, because memory is a sawtooth: a node gives what it has freed back every two seconds."""
     while not done.wait(1):
         for process, samples in usage.items():
             samples.append(process.usage())

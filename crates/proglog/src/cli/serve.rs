@@ -217,8 +217,9 @@ pub(super) const DYING_TIME: Duration = Duration::from_secs(2);
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
 /// Connections that the system keeps until the server takes them. With the usual 128, a crowd has to try again after seconds.
 const BACKLOG: i32 = 4096;
-/// How often freed memory goes back to the system. What is needed again is slower at first.
-const TIDY_EVERY: Duration = Duration::from_secs(30);
+/// How often freed memory goes back to the system. What is needed again is slower at first. The allocator uses its holes in
+/// turn, so within half a minute a light load makes all of them resident.
+const TIDY_EVERY: Duration = Duration::from_secs(2);
 
 /// Runs a server until somebody stops it. The settings are those of [`ServeArgs::with_file`].
 pub(super) fn run(
