@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 pub mod batch;
+pub mod checksum;
 pub mod codec;
 pub mod parts;
 pub mod scram;

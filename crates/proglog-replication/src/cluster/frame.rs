@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use crc_fast::{CrcAlgorithm, Digest};
+use proglog_wire::checksum::{crc32c, crc32c_of_parts};
 use proglog_wire::parts::Parts;
 use proglog_wire::tls::ALERT;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -39,12 +39,9 @@ impl Frame {
         head.put_u8(self.kind);
         head.put_u32_le(self.number);
         head.put_u64_le(self.group);
-        let mut checksum = Digest::new(CrcAlgorithm::Crc32Iscsi);
-        checksum.update(&head);
-        self.body.iter().for_each(|part| checksum.update(part));
         let mut start = BytesMut::with_capacity(FRAME_BYTES);
         start.put_u32_le((HEAD_BYTES + self.body.remaining()) as u32);
-        start.put_u32_le(checksum.finalize() as u32);
+        start.put_u32_le(crc32c_of_parts(&head, &self.body));
         start.extend_from_slice(&head);
         out.push(start.freeze());
         out.append(self.body);
@@ -77,7 +74,7 @@ impl Frame {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        let found = crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, &bytes) as u32;
+        let found = crc32c(&bytes);
         if found != expected {
             return Err(invalid(format!(
                 "a frame with the checksum {expected:#010x}, whose bytes have {found:#010x}"

@@ -251,7 +251,7 @@ fn stored_checksum(batch: &[u8]) -> u32 {
 }
 
 fn checksum_of(batch: &[u8]) -> u32 {
-    crc_fast::crc32_iscsi(&batch[ATTRIBUTES_AT..])
+    crate::checksum::crc32c(&batch[ATTRIBUTES_AT..])
 }
 
 fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
