@@ -7,7 +7,7 @@ use lsfs::Env;
 use proglog::client::{Client, ProducerOptions, Start};
 use proglog::meta::{MetaCommand, MetaError, Refused};
 use proglog::node::{AppendFault, Node};
-use proglog::partition::ProduceError;
+use proglog::partition::{FetchError, ProduceError};
 use proglog::raft::WriteError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -161,6 +161,36 @@ async fn a_fourth_node_serves_what_the_others_have_and_takes_the_place_of_one_th
     ready(&nodes).await;
     assert_eq!(texts(&nodes[0].client().await, "orders").await.len(), 40);
     append(&nodes[2].client().await, "orders", ["more".to_string()]).await;
+    stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_through_any_node_outlast_a_change_of_the_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    // One of them has no replica.
+    let nodes = start(dir.path(), 4).await;
+    append(&nodes[0].client().await, "default", ["only".to_string()]).await;
+    let read_beyond_the_end = async |running: &Running| {
+        let router = running.node.router();
+        let reader = router.reader("default", 0).await.unwrap();
+        loop {
+            let read = match router.wait_for_offset(&reader, ("default", 0), 7).await {
+                Ok(()) => reader.fetch(7, 0, 0).await,
+                Err(error) => Err(error),
+            };
+            assert!(matches!(read, Err(FetchError::OutOfRange { next: 1, .. })), "{read:?}");
+        }
+    };
+    let changing = async {
+        for running in nodes.iter().cycle().take(12) {
+            hand_partitions_over(running).await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::select! {
+        _never = futures_util::future::join_all(nodes.iter().map(read_beyond_the_end)) => {}
+        () = changing => {}
+    }
     stop_all(nodes).await;
 }
 

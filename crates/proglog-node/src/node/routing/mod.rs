@@ -22,7 +22,7 @@ use crate::meta::{MetaAnswer, MetaCommand, MetaError, MetaLog, PRODUCER_IDS_IN_B
 
 /// Partitions that are asked for their ends at the same time. Each answer takes a round of heartbeats.
 pub const ENDS_AT_ONCE: usize = 64;
-/// A new topic has leaders within this time, if its nodes are there.
+/// A partition gets a leader within this time, if its nodes are there.
 const LEADER_TIME: Duration = Duration::from_secs(5);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 

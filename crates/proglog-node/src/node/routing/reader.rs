@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use proglog_partition::partition::{FetchError, Partition, ReadError};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::Router;
+use super::{LEADER_TIME, Router};
 use crate::api::PartitionInfo;
 use crate::meta::Topic;
 use crate::node::layout::group_of;
@@ -47,6 +47,20 @@ pub struct RemotePartition {
     number: u32,
 }
 
+/// Repeats a question until it succeeds or the time is over, so that a reader does not notice a change of the leader.
+async fn retry_for<T, E, F: Future<Output = Result<T, E>>>(
+    time: Duration,
+    ask: impl Fn() -> F,
+) -> Result<T, E> {
+    let deadline = Instant::now() + time;
+    loop {
+        match ask().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+            answer => return answer,
+        }
+    }
+}
+
 impl Router {
     /// A way to read a partition.
     ///
@@ -79,7 +93,7 @@ impl Router {
         let elsewhere = |fault: PartitionFault| FetchError::Elsewhere(fault.to_string());
         let (topic, number) = self.replicas.find(topic, partition, Topic::clone).map_err(elsewhere)?;
         let PartitionInfo { start_offset: start, next_offset: next, .. } =
-            self.describe(&topic, number).await.map_err(elsewhere)?;
+            retry_for(LEADER_TIME, || self.describe(&topic, number)).await.map_err(elsewhere)?;
         if offset >= next {
             return Err(FetchError::OutOfRange { offset, start, next });
         }
@@ -201,7 +215,9 @@ impl RemotePartition {
         wanted.put_u64_le(most as u64);
         wanted.extend(is_watching.then_some(WATCHING));
         let nobody = || FetchError::Elsewhere("the nodes that have the partition do not answer".to_string());
-        let mut answer = self.ask(READ, wanted.freeze()).await.ok_or_else(nobody)?;
+        let (wanted, time) = (wanted.freeze(), if is_watching { Duration::ZERO } else { LEADER_TIME });
+        let ask = || async { self.ask(READ, wanted.clone()).await.ok_or_else(nobody) };
+        let mut answer = retry_for(time, ask).await?;
         match answer.try_get_u8().map_err(|_| nobody())? {
             BATCHES => Ok(Ok(answer)),
             DAMAGED => Ok(Err(String::from_utf8_lossy(&answer).into_owned())),
