@@ -10,6 +10,9 @@ use std::time::UNIX_EPOCH;
 use crate::system::{Result, enter_workspace, run, show};
 use crate::tools;
 
+/// After the tier, this marks a test that needs the processors to keep its clients' deadlines. No other runs beside it.
+const ALONE: &str = ", alone";
+
 /// The counts of the long tier. A variable that is set already keeps its value.
 const LONG: [(&str, &str); 25] = [
     ("KVS_FAULTS", "all"),
@@ -54,6 +57,7 @@ enum Tier {
 impl Tier {
     /// Whether it runs a test that is ignored for this reason, or not at all.
     fn has(self, reason: Option<&str>) -> bool {
+        let reason = reason.map(|reason| reason.trim_end_matches(ALONE));
         match self {
             Tier::Slow => reason == Some("slow"),
             Tier::Full => matches!(reason, None | Some("slow")),
@@ -140,9 +144,11 @@ impl<'a> Request<'a> {
         let reasons = reasons(&said);
         let chosen: Vec<&str> =
             names(&all).filter(|name| self.tier.has(reasons.get(name).copied())).collect();
-        if !chosen.is_empty() {
+        let is_alone = |name: &&str| reasons.get(name).is_some_and(|reason| reason.ends_with(ALONE));
+        let (alone, together): (Vec<&str>, Vec<&str>) = chosen.iter().copied().partition(is_alone);
+        for names in [&together[..]].into_iter().chain(alone.chunks(1)).filter(|names| !names.is_empty()) {
             let mut tests = cargo(&["--", "--include-ignored", "--exact"]);
-            show(self.set_variables(tests.args(self.options).args(&chosen), target)?)?;
+            show(self.set_variables(tests.args(self.options).args(names), target)?)?;
         }
         Ok(chosen.len())
     }
@@ -197,7 +203,7 @@ mod tests {
         let listed =
             "a::plain: test\na::mutants: test\nb::kcat: test\nb::hour: test\nb::writes: test\n\n5 tests";
         let reasons = reasons(
-            "test a::mutants ... ignored, slow\ntest b::kcat ... ignored, interop\ntest b::hour ... ignored, long\n\
+            "test a::mutants ... ignored, slow\ntest b::kcat ... ignored, interop, alone\ntest b::hour ... ignored, long\n\
              test b::writes ... ignored\ntest result: ok. 0 passed; 0 failed; 4 ignored",
         );
         let of = |tier: Tier| {

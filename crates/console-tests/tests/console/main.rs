@@ -128,7 +128,7 @@ fn publish(store: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "interop"]
+#[ignore = "interop, alone"]
 async fn records_arrive_are_found_again_and_stay_text_and_the_page_outlives_the_node() {
     let Some(tab) = Tab::new().await else { return };
     let dir = Arc::new(tempfile::tempdir().unwrap());

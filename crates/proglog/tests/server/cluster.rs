@@ -129,7 +129,7 @@ async fn all_nodes_may_come_back_elsewhere_if_one_can_be_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
+#[ignore = "slow, alone"]
 async fn a_fourth_node_serves_what_the_others_have_and_takes_the_place_of_one_that_leaves() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(dir.path(), 4).await;

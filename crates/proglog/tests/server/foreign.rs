@@ -111,7 +111,7 @@ async fn python_clients_do_all_that_they_can() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "interop"]
+#[ignore = "interop, alone"]
 async fn python_clients_go_on_while_leaders_change() {
     let Some(python) = python() else { return };
     let dir = tempfile::tempdir().unwrap();

@@ -24,7 +24,7 @@ fn run_with_tools(script: &str, arguments: &[&str]) {
 
 /// One after the other, since the first measures how long clients stand still.
 #[test]
-#[ignore = "interop"]
+#[ignore = "interop, alone"]
 fn programs_go_on_through_a_kill_and_answers_differ_from_kafkas_only_as_listed() {
     run_with_tools("programs/failover.py", &["streams", "connect", "sarama", "franz-go", "kafka-go"]);
     run_with_tools("compare.py", &[]);
