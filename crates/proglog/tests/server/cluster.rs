@@ -1,5 +1,6 @@
 //! Several nodes: they find each other, and what one has acknowledged is read from all, whoever goes and comes back.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
@@ -170,7 +171,8 @@ async fn reads_through_any_node_outlast_a_change_of_the_leader() {
     // One of them has no replica.
     let nodes = start(dir.path(), 4).await;
     append(&nodes[0].client().await, "default", ["only".to_string()]).await;
-    let read_beyond_the_end = async |running: &Running| {
+    let has_read = [const { Cell::new(false) }; 4];
+    let read_beyond_the_end = async |(running, has_read): (&Running, &Cell<bool>)| {
         let router = running.node.router();
         let reader = router.reader("default", 0).await.unwrap();
         loop {
@@ -179,16 +181,22 @@ async fn reads_through_any_node_outlast_a_change_of_the_leader() {
                 Err(error) => Err(error),
             };
             assert!(matches!(read, Err(FetchError::OutOfRange { next: 1, .. })), "{read:?}");
+            has_read.set(true);
         }
     };
     let changing = async {
-        for running in nodes.iter().cycle().take(12) {
-            hand_partitions_over(running).await;
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        until("twelve terms have passed", async || {
+            for running in &nodes {
+                hand_partitions_over(running).await;
+                has_read.iter().for_each(|it| it.set(false));
+                until("each node has read", async || has_read.iter().all(Cell::get)).await;
+            }
+            nodes[0].node.router().leader_of(0, 0).is_some_and(|(_, term)| term > 12)
+        })
+        .await;
     };
     tokio::select! {
-        _never = futures_util::future::join_all(nodes.iter().map(read_beyond_the_end)) => {}
+        _never = futures_util::future::join_all(nodes.iter().zip(&has_read).map(read_beyond_the_end)) => {}
         () = changing => {}
     }
     stop_all(nodes).await;
