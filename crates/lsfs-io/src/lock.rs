@@ -9,11 +9,12 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
+use rustix::mm::{self, MapFlags, ProtFlags};
 
 use super::names::Names;
 use super::{LockError, LockGuard};
@@ -63,6 +64,63 @@ pub(super) fn acquire(names: &Names, path: &Path) -> Result<Box<dyn LockGuard>, 
         Err(error) => return Err(LockError::Io(error)),
     };
     Ok(Box::new(lock))
+}
+
+/// A lock without a descriptor: a mapping keeps the file open, too.
+#[derive(Debug)]
+struct MappedLock {
+    address: usize,
+    names: Names,
+    path: PathBuf,
+    inode: u64,
+    holder: u32,
+}
+
+impl MappedLock {
+    fn of(lock: &Lock, names: &Names, path: &Path) -> io::Result<MappedLock> {
+        let inode = lock.file.metadata()?.ino();
+        // SAFETY: a fresh mapping at an address that the kernel picks. Nothing touches it.
+        let start = unsafe {
+            mm::mmap(std::ptr::null_mut(), 1, ProtFlags::empty(), MapFlags::PRIVATE, &*lock.file, 0)?
+        };
+        let (names, path) = (names.clone(), path.to_path_buf());
+        let mapped = MappedLock { address: start as usize, names, path, inode, holder: lock.holder };
+        // SAFETY: the advice only keeps a child process from inheriting the mapping, and so the lock.
+        unsafe { mm::madvise(start, 1, mm::Advice::LinuxDontFork)? };
+        Ok(mapped)
+    }
+}
+
+impl LockGuard for MappedLock {
+    fn is_linked(&self) -> io::Result<bool> {
+        match self.names.open(&self.path, OFlags::PATH) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            file => Ok(file?.metadata()?.ino() == self.inode),
+        }
+    }
+}
+
+impl Drop for MappedLock {
+    fn drop(&mut self) {
+        if self.holder == std::process::id() {
+            // SAFETY: this process has mapped it with this length, and nothing refers to it.
+            let _valid = unsafe { mm::munmap(self.address as *mut _, 1) };
+        }
+    }
+}
+
+/// Locks a file, without keeping a descriptor where the file system allows that.
+pub(super) fn acquire_mapped(names: &Names, path: &Path) -> Result<Box<dyn LockGuard>, LockError> {
+    let mut lock = lock_file(names, path)?;
+    let Ok(mapped) = MappedLock::of(&lock, names, path) else { return Ok(Box::new(lock)) };
+    // No process has this number, so the descriptor is closed without a release.
+    lock.holder = 0;
+    drop(lock);
+    if is_held(names, path).map_err(LockError::Io)? {
+        return Ok(Box::new(mapped));
+    }
+    // An overlay locks its own file, and maps the one below it.
+    Ok(Box::new(lock_file(names, path)?))
 }
 
 fn lock_directory(file: Arc<File>, path: &Path) -> Result<Lock, LockError> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::shared::Shared;
 
-/// A cache of the newest entries, beside the engine's cache of their bytes and as large as it
+/// A cache of the newest entries, beside the engine's cache of their bytes and at first as large as it
 /// ([`StreamOptions::cache_bytes`](lsfs::StreamOptions)). Entries that the state machine has not read yet may take
 /// [`UNAPPLIED_BYTES`]: all of them are read soon, and from the disk they would come one after the other.
 ///
@@ -30,11 +30,13 @@ struct Recent<E> {
     bytes: usize,
     /// The state machine has read the entries below this index.
     applied_next: u64,
+    cache_bytes: usize,
 }
 
 impl<E> Recent<E> {
     /// Removes the oldest entries until the rest fits.
-    fn trim(&mut self, cache_bytes: usize) {
+    fn trim(&mut self) {
+        let cache_bytes = self.cache_bytes;
         loop {
             let is_applied = self.first_index < self.applied_next;
             let limit_bytes = if is_applied { cache_bytes } else { cache_bytes.max(UNAPPLIED_BYTES) };
@@ -50,8 +52,14 @@ impl<E> Recent<E> {
 
 impl<E: Clone> EntryCache<E> {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        let recent =
-            Recent { changes: 0, first_index: 0, entries: VecDeque::new(), bytes: 0, applied_next: 0 };
+        let recent = Recent {
+            changes: 0,
+            first_index: 0,
+            entries: VecDeque::new(),
+            bytes: 0,
+            applied_next: 0,
+            cache_bytes: shared.options.stream.cache_bytes,
+        };
         EntryCache { shared, recent: Mutex::new(recent) }
     }
 
@@ -66,22 +74,27 @@ impl<E: Clone> EntryCache<E> {
         let mut recent = self.recent();
         let next = recent.first_index + recent.entries.len() as u64;
         if recent.changes != changes || next != first_index {
-            let applied_next = recent.applied_next;
-            *recent = Recent { changes, first_index, entries: VecDeque::new(), bytes: 0, applied_next };
+            *recent = Recent { changes, first_index, entries: VecDeque::new(), bytes: 0, ..*recent };
         }
         for (entry, payload_bytes) in entries {
             let bytes = payload_bytes + size_of::<E>();
             recent.bytes += bytes;
             recent.entries.push_back((entry, bytes));
         }
-        recent.trim(self.shared.options.stream.cache_bytes);
+        recent.trim();
+    }
+
+    pub(super) fn resize(&self, cache_bytes: usize) {
+        let mut recent = self.recent();
+        recent.cache_bytes = cache_bytes;
+        recent.trim();
     }
 
     /// Notes that the state machine has read the entries below an index.
     pub(super) fn set_applied(&self, next: u64) {
         let mut recent = self.recent();
         recent.applied_next = recent.applied_next.max(next);
-        recent.trim(self.shared.options.stream.cache_bytes);
+        recent.trim();
     }
 
     /// The first entries of a range: at most `limit`, and none after `limit_bytes`. `None` if the first is not here.

@@ -3,6 +3,7 @@
 //! Neither does I/O. The writer turns records into the block images of one write. The reader verifies block images and
 //! turns them back into records. Streams and final data use both.
 
+pub(crate) mod buffers;
 mod reader;
 mod writer;
 

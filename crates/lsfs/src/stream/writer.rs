@@ -9,6 +9,7 @@
 //! more is written. Lock order: manifest, then state. Only the manifest's lock is held during I/O.
 
 mod files;
+mod journaled;
 pub(crate) mod new_segment;
 pub(super) mod payload;
 mod rewrite;
@@ -21,12 +22,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use crate::block::BlockWriter;
+use crate::block::{Batch, BlockWriter};
 use crate::codec::{Manifest, StreamId};
 use crate::directory::{self, WriterLock};
 use crate::env::Env;
@@ -37,13 +38,15 @@ use crate::stream::options::StreamOptions;
 use crate::stream::record_cache::RecordCache;
 use crate::stream::segment::{Extent, OpenSegment, Segment};
 use crate::stream::source::{Bounds, Source};
+pub(crate) use crate::stream::writer::journaled::Committer;
+use crate::stream::writer::journaled::{Journaled, Member};
 use crate::stream::writer::new_segment::identity;
 use crate::stream::writer::payload::Payload;
 pub(crate) use crate::write_path::group_commit::Sequence;
 use crate::write_path::group_commit::{GATHER_PAUSE, GroupCommit, Turns, WritePath, parity};
 use crate::write_path::live::{self, Published};
 use crate::write_path::space::Space;
-use lsfs_io::{Access, Runtime, SharedPage, Step, WriteSync};
+use lsfs_io::{Access, AlignedBuf, Runtime, SharedPage, Step, WriteSync};
 
 /// The callback of an `append_then`. It gets the record's index, or the error.
 pub(crate) type Callback = Box<dyn FnOnce(Result<u64>) + Send>;
@@ -68,6 +71,28 @@ pub(crate) struct StreamWriter {
     live: Box<dyn SharedPage>,
     lock: Mutex<Option<WriterLock>>,
     pub(crate) metrics: Metrics,
+    /// Set once the stream has joined a journal.
+    member: OnceLock<Member>,
+}
+
+/// A batch on its way to the disk.
+pub(crate) struct Flush {
+    sequence: Sequence,
+    records: Range<u64>,
+    pub(crate) batch: Arc<Batch>,
+    /// Bytes of its first block that were durable before.
+    pub(crate) carried_bytes: usize,
+    segment: Arc<Segment>,
+    open: Arc<OpenSegment>,
+    started: Duration,
+}
+
+impl Flush {
+    fn write(&self, file: &dyn lsfs_io::File, sync: WriteSync) -> Result<()> {
+        let bytes = self.batch.bytes();
+        let written = file.write_all_at(bytes, self.batch.position(), sync);
+        written.map_err(|error| Error::write("write", self.segment.path(), bytes.len() as u64, error))
+    }
 }
 
 #[derive(Debug)]
@@ -116,6 +141,7 @@ pub(crate) struct WriteState {
     average_write_bytes: u64,
     /// Typical size of the larger recent batches.
     expected_batch_bytes: usize,
+    journaled: Journaled,
     failure: Option<Failure>,
     closed: bool,
 }
@@ -194,6 +220,7 @@ impl StreamWriter {
             cache: RecordCache::new(options.cache_bytes),
             average_write_bytes: 0,
             expected_batch_bytes: 0,
+            journaled: Journaled::default(),
             failure: None,
             closed: false,
         };
@@ -210,6 +237,7 @@ impl StreamWriter {
             live,
             lock: Mutex::new(Some(lock)),
             metrics: Metrics::default(),
+            member: OnceLock::new(),
         });
         writer.spawn_background()?;
         writer.publish(&writer.state());
@@ -421,25 +449,40 @@ impl StreamWriter {
     /// The caller has checked under this lock that nobody else is flushing. Afterwards there may be a new buffer to
     /// flush. A caller that does not flush it must wake the committer.
     fn flush<'a>(&'a self, mut state: StateGuard<'a>) -> StateGuard<'a> {
+        let spare = state.next_buffer();
+        let flush = self.begin_flush(state, spare);
+        let written = match self.member.get() {
+            Some(member) => self.write_past_journal(member, &flush),
+            None => flush.write(&*flush.open.file, WriteSync::Durable),
+        };
+        self.end_flush(self.state(), flush, written)
+    }
+
+    /// Seals the open buffer, and goes on in `spare`. Nobody else flushes until [`StreamWriter::end_flush`].
+    fn begin_flush(&self, mut state: StateGuard<'_>, spare: Option<AlignedBuf>) -> Flush {
         debug_assert!(!state.turns.flushing && !state.blocks.is_empty());
+        let carried_bytes = state.blocks.carried_bytes();
         let sequence = state.turns.next_batch();
         let records = state.durable_index..state.next_index;
-        let batch = Arc::new(state.seal());
+        let batch = Arc::new(state.seal(spare));
         let (segment, open) = (Arc::clone(&state.active), Arc::clone(&state.open));
         state.cache.push(segment.base_index, Arc::clone(&batch));
         state.turns.flushing = true;
         self.group.announce_room(&state.turns);
         drop(state);
+        Flush { sequence, records, batch, carried_bytes, segment, open, started: self.env.runtime.now() }
+    }
 
-        let started = self.env.runtime.now();
-        let written = open.file.write_all_at(batch.bytes(), batch.position(), WriteSync::Durable);
-        let written =
-            written.map_err(|error| Error::write("write", segment.path(), batch.bytes().len() as u64, error));
+    fn end_flush<'a>(
+        &'a self,
+        mut state: StateGuard<'a>,
+        flush: Flush,
+        written: Result<()>,
+    ) -> StateGuard<'a> {
+        let Flush { sequence, records, batch, started, .. } = flush;
         self.metrics.write_latency.record(self.env.runtime.now().saturating_sub(started));
         self.metrics.writes.add(1);
         self.metrics.written_bytes.add(batch.bytes().len() as u64);
-
-        let mut state = self.state();
         match written {
             Ok(()) => {
                 let len = batch.bytes().len() as u64;
@@ -490,7 +533,7 @@ impl StreamWriter {
             }
             state = self.state();
         }
-        if state.needs_spare_soon() && !state.turns.exclusive {
+        if state.needs_spare_soon() && !state.turns.exclusive && self.member.get().is_none() {
             let (live, unused, _) = state.space_facts();
             if self.space.wants_spare(live, unused) {
                 drop(state);
@@ -501,10 +544,10 @@ impl StreamWriter {
         state
     }
 
-    /// Runs the callbacks that are due, one after another and without a lock. Only the committer calls this. So
+    /// Runs the callbacks that are due, one after another and without a lock. Only committers call this, one at a time. So
     /// callbacks keep their order, and no appending thread runs foreign code.
     fn call_back<'a>(&'a self, mut state: StateGuard<'a>) -> StateGuard<'a> {
-        if state.due.is_empty() {
+        if state.due.is_empty() || state.calling_back.is_some() {
             return state;
         }
         let filling = parity(state.turns.filling);
@@ -570,8 +613,7 @@ impl StreamWriter {
     /// calls [`StreamWriter::decide`]. An error before that call has changed nothing. An error after it stops the
     /// stream.
     fn change<T>(&self, change: impl FnOnce(&Decided) -> Result<T>) -> Result<T> {
-        let state = self.enter_exclusive(self.state())?;
-        drop(state);
+        drop(self.begin_change(self.state())?);
         let decided = Decided::default();
         let result = change(&decided);
         self.end_change(&decided, result)
@@ -619,7 +661,7 @@ impl StreamWriter {
         if state.closed {
             return self.close_again(&state);
         }
-        let result = self.enter_exclusive(state).and_then(|mut state| {
+        let result = self.begin_change(state).and_then(|mut state| {
             state.closed = true;
             drop(state);
             let mut manifest = self.manifest();
@@ -762,6 +804,12 @@ impl WritePath for StreamWriter {
         self.flush(state)
     }
 
+    fn call_committer(&self, state: StateGuard<'_>) {
+        let member = self.member_for(&state);
+        drop(state);
+        member.map_or_else(|| self.group.wake_committer(), Member::call);
+    }
+
     /// A step of the background committer. It repeats while there is something to write, or soon will be. It writes one
     /// batch in each step, so that streams that share a thread take turns.
     fn commit_step(&self) -> Step {
@@ -778,12 +826,22 @@ impl WritePath for StreamWriter {
         }
         // Until the next step nobody needs to wake the committer.
         state.turns.committer_woken = true;
+        if self.member_for(&state).is_some() {
+            // Somebody may have waited for the gathering to end.
+            self.group.announce_room(&state.turns);
+            self.call_committer(state);
+            return Step::Idle;
+        }
         drop(self.call_back(self.flush(state)));
         Step::Again
     }
 
     fn prepare_step(&self) -> Step {
         self.sync_dropped_names();
+        if self.member.get().is_some() {
+            self.start_write_back();
+            return Step::Idle;
+        }
         let (live, unused, average) = self.state().space_facts();
         if let Err(error) = self.space.prepare(live, unused, average) {
             // Not fatal: the next segment is made when it is needed, and an error there is reported.

@@ -5,6 +5,7 @@ mod consistency;
 mod dump;
 mod files;
 mod format_examples;
+mod journal;
 mod models;
 mod record_stream;
 mod regressions;

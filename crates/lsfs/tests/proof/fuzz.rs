@@ -31,7 +31,7 @@ const INPUT_BYTES_MAX: usize = 16 << 10;
 const INPUT_TIME_MAX: Duration = Duration::from_secs(20);
 /// The address space may not grow by more for an input. A decoder that uses a length before checking it exceeds this.
 const INPUT_GROWTH_MAX: u64 = 1 << 30;
-const TARGETS: u64 = 11;
+const TARGETS: u64 = 12;
 
 /// A fuzz target, the inputs to start from, and a function that corrects their checksums.
 pub(crate) struct Fuzz {

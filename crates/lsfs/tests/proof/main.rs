@@ -10,6 +10,7 @@ mod faults;
 mod fuzz;
 mod fuzz_segments;
 mod golden;
+mod journal;
 mod mutants;
 mod segment_set_damage;
 mod segment_set_faults;

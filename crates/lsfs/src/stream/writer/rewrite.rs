@@ -21,7 +21,7 @@ const BLOCK_INDEX_SPAN_MAX: u64 = u16::MAX as u64;
 impl StreamWriter {
     /// See `RecordStream::rotate`.
     pub(crate) fn rotate(&self) -> Result<()> {
-        let state = self.enter_exclusive(self.state())?;
+        let state = self.begin_change(self.state())?;
         if state.next_index == state.active.base_index {
             self.leave_exclusive(state);
             return Ok(());

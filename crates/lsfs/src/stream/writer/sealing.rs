@@ -14,7 +14,7 @@ use lsfs_io::mutant::{self, Mutant};
 impl StreamWriter {
     /// Begins a new segment, with room for a record of `stored_bytes`.
     pub(super) fn roll<'a>(&'a self, state: StateGuard<'a>, stored_bytes: usize) -> Result<StateGuard<'a>> {
-        let state = self.enter_exclusive(state)?;
+        let state = self.begin_change(state)?;
         let needed = PendingRecord::space_bytes_max(stored_bytes, self.options.block_bytes);
         if !state.must_roll(stored_bytes) {
             // Another thread did it while this one waited.

@@ -13,8 +13,7 @@ use lsfs_io::AlignedBuf;
 use lsfs_io::mutant::{self, Mutant};
 
 impl WriteState {
-    pub(super) fn seal(&mut self) -> crate::block::Batch {
-        let spare = self.next_buffer();
+    pub(super) fn seal(&mut self, spare: Option<AlignedBuf>) -> crate::block::Batch {
         if mutant::is(Mutant::WatermarkTooHigh) {
             return self.blocks.seal(self.next_index, self.blocks.end_position(), spare);
         }
@@ -63,6 +62,7 @@ impl WriteState {
         capacity_bytes: u64,
     ) {
         (self.active, self.open) = (segment, open);
+        self.journaled = Default::default();
         self.capacity_bytes = capacity_bytes;
         self.resume_at(options, options.block_bytes as u64);
     }

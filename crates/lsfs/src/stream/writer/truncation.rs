@@ -34,30 +34,46 @@ impl StreamWriter {
 
     /// See `RecordStream::reset_to`.
     pub(crate) fn reset_to(&self, index: u64) -> Result<()> {
+        self.change(|decided| self.reset(decided, index))
+    }
+
+    /// Gives back the files of a stream whose records are all purged, and with them their bytes.
+    pub(crate) fn renew_if_empty(&self) -> Result<()> {
         self.change(|decided| {
-            let bounds = self.bounds();
-            let epoch = directory::next_epoch(&self.dir, self.state().epoch)?;
-            let start = self.options.block_bytes as u64;
-            if let Some(extent) = self.writable_extent_at(index)? {
-                let end = Extent { next_index: index, ..extent };
-                return self.end_at(decided, end, index..index, start);
+            let (bounds, base_index) = (self.bounds(), self.extent_of(u64::MAX).segment.base_index);
+            if bounds.first_index < bounds.next_index || base_index == bounds.next_index {
+                return Ok(());
             }
-            let (live, _, average) = self.state().space_facts();
-            let (segment, open, capacity) = self.new_segment(index, start * 2, live, average)?;
-            let mut manifest = self.decide(decided).inspect_err(|_| self.space.remove(segment.path()))?;
-            let mut state = self.state();
-            let dropped = state.take_all_extents();
-            state.first_index = index;
-            state.next_index = index;
-            state.epoch = epoch;
-            state.begin_segment(&self.options, segment, open, capacity);
-            drop(state);
-            manifest.save(self)?;
-            self.publish(&self.state());
-            self.drop_segments(dropped);
-            tracing::info!(dir = %self.dir.display(), ?bounds, index, "stream reset");
-            Ok(())
+            match self.reset(decided, bounds.next_index) {
+                Err(Error::NoSpace { .. }) if !decided.0.get() => Ok(()),
+                reset => reset.map(|()| self.space.drop_spares()),
+            }
         })
+    }
+
+    fn reset(&self, decided: &Decided, index: u64) -> Result<()> {
+        let bounds = self.bounds();
+        let epoch = directory::next_epoch(&self.dir, self.state().epoch)?;
+        let start = self.options.block_bytes as u64;
+        if let Some(extent) = self.writable_extent_at(index)? {
+            let end = Extent { next_index: index, ..extent };
+            return self.end_at(decided, end, index..index, start);
+        }
+        let (live, _, average) = self.state().space_facts();
+        let (segment, open, capacity) = self.new_segment(index, start * 2, live, average)?;
+        let mut manifest = self.decide(decided).inspect_err(|_| self.space.remove(segment.path()))?;
+        let mut state = self.state();
+        let dropped = state.take_all_extents();
+        state.first_index = index;
+        state.next_index = index;
+        state.epoch = epoch;
+        state.begin_segment(&self.options, segment, open, capacity);
+        drop(state);
+        manifest.save(self)?;
+        self.publish(&self.state());
+        self.drop_segments(dropped);
+        tracing::info!(dir = %self.dir.display(), ?bounds, index, "stream reset");
+        Ok(())
     }
 
     /// The segment that begins with this record, if records may be appended to it. A rewritten segment does not

@@ -1,0 +1,268 @@
+//! The two tasks of a journal: rounds make batches durable, and write-backs make its records needless.
+//!
+//! **Invariant.** A stream is in `debts` before the journal has its record, and until its file is synced after that.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use super::options::JournalOptions;
+use super::patch::{self, PATCH};
+use super::planted::JournalBug;
+use super::replay::Replay;
+use crate::env::Env;
+use crate::error::{Error, Result};
+use crate::stream::RecordStream;
+use crate::stream::writer::{Committer, StreamWriter};
+use crate::write_path::group_commit::WritePath;
+use lsfs_io::{Background, OpenMode, Step, Task};
+
+/// The journal is emptied when it has one part in this many of the free space.
+const FREE_PART: u64 = 32;
+/// The pause after a write-back that has failed.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Core {
+    env: Env,
+    pub(super) dir: PathBuf,
+    options: JournalOptions,
+    pub(super) stream: RecordStream,
+    /// The streams of the next round.
+    called: Mutex<Vec<(Arc<str>, Weak<StreamWriter>)>>,
+    debts: Mutex<HashMap<Arc<str>, Debt>>,
+    /// Held during a write-back, so that no stream is opened while it is replayed.
+    writing_back: Mutex<()>,
+    /// Bytes of the blocks that the records stand for.
+    held_bytes: AtomicU64,
+    limit_bytes: AtomicU64,
+    /// A round has failed since the last write-back.
+    is_refusing: AtomicBool,
+    /// The task of the rounds, and that of the write-backs.
+    tasks: OnceLock<[Box<dyn Background>; 2]>,
+}
+
+/// A stream with blocks that only the journal has made durable.
+#[derive(Clone, Debug, Default)]
+struct Debt {
+    writer: Weak<StreamWriter>,
+    last_round: u64,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Core {
+    /// Replays the stream, and starts the tasks.
+    pub(super) fn start(
+        env: Env,
+        dir: &Path,
+        options: JournalOptions,
+        stream: RecordStream,
+    ) -> Result<Arc<Core>> {
+        let (called, debts, writing_back, held_bytes, limit_bytes, is_refusing, tasks) = Default::default();
+        let dir = dir.to_path_buf();
+        let core = Arc::new(Core {
+            env,
+            dir,
+            options,
+            stream,
+            called,
+            debts,
+            writing_back,
+            held_bytes,
+            limit_bytes,
+            is_refusing,
+            tasks,
+        });
+        // One stream that cannot be written must not keep the others shut.
+        let failed = core.replay(|_| true)?.into_iter().filter(|(_, replayed)| replayed.is_err());
+        *lock(&core.debts) = failed.map(|(name, _)| (name.into(), Debt::default())).collect();
+        core.write_back_or_warn();
+
+        let spawn = |name, task: Task| {
+            core.env
+                .runtime
+                .spawn(name, task)
+                .map_err(|error| Error::io("start a thread for", &core.dir, error))
+        };
+        let (weak, mut round, mut record) = (Arc::downgrade(&core), 0, Vec::new());
+        let rounds = move || {
+            round += 1;
+            weak.upgrade().inspect(|core| core.round(round, &mut record));
+            Step::Idle
+        };
+        let (weak, mut due) = (Arc::downgrade(&core), None);
+        let write_backs = move || weak.upgrade().map_or(Step::Idle, |core| core.write_back_step(&mut due));
+        let tasks =
+            [spawn("lsfs-journal", Box::new(rounds))?, spawn("lsfs-write-back", Box::new(write_backs))?];
+        core.tasks.get_or_init(|| tasks)[1].wake();
+        Ok(core)
+    }
+
+    /// Writes the open buffers of all streams that have called, with one sync.
+    fn round(&self, last_round: u64, record: &mut Vec<u8>) {
+        let called = std::mem::take(&mut *lock(&self.called));
+        let called: Vec<_> =
+            called.into_iter().filter_map(|(name, writer)| Some((name, writer.upgrade()?))).collect();
+        let (mut flushes, mut bytes, mut journaled) = (Vec::with_capacity(called.len()), 0, Ok(()));
+        for (name, writer) in &called {
+            let Some(flush) = writer.begin_round() else { continue };
+            lock(&self.debts).insert(Arc::clone(name), Debt { writer: Arc::downgrade(writer), last_round });
+            let blocks = flush.batch.bytes();
+            patch::encode(record, name, flush.carried_bytes, blocks.chunks(writer.options.block_bytes));
+            journaled = journaled.and_then(|()| self.stream.append_buffered(PATCH, record).map(drop));
+            bytes += blocks.len() as u64;
+            flushes.push((writer, flush));
+        }
+        if bytes > 0 && !JournalBug::AcknowledgesEarly.is_planted() {
+            journaled = journaled.and_then(|()| self.stream.sync());
+        }
+        if let Err(error) = &journaled
+            && !self.is_refusing.swap(true, Relaxed)
+        {
+            tracing::warn!(%error, "the journal takes nothing, so each stream syncs by itself, which is slower");
+        }
+        for (writer, flush) in flushes {
+            writer.acknowledge(flush, journaled.is_ok());
+        }
+        called.iter().for_each(|(_, writer)| writer.end_round());
+        let before = self.held_bytes.fetch_add(bytes, Relaxed);
+        if before == 0 || (before + 1..=before + bytes).contains(&self.limit_bytes.load(Relaxed)) {
+            self.tasks.get().inspect(|[_, write_backs]| write_backs.wake());
+        }
+    }
+
+    fn write_back_step(&self, due: &mut Option<Duration>) -> Step {
+        let (now, held_bytes) = (self.env.runtime.now(), self.held_bytes.load(Relaxed));
+        let left = due.get_or_insert(now.saturating_add(self.options.write_back_after)).saturating_sub(now);
+        if !left.is_zero() && held_bytes < self.limit_bytes.load(Relaxed) {
+            return Step::After(left);
+        }
+        let is_taken = self.writing_back.try_lock().is_err();
+        if is_taken || !self.write_back_or_warn() {
+            return Step::After(RETRY_AFTER);
+        }
+        *due = None;
+        if held_bytes == 0 { Step::Idle } else { Step::Again }
+    }
+
+    fn write_back_or_warn(&self) -> bool {
+        let emptied = self.empty(false);
+        emptied.inspect_err(|error| tracing::warn!(%error, "the journal keeps its records")).is_ok()
+    }
+
+    /// Writes all streams back, and drops the records so far. Their files are used again, unless the journal is idle or ends.
+    pub(super) fn empty(&self, ends: bool) -> Result<()> {
+        let _turn = lock(&self.writing_back);
+        let (Core { stream, .. }, space) = (self, &self.stream.writer().space);
+        let free_bytes = self.env.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
+        self.limit_bytes.store(self.options.write_back_bytes.min(free_bytes / FREE_PART).max(1), Relaxed);
+        let held_bytes = self.held_bytes.load(Relaxed);
+        // Records that a failed round has left in the buffer count, too.
+        let is_usable =
+            stream.sync().is_ok() && stream.writer().check_usable(&stream.writer().state()).is_ok();
+        let end = stream.durable_index();
+        if !JournalBug::PurgesUnsynced.is_planted() {
+            self.write_back(|_| true)?;
+        }
+        self.held_bytes.fetch_sub(held_bytes, Relaxed);
+        if !is_usable {
+            return Ok(());
+        }
+        let is_idle = held_bytes == 0 || ends;
+        space.allow_extra(if is_idle { 0 } else { stream.stats().live_bytes });
+        // A removed file gives its space back when it is closed. That is slow, so it comes after the rounds may go on.
+        let _open: Vec<_> =
+            stream.writer().extents().into_iter().map(|extent| extent.segment.open()).collect();
+        stream.purge_before(end)?;
+        if is_idle {
+            space.drop_spares();
+            stream.writer().renew_if_empty()?;
+        }
+        self.is_refusing.store(false, Relaxed);
+        Ok(())
+    }
+
+    /// See [`Journal::restore`](crate::Journal::restore).
+    pub(super) fn restore(&self, below: &str) -> Result<()> {
+        let is_wanted = |name: &str| {
+            name.strip_prefix(below).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        if !lock(&self.debts).keys().any(|name| is_wanted(name)) {
+            return Ok(());
+        }
+        let _turn = lock(&self.writing_back);
+        self.write_back(is_wanted)
+    }
+
+    /// Syncs these streams. One for which that fails is stopped, and gets its blocks from the journal.
+    fn write_back(&self, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
+        let settle = |name: &str, debt: &Debt| {
+            let mut debts = lock(&self.debts);
+            if debts.get(name).is_some_and(|now| now.last_round == debt.last_round) {
+                debts.remove(name);
+            }
+        };
+        // Sorted, so that a simulation repeats itself.
+        let (mut open, mut busy) = (BTreeMap::from_iter(lock(&self.debts).clone()), Ok(()));
+        open.retain(|name, _| is_wanted(name));
+        open.retain(|name, debt| {
+            match debt.writer.upgrade() {
+                Some(writer) if writer.write_back().is_ok() => {
+                    settle(name, debt);
+                    return false;
+                }
+                Some(writer) => {
+                    if let Err(error) = writer.stop_after_failed_sync() {
+                        busy = Err(error);
+                        return false;
+                    }
+                }
+                None => {}
+            }
+            // It may have been closed in good order meanwhile, and even be open again.
+            lock(&self.debts).get(name).is_some_and(|now| now.writer.ptr_eq(&debt.writer))
+        });
+        if open.is_empty() {
+            return busy;
+        }
+        let mut replayed = self.replay(|name| open.contains_key(name))?;
+        let settled =
+            open.iter().map(|(name, debt)| replayed.remove(&**name).transpose().map(|_| settle(name, debt)));
+        settled.fold(busy, Result::and)
+    }
+
+    fn replay(&self, is_wanted: impl Fn(&str) -> bool) -> Result<BTreeMap<String, Result<bool>>> {
+        let Core { env, dir, stream, .. } = self;
+        let records = stream.first_index()..stream.durable_index();
+        Replay { env, dir, mode: OpenMode::Write }.run(records, |records| Ok(stream.iter(records)), is_wanted)
+    }
+}
+
+impl Committer for Core {
+    fn large_bytes(&self) -> usize {
+        self.options.large_bytes
+    }
+
+    fn is_open(&self) -> bool {
+        !self.is_refusing.load(Relaxed) && self.held_bytes.load(Relaxed) / 2 < self.limit_bytes.load(Relaxed)
+    }
+
+    fn call(&self, name: Arc<str>, writer: Weak<StreamWriter>) {
+        let mut called = lock(&self.called);
+        called.push((name, writer));
+        if called.len() == 1 {
+            drop(called);
+            self.tasks.get().inspect(|[rounds, _]| rounds.wake());
+        }
+    }
+
+    fn settle(&self, name: &str) {
+        lock(&self.debts).remove(name);
+    }
+}

@@ -1,0 +1,146 @@
+//! Journals: one sync for the small appends of many record streams.
+//!
+//! A stream of a [`Journal`] writes its blocks into the page cache, and the journal makes a [`patch`] of them durable. So
+//! the stream's files are whole for every reader, also after a kill. Only a power failure or a failed sync needs a
+//! [`replay`]. docs/design/0027-journal.md has the reasons.
+
+mod core;
+mod options;
+mod patch;
+pub(crate) mod planted;
+mod replay;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use self::core::Core;
+use crate::directory;
+use crate::env::Env;
+use crate::error::{Error, Result};
+use crate::repair::{self, RepairMode};
+use crate::stream::writer::Committer;
+use crate::stream::{Reader, RecordStream, StreamOptions, StreamStats};
+use lsfs_io::{OpenMode, parent_of};
+pub use options::JournalOptions;
+use replay::Replay;
+
+/// Lets the record streams in one directory tree share their syncs. The journal lies at the top of that tree.
+///
+/// It serves [`RecordStream::append_then`] and [`RecordStream::append_async`]. One thread runs the callbacks of all its
+/// streams, so they must not wait. If the journal is full or has failed, each stream syncs by itself.
+///
+/// **Open the journal before its streams.** After a power failure, a stream that is opened or repaired without it loses
+/// the records that only the journal has.
+///
+/// ```
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let dir = tempfile::tempdir()?;
+/// use lsfs::{Env, Journal, JournalOptions, RecordStream, StreamOptions};
+///
+/// let journal = Journal::open(Env::default(), dir.path().join("journal"), JournalOptions::default())?;
+/// let path = dir.path().join("orders");
+/// journal.restore(&path)?;
+/// let orders = RecordStream::open(&path, StreamOptions::default())?;
+/// journal.add(&orders)?;
+/// assert_eq!(orders.append_async(1, b"two apples")?.wait()?, 0);
+/// orders.close()?;
+/// journal.close()?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Journal(Arc<Core>);
+
+impl Journal {
+    /// Opens the journal in `dir`, or creates it, and gives its streams what they lack. None of them may be open.
+    ///
+    /// Of a damaged journal, all that verifies is replayed, and the damage is logged. A stream that lacks the rest is then
+    /// like one whose end is damaged.
+    ///
+    /// # Errors
+    /// As for [`RecordStream::open`], and [`Error::NotFound`] if the directory has a stream that is no journal.
+    pub fn open(env: Env, dir: impl AsRef<Path>, options: JournalOptions) -> Result<Journal> {
+        let dir = dir.as_ref();
+        let of_stream = StreamOptions { segment_bytes: 32 << 20, cache_bytes: 0, ..StreamOptions::default() };
+        let open = || RecordStream::open_in(env.clone(), dir, of_stream.clone());
+        let is_damage = |error: &&Error| error.is_corruption() || error.is_foreign();
+        let mut stream = open();
+        if let Some(error) = stream.as_ref().err().filter(is_damage) {
+            tracing::error!(%error, "a journal is damaged, and is repaired");
+            stream =
+                repair::plan(&env, dir, RepairMode::Keep).and_then(|plan| plan.apply()).and_then(|_| open());
+        }
+        if let Some(error) = stream.as_ref().err().filter(is_damage) {
+            tracing::error!(%error, "nothing of a journal can be read, and it begins anew");
+            env.disk.remove_dir_all(dir).map_err(|error| Error::io("remove", dir, error))?;
+            stream = open();
+        }
+        Core::start(env, dir, options, stream?).map(Journal)
+    }
+
+    /// The streams that lack something of the journal in `dir`, as after a power failure. It changes nothing, and finds
+    /// none while the journal is open.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub fn streams_behind(env: &Env, dir: &Path) -> Result<Vec<PathBuf>> {
+        if !env.disk.exists(dir) || !RecordStream::is_in(env, dir)? || directory::is_written(env, dir)? {
+            return Ok(Vec::new());
+        }
+        let reader = Reader::open_in(env.clone(), dir)?;
+        let replay = Replay { env, dir, mode: OpenMode::Read };
+        let compared = replay.run(reader.bounds()?, |records| reader.iter(records), |_| true)?;
+        let behind = compared.into_iter().filter(|(_, lacks)| matches!(lacks, Ok(true)));
+        Ok(behind.map(|(name, _)| parent_of(dir).join(name)).collect())
+    }
+
+    /// Makes the streams in and below `dir` whole in their own files. Call it before they are opened: one whose sync has
+    /// failed needs the journal's records.
+    ///
+    /// # Errors
+    /// If one cannot be written. It must not be opened then, and the journal keeps its records.
+    pub fn restore(&self, dir: &Path) -> Result<()> {
+        self.0.restore(self.name_of(dir)?)
+    }
+
+    /// Lets an open stream use the journal until it is closed.
+    ///
+    /// # Errors
+    /// [`Error::InvalidOption`] if its path does not begin with that of the journal's parent, or it has a journal already.
+    pub fn add(&self, stream: &RecordStream) -> Result<()> {
+        let writer = stream.writer();
+        match writer.join(Arc::clone(&self.0) as Arc<dyn Committer>, self.name_of(&writer.dir)?.into()) {
+            true => Ok(()),
+            false => Err(wrong_stream(&writer.dir, "one without a journal".to_string())),
+        }
+    }
+
+    fn name_of<'a>(&self, dir: &'a Path) -> Result<&'a str> {
+        let root = self.0.dir.parent().unwrap_or(&self.0.dir);
+        let name = dir.strip_prefix(root).ok().and_then(Path::to_str).filter(|name| patch::is_name(name));
+        name.ok_or_else(|| wrong_stream(dir, format!("a directory in {}, named in UTF-8", root.display())))
+    }
+
+    /// Whether it takes writes. It does not while it is full, nor after one of its own has failed.
+    pub fn is_working(&self) -> bool {
+        self.0.is_open()
+    }
+
+    /// The counters of the journal's own stream, in which a record stands for one write of another.
+    pub fn stats(&self) -> StreamStats {
+        self.0.stream.stats()
+    }
+
+    /// Syncs all its streams, and closes the journal. Streams that are still open go on without it.
+    ///
+    /// # Errors
+    /// If one cannot be written. The next open tries again.
+    pub fn close(&self) -> Result<()> {
+        self.0.empty(true).and(self.0.stream.close())
+    }
+}
+
+fn wrong_stream(dir: &Path, expected: String) -> Error {
+    Error::InvalidOption { option: "stream", value: dir.display().to_string(), expected }
+}

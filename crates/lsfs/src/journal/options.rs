@@ -1,0 +1,26 @@
+//! Settings of a journal.
+
+use std::time::Duration;
+
+/// Settings of a [`Journal`](crate::Journal).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct JournalOptions {
+    /// A write of a stream with at least this many bytes bypasses the journal and the page cache. The default is 256 KiB.
+    pub large_bytes: usize,
+    /// The streams are synced, and the journal is emptied, when they have written this many bytes through it, or a 32nd
+    /// of the free space. At twice as much it takes no more. The default is 256 MiB.
+    pub write_back_bytes: u64,
+    /// Or after this time. The default is 30 s.
+    pub write_back_after: Duration,
+}
+
+impl Default for JournalOptions {
+    fn default() -> Self {
+        JournalOptions {
+            large_bytes: 256 << 10,
+            write_back_bytes: 256 << 20,
+            write_back_after: Duration::from_secs(30),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Streams that share a journal and a lean disk, with real files and threads.
+
+use std::sync::mpsc;
+
+use lsfs::{Env, Error, Journal, JournalOptions, Reader, RecordStream, StreamOptions};
+
+fn lean() -> Env {
+    let env = Env::default();
+    Env { disk: env.disk.lean().unwrap(), ..env }
+}
+
+#[test]
+fn callbacks_keep_their_order_whichever_way_their_records_take() {
+    let (dir, mut options) = (tempfile::tempdir().unwrap(), JournalOptions::default());
+    (options.large_bytes, options.write_back_bytes) = (32 << 10, 1 << 20);
+    let journal = Journal::open(Env::default(), dir.path().join("journal"), options).unwrap();
+    let payload = |index: u64| vec![index as u8; if index % 17 == 3 { 40_000 } else { 300 }];
+    let write = |name: &str| {
+        let options = StreamOptions { segment_bytes: 512 << 10, ..StreamOptions::default() };
+        let stream = RecordStream::open_in(lean(), dir.path().join(name), options).unwrap();
+        journal.add(&stream).unwrap();
+        let (done, acknowledged) = mpsc::channel();
+        for index in 0..600 {
+            let done = done.clone();
+            stream.append_then(1, &payload(index), move |index| drop(done.send(index))).unwrap();
+            if index % 50 == 7 {
+                stream.sync().unwrap();
+            }
+            if let Some(earlier) = index.checked_sub(3) {
+                assert_eq!(acknowledged.recv().unwrap().unwrap(), earlier);
+                assert!(stream.read(earlier).unwrap().payload == payload(earlier));
+            }
+        }
+        let beside = Reader::open(dir.path().join(name)).unwrap();
+        assert!((0..597).all(|index| beside.read(index).unwrap().payload == payload(index)));
+        stream.close().unwrap();
+    };
+    std::thread::scope(|scope| drop(["a", "b", "c", "d"].map(|name| scope.spawn(|| write(name)))));
+    assert!(journal.stats().appended_records > 100);
+    journal.close().unwrap();
+    assert!(Reader::open(dir.path().join("journal")).unwrap().bounds().unwrap().is_empty());
+}
+
+#[test]
+fn a_stream_on_a_lean_disk_is_locked_and_keeps_one_descriptor() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let open = |env| RecordStream::open_in(env, dir.path(), StreamOptions::default());
+    let stream = open(lean()).unwrap();
+    stream.append(1, b"one").unwrap();
+    for env in [lean(), Env::default()] {
+        assert!(matches!(open(env), Err(Error::Locked { pid: Some(_), .. })));
+    }
+    let files = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fd.ok()?.path().read_link().ok());
+    // Some file systems cannot keep these two by mappings.
+    let files = files.filter(|file| !file.ends_with("lock") && !file.ends_with("live"));
+    assert_eq!(files.filter(|file| file.starts_with(dir.path().canonicalize().unwrap())).count(), 1);
+    stream.close().unwrap();
+    assert_eq!(open(Env::default()).unwrap().read(0).unwrap().payload, b"one");
+}
+
+#[test]
+fn a_journal_takes_only_streams_beside_and_below_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal =
+        Journal::open(Env::default(), dir.path().join("site/journal"), JournalOptions::default()).unwrap();
+    for outside in ["other", "site/../another"] {
+        let stream = RecordStream::open(dir.path().join(outside), StreamOptions::default()).unwrap();
+        assert!(matches!(journal.add(&stream), Err(Error::InvalidOption { .. })), "{outside}");
+    }
+}

@@ -1,0 +1,424 @@
+//! Streams that share a journal on a lean disk, under crashes, faults and damage.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lsfs::io::{CrashStyle, Disk, SimDisk, SimRuntime};
+use lsfs::{Env, Journal, JournalBug, JournalOptions, Reader, RecordStream, SpacePolicy, StreamOptions};
+use lsfs_proof::{Choices, Workload, budget, crash_everywhere, crash_images, sim_env, strike_everywhere};
+
+use crate::fuzz::Fuzz;
+
+const JOURNAL: &str = "/site/journal";
+const STREAMS: [&str; 2] = ["/site/a", "/site/deep/b"];
+
+/// The type codes of each stream's records. A code decides the payload.
+type Codes = [Vec<u64>; 2];
+
+fn payload(code: u64) -> Vec<u8> {
+    let length = [10, 60, 200, 200, 700, 1500, 5000][(code % 7) as usize];
+    code.to_le_bytes().into_iter().cycle().take(length).collect()
+}
+
+struct Site {
+    env: Env,
+    work: SimRuntime,
+    journal: Journal,
+    segment_bytes: u64,
+}
+
+impl Site {
+    fn open(disk: &SimDisk, seed: u64) -> lsfs::Result<Site> {
+        let (work, mut options) = (SimRuntime::with_inline_percent(seed, 0), JournalOptions::default());
+        let env = Env { disk: disk.lean().unwrap(), runtime: Arc::new(work.clone()) };
+        (options.large_bytes, options.write_back_bytes) = (5 << 10, 20 << 10);
+        Ok(Site {
+            journal: Journal::open(env.clone(), JOURNAL, options)?,
+            env,
+            work,
+            segment_bytes: 16 << 10,
+        })
+    }
+
+    fn stream(&self, number: usize) -> lsfs::Result<RecordStream> {
+        let options = StreamOptions {
+            block_bytes: 1024,
+            in_flight_bytes: 8 << 10,
+            segment_bytes: self.segment_bytes,
+            space: SpacePolicy::Allocate,
+            ..StreamOptions::default()
+        };
+        self.journal.restore(STREAMS[number].as_ref())?;
+        let stream = RecordStream::open_in(self.env.clone(), STREAMS[number], options)?;
+        self.journal.add(&stream).map(|()| stream)
+    }
+}
+
+fn codes_of(stream: &RecordStream) -> lsfs::Result<Vec<u64>> {
+    let (mut cursor, mut codes) = (stream.iter(..), Vec::new());
+    while let Some(record) = cursor.next_record()? {
+        assert!(*record.payload == payload(record.type_code), "record {} has other bytes", record.index);
+        codes.push(record.type_code);
+    }
+    Ok(codes)
+}
+
+fn recover(disk: &SimDisk, seed: u64) -> Result<Codes, String> {
+    let read = || -> lsfs::Result<Codes> {
+        let site = Site::open(disk, seed)?;
+        let streams = [site.stream(0)?, site.stream(1)?];
+        let codes = [codes_of(&streams[0])?, codes_of(&streams[1])?];
+        drop(disk.restart());
+        Ok(codes)
+    };
+    read().map_err(|error| error.to_string())
+}
+
+/// What was appended to each stream, and how much of that was acknowledged.
+#[derive(Clone, Debug, Default)]
+struct Told {
+    sent: Codes,
+    acknowledged: [usize; 2],
+}
+
+impl Told {
+    fn allows(&self, number: usize, found: &[u64]) -> Result<(), String> {
+        let is_right = self.sent[number].starts_with(found) && found.len() >= self.acknowledged[number];
+        if is_right { Ok(()) } else { Err(format!("stream {number} has {found:?} after {self:?}")) }
+    }
+
+    fn judge(&self, found: &Codes) -> Result<(), String> {
+        self.allows(0, &found[0]).and(self.allows(1, &found[1]))
+    }
+}
+
+/// What was told, from each operation of the disk on.
+#[derive(Clone)]
+struct History {
+    disk: SimDisk,
+    first_op: u64,
+    told: Arc<Mutex<Vec<(usize, Told)>>>,
+}
+
+impl History {
+    fn new(disk: &SimDisk, sent: Codes) -> History {
+        let told = Told { acknowledged: sent.each_ref().map(Vec::len), sent };
+        History { disk: disk.clone(), first_op: disk.op_count(), told: Arc::new(Mutex::new(vec![(0, told)])) }
+    }
+
+    fn at(&self, point: usize) -> Told {
+        self.told.lock().unwrap().iter().rfind(|(from, _)| *from <= point).unwrap().1.clone()
+    }
+
+    fn now(&self) -> usize {
+        (self.disk.op_count() - self.first_op) as usize
+    }
+
+    fn note(&self, change: impl FnOnce(&mut Told)) {
+        let mut told = self.at(usize::MAX);
+        change(&mut told);
+        self.told.lock().unwrap().push((self.now(), told));
+    }
+
+    fn acknowledge(&self, number: usize, index: u64) {
+        self.note(|told| told.acknowledged[number] = told.acknowledged[number].max(index as usize + 1));
+    }
+}
+
+/// Does something to a stream, and returns whether it stays open.
+fn act(
+    site: &Site,
+    stream: &RecordStream,
+    number: usize,
+    history: &History,
+    choices: &mut Choices,
+) -> lsfs::Result<bool> {
+    let (what, code) = (choices.below(24), choices.below(1_000_000));
+    if what < 19 {
+        history.note(|told| told.sent[number].push(code));
+    }
+    match what {
+        0..=15 => {
+            let history = history.clone();
+            let done = move |index: lsfs::Result<u64>| {
+                index.into_iter().for_each(|index| history.acknowledge(number, index))
+            };
+            stream.append_then(code, &payload(code), done)?;
+        }
+        16..=18 => history.acknowledge(number, stream.append(code, &payload(code))?),
+        19 | 20 if stream.next_index() > 3 => {
+            site.work.run_outstanding();
+            let kept = stream.next_index().saturating_sub(1 + code % 3).max(1) as usize;
+            history.note(|told| told.acknowledged[number] = told.acknowledged[number].min(kept));
+            stream.truncate_after(kept as u64 - 1)?;
+            history.note(|told| told.sent[number].truncate(kept));
+        }
+        21 => stream.rotate()?,
+        22 => return Ok(false),
+        _ => site.work.advance(Duration::from_secs(31)),
+    }
+    if choices.below(3) > 0 {
+        site.work.run_outstanding();
+    }
+    Ok(true)
+}
+
+/// Works on the streams, and opens each again after an error. Returns when both were first open, and what is open.
+fn work(site: &Site, history: &History, seed: u64) -> Result<(usize, [Option<RecordStream>; 2]), String> {
+    let (mut choices, mut streams, mut opened) = (Choices::new(seed), [None, None], 0);
+    for step in 0..40 {
+        let number = if step < 2 { step } else { choices.below(2) as usize };
+        match streams[number].take() {
+            Some(stream) => {
+                let stays = act(site, &stream, number, history, &mut choices);
+                assert!(stays.is_ok() || history.disk.faults_fired() > 0, "{stays:?}");
+                streams[number] = Some(stream).filter(|_| stays.unwrap_or(false));
+            }
+            None => match site.stream(number).and_then(|stream| Ok((codes_of(&stream)?, stream))) {
+                Ok((found, stream)) => {
+                    history.at(usize::MAX).allows(number, &found)?;
+                    history
+                        .note(|told| (told.acknowledged[number], told.sent[number]) = (found.len(), found));
+                    streams[number] = Some(stream);
+                }
+                Err(error) if error.is_corruption() || history.disk.faults_fired() == 0 => {
+                    return Err(error.to_string());
+                }
+                Err(_) => {}
+            },
+        }
+        opened = if step < 2 { history.now() } else { opened };
+    }
+    Ok((opened, streams))
+}
+
+struct Shared(u64);
+
+impl Workload for Shared {
+    type State = Codes;
+    type History = (History, usize);
+    type Open = (Site, [Option<RecordStream>; 2]);
+
+    fn new(seed: u64) -> Self {
+        Shared(seed)
+    }
+
+    fn generations(&self) -> u64 {
+        3
+    }
+
+    fn ends_drawn(&self) -> u64 {
+        2
+    }
+
+    fn nothing(&self) -> Codes {
+        Codes::default()
+    }
+
+    fn run(
+        &self,
+        disk: &SimDisk,
+        generation: u64,
+        found: Codes,
+    ) -> Result<(Self::History, Self::Open), String> {
+        let (history, seed) = (History::new(disk, found), self.0 * 10 + generation);
+        let site = Site::open(disk, seed).map_err(|error| error.to_string())?;
+        let (opened, streams) = work(&site, &history, seed)?;
+        Ok(((history, opened), (site, streams)))
+    }
+
+    fn recover(&self, disk: &SimDisk, seed: u64, _thorough: bool) -> Result<Codes, String> {
+        recover(disk, seed)
+    }
+
+    fn opened(&self, (_, opened): &Self::History) -> usize {
+        *opened
+    }
+
+    fn judge(&self, (history, _): &Self::History, point: usize, found: &Codes) -> Result<(), String> {
+        history.at(point).judge(found)
+    }
+
+    fn show(&self, (history, _): &Self::History) -> String {
+        format!("at last: {:?}", history.at(usize::MAX))
+    }
+}
+
+fn strike(seed: u64, step: usize) -> Result<u64, String> {
+    let workload = |disk: &SimDisk| {
+        let history = History::new(disk, Codes::default());
+        let site = Site::open(disk, seed).ok();
+        let streams = site.as_ref().map(|site| work(site, &history, seed)).transpose()?;
+        Ok((history.at(usize::MAX), site, streams))
+    };
+    strike_everywhere(seed, step, workload, |disk, (told, ..), _| {
+        told.judge(&recover(&disk.power_fail(CrashStyle::NothingUnsynced, 0), !seed)?)
+    })
+}
+
+#[test]
+fn what_a_journal_has_acknowledged_outlives_any_crash() {
+    crash_images::<Shared>("streams with a journal", 100_000);
+}
+
+#[test]
+fn what_a_journal_has_acknowledged_outlives_any_fault() {
+    for seed in 1..=budget("LSFS_JOURNAL_FAULT_SEEDS", 1, 30) {
+        assert!(strike(seed, 1).unwrap() > 100);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_planted_bug_of_the_journal_is_found() {
+    use JournalBug::*;
+    for bug in [
+        AcknowledgesEarly,
+        PurgesUnsynced,
+        ChangesUnsynced,
+        ForgetsFailedSync,
+        ReplaysOldEpochs,
+        ReplaysOverNewer,
+        ReplaysUnsynced,
+    ] {
+        bug.plant();
+        let search =
+            |seed| if bug == ForgetsFailedSync { strike(seed, 1) } else { crash_everywhere::<Shared>(seed) };
+        let (seed, finding) = (1..=20)
+            .find_map(|seed| Some((seed, search(seed).err()?)))
+            .unwrap_or_else(|| panic!("{bug:?} is not found"));
+        eprintln!("{bug:?}: seed {seed}: {finding:.150}");
+    }
+}
+
+/// Three rounds for both streams, which nothing has written back.
+fn after_three_rounds(disk: &SimDisk) -> Codes {
+    let site = Site::open(disk, 1).unwrap();
+    let (streams, codes) =
+        ([0, 1].map(|number| site.stream(number).unwrap()), [vec![2, 5, 0], vec![4, 1, 3]]);
+    for round in 0..3 {
+        let pending =
+            [0, 1].map(|at| streams[at].append_async(codes[at][round], &payload(codes[at][round])).unwrap());
+        site.work.run_outstanding();
+        assert_eq!(pending.map(|pending| pending.wait().unwrap()), [round as u64; 2]);
+    }
+    assert_eq!((site.journal.stats().appended_records, site.journal.stats().writes), (6, 3));
+    drop(disk.restart());
+    codes
+}
+
+fn after_a_power_failure() -> (SimDisk, Codes) {
+    let disk = SimDisk::new(1);
+    let codes = after_three_rounds(&disk);
+    (disk.power_fail(CrashStyle::NothingUnsynced, 0), codes)
+}
+
+fn behind(disk: &SimDisk) -> Vec<PathBuf> {
+    Journal::streams_behind(&sim_env(&disk.new_process(), 2), JOURNAL.as_ref()).unwrap()
+}
+
+#[test]
+fn only_a_power_failure_leaves_streams_behind() {
+    let killed = SimDisk::new(1);
+    after_three_rounds(&killed);
+    assert!(behind(&killed).is_empty());
+    assert_eq!(
+        Reader::open_in(sim_env(&killed.new_process(), 2), STREAMS[0]).unwrap().bounds().unwrap(),
+        0..3
+    );
+
+    let (disk, codes) = after_a_power_failure();
+    assert_eq!(behind(&disk), STREAMS.map(PathBuf::from));
+    assert_eq!(recover(&disk, 3).unwrap(), codes);
+    assert!(behind(&disk).is_empty());
+}
+
+#[test]
+fn a_stream_that_is_made_anew_gets_nothing_of_the_old_one() {
+    let (disk, [_, kept]) = after_a_power_failure();
+    disk.remove_dir_all(STREAMS[0].as_ref()).unwrap();
+    let new = RecordStream::open_in(sim_env(&disk, 7), STREAMS[0], StreamOptions::default()).unwrap();
+    let disk = disk.restart();
+    drop(new);
+    assert_eq!(recover(&disk, 3).unwrap(), [Vec::new(), kept]);
+}
+
+#[test]
+fn a_segment_that_has_grown_is_whole_after_a_power_failure() {
+    let disk = SimDisk::new(1);
+    let site = Site { segment_bytes: 4 << 20, ..Site::open(&disk, 1).unwrap() };
+    let stream = site.stream(0).unwrap();
+    for count in 1..=120 {
+        stream.append_then(5, &payload(5), |_| {}).unwrap();
+        site.work.run_outstanding();
+        assert_eq!(recover(&disk.power_fail(CrashStyle::NothingUnsynced, 0), 9).unwrap()[0].len(), count);
+    }
+    assert!(stream.stats().live_bytes > 128 << 10 && stream.segments().len() == 1);
+}
+
+#[test]
+fn a_damaged_journal_opens_and_gives_no_wrong_record() {
+    let (sound, sent) = after_a_power_failure();
+    for path in sound.paths().into_iter().filter(|path| path.starts_with(JOURNAL)) {
+        let used = sound.contents(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        for at in (0..used).step_by(97).map(Some).chain([None]) {
+            let disk = sound.power_fail(CrashStyle::NothingUnsynced, 0);
+            at.map_or_else(|| disk.remove(&path), |at| disk.flip_bit(&path, at as u64 * 8)).unwrap();
+            let site = Site::open(&disk, 5).unwrap_or_else(|error| panic!("{path:?} at {at:?}: {error}"));
+            for (number, sent) in sent.iter().enumerate() {
+                match site.stream(number).and_then(|stream| codes_of(&stream)) {
+                    Ok(found) => assert!(sent.starts_with(&found), "{path:?} at {at:?}"),
+                    Err(error) => assert!(error.is_corruption(), "{path:?} at {at:?}: {error}"),
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn fuzz_journal_records() {
+    thread_local!(static SOUND: SimDisk = after_a_power_failure().0);
+    fn target(input: &[u8]) {
+        let disk = SOUND.with(|sound| sound.power_fail(CrashStyle::NothingUnsynced, 0));
+        RecordStream::open_in(sim_env(&disk, 4), JOURNAL, StreamOptions::default())
+            .unwrap()
+            .append(1, input)
+            .unwrap();
+        let _refused_or_verified = recover(&disk, 5);
+        assert!(disk.paths().iter().all(|path| path.starts_with("/site")));
+    }
+    let journal = SOUND.with(|sound| Reader::open_in(sim_env(sound, 2), JOURNAL)).unwrap();
+    let seeds = (0..6).map(|index| journal.read(index).unwrap().payload).collect();
+    Fuzz { seeds, mend: |_| {}, target }.run("journal records");
+}
+
+fn golden() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/journal-1")
+}
+
+#[test]
+fn the_golden_journal_is_replayed_on_a_real_disk() {
+    let (copy, env) = (tempfile::tempdir().unwrap(), Env::default());
+    let [journal, a, b] = [JOURNAL, STREAMS[0], STREAMS[1]].map(|dir| {
+        let to = copy.path().join(&dir[1..]);
+        std::fs::create_dir_all(&to).unwrap();
+        for file in std::fs::read_dir(golden().join(&dir[1..])).unwrap().map(Result::unwrap) {
+            std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
+        }
+        to
+    });
+    assert_eq!(Journal::streams_behind(&env, &journal).unwrap(), [a.clone(), b.clone()]);
+    Journal::open(env, journal, JournalOptions::default()).unwrap().close().unwrap();
+    let found =
+        [a, b].map(|dir| codes_of(&RecordStream::open(dir, StreamOptions::default()).unwrap()).unwrap());
+    assert_eq!(found, [[2, 5, 0], [4, 1, 3]]);
+}
+
+#[test]
+#[ignore = "writes the golden journal if it is missing: once for a new layout"]
+fn write_the_golden_journal() {
+    if !golden().exists() {
+        after_a_power_failure().0.export(&golden()).unwrap();
+    }
+}
