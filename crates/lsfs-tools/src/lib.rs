@@ -5,6 +5,8 @@
 
 mod block_file;
 pub mod inspected;
+#[cfg(feature = "node")]
+pub mod journal;
 pub mod kinds;
 mod other_file;
 pub mod place;

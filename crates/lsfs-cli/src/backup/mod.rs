@@ -74,6 +74,12 @@ pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<()> {
     if files_of(&Env::default(), from)?.identity.is_none() {
         bail!("the node in {} has not finished its first start, so it has no records", from.display());
     }
+    if !lsfs_tools::journal::lacking(from)?.is_empty() {
+        bail!(
+            "partitions lack writes that only the journal has; first start the node, or run: lsfs repair {}",
+            from.display()
+        );
+    }
     let stop = StopRequest::install()?;
     let destination = Destination::claim(from, to)?;
     let bar = progress::bar("copying", plain::allocated_bytes(from));
@@ -103,7 +109,10 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
     let (env, mut logs) = (Env::default(), Logs::new(from, to, progress));
     let files = files_of(&env, from)?;
     for part in &files.parts {
-        if *part != from.join(IDENTITY) && !files.logs.iter().any(|log| part.starts_with(log)) {
+        // The copies of the partitions have all that the journal has.
+        let is_left_out =
+            *part == from.join(IDENTITY) || *part == from.join(lsfs_tools::journal::JOURNAL_DIR);
+        if !is_left_out && !files.logs.iter().any(|log| part.starts_with(log)) {
             logs.copy_part(part)?;
         }
     }

@@ -11,6 +11,7 @@ pub(super) const TOPICS_DIR: &str = "topics";
 pub(super) const DELETED_FILE: &str = "deleted";
 pub(super) const NODE_DIR: &str = "node";
 pub(super) const CONTACTS_DIR: &str = "contacts";
+pub const JOURNAL_DIR: &str = "journal";
 pub const HISTORY_DIR: &str = "history";
 pub const OBSERVERS_DIR: &str = "observers";
 /// The number of the meta log among all logs. Those of partitions are greater.

@@ -48,13 +48,13 @@ pub use admin::figures::PartitionFigures;
 pub use admin::glance::{Glance, Pulse};
 pub use admin::reviving::NotRecovered;
 pub use admin::topics::TopicFault;
-pub use layout::{DEFAULT_TOPIC, HISTORY_DIR, OBSERVERS_DIR, partition_of};
+pub use layout::{DEFAULT_TOPIC, HISTORY_DIR, JOURNAL_DIR, OBSERVERS_DIR, partition_of};
 pub use membership::Membership;
 pub use membership::identity::Identity;
 pub use offline::files::{
     NodeFiles, create_closed_dir, files_of, is_in_use, is_node, missing_logs, only_stored,
 };
-pub use offline::logs::{leave_old_cluster, open_repaired, open_stopped};
+pub use offline::logs::{leave_old_cluster, open_repaired, open_stopped, replay_journal};
 pub use offline::recovery::{RecoveredPartition, Recovery};
 pub use options::{ClusterOptions, NodeError, NodeOptions};
 pub use replicas::Replicas;

@@ -22,6 +22,7 @@ use super::replicas::Replicas;
 use super::replicas::limits::files_max;
 use super::replicas::partitions::Partitions;
 use super::replicas::room::Room;
+use super::replicas::storage::Storage;
 use crate::meta::{ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaCommand, MetaError, MetaLog, MetaState};
 
 /// A damaged meta log waits this long for the help of other nodes.
@@ -109,8 +110,12 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     // Only now: without a meta log, a node that has an identity has lost it.
     identity_file.save(&identity)?;
     let others = peers.clone().map(|peers| (peers, Arc::clone(&local_groups)));
+    let storage = {
+        let (env, dir) = (env.clone(), dir.clone());
+        blocking(move || Storage::open(env, &dir)).await?
+    };
     let partitions = Partitions::new(
-        env.clone(),
+        storage,
         dir.join(TOPICS_DIR),
         identity.id,
         others,

@@ -8,7 +8,10 @@ use lsfs_proof::{Choices, sim_env};
 use lsfs_raft::{LogOptions, RaftLog};
 use proglog_wire::batch::Batches;
 
+use crate::node::replay_journal;
+
 pub(super) const META: &str = "/node/meta";
+pub(super) const JOURNAL: &str = "/node/journal";
 
 pub(super) fn partition_dir(partition: i32) -> String {
     format!("/node/topics/t-1/{partition}")
@@ -51,7 +54,8 @@ impl Damage {
         let mut files: Vec<PathBuf> = disk.paths().into_iter().filter(|path| path.starts_with(dir)).collect();
         if matches!(self, Damage::ZeroedEnd | Damage::CutSegment | Damage::FlippedSegment) {
             let is_segment = |path: &PathBuf| {
-                path.starts_with(format!("{dir}/entries")) && path.extension() == Some("seg".as_ref())
+                (dir == JOURNAL || path.starts_with(format!("{dir}/entries")))
+                    && path.extension() == Some("seg".as_ref())
             };
             files = files.into_iter().rfind(is_segment).into_iter().collect();
         }
@@ -91,6 +95,7 @@ pub(super) fn records_in(batches: &[u8]) -> Vec<(i64, String)> {
 /// The values that a log on a disk has whole: it opens, after a repair if need be, with its snapshot, and they verify.
 pub(super) fn values_in_log(disk: &SimDisk, dir: &str, style: CrashStyle) -> BTreeSet<String> {
     let env = sim_env(&disk.power_fail(style, 0), 0);
+    replay_journal(&env, "/node".as_ref()).unwrap();
     let open = || RaftLog::open_in(env.clone(), dir, LogOptions { first_index: 0, ..LogOptions::default() });
     let opened = open().or_else(|_| lsfs_raft::repair(&env, dir).and_then(|_| open()));
     let Ok((log, _)) = opened.and_then(|log| Ok((log, lsfs_raft::read_snapshot(&env, dir.as_ref())?))) else {

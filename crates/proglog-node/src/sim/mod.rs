@@ -11,6 +11,7 @@ mod clients;
 mod compacted;
 mod damage;
 mod healing;
+mod liveness;
 mod machine;
 mod net;
 mod storage;
@@ -104,7 +105,9 @@ async fn trouble(world: &Shared, until: Instant) {
             8 if is_up => {
                 let world = &mut *world.borrow_mut();
                 let nth = world.choices.below(20);
-                world.machine(number).disk.inject(DiskFault::nth(nth, "entries", FaultKind::Eio));
+                let (suffix, kind) =
+                    [("entries", FaultKind::Eio), (".seg", FaultKind::SyncError)][other as usize % 2];
+                world.machine(number).disk.inject(DiskFault::nth(nth, suffix, kind));
             }
             9 if is_up && !has_lost => {
                 let world = &mut *world.borrow_mut();

@@ -31,6 +31,8 @@ struct State {
     alive: BTreeSet<Life>,
     /// From whom to whom nothing arrives.
     cut: BTreeSet<(u64, u64)>,
+    /// All bytes are this long on their way, at least.
+    distance: Duration,
     /// What carries the bytes, whatever the machines do.
     wires: Handle,
 }
@@ -52,6 +54,7 @@ impl SimNet {
             listeners: BTreeMap::new(),
             alive: BTreeSet::new(),
             cut: BTreeSet::new(),
+            distance: Duration::ZERO,
             wires,
         })))
     }
@@ -77,6 +80,10 @@ impl SimNet {
     /// Lets nothing arrive from one machine at another.
     pub(super) fn cut(&self, from: u64, to: u64) {
         self.state().cut.insert((from, to));
+    }
+
+    pub(super) fn set_distance(&self, distance: Duration) {
+        self.state().distance = distance;
     }
 
     pub(super) fn heal(&self) {
@@ -116,7 +123,8 @@ impl SimNet {
                 Ok(_ended) => break,
                 Err(_silent) => continue,
             };
-            sleep(self.delay()).await;
+            let distance = self.state().distance;
+            sleep(distance + self.delay()).await;
             let mut waited = Duration::ZERO;
             while self.is_cut(from, to) && waited < BROKEN_AFTER {
                 let step = Duration::from_millis(10);

@@ -10,19 +10,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use lsfs::io::{CrashStyle, DiskFault, FaultKind, SimDisk};
-use lsfs_proof::budget;
+use lsfs_proof::{budget, sim_env};
 use proglog_replication::raft::{Bug, PLANTED};
 use proglog_wire::batch::{Batches, Producer};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::batch_of;
-use super::damage::{Damage, META, partition_dir, records_in, values_aside, values_in_log};
+use super::damage::{Damage, JOURNAL, META, partition_dir, records_in, values_aside, values_in_log};
 use super::machine::{Shared, ask, start, stop, stop_by};
 use super::{
     NODES, PARTITIONS, PATIENCE, TOPIC, begin, heal, run_apart, run_seeds, run_with, supervise, tell, trouble,
 };
 use crate::api::{Health, LostRecords, RecoverPartition};
+use crate::node::replay_journal;
 
 const TROUBLE: Duration = Duration::from_secs(6);
 
@@ -121,6 +122,8 @@ impl Trial {
 
     pub(super) fn damage(&self, machine: u64, partition: i32, damage: Damage) {
         self.harm(machine, &[partition], |disk, choices| {
+            // Else the journal would mend most of it.
+            replay_journal(&sim_env(disk, choices.next()), "/node".as_ref()).unwrap();
             damage.strike(disk, &partition_dir(partition), choices)
         });
     }
@@ -166,7 +169,13 @@ impl Trial {
             Some(4) => {
                 self.harm(machine, &[0, 1], |disk, choices| damage.strike(disk, "/node/promises", choices))
             }
-            _ => self.damage(machine, partition, damage),
+            _ => match self.below(4) {
+                0 => self.harm(machine, &[0, 1], |disk, choices| damage.strike(disk, JOURNAL, choices)),
+                1 => self.harm(machine, &[partition], |disk, choices| {
+                    damage.strike(disk, &partition_dir(partition), choices)
+                }),
+                _ => self.damage(machine, partition, damage),
+            },
         }
         self.start(machine);
         sleep(Duration::from_millis(10)).await;

@@ -53,6 +53,8 @@ struct ReadEnd {
 
 /// Reads that can go on without a search.
 const READ_ENDS_MAX: usize = 64;
+/// Memory that a read takes before it has found anything.
+pub(super) const RESERVED_BYTES_MAX: usize = 1 << 20;
 /// A larger batch that did not fit is read again.
 const LEFT_OVER_BYTES_MAX: usize = 1 << 20;
 /// What was read ahead takes some MiB, so only so many reads keep it, in all partitions together.
@@ -140,6 +142,32 @@ enum Taken {
     TooMuch(Option<Bytes>),
     /// What is wanted was in a damaged entry before it.
     Damaged,
+}
+
+/// Takes batches from the commands of the entries after `end`. `None` if the first of them is not wanted, or there is none.
+pub(super) fn take_recent(
+    commands: Vec<Option<Bytes>>,
+    mut end: Position,
+    wanted: Wanted,
+) -> Option<Fetched> {
+    let (mut batches, mut bytes) = (Vec::new(), 0);
+    for command in commands {
+        if let Some(command) = command
+            && let Command::Batch(header) = Command::decode(&command).ok()?
+        {
+            if header.next_offset() <= wanted.offset {
+                return None;
+            }
+            if bytes > 0 && (bytes >= wanted.enough_bytes || bytes + command.len() > wanted.most_bytes) {
+                break;
+            }
+            (bytes, end.offset) = (bytes + command.len(), header.next_offset());
+            batches.push(command);
+        }
+        end.index += 1;
+    }
+    let batches = if batches.len() > 1 { batches.concat().into() } else { batches.pop()? };
+    Some(Fetched { batches, end, open: None })
 }
 
 /// Reads batches into an empty buffer, at least one if there is any. The search begins at `from`, which lies at the offset or before it.

@@ -50,7 +50,9 @@ use tokio::time::timeout_at;
 
 use crate::reports::{Finding, RecordPlace};
 use crate::tier::{Folder, Preparation, TierError};
-use fetch::{Position, READS, ReadEnds, SHORT_ENTRIES, Wanted, read_batches};
+use fetch::{
+    Position, READS, RESERVED_BYTES_MAX, ReadEnds, SHORT_ENTRIES, Wanted, read_batches, take_recent,
+};
 use search::{end_of_epoch, find_newest, find_time, locate};
 use sequencer::{NEW_LEADER_TIME, OffsetSequencer};
 
@@ -676,7 +678,7 @@ impl Partition {
         offset: i64,
         enough_bytes: usize,
         most_bytes: usize,
-        buffer: BytesMut,
+        mut buffer: BytesMut,
     ) -> Result<Option<Bytes>, ReadError> {
         let (end, place) = self.group.with_state(|state| (state.end(), state.places().before_offset(offset)));
         if offset < place.offset {
@@ -691,10 +693,17 @@ impl Partition {
         let from = from.unwrap_or((Position { index: place.index, offset: place.offset }, None));
         let (first_index, wanted) =
             (from.0.index, Wanted { offset, end_index: end.index, enough_bytes, most_bytes });
-        let fetched = {
+        let recent = self.group.recent(first_index..end.index, enough_bytes);
+        let fetched = if let Some(fetched) = recent.and_then(|recent| take_recent(recent, from.0, wanted)) {
+            Ok(fetched)
+        } else {
             // Readers of the newest records do not wait for those of many old ones.
             let is_long = end.index - first_index > SHORT_ENTRIES;
             let _turn = if is_long { Some(READS.acquire().await) } else { None };
+            // Growing would copy what was read.
+            buffer.reserve(
+                enough_bytes.min(most_bytes).min((end.bytes - place.bytes) as usize).min(RESERVED_BYTES_MAX),
+            );
             self.read_log(move |log| read_batches(log, from, wanted, buffer)).await
         };
         // The log may have begun after it meanwhile.

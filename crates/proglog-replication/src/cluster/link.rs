@@ -199,6 +199,12 @@ impl Link {
         Link { net, address, hello, dialled: tokio::sync::Mutex::default() }
     }
 
+    /// How many questions wait for their answers.
+    pub(crate) fn unanswered(&self) -> usize {
+        let count = |open: &Open| Some(lock(&open.waiting.0).as_ref()?.answers.len());
+        self.dialled.try_lock().ok().and_then(|dialled| count(dialled.open.as_ref()?)).unwrap_or(0)
+    }
+
     /// That an answer took too long.
     pub fn silent(&self) -> LinkError {
         self.unreachable("it does not answer")

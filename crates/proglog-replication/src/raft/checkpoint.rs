@@ -25,7 +25,7 @@ const MEMBERSHIP_BYTES: usize = 24;
 pub(super) struct Checkpoint {
     files: FinalData,
     /// Bytes of the log up to it.
-    log_bytes: u64,
+    pub(super) log_bytes: u64,
     /// [`Applied::landmarks`] up to it.
     landmarks: u64,
 }

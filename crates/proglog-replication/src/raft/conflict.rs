@@ -7,11 +7,11 @@ use lsfs_raft::EntryKind;
 use proglog_wire::threads::{blocking, lock};
 
 use super::error::GroupError;
-use super::gate::Leader;
 use super::losses::{Cause, Loss, offset_before};
 use super::machine::State;
 use super::opening::GIVEN_UP;
 use super::options::Replication;
+use super::pings::Leader;
 use super::promise::End;
 use super::repair::{committed_entry, readmit};
 use super::service::GroupService;
@@ -27,7 +27,7 @@ pub(super) async fn give_way<S: State>(
     rival: Leader,
 ) -> Result<(), GroupError> {
     let Replication { group, peers, local_groups, .. } = replication;
-    let GroupService { raft, gate, shared, .. } = service;
+    let GroupService { consensus, gate, shared, .. } = service;
     let Some(floor) = readmit(peers, rival.0, *group).await else { return Ok(()) };
     let Some((parting, shared_offset)) = find_parting(service, replication, rival).await else {
         return Ok(());
@@ -58,7 +58,7 @@ pub(super) async fn give_way<S: State>(
     });
     released.await?;
     if has_entries {
-        let _ended = raft.shutdown().await;
+        let _ended = consensus.stop().await;
     }
     lock(&gate.rival).take();
     Ok(())

@@ -11,16 +11,16 @@ use proglog_wire::threads::{blocking, lock};
 
 use super::entry::{Entry, Types};
 use super::ledger::Ledger;
+use super::liveness::Liveness;
+use super::pings::Leader;
 use super::planted::Bug;
 use super::promise::{End, Promise, Promised};
-
-/// A node, and the term in which it leads.
-pub(super) type Leader = (u64, u64);
 
 pub(super) struct Gate {
     pub(super) log: RaftLog,
     pub(super) promise: Arc<Promise>,
     pub(super) ledger: Arc<Ledger>,
+    pub(super) liveness: Liveness,
     /// The latest leader that has called. Raft knows it only once the disk has the new term.
     latest: Mutex<Option<Leader>>,
     /// A leader that lacks entries which were committed.
@@ -30,9 +30,14 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    pub(super) fn new(log: RaftLog, promise: Arc<Promise>, ledger: Arc<Ledger>) -> Arc<Gate> {
+    pub(super) fn new(
+        log: RaftLog,
+        promise: Arc<Promise>,
+        ledger: Arc<Ledger>,
+        liveness: Liveness,
+    ) -> Arc<Gate> {
         let (latest, rival, closed_by) = Default::default();
-        Arc::new(Gate { log, promise, ledger, latest, rival, closed_by })
+        Arc::new(Gate { log, promise, ledger, liveness, latest, rival, closed_by })
     }
 
     /// Changes the promise; durable on return.
@@ -46,6 +51,11 @@ impl Gate {
     fn promised_to(&self, node: u64) -> Option<Promised> {
         let may_speak = self.ledger.has_met(node) && self.closed_by.get().is_none();
         Some(self.promise.get()).filter(|promised| may_speak && promised.takes_part())
+    }
+
+    /// Whether the replica would take entries.
+    pub(super) fn is_open(&self) -> bool {
+        self.closed_by.get().is_none() && self.promise.get().takes_part() && lock(&self.rival).is_none()
     }
 
     pub(super) fn may_stand(&self) -> bool {
@@ -92,7 +102,12 @@ impl Gate {
             self.promise.trouble.notify_one();
         }
         rival.take_if(|(_, earlier)| *earlier < term);
-        *rival != Some(leader)
+        let follows = *rival != Some(leader);
+        lock(&self.liveness.notes).called_at = follows.then(tokio::time::Instant::now);
+        if is_new {
+            self.liveness.timer.notify_one();
+        }
+        follows
     }
 
     /// Whether another node has won the same term. Then a voter has forgotten its vote.

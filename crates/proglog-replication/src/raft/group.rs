@@ -1,5 +1,6 @@
 //! A replicated log that runs.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,51 +9,58 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use lsfs_raft::RaftLog;
-use lsfs_raft::openraft::LogStore;
+use lsfs_raft::openraft::{LogReader, LogStore};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Config, RaftMetrics, SnapshotPolicy};
+use openraft::storage::RaftLogStorage;
+use openraft::{Config, SnapshotPolicy};
 use proglog_wire::threads::{blocking, lock};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::checkpoint::Checkpoint;
-use super::entry::{Sequencer, Types};
+use super::consensus::{Consensus, Parts};
+use super::entry::{Entry, Sequencer, Types};
 use super::error::GroupError;
 use super::files::Opened;
 use super::gate::Gate;
 use super::in_sync::Followers;
-use super::lead::leading_term;
-use super::machine::{Machine, Raft, STOPPED, Shared, State};
+use super::lead::wait_for_lead;
+use super::liveness::Liveness;
+use super::machine::{Machine, STOPPED, Shared, State};
 use super::network::{Network, write_at};
 use super::opening::{GIVEN_UP, Opening, exchange_lost, open_alone};
 use super::options::{GroupOptions, Replication};
 use super::repair::{RepairError, restore};
-use super::runtime::ELECTION_MS;
 use super::service::GroupService;
 use super::steward::Steward;
 use super::store::Store;
+use super::timer::Timer;
 use super::upkeep::Upkeep;
 use super::writer::{Writer, Writing};
 use super::written::{WriteError, Written};
 
-/// The heartbeat of a node that is alone: nobody hears it.
-const ALONE_HEARTBEAT_MS: u64 = 20_000;
+/// openraft waits this long for the answer to a heartbeat, and twice as long for a vote.
+const ANSWER_MS: u64 = 1000;
+/// Its lease is longer than any pause between heartbeats. [`Liveness`] decides in its place.
+const LEASE_MS: u64 = 24 * 60 * 60 * 1000;
 /// A node that has passed a command on waits this long until it has heard of it itself.
 const HEAR_TIME: Duration = Duration::from_secs(5);
 
 /// A replicated log, and the state that its entries lead to.
 pub struct Group<S: State> {
-    pub(super) raft: Raft<S>,
+    pub(super) consensus: Arc<Consensus<S>>,
     writer: Arc<Writer<S>>,
     pub(super) followers: Mutex<Followers>,
     /// Members change one after the other.
     pub(super) changing: Arc<tokio::sync::Mutex<()>>,
     log: RaftLog,
+    /// For the newest entries. `None` once the group is stopped, since it keeps files open.
+    reader: Mutex<Option<LogReader<Types>>>,
     shared: Arc<Shared<S>>,
     replication: Option<Replication>,
     restores: AtomicU64,
     pub(super) gate: Arc<Gate>,
-    /// It ends with the group.
+    /// It ends with the group, and so does the timer.
     steward: Mutex<JoinSet<()>>,
     /// `None` once the group is stopped.
     upkeep: Mutex<Option<(oneshot::Sender<()>, JoinHandle<Checkpoint>)>>,
@@ -86,21 +94,26 @@ impl<S: State + Default> Group<S> {
             None => open_alone(dir, &options).await?,
         };
         let (is_new, base) = (log.next_index()? == 1, applied.state.offsets().start);
-        let gate = Gate::new(log.clone(), promise, ledger);
-        let heartbeat_ms =
-            replication.as_ref().map_or(ALONE_HEARTBEAT_MS, |replication| replication.heartbeat_ms);
+        let (pings, heartbeat_ms) = replication
+            .as_ref()
+            .map(|it| (Arc::clone(&it.local_groups.pings), it.heartbeat_ms.max(1)))
+            .unwrap_or_default();
+        let gate = Gate::new(
+            log.clone(),
+            promise,
+            ledger,
+            Liveness::new(pings, group, Duration::from_millis(heartbeat_ms)),
+        );
         let config = Config {
             cluster_name: "proglog".to_string(),
             // The state says where the log begins: a snapshot is built when that has moved.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 0,
             purge_batch_size: 1,
-            heartbeat_interval: heartbeat_ms,
-            // A follower waits as long as the longest time, and then a random one.
-            election_timeout_min: (heartbeat_ms * 3 / 2).max(ELECTION_MS),
-            election_timeout_max: (heartbeat_ms * 5 / 2).max(2 * ELECTION_MS),
-            enable_elect: gate.may_stand(),
-            enable_pre_vote: Some(replication.is_some()),
+            enable_tick: false,
+            heartbeat_interval: ANSWER_MS,
+            election_timeout_min: 2 * ANSWER_MS,
+            election_timeout_max: LEASE_MS,
             // Each start leads in a new term. So what an earlier life wrote is applied when the first entry of the term is.
             enable_leader_restore: Some(false),
             // A follower may have lost the end of its log. It gets that again.
@@ -116,14 +129,16 @@ impl<S: State + Default> Group<S> {
         }
         let machine = Machine { shared: Arc::clone(&shared), snapshots: snapshots.clone(), log: log.clone() };
         let metrics = Arc::clone(&options.metrics);
-        let store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
+        let mut store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
+        let reader = Mutex::new(Some(store.get_log_reader().await));
         let store = Store { log: store, gate: Arc::clone(&gate), offsets_of: S::offsets_of };
         let network = Network {
             peers: replication.as_ref().map(|replication| Arc::clone(&replication.peers)),
             group,
             gate: Some(Arc::clone(&gate)),
         };
-        let raft = match Raft::new(node_id, Arc::new(config), network, store, machine).await {
+        let parts = Parts { node: node_id, config, network, store, machine };
+        let raft = match parts.start().await {
             Ok(raft) => raft,
             Err(error) => {
                 // openraft has read the log, and may have met damage that nobody knew of.
@@ -149,16 +164,17 @@ impl<S: State + Default> Group<S> {
                 };
             }
         };
-        let writer = Writer::new(raft.clone());
+        let consensus = Consensus::new(raft, parts, options.metrics).await;
+        let writer = Writer::new(Arc::clone(&consensus), Arc::clone(&gate));
         let changing = Arc::<tokio::sync::Mutex<()>>::default();
         let mut steward = JoinSet::new();
         if let Some(replication) = replication.clone() {
-            let (raft, log, changing) = (raft.clone(), log.clone(), Arc::clone(&changing));
+            let (consensus, log, changing) = (Arc::clone(&consensus), log.clone(), Arc::clone(&changing));
             let service = Arc::new(GroupService {
                 gate: Arc::clone(&gate),
                 shared: Arc::clone(&shared),
                 opened_at: gate.promise.get().next_offset,
-                raft,
+                consensus,
                 writer: Arc::clone(&writer),
                 snapshots,
                 log,
@@ -172,19 +188,19 @@ impl<S: State + Default> Group<S> {
 
         let (stop_upkeep, stop) = oneshot::channel();
         let upkeep = Upkeep {
-            raft: raft.clone(),
+            consensus: Arc::clone(&consensus),
             log: log.clone(),
             shared: Arc::clone(&shared),
             checkpoint,
-            metrics: options.metrics,
         };
         let upkeep = Mutex::new(Some((stop_upkeep, tokio::spawn(upkeep.run(stop)))));
         let group = Group {
-            raft,
+            consensus,
             writer,
             followers: Mutex::default(),
             changing,
             log,
+            reader,
             shared,
             replication,
             restores: AtomicU64::new(0),
@@ -197,26 +213,22 @@ impl<S: State + Default> Group<S> {
             let _known = group.stop().await;
             return Err(raft_fault(error));
         }
+        if group.replication.is_some() {
+            lock(&group.steward)
+                .spawn(Timer::new(Arc::clone(&group.consensus), Arc::clone(&group.gate)).run());
+        }
         Ok(group)
     }
 
-    /// Leads a log that nobody else can lead, and one that is new if this node should.
+    /// Stands for a log that is new, if this node should lead it.
     async fn begin(&self, is_new: bool) -> Result<(), String> {
-        // Once it answers, it has said who the members are.
-        self.raft.is_initialized().await.map_err(|error| error.to_string())?;
-        let is_alone = self.is_alone();
-        if is_alone {
-            // Nobody needs heartbeats.
-            self.raft.runtime_config().tick(false);
-        }
+        let Some(raft) = self.consensus.running() else { return Ok(()) };
+        raft.is_initialized().await.map_err(|error| error.to_string())?;
         let begins_with = self.replication.iter().flat_map(|replication| &replication.begins_with);
-        if is_alone || is_new && self.gate.may_stand() && begins_with.take(1).eq([self.raft.node_id()]) {
-            self.raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
+        if is_new && self.gate.may_stand() && begins_with.take(1).eq([raft.node_id()]) {
+            raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
         }
-        match is_alone {
-            true => self.wait_for_lead().await.map_err(|error| error.to_string()),
-            false => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -226,7 +238,7 @@ impl<S: State> Group<S> {
     /// # Errors
     /// [`WriteError::NotLeader`] if it does not.
     pub fn leading_term(&self) -> Result<u64, WriteError> {
-        let term = leading_term(&self.raft)?;
+        let term = self.consensus.leading_term()?;
         self.gate
             .leader_after(term)
             .map_or(Ok(term), |(leader, _)| Err(WriteError::NotLeader { leader: Some(leader) }))
@@ -243,15 +255,10 @@ impl<S: State> Group<S> {
     /// # Errors
     /// [`WriteError::Stopped`] if it never will.
     pub async fn wait_for_lead(&self) -> Result<(), WriteError> {
-        // From the first applied entry of its term on, the leader knows all entries before.
-        let leads = |metrics: &RaftMetrics<Types>| {
-            metrics.state.is_leader()
-                && metrics.last_applied.is_some_and(|last| *last.leader_id == metrics.current_term)
-        };
-        let Err(error) = self.raft.wait(None).metrics(leads, "this node leads").await else { return Ok(()) };
-        // The wait does not know why openraft has stopped. Each call to it does.
-        self.raft.is_initialized().await.map_err(|fatal| WriteError::stopped(&fatal))?;
-        Err(WriteError::Stopped(error.to_string()))
+        match self.consensus.running() {
+            Some(raft) => wait_for_lead(raft).await,
+            None => self.consensus.check(),
+        }
     }
 
     /// Puts a command into the log, after those that were put in before. It gets its final bytes from the sequencer, and
@@ -305,8 +312,7 @@ impl<S: State> Group<S> {
     #[doc(hidden)]
     pub fn release(&self, release: impl FnOnce(&mut S)) {
         release(&mut self.shared.applied().state);
-        // It wakes the upkeep.
-        self.shared.progress.send_modify(|_| {});
+        self.shared.upkeep.notify_one();
     }
 
     /// Why the log has stopped, if it has.
@@ -314,7 +320,7 @@ impl<S: State> Group<S> {
         if let Some(reason) = self.gate.closed_by.get() {
             return Some(reason.to_string());
         }
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.consensus.metrics();
         let fatal = metrics.borrow_and_update().running_state.as_ref().err().map(ToString::to_string);
         // A task that has panicked says nothing more, not even that.
         let has_ended = matches!(metrics.changed().now_or_never(), Some(Err(_)));
@@ -359,6 +365,21 @@ impl<S: State> Group<S> {
         self.shared.progress.subscribe()
     }
 
+    /// The commands of the first of these entries, if memory has them. An entry of Raft's own has none.
+    #[doc(hidden)]
+    pub fn recent(&self, indexes: Range<u64>, enough_bytes: usize) -> Option<Vec<Option<Bytes>>> {
+        // The cache counts the memory of entries, which is up to four times that of their commands.
+        let entries =
+            lock(&self.reader).as_ref()?.cached(indexes, enough_bytes.saturating_mul(4).max(4096))?;
+        Some(entries.iter().map(Entry::command).collect())
+    }
+
+    /// Sets the memory for the newest entries.
+    #[doc(hidden)]
+    pub fn set_cache_bytes(&self, bytes: usize) {
+        lock(&self.reader).iter().for_each(|reader| reader.set_cache_bytes(bytes));
+    }
+
     /// The log, for reading.
     pub fn log(&self) -> &RaftLog {
         &self.log
@@ -375,11 +396,12 @@ impl<S: State> Group<S> {
             local_groups.remove(*group);
         }
         lock(&self.steward).abort_all();
+        lock(&self.reader).take();
         // It may have ended with its runtime.
         let _ended = stop_upkeep.send(());
         let raft_fault = |reason: String| GroupError::Raft { dir: self.log.dir().to_path_buf(), reason };
         let mut checkpoint = upkeep.await.map_err(|error| raft_fault(error.to_string()))?;
-        let ended = self.raft.shutdown().await.map_err(|error| raft_fault(error.to_string()));
+        let ended = self.consensus.stop().await.map_err(|error| raft_fault(error.to_string()));
         // Readers that wait for entries should not wait for ever.
         self.shared.progress.send_replace(STOPPED);
         let (log, shared) = (self.log.clone(), Arc::clone(&self.shared));

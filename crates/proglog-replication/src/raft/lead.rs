@@ -1,50 +1,39 @@
-//! Whether a replica leads, and which others it has heard.
+//! Whether a replica leads, and how it comes to.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::{Instant, LinearizerOption};
+use openraft::errors::{Fatal, LinearizableReadError, RaftError};
+use openraft::raft::TransferLeaderRequest;
+use openraft::{LinearizerOption, RaftMetrics};
 
 use super::deadline::deadline_after;
 use super::entry::Types;
+use super::liveness::HEARD_WITHIN;
 use super::machine::{Raft, State};
 use super::written::WriteError;
 
-/// A member that was not heard of for this long, or so many heartbeats, is no successor.
-pub(super) const HEARD_WITHIN: Duration = Duration::from_secs(1);
-const HEARTBEATS: u32 = 3;
+/// No node has this number. A vote for it stands for one that may be forgotten.
+pub(super) const NOBODY: u64 = 0;
 
-/// A member was heard of lately if that was not longer ago.
-fn lately<S: State>(raft: &Raft<S>) -> Duration {
-    HEARD_WITHIN.max(Duration::from_millis(raft.config().heartbeat_interval) * HEARTBEATS)
+/// Asks the others whether they would elect this replica, and stands if so.
+pub(super) async fn stand<S: State>(raft: &Raft<S>) -> Result<(), Fatal<Types>> {
+    let vote = raft.metrics().borrow_watched().vote;
+    // A hand-over to nobody ends openraft's lease of this term.
+    let _of_no_use = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, NOBODY, None)).await?;
+    raft.trigger().elect(true).await
 }
 
-/// The other members that have answered this leader lately.
-pub(super) fn heard<S: State>(raft: &Raft<S>) -> BTreeSet<u64> {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let heartbeats = metrics.heartbeat.iter().flatten();
-    let recent = heartbeats.filter(|(_, at)| at.is_some_and(|at| at.elapsed() < lately(raft)));
-    recent.map(|(node, _)| *node).collect()
-}
-
-pub(super) fn is_heard<S: State>(raft: &Raft<S>) -> bool {
-    is_heard_within(&raft.metrics().borrow_watched(), lately(raft))
-}
-
-/// Whether most voters have answered this leader no longer ago.
-pub(super) fn is_heard_within(metrics: &openraft::RaftMetrics<Types>, time: Duration) -> bool {
-    let voters = metrics.membership_config.voter_ids().count();
-    voters == 1 || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < time)
-}
-
-pub(super) fn leading_term<S: State>(raft: &Raft<S>) -> Result<u64, WriteError> {
-    match raft.as_leader() {
-        Ok(leader) => Ok(leader.term()),
-        Err(forward) => Err(WriteError::NotLeader { leader: forward.leader_id }),
-    }
+pub(super) async fn wait_for_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteError> {
+    // From the first applied entry of its term on, the leader knows all entries before.
+    let leads = |metrics: &RaftMetrics<Types>| {
+        metrics.state.is_leader()
+            && metrics.last_applied.is_some_and(|last| *last.leader_id == metrics.current_term)
+    };
+    let Err(error) = raft.wait(None).metrics(leads, "this node leads").await else { return Ok(()) };
+    // The wait does not know why openraft has stopped. Each call to it does.
+    raft.is_initialized().await.map_err(|fatal| WriteError::stopped(&fatal))?;
+    Err(WriteError::Stopped(error.to_string()))
 }
 
 pub(super) async fn confirm_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteError> {

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::ledger::Ledger;
 use super::losses::{Loss, Losses};
 use super::network::{APPEND, APPEND_ANEW, STANDING};
+use super::pings::{PING, Pings};
 use super::service::{Append, LocalGroup};
 use super::standing::Standing;
 use super::wire::{self, Malformed, Message};
@@ -31,6 +32,8 @@ pub struct LocalGroups {
     pub ledger: Arc<Ledger>,
     #[doc(hidden)]
     pub losses: Losses,
+    #[doc(hidden)]
+    pub pings: Arc<Pings>,
 }
 
 impl LocalGroups {
@@ -118,7 +121,10 @@ impl Answers for Session {
         let (kind, number) = (question.kind, question.group);
         let group = lock(&self.groups.groups).get(&number).cloned();
         // A log that is not here gives no answer.
-        if kind == STANDING {
+        if kind == PING {
+            let answer = self.groups.pings.hear(question.into_body());
+            warn_if_malformed(kind, number, answer.map(|answer| reply.send(answer)));
+        } else if kind == STANDING {
             let groups = Arc::clone(&self.groups);
             tokio::spawn(async move {
                 if let Some(standing) = groups.standing(number).await {
@@ -164,7 +170,9 @@ impl Session {
         if is_anew {
             let (requests, receiver) = mpsc::unbounded_channel();
             let groups = lock(&self.groups.groups);
-            self.appending.retain(|number, _| groups.contains_key(number));
+            if self.appending.len() > groups.len() {
+                self.appending.retain(|number, _| groups.contains_key(number));
+            }
             self.appending.insert(number, requests);
             tokio::spawn(take_entries(group, receiver));
         }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use proglog_wire::threads::lock;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::entry::{Answer, Entry, Types, log_id};
 use super::leap::LEAP;
@@ -134,7 +135,8 @@ impl<S: State> Applied<S> {
 
     /// It grows with each change of members, and each of [`State::landmarks`].
     pub(super) fn landmarks(&self) -> u64 {
-        self.membership().log_id().as_ref().map_or(0, |log_id| log_id.index) + self.state.landmarks()
+        self.memberships.last().and_then(|last| *last.log_id()).map_or(0, |log_id| log_id.index)
+            + self.state.landmarks()
     }
 
     fn membership(&self) -> StoredMembershipOf<Types> {
@@ -167,17 +169,44 @@ pub(super) struct Shared<S> {
     applied: Mutex<Applied<S>>,
     /// Index of the next entry to be applied. Readers wait for it.
     pub(super) progress: watch::Sender<u64>,
+    /// Wakes the upkeep: at a landmark, when the base moves, and when the log has so many bytes.
+    pub(super) upkeep: Notify,
+    pub(super) upkeep_at_bytes: AtomicU64,
 }
 
 impl<S: State> Shared<S> {
     pub(super) fn new(applied: Applied<S>) -> Self {
-        Shared { progress: watch::Sender::new(applied.next_index()), applied: Mutex::new(applied) }
+        Shared {
+            progress: watch::Sender::new(applied.next_index()),
+            applied: Mutex::new(applied),
+            upkeep: Notify::new(),
+            upkeep_at_bytes: AtomicU64::new(0),
+        }
+    }
+
+    /// Applies an entry, and returns the answer to it. Readers know of it by then: its writer may read at once.
+    pub(super) fn apply(&self, entry: &Entry) -> io::Result<Answer> {
+        let mut applied = self.applied();
+        let before = (applied.landmarks(), applied.state.base_index());
+        let answer = applied.apply(entry)?;
+        if before != (applied.landmarks(), applied.state.base_index())
+            || applied.state.log_bytes() >= self.upkeep_at_bytes.load(Ordering::SeqCst)
+        {
+            self.upkeep.notify_one();
+        }
+        drop(applied);
+        self.advance(entry.index() + 1);
+        Ok(answer)
     }
 
     /// Tells readers how far the state is. openraft does not wait for its state machine when it stops, so this may come after
     /// [`STOPPED`]. That must stay: a log that does not say it is never opened again.
     pub(super) fn advance(&self, next_index: u64) {
-        self.progress.send_modify(|next| *next = if *next == STOPPED { STOPPED } else { next_index });
+        self.progress.send_if_modified(|next| {
+            *next = if *next == STOPPED { STOPPED } else { next_index };
+            // Who subscribes later reads the new value.
+            self.progress.receiver_count() > 0
+        });
     }
 
     pub(super) fn applied(&self) -> MutexGuard<'_, Applied<S>> {
@@ -219,17 +248,12 @@ impl<S: State> RaftStateMachine<Types> for Machine<S> {
     where
         E: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut next_index = None;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let answer = self.shared.applied().apply(&entry)?;
-            next_index = Some(entry.index() + 1);
+            let answer = self.shared.apply(&entry)?;
             if let Some(responder) = responder {
                 responder.send(answer);
             }
-        }
-        if let Some(next_index) = next_index {
-            self.shared.advance(next_index);
         }
         Ok(())
     }
@@ -248,6 +272,7 @@ impl<S: State> RaftStateMachine<Types> for Machine<S> {
         let next_index = installed.next_index();
         *self.shared.applied() = installed;
         self.shared.advance(next_index);
+        self.shared.upkeep.notify_one();
         Ok(())
     }
 

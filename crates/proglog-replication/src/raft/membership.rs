@@ -7,21 +7,19 @@ use openraft::alias::InstantOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::EmptyNode;
-use openraft::raft::TransferLeaderRequest;
 use openraft::{ChangeMembers, Instant};
 use proglog_wire::threads::lock;
 use serde::{Deserialize, Serialize};
 
 use super::entry::Types;
 use super::group::Group;
-use super::lead::{HEARD_WITHIN, confirm_lead, heard, is_heard, is_heard_within};
+use super::lead::stand;
+use super::liveness::HEARD_WITHIN;
 use super::machine::State;
 use super::written::WriteError;
 
 /// A member that lacks no more entries than these can vote, or lead: the others wait for it then.
 pub const LAG_MAX: u64 = 256;
-/// With a quicker heartbeat, the timeout finds a lost leader before the node does.
-const SLOW_HEARTBEAT_MS: u64 = 250;
 /// A hand-over is given up after this time. It takes some milliseconds.
 const HAND_OVER_TIME: Duration = Duration::from_millis(300);
 
@@ -52,7 +50,7 @@ impl GroupStatus {
 impl<S: State> Group<S> {
     /// What this node knows of the log now.
     pub fn status(&self) -> GroupStatus {
-        let metrics = self.raft.metrics();
+        let metrics = self.consensus.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let next = metrics.last_log_index.map_or(0, |last| last + 1);
@@ -74,19 +72,19 @@ impl<S: State> Group<S> {
     pub fn leader(&self) -> Option<(u64, u64)> {
         // Metrics must not be borrowed twice at the same time: a writer between the two would wait for ever.
         let (leader, term) = {
-            let metrics = self.raft.metrics();
+            let metrics = self.consensus.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.current_leader, metrics.current_term)
         };
         let (leader, term) = self.gate.leader_after(term).or(leader.zip(Some(term)))?;
         // If this one leads, and most others are silent, they may have another leader.
-        let is_known = leader != *self.raft.node_id() || is_heard(&self.raft);
+        let is_known = leader != self.consensus.node || self.is_heard();
         is_known.then_some((leader, term))
     }
 
     /// All members. `None` until their last change is committed: the former ones may still be needed.
     pub fn members(&self) -> Option<BTreeSet<u64>> {
-        let metrics = self.raft.metrics();
+        let metrics = self.consensus.metrics();
         let metrics = metrics.borrow_watched();
         let changed_at = metrics.membership_config.log_id().map(|id| id.index);
         let is_committed = changed_at <= metrics.last_applied.map(|id| id.index);
@@ -97,12 +95,16 @@ impl<S: State> Group<S> {
     /// Whether this node is the only member, and may lead.
     pub fn is_alone(&self) -> bool {
         let GroupStatus { voters, learners, .. } = self.status();
-        learners.is_empty() && voters.iter().eq([self.raft.node_id()]) && self.gate.may_stand()
+        learners.is_empty() && voters.iter().eq([&self.consensus.node]) && self.gate.may_stand()
     }
 
     /// Whether most members have answered this leader lately.
     pub fn is_heard(&self) -> bool {
-        is_heard(&self.raft)
+        self.is_heard_within(HEARD_WITHIN)
+    }
+
+    fn heard(&self) -> BTreeSet<u64> {
+        self.gate.liveness.heard(&self.consensus.metrics().borrow_watched())
     }
 
     /// Whether this node leads the log, and can write to it.
@@ -116,14 +118,14 @@ impl<S: State> Group<S> {
     /// Whether most members have answered this leader no longer ago.
     #[doc(hidden)]
     pub fn is_heard_within(&self, time: Duration) -> bool {
-        is_heard_within(&self.raft.metrics().borrow_watched(), time)
+        self.gate.liveness.is_heard_within(&self.consensus.metrics().borrow_watched(), time)
     }
 
     /// Whether the word of this node counts.
     pub fn is_voter(&self) -> bool {
-        let metrics = self.raft.metrics();
+        let metrics = self.consensus.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().voter_ids().any(|node| node == *self.raft.node_id())
+        metrics.membership_config.membership().voter_ids().any(|node| node == self.consensus.node)
             && self.gate.may_stand()
     }
 
@@ -137,10 +139,13 @@ impl<S: State> Group<S> {
         voters: &BTreeSet<u64>,
         learners: &BTreeSet<u64>,
     ) -> Result<bool, WriteError> {
-        let here = *self.raft.node_id();
+        let here = self.consensus.node;
         let _turn = self.changing.lock().await;
         let now = self.status();
         if now.leader != Some(here) || voters.is_empty() {
+            return Ok(true);
+        }
+        if !now.is_changing && now.voters == *voters && now.learners == *learners && self.is_heard() {
             return Ok(true);
         }
         let wanted: BTreeSet<u64> = voters | learners;
@@ -149,15 +154,13 @@ impl<S: State> Group<S> {
             wanted.difference(&present).map(|node| (*node, EmptyNode::new())).collect();
         // A change whose leader went away has begun, and not ended. Until it does, nobody can be added.
         if !missing.is_empty() && !now.is_changing {
-            // A node alone sent no heartbeats until now.
-            self.raft.runtime_config().tick(true);
             self.change(ChangeMembers::AddNodes(missing)).await?;
             return Ok(false);
         }
-        let heard = heard(&self.raft);
+        let heard = self.heard();
         // A member that lacks the entry which made it one may lack others that it must have to vote.
         let (next, members_at) = {
-            let metrics = self.raft.metrics();
+            let metrics = self.consensus.metrics();
             let metrics = metrics.borrow_watched();
             let members_at = metrics.membership_config.log_id().map_or(0, |id| id.index);
             (metrics.last_log_index.map_or(0, |last| last + 1), members_at)
@@ -190,29 +193,28 @@ impl<S: State> Group<S> {
             self.change(ChangeMembers::RemoveNodes(gone)).await?;
             return Ok(false);
         }
-        if self.is_alone() {
-            self.raft.runtime_config().tick(false);
-        }
         // For one that is away nothing can be done.
         Ok(voters.iter().all(|node| now.voters.contains(node) || !heard.contains(node)))
     }
 
     /// Whether most of these members answer a new heartbeat.
     async fn most_answer_now(&self, members: &BTreeSet<u64>) -> bool {
-        let (here, asked_at) = (*self.raft.node_id(), InstantOf::<Types>::now());
+        let (here, asked_at) = (self.consensus.node, InstantOf::<Types>::now());
         let have_answered = |metrics: &openraft::RaftMetrics<Types>| {
             let heartbeats = metrics.heartbeat.iter().flatten().filter(|(node, _)| members.contains(node));
             let fresh =
                 heartbeats.filter(|(node, at)| **node != here && at.is_some_and(|at| *at >= asked_at));
             fresh.count() + usize::from(members.contains(&here)) > members.len() / 2
         };
-        self.raft.trigger().heartbeat().await.is_ok()
-            && self.raft.wait(Some(HEARD_WITHIN)).metrics(have_answered, "most answer").await.is_ok()
+        let Some(raft) = self.consensus.running() else { return false };
+        raft.trigger().heartbeat().await.is_ok()
+            && raft.wait(Some(HEARD_WITHIN)).metrics(have_answered, "most answer").await.is_ok()
     }
 
     /// Changes the members. Voters that are left out still follow.
     async fn change(&self, change: ChangeMembers<u64, EmptyNode>) -> Result<(), WriteError> {
-        match self.raft.change_membership(change, true).await {
+        let raft = self.consensus.raft().await.map_err(|fatal| WriteError::stopped(&fatal))?;
+        match raft.change_membership(change, true).await {
             Ok(_) => Ok(()),
             Err(RaftError::Fatal(fatal)) => Err(WriteError::stopped(&fatal)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
@@ -228,12 +230,12 @@ impl<S: State> Group<S> {
 
     /// Hands the lead over to the voter that has most of the log, of these if some are named. Returns whether somebody else leads then.
     pub async fn hand_over(&self, of: Option<&BTreeSet<u64>>) -> bool {
-        let here = *self.raft.node_id();
+        let here = self.consensus.node;
         let now = self.status();
         if now.leader != Some(here) {
             return true;
         }
-        let heard = heard(&self.raft);
+        let heard = self.heard();
         // Nothing is written until the successor has the whole log.
         let can_lead = |node: &u64| {
             *node != here
@@ -245,10 +247,12 @@ impl<S: State> Group<S> {
         else {
             return false;
         };
-        if self.raft.trigger().transfer_leader(successor).await.is_err() {
+        let Some(raft) = self.consensus.running() else { return false };
+        self.gate.liveness.alert(|notes| notes.left_term = Some(now.term));
+        if raft.trigger().transfer_leader(successor).await.is_err() {
             return false;
         }
-        let led = self.raft.wait(Some(HAND_OVER_TIME));
+        let led = raft.wait(Some(HAND_OVER_TIME));
         let is_other = move |metrics: &openraft::RaftMetrics<Types>| {
             metrics.current_leader.is_some_and(|leader| leader != here)
         };
@@ -256,31 +260,19 @@ impl<S: State> Group<S> {
         led.metrics(is_other, "another node leads").await.is_ok()
     }
 
-    /// Stops waiting for a leader that is known to be gone: with slow heartbeats that would take many seconds. If this node `stands`, it
-    /// asks whether the others would elect it. They agree only if they have given up that leader, too.
+    /// Stops waiting for a leader that sends no pings and is known to be gone: with slow heartbeats that would take many seconds. If this
+    /// node `stands`, it asks at once whether the others would elect it. They agree only if they have given up that leader, too.
     pub async fn give_up_leader(&self, is_gone: impl Fn(u64) -> bool, stands: bool) {
-        if self.raft.config().heartbeat_interval < SLOW_HEARTBEAT_MS {
-            return;
-        }
-        let (vote, is_follower) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            // A new log has had no leader, and all its nodes would stand at once.
-            (metrics.vote, metrics.state.is_follower() && metrics.current_term > 0)
-        };
-        let chosen = vote.leader_id.voted_for;
-        // A follower that has voted for itself has led before it was restarted.
-        let is_other = chosen != *self.raft.node_id();
-        if !is_follower || is_other && !is_gone(chosen) || !self.gate.may_stand() {
-            return;
-        }
-        if is_other {
-            // A hand-over to nobody new ends the lease for this term. If the leader lives after all, this node is only less patient.
-            let _stopped =
-                self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, chosen, None)).await;
-        }
-        if stands || !is_other {
-            let _stopped = self.raft.trigger().elect(true).await;
+        let liveness = &self.gate.liveness;
+        let Some((leader, _)) = self.gate.leader_after(0) else { return };
+        if is_gone(leader)
+            && liveness.pings.seen(leader, liveness.group).is_none()
+            && lock(&liveness.notes).called_at.take().is_some()
+        {
+            liveness.timer.notify_one();
+            if let Some(raft) = self.consensus.running().filter(|_| stands && self.gate.may_stand()) {
+                let _stopped = stand(raft).await;
+            }
         }
     }
 
@@ -289,7 +281,7 @@ impl<S: State> Group<S> {
     /// # Errors
     /// See [`WriteError`].
     pub async fn confirm_lead(&self) -> Result<(), WriteError> {
-        confirm_lead(&self.raft).await
+        self.consensus.confirm_lead().await
     }
 }
 
@@ -297,9 +289,9 @@ impl<S: State> Group<S> {
     /// The voters that are in sync, if this node leads and knows what is committed. It must be asked about once a second.
     #[doc(hidden)]
     pub fn in_sync(&self, is_alive: impl Fn(u64) -> bool) -> Option<Vec<u64>> {
-        let (term, heard) = (self.leading_term().ok()?, heard(&self.raft));
+        let (term, heard) = (self.leading_term().ok()?, self.heard());
         let (committed, mut voters, matched) = {
-            let metrics = self.raft.metrics();
+            let metrics = self.consensus.metrics();
             let metrics = metrics.borrow_watched();
             let committed = metrics.last_applied.filter(|last| *last.leader_id == term)?.index;
             (
@@ -315,7 +307,7 @@ impl<S: State> Group<S> {
         voters.retain(|node| {
             let matched = matched.get(node).copied().flatten().filter(|_| heard.contains(node));
             let follower = followers.known.entry(*node).or_default();
-            node == self.raft.node_id()
+            *node == self.consensus.node
                 || follower.note(matched.map(|id| id.index), committed, tokio::time::Instant::now())
         });
         Some(voters)
@@ -324,6 +316,6 @@ impl<S: State> Group<S> {
     /// How many members have an entry when it is committed.
     #[doc(hidden)]
     pub fn majority(&self) -> usize {
-        self.raft.metrics().borrow_watched().membership_config.voter_ids().count() / 2 + 1
+        self.consensus.metrics().borrow_watched().membership_config.voter_ids().count() / 2 + 1
     }
 }

@@ -6,11 +6,15 @@
 //! A replica notes each `promise` outside its log. `opening` compares the two, the `gate` keeps a replica from acting on a log that
 //! may have less, and the `steward` asks the others until it may. What nobody has any more is named in `losses`.
 //!
+//! No log ticks while all is well: the `pings` of nodes stand in for its heartbeats. `liveness` says whom a replica has heard, and its
+//! `timer` sends heartbeats and begins elections when that is not enough.
+//!
 //! **Invariants.** A command gets its final bytes where openraft forms the entry, in the order of the log
 //! ([`Sequencer`]). A checkpoint never says more than is durable in the log.
 
 mod checkpoint;
 mod conflict;
+mod consensus;
 mod deadline;
 mod entry;
 mod error;
@@ -21,6 +25,7 @@ mod in_sync;
 mod lead;
 mod leap;
 mod ledger;
+mod liveness;
 mod local_groups;
 mod losses;
 mod machine;
@@ -29,17 +34,20 @@ mod network;
 mod notes;
 mod opening;
 mod options;
+mod pings;
 mod planted;
 mod promise;
 mod repair;
 mod rescue;
 mod runtime;
 mod service;
+mod solo;
 mod standing;
 mod steward;
 mod store;
 #[cfg(test)]
 mod tests;
+mod timer;
 mod upkeep;
 mod wire;
 mod writer;

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::future::{Future, ready};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -49,6 +50,11 @@ pub(super) const STANDING: u8 = 26;
 const PART_BYTES: usize = 1 << 20;
 /// Messages of a log that are on their way to one node.
 const ON_THEIR_WAY: usize = 8;
+/// With more of all logs, a request that only says what is committed waits this long for one with entries, which says it, too.
+const BUSY_QUESTIONS: usize = 2 * ON_THEIR_WAY;
+const COMMIT_DELAY: Duration = Duration::from_millis(250);
+/// Clients wait until their node has heard of its commits.
+const META_GROUP: u64 = 0;
 
 /// How a log reaches the other nodes.
 #[derive(Clone)]
@@ -86,6 +92,26 @@ impl Unanswered {
         requests.pop_front();
         requests.front() != Some(&0)
     }
+}
+
+/// Leaves out requests without entries that others follow soon, while `is_busy`. That saves nearly half of all messages.
+fn thinned<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin>(
+    requests: S,
+    is_busy: impl Fn() -> bool,
+) -> impl Stream<Item = AppendEntriesRequest<Types>> {
+    // The first one may ask where the follower's log ends.
+    stream::unfold((requests.fuse(), is_busy, true), |(mut requests, is_busy, is_first)| async move {
+        let mut request = requests.next().await?;
+        if request.entries.is_empty() && !is_first && is_busy() {
+            let deadline = tokio::time::Instant::now() + COMMIT_DELAY;
+            while request.entries.is_empty()
+                && let Ok(Some(later)) = tokio::time::timeout_at(deadline, requests.next()).await
+            {
+                request = later;
+            }
+        }
+        Some((request, (requests, is_busy, false)))
+    })
 }
 
 fn unreachable(reason: impl ToString) -> Unreachable<Types> {
@@ -220,12 +246,24 @@ impl RaftNetworkV2<Types> for Peer {
         // One after the other is sent, and several answers are waited for.
         let unanswered = Unanswered::default();
         let sent = unanswered.clone();
+        let link = network
+            .peers
+            .as_ref()
+            .filter(|_| network.group != META_GROUP)
+            .and_then(|peers| peers.link(to.0, to.1));
+        let requests =
+            thinned(requests, move || link.as_ref().is_some_and(|link| link.unanswered() > BUSY_QUESTIONS));
         let requests = requests.inspect(move |request| sent.push(request.entries.len()));
         let asked = requests.zip(stream::iter(kinds)).then(move |(request, kind)| {
             let network = network.clone();
             async move { ask(network, to, kind, wire::encode_append(&request)).await }
         });
-        let answered = asked.map(answer).buffered(ON_THEIR_WAY);
+        let gate = self.network.gate.clone().filter(|_| self.lane == Lane::Entries);
+        let answered = asked.map(answer).buffered(ON_THEIR_WAY).inspect(move |answer| {
+            if let (Err(_), Some(gate)) = (answer, &gate) {
+                gate.liveness.note_miss(to.0);
+            }
+        });
         let answered = answered.filter(move |answer| ready(unanswered.pop() || !matches!(answer, Ok(Ok(_)))));
         ready(Ok(answered.boxed())).boxed()
     }

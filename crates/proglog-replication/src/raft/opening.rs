@@ -10,6 +10,7 @@ use proglog_wire::threads::blocking;
 use super::checkpoint::remove_checkpoint;
 use super::error::GroupError;
 use super::files::{Opened, open_files, read_files};
+use super::lead::NOBODY;
 use super::local_groups::Order;
 use super::losses::{Cause, Loss, holes, offset_before};
 use super::machine::State;
@@ -25,8 +26,6 @@ use super::standing::Standing;
 pub(super) const GIVEN_UP: &str = "it is given up";
 /// The mark of one that lacks entries. It counts only where the promise is not known, which says more.
 pub(super) const SHORT: &str = "it lacks entries that it may have acknowledged";
-/// No node has this number. A vote for it stands for one that may be forgotten.
-pub(super) const NOBODY: u64 = 0;
 
 /// Opens a log that no other node ever has.
 pub(super) async fn open_alone<S: State + Default>(

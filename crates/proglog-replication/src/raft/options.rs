@@ -31,8 +31,8 @@ pub struct Replication {
     pub begins_with: Vec<u64>,
     /// Whether other nodes should have it, too. They help if it is damaged; else somebody has to repair it by hand.
     pub has_others: bool,
-    /// Its leader says this often that it lives, in milliseconds. A follower that hears nothing for 4 to 5 times as much stands for election, and
-    /// not before 300 ms.
+    /// Its leader says this often that it lives, in milliseconds, unless the pings of the nodes say it. A follower that hears nothing for
+    /// 4 times as much stands for election, and not before 300 ms.
     pub heartbeat_ms: u64,
     /// How the other nodes are reached.
     pub peers: Arc<Peers>,

@@ -20,6 +20,8 @@ pub enum Bug {
     FollowsAnyLeader,
     /// Losses are not noted.
     LosesInSilence,
+    /// A follower trusts a node that lives, whether that still leads the log or not.
+    TrustsLivingNodes,
 }
 
 #[cfg(feature = "testing")]

@@ -11,12 +11,6 @@ use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
 use proglog_wire::threads::blocking;
 
-/// A short heartbeat may be late several times before there is an election: this is the random part of the time until then, in milliseconds.
-pub(super) const ELECTION_MS: u64 = 100;
-/// openraft forgets a heartbeat that is not answered within one interval, so on a busy machine a leader would never get its lease. An
-/// answer is of use for as long as the shortest lease lasts.
-const ANSWER_TIME_MIN: Duration = Duration::from_millis(2 * ELECTION_MS);
-
 thread_local! {
     static RANDOM: Cell<u64> = Cell::new(RandomState::new().hash_one(0));
 }
@@ -94,7 +88,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(ANSWER_TIME_MIN), future)
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -14,14 +14,16 @@ use lsfs_raft::openraft::{SnapshotData, SnapshotStore, SnapshotWriter};
 use openraft::ChangeMembers;
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest};
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 use proglog_wire::threads::blocking;
 use tokio::time::timeout;
 
+use super::consensus::Consensus;
 use super::entry::{Types, log_id};
 use super::gate::Gate;
-use super::lead::{confirm_lead, heard};
-use super::machine::{Raft, Shared, State};
+use super::machine::{Shared, State};
 use super::network::{ENTRIES, HEARTBEAT, PRE_VOTE, READMIT, SNAPSHOT, TRANSFER, VOTE, WRITE};
 use super::repair::{LostEntries, copy_entries};
 use super::standing::Standing;
@@ -48,7 +50,7 @@ pub(super) trait LocalGroup: Send + Sync {
 
 /// Answers for a log that runs.
 pub(super) struct GroupService<S: State> {
-    pub(super) raft: Raft<S>,
+    pub(super) consensus: Arc<Consensus<S>>,
     pub(super) writer: Arc<Writer<S>>,
     pub(super) snapshots: SnapshotStore<Types>,
     pub(super) log: RaftLog,
@@ -71,7 +73,12 @@ impl<S: State> LocalGroup for GroupService<S> {
         let requests = requests.take_while(move |request| {
             std::future::ready(gate.upgrade().is_some_and(|gate| gate.may_append(request)))
         });
-        self.raft.stream_append(requests).filter_map(async |result| result.ok()).boxed()
+        let consensus = Arc::clone(&self.consensus);
+        let results = async move {
+            let Ok(raft) = consensus.raft().await else { return stream::empty().boxed() };
+            raft.stream_append(requests).filter_map(|result| std::future::ready(result.ok())).boxed()
+        };
+        results.flatten_stream().boxed()
     }
 
     fn answer(
@@ -90,7 +97,8 @@ impl<S: State> LocalGroup for GroupService<S> {
                     if !self.gate.may_append(&request) {
                         return Ok(None);
                     }
-                    let response = self.raft.append_entries(request).await.ok();
+                    let Ok(raft) = self.consensus.raft().await else { return Ok(None) };
+                    let response = raft.append_entries(request).await.ok();
                     response.map(|response| response.into_stream_result(before, before).encode())
                 }
                 VOTE | PRE_VOTE => {
@@ -98,11 +106,7 @@ impl<S: State> LocalGroup for GroupService<S> {
                     if !self.gate.may_vote_for(&request) {
                         return Ok(None);
                     }
-                    let response = match kind == PRE_VOTE {
-                        true => self.raft.pre_vote(request).await,
-                        false => self.raft.vote(request).await,
-                    };
-                    let response = response.ok();
+                    let response = self.vote(request, kind == PRE_VOTE).await;
                     if let Some(granted) =
                         response.as_ref().filter(|response| kind == VOTE && response.vote_granted)
                     {
@@ -114,10 +118,11 @@ impl<S: State> LocalGroup for GroupService<S> {
                 }
                 TRANSFER => {
                     let request = TransferLeaderRequest::<Types>::decode(body)?;
-                    if request.to_node_id() == self.raft.node_id() && !self.gate.may_stand() {
+                    if request.to_node_id() == &self.consensus.node && !self.gate.may_stand() {
                         return Ok(None);
                     }
-                    let handled = self.raft.handle_transfer_leader(request).await;
+                    let Ok(raft) = self.consensus.raft().await else { return Ok(None) };
+                    let handled = raft.handle_transfer_leader(request).await;
                     handled.ok().map(|response| response.encode())
                 }
                 WRITE if S::takes(&body) => Some(self.writer.write(body).await.encode()),
@@ -154,12 +159,45 @@ impl<S: State> LocalGroup for GroupService<S> {
 }
 
 impl<S: State> GroupService<S> {
+    /// Answers a candidate. openraft's lease never ends by itself, so it is decided here whether there is a leader.
+    async fn vote(&self, mut request: VoteRequest<Types>, is_pre_vote: bool) -> Option<VoteResponse<Types>> {
+        let raft = self.consensus.raft().await.ok()?;
+        let (vote, last) =
+            raft.with_raft_state(|state| *state.vote_ref()).await.ok().zip(self.log.last_id().ok())?;
+        let (liveness, last) = (&self.gate.liveness, last.map(|id| log_id(id.term, id.index)));
+        let has_leader = match self.gate.leader_after(vote.leader_id.term.saturating_sub(1)) {
+            _ if self.consensus.leading_term().is_ok() => {
+                liveness.has_lease(&raft.metrics().borrow_watched())
+            }
+            // Less patient than with its own candidacy: the candidate may have noticed the silence first.
+            Some(leader) => {
+                leader.0 != request.vote.leader_id.voted_for
+                    && liveness.patience_with(leader).is_some_and(|it| it.since.elapsed() < it.time * 2 / 3)
+            }
+            None => false,
+        };
+        if has_leader && !request.leadership_transfer {
+            return Some(VoteResponse::new(vote, last, false));
+        }
+        if is_pre_vote {
+            let can_win = request.last_log_id >= last;
+            liveness.alert(|notes| notes.candidate_can_win = Some(can_win));
+            return Some(VoteResponse::new(vote, last, can_win && request.vote >= vote));
+        }
+        request.leadership_transfer = true;
+        raft.vote(request).await.ok()
+    }
+
     /// How this replica stands, once its writes of this moment are durable: the one that asks may have acknowledged them already.
     async fn look_at_itself(&self) -> Option<Standing> {
         // Raft answers after the entries that it has sent are handed to the log.
-        let voters =
-            self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
-        let voters = voters.await.ok();
+        let voters = match self.consensus.running() {
+            Some(raft) => raft
+                .with_raft_state(|state| state.membership_state.effective().get_joint_config().clone())
+                .await
+                .ok(),
+            None => self.consensus.check().ok().map(|()| vec![BTreeSet::from([self.consensus.node])]),
+        };
         timeout(CHANGE_TIME, self.gate.promise.written()).await.ok()?;
         let (log, base) = (self.log.clone(), self.shared.applied().state.offsets().start);
         let promise = Arc::clone(&self.gate.promise);
@@ -167,7 +205,7 @@ impl<S: State> GroupService<S> {
         let runs = voters.is_some() && self.log.failure().is_none();
         Some(Standing {
             voters: voters.unwrap_or_default(),
-            leads: self.raft.as_leader().is_ok(),
+            leads: self.consensus.leading_term().is_ok(),
             runs,
             ..of_log
         })
@@ -176,26 +214,28 @@ impl<S: State> GroupService<S> {
     /// Entries for a node that has lost them.
     async fn entries(&self, lost: LostEntries) -> Option<Bytes> {
         let log = self.log.clone();
-        let committed = self.raft.metrics().borrow_watched().last_applied.map_or(0, |last| last.index + 1);
+        let committed = self.shared.applied().next_index();
         blocking(move || copy_entries(&log, &lost, committed)).await.ok()
     }
 
     /// Commits an entry that changes nothing, while the member that asks takes none. So this leader has all that the member may have
     /// acknowledged, and nobody that it may have voted for can still win.
     async fn commit_without_caller(&self) -> Option<LogIdOf<Types>> {
-        confirm_lead(&self.raft).await.ok()?;
+        let raft = self.consensus.raft().await.ok()?;
+        self.consensus.confirm_lead().await.ok()?;
         let _turn = self.changing.lock().await;
-        let same = self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
+        let same = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
         Some(timeout(CHANGE_TIME, same).await.ok()?.ok()?.log_id)
     }
 
     /// Leaves a member of an older release out, which comes back as a new one. Returns the last entry of the log once that is so.
     async fn readmit(&self, node: u64) -> Option<LogIdOf<Types>> {
         // A leader that others have replaced does not know who counts on that node.
-        confirm_lead(&self.raft).await.ok()?;
+        let raft = self.consensus.raft().await.ok()?;
+        self.consensus.confirm_lead().await.ok()?;
         let _turn = self.changing.lock().await;
         let (committed, others, is_voter, has_something) = {
-            let metrics = self.raft.metrics();
+            let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
             // Before that, a leader does not know all changes of members.
             let committed = metrics.last_applied.filter(|last| *last.leader_id == metrics.current_term)?;
@@ -208,8 +248,8 @@ impl<S: State> GroupService<S> {
             // It is new, and nobody has counted on it.
             return Some(committed);
         }
-        let heard = heard(&self.raft);
-        let there = others.iter().filter(|other| heard.contains(other) || *other == self.raft.node_id());
+        let heard = self.gate.liveness.heard(&raft.metrics().borrow_watched());
+        let there = others.iter().filter(|other| heard.contains(other) || *other == &self.consensus.node);
         if there.count() <= others.len().div_ceil(2) {
             // They could not go on without it.
             return None;
@@ -219,7 +259,7 @@ impl<S: State> GroupService<S> {
             true => (ChangeMembers::RemoveVoters(BTreeSet::from([node])), false),
             false => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
         };
-        let changed = timeout(CHANGE_TIME, self.raft.change_membership(gone, keeps)).await;
+        let changed = timeout(CHANGE_TIME, raft.change_membership(gone, keeps)).await;
         let changed = changed.ok()?.ok()?;
         tracing::warn!(
             node,
@@ -252,7 +292,13 @@ impl<S: State> GroupService<S> {
         }
         self.drop_entries_against(&meta, vote).await?;
         let snapshot = SnapshotOf::<Types, _> { meta, snapshot: Box::new(SnapshotData::Received(writer)) };
-        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
+        let installed = self
+            .consensus
+            .raft()
+            .await
+            .map_err(io::Error::other)?
+            .install_full_snapshot(vote, snapshot)
+            .await;
         installed.map(|response| TakenPart::Installed(response.vote)).map_err(io::Error::other)
     }
 
@@ -273,7 +319,13 @@ impl<S: State> GroupService<S> {
             let prev_log_id = Some(log_id(*last.leader_id, first));
             let request =
                 AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
-            self.raft.append_entries(request).await.map_err(io::Error::other)?;
+            self.consensus
+                .raft()
+                .await
+                .map_err(io::Error::other)?
+                .append_entries(request)
+                .await
+                .map_err(io::Error::other)?;
         }
         Ok(())
     }

@@ -13,10 +13,11 @@ use tokio::time::{Instant, sleep};
 use super::conflict::give_way;
 use super::entry::log_id;
 use super::error::GroupError;
+use super::lead::NOBODY;
 use super::leap::leap_from;
 use super::losses::{Cause, Loss};
 use super::machine::State;
-use super::opening::{NOBODY, SHORT};
+use super::opening::SHORT;
 use super::options::Replication;
 use super::promise::{End, Promised, Trust};
 use super::repair::readmit;
@@ -49,13 +50,13 @@ impl<S: State> Steward<S> {
 
     /// Returns when the replica has all and follows, or must be opened again.
     async fn heal(&self) {
-        let GroupService { raft, gate, .. } = &*self.service;
+        let gate = &self.service.gate;
         let (dir, begun) = (gate.log.dir().display(), Instant::now());
         let (mut pause, mut most_since, mut is_said) = (PAUSES.0, None, false);
         loop {
             let stepped = self.step(&mut most_since).await;
             let promised = gate.promise.get();
-            raft.runtime_config().elect(gate.may_stand());
+            gate.liveness.timer.notify_one();
             if self.is_led() {
                 let (Replication { group, local_groups, .. }, env) =
                     (self.replication.clone(), self.env.clone());
@@ -140,15 +141,15 @@ impl<S: State> Steward<S> {
 
     /// Lets the replica act as if it had this log and had voted in this term, unless it has new doubts since it had that trust.
     async fn settle(&self, trust: Trust, floor: End, term: u64) -> Result<(), GroupError> {
-        let GroupService { raft, gate, .. } = &*self.service;
-        if raft.metrics().borrow_watched().current_term < term {
+        let GroupService { consensus, gate, .. } = &*self.service;
+        if consensus.metrics().borrow_watched().current_term < term {
             let mut request = VoteRequest::new(Vote::new(term, NOBODY), Some(log_id(term, 0)));
             request.leadership_transfer = true;
             let stopped =
                 |fatal: _| GroupError::Raft { dir: gate.log.dir().to_path_buf(), reason: format!("{fatal}") };
-            raft.vote(request).await.map_err(stopped)?;
+            async { consensus.raft().await?.vote(request).await }.await.map_err(stopped)?;
         }
-        tracing::debug!(node = raft.node_id(), dir = %gate.log.dir().display(), ?trust, ?floor, term, "a replica knows its promises");
+        tracing::debug!(node = consensus.node, dir = %gate.log.dir().display(), ?trust, ?floor, term, "a replica knows its promises");
         let settled = gate.change(|promised| match trust {
             _ if promised.trust != trust => {}
             Trust::Unsure => promised.borrowed = Some(floor),

@@ -15,6 +15,7 @@ use super::entry::{Entry, Types};
 use super::gate::Gate;
 use super::promise::{End, Promise, Promised};
 
+#[derive(Clone)]
 pub(super) struct Store {
     pub(super) log: LogStore<Types>,
     pub(super) gate: Arc<Gate>,
@@ -23,10 +24,10 @@ pub(super) struct Store {
 }
 
 /// A write that waits for the disk, until this is dropped.
-struct Write(Arc<Promise>);
+pub(super) struct Write(Arc<Promise>);
 
 impl Write {
-    fn promise(self, change: impl FnOnce(&mut Promised)) {
+    pub(super) fn promise(&self, change: impl FnOnce(&mut Promised)) {
         self.0.change(change);
         self.0.publish();
     }
@@ -39,7 +40,7 @@ impl Drop for Write {
 }
 
 impl Store {
-    fn begin(&self) -> Write {
+    pub(super) fn begin(&self) -> Write {
         self.gate.promise.begin_write();
         Write(Arc::clone(&self.gate.promise))
     }
@@ -89,6 +90,7 @@ impl RaftLogStorage<Types> for Store {
                     promised.next_offset = promised.next_offset.max(offsets.unwrap_or_default().end);
                 });
             }
+            drop(write);
             callback.io_completed(outcome);
         };
         self.log.append_then(entries, done).await

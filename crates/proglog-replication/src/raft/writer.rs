@@ -1,6 +1,6 @@
 //! The way of a command into the log of a leader, also while its followers are late.
 //!
-//! openraft refuses a proposal if most followers have not answered within its lease, and may take the next one a moment later. So a
+//! A proposal is refused if most followers have not been heard lately, and the next one may be taken a moment later. So a
 //! proposal carries no command. It is a [`Ticket`] for whichever command has waited longest, and can be made again without changing
 //! their order.
 //!
@@ -16,30 +16,34 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, ForwardReason};
+use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 use proglog_wire::threads::lock;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::consensus::Consensus;
 use super::deadline::deadline_after;
 use super::entry::{Callback, Command, Types};
-use super::lead::{is_heard, is_heard_within, leading_term};
-use super::machine::{Raft, State};
+use super::gate::Gate;
+use super::liveness::HEARD_WITHIN;
+use super::machine::State;
 use super::written::{WriteError, Written};
 
 /// A command waits at least this long for nodes that cannot be reached.
 const QUORUM_TIME: Duration = Duration::from_secs(3);
 /// After that, its writer looks this often whether they still answer.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// openraft's metrics may be older than its refusal.
+/// A refused proposal is made again after this time, and an eighth of what it has waited, up to [`LOOK_EVERY`].
 const PROPOSE_AGAIN_AFTER: Duration = Duration::from_millis(1);
 
+type Place = Box<dyn FnOnce() -> Bytes + Send>;
 type Outcome = ClientWriteResult<Types>;
 
 /// The commands of a log that have no entries yet, oldest first.
 pub(super) struct Writer<S: State> {
-    raft: Raft<S>,
+    consensus: Arc<Consensus<S>>,
+    gate: Arc<Gate>,
     waiting: Mutex<VecDeque<Waiting>>,
     next_id: AtomicU64,
 }
@@ -47,7 +51,7 @@ pub(super) struct Writer<S: State> {
 struct Waiting {
     id: u64,
     term: u64,
-    place: Box<dyn FnOnce() -> Bytes + Send>,
+    place: Place,
     outcome: oneshot::Sender<Outcome>,
 }
 
@@ -69,8 +73,8 @@ enum Holder {
 }
 
 impl<S: State> Writer<S> {
-    pub(super) fn new(raft: Raft<S>) -> Arc<Writer<S>> {
-        Arc::new(Writer { raft, waiting: Mutex::default(), next_id: AtomicU64::new(0) })
+    pub(super) fn new(consensus: Arc<Consensus<S>>, gate: Arc<Gate>) -> Arc<Writer<S>> {
+        Arc::new(Writer { consensus, gate, waiting: Mutex::default(), next_id: AtomicU64::new(0) })
     }
 
     /// Puts a command after those before it, but only in this term. `place` gives its bytes when its entry is formed.
@@ -79,25 +83,59 @@ impl<S: State> Writer<S> {
         term: u64,
         place: impl FnOnce() -> Bytes + Send + 'static,
     ) -> Result<Writing<S>, WriteError> {
-        let (id, deadline) = (self.next_id.fetch_add(1, Ordering::Relaxed), deadline_after(QUORUM_TIME));
+        let deadline = deadline_after(QUORUM_TIME);
+        let written = match self.consensus.append_solo(term, place) {
+            Ok(written) => written,
+            // Its state is large, and every caller would carry room for it.
+            Err(place) => Box::pin(self.issue(term, deadline, Box::new(place))).await?,
+        };
+        Ok(Writing { writer: Arc::clone(self), written, term, deadline, copies: 0 })
+    }
+
+    async fn issue(
+        self: &Arc<Self>,
+        term: u64,
+        deadline: Instant,
+        place: Place,
+    ) -> Result<oneshot::Receiver<Outcome>, WriteError> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (outcome, written) = oneshot::channel();
-        lock(&self.waiting).push_back(Waiting { id, term, place: Box::new(place), outcome });
+        lock(&self.waiting).push_back(Waiting { id, term, place, outcome });
         let ticket =
             Ticket { writer: Arc::clone(self), id, term, deadline, holder: Mutex::new(Holder::Nobody) };
         Arc::new(ticket).propose().await?;
-        Ok(Writing { raft: self.raft.clone(), written, term, deadline, copies: 0 })
+        Ok(written)
+    }
+
+    fn is_heard(&self) -> bool {
+        self.gate.liveness.is_heard_within(&self.consensus.metrics().borrow_watched(), HEARD_WITHIN)
+    }
+
+    /// Whether it leads in this term, and most followers are late. Their entries would stay in doubt.
+    fn is_left_alone(&self, term: u64) -> bool {
+        if lock(&self.gate.liveness.notes).is_followed {
+            return false;
+        }
+        let metrics = self.consensus.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.running_state.is_ok() && leads_in(&metrics, term) && !self.gate.liveness.has_lease(&metrics)
     }
 
     /// Writes a command that has its final bytes, if this node leads.
     pub(super) async fn write(self: &Arc<Self>, command: Bytes) -> Result<Written, WriteError> {
-        self.begin(leading_term(&self.raft)?, move || command).await?.written().await
+        self.begin(self.consensus.leading_term()?, move || command).await?.written().await
     }
 }
 
 impl<S: State> Ticket<S> {
     async fn propose(self: Arc<Self>) -> Result<(), WriteError> {
+        if self.writer.is_left_alone(self.term) {
+            self.end(Err(ForwardToLeader::empty().with_reason(ForwardReason::LeaseExpired).into()));
+            return Ok(());
+        }
         let (placing, ending) = (Arc::clone(&self), Arc::clone(&self));
-        let write = self.writer.raft.write(Command::Proposed(Arc::new(move || placing.place())));
+        let raft = self.writer.consensus.raft().await.map_err(|fatal| WriteError::stopped(&fatal))?;
+        let write = raft.write(Command::Proposed(Arc::new(move || placing.place())));
         let write = write.with_leader(self.term).responder(Callback(Box::new(|outcome| ending.end(outcome))));
         write.await.map_err(|fatal| WriteError::stopped(&fatal))
     }
@@ -120,17 +158,14 @@ impl<S: State> Ticket<S> {
         }
     }
 
-    /// Waits until openraft has a final answer: the followers are back, another node leads, or the time is over.
+    /// Waits until there is a final answer: the followers are back, another node leads, or the time is over.
     fn propose_again(self: Arc<Self>) -> BoxFuture<'static, ()> {
         async move {
+            let begun = Instant::now();
             sleep(PROPOSE_AGAIN_AFTER).await;
-            let raft = &self.writer.raft;
-            let lease = Duration::from_millis(raft.config().election_timeout_max);
-            let is_decided = |metrics: &RaftMetrics<Types>| {
-                !leads_in(metrics, self.term) || is_heard_within(metrics, lease)
-            };
-            let _late =
-                timeout_at(self.deadline, raft.wait(None).metrics(is_decided, "followers answer")).await;
+            while self.writer.is_left_alone(self.term) && Instant::now() < self.deadline {
+                sleep(LOOK_EVERY.min(PROPOSE_AGAIN_AFTER + begun.elapsed() / 8)).await;
+            }
             let _stopped = self.propose().await;
         }
         .boxed()
@@ -164,7 +199,7 @@ fn leads_in(metrics: &RaftMetrics<Types>, term: u64) -> bool {
 
 /// A command on its way. It was put in after those before it.
 pub struct Writing<S: State> {
-    raft: Raft<S>,
+    writer: Arc<Writer<S>>,
     written: oneshot::Receiver<Outcome>,
     term: u64,
     deadline: Instant,
@@ -192,12 +227,14 @@ impl<S: State> Writing<S> {
         if self.copies <= 1 {
             return Ok(written);
         }
+        let raft =
+            Box::pin(self.writer.consensus.raft()).await.map_err(|fatal| WriteError::stopped(&fatal))?;
         let has_copies = |metrics: &RaftMetrics<Types>| {
             let matched = metrics.replication.iter().flatten().filter_map(|(_, matched)| *matched);
             matched.filter(|matched| matched.index >= written.index).count() >= self.copies
         };
         let is_decided = |metrics: &RaftMetrics<Types>| has_copies(metrics) || !leads_in(metrics, self.term);
-        match timeout_at(self.deadline, Box::pin(self.raft.wait(None).metrics(is_decided, "members have it")))
+        match timeout_at(self.deadline, Box::pin(raft.wait(None).metrics(is_decided, "members have it")))
             .await
         {
             Ok(Ok(metrics)) if has_copies(&metrics) => Ok(written),
@@ -209,7 +246,7 @@ impl<S: State> Writing<S> {
         let written = loop {
             match timeout_at(self.deadline.max(Instant::now()) + LOOK_EVERY, &mut self.written).await {
                 // The others may have another leader by now.
-                Err(_) if !is_heard(&self.raft) => return Err(WriteError::Unknown),
+                Err(_) if !self.writer.is_heard() => return Err(WriteError::Unknown),
                 Err(_) => {}
                 Ok(written) => break written,
             }
@@ -220,8 +257,8 @@ impl<S: State> Writing<S> {
                 Err(WriteError::NotLeader { leader: forward.leader_id })
             }
             Ok(Err(_)) => Err(WriteError::Unknown),
-            // openraft has dropped the responder, since it has stopped.
-            Err(_) => Err(match &self.raft.metrics().borrow_watched().running_state {
+            // The responder was dropped, since the log has stopped.
+            Err(_) => Err(match &self.writer.consensus.metrics().borrow_watched().running_state {
                 Err(fatal) => WriteError::stopped(fatal),
                 Ok(()) => WriteError::Stopped("it is closing".to_string()),
             }),

@@ -1,12 +1,13 @@
 //! What all doors get from the listener.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use proglog_node::access::Caller;
 use proglog_node::node::Node;
 use tokio::sync::watch;
 
 use super::budget::Budget;
+use super::session::Session;
 use crate::observers::LogEventPublisher;
 
 /// What the functions for requests need.
@@ -23,6 +24,8 @@ pub(super) struct Context {
     pub(super) creates_topics: bool,
     /// Says when the server stops.
     pub(super) stop: watch::Receiver<bool>,
+    /// What the fetches of a Kafka connection have left.
+    pub(super) session: Arc<Mutex<Session>>,
 }
 
 /// Returns when the server stops.

@@ -132,6 +132,7 @@ impl Server {
             tls = Some((certificates, handshakes));
         }
         let context = Context {
+            session: Arc::default(),
             observers: options.observers.unwrap_or_else(|| LogEventPublisher::new(Arc::clone(&node))),
             node,
             budget: Budget::new(options.memory_bytes),
@@ -324,7 +325,7 @@ async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, socket: std::net::TcpStream, 
     if first.is_ascii_alphabetic() {
         Box::pin(serve_http(&doors, &seat, ToldAddress::of(&address), stream, caller)).await;
     } else if doors.context.node.authorizer().knows_rules(&caller).await {
-        let context = Context { caller, address, ..doors.context.clone() };
+        let context = Context { caller, address, session: Arc::default(), ..doors.context.clone() };
         tokio::select! {
             served = Box::pin(connection::serve(context, &seat, stream)) => {
                 if let Err(ended) = served {

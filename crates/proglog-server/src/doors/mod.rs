@@ -18,6 +18,7 @@ mod listener;
 mod lobby;
 mod metrics;
 mod receive;
+mod session;
 mod signers;
 
 pub use listener::{OtherDoors, Server, ServerOptions};

@@ -18,7 +18,7 @@ use proglog_node::api::{
 };
 use proglog_node::meta::MetaCommand;
 use proglog_node::node::{
-    META_VOTERS, files_of, leave_old_cluster, missing_logs, open_repaired, open_stopped,
+    META_VOTERS, files_of, leave_old_cluster, missing_logs, open_repaired, open_stopped, replay_journal,
 };
 use proglog_partition::partition::last_batch;
 use proglog_replication::raft::LAG_MAX;
@@ -535,6 +535,8 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
         lsfs_terminal::node::refuse_root_in(dir)?;
         // First: if this is interrupted, the others must not meet a node that has gone on alone.
         leave_old_cluster(&env, dir)?;
+    } else {
+        replay_journal(&env, dir)?;
     }
     // The log of the cluster goes on with this: its end may be lost.
     let mut next = Some(MetaCommand::SkipNumbers.encode());

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use lsfs::Env;
 use lsfs_terminal::exit::DamageFound;
 use lsfs_terminal::output;
-use proglog_node::node::{files_of, open_stopped};
+use proglog_node::node::{files_of, open_stopped, replay_journal};
 
 use super::exit::WrongUsage;
 use super::topic::in_line;
@@ -29,6 +29,7 @@ pub(super) fn run(args: &FsckArgs) -> anyhow::Result<()> {
     let Some(identity) = files.identity else {
         return Err(WrongUsage(format!("{} is not the directory of a node", dir.display())).into());
     };
+    replay_journal(&env, dir)?;
     let mut text = format!("node {} of cluster {}\n", in_line(&identity.name), identity.cluster_id);
     let mut damaged = 0;
     for part in &files.logs {

@@ -220,6 +220,8 @@ const BACKLOG: i32 = 4096;
 /// How often freed memory goes back to the system. What is needed again is slower at first. The allocator uses its holes in
 /// turn, so within half a minute a light load makes all of them resident.
 const TIDY_EVERY: Duration = Duration::from_secs(2);
+/// Requests wait meanwhile, for longer with a large heap. So the pause grows by this many times as long.
+const TIDY_REST: u32 = 300;
 
 /// Runs a server until somebody stops it. The settings are those of [`ServeArgs::with_file`].
 pub(super) fn run(
@@ -417,9 +419,10 @@ fn watch(
         // Readers of large batches leave holes, and much grows within seconds.
         let has_grown = lsfs::io::resident_bytes().is_some_and(|bytes| bytes > least_bytes + memory_bytes);
         if tidied_at.elapsed() > TIDY_EVERY || has_grown {
+            let begun = Instant::now();
             lsfs::io::return_freed_memory();
             least_bytes = lsfs::io::resident_bytes().unwrap_or(0);
-            tidied_at = Instant::now();
+            tidied_at = Instant::now() + (begun.elapsed() * TIDY_REST).min(10 * TIDY_EVERY);
         }
     }
     Ok(None)

@@ -1,6 +1,7 @@
 //! What a node says of itself and of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::Admin;
 use crate::api::NodeInfo;
@@ -66,7 +67,7 @@ impl Admin {
     }
 
     /// What this node says to others.
-    fn greeting(&self) -> Greeting {
+    pub(super) fn greeting(&self) -> Greeting {
         let here = self.membership.identity.id;
         let (all, changes) = self.meta.read(|state| {
             let all: BTreeSet<u64> = state.nodes().keys().copied().collect();
@@ -111,7 +112,8 @@ impl Admin {
     }
 
     /// Greets the other nodes once. `join` are addresses where some of them may be.
-    pub(crate) async fn greet_all(&self, join: &[String]) {
-        self.membership.greet_with(|| self.greeting(), join).await;
+    pub(crate) async fn greet_all(self: &Arc<Self>, join: &[String]) {
+        let admin = Arc::clone(self);
+        self.membership.greet_with(move || admin.greeting(), join).await;
     }
 }

@@ -143,7 +143,8 @@ impl Admin {
                 .transpose()?;
         }
         self.clear_losses_here().await?;
-        self.greet_all(&[]).await;
+        let greeting = self.greeting();
+        self.membership.greet_with(|| greeting, &[]).await;
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use proglog_replication::cluster::{Lane, Link, LinkError};
+use proglog_wire::threads::blocking;
 use tokio::time::timeout;
 
 use super::Membership;
@@ -51,15 +52,24 @@ impl Membership {
     }
 
     /// Says this to the other nodes, and hears their answers.
-    pub(crate) async fn greet_with(&self, greeting: impl FnOnce() -> Greeting, join: &[String]) {
+    pub(crate) async fn greet_with(
+        &self,
+        greeting: impl FnOnce() -> Greeting + Send + 'static,
+        join: &[String],
+    ) {
         let Some(peers) = &self.peers else { return };
-        let greeting = serde_json::to_vec(&greeting()).expect("it has only text and numbers");
         let contacts = peers.contacts();
         let known = contacts.keys().filter(|id| **id != self.identity.id);
         let mut links: Vec<Arc<Link>> = known.filter_map(|id| peers.link(*id, Lane::Votes)).collect();
         // Those that are known are greeted already.
         let strangers = join.iter().filter(|address| contacts.values().all(|known| known.nodes != **address));
         links.extend(strangers.map(|address| Arc::new(peers.link_at(address.clone(), 0, Lane::Votes))));
+        if links.is_empty() {
+            return;
+        }
+        // It looks at every partition, and requests should not wait for that.
+        let greeting =
+            blocking(move || serde_json::to_vec(&greeting())).await.expect("it has only text and numbers");
         let greetings = links.iter().map(|link| timeout(GREET_EVERY, self.greet(link, &greeting)));
         // Those that do not answer are greeted again.
         for greeted in join_all(greetings).await {

@@ -12,8 +12,8 @@ use proglog_partition::tier::OnlyStored;
 use proglog_replication::raft::{CHECKPOINT_DIR, LOSSES_DIR, PROMISES_DIR, SAVED_DIR, promised_groups};
 
 use crate::node::layout::{
-    CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR, partition_of,
-    place_of_dir,
+    CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, JOURNAL_DIR, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR,
+    partition_of, place_of_dir,
 };
 use crate::node::membership::identity::{Identity, expect_new};
 
@@ -61,8 +61,8 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     }
     let of_groups = groups.iter().flat_map(|group| [group.clone(), group.join(CHECKPOINT_DIR)]);
     let contacts = Some(dir.join(CONTACTS_DIR)).filter(|contacts| env.disk.exists(contacts));
-    let history =
-        Some(dir.join(HISTORY_DIR)).filter(|history| RecordStream::is_in(env, history).unwrap_or(false));
+    let streams = [dir.join(HISTORY_DIR), dir.join(JOURNAL_DIR)].into_iter();
+    let streams = streams.filter(|stream| RecordStream::is_in(env, stream).unwrap_or(false));
     let observers = dir.join(OBSERVERS_DIR);
     let mut names = if env.disk.exists(&observers) { env.disk.list_dirs(&observers)? } else { Vec::new() };
     names.sort_unstable();
@@ -73,7 +73,7 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     let parts = std::iter::once(dir.join(NODE_DIR))
         .chain(contacts)
         .chain(notes)
-        .chain(history)
+        .chain(streams)
         .chain(observers)
         .chain(of_groups)
         .collect();

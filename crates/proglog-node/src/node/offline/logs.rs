@@ -2,15 +2,24 @@
 
 use std::path::Path;
 
-use lsfs::Env;
+use lsfs::{Env, Journal, JournalOptions};
 use lsfs_raft::{LogOptions, RaftLog};
 use proglog_partition::partition::PartitionState;
 use proglog_replication::raft::{GroupError, drop_promises};
 
 use super::files::{files_of, missing_logs};
-use crate::node::layout::{group_of, place_of_dir};
+use crate::node::layout::{JOURNAL_DIR, group_of, place_of_dir};
 use crate::node::membership::identity::{IdentityFile, new_cluster_id};
 use crate::node::options::NodeError;
+
+/// Gives the partitions of a stopped node what only its journal has. This comes before any of them is opened or repaired.
+pub fn replay_journal(env: &Env, node_dir: &Path) -> lsfs::Result<()> {
+    let dir = node_dir.join(JOURNAL_DIR);
+    if !env.disk.exists(&dir) {
+        return Ok(());
+    }
+    Journal::open(env.clone(), dir, JournalOptions::default())?.close()
+}
 
 /// Opens a log of a stopped node as it is.
 pub fn open_stopped(env: &Env, dir: &Path) -> lsfs_raft::Result<RaftLog> {
@@ -34,6 +43,7 @@ pub fn open_repaired(env: &Env, dir: &Path) -> lsfs_raft::Result<RaftLog> {
 pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
     let (file, saved) = IdentityFile::open(env, dir, None)?;
     if let Some(mut identity) = saved {
+        replay_journal(env, dir)?;
         identity.former_ids.push(std::mem::replace(&mut identity.cluster_id, new_cluster_id(env)));
         file.save(&identity)?;
         let failed = |source| NodeError::Io { dir: dir.to_path_buf(), source };

@@ -1,11 +1,12 @@
 //! Appends batches by the settings of their topics.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use proglog_partition::partition::{Partition, ProduceError, Producing, take_in};
 use proglog_replication::raft::{LAG_MAX, WriteError};
-use proglog_wire::batch::{BadRecord, BatchFault, RecordFault, Rejected};
+use proglog_wire::batch::{BadRecord, BatchFault, Intake, RecordFault, Rejected};
 use tokio::time::{Instant, sleep};
 
 use super::Replicas;
@@ -104,6 +105,76 @@ impl NotAppended {
     }
 }
 
+/// Appends the batches that a request has for one topic. It reads the topic's settings once.
+pub struct Appender<'a> {
+    replicas: &'a Replicas,
+    topic: &'a str,
+    wants_min_insync: bool,
+    rules: Option<Rules>,
+}
+
+#[derive(Clone)]
+struct Rules {
+    id: u32,
+    partitions: u32,
+    limit: usize,
+    intake: Intake,
+    min_insync: usize,
+}
+
+impl Appender<'_> {
+    /// Appends a batch to a partition, after those that came before.
+    pub async fn append(
+        &mut self,
+        number: i32,
+        batch: BytesMut,
+    ) -> Result<(Arc<Partition>, Producing), NotAppended> {
+        let (replicas, Rules { id, limit, intake, min_insync, .. }) = (self.replicas, self.rules(number)?);
+        let fitting = |batch: BytesMut| match batch.len() {
+            found if found > limit => Err(AppendFault::TooLarge { found, limit }),
+            _ => Ok(batch),
+        };
+        // With the topic's compression it may be larger.
+        let batch = fitting(take_in(fitting(batch)?, intake).await.map_err(NotAppended::Rejected)?)?;
+        let (partition, mut needed) = (replicas.partition_here(id, number as u32).await?, 0);
+        if self.wants_min_insync && min_insync > 1 {
+            // As in Kafka, no more are needed than there are.
+            let (copies, _) = replicas
+                .find(self.topic, number, |topic| min_insync.min(topic.replicas[number as usize].len()))?;
+            if copies > partition.group().majority() {
+                needed = copies;
+                replicas.wait_for_replicas(&partition, needed).await?;
+            }
+        }
+        if !replicas.room.take(batch.len(), || replicas.partitions.count()) {
+            return Err(AppendFault::DiskFull.into());
+        }
+        let producing = partition.put_taken(batch, needed).await?;
+        Ok((partition, producing))
+    }
+
+    fn rules(&mut self, number: i32) -> Result<Rules, PartitionFault> {
+        let now_ms = now_ms(&self.replicas.env);
+        let read = |Topic { id, partitions, settings, .. }: &Topic| Rules {
+            id: *id,
+            partitions: *partitions,
+            limit: settings.max_message_bytes(),
+            intake: settings.intake(now_ms),
+            min_insync: settings.min_insync_replicas(),
+        };
+        // A batch before this one may have waited for long.
+        let rules = match self
+            .rules
+            .take()
+            .filter(|rules| (number as u32) < rules.partitions && rules.intake.now_ms == now_ms)
+        {
+            Some(rules) => rules,
+            None => self.replicas.find(self.topic, number, read)?.0,
+        };
+        Ok(self.rules.insert(rules).clone())
+    }
+}
+
 impl Replicas {
     /// Appends a batch to a partition, after those that came before.
     pub(crate) async fn append(
@@ -112,41 +183,12 @@ impl Replicas {
         partition: i32,
         batch: BytesMut,
     ) -> Result<Producing, AppendFault> {
-        self.append_for(topic, partition, batch, true).await.map_err(NotAppended::into_fault)
+        Ok(self.appender(topic, true).append(partition, batch).await.map_err(NotAppended::into_fault)?.1)
     }
 
-    /// The same for a producer that may do without `min.insync.replicas`. A majority has the batch in any case.
-    pub async fn append_for(
-        &self,
-        topic: &str,
-        partition: i32,
-        batch: BytesMut,
-        wants_min_insync: bool,
-    ) -> Result<Producing, NotAppended> {
-        let now_ms = now_ms(&self.env);
-        let look = |topic: &Topic| {
-            let settings = &topic.settings;
-            // As in Kafka, no more are needed than there are.
-            let copies = settings.min_insync_replicas().min(topic.replicas[partition as usize].len());
-            (topic.id, settings.max_message_bytes(), settings.intake(now_ms), copies)
-        };
-        let ((id, limit, intake, copies), number) = self.find(topic, partition, look)?;
-        let fitting = |batch: BytesMut| match batch.len() {
-            found if found > limit => Err(AppendFault::TooLarge { found, limit }),
-            _ => Ok(batch),
-        };
-        // With the topic's compression it may be larger.
-        let batch = fitting(take_in(fitting(batch)?, intake).await.map_err(NotAppended::Rejected)?)?;
-        let partition = self.partition_here(id, number).await?;
-        let group = partition.group();
-        let needed = if wants_min_insync && copies > 1 && copies > group.majority() { copies } else { 0 };
-        if needed > 0 {
-            self.wait_for_replicas(&partition, needed).await?;
-        }
-        if !self.room.take(batch.len(), || self.partitions.count()) {
-            return Err(AppendFault::DiskFull.into());
-        }
-        Ok(partition.put_taken(batch, needed).await?)
+    /// A producer may do without `min.insync.replicas`. A majority has its batches in any case.
+    pub fn appender<'a>(&'a self, topic: &'a str, wants_min_insync: bool) -> Appender<'a> {
+        Appender { replicas: self, topic, wants_min_insync, rules: None }
     }
 
     async fn wait_for_replicas(&self, partition: &Partition, needed: usize) -> Result<(), NotAppended> {

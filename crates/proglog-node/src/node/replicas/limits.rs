@@ -2,8 +2,16 @@
 
 use super::Replicas;
 
-/// Files that a partition has open.
-const FILES_OF_A_PARTITION: usize = 16;
+/// Files for so many partitions. Each keeps one open, and needs more only while it changes its state, is read from an old segment,
+/// or takes large batches. With few partitions, all may do so at once.
+fn files_of(partitions: usize) -> usize {
+    (partitions * FILES_OF_A_BUSY_ONE).min(partitions * 3 / 2 + FILES_OF_BUSY_ONES)
+}
+
+const FILES_OF_A_BUSY_ONE: usize = 16;
+const FILES_OF_BUSY_ONES: usize = 1024;
+/// A partition has five mappings, for its locks and shared pages, and Linux allows a process 65,530.
+const MAPPED_PARTITIONS_MAX: usize = 10_500;
 /// Connections that a node takes in any case.
 const CONNECTIONS_MIN: usize = 16;
 /// Files that a node has open without any topic, with those connections.
@@ -24,13 +32,14 @@ impl Replicas {
     /// few.
     pub(crate) fn partitions_max(&self) -> usize {
         let of_partitions = |files: usize| files.saturating_sub(OWN_FILES.max(files / 8));
-        files_max().map_or(usize::MAX, |files| of_partitions(files) / FILES_OF_A_PARTITION)
+        let files = files_max().map_or(usize::MAX, of_partitions);
+        (0..=MAPPED_PARTITIONS_MAX).rfind(|partitions| files_of(*partitions) <= files).unwrap_or(0)
     }
 
     /// How many connections the node can have: half of the files that its partitions leave. There are always some, so that topics can
     /// be deleted.
     pub fn connections_max(&self) -> usize {
-        let of_partitions = self.partitions.count() * FILES_OF_A_PARTITION;
+        let of_partitions = files_of(self.partitions.count());
         let most = files_max().map_or(usize::MAX, |files| files.saturating_sub(of_partitions) / 2);
         most.max(CONNECTIONS_MIN)
     }

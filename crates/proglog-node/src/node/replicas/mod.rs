@@ -9,6 +9,7 @@ mod retention;
 pub(super) mod room;
 pub(super) mod scrub;
 mod stalls;
+pub(super) mod storage;
 mod store;
 
 use std::path::PathBuf;
@@ -180,10 +181,10 @@ impl Replicas {
         number: u32,
     ) -> Result<Arc<Partition>, PartitionFault> {
         // A copy that is not needed any more hears of nothing new.
-        let leads = || self.partition_of(topic, number).is_ok_and(|here| here.group().leading_term().is_ok());
-        match leads() || self.should_have(topic, number) {
-            true => self.partitions.get(topic, number).await,
-            false => Err(PartitionFault::Elsewhere),
+        match self.partition_of(topic, number) {
+            Ok(here) if here.group().leading_term().is_ok() => Ok(here),
+            _ if self.should_have(topic, number) => self.partitions.get(topic, number).await,
+            _ => Err(PartitionFault::Elsewhere),
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lsfs::io::OpenMode;
-use lsfs::{Env, StreamOptions};
+use lsfs::{Env, SpacePolicy, StreamOptions};
 use proglog_partition::partition::Partition;
 use proglog_partition::tier::Tier;
 use proglog_replication::cluster::Peers;
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::fault::PartitionFault;
 use super::scrub::mend;
+use super::storage::Storage;
 use crate::meta::{MetaState, Topic};
 use crate::node::layout::{DELETED_FILE, NODE_DIR, group_of, topic_dir};
 
@@ -29,8 +30,9 @@ const HELP_TIME: Duration = Duration::from_secs(5);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// A request waits this long for a partition that is being opened.
 const OPENING_WAIT: Duration = Duration::from_secs(10);
-/// Memory for the newest entries of a partition: there can be thousands of them.
-const CACHE_BYTES: usize = 512 << 10;
+/// Memory for the newest entries of all partitions, and the most that one gets of it. The page cache has those before.
+const CACHE_BYTES: usize = 32 << 20;
+const CACHE_SHARE_MAX: usize = 1 << 20;
 
 type Opened = Option<Result<Arc<Partition>, Arc<GroupError>>>;
 
@@ -48,7 +50,7 @@ impl Slot {
 
 /// The partitions of this node, by topic id and number.
 pub(crate) struct Partitions {
-    env: Env,
+    pub(crate) storage: Storage,
     dir: PathBuf,
     node_id: u64,
     /// The way to the other nodes, and from them. `None` for a node that is never in a cluster.
@@ -58,6 +60,8 @@ pub(crate) struct Partitions {
     tier: Option<Arc<Tier>>,
     slots: Mutex<BTreeMap<(u32, u32), Slot>>,
     turns: Arc<Semaphore>,
+    /// What each partition gets of [`CACHE_BYTES`].
+    cache_share: Arc<Mutex<usize>>,
     /// Why partitions could not be opened the last time. They are tried again and again, and each reason is logged once.
     logged: Arc<Mutex<BTreeMap<(u32, u32), String>>>,
     /// Changes when there are other slots. `false` once the node stops.
@@ -66,7 +70,7 @@ pub(crate) struct Partitions {
 
 impl Partitions {
     pub(crate) fn new(
-        env: Env,
+        storage: Storage,
         dir: PathBuf,
         node_id: u64,
         cluster: Option<(Arc<Peers>, Arc<LocalGroups>)>,
@@ -75,7 +79,7 @@ impl Partitions {
         tier: Option<Arc<Tier>>,
     ) -> Partitions {
         Partitions {
-            env,
+            storage,
             dir,
             node_id,
             cluster,
@@ -84,6 +88,7 @@ impl Partitions {
             tier,
             slots: Mutex::default(),
             turns: Arc::new(Semaphore::new(AT_ONCE)),
+            cache_share: Arc::default(),
             logged: Arc::default(),
             is_running: watch::Sender::new(true),
         }
@@ -112,7 +117,7 @@ impl Partitions {
         });
         lock(&self.logged).retain(|(id, _), _| ids.contains(id));
         for (dir, partitions) in gone {
-            tokio::spawn(remove_topic(self.env.clone(), dir, partitions));
+            tokio::spawn(remove_topic(self.storage.env.clone(), dir, partitions));
         }
         for (name, topic) in topics {
             let topic_dir = topic_dir(&self.dir, &name, topic.id);
@@ -122,11 +127,18 @@ impl Partitions {
                 }
                 // What lies here counts until the others do without it.
                 let is_here = is_present && nodes.contains(&self.node_id)
-                    || self.env.disk.exists(&topic_dir.join(number.to_string()));
+                    || self.storage.env.disk.exists(&topic_dir.join(number.to_string()));
                 if is_here {
                     slots.insert((topic.id, number), self.open(&topic_dir, &name, &topic, number));
                 }
             }
+        }
+        let share = CACHE_SHARE_MAX.min(CACHE_BYTES / slots.len().max(1));
+        if std::mem::replace(&mut *lock(&self.cache_share), share) != share {
+            slots
+                .values()
+                .filter_map(Slot::open)
+                .for_each(|partition| partition.group().set_cache_bytes(share));
         }
         drop(slots);
         self.is_running.send_modify(|_| {});
@@ -154,7 +166,7 @@ impl Partitions {
     pub(crate) async fn remove_copy(&self, place: (u32, u32)) {
         let found = self.slots().get(&place).map(|slot| (slot.topic_dir.clone(), slot.opened.clone()));
         let Some((topic_dir, opened)) = found else { return };
-        remove_files(self.env.clone(), topic_dir.join(place.1.to_string()), vec![opened]).await;
+        remove_files(self.storage.env.clone(), topic_dir.join(place.1.to_string()), vec![opened]).await;
         if let Some((_, groups)) = self.cluster.clone() {
             blocking(move || groups.forget(|group| group == group_of(place))).await;
         }
@@ -183,11 +195,13 @@ impl Partitions {
         let (dir, turns) = (topic_dir.join(number.to_string()), Arc::clone(&self.turns));
         let stream = StreamOptions {
             segment_bytes: topic.settings.segment_bytes(),
-            cache_bytes: CACHE_BYTES,
+            cache_bytes: 0,
+            // Small writes are synced in the journal, so zeros would gain nothing.
+            space: SpacePolicy::Allocate,
             ..StreamOptions::default()
         };
         let metrics = Arc::clone(&self.metrics);
-        let options = GroupOptions { env: self.env.clone(), node_id: self.node_id, stream, metrics };
+        let options = GroupOptions { env: self.storage.lean.clone(), node_id: self.node_id, stream, metrics };
         let replication = self.cluster.as_ref().map(|(peers, local_groups)| {
             let nodes = topic.replicas[number as usize].clone();
             let has_others = nodes.iter().any(|node| *node != self.node_id);
@@ -204,6 +218,7 @@ impl Partitions {
         let (is_running, identity_dir) = (self.is_running.subscribe(), self.dir.with_file_name(NODE_DIR));
         let folder = self.tier.as_ref().map(|tier| tier.folder(name, topic.id, number));
         let (logged, place) = (Arc::clone(&self.logged), (topic.id, number));
+        let (storage, cache_share) = (self.storage.clone(), Arc::clone(&self.cache_share));
         self.threads.next().spawn(async move {
             let begun = Instant::now();
             let opened = loop {
@@ -212,11 +227,11 @@ impl Partitions {
                     return;
                 }
                 // Else a new log would be made where the node's directory was, and be missing where it is.
-                if !options.env.disk.exists(&identity_dir) {
+                if !storage.env.disk.exists(&identity_dir) {
                     let source = std::io::Error::other("the directory of the node was moved or removed");
                     break Err(GroupError::State { dir: dir.clone(), source });
                 }
-                match Partition::open(&dir, options.clone(), replication.clone()).await {
+                match storage.open_partition(&dir, options.clone(), replication.clone()).await {
                     // There may be a leader in a moment, who can help.
                     Err(GroupError::Repair(_)) if begun.elapsed() < HELP_TIME => {
                         drop(turn);
@@ -230,6 +245,8 @@ impl Partitions {
                 Err(error) if lock(&logged).insert(place, error.clone()).as_ref() == Some(&error) => {}
                 Err(error) => tracing::error!(dir = %dir.display(), %error, "a partition cannot be used"),
             }
+            let share = lock(&cache_share);
+            let opened = opened.inspect(|partition| partition.group().set_cache_bytes(*share));
             sender.send_replace(Some(
                 opened.map(|partition| Arc::new(partition.with_folder(folder))).map_err(Arc::new),
             ));
@@ -280,7 +297,7 @@ impl Partitions {
     /// Removes what is left of topics that were deleted just before the node stopped. Directories that the meta log does not
     /// know are left alone.
     pub(crate) fn remove_deleted(&self, state: &MetaState) {
-        let Ok(names) = self.env.disk.list_dirs(&self.dir) else { return };
+        let Ok(names) = self.storage.env.disk.list_dirs(&self.dir) else { return };
         for name in names {
             let id = name.rsplit_once('-').and_then(|(_, id)| id.parse::<u32>().ok());
             let dir = self.dir.join(&name);
@@ -288,14 +305,14 @@ impl Partitions {
                 // A meta log from a backup may bring a marked topic back.
                 Some(id) if state.topics().any(|(_, topic)| topic.id == id) => {
                     let mark = dir.join(DELETED_FILE);
-                    if self.env.disk.exists(&mark)
-                        && let Err(error) = self.env.disk.remove(&mark)
+                    if self.storage.env.disk.exists(&mark)
+                        && let Err(error) = self.storage.env.disk.remove(&mark)
                     {
                         tracing::warn!(file = %mark.display(), %error, "verify skips this topic until the file is removed");
                     }
                 }
                 Some(id) if state.has_deleted(id) => {
-                    tokio::spawn(remove_topic(self.env.clone(), dir, Vec::new()));
+                    tokio::spawn(remove_topic(self.storage.env.clone(), dir, Vec::new()));
                 }
                 _ => tracing::warn!(dir = %dir.display(), "no topic has this directory; it is left alone"),
             }
@@ -324,7 +341,7 @@ impl Partitions {
             let stopped = stopped.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
             result = result.and(stopped);
         }
-        result
+        result.and(self.storage.close().await)
     }
 }
 

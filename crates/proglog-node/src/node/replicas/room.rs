@@ -14,7 +14,7 @@ const FREE_MIN: u64 = 48 << 20;
 /// And as much more for each partition: all of them may need a new segment at the same time.
 const FREE_MIN_OF_PARTITION: u64 = 1 << 20;
 /// What a partition takes when it is made.
-const PARTITION_BYTES: u64 = 2 << 20;
+const PARTITION_BYTES: u64 = 1 << 20;
 /// The size of the file that holds space. With half as much left on the disk, it is given up.
 const HELD_BYTES: u64 = 16 << 20;
 /// Others use the disk, too, so it is asked again after this time.

@@ -99,6 +99,7 @@ fn anywhere(replicas: &Replicas, partitions: &[((u32, u32), Arc<Partition>)]) ->
 fn read_on(log: &RaftLog, from: u64, most: u64) -> (Option<u64>, u64) {
     let first = log.first_index().ok().flatten().unwrap_or_default();
     let Ok(mut entries) = log.entries(from.max(first)..).map(Entries::skip_gaps) else { return (None, 0) };
+    log.drop_cached(from.max(first), most);
     let mut bytes = 0;
     while bytes < most {
         match entries.lend_next(|entry| entry.command.len() as u64) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use proglog_wire::threads::blocking;
 use tokio::time::sleep;
 
 use crate::api::Health;
@@ -12,7 +13,9 @@ use crate::node::admin::health::LOOK_EVERY;
 pub(super) async fn keep_watching(admin: Arc<Admin>) {
     let mut said = Health::default();
     loop {
-        let mut health = admin.health_now();
+        // It looks at every partition, and requests should not wait for that.
+        let looking = Arc::clone(&admin);
+        let mut health = blocking(move || looking.health_now()).await;
         if admin.health.has_just_begun() {
             health.down.clear();
             // The names of topics may be unknown yet.

@@ -93,6 +93,8 @@ impl Leader {
             for (number, nodes) in (0u32..).zip(&topic.replicas) {
                 let Ok(partition) = self.replicas.partitions.opened(topic.id, number) else { continue };
                 let group = partition.group();
+                // Requests get their turns meanwhile.
+                tokio::task::coop::consume_budget().await;
                 if group.leading_term().is_err() {
                     // One of them, so that the votes are not split.
                     let stands = nodes.iter().find(|node| self.membership.is_alive(**node))

@@ -69,6 +69,9 @@ pub(super) fn start(
         tasks.spawn_on(tiering::keep_tiering(tiering, tier.clone()), tier.options().writing.threads.next());
     }
     if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
+        if let Some(peers) = &membership.peers {
+            tasks.spawn(local_groups.pings.clone().keep_sending(peers.clone()));
+        }
         tasks.spawn(promises::keep_saving(meta.clone(), local_groups.clone()));
         tasks.spawn(disk::watch_writes(replicas.clone(), dir.clone(), local_groups.clone()));
         tasks.spawn(alarms::look_out(membership.clone(), admin.clone(), meta.clone(), remove_after));

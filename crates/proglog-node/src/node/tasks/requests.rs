@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use proglog_replication::cluster::{Answers, Frame, Hello, Reply, serve};
 use proglog_replication::raft::{LocalGroups, Session};
 use proglog_wire::socket::BoxStream;
+use proglog_wire::threads::blocking;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -140,7 +141,14 @@ impl Requests {
         let (kind, group, body) = (question.kind, question.group, question.into_body());
         match kind {
             JOIN => json(&self.admin.take_in(serde_json::from_slice(&body).ok()?).await?),
-            GREET => json(&self.admin.greeted(serde_json::from_slice(&body).ok()?)),
+            GREET => {
+                let admin = Arc::clone(&self.admin);
+                json(
+                    &blocking(move || serde_json::from_slice(&body).map(|greeting| admin.greeted(greeting)))
+                        .await
+                        .ok()?,
+                )
+            }
             DESCRIBE => {
                 let (topic, number) = partition_of(group)?;
                 json(&self.router.describe_here(topic, number).await.ok()?)

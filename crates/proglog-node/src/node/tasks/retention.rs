@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use proglog_wire::threads::blocking;
+
 use crate::groups::Coordinator;
 use crate::meta::MetaLog;
 use crate::node::replicas::Replicas;
@@ -29,9 +31,15 @@ impl Retention {
             self.replicas.open_again().await;
             self.replicas.room.hold(self.replicas.partitions.count());
             self.meta.group().log().close_idle_segments();
+            // That may remove spare files.
+            let all = self.replicas.partitions.all();
+            blocking(move || {
+                all.iter().for_each(|(_, partition)| partition.group().log().close_idle_segments())
+            })
+            .await;
             for (place, partition) in self.replicas.partitions.all() {
                 partition.forget_idle_reads();
-                partition.group().log().close_idle_segments();
+                tokio::task::coop::consume_budget().await;
                 // What readers have found damaged.
                 mend(&partition).await;
                 if !self.replicas.should_have(place.0, place.1) {

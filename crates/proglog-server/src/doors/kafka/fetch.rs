@@ -6,21 +6,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, select_all};
 use proglog_kafka::protocol::records::{
-    DivergingEpoch, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse,
-    PartitionData,
+    DivergingEpoch, FetchPartition, FetchRequest, FetchResponse, PartitionData,
 };
 use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Resource};
 use proglog_partition::partition::{FetchError, Partition, ReadError};
 use proglog_partition::tier::{Preparation, TierError};
 use proglog_wire::batch::Batches;
+use proglog_wire::threads::lock;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::faults::Coded;
 use super::offsets::check_epoch;
-use super::repeats::keep_last;
 use super::{Answer, Asked, Context, WAIT_MAX};
+use crate::doors::budget::Taken;
 use crate::doors::context::stopping;
+use crate::doors::session::{Session, TopicKey, without_records};
 
 /// The store is asked for so many partitions of a request at the same time. Clients let their partitions take turns.
 const PREPARED_MAX: usize = 32;
@@ -31,15 +32,12 @@ const FIRST_TIME: Duration = Duration::from_millis(100);
 /// From this version on, requests name topics by their ids.
 const BY_ID: i16 = 13;
 
-/// A topic of a request, by name or id.
-struct WantedTopic {
-    name: String,
-    id: u128,
-    partitions: Vec<Wanted>,
-}
+/// For a partition that the client has lost while it waited. It asks again then, and hears why.
+const ASK_AGAIN: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
-/// One partition of a request.
+/// A partition that may have something for the client.
 struct Wanted {
+    topic: TopicKey,
     partition: Result<Arc<Partition>, ErrorCode>,
     asked: FetchPartition,
     /// Bytes of the log when it was read last, and the offset after its last record.
@@ -66,124 +64,185 @@ enum Source {
 }
 
 /// Answers when there are enough records, or the time is over.
-pub(super) async fn fetch(context: &Context, asked: &Asked, mut request: FetchRequest) -> Answer {
-    let answer = |response, taken| {
-        let frame = encode_response::<FetchRequest>(&response, asked.version, asked.correlation_id);
-        Answer::holding(frame, taken)
-    };
-    let mut deadline =
-        Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
-    if !(-1..=0).contains(&request.session_epoch) {
-        // It goes on with a session, and there are none. A client that hears so names all its partitions each time.
-        let error_code = ErrorCode::FETCH_SESSION_ID_NOT_FOUND.0;
-        return answer(FetchResponse { error_code, ..FetchResponse::default() }, None);
-    }
-    keep_last(
-        &mut request.topics,
-        |topic| ((topic.topic_id, topic.topic.clone()), &mut topic.partitions),
-        |asked| asked.partition,
-    );
-    let by_id = asked.version >= BY_ID;
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for FetchTopic { topic: name, topic_id: id, partitions: wanted } in request.topics {
-        let mut partitions = Vec::with_capacity(wanted.len());
-        let name = if by_id { context.topic_name(id) } else { Ok(name) };
-        let allowed = name
-            .as_ref()
-            .map_err(|code| *code)
-            .and_then(|name| context.may(Action::Consume, Resource::topic(name)));
-        let name = name.unwrap_or_default();
-        for asked in wanted {
-            let partition = allowed.and_then(|()| {
-                // The others are not held up by one that is being opened: the client asks for it again.
-                let by_name = context
-                    .node
-                    .replicas()
-                    .partition_now(&name, asked.partition)
-                    .map_err(|fault| fault.code())?;
-                // One of the same name that was made later has another id.
-                let by_id = context
-                    .topic_id(id)
-                    .map(|id| context.node.replicas().partition_of(id, asked.partition as u32));
-                by_id.map_or(Ok(by_name), |found| found.map_err(|_| ErrorCode::UNKNOWN_TOPIC_ID))
-            });
-            partitions.push(Wanted {
-                partition,
-                asked,
-                log_bytes: 0,
-                next_offset: 0,
-                source: Source::AtHand,
-            });
-        }
-        topics.push(WantedTopic { name, id, partitions });
-    }
-    let mut stop = context.stop.clone();
+pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchRequest) -> Answer {
+    let deadline = Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
     let max_bytes = (request.max_bytes.max(0) as usize).min(context.budget.answer_bytes_max());
     let min_bytes = (request.min_bytes.max(0) as usize).min(max_bytes);
-    let mut batch_bytes = 0;
-    loop {
-        // Who only waits for news does not wait for those who take their time with old records.
-        let (mut has_news, mut has_stored) = (false, false);
-        if prepare_stored(&mut topics) {
-            // Else a client that fetches rarely would be forgotten each time, and never get them beside new records.
-            let _late = timeout(FIRST_TIME, join_all(coming(&topics).map(Preparation::ended))).await;
-            prepare_stored(&mut topics);
-        }
-        for wanted in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            let is_at_hand = matches!(wanted.source, Source::AtHand);
-            // Before they are read: what comes meanwhile is found at once.
-            if let Ok(partition) = &wanted.partition {
-                (wanted.log_bytes, wanted.next_offset) = (partition.log_bytes(), partition.next_offset());
-                has_stored |= is_at_hand && partition.is_only_stored(wanted.asked.fetch_offset);
+    // The requests of a connection act one after the other.
+    let session = std::mem::take(&mut *lock(&context.session));
+    let mut fetch =
+        Fetch { context, by_id: asked.version >= BY_ID, session, wanted: Vec::new(), has_waited: false };
+    let (response, taken) = match fetch.session.begin(request, fetch.by_id) {
+        Ok(()) => fetch.answer(min_bytes, max_bytes, deadline).await,
+        Err(code) => (FetchResponse { error_code: code.0, ..FetchResponse::default() }, None),
+    };
+    *lock(&context.session) = fetch.session;
+    Answer::holding(encode_response::<FetchRequest>(&response, asked.version, asked.correlation_id), taken)
+}
+
+struct Fetch<'a> {
+    context: &'a Context,
+    by_id: bool,
+    session: Session,
+    /// The partitions of the session that are not parked, in their turn.
+    wanted: Vec<Wanted>,
+    has_waited: bool,
+}
+
+impl Fetch<'_> {
+    async fn answer(
+        &mut self,
+        min_bytes: usize,
+        max_bytes: usize,
+        mut deadline: Instant,
+    ) -> (FetchResponse, Option<Taken>) {
+        let (budget, mut stop, mut batch_bytes) = (&self.context.budget, self.context.stop.clone(), 0);
+        loop {
+            self.check_rights();
+            self.take_due();
+            // One alone is simply read.
+            if self.session.len() > 1 && prepare_stored(&mut self.wanted) {
+                // Else a client that fetches rarely would be forgotten each time, and never get them beside new records.
+                let _late = timeout(FIRST_TIME, join_all(coming(&self.wanted).map(Preparation::ended))).await;
+                prepare_stored(&mut self.wanted);
             }
-            has_news |= wanted.partition.is_err() || wanted.has_news();
+            // Who only waits for news does not wait for those who take their time with old records.
+            let (mut has_news, mut has_stored) = (false, false);
+            for wanted in &mut self.wanted {
+                let is_at_hand = matches!(wanted.source, Source::AtHand);
+                // Before they are read: what comes meanwhile is found at once.
+                if let Ok(partition) = &wanted.partition {
+                    (wanted.log_bytes, wanted.next_offset) = (partition.log_bytes(), partition.next_offset());
+                    has_stored |= is_at_hand && partition.is_only_stored(wanted.asked.fetch_offset);
+                }
+                has_news |= wanted.partition.is_err() || wanted.has_news();
+            }
+            let wanted_bytes = if has_news { max_bytes.max(batch_bytes) } else { 0 };
+            let mut taken = match has_stored {
+                true => budget.take_stored(wanted_bytes).await,
+                false => budget.take_answer(wanted_bytes).await,
+            };
+            let (read, read_bytes, has_fault) = read_all(&self.wanted, max_bytes).await;
+            if !budget.grow_answer(&mut taken, read_bytes) {
+                // A single batch is larger. It is read again when there is room for it.
+                batch_bytes = read_bytes;
+                continue;
+            }
+            taken.shrink_to(read_bytes);
+            let is_enough =
+                has_fault || self.session.is_empty() || read_bytes >= min_bytes || Instant::now() >= deadline;
+            let is_done = is_enough || has_more(&self.wanted, &read);
+            let read = self.park_idle(read);
+            if is_done {
+                return (self.session.answer(read), Some(taken));
+            }
+            drop((read, taken));
+            self.has_waited = true;
+            // If the time is over, what is there is read once more, and sent.
+            tokio::select! {
+                _late = timeout_at(deadline, self.wait_for_bytes((min_bytes - read_bytes) as u64)) => {}
+                () = stopping(&mut stop) => deadline = Instant::now(),
+            }
         }
-        let wanted_bytes = if has_news { max_bytes.max(batch_bytes) } else { 0 };
-        let mut taken = match has_stored {
-            true => context.budget.take_stored(wanted_bytes).await,
-            false => context.budget.take_answer(wanted_bytes).await,
-        };
-        let (responses, read_bytes, has_fault) = read_all(&topics, max_bytes).await;
-        if !context.budget.grow_answer(&mut taken, read_bytes) {
-            // A single batch is larger. It is read again when there is room for it.
-            batch_bytes = read_bytes;
-            continue;
+    }
+
+    fn name_of(&self, topic: &TopicKey) -> Result<String, ErrorCode> {
+        if self.by_id { self.context.topic_name(topic.0) } else { Ok(topic.1.clone()) }
+    }
+
+    /// The client may have lost a right since its partitions were parked, or while it waited.
+    fn check_rights(&mut self) {
+        let Context { node, caller, .. } = self.context;
+        let permits =
+            |name: String| node.authorizer().permits(caller, Action::Consume, Resource::topic(&name));
+        for topic in self.session.wake_topics(|topic| !self.name_of(topic).is_ok_and(permits)) {
+            for wanted in
+                self.wanted.iter_mut().filter(|wanted| wanted.topic == topic && wanted.partition.is_ok())
+            {
+                wanted.partition = Err(ASK_AGAIN);
+            }
         }
-        taken.shrink_to(read_bytes);
-        let is_enough =
-            has_fault || topics.is_empty() || read_bytes >= min_bytes || Instant::now() >= deadline;
-        if is_enough || has_more(&topics, &responses) {
-            return answer(FetchResponse { responses, ..FetchResponse::default() }, Some(taken));
+    }
+
+    /// Finds the partitions that have become due. None is waited for: the client asks again for one that is being opened.
+    fn take_due(&mut self) {
+        let (context, replicas) = (self.context, self.context.node.replicas());
+        for of_topic in self.session.take_due().chunk_by(|one, next| one.0 == next.0) {
+            let allowed = |name: String| context.may(Action::Consume, Resource::topic(&name)).map(|()| name);
+            let (name, id) =
+                (self.name_of(&of_topic[0].0).and_then(allowed), context.topic_id(of_topic[0].0.0));
+            for (topic, asked, log_bytes) in of_topic.iter().cloned() {
+                let partition = name.as_ref().map_err(|code| *code).and_then(|name| {
+                    let by_name =
+                        replicas.partition_now(name, asked.partition).map_err(|fault| fault.code())?;
+                    // One of the same name that was made later has another id.
+                    let by_id = id.map(|id| replicas.partition_of(id, asked.partition as u32));
+                    by_id.map_or(Ok(by_name), |found| found.map_err(|_| ErrorCode::UNKNOWN_TOPIC_ID))
+                });
+                let partition = partition.map_err(|code| if self.has_waited { ASK_AGAIN } else { code });
+                self.wanted.push(Wanted {
+                    topic,
+                    partition,
+                    asked,
+                    log_bytes,
+                    next_offset: 0,
+                    source: Source::AtHand,
+                });
+            }
         }
-        drop((responses, taken));
-        let missing = (min_bytes - read_bytes) as u64;
-        // If the time is over, what is there is read once more, and sent.
-        tokio::select! {
-            _late = timeout_at(deadline, wait_for_bytes(&topics, missing)) => {}
-            () = wait_for_store(&topics) => {}
-            () = stopping(&mut stop) => deadline = Instant::now(),
+    }
+
+    /// Parks the partitions that the client has read to their ends, and returns what was read of the others.
+    fn park_idle(&mut self, read: Vec<PartitionData>) -> Vec<(TopicKey, PartitionData)> {
+        let mut others = Vec::new();
+        for (wanted, data) in std::mem::take(&mut self.wanted).into_iter().zip(read) {
+            let is_at_end =
+                data.high_watermark == wanted.asked.fetch_offset && data.diverging_epoch.is_none();
+            if let Ok(partition) = &wanted.partition
+                && is_at_end
+                && data.error_code == ErrorCode::NONE.0
+                // Before the last look at the log: what comes after that wakes the session.
+                && let progress = partition.progress()
+                && partition.log_bytes() == wanted.log_bytes
+                && !partition.is_stopped()
+            {
+                self.session.park(wanted.topic, data, wanted.log_bytes, progress);
+            } else {
+                others.push((Arc::clone(&wanted.topic), data));
+                self.wanted.push(wanted);
+            }
         }
-        // The client may have lost its right while it waited.
-        let is_denied = |name: &str| {
-            !context.node.authorizer().permits(&context.caller, Action::Consume, Resource::topic(name))
-        };
-        for wanted in
-            topics.iter_mut().filter(|topic| is_denied(&topic.name)).flat_map(|topic| &mut topic.partitions)
-        {
-            // It asks again then, and hears why.
-            wanted.partition = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        others
+    }
+
+    /// Returns when the logs have grown by this much, when one has stopped, or when the store has answered for one more.
+    async fn wait_for_bytes(&mut self, missing: u64) {
+        loop {
+            self.take_due();
+            let (mut changes, mut grown) = (Vec::new(), 0);
+            for Wanted { partition, log_bytes, .. } in &self.wanted {
+                let Ok(partition) = partition else { return };
+                changes.push(partition.progress());
+                grown += partition.log_bytes().abs_diff(*log_bytes);
+                if grown >= missing.max(1) || partition.is_stopped() {
+                    return;
+                }
+            }
+            let changed = first_of(changes.iter_mut().map(|changes| changes.changed()).collect());
+            tokio::select! {
+                () = changed => {}
+                () = self.session.woken() => {}
+                () = first_of(coming(&self.wanted).map(Preparation::ended).collect()) => return,
+            }
         }
     }
 }
 
-/// Asks the store for all partitions that need it side by side, so that none waits for another. One alone is simply read. Returns
-/// whether one is asked for the first time.
-fn prepare_stored(topics: &mut [WantedTopic]) -> bool {
-    if topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() < 2 {
-        return false;
-    }
+/// Asks the store for all partitions that need it side by side, so that none waits for another. Returns whether one is asked for the
+/// first time.
+fn prepare_stored(wanted: &mut [Wanted]) -> bool {
     let (mut prepared, mut has_first) = (0, false);
-    for Wanted { partition, asked, source, .. } in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+    for Wanted { partition, asked, source, .. } in wanted {
         let Ok(partition) = partition else { continue };
         if prepared == PREPARED_MAX {
             *source =
@@ -207,60 +266,49 @@ fn prepare_stored(topics: &mut [WantedTopic]) -> bool {
     has_first
 }
 
-fn coming(topics: &[WantedTopic]) -> impl Iterator<Item = Preparation> {
-    topics.iter().flat_map(|topic| &topic.partitions).filter_map(|wanted| match &wanted.source {
+fn coming(wanted: &[Wanted]) -> impl Iterator<Item = Preparation> {
+    wanted.iter().filter_map(|wanted| match &wanted.source {
         Source::Coming(preparation) => Some(preparation.clone()),
         _ => None,
     })
 }
 
-/// Returns when the store has answered for one more partition.
-async fn wait_for_store(topics: &[WantedTopic]) {
-    match coming(topics).map(|preparation| Box::pin(preparation.ended())).collect::<Vec<_>>() {
-        none if none.is_empty() => std::future::pending().await,
-        coming => drop(select_all(coming).await),
+async fn first_of(futures: Vec<impl Future>) {
+    match futures.is_empty() {
+        true => std::future::pending().await,
+        false => drop(select_all(futures.into_iter().map(Box::pin)).await),
     }
 }
 
 /// Reads each partition, as long as there is room. Also returns how many bytes that are, and whether something went wrong:
 /// then the client must hear of it now.
-async fn read_all(topics: &[WantedTopic], max_bytes: usize) -> (Vec<FetchableTopicResponse>, usize, bool) {
+async fn read_all(wanted: &[Wanted], max_bytes: usize) -> (Vec<PartitionData>, usize, bool) {
     let (mut room, mut read_bytes, mut has_fault) = (max_bytes, 0, false);
-    let mut responses = Vec::with_capacity(topics.len());
-    for topic in topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for wanted in &topic.partitions {
-            let limit_bytes = room.min(wanted.asked.partition_max_bytes.max(0) as usize);
-            let mut data = PartitionData {
-                partition_index: wanted.asked.partition,
-                high_watermark: -1,
-                records: Some(Bytes::new()),
-                ..PartitionData::default()
-            };
-            // The first batch is sent however large it is: else nobody would ever get past it.
-            match read(wanted, limit_bytes, read_bytes == 0).await {
-                // Its next batch is too large, and was read in vain. That happens to a few partitions at most.
-                Ok(Read::Batches(batches)) if batches.is_empty() && wanted.has_news() => {
-                    room = (room - limit_bytes) / 2
-                }
-                Ok(Read::Batches(batches)) => {
-                    (room, read_bytes) = (room.saturating_sub(batches.len()), read_bytes + batches.len());
-                    data.records = Some(batches);
-                }
-                Ok(Read::Diverged(end)) => (data.diverging_epoch, has_fault) = (Some(end), true),
-                Err(code) => (data.error_code, has_fault) = (code.0, true),
+    let mut partitions = Vec::with_capacity(wanted.len());
+    for wanted in wanted {
+        let limit_bytes = room.min(wanted.asked.partition_max_bytes.max(0) as usize);
+        let mut data = without_records(wanted.asked.partition, None);
+        // The first batch is sent however large it is: else nobody would ever get past it.
+        match read(wanted, limit_bytes, read_bytes == 0).await {
+            // Its next batch is too large, and was read in vain. That happens to a few partitions at most.
+            Ok(Read::Batches(batches)) if batches.is_empty() && wanted.has_news() => {
+                room = (room - limit_bytes) / 2
             }
-            if let Ok(partition) = &wanted.partition {
-                data.high_watermark = partition.next_offset();
-                data.last_stable_offset = data.high_watermark;
-                data.log_start_offset = partition.start_offset();
+            Ok(Read::Batches(batches)) => {
+                (room, read_bytes) = (room.saturating_sub(batches.len()), read_bytes + batches.len());
+                data.records = Some(batches);
             }
-            partitions.push(data);
+            Ok(Read::Diverged(end)) => (data.diverging_epoch, has_fault) = (Some(end), true),
+            Err(code) => (data.error_code, has_fault) = (code.0, true),
         }
-        let (topic, topic_id) = (topic.name.clone(), topic.id);
-        responses.push(FetchableTopicResponse { topic, topic_id, partitions });
+        if let Ok(partition) = &wanted.partition {
+            data.high_watermark = partition.next_offset();
+            data.last_stable_offset = data.high_watermark;
+            data.log_start_offset = partition.start_offset();
+        }
+        partitions.push(data);
     }
-    (responses, read_bytes, has_fault)
+    (partitions, read_bytes, has_fault)
 }
 
 enum Read {
@@ -303,9 +351,8 @@ async fn read(
 }
 
 /// Whether there was more than a client could get at once. It does not wait for what comes later then.
-fn has_more(topics: &[WantedTopic], responses: &[FetchableTopicResponse]) -> bool {
-    let read = responses.iter().flat_map(|response| &response.partitions);
-    topics.iter().flat_map(|topic| &topic.partitions).zip(read).any(|(wanted, data)| {
+fn has_more(wanted: &[Wanted], read: &[PartitionData]) -> bool {
+    wanted.iter().zip(read).any(|(wanted, data)| {
         let batches = Batches::new(data.records.as_deref().unwrap_or_default(), usize::MAX);
         let end = batches.last().and_then(|last| Some(last.ok()?.header().next_offset()));
         matches!(wanted.source, Source::AtHand)
@@ -319,26 +366,5 @@ fn log_damage(partition: &Partition, error: &FetchError) {
         && !matches!(error, ReadError::Store(_))
     {
         tracing::error!(dir = %partition.dir().display(), %error, "records cannot be read");
-    }
-}
-
-/// Returns when the logs have grown by this much, or any of them if it is 0; or when one has stopped.
-async fn wait_for_bytes(topics: &[WantedTopic], missing: u64) {
-    let partitions: Vec<_> = topics
-        .iter()
-        .flat_map(|topic| &topic.partitions)
-        .filter_map(|wanted| Some((wanted.partition.as_ref().ok()?, wanted.log_bytes)))
-        .collect();
-    if partitions.is_empty() {
-        return std::future::pending().await;
-    }
-    loop {
-        let mut changes: Vec<_> = partitions.iter().map(|(partition, _)| partition.progress()).collect();
-        let grown: u64 = partitions.iter().map(|(partition, before)| partition.log_bytes() - before).sum();
-        if grown >= missing.max(1) || partitions.iter().any(|(partition, _)| partition.is_stopped()) {
-            return;
-        }
-        let changed = changes.iter_mut().map(|changes| Box::pin(changes.changed()));
-        let _always_open = select_all(changed).await;
     }
 }

@@ -1,5 +1,6 @@
 //! Appending batches.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -10,7 +11,7 @@ use proglog_kafka::protocol::records::{
 use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Resource};
 use proglog_node::node::NotAppended;
-use proglog_partition::partition::Producing;
+use proglog_partition::partition::{Partition, Producing};
 use proglog_replication::raft::waiting_until;
 use proglog_wire::batch::{BatchHeader, Compression, Rejected};
 use tokio::time::{Instant, timeout_at};
@@ -36,7 +37,7 @@ const GROWN_BYTES_MAX: usize = 1 << 20;
 const TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Batches of one topic on their way, by partition. Those that were refused or finished have their answers.
-type Begun = (String, Vec<(i32, Result<Producing, PartitionProduceResponse>)>);
+type Begun = (String, Vec<(i32, Result<(Arc<Partition>, Producing), PartitionProduceResponse>)>);
 
 /// Puts the batches into their logs, and returns the response that will be there when they are durable.
 pub(super) async fn begin(
@@ -70,6 +71,7 @@ pub(super) async fn begin(
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         let allowed = context.may(Action::Produce, Resource::topic(&topic.name));
+        let mut appender = context.node.replicas().appender(&topic.name, request.acks == ALL);
         for PartitionProduceData { index, records } in topic.partition_data {
             let batch = records.unwrap_or_default();
             let is_late = grown_bytes > GROWN_BYTES_MAX && Instant::now() >= deadline;
@@ -79,15 +81,10 @@ pub(super) async fn begin(
                 continue;
             }
             let sent_bytes = batch.len();
-            let appending = context.node.replicas().append_for(
-                &topic.name,
-                index,
-                own(batch, frame_bytes),
-                request.acks == ALL,
-            );
+            let appending = appender.append(index, own(batch, frame_bytes));
             let producing = waiting_until(deadline, appending).await;
             grown_bytes +=
-                producing.as_ref().map_or(0, |producing| producing.bytes.saturating_sub(sent_bytes));
+                producing.as_ref().map_or(0, |(_, producing)| producing.bytes.saturating_sub(sent_bytes));
             let producing = match producing {
                 Ok(producing) if grown_bytes > GROWN_BYTES_MAX => {
                     Err(finish(context, &topic.name, index, producing, deadline).await)
@@ -190,7 +187,7 @@ async fn finish(
     context: &Context,
     topic: &str,
     index: i32,
-    producing: Producing,
+    (partition, producing): (Arc<Partition>, Producing),
     deadline: Instant,
 ) -> PartitionProduceResponse {
     let append_time = producing.append_time().unwrap_or(-1);
@@ -199,7 +196,7 @@ async fn finish(
             index,
             base_offset,
             log_append_time_ms: append_time,
-            log_start_offset: start_offset(context, topic, index),
+            log_start_offset: partition.start_offset(),
             ..PartitionProduceResponse::default()
         },
         Ok(Err(error)) => explain(context, topic, index, &error.into()),

@@ -4,6 +4,7 @@ mod beside;
 mod cluster;
 mod groups;
 mod records;
+mod sessions;
 mod topics;
 pub(crate) mod wire;
 

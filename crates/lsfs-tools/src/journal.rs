@@ -1,0 +1,47 @@
+//! Partitions that lack what the journal of their node has, as they do between a power failure and the next start.
+
+use std::path::{Path, PathBuf};
+
+use lsfs::{Corruption, Env, Journal};
+pub use proglog_node::node::JOURNAL_DIR;
+use proglog_node::node::{is_node, replay_journal};
+
+use crate::planned::{Planned, RepairReport};
+use crate::report::Damage;
+
+/// The steps from a node to the entries of a partition: `topics/TOPIC/NUMBER/entries`.
+const DEPTH: usize = 4;
+
+fn node_of(dir: &Path) -> Option<PathBuf> {
+    let has_journal =
+        |dir: &&Path| dir.join(JOURNAL_DIR).is_dir() && is_node(&Env::default(), dir).unwrap_or(false);
+    dir.canonicalize().ok()?.ancestors().take(DEPTH + 1).find(has_journal).map(Path::to_path_buf)
+}
+
+/// One finding for each such partition in or below `dir`. A journal that is too damaged to say has its own finding.
+pub fn lacking(dir: &Path) -> anyhow::Result<Vec<Damage>> {
+    let Some(node) = node_of(dir) else { return Ok(Vec::new()) };
+    let behind = match Journal::streams_behind(&Env::default(), &node.join(JOURNAL_DIR)) {
+        Err(lsfs::Error::NotFound { .. }) => Vec::new(),
+        Err(error) if error.is_corruption() || error.is_foreign() => Vec::new(),
+        behind => behind?,
+    };
+    let whole = dir.canonicalize()?;
+    let finding = |stream: &PathBuf| {
+        let path = dir.join(stream.strip_prefix(&whole).ok()?);
+        let reason =
+            "it lacks writes that the node's journal has; a start of the node or a repair puts them back"
+                .to_string();
+        Some(Damage::from(&Corruption { path, position: 0, records: None, reason }))
+    };
+    Ok(behind.iter().filter_map(finding).collect())
+}
+
+/// The repair of those partitions, if there are any. Any other would give up what the journal has.
+pub fn plan_replay(dir: &Path) -> anyhow::Result<Option<Planned>> {
+    let damage = lacking(dir)?;
+    let Some(node) = node_of(dir).filter(|_| !damage.is_empty()) else { return Ok(None) };
+    let step = format!("replay {}; other damage needs a second repair", node.join(JOURNAL_DIR).display());
+    let report = RepairReport::new(dir, damage, vec![step]);
+    Ok(Some(Planned { report, apply: Box::new(move || Ok(replay_journal(&Env::default(), &node)?)) }))
+}

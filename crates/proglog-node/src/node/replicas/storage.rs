@@ -1,0 +1,54 @@
+//! What all partitions of a node share on its disk: a journal, and a disk on which each keeps one descriptor.
+
+use std::path::Path;
+use std::time::Duration;
+
+use lsfs::{Env, Journal, JournalOptions};
+use proglog_partition::partition::Partition;
+use proglog_replication::raft::{GroupError, GroupOptions, Replication};
+use proglog_wire::threads::{blocking, is_simulated};
+
+use crate::node::layout::JOURNAL_DIR;
+
+#[derive(Clone)]
+pub(crate) struct Storage {
+    pub(super) env: Env,
+    /// It stays in the directory of the node, also if that is renamed.
+    pub(super) lean: Env,
+    pub(crate) journal: Journal,
+}
+
+impl Storage {
+    /// Replays the journal of the node in this directory, whose lock the caller has.
+    pub(crate) fn open(env: Env, dir: &Path) -> lsfs::Result<Storage> {
+        let (held, mut options) = (env.hold(dir)?, JournalOptions::default());
+        if is_simulated() {
+            // Little is written there, and all ways should be taken.
+            (options.large_bytes, options.write_back_bytes) = (12 << 10, 256 << 10);
+            options.write_back_after = Duration::from_secs(2);
+        }
+        let journal = Journal::open(held.clone(), dir.join(JOURNAL_DIR), options)?;
+        Ok(Storage { env, lean: Env { disk: held.disk.lean().unwrap_or(held.disk), ..held }, journal })
+    }
+
+    pub(super) async fn open_partition(
+        &self,
+        dir: &Path,
+        options: GroupOptions,
+        replication: Option<Replication>,
+    ) -> Result<Partition, GroupError> {
+        let (journal, path) = (self.journal.clone(), dir.to_path_buf());
+        blocking(move || journal.restore(&path)).await.map_err(lsfs_raft::Error::from)?;
+        let partition = Partition::open(dir, options, replication).await?;
+        if let Err(error) = partition.group().log().join(&self.journal) {
+            tracing::warn!(dir = %dir.display(), %error, "a partition does without the journal");
+        }
+        Ok(partition)
+    }
+
+    /// Closes the journal, once all partitions are stopped.
+    pub(super) async fn close(&self) -> Result<(), GroupError> {
+        let journal = self.journal.clone();
+        Ok(blocking(move || journal.close()).await.map_err(lsfs_raft::Error::from)?)
+    }
+}

@@ -1,0 +1,82 @@
+//! Fetches that follow each other on a connection, with a session and without.
+
+use tokio::net::TcpStream;
+
+use super::wire::{connect, hear, send};
+use super::*;
+
+fn fetching((id, epoch): (i32, i32), wanted: &[(&str, i64)]) -> FetchRequest {
+    let topics = wanted.iter().map(|(topic, offset)| {
+        let partitions =
+            one!(fetch_request::FetchPartition, fetch_offset: *offset, partition_max_bytes: 1 << 20);
+        with!(fetch_request::FetchTopic, topic: name(topic), partitions: partitions)
+    });
+    with!(FetchRequest, session_id: id, session_epoch: epoch, min_bytes: 1, topics: topics.collect())
+}
+
+/// The session, and each topic with its error or its end. A `+` stands for records.
+async fn answer(stream: &mut TcpStream) -> (i32, String) {
+    let answer = hear::<FetchRequest>(stream, 12).await.unwrap();
+    let topics = answer.responses.iter().map(|topic| match &topic.partitions[0] {
+        data if data.error_code != 0 => format!("{}:{}", *topic.topic, said(data.error_code)),
+        data if data.records.as_ref().unwrap().is_empty() => {
+            format!("{}:{}", *topic.topic, data.high_watermark)
+        }
+        data => format!("{}:{}+", *topic.topic, data.high_watermark),
+    });
+    let error = (answer.error_code != 0).then(|| said(answer.error_code));
+    (answer.session_id, topics.chain(error).collect::<Vec<_>>().join(" "))
+}
+
+async fn fetch(stream: &mut TcpStream, request: FetchRequest) -> (i32, String) {
+    send(stream, 12, &request).await.unwrap();
+    answer(stream).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_hears_only_of_changes() {
+    let (_dir, running, at) = start().await;
+    let (stream, write) = (&mut connect(&running).await, async |topic| {
+        produce(&at, topic, batch_at(&[running.node.now_ms()])).await
+    });
+    create(&at, "a", "").await;
+    create(&at, "b", "").await;
+    let (id, all) = fetch(stream, fetching((0, 0), &[("a", 0), ("b", 0)])).await;
+    assert_eq!((id != 0, &*all), (true, "a:0 b:0"));
+    assert_eq!(fetch(stream, fetching((id, 1), &[])).await, (id, String::new()));
+
+    send(stream, 12, &fetching((id, 2), &[]).with_max_wait_ms(200_000)).await.unwrap();
+    write("b").await;
+    assert_eq!(answer(stream).await.1, "b:1+");
+    assert_eq!(fetch(stream, fetching((id, 3), &[])).await.1, "b:1+", "the client has not moved on");
+    assert_eq!(fetch(stream, fetching((id, 4), &[("b", 1)])).await.1, "");
+    assert_eq!(fetch(stream, fetching((id, 5), &[("b", 9)])).await.1, "b:OffsetOutOfRange");
+    assert_eq!(fetch(stream, fetching((id, 5), &[])).await.1, "InvalidFetchSessionEpoch");
+    assert_eq!(fetch(&mut connect(&running).await, fetching((id, 6), &[])).await.1, "FetchSessionIdNotFound");
+
+    let forgotten = one!(fetch_request::ForgottenTopic, topic: name("b"), partitions: vec![0]);
+    write("a").await;
+    assert_eq!(fetch(stream, fetching((id, 6), &[]).with_forgotten_topics_data(forgotten)).await.1, "a:1+");
+    // With room for one batch, they take turns.
+    assert_eq!(fetch(stream, fetching((id, 7), &[("b", 0)]).with_max_bytes(1)).await.1, "a:1+ b:1");
+    assert_eq!(fetch(stream, fetching((id, 8), &[]).with_max_bytes(1)).await.1, "b:1+");
+    assert_eq!(fetch(stream, fetching((id, -1), &[])).await, (0, String::new()));
+    assert_eq!(fetch(stream, fetching((id, 9), &[])).await.1, "FetchSessionIdNotFound");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_without_a_session_hears_of_all_that_it_names_as_it_is_now() {
+    let (_dir, running, at) = start().await;
+    let stream = &mut connect(&running).await;
+    create(&at, "a", "").await;
+    create(&at, "b", "").await;
+    for end in 0..20 {
+        let both = || fetching((0, -1), &[("b", 0), ("a", end)]);
+        assert_eq!(fetch(stream, both()).await, (0, format!("b:0 a:{end}")));
+        produce(&at, "a", batch_at(&[running.node.now_ms()])).await;
+        assert_eq!(fetch(stream, both()).await.1, format!("b:0 a:{}+", end + 1));
+    }
+    assert_eq!(fetch(stream, fetching((0, -1), &[("b", 0)])).await.1, "b:0");
+    call(&at, 4, with!(DeleteTopicsRequest, topic_names: vec![name("b")], timeout_ms: 60_000)).await;
+    assert_eq!(fetch(stream, fetching((0, -1), &[("b", 0)])).await.1, "b:UnknownTopicOrPartition");
+}
