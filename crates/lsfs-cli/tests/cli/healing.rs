@@ -27,6 +27,13 @@ fn until_ready(address: &str) {
 
 /// Returns the directory of the partition.
 fn zero_the_end_of_60(data: &Path) -> PathBuf {
+    let partition = leave_the_end_of_60_to_the_journal(data);
+    fs::remove_dir_all(data.join("journal")).unwrap();
+    partition
+}
+
+/// So a power failure can leave a node.
+fn leave_the_end_of_60_to_the_journal(data: &Path) -> PathBuf {
     let (running, address) = start(data);
     (0..3).for_each(|round| produce(&address, 20 * round..20 * round + 20));
     kill(running);
@@ -49,6 +56,29 @@ fn with_only_saved_promises(data: &Path) -> PathBuf {
     stop(running);
     files_with(&data.join("promises"), "page").iter().for_each(|page| fs::remove_file(page).unwrap());
     data.join("topics/orders-1/0")
+}
+
+#[test]
+fn every_way_into_a_node_replays_its_journal() {
+    for way in ["start", "repair", "repair of the partition", "rescue"] {
+        let (_scratch, data) = Scratch::with_path("data");
+        let partition = leave_the_end_of_60_to_the_journal(&data);
+        lsfs!("verify", &data).run().expect(1).prints(&["lacks writes that the node's journal has"]);
+        lsfs!("backup", &data, data.with_file_name("copy")).run().expect(3).says(&["lsfs repair"]);
+        match way {
+            "start" => {}
+            "rescue" => drop(lsfs!("cluster", "rescue", &data, "--yes").run().expect(0)),
+            _ => {
+                lsfs!("repair", if way == "repair" { &data } else { &partition }, "--yes").run().expect(0);
+                lsfs!("verify", &data).run().expect(0);
+            }
+        }
+        let (running, address) = start(&data);
+        until_ready(&address);
+        assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..60), "{way}");
+        at(&address, "cluster losses").run().expect(0);
+        stop(running);
+    }
 }
 
 #[test]

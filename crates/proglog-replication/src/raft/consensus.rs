@@ -1,6 +1,6 @@
 //! openraft for one log, as long as it is needed.
 //!
-//! The only member of a log is elected by openraft, and then goes on [`Solo`], at a third of the cost. Whatever else is asked of the
+//! The only member of a log is elected by openraft, and then goes on [`Solo`], which saves four tasks for each entry. Whatever else is asked of the
 //! log, such as a new member, starts openraft again in the same term. From then on it runs until the log stops.
 
 use std::sync::atomic::{AtomicU64, Ordering};

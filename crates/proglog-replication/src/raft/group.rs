@@ -208,27 +208,19 @@ impl<S: State + Default> Group<S> {
             steward: Mutex::new(steward),
             upkeep,
         };
-        if let Err(error) = group.begin(is_new).await {
+        if let Some(raft) = group.consensus.running()
+            && let Err(error) = raft.is_initialized().await
+        {
             // Its files must be free when it is opened again.
             let _known = group.stop().await;
-            return Err(raft_fault(error));
+            return Err(raft_fault(error.to_string()));
         }
-        if group.replication.is_some() {
-            lock(&group.steward)
-                .spawn(Timer::new(Arc::clone(&group.consensus), Arc::clone(&group.gate)).run());
+        if let Some(replication) = &group.replication {
+            let is_first = is_new && replication.begins_with.first() == Some(&node_id);
+            let timer = Timer::new(Arc::clone(&group.consensus), Arc::clone(&group.gate), is_first);
+            lock(&group.steward).spawn(timer.run());
         }
         Ok(group)
-    }
-
-    /// Stands for a log that is new, if this node should lead it.
-    async fn begin(&self, is_new: bool) -> Result<(), String> {
-        let Some(raft) = self.consensus.running() else { return Ok(()) };
-        raft.is_initialized().await.map_err(|error| error.to_string())?;
-        let begins_with = self.replication.iter().flat_map(|replication| &replication.begins_with);
-        if is_new && self.gate.may_stand() && begins_with.take(1).eq([raft.node_id()]) {
-            raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
-        }
-        Ok(())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Nodes ping each other, and say whom each of their replicas follows. Where two agree, that stands in for a heartbeat and its answer.
 //!
 //! A ping names the version of the sender's table, and carries the table until the answer names that version. A node of an older
-//! release neither sends nor answers any, so it gets heartbeats. The layout is in docs/format.md.
+//! release neither sends nor answers any, so it gets heartbeats. The layout is in docs/design/0028-liveness.md.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,7 +21,7 @@ use crate::cluster::{Lane, Peers};
 /// The kind of the question. No log has its number, so an older release passes it over.
 pub(super) const PING: u8 = 27;
 const NO_GROUP: u64 = u64::MAX;
-pub(super) const PING_EVERY: Duration = Duration::from_millis(50);
+const PING_EVERY: Duration = Duration::from_millis(50);
 /// A node is down after this much silence. With many logs it takes longer, since a false alarm costs an election for each.
 pub(super) const SILENCE: Duration = Duration::from_millis(300);
 const SILENCE_FOR_EACH_LOG: Duration = Duration::from_micros(100);
@@ -219,5 +219,41 @@ impl Pings {
         let tables = lock(&self.0);
         let round_trips = tables.peers.values().filter_map(|peer| peer.up_since.and(Some(peer.round_trip)));
         (round_trips.max().unwrap_or_default().min(SILENCE_MAX), tables.own.len() as u32)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 1 pings node 2. Returns the length of the ping, and what node 2 knows of log 7 then.
+    fn exchange(one: &Pings, two: &Pings) -> (usize, Option<Leader>) {
+        let ping = lock(&one.0).encode(1, 2);
+        lock(&one.0).peers.entry(2).or_default().knows = Some(two.hear(ping.clone()).unwrap().get_u64_le());
+        (ping.len(), lock(&two.0).peers[&1].table.get(&7).map(|(leader, _)| *leader))
+    }
+
+    #[test]
+    fn a_table_travels_only_when_the_other_node_lacks_it() {
+        let (one, timer) = (Pings::default(), Arc::default());
+        one.tell(7, Some((3, 5)), &timer);
+        let lives = [Pings::default(), Pings::default()];
+        for two in &lives {
+            assert_eq!(
+                [(); 3].map(|()| exchange(&one, two)),
+                [(17, None), (41, Some((3, 5))), (17, Some((3, 5)))]
+            );
+        }
+        one.withdraw(7, &timer);
+        assert_eq!(exchange(&one, &lives[1]), (17, None));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_ping_is_refused_or_answered(mut ping: Vec<u8>, has_table in 0..3u8) {
+            ping.iter_mut().skip(16).take(1).for_each(|flag| *flag = has_table);
+            let is_whole = has_table < 2 && ping.len() == 17 || has_table == 1 && ping.len() % 24 == 17;
+            assert_eq!(Pings::default().hear(ping.into()).is_ok(), is_whole);
+        }
     }
 }

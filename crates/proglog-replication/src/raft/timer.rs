@@ -15,7 +15,7 @@ use super::gate::Gate;
 use super::lead::stand;
 use super::liveness::{answer_age, most_voters};
 use super::machine::State;
-use super::pings::{Leader, PING_EVERY, SILENCE};
+use super::pings::{Leader, SILENCE};
 use super::runtime::Random;
 
 /// A leader sends a heartbeat this often in any case.
@@ -25,12 +25,16 @@ const STUCK_AFTER: Duration = Duration::from_millis(900);
 /// What an election takes beside its round trips, and more for each log that may have one at the same time.
 const ELECTION_TIME: Duration = Duration::from_millis(100);
 const ELECTION_TIME_FOR_EACH_LOG: Duration = Duration::from_micros(500);
+/// The first pause between two tries. The others may only be about to open a new log, or to give up their leader.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// The longest wait for a first leader, and between two tries.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct Timer<S: State> {
     consensus: Arc<Consensus<S>>,
     gate: Arc<Gate>,
+    /// The log is new, and this node should lead it.
+    is_first: bool,
     /// The term at the last look, and whether the replica led in it.
     role: Option<(u64, bool)>,
     /// The next heartbeat or request for votes, and how many there were in a row.
@@ -51,10 +55,11 @@ enum Next {
 }
 
 impl<S: State> Timer<S> {
-    pub(super) fn new(consensus: Arc<Consensus<S>>, gate: Arc<Gate>) -> Timer<S> {
+    pub(super) fn new(consensus: Arc<Consensus<S>>, gate: Arc<Gate>, is_first: bool) -> Timer<S> {
         Timer {
             consensus,
             gate,
+            is_first,
             role: None,
             due: None,
             tries: 0,
@@ -125,7 +130,8 @@ impl<S: State> Timer<S> {
             if leader.is_none() && (before.is_some() || term == 0) {
                 // An election is under way, or the first node of a new log is about to begin one.
                 let time = match term {
-                    0 => (2 * liveness.heartbeat).clamp(SILENCE, PAUSE_MAX),
+                    0 if self.is_first => Duration::ZERO,
+                    0 => (2 * liveness.heartbeat).clamp(2 * SILENCE, PAUSE_MAX),
                     _ => self.election_time() * (2 << self.lost_terms.min(3)),
                 };
                 (self.due, self.lost_terms) =
@@ -218,7 +224,7 @@ impl<S: State> Timer<S> {
         if now < due {
             return Next::Sleep(Some(*self.due.insert(due)));
         }
-        let pause = (PING_EVERY * (1 << self.tries.min(6))).min(turn).min(PAUSE_MAX);
+        let pause = (ASK_AGAIN_AFTER * (1 << self.tries.min(8))).min(turn).min(PAUSE_MAX);
         (self.due, self.tries) = (Some(now + spread(pause)), self.tries.saturating_add(1));
         // With a vote on its way to the disk, it would disturb its own election.
         if self.gate.may_stand() && self.write.is_none() { Next::Stand } else { Next::Sleep(self.due) }

@@ -98,7 +98,7 @@ impl Fetch<'_> {
     ) -> (FetchResponse, Option<Taken>) {
         let (budget, mut stop, mut batch_bytes) = (&self.context.budget, self.context.stop.clone(), 0);
         loop {
-            self.check_rights();
+            self.check_topics();
             self.take_due();
             // One alone is simply read.
             if self.session.len() > 1 && prepare_stored(&mut self.wanted) {
@@ -150,11 +150,13 @@ impl Fetch<'_> {
         if self.by_id { self.context.topic_name(topic.0) } else { Ok(topic.1.clone()) }
     }
 
-    /// The client may have lost a right since its partitions were parked, or while it waited.
-    fn check_rights(&mut self) {
+    /// The client may have lost a right or a topic since its partitions were parked, or while it waited.
+    fn check_topics(&mut self) {
         let Context { node, caller, .. } = self.context;
-        let permits =
-            |name: String| node.authorizer().permits(caller, Action::Consume, Resource::topic(&name));
+        let permits = |name: String| {
+            node.authorizer().permits(caller, Action::Consume, Resource::topic(&name))
+                && node.replicas().find(&name, 0, |_| ()).is_ok()
+        };
         for topic in self.session.wake_topics(|topic| !self.name_of(topic).is_ok_and(permits)) {
             for wanted in
                 self.wanted.iter_mut().filter(|wanted| wanted.topic == topic && wanted.partition.is_ok())
