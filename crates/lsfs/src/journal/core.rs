@@ -22,8 +22,6 @@ use lsfs_io::{Background, OpenMode, Step, Task};
 
 /// The journal is emptied when it has one part in this many of the free space.
 const FREE_PART: u64 = 32;
-/// The pause after a write-back that has failed.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Core {
@@ -145,7 +143,8 @@ impl Core {
         }
         let is_taken = self.writing_back.try_lock().is_err();
         if is_taken || !self.write_back_or_warn() {
-            return Step::After(RETRY_AFTER);
+            // Each try may read the whole journal.
+            return Step::After(self.options.write_back_after.max(Duration::from_secs(1)));
         }
         *due = None;
         if held_bytes == 0 { Step::Idle } else { Step::Again }

@@ -550,6 +550,7 @@ impl StreamWriter {
         if state.due.is_empty() || state.calling_back.is_some() {
             return state;
         }
+        (state.calling_back, state.turns.is_calling_back) = (Some(thread::current().id()), true);
         let filling = parity(state.turns.filling);
         if !state.turns.flushing && !state.turns.exclusive && state.turns.take_sleepers(filling) {
             // They wait for the committer, which is now busy with foreign code: one of them writes their batch.
@@ -557,7 +558,6 @@ impl StreamWriter {
             self.group.wake(filling);
             state = self.state();
         }
-        (state.calling_back, state.turns.is_calling_back) = (Some(thread::current().id()), true);
         while let Some((callback, outcome)) = state.due.pop_front() {
             drop(state);
             contain_panic(|| callback(outcome));

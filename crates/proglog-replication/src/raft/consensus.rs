@@ -178,7 +178,9 @@ impl<S: State> Consensus<S> {
         place: F,
     ) -> Result<oneshot::Receiver<ClientWriteResult<Types>>, F> {
         match &mut *lock(&self.solo) {
-            Some((solo, _)) if solo.term == term => Ok(solo.append(place())),
+            Some((solo, _)) if solo.term == term && self.report.borrow_watched().running_state.is_ok() => {
+                Ok(solo.append(place()))
+            }
             _ => Err(place),
         }
     }

@@ -90,6 +90,11 @@ impl Liveness {
         self.pings.seen(node, self.group).filter(|seen| !have_ended(seen))
     }
 
+    /// Forgets the last call of a leader that sends no pings. Returns whether there was one.
+    pub(super) fn forget_call(&self, leader: u64) -> bool {
+        lock(&self.notes).called_at.take_if(|at| self.seen(leader, Some(at.elapsed())).is_none()).is_some()
+    }
+
     pub(super) fn patience_with(&self, leader: Leader) -> Option<Patience> {
         let called_at = lock(&self.notes).called_at?;
         let (since, time, is_pinged) = match self.seen(leader.0, Some(called_at.elapsed())) {

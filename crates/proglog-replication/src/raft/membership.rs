@@ -265,10 +265,7 @@ impl<S: State> Group<S> {
     pub async fn give_up_leader(&self, is_gone: impl Fn(u64) -> bool, stands: bool) {
         let liveness = &self.gate.liveness;
         let Some((leader, _)) = self.gate.leader_after(0) else { return };
-        if is_gone(leader)
-            && liveness.pings.seen(leader, liveness.group).is_none()
-            && lock(&liveness.notes).called_at.take().is_some()
-        {
+        if is_gone(leader) && liveness.forget_call(leader) {
             liveness.timer.notify_one();
             if let Some(raft) = self.consensus.running().filter(|_| stands && self.gate.may_stand()) {
                 let _stopped = stand(raft).await;

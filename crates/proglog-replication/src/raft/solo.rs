@@ -1,6 +1,7 @@
 //! The way of a command into a log with one member, which has won its term: an entry is committed when it is durable.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -68,7 +69,8 @@ impl<S: State> Solo<S> {
                     promised.next_offset = promised.next_offset.max(next_offset);
                 });
                 applier.reader.note_applied(log_id.index);
-                applier.shared.apply(&entry)
+                let applied = catch_unwind(AssertUnwindSafe(|| applier.shared.apply(&entry)));
+                applied.unwrap_or_else(|_| Err(io::Error::other("its state has panicked")))
             });
             match applied {
                 Ok(data) => drop(outcome.send(Ok(ClientWriteResponse { log_id, data, membership: None }))),

@@ -108,8 +108,9 @@ impl RaftLogStorage<Types> for Store {
 
     /// After a snapshot of the leader, the log ends where that does.
     async fn purge(&mut self, last: LogIdOf<Types>) -> io::Result<()> {
-        self.log.purge(last).await?;
+        // Raft stands still meanwhile, and only a write that waits shows that.
         let write = self.begin();
+        self.log.purge(last).await?;
         blocking(move || write.promise(|promised| promised.held = promised.held.max(End::after(Some(last)))))
             .await;
         Ok(())

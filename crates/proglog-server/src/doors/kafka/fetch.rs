@@ -217,7 +217,7 @@ impl Fetch<'_> {
         others
     }
 
-    /// Returns when the logs have grown by this much, when one has stopped, or when the store has answered for one more.
+    /// Returns when the logs have grown by this much, when one is not led here any more, or when the store has answered for one more.
     async fn wait_for_bytes(&mut self, missing: u64) {
         loop {
             self.take_due();
@@ -226,7 +226,7 @@ impl Fetch<'_> {
                 let Ok(partition) = partition else { return };
                 changes.push(partition.progress());
                 grown += partition.log_bytes().abs_diff(*log_bytes);
-                if grown >= missing.max(1) || partition.is_stopped() {
+                if grown >= missing.max(1) || partition.is_stopped() || partition.leader_epoch().is_err() {
                     return;
                 }
             }
