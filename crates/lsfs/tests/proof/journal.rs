@@ -297,11 +297,11 @@ fn after_three_rounds(disk: &SimDisk) -> Codes {
     let site = Site::open(disk, 1).unwrap();
     let (streams, codes) =
         ([0, 1].map(|number| site.stream(number).unwrap()), [vec![2, 5, 0], vec![4, 1, 3]]);
-    for round in 0..3 {
+    for (round, (a, b)) in (0..).zip(codes[0].iter().zip(&codes[1])) {
         let pending =
-            [0, 1].map(|at| streams[at].append_async(codes[at][round], &payload(codes[at][round])).unwrap());
+            [(0, *a), (1, *b)].map(|(at, code)| streams[at].append_async(code, &payload(code)).unwrap());
         site.work.run_outstanding();
-        assert_eq!(pending.map(|pending| pending.wait().unwrap()), [round as u64; 2]);
+        assert_eq!(pending.map(|pending| pending.wait().unwrap()), [round; 2]);
     }
     assert_eq!((site.journal.stats().appended_records, site.journal.stats().writes), (6, 3));
     drop(disk.restart());
