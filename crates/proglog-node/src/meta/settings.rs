@@ -192,20 +192,10 @@ impl TopicSettings {
     /// A node's own folder is lost with it, so small files there would save nothing. But a compaction waits for its upload.
     #[doc(hidden)]
     pub fn remote_delay(&self, is_own_store: bool) -> Duration {
-        match is_own_store && self.can_upload_late() {
+        match is_own_store && !self.0.contains_key(REMOTE_DELAY_MS) && !self.compacts() {
             true => Duration::from_secs(24 * 60 * 60),
             false => Duration::from_millis(self.number(REMOTE_DELAY_MS) as u64),
         }
-    }
-
-    /// So many bytes may wait for their upload. A second copy on the node's own disk is of no use while the log keeps the first.
-    pub(crate) fn remote_backlog_bytes(&self, is_own_store: bool) -> u64 {
-        let waits = is_own_store && self.can_upload_late() && self.local_retention_ms().is_none();
-        self.local_retention_bytes().filter(|_| waits).unwrap_or(0)
-    }
-
-    fn can_upload_late(&self) -> bool {
-        !self.0.contains_key(REMOTE_DELAY_MS) && !self.compacts()
     }
 
     /// How many bytes of the newest records a node keeps at least, though the store has them; `None` for all.

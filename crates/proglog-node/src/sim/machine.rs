@@ -289,6 +289,7 @@ pub(super) fn stop_by(world: &Shared, number: u64, style: Option<&CrashStyle>) {
                 // The others would mend it, so no client notices unless it happens to most nodes at once.
                 let disk = Arc::new(machine.disk.power_fail(*style, seed));
                 let env = Env { disk, runtime: Arc::new(SimRuntime::new(seed)) };
+                crate::node::replay_journal(&env, "/node".as_ref()).unwrap();
                 let is_ahead = is_checkpoint_ahead::<PartitionState>(FIRST_PARTITION.as_ref(), env);
                 assert!(!is_ahead, "a checkpoint of node {number} is ahead of its log");
             }

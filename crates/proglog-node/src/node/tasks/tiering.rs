@@ -167,9 +167,7 @@ impl Followed {
         let delay = settings.remote_delay(folder.tier().options().is_own);
         let is_late = self.waiting.is_some_and(|(_, since)| since.elapsed() >= delay);
         let uploads = settings.is_tiered() && *room_bytes > 0;
-        let enough_bytes =
-            file_bytes(settings).max(settings.remote_backlog_bytes(folder.tier().options().is_own));
-        let has_files = uploads && (is_late || waiting_bytes >= enough_bytes);
+        let has_files = uploads && (is_late || waiting_bytes >= file_bytes(settings));
         let has_compacted = uploads && partition.reupload(term).done != partition.compacted();
         (has_files || has_compacted || self.published.is_none_or(|known| (known.0, known.1) != (term, start)))
             .then_some((term, if is_late { next } else { 0 }))
