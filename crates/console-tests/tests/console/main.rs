@@ -436,8 +436,8 @@ async fn what_verify_finds_is_marked_where_it_lies_until_it_finds_nothing() {
     node.ask("POST /v1/topics", json!({"name": "orders", "partitions": 2}));
     // Records leave the disk some 4 MiB at a time.
     node.produce("clicks", (0..120_000).map(order));
-    // The node has these in memory, and would never see what happens to their file.
-    for number in 0..50 {
+    // These fit in the last block, which the node reads from memory and not from the file.
+    for number in 0..10 {
         node.ask("POST /v1/topics/orders/records", json!({"partition": 1, "value": {"text": order(number)}}));
     }
     let blocks = |topic: &str, at: usize| {

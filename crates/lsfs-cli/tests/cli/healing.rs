@@ -63,7 +63,7 @@ fn every_way_into_a_node_replays_its_journal() {
     for way in ["start", "repair", "repair of the partition", "rescue"] {
         let (_scratch, data) = Scratch::with_path("data");
         let partition = leave_the_end_of_60_to_the_journal(&data);
-        lsfs!("verify", &data).run().expect(1).prints(&["lacks writes that the node's journal has"]);
+        lsfs!("verify", &data).run().expect(4).prints(&["lacks writes that the node's journal has"]);
         lsfs!("backup", &data, &data.with_file_name("copy")).run().expect(3).says(&["lsfs repair"]);
         match way {
             "start" => {}
