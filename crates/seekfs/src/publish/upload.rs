@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStoreExt, PutMode, WriteMultipart};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::gc::Garbage;
 use crate::chance::blocking;
@@ -63,7 +63,8 @@ struct Digested {
 
 /// Takes the extents of a file one after the other.
 struct Digester {
-    sha: Sha256,
+    /// ring uses vector instructions on processors that have none for SHA.
+    sha: Context,
     page_bytes: u32,
     digested: Digested,
 }
@@ -71,7 +72,7 @@ struct Digester {
 impl Digester {
     fn new(page_bytes: u32) -> Digester {
         let digested = Digested { size: 0, hash: FileHash([0; 32]), pages: Vec::new(), extents: Vec::new() };
-        Digester { sha: Sha256::new(), page_bytes, digested }
+        Digester { sha: Context::new(&SHA256), page_bytes, digested }
     }
 
     fn add(&mut self, extent: &[u8]) {
@@ -89,8 +90,9 @@ impl Digester {
         *size += u64::from(length);
     }
 
-    fn finish(self) -> Digested {
-        Digested { hash: FileHash(self.sha.finalize().into()), ..self.digested }
+    fn finish(mut self) -> Digested {
+        self.digested.hash.0.copy_from_slice(self.sha.finish().as_ref());
+        self.digested
     }
 }
 
@@ -344,7 +346,7 @@ mod tests {
         for page in &digested.pages {
             assert_eq!(page.crc32c, crc32c(&bytes[page.start as usize..page.end() as usize]));
         }
-        assert_eq!(digested.hash.0, <[u8; 32]>::from(Sha256::digest(&bytes)));
+        assert_eq!(digested.hash.0, FileHash::of(&bytes).0);
         assert_eq!(digest(&b""[..], 1 << 20).unwrap().pages, []);
     }
 }
