@@ -12,9 +12,12 @@ import json
 import os
 import re
 import shutil
+import statistics
 import subprocess
+import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import brokers
@@ -23,16 +26,6 @@ from brokers import Brokers, java
 TOOLS = "org.apache.kafka.tools."
 STEADY_RATE = 5000
 SYSTEMS = ["kafka", "kafka-synced", "lsfs"]
-
-
-def cpu_seconds(cluster: Brokers) -> float:
-    fields = [Path(f"/proc/{p.pid}/stat").read_text().rsplit(")", 1)[1].split() for p in cluster.processes.values()]
-    return sum(int(f[11]) + int(f[12]) for f in fields) / os.sysconf("SC_CLK_TCK")
-
-
-def resident_mb(cluster: Brokers) -> int:
-    pages = [int(Path(f"/proc/{p.pid}/statm").read_text().split()[1]) for p in cluster.processes.values()]
-    return max(pages) * os.sysconf("SC_PAGE_SIZE") >> 20
 
 
 def tool(name: str, cluster: Brokers, *args: object) -> list[str]:
@@ -60,7 +53,7 @@ def flat_out(cluster: Brokers, topic: str, warm: float, seconds: float) -> dict[
     for line in child.stdout:
         if sent := re.match(r"(\d+) records sent", line):
             total += int(sent[1])
-            marks.append((time.monotonic(), cpu_seconds(cluster), total))
+            marks.append((time.monotonic(), cluster.cpu_seconds(), total))
             if marks[-1][0] - marks[0][0] >= warm + seconds:
                 break
     child.kill()
@@ -75,19 +68,19 @@ def flat_out(cluster: Brokers, topic: str, warm: float, seconds: float) -> dict[
 
 def steady(cluster: Brokers, topic: str, scale: float) -> dict[str, float]:
     """The time to an acknowledgement at a modest rate."""
-    cpu, began = cpu_seconds(cluster), time.monotonic()
+    cpu, began = cluster.cpu_seconds(), time.monotonic()
     records, warm = (round(seconds * scale * STEADY_RATE) for seconds in (14, 6))
     said = output(producer(cluster, topic, records, STEADY_RATE, "--warmup-records", warm))
     p50, p99 = re.findall(r"(\d+) ms 50th, \d+ ms 95th, (\d+) ms 99th", said)[-1]
-    cores = (cpu_seconds(cluster) - cpu) / (time.monotonic() - began)
+    cores = (cluster.cpu_seconds() - cpu) / (time.monotonic() - began)
     return {"steady_p50_ms": int(p50), "steady_p99_ms": int(p99), "steady_cores": round(cores, 2)}
 
 
 def catch_up(cluster: Brokers, topic: str, records: int) -> dict[str, float]:
-    cpu = cpu_seconds(cluster)
+    cpu = cluster.cpu_seconds()
     said = output(tool("ConsumerPerformance", cluster, "--topic", topic, "--num-records", records, "--timeout", 30000))
     row = said.strip().splitlines()[-1].split(", ")
-    cost = round((cpu_seconds(cluster) - cpu) / int(row[4]) * 1e6, 2)
+    cost = round((cluster.cpu_seconds() - cpu) / int(row[4]) * 1e6, 2)
     return {"consumed_per_s": round(float(row[-1])), "server_us_per_consumed": cost}
 
 
@@ -116,7 +109,19 @@ def start(system: str, folder: Path, nodes: int) -> Brokers:
     return brokers.kafka(folder, nodes, {"group.initial.rebalance.delay.ms": "0", **synced})
 
 
-def race(system: str, folder: Path, nodes: int, partition_counts: list[int], scale: float) -> None:
+def there_and_back(cluster: Brokers, topic: str, scale: float) -> dict[str, float]:
+    row = flat_out(cluster, topic, 6 * scale, 8 * scale)
+    return row | catch_up(cluster, topic, int(row["records"]))
+
+
+def medians(rounds: int, measure: Callable[..., dict[str, float]], *args: object) -> dict[str, float]:
+    rows = [measure(*args) for _ in range(rounds)]
+    print(json.dumps({name: [row[name] for row in rows] for name in rows[0]}), file=sys.stderr)
+    return {name: statistics.median(row[name] for row in rows) for name in rows[0]}
+
+
+def race(system: str, folder: Path, args: argparse.Namespace) -> None:
+    nodes, rounds, scale = args.nodes, args.rounds, args.scale
     cluster = start(system, folder, nodes)
     try:
         (folder / "values").write_text("".join(os.urandom(128).hex() + "\n" for _ in range(1000)))
@@ -124,14 +129,17 @@ def race(system: str, folder: Path, nodes: int, partition_counts: list[int], sca
         # A broker in Java needs long to be at its best, and three on two cores need longer.
         warm = flat_out(cluster, "warm", 2 * scale, (4 if system == "lsfs" else 20 + 20 * nodes) * scale)
         catch_up(cluster, "warm", int(warm["records"]))
-        for partitions in partition_counts:
+        for partitions in args.partitions:
             topic = f"p{partitions}"
             row = create(cluster, topic, partitions)
-            row |= flat_out(cluster, topic, 6 * scale, 8 * scale)
-            row |= catch_up(cluster, topic, int(row["records"]))
-            row |= steady(cluster, topic, scale)
+            row |= medians(rounds, there_and_back, cluster, topic, scale)
+            row |= medians(rounds, steady, cluster, topic, scale)
+            if args.librdkafka:
+                import rdkafka
+
+                row |= medians(rounds, rdkafka.measure, cluster, topic, STEADY_RATE, scale)
             row |= end_to_end(cluster, topic, scale) if partitions == 1 else {}
-            row["rss_mb"] = resident_mb(cluster)
+            row["rss_mb"] = cluster.resident_mb()
             print(json.dumps({"system": system, "nodes": nodes, "partitions": partitions, **row}), flush=True)
     finally:
         cluster.stop()
@@ -144,6 +152,8 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, nargs="+", default=[64, 1, 1000], help="(default: 64 1 1000)")
     parser.add_argument("--systems", choices=SYSTEMS, nargs="+", default=SYSTEMS, help="(default: all)")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the length of every load (default: 1)")
+    parser.add_argument("--rounds", type=int, default=3, help="of each load; stderr has them all (default: 3)")
+    parser.add_argument("--librdkafka", action="store_true", help="also produce with the package confluent-kafka")
     args = parser.parse_args()
     if "lsfs" in args.systems and "LSFS" not in os.environ:
         parser.error("LSFS must name the program lsfs")
@@ -151,7 +161,7 @@ def main() -> None:
     for system in args.systems:
         # After a failure the directory stays, with the brokers' logs.
         folder = Path(tempfile.mkdtemp(prefix=f"{system}-", dir=args.folder)).resolve()
-        race(system, folder, args.nodes, args.partitions, args.scale)
+        race(system, folder, args)
         shutil.rmtree(folder)
         os.sync()
 

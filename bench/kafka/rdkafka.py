@@ -1,0 +1,59 @@
+"""The producer of race.py once more, with librdkafka and its defaults. It needs the package confluent-kafka."""
+
+import os
+import random
+import time
+from collections.abc import Callable
+from typing import Any
+
+from brokers import Brokers
+from confluent_kafka import Producer
+
+# Records that are handed over between two looks at the clock, and of which one is timed.
+BURST = 5
+
+
+def load(cluster: Brokers, topic: str, rate: float, warm: float, seconds: float) -> tuple[float, float, list[float]]:
+    """The acknowledged records a second, the brokers' cores, and the sorted latencies of a sample."""
+    producer = Producer({"bootstrap.servers": cluster.address})
+    records = [(os.urandom(128).hex(), str(random.randrange(10**6))) for _ in range(20_000)]
+    latencies: list[float] = []
+    sent, began = 0, time.monotonic()
+
+    def delivered(error: object, message: Any) -> None:
+        if error:
+            raise RuntimeError(error)
+        latencies.append(message.latency())
+
+    def send(report: Callable[[object, Any], None] | None) -> None:
+        nonlocal sent
+        try:
+            producer.produce(topic, *records[sent % len(records)], on_delivery=report)
+            sent += 1
+        except BufferError:
+            producer.poll(0.1)
+
+    def run_until(end: float) -> tuple[float, float, int]:
+        latencies.clear()
+        while (now := time.monotonic() - began) < end:
+            if (pause := sent / rate - now) > 0:
+                time.sleep(pause)
+            for _ in range(BURST):
+                send(None if sent % BURST else delivered)
+            producer.poll(0)
+        return now, cluster.cpu_seconds(), len(latencies) * BURST
+
+    (start, cpu_before, _), (end, cpu, acknowledged) = run_until(warm), run_until(warm + seconds)
+    timed = sorted(latencies)
+    producer.flush(120)
+    return acknowledged / (end - start), (cpu - cpu_before) / (end - start), timed
+
+
+def measure(cluster: Brokers, topic: str, steady_rate: int, scale: float) -> dict[str, float]:
+    _, cores, latencies = load(cluster, topic, steady_rate, 2 * scale, 3 * scale)
+    rate, _, _ = load(cluster, topic, float("inf"), 1.5 * scale, 3 * scale)
+    return {
+        "rdkafka_per_s": round(rate),
+        "rdkafka_p99_ms": round(latencies[len(latencies) * 99 // 100] * 1000),
+        "rdkafka_cores": round(cores, 2),
+    }

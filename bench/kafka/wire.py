@@ -1,0 +1,60 @@
+"""Two requests of Kafka's protocol, for loads in which no client may batch or retry."""
+
+import socket
+import struct
+import time
+from typing import Any
+
+
+def crc32c(data: bytes) -> int:
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return crc ^ 0xFFFFFFFF
+
+
+def batch_of_one() -> bytes:
+    """A batch whose only record has no key, and a value of 256 bytes."""
+    now = round(time.time() * 1000)
+    record = bytes.fromhex("8e04 00 00 00 01 8004") + b"x" * 256 + b"\0"
+    checked = struct.pack(">hiqqqhii", 0, 0, now, now, -1, -1, -1, 1) + record
+    return struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c(checked)) + checked
+
+
+def frame(key: int, version: int, body: bytes) -> bytes:
+    return struct.pack(">ihhih", len(body) + 10, key, version, 0, -1) + body
+
+
+def one_topic(topic: str) -> bytes:
+    return struct.pack(">ih", 1, len(topic)) + topic.encode()
+
+
+def produce(topic: str, partition: int, batch: bytes) -> bytes:
+    batches = one_topic(topic) + struct.pack(">iii", 1, partition, len(batch)) + batch
+    return frame(0, 3, struct.pack(">hhi", -1, -1, 30_000) + batches)
+
+
+def produced(topic: str) -> struct.Struct:
+    """The layout of the answer to `produce`. Its only field is the error code."""
+    return struct.Struct(f">{22 + len(topic)}xh20x")
+
+
+def leaders(port: int, topic: str) -> list[int]:
+    """The port of each partition's leader as this broker knows it, or 0."""
+    with socket.create_connection(("127.0.0.1", port)) as connection, connection.makefile("rb") as answer:
+
+        def read(fields: str) -> tuple[Any, ...]:
+            return struct.unpack(">" + fields, answer.read(struct.calcsize(">" + fields)))
+
+        connection.sendall(frame(3, 0, one_topic(topic)))
+        ports, found = {}, {}
+        for _ in range(read("8xi")[0]):
+            node, host_bytes = read("ih")
+            ports[node] = read(f"{host_bytes}xi")[0]
+        for _ in range(read(f"{8 + len(topic)}xi")[0]):
+            partition, leader, replicas = read("2xiii")
+            answer.read(4 * read(f"{4 * replicas}xi")[0])
+            found[partition] = ports.get(leader, 0)
+        return [found[partition] for partition in range(len(found))]
