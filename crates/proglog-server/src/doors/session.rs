@@ -27,6 +27,8 @@ const PARKED_TIME: Duration = Duration::from_secs(1);
 static ROOM: Semaphore = Semaphore::const_new(100_000);
 /// Bytes of a topic's name that count as one partition.
 const NAME_BYTES: usize = 256;
+/// After a full answer, a request begins with twice as many partitions as have filled that, and this many more.
+const TURN_MIN: usize = 32;
 
 /// A topic as a client names it: by its id, or by its name.
 pub(super) type TopicKey = Arc<(u128, String)>;
@@ -46,6 +48,8 @@ pub(super) struct Session {
     named: Option<Vec<(TopicKey, Vec<i32>)>>,
     /// What this request has found, and the client does not know.
     news: Vec<(TopicKey, PartitionData)>,
+    /// How many of the due partitions are handed out next, if not all.
+    turn: Option<usize>,
     looked_at: Option<Instant>,
     room: Option<SemaphorePermit<'static>>,
 }
@@ -92,6 +96,10 @@ pub(super) fn without_records(partition_index: i32, ends: Option<(i64, i64)>) ->
     }
 }
 
+fn is_sound(data: &PartitionData) -> bool {
+    data.error_code == ErrorCode::NONE.0 && data.diverging_epoch.is_none()
+}
+
 fn has_records(data: &PartitionData) -> bool {
     data.records.as_ref().is_some_and(|records| !records.is_empty())
 }
@@ -107,10 +115,11 @@ impl Session {
             let (key, slots, mut numbers) = (Arc::clone(entry.key()), entry.or_default(), Vec::new());
             for asked in topic.partitions {
                 let slot = slots.entry(asked.partition).or_default();
+                let is_new = slot.named_in == 0;
                 if std::mem::replace(&mut slot.named_in, self.round) != self.round {
                     numbers.push(asked.partition);
                 }
-                if slot.parked.is_none() || slot.asked != asked {
+                if slot.parked.as_ref().map_or(is_full || is_new, |_| slot.asked != asked) {
                     due.push((Arc::clone(&key), asked.partition));
                 }
                 slot.asked = asked;
@@ -118,6 +127,7 @@ impl Session {
             named.extend((!numbers.is_empty()).then_some((key, numbers)));
         }
         if is_full {
+            self.turn = None;
             self.topics.values_mut().for_each(|slots| slots.retain(|_, slot| slot.named_in == self.round));
         }
         for topic in request.forgotten_topics_data.into_iter().filter(|_| !is_full) {
@@ -170,7 +180,8 @@ impl Session {
     pub(super) fn wake_topics(&self, is_meant: impl Fn(&TopicKey) -> bool) -> Vec<TopicKey> {
         let meant: Vec<TopicKey> = self.topics.keys().filter(|key| is_meant(key)).cloned().collect();
         for key in &meant {
-            lock(&self.due.places).extend(self.topics[key].keys().map(|number| (Arc::clone(key), *number)));
+            let parked = self.topics[key].iter().filter(|(_, slot)| slot.parked.is_some());
+            lock(&self.due.places).extend(parked.map(|(number, _)| (Arc::clone(key), *number)));
         }
         meant
     }
@@ -182,7 +193,10 @@ impl Session {
 
     /// Hands out the due partitions that this request does not have yet, each with the bytes that its log had when it was parked.
     pub(super) fn take_due(&mut self) -> Vec<(TopicKey, FetchPartition, u64)> {
-        let places = std::mem::take(&mut *lock(&self.due.places));
+        let mut due = lock(&self.due.places);
+        let count = self.turn.take().unwrap_or(usize::MAX).min(due.len());
+        let places: Vec<Place> = due.drain(..count).collect();
+        drop(due);
         let take = |(key, number): Place| {
             let slot =
                 self.topics.get_mut(&key)?.get_mut(&number).filter(|slot| slot.taken_in != self.round)?;
@@ -214,7 +228,7 @@ impl Session {
 
     fn note(&mut self, key: TopicKey, data: PartitionData) -> Option<&mut Slot> {
         let slot = self.topics.get_mut(&key)?.get_mut(&data.partition_index)?;
-        let is_sound = data.error_code == ErrorCode::NONE.0 && data.diverging_epoch.is_none();
+        let is_sound = is_sound(&data);
         let ends = is_sound.then_some((data.high_watermark, data.log_start_offset));
         if std::mem::replace(&mut slot.told, ends) != ends || !is_sound || has_records(&data) {
             self.news.push((key, data));
@@ -223,11 +237,17 @@ impl Session {
     }
 
     /// Ends a request with what it has read of the partitions that it has not parked.
-    pub(super) fn answer(&mut self, mut read: Vec<(TopicKey, PartitionData)>) -> FetchResponse {
-        // Those that have had their turn come last the next time.
-        read.sort_by_key(|(_, data)| has_records(data));
-        for (key, data) in read {
-            lock(&self.due.places).push((Arc::clone(&key), data.partition_index));
+    pub(super) fn answer(&mut self, read: Vec<(TopicKey, PartitionData)>, is_filled: bool) -> FetchResponse {
+        // Those that have had their turn come last the next time. So do those that fail, or they would never let others have one.
+        let (served, waiting): (Vec<_>, Vec<_>) =
+            read.into_iter().partition(|(_, data)| has_records(data) || !is_sound(data));
+        let place = |(key, data): &(TopicKey, PartitionData)| (Arc::clone(key), data.partition_index);
+        let mut places = lock(&self.due.places);
+        places.splice(..0, waiting.iter().map(place));
+        places.extend(served.iter().map(place));
+        drop(places);
+        self.turn = is_filled.then_some(2 * served.len() + TURN_MIN);
+        for (key, data) in served.into_iter().chain(waiting) {
             self.note(key, data);
         }
         let mut news = BTreeMap::<TopicKey, BTreeMap<i32, PartitionData>>::new();

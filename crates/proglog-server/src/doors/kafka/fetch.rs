@@ -134,7 +134,7 @@ impl Fetch<'_> {
             let is_done = is_enough || has_more(&self.wanted, &read);
             let read = self.park_idle(read);
             if is_done {
-                return (self.session.answer(read), Some(taken));
+                return (self.session.answer(read, !has_stored && read_bytes > max_bytes / 2), Some(taken));
             }
             drop((read, taken));
             self.has_waited = true;

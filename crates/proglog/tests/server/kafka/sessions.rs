@@ -80,3 +80,22 @@ async fn a_client_without_a_session_hears_of_all_that_it_names_as_it_is_now() {
     call(&at, 4, with!(DeleteTopicsRequest, topic_names: vec![name("b")], timeout_ms: 60_000)).await;
     assert_eq!(fetch(stream, fetching((0, -1), &[("b", 0)])).await.1, "b:UnknownTopicOrPartition");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_full_answers_each_of_many_partitions_has_one_turn_in_a_round() {
+    let (_dir, running, at) = start().await;
+    let (stream, topics) =
+        (&mut connect(&running).await, Vec::from_iter((10..50).map(|number| format!("t{number}"))));
+    for topic in &topics {
+        create(&at, topic, "").await;
+        produce(&at, topic, batch_at(&[running.node.now_ms()])).await;
+    }
+    let all = Vec::from_iter(topics.iter().map(|topic| (&**topic, 0)));
+    let (id, _) = fetch(stream, fetching((0, 0), &all).with_max_bytes(1)).await;
+    for epoch in 1..=120 {
+        // In the last round the client moves on, and the first partitions end.
+        let last = [(&*topics[(epoch - 1) % 40], i64::from(epoch > 80))];
+        let expected = if epoch < 120 { format!("{}:1+", topics[epoch % 40]) } else { String::new() };
+        assert_eq!(fetch(stream, fetching((id, epoch as i32), &last).with_max_bytes(1)).await.1, expected);
+    }
+}
