@@ -203,7 +203,12 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     );
     assert!(!top.contains('\x1b'), "there is no terminal");
 
-    let constant = ["process_max_fds", "process_start_time_seconds", "proglog_in_flight_limit_bytes"];
+    let constant = [
+        "process_max_fds",
+        "process_start_time_seconds",
+        "proglog_in_flight_limit_bytes",
+        "proglog_journal_working",
+    ];
     // Those of the store, of compaction, of observers and of bad disks need tests of their own.
     let is_elsewhere = |name: &str| {
         ["store_", "compaction_", "observer_", "cluster_loss", "disk_slow"]

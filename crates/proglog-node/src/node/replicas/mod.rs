@@ -141,6 +141,11 @@ impl Replicas {
         })
     }
 
+    /// The journal that all partitions share.
+    pub fn journal(&self) -> &lsfs::Journal {
+        &self.partitions.storage.journal
+    }
+
     /// All topics, by name.
     pub fn topics(&self) -> Vec<(String, Topic)> {
         self.meta

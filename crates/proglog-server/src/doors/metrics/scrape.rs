@@ -40,6 +40,7 @@ impl Collector for Scrape {
         self.connections(out)?;
         self.records(out)?;
         self.logs(out)?;
+        self.journal(out)?;
         self.health(out)?;
         self.compaction(out)?;
         self.observers(out)?;
@@ -102,6 +103,22 @@ impl Scrape {
         out.one("proglog_end_to_end_seconds", "Age of records when they are read.", Seconds(end_to_end))?;
         let lags = group_lags.iter().map(|(group, lag)| ([("group", group)], gauge(*lag)));
         out.many("proglog_group_lag_records", "Unread records of partitions led here.", lags)
+    }
+
+    fn journal(&self, out: &mut Out) -> fmt::Result {
+        let journal = self.context.node.replicas().journal();
+        let stats = journal.stats();
+        out.one(
+            "proglog_journal_working",
+            "Whether partitions share their syncs.",
+            gauge(journal.is_working().into()),
+        )?;
+        out.one(
+            "proglog_journal_writes",
+            "Writes of partitions that it has taken.",
+            counter(stats.appended_records),
+        )?;
+        out.one("proglog_journal_syncs", "Syncs that they have shared.", counter(stats.writes))
     }
 
     fn logs(&self, out: &mut Out) -> fmt::Result {
