@@ -7,6 +7,7 @@ use proglog_node::node::Node;
 use tokio::sync::watch;
 
 use super::budget::Budget;
+use super::pace::Pace;
 use super::session::Session;
 use crate::observers::LogEventPublisher;
 
@@ -26,6 +27,8 @@ pub(super) struct Context {
     pub(super) stop: watch::Receiver<bool>,
     /// What the fetches of a Kafka connection have left.
     pub(super) session: Arc<Mutex<Session>>,
+    /// And its produce requests.
+    pub(super) pace: Arc<Pace>,
 }
 
 /// Returns when the server stops.

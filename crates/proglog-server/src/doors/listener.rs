@@ -133,6 +133,7 @@ impl Server {
         }
         let context = Context {
             session: Arc::default(),
+            pace: Arc::default(),
             observers: options.observers.unwrap_or_else(|| LogEventPublisher::new(Arc::clone(&node))),
             node,
             budget: Budget::new(options.memory_bytes),
@@ -325,7 +326,13 @@ async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, socket: std::net::TcpStream, 
     if first.is_ascii_alphabetic() {
         Box::pin(serve_http(&doors, &seat, ToldAddress::of(&address), stream, caller)).await;
     } else if doors.context.node.authorizer().knows_rules(&caller).await {
-        let context = Context { caller, address, session: Arc::default(), ..doors.context.clone() };
+        let context = Context {
+            caller,
+            address,
+            session: Arc::default(),
+            pace: Arc::default(),
+            ..doors.context.clone()
+        };
         tokio::select! {
             served = Box::pin(connection::serve(context, &seat, stream)) => {
                 if let Err(ended) = served {

@@ -17,6 +17,7 @@ mod kafka;
 mod listener;
 mod lobby;
 mod metrics;
+mod pace;
 mod receive;
 mod session;
 mod signers;

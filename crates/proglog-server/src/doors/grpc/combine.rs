@@ -219,6 +219,7 @@ mod tests {
         let node = Node::open(options).await.unwrap();
         let context = Context {
             session: Arc::default(),
+            pace: Arc::default(),
             observers: crate::observers::LogEventPublisher::new(Arc::clone(&node)),
             node: Arc::clone(&node),
             budget: Budget::new(1 << 20),

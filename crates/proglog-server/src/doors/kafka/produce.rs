@@ -55,8 +55,8 @@ pub(super) async fn begin(
         ProduceRequest { acks: -1..=1, .. } => None,
         _ => Some(ErrorCode::INVALID_REQUIRED_ACKS),
     };
-    let (wants_answer, deadline) =
-        (request.acks != 0, Instant::now() + time_of(&request, false).max(TIME_MIN));
+    let (wants_answer, begun_at) = (request.acks != 0, Instant::now());
+    let deadline = begun_at + time_of(&request, false).max(TIME_MIN);
     let mut begun: Vec<Begun> = Vec::new();
     if let Some(code) = refused {
         let partition = |data: PartitionProduceData| refuse(data.index, code);
@@ -112,10 +112,14 @@ pub(super) async fn begin(
             responses.push(TopicProduceResponse { name, partition_responses });
         }
         drop(taken);
+        let batches = responses.iter().flat_map(|topic| &topic.partition_responses);
+        let written = batches.filter(|batch| batch.error_code == ErrorCode::NONE.0).count();
+        let throttle_time_ms =
+            context.pace.pause_after(written, frame_bytes, begun_at.elapsed()).as_millis() as i32;
         let _late =
             timeout_at(deadline.min(Instant::now() + ELECTION_TIME), wait_for_leaders(&context, &responses))
                 .await;
-        answer(&asked, wants_answer, &ProduceResponse { responses, throttle_time_ms: 0 })
+        answer(&asked, wants_answer, &ProduceResponse { responses, throttle_time_ms })
     };
     let answered = tokio::spawn(answering.instrument(span));
     Box::pin(async {
