@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::task::{Wake, Waker};
 use std::time::Duration;
 
 use super::options::JournalOptions;
@@ -40,7 +41,15 @@ pub(super) struct Core {
     /// A round has failed since the last write-back.
     is_refusing: AtomicBool,
     /// The task of the rounds, and that of the write-backs.
-    tasks: OnceLock<[Box<dyn Background>; 2]>,
+    tasks: OnceLock<[Waker; 2]>,
+}
+
+struct Wakes(Box<dyn Background>);
+
+impl Wake for Wakes {
+    fn wake(self: Arc<Self>) {
+        self.0.wake();
+    }
 }
 
 /// A stream with blocks that only the journal has made durable.
@@ -86,6 +95,7 @@ impl Core {
             core.env
                 .runtime
                 .spawn(name, task)
+                .map(|task| Waker::from(Arc::new(Wakes(task))))
                 .map_err(|error| Error::io("start a thread for", &core.dir, error))
         };
         let (weak, mut round, mut record) = (Arc::downgrade(&core), 0, Vec::new());
@@ -98,7 +108,7 @@ impl Core {
         let write_backs = move || weak.upgrade().map_or(Step::Idle, |core| core.write_back_step(&mut due));
         let tasks =
             [spawn("lsfs-journal", Box::new(rounds))?, spawn("lsfs-write-back", Box::new(write_backs))?];
-        core.tasks.get_or_init(|| tasks)[1].wake();
+        core.tasks.get_or_init(|| tasks)[1].wake_by_ref();
         Ok(core)
     }
 
@@ -131,7 +141,7 @@ impl Core {
         called.iter().for_each(|(_, writer)| writer.end_round());
         let before = self.held_bytes.fetch_add(bytes, Relaxed);
         if before == 0 || (before + 1..=before + bytes).contains(&self.limit_bytes.load(Relaxed)) {
-            self.tasks.get().inspect(|[_, write_backs]| write_backs.wake());
+            self.tasks.get().inspect(|[_, write_backs]| write_backs.wake_by_ref());
         }
     }
 
@@ -257,7 +267,7 @@ impl Committer for Core {
         called.push((name, writer));
         if called.len() == 1 {
             drop(called);
-            self.tasks.get().inspect(|[rounds, _]| rounds.wake());
+            self.tasks.get().inspect(|[rounds, _]| (self.options.schedule)(rounds.clone()));
         }
     }
 

@@ -1,5 +1,6 @@
 //! Settings of a journal.
 
+use std::task::Waker;
 use std::time::Duration;
 
 /// Settings of a [`Journal`](crate::Journal).
@@ -13,6 +14,9 @@ pub struct JournalOptions {
     pub write_back_bytes: u64,
     /// Or after this time. The default is 30 s.
     pub write_back_after: Duration,
+    /// Is called by the first append that needs another sync, which begins when the waker is woken. The default wakes it at once.
+    /// An event loop can first run its other ready tasks, so that their appends share that sync. It must wake it in any case.
+    pub schedule: fn(Waker),
 }
 
 impl Default for JournalOptions {
@@ -21,6 +25,7 @@ impl Default for JournalOptions {
             large_bytes: 256 << 10,
             write_back_bytes: 256 << 20,
             write_back_after: Duration::from_secs(30),
+            schedule: Waker::wake,
         }
     }
 }

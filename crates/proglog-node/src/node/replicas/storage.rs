@@ -1,6 +1,7 @@
 //! What all partitions of a node share on its disk: a journal, and a disk on which each keeps one descriptor.
 
 use std::path::Path;
+use std::task::Waker;
 use std::time::Duration;
 
 use lsfs::{Env, Journal, JournalOptions};
@@ -18,6 +19,23 @@ pub(crate) struct Storage {
     pub(crate) journal: Journal,
 }
 
+/// Lets all batches of a request, or of a peer's frames, share one sync. The journal's thread would else begin with the first alone.
+fn after_ready_tasks(round: Waker) {
+    /// Also if the runtime ends first.
+    struct WakesOnDrop(Waker);
+
+    impl Drop for WakesOnDrop {
+        fn drop(&mut self) {
+            self.0.wake_by_ref();
+        }
+    }
+
+    let round = WakesOnDrop(round);
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        runtime.spawn(async move { drop(round) });
+    }
+}
+
 impl Storage {
     /// Replays the journal of the node in this directory, whose lock the caller has.
     pub(crate) fn open(env: Env, dir: &Path) -> lsfs::Result<Storage> {
@@ -26,6 +44,8 @@ impl Storage {
             // Little is written there, and all ways should be taken.
             (options.large_bytes, options.write_back_bytes) = (12 << 10, 256 << 10);
             options.write_back_after = Duration::from_secs(2);
+        } else {
+            options.schedule = after_ready_tasks;
         }
         let journal = Journal::open(held.clone(), dir.join(JOURNAL_DIR), options)?;
         Ok(Storage { env, lean: Env { disk: held.disk.lean().unwrap_or(held.disk), ..held }, journal })
