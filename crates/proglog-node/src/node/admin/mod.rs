@@ -10,13 +10,15 @@ mod report;
 pub(super) mod reviving;
 pub(super) mod topics;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use lsfs::Env;
 use proglog_replication::metrics::Metrics;
 use proglog_replication::raft::LocalGroups;
+use tokio::time::Instant;
 
 use super::membership::Membership;
+use super::membership::peer_states::Greeting;
 use super::replicas::Replicas;
 use super::routing::Router;
 use crate::groups::Coordinator;
@@ -34,6 +36,7 @@ pub struct Admin {
     local_groups: Arc<LocalGroups>,
     groups: Arc<Coordinator>,
     pub(super) health: HealthWatch,
+    last_greeting: Mutex<Option<(Instant, Greeting)>>,
     defaults: OnceLock<Defaults>,
 }
 
@@ -49,6 +52,7 @@ impl Admin {
             local_groups: Arc::clone(&replicas.local_groups),
             groups,
             health: HealthWatch::new(),
+            last_greeting: Mutex::default(),
             defaults: OnceLock::new(),
         }
     }

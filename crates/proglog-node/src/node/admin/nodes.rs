@@ -2,13 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+
+use proglog_wire::threads::lock;
+use tokio::time::Instant;
 
 use super::Admin;
 use crate::api::NodeInfo;
 use crate::meta::{ClusterNode, MetaState, Topic};
 use crate::node::layout::group_of;
+use crate::node::membership::greeting::GREET_EVERY;
 use crate::node::membership::in_sync::InSync;
 use crate::node::membership::peer_states::Greeting;
+
+/// A greeting looks at every partition. With many, answers repeat the last one for a while.
+const REPEATED_FOR_EACH_PARTITION: Duration = Duration::from_millis(1);
 
 impl Admin {
     /// All nodes of the cluster. `address` is where the client has reached this one.
@@ -84,7 +92,7 @@ impl Admin {
             }
         }
         self.membership.hear_in_sync(in_sync.clone());
-        Greeting {
+        let greeting = Greeting {
             node: here,
             contacts: self.membership.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default(),
             leads,
@@ -97,7 +105,9 @@ impl Admin {
             has_left: false,
             ticks: self.local_groups.ledger.ticks(),
             condition: Some(self.condition()),
-        }
+        };
+        *lock(&self.last_greeting) = Some((Instant::now(), greeting.clone()));
+        greeting
     }
 
     /// Hears what another node says, and answers the same.
@@ -108,7 +118,10 @@ impl Admin {
             self.membership.hear(greeting);
             self.membership.peer_states.note_call(node);
         }
-        Greeting { has_left, ..self.greeting() }
+        let time = GREET_EVERY.min(REPEATED_FOR_EACH_PARTITION * self.replicas.partitions.count() as u32);
+        let recent = lock(&self.last_greeting).clone().filter(|(at, _)| at.elapsed() < time);
+        let own = recent.map_or_else(|| self.greeting(), |(_, own)| own);
+        Greeting { has_left, ticks: self.local_groups.ledger.ticks(), ..own }
     }
 
     /// Greets the other nodes once. `join` are addresses where some of them may be.

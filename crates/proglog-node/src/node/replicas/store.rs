@@ -26,8 +26,13 @@ impl Replicas {
         self.meta.read(|state| state.topics().any(|(_, topic)| topic.settings.is_tiered()))
     }
 
-    /// What a partition needs to move, if it is tiered or has been.
-    pub(crate) fn moving(&self, (topic, _): (u32, u32), partition: &Arc<Partition>) -> Option<Moving> {
+    /// What a partition needs to move, if it is tiered or has been. Its uploads may take `room_bytes`.
+    pub(crate) fn moving(
+        &self,
+        (topic, _): (u32, u32),
+        partition: &Arc<Partition>,
+        room_bytes: u64,
+    ) -> Option<Moving> {
         let has_files = partition.group().with_state(PartitionState::tiered).offset > 0;
         let settings = self.meta.read(|state| {
             let settings = &state.topic(state.name_of(topic)?)?.settings;
@@ -35,12 +40,12 @@ impl Replicas {
         })?;
         let folder = partition.folder().ok()?.clone();
         // A compaction waits for the upload, and gives room back.
-        let room_bytes = if settings.compacts() { u64::MAX } else { self.room_in_store() };
+        let room_bytes = if settings.compacts() { u64::MAX } else { room_bytes };
         Some(Moving { partition: Arc::clone(partition), room_bytes, folder, settings })
     }
 
     /// Bytes that uploads may take now.
-    fn room_in_store(&self) -> u64 {
+    pub(crate) fn room_in_store(&self) -> u64 {
         let own = self.tier.as_ref().map(|tier| tier.options()).filter(|options| options.is_own);
         let free_bytes = own.and_then(|own| self.env.disk.free_bytes(own.url.as_ref()).ok());
         free_bytes.map_or(u64::MAX, |bytes| bytes.saturating_sub(OWN_FREE_BYTES_MIN))
@@ -94,7 +99,7 @@ impl Replicas {
             .all()
             .into_iter()
             .filter(|(_, partition)| partition.group().leading_term().is_ok());
-        let tiered = led.filter_map(|(place, partition)| self.moving(place, &partition));
+        let tiered = led.filter_map(|(place, partition)| self.moving(place, &partition, 0));
         let waiting = |state: &PartitionState| {
             (state.next_offset() - state.tiered().offset.max(state.start_offset())).max(0) as u64
         };

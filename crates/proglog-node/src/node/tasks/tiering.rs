@@ -235,8 +235,9 @@ pub(super) async fn keep_tiering(tiering: Arc<Tiering>, tier: Arc<Tier>) {
         tier.set_needed(open.iter().filter_map(|(_, partition)| needed(partition)).collect());
         let mut before = std::mem::take(&mut followed);
         if tiering.replicas.check_reach(&tier).is_ok() {
+            let room_bytes = tiering.replicas.room_in_store();
             for (place, partition) in open {
-                let Some(moving) = tiering.replicas.moving(place, &partition) else { continue };
+                let Some(moving) = tiering.replicas.moving(place, &partition, room_bytes) else { continue };
                 let names = || (moving.folder.name().to_string(), format!("{} here", moving.folder.name()));
                 let one = before
                     .remove(&place)
@@ -399,8 +400,8 @@ async fn check_files(
     let moving_of = |path: &str| {
         let (topic, number) = (topic_of(path)?, path.split('/').nth(1)?.parse().ok()?);
         let place = (tiering.meta.read(|state| state.topic(topic).map(|topic| topic.id))?, number);
-        let moving =
-            tiering.replicas.moving(place, &tiering.replicas.partitions.opened(place.0, place.1).ok()?)?;
+        let partition = tiering.replicas.partitions.opened(place.0, place.1).ok()?;
+        let moving = tiering.replicas.moving(place, &partition, tiering.replicas.room_in_store())?;
         let base = first_offset_of(path).filter(|_| view.tree().file(path).is_some())?;
         Some((moving, base))
     };
