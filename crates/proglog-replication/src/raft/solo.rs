@@ -97,3 +97,55 @@ impl<S: State> Solo<S> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::{join, try_join_all};
+    use lsfs::io::{DiskFault, FaultKind, SimDisk};
+    use lsfs::{Env, StreamOptions};
+
+    use super::*;
+    use crate::raft::tests::Words;
+    use crate::raft::{Group, GroupOptions, WriteError};
+
+    async fn open(disk: &SimDisk) -> Group<Words> {
+        let env = Env { disk: Arc::new(disk.clone()), ..Env::default() };
+        let options =
+            GroupOptions { env, node_id: 1, stream: StreamOptions::default(), metrics: Arc::default() };
+        let group = Group::open("/log".as_ref(), options, None).await.unwrap();
+        assert!(group.consensus.running().is_none());
+        group
+    }
+
+    #[tokio::test]
+    async fn openraft_takes_over_in_the_same_term_with_the_commands_on_their_way() {
+        let group = open(&SimDisk::new(1)).await;
+        let (term, mut words) =
+            (group.leading_term(), Vec::from_iter((0..20).map(|word| Bytes::from(word.to_string()))));
+        let writes = try_join_all(words.iter().map(|word| group.write(word.clone())));
+        assert!(matches!(join(writes, group.consensus.raft()).await, (Ok(_), Ok(_))));
+        group.write("last".into()).await.unwrap();
+        words.push("last".into());
+        assert_eq!((group.leading_term(), group.with_state(|state| state.words.clone())), (term, words));
+        group.stop().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_failed_write_or_a_panic_of_the_state_stops_the_log_for_good() {
+        for word in ["fails", "panic"] {
+            let disk = SimDisk::new(1);
+            let group = open(&disk).await;
+            group.write("kept".into()).await.unwrap();
+            if word == "fails" {
+                disk.inject(DiskFault::nth(0, "", FaultKind::Eio).forever());
+            }
+            for word in [word, "later"] {
+                let written = group.write(word.into()).await;
+                assert!(matches!(written, Err(WriteError::Stopped(_))), "{word}: {written:?}");
+            }
+            assert!(group.fault().is_some() && group.consensus.raft().await.is_err());
+            assert_eq!(group.with_state(|state| state.words.clone()), ["kept"]);
+            let _failed = group.stop().await;
+        }
+    }
+}

@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// All commands in their order. `cut` says that the log is not needed before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Words {
-    words: Vec<Bytes>,
+    pub(super) words: Vec<Bytes>,
     base_index: u64,
     before_base: usize,
 }
@@ -35,6 +35,7 @@ impl State for Words {
     const NEEDS_ALL: bool = false;
 
     fn apply(&mut self, index: u64, command: &Bytes) -> io::Result<Bytes> {
+        assert_ne!(command, "panic");
         if command == "cut" {
             (self.base_index, self.before_base) = (index, self.words.len());
         }
