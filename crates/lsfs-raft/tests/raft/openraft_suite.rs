@@ -11,12 +11,12 @@ use futures_util::Stream;
 use lsfs::Env;
 use lsfs::io::{CrashStyle, Disk, SimDisk, SimRuntime};
 use lsfs_raft::openraft::{LogReader, LogStore, SnapshotStore};
-use lsfs_raft::{LogOptions, RaftLog, SnapshotMeta};
+use lsfs_raft::{LogOptions, NewEntry, RaftLog, SnapshotMeta};
 use openraft::alias::{LeaderIdOf, LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::storage::{IOFlushed, LeaderBoundedStreamError, LogState, RaftLogReader, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::EntryOf;
-use openraft::{OptionalSend, StorageError};
+use openraft::{OptionalSend, StorageError, Vote};
 
 use crate::machine::{Machine, Types};
 use crate::support::small_options;
@@ -273,4 +273,24 @@ fn a_dropped_snapshot_store_leaves_the_directory_free_although_nobody_waits_for_
     assert!(futures_util::FutureExt::now_or_never(built).is_none());
     drop(store);
     assert!(!disk.is_locked(Path::new("/raft/state/lock")).unwrap());
+}
+
+#[tokio::test]
+async fn a_vote_is_durable_as_committed_with_the_first_entry_of_its_term() {
+    let mut node = Node { disk: SimDisk::new(1), opens: 0, open: None };
+    node.open();
+    let mut log = Interrupted { then: Then::PowerFail, node: Arc::new(Mutex::new(node)) };
+    let (given, won) = (Vote::new(2, 7), Vote::new_committed(2, 7));
+    log.save_vote(&given).await.unwrap();
+    let others = [given, Vote::new_committed(2, 8), Vote::new_committed(3, 7)];
+    assert!(!others.iter().any(|other| log.store().commit_vote(other)));
+    for has_entry in [false, true] {
+        assert!(log.store().commit_vote(&won));
+        if has_entry {
+            log.store().log().append(&NewEntry::term_start(2, 7)).unwrap();
+        }
+        log.interrupt();
+        let found = log.get_log_reader().await.read_vote().await.unwrap();
+        assert_eq!(found, Some(if has_entry { won } else { given }));
+    }
 }

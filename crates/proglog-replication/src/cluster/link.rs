@@ -36,6 +36,8 @@ const DIAL_AGAIN_AFTER: Duration = Duration::from_millis(100);
 const ROOM_BYTES: usize = 32 << 20;
 /// Frames that are written together.
 const GATHERED_BYTES: usize = 1 << 20;
+/// Twice the questions that one log has on their way.
+const CROWD: usize = 16;
 /// The largest frame before hello, and from a node without a number.
 const STRANGER_BYTES: usize = 64 << 10;
 /// The same refusal is logged once in this time, and no more than so many.
@@ -157,6 +159,7 @@ struct Numbered {
     answers: BTreeMap<u32, oneshot::Sender<Option<Bytes>>>,
     /// When a question was last asked while no other one waited.
     busy_since: Option<Instant>,
+    crowded_at: Option<Instant>,
 }
 
 impl Waiting {
@@ -167,6 +170,9 @@ impl Waiting {
         numbered.next = numbered.next.wrapping_add(1);
         if numbered.answers.is_empty() {
             numbered.busy_since = Some(Instant::now());
+        }
+        if numbered.answers.len() >= CROWD {
+            numbered.crowded_at = Some(Instant::now());
         }
         numbered.answers.insert(numbered.next, answer);
         Some(numbered.next)
@@ -199,10 +205,11 @@ impl Link {
         Link { net, address, hello, dialled: tokio::sync::Mutex::default() }
     }
 
-    /// How many questions wait for their answers.
-    pub(crate) fn unanswered(&self) -> usize {
-        let count = |open: &Open| Some(lock(&open.waiting.0).as_ref()?.answers.len());
-        self.dialled.try_lock().ok().and_then(|dialled| count(dialled.open.as_ref()?)).unwrap_or(0)
+    /// Whether many questions have waited for their answers at once, no longer ago than this.
+    pub(crate) fn was_crowded_within(&self, time: Duration) -> bool {
+        let crowded_at = |open: &Open| lock(&open.waiting.0).as_ref()?.crowded_at;
+        let at = self.dialled.try_lock().ok().and_then(|dialled| crowded_at(dialled.open.as_ref()?));
+        at.is_some_and(|at| at.elapsed() < time)
     }
 
     /// That an answer took too long.

@@ -50,8 +50,7 @@ pub(super) const STANDING: u8 = 26;
 const PART_BYTES: usize = 1 << 20;
 /// Messages of a log that are on their way to one node.
 const ON_THEIR_WAY: usize = 8;
-/// With more of all logs, a request that only says what is committed waits this long for one with entries, which says it, too.
-const BUSY_QUESTIONS: usize = 2 * ON_THEIR_WAY;
+/// On a crowded link, a request that only says what is committed waits this long for one with entries, which says it, too.
 const COMMIT_DELAY: Duration = Duration::from_millis(250);
 /// Clients wait until their node has heard of its commits.
 const META_GROUP: u64 = 0;
@@ -251,8 +250,9 @@ impl RaftNetworkV2<Types> for Peer {
             .as_ref()
             .filter(|_| network.group != META_GROUP)
             .and_then(|peers| peers.link(to.0, to.1));
-        let requests =
-            thinned(requests, move || link.as_ref().is_some_and(|link| link.unanswered() > BUSY_QUESTIONS));
+        let requests = thinned(requests, move || {
+            link.as_ref().is_some_and(|link| link.was_crowded_within(COMMIT_DELAY))
+        });
         let requests = requests.inspect(move |request| sent.push(request.entries.len()));
         let asked = requests.zip(stream::iter(kinds)).then(move |(request, kind)| {
             let network = network.clone();

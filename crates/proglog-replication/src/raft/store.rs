@@ -58,6 +58,9 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
+        if self.log.commit_vote(vote) {
+            return Ok(());
+        }
         let (write, term) = (self.begin(), vote.leader_id.term);
         self.log.save_vote(vote).await?;
         blocking(move || write.promise(|promised| promised.term = term)).await;

@@ -27,6 +27,8 @@ const ELECTION_TIME: Duration = Duration::from_millis(100);
 const ELECTION_TIME_FOR_EACH_LOG: Duration = Duration::from_micros(500);
 /// The first pause between two tries. The others may only be about to open a new log, or to give up their leader.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// An answer may wait behind those for all other logs.
+const ASK_AGAIN_FOR_EACH_LOG: Duration = Duration::from_micros(300);
 /// The longest wait for a first leader, and between two tries.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -126,7 +128,8 @@ impl<S: State> Timer<S> {
         liveness.pings.tell(liveness.group, follows, &liveness.timer);
 
         if before != self.role {
-            (self.due, self.tries) = (None, 0);
+            // The first entry of a term serves as its first heartbeat.
+            (self.due, self.tries) = (leads.then(|| now + SILENCE / 2), 0);
             if leader.is_none() && (before.is_some() || term == 0) {
                 // An election is under way, or the first node of a new log is about to begin one.
                 let time = match term {
@@ -183,7 +186,9 @@ impl<S: State> Timer<S> {
             }
         };
         let next = now + pause.min(liveness.heartbeat);
-        let due = self.due.map_or(now, |due| due.min(next));
+        // When a node goes down, the elections for its logs come first.
+        let are_down = lacking.iter().all(|node| seen(*node).is_some() && !is_up(node));
+        let due = self.due.map_or(if are_down { next } else { now }, |due| due.min(next));
         (self.due, self.tries) =
             if now < due { (Some(due), self.tries) } else { (Some(next), self.tries.saturating_add(1)) };
         if now < due { Next::Sleep(self.due) } else { Next::Heartbeat }
@@ -224,7 +229,8 @@ impl<S: State> Timer<S> {
         if now < due {
             return Next::Sleep(Some(*self.due.insert(due)));
         }
-        let pause = (ASK_AGAIN_AFTER * (1 << self.tries.min(8))).min(turn).min(PAUSE_MAX);
+        let first_pause = ASK_AGAIN_AFTER + ASK_AGAIN_FOR_EACH_LOG * liveness.pings.load().1;
+        let pause = (first_pause * (1 << self.tries.min(8))).min(turn).min(PAUSE_MAX);
         (self.due, self.tries) = (Some(now + spread(pause)), self.tries.saturating_add(1));
         // With a vote on its way to the disk, it would disturb its own election.
         if self.gate.may_stand() && self.write.is_none() { Next::Stand } else { Next::Sleep(self.due) }
