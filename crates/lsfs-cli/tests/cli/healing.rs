@@ -82,6 +82,19 @@ fn every_way_into_a_node_replays_its_journal() {
 }
 
 #[test]
+fn a_log_that_is_sound_but_shorter_than_its_promise_is_found_before_a_start() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let (partition, old) = (with_only_saved_promises(&data), data.with_file_name("old"));
+    lsfs!("backup", &data, &old).run().expect(0);
+    with_only_saved_promises(&data);
+    lsfs!("verify", &data).run().expect(0);
+    fs::remove_dir_all(&partition).unwrap();
+    fs::rename(old.join("topics/orders-1/0"), &partition).unwrap();
+    lsfs!("verify", &data).run().expect(4).prints(&["orders-1/0", "acknowledged entries", "`journal`"]);
+    lsfs!("backup", &data, &data.with_file_name("copy")).run().expect(4).says(&["acknowledged entries"]);
+}
+
+#[test]
 fn a_rescue_names_what_the_node_has_lost() {
     let (_scratch, data) = Scratch::with_path("data");
     zero_the_end_of_60(&data);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
-use proglog_node::node::{Identity, files_of, is_node};
+use proglog_node::node::{Identity, files_of, is_in_use, is_node, short_logs};
 use proglog_replication::raft::CHECKPOINT_DIR;
 use serde::Serialize;
 
@@ -115,6 +115,25 @@ fn lost_log(dir: &Path) -> Verified {
 fn verify(dir: &Path) -> anyhow::Result<Verified> {
     let mut verified = Verified::new(dir);
     verify_parts(dir)?.into_iter().for_each(|part| verified.add(part));
+    if verified.damage.is_empty() {
+        verified.add(verify_ends(dir)?);
+    }
+    Ok(verified)
+}
+
+/// A log that has lost its end looks whole by itself. A node that runs has compared them when it started.
+fn verify_ends(dir: &Path) -> anyhow::Result<Verified> {
+    let (env, mut verified) = (Env::default(), Verified::new(dir));
+    if is_in_use(&env, dir) || !crate::journal::lacking(dir)?.is_empty() {
+        return Ok(verified);
+    }
+    for (path, count) in short_logs(&env, dir)? {
+        let reason = format!(
+            "the log lacks its last {count} acknowledged entries; if the node's `journal` was moved, put it back, \
+             or else start the node, which heals the log or names the loss"
+        );
+        verified.damage.push(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }));
+    }
     Ok(verified)
 }
 
@@ -125,7 +144,7 @@ fn plan_repair(dir: &Path) -> anyhow::Result<Planned> {
             let part = part.path.display();
             Err(WrongUsage(format!("{part} is damaged; repair it alone: lsfs repair {part}")).into())
         }
-        part => Ok(Planned::without_repair(part.unwrap_or_else(|| Verified::new(dir)))),
+        part => Ok(Planned::without_repair(part.map_or_else(|| verify_ends(dir), Ok)?)),
     }
 }
 

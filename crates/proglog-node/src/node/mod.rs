@@ -52,7 +52,7 @@ pub use layout::{DEFAULT_TOPIC, HISTORY_DIR, JOURNAL_DIR, OBSERVERS_DIR, partiti
 pub use membership::Membership;
 pub use membership::identity::Identity;
 pub use offline::files::{
-    NodeFiles, create_closed_dir, files_of, is_in_use, is_node, missing_logs, only_stored,
+    NodeFiles, create_closed_dir, files_of, is_in_use, is_node, missing_logs, only_stored, short_logs,
 };
 pub use offline::logs::{leave_old_cluster, open_repaired, open_stopped, replay_journal};
 pub use offline::recovery::{RecoveredPartition, Recovery};

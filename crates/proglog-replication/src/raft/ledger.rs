@@ -68,6 +68,16 @@ pub fn promised_groups(env: &Env, node_dir: &Path) -> std::io::Result<BTreeSet<u
     groups_in(env, &dir, &Notes::peek(env, &dir.join(SAVED_DIR)).unwrap_or_default())
 }
 
+/// For each log, the index after the committed entries that it had at the last save. No leader takes those back. Takes no lock.
+pub fn promised_ends(env: &Env, node_dir: &Path) -> BTreeMap<u64, u64> {
+    let saved: Saved = Notes::peek(env, &node_dir.join(PROMISES_DIR).join(SAVED_DIR)).unwrap_or_default();
+    saved
+        .logs
+        .into_iter()
+        .map(|(group, promised)| (group, promised.held.next.min(promised.committed.next)))
+        .collect()
+}
+
 fn groups_in(env: &Env, dir: &Path, saved: &Saved) -> std::io::Result<BTreeSet<u64>> {
     let files = env.disk.list(dir)?;
     let pages = files.iter().filter_map(|page| page.name.strip_suffix(".page")?.parse().ok());

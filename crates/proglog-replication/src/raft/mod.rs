@@ -63,7 +63,7 @@ pub use files::is_checkpoint_ahead;
 pub use group::Group;
 pub use in_sync::LAG_TIME_MAX;
 pub use leap::leap_from;
-pub use ledger::{PROMISES_DIR, SAVED_DIR, Ticks, promised_groups};
+pub use ledger::{PROMISES_DIR, SAVED_DIR, Ticks, promised_ends, promised_groups};
 pub use local_groups::LocalGroups;
 pub use local_groups::Order;
 pub use local_groups::Session;

@@ -9,11 +9,13 @@ use std::path::{Path, PathBuf};
 use lsfs::{Env, FinalData, RecordStream};
 use proglog_partition::partition::PartitionState;
 use proglog_partition::tier::OnlyStored;
-use proglog_replication::raft::{CHECKPOINT_DIR, LOSSES_DIR, PROMISES_DIR, SAVED_DIR, promised_groups};
+use proglog_replication::raft::{
+    CHECKPOINT_DIR, LOSSES_DIR, PROMISES_DIR, SAVED_DIR, promised_ends, promised_groups,
+};
 
 use crate::node::layout::{
-    CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, JOURNAL_DIR, META_DIR, NODE_DIR, OBSERVERS_DIR, TOPICS_DIR,
-    partition_of, place_of_dir,
+    CONTACTS_DIR, DELETED_FILE, HISTORY_DIR, JOURNAL_DIR, META_DIR, META_GROUP, NODE_DIR, OBSERVERS_DIR,
+    TOPICS_DIR, group_of, partition_of, place_of_dir,
 };
 use crate::node::membership::identity::{Identity, expect_new};
 
@@ -97,6 +99,18 @@ pub fn missing_logs(env: &Env, dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>>
         (is_missing && !is_deleted).then_some((group, log))
     };
     Ok(promised_groups(env, dir)?.into_iter().filter_map(missing).collect())
+}
+
+/// The logs of a stopped node that look sound but end before what it has acknowledged, and how many entries each lacks.
+pub fn short_logs(env: &Env, dir: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
+    let ends = promised_ends(env, dir);
+    let of_log = |log: PathBuf| {
+        let group = if log == dir.join(META_DIR) { META_GROUP } else { group_of(place_of_dir(&log)?.1) };
+        let info = lsfs_raft::inspect(env, &log).ok().filter(|info| info.broken.is_none())?;
+        let end = info.next_index.max(info.purged.map_or(0, |purged| purged.index + 1));
+        Some((log, ends.get(&group)?.checked_sub(end).filter(|lacking| *lacking > 0)?))
+    };
+    Ok(files_of(env, dir)?.logs.into_iter().filter_map(of_log).collect())
 }
 
 /// The records that a node has given up, since its store has them. Takes no lock. A log that cannot be read is left out: its own

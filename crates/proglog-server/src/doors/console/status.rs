@@ -147,7 +147,7 @@ impl Survey {
             say(
                 true,
                 format!(
-                    "The disk of {} is nearly full: with less than 48 MiB free, it takes no records",
+                    "The disk of {} is nearly full: with less than 48 MiB free, plus 1 MiB a partition, it takes no records",
                     node.name
                 ),
                 "proglog topic list",
