@@ -377,6 +377,18 @@ fn a_damaged_journal_opens_and_gives_no_wrong_record() {
 }
 
 #[test]
+fn a_journal_that_has_lost_only_purged_records_opens_and_closes() {
+    let disk = SimDisk::new(1);
+    let stream = RecordStream::open_in(sim_env(&disk, 1), JOURNAL, StreamOptions::default()).unwrap();
+    stream.purge_before(stream.append(1, b"written back").unwrap() + 1).unwrap();
+    let disk = disk.power_fail(CrashStyle::NothingUnsynced, 0);
+    disk.remove(&Path::new(JOURNAL).join("00000000000000000000.seg")).unwrap();
+    for seed in [2, 3] {
+        Site::open(&disk, seed).unwrap().journal.close().unwrap();
+    }
+}
+
+#[test]
 fn fuzz_journal_records() {
     thread_local!(static SOUND: SimDisk = after_a_power_failure().0);
     fn target(input: &[u8]) {

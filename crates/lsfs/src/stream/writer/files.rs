@@ -28,14 +28,23 @@ impl StreamWriter {
         Ok(())
     }
 
-    /// Checks this many of the newest segments. Skips those whose records a repair has found to be `lost`.
+    /// Checks this many of the newest segments. Skips those whose records a repair has found to be `lost`, or all purged.
     pub(super) fn check_files(&self, count: usize, lost: &[Range<u64>]) -> Result<()> {
         let first_index = self.bounds().first_index;
         let is_lost = |extent: &Extent| {
             let held = extent.segment.base_index.max(first_index)..extent.next_index;
             lost_range_of(lost, held.start).is_some_and(|range| range.end >= held.end)
         };
-        self.extents().iter().rev().take(count).filter(|extent| !is_lost(extent)).try_for_each(check)
+        let is_needed = |&(age, extent): &(usize, &Extent)| {
+            (age == 0 || extent.next_index > first_index) && !is_lost(extent)
+        };
+        self.extents()
+            .iter()
+            .rev()
+            .take(count)
+            .enumerate()
+            .filter(is_needed)
+            .try_for_each(|(_, extent)| check(extent))
     }
 }
 
