@@ -23,7 +23,7 @@ use super::{
     NODES, PARTITIONS, PATIENCE, TOPIC, begin, heal, run_apart, run_seeds, run_with, supervise, tell, trouble,
 };
 use crate::api::{Health, LostRecords, RecoverPartition};
-use crate::node::replay_journal;
+use crate::node::{DEFAULT_TOPIC, replay_journal};
 
 const TROUBLE: Duration = Duration::from_secs(6);
 
@@ -43,6 +43,8 @@ struct History {
     destroyed: BTreeSet<String>,
     /// The machines on which each partition was damaged.
     damaged: [BTreeSet<u64>; PARTITIONS as usize],
+    /// Those with damage that reaches the default topic, too, as that of a journal does.
+    wholly_damaged: BTreeSet<u64>,
     trimmed: [i64; PARTITIONS as usize],
 }
 
@@ -110,6 +112,7 @@ impl Trial {
         harm(&mut disk, &mut self.world.borrow_mut().choices);
         self.world.borrow_mut().machine(machine).disk = disk;
         let history = &mut *self.history.borrow_mut();
+        history.wholly_damaged.extend((partitions.len() > 1).then_some(machine));
         for partition in partitions {
             history.damaged[*partition as usize].insert(machine);
         }
@@ -298,11 +301,11 @@ impl Trial {
     }
 
     /// Recovers a partition as a careful operator does: only if all machines answer that may still have it.
-    async fn recover(&self, partition: u32) {
+    async fn recover(&self, topic: &'static str, partition: u32) {
         let up: Vec<String> =
             self.world.borrow().nodes().iter().map(|(number, _)| number.to_string()).collect();
         let recovering = ask(&self.world, None, async move |node| {
-            let asked = |apply| RecoverPartition { topic: TOPIC.to_string(), partition, apply };
+            let asked = |apply| RecoverPartition { topic: topic.to_string(), partition, apply };
             let plan = node.admin().recover_partition(asked(false)).await;
             if plan.is_ok_and(|plan| plan.silent.iter().all(|name| !up.contains(name))) {
                 let done = node.admin().recover_partition(asked(true)).await;
@@ -323,8 +326,11 @@ impl Trial {
             }
             for partition in (0..PARTITIONS).filter(|_| has_operator && round % 25 == 0) {
                 if self.history.borrow().damaged[partition as usize].len() > 1 {
-                    self.recover(partition as u32).await;
+                    self.recover(TOPIC, partition as u32).await;
                 }
+            }
+            if has_operator && round % 25 == 0 && self.history.borrow().wholly_damaged.len() > 1 {
+                self.recover(DEFAULT_TOPIC, 0).await;
             }
             sleep(Duration::from_millis(200)).await;
         }
