@@ -5,7 +5,7 @@ use std::time::Duration;
 use lsfs::io::{CrashStyle, SimDisk};
 use tokio::time::sleep;
 
-use super::damage::{Damage, META};
+use super::damage::{Damage, META, partition_dir};
 use super::machine::{ask, start, stop_by};
 use super::storage::Trial;
 use super::{NODES, TOPIC, run_with};
@@ -195,5 +195,26 @@ fn a_slow_disk_is_named_and_leads_nothing() {
         }
         let health = trial.health(2).await.unwrap();
         assert!(health.works() && health.slow_disks == ["1"], "{health:?}");
+    });
+}
+
+#[test]
+fn a_lost_record_is_named_though_only_the_start_of_a_term_follows_it() {
+    with_records(60 * SECOND, async |trial| {
+        (1..=NODES).for_each(|machine| stop_by(&trial.world, machine, KILL));
+        (1..=NODES).for_each(|machine| trial.start(machine));
+        trial.until_well(false).await;
+        (1..=NODES).for_each(|machine| stop_by(&trial.world, machine, KILL));
+        for machine in 1..=NODES {
+            trial.harm(machine, &[0], |disk, _| {
+                let segment = format!("{}/entries/{:020}.seg", partition_dir(0), 0);
+                let mut bytes = disk.contents(segment.as_ref()).unwrap();
+                let in_last_value = bytes.windows(100).rposition(|part| part == [b' '; 100]).unwrap();
+                bytes[in_last_value] ^= 1;
+                disk.put(segment.as_ref(), &bytes).unwrap();
+            });
+        }
+        (1..=NODES).for_each(|machine| trial.start(machine));
+        assert!(trial.check(true, false).await > 0);
     });
 }

@@ -223,6 +223,12 @@ pub(super) fn offset_before<S: State>(log: &RaftLog, index: u64, base: u64) -> l
     Ok(first_offsets::<S>(log, before.rev())?.map_or(base, |offsets| offsets.end))
 }
 
+/// Whether entries after the last readable record are lost. The log may still end where it should, with entries that have no offsets.
+pub(super) fn has_open_hole<S: State>(log: &RaftLog) -> lsfs_raft::Result<bool> {
+    let Some(end) = log.lost()?.iter().map(|lost| lost.indexes.end).max() else { return Ok(false) };
+    Ok(first_offsets::<S>(log, end..log.next_index()?)?.is_none())
+}
+
 /// The offsets that are known to be lost before the last record that can be read.
 pub(super) fn holes<S: State>(log: &RaftLog, base: u64) -> lsfs_raft::Result<Vec<(u64, u64)>> {
     let mut holes = Vec::new();

@@ -12,7 +12,7 @@ use super::error::GroupError;
 use super::files::{Opened, open_files, read_files};
 use super::lead::NOBODY;
 use super::local_groups::Order;
-use super::losses::{Cause, Loss, holes, offset_before};
+use super::losses::{Cause, Loss, has_open_hole, holes, offset_before};
 use super::machine::State;
 use super::options::{GroupOptions, Replication};
 use super::planted::Bug;
@@ -272,7 +272,7 @@ impl Opening {
         let Opening { options, replication: Replication { group, local_groups, .. }, promise, .. } = self;
         let (log, promised, base) = (&opened.log, promise.get(), opened.applied.state.offsets().start);
         let has = offset_before::<S>(log, u64::MAX, base)?;
-        let had = if promised.is_kept() { has } else { promised.next_offset };
+        let had = if promised.is_kept() && !has_open_hole::<S>(log)? { has } else { promised.next_offset };
         let own = Order {
             term: 0,
             next_offset: had,

@@ -9,7 +9,7 @@ use lsfs_raft::RaftLog;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::losses::{holes, offset_before};
+use super::losses::{has_open_hole, holes, offset_before};
 use super::machine::State;
 use super::network::{STANDING, call};
 use super::planted::Bug;
@@ -35,9 +35,16 @@ pub struct Standing {
     pub committed_offset: u64,
     /// The offsets before that which it cannot read: the first of each range, and the one after the last.
     pub holes: Vec<(u64, u64)>,
+    /// Whether it has lost entries after its last record. Only promises tell their offsets.
+    #[serde(default)]
+    pub has_open_hole: bool,
 }
 
 impl Standing {
+    pub fn has_holes(&self) -> bool {
+        self.has_open_hole || !self.holes.is_empty()
+    }
+
     /// What a log has that begins with the offset `base`. It reads from the disk.
     pub(super) fn of_log<S: State>(
         log: &RaftLog,
@@ -48,6 +55,7 @@ impl Standing {
             committed_offset: offset_before::<S>(log, promise.get().committed.next, base)?,
             next_offset: offset_before::<S>(log, u64::MAX, base)?,
             holes: holes::<S>(log, base)?,
+            has_open_hole: has_open_hole::<S>(log)?,
             promised: promise.get(),
             ..Standing::default()
         })
@@ -71,7 +79,7 @@ impl Standings {
 
     /// The replica with the newest log.
     pub fn best(&self) -> Option<(u64, &Standing)> {
-        let best = self.0.iter().max_by_key(|(_, one)| (one.promised.held, one.holes.is_empty(), one.runs));
+        let best = self.0.iter().max_by_key(|(_, one)| (one.promised.held, !one.has_holes(), one.runs));
         best.map(|(node, standing)| (*node, standing))
     }
 

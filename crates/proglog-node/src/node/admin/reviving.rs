@@ -48,7 +48,7 @@ impl Admin {
         } else {
             // Only the leader has all that is being acknowledged.
             let leader = heard.0.iter().filter(|(_, one)| one.leads).max_by_key(|(_, one)| one.promised.term);
-            let with_holes = leader.filter(|(_, one)| !one.holes.is_empty()).map(|(node, one)| (*node, one));
+            let with_holes = leader.filter(|(_, one)| one.has_holes()).map(|(node, one)| (*node, one));
             with_holes.ok_or_else(|| {
                 refused("has a leader, or had one a moment ago, so there is nothing to recover")
             })?
@@ -60,7 +60,7 @@ impl Admin {
             .0
             .values()
             .map(|one| one.promised.next_offset)
-            .filter(|_| !is_exact || best.promised.held < heard.needed());
+            .filter(|_| !is_exact || best.has_open_hole || best.promised.held < heard.needed());
         // A group that has read further would pass over new records.
         let read = self.meta.read(|state| {
             state.groups().filter_map(|(_, group)| Some(group.offsets.get(&place)?.offset)).max()
