@@ -33,6 +33,8 @@ const TURN_MIN: usize = 32;
 /// A topic as a client names it: by its id, or by its name.
 pub(super) type TopicKey = Arc<(u128, String)>;
 pub(super) type Place = (TopicKey, i32);
+/// The number of a partition, and what the client knows of it.
+type Named = (i32, Option<[i64; 3]>);
 
 #[derive(Default)]
 pub(super) struct Session {
@@ -46,7 +48,7 @@ pub(super) struct Session {
     /// Counts the requests.
     round: u64,
     /// The partitions of this request in their order, unless it names only changes.
-    named: Option<Vec<(TopicKey, Vec<i32>)>>,
+    named: Option<Vec<(TopicKey, Vec<Named>)>>,
     /// What this request has found, and the client does not know.
     news: BTreeMap<TopicKey, BTreeMap<i32, PartitionData>>,
     /// How many of the due partitions are handed out next, if not all.
@@ -113,22 +115,28 @@ impl Session {
         for topic in request.topics {
             let key = Arc::new((topic.topic_id, topic.topic));
             let entry = self.topics.entry(key);
-            let (key, slots, mut numbers) = (Arc::clone(entry.key()), entry.or_default(), Vec::new());
-            for asked in topic.partitions {
-                let slot = slots.entry(asked.partition).or_default();
-                let is_new = slot.named_in == 0;
-                if std::mem::replace(&mut slot.named_in, self.round) != self.round {
-                    numbers.push(asked.partition);
+            let (key, slots) = (Arc::clone(entry.key()), entry.or_default());
+            let (mut numbers, mut rest) =
+                (Vec::with_capacity(topic.partitions.len()), topic.partitions.into_iter().peekable());
+            // Clients name long runs of partitions in their order, so each run takes one search.
+            while let Some(first) = rest.peek().map(|asked| asked.partition) {
+                slots.entry(first).or_default();
+                for (&number, slot) in slots.range_mut(first..) {
+                    let Some(asked) = rest.next_if(|asked| asked.partition == number) else { break };
+                    let is_new = slot.named_in == 0;
+                    if std::mem::replace(&mut slot.named_in, self.round) != self.round {
+                        numbers.push((number, slot.told));
+                    }
+                    if slot.parked.as_ref().map_or(is_full || is_new, |_| slot.asked != asked) {
+                        due.push((Arc::clone(&key), number));
+                    }
+                    slot.asked = asked;
                 }
-                if slot.parked.as_ref().map_or(is_full || is_new, |_| slot.asked != asked) {
-                    due.push((Arc::clone(&key), asked.partition));
-                }
-                slot.asked = asked;
             }
             named.extend((!numbers.is_empty()).then_some((key, numbers)));
         }
-        if is_full {
-            self.turn = None;
+        self.turn.take_if(|_| is_full);
+        if is_full && named.iter().map(|(_, numbers)| numbers.len()).sum::<usize>() < self.len() {
             self.topics.values_mut().for_each(|slots| slots.retain(|_, slot| slot.named_in == self.round));
         }
         for topic in request.forgotten_topics_data.into_iter().filter(|_| !is_full) {
@@ -254,13 +262,16 @@ impl Session {
             self.note(key, data);
         }
         let mut news = std::mem::take(&mut self.news);
-        let changed =
-            || news.iter().map(|(key, news)| (Arc::clone(key), news.keys().copied().collect())).collect();
+        let changed = || {
+            news.iter()
+                .map(|(key, news)| (Arc::clone(key), news.keys().map(|number| (*number, None)).collect()))
+                .collect()
+        };
         let named = self.named.take().unwrap_or_else(changed);
-        let of_topic = |(key, numbers): (TopicKey, Vec<i32>)| {
-            let (slots, news) = (&self.topics[&key], news.entry(Arc::clone(&key)).or_default());
+        let of_topic = |(key, numbers): (TopicKey, Vec<Named>)| {
+            let news = news.entry(Arc::clone(&key)).or_default();
             let of_partition =
-                |number| news.remove(&number).unwrap_or_else(|| without_records(number, slots[&number].told));
+                |(number, told)| news.remove(&number).unwrap_or_else(|| without_records(number, told));
             let partitions = numbers.into_iter().map(of_partition).collect();
             FetchableTopicResponse { topic_id: key.0, topic: key.1.clone(), partitions }
         };
