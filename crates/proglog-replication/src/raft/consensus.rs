@@ -152,15 +152,18 @@ impl<S: State> Consensus<S> {
     }
 
     pub(super) fn leading_term(&self) -> Result<u64, WriteError> {
-        match self.running().map(Raft::as_leader) {
-            None => Ok(self.won_term.load(Ordering::Relaxed)),
-            Some(Ok(leader)) => match self.metrics().borrow_watched().state {
-                // A log that has stopped says why when it is used.
-                ServerState::Leader | ServerState::Shutdown => Ok(leader.term()),
-                // openraft goes by the vote on the disk, which still names a leader after its restart.
-                _ => Err(WriteError::NotLeader { leader: None }),
-            },
-            Some(Err(forward)) => Err(WriteError::NotLeader { leader: forward.leader_id }),
+        let Some(raft) = self.running() else { return Ok(self.won_term.load(Ordering::Relaxed)) };
+        let metrics = raft.metrics();
+        let RaftMetrics { vote, state, .. } = &*metrics.borrow_watched();
+        match vote.committed.then_some(vote.leader_id.voted_for) {
+            // A log that has stopped says why when it is used.
+            Some(leader)
+                if leader == self.node && matches!(state, ServerState::Leader | ServerState::Shutdown) =>
+            {
+                Ok(vote.leader_id.term)
+            }
+            // The vote on the disk still names a leader after its restart.
+            leader => Err(WriteError::NotLeader { leader: leader.filter(|leader| *leader != self.node) }),
         }
     }
 
