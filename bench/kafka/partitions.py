@@ -4,7 +4,8 @@
     LSFS=target/release/lsfs bench/kafka/partitions.py DIR
 
 The load has 64 requests in flight, each with one record of 256 bytes for a random partition. Costs of a batch are
-summed over all nodes; the rest is of one node. It prints a line of JSON for each topic. Run it alone.
+summed over all nodes; the rest is of one node. It prints a line of JSON for each topic. Run it alone. It needs
+the package confluent-kafka.
 """
 
 import argparse
@@ -22,6 +23,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import brokers
+import rdkafka
 import wire
 from brokers import Brokers
 
@@ -97,11 +99,11 @@ def small_batches(cluster: Brokers, partitions: int) -> dict[str, float]:
 def idle(cluster: Brokers) -> dict[str, float]:
     cpu = cluster.cpu_seconds()
     time.sleep(SECONDS)
-    return {
-        "idle_cores": round((cluster.cpu_seconds() - cpu) / SECONDS / len(cluster.ports), 3),
-        "empty_rss_mb": cluster.resident_mb(),
-        "empty_disk_mb": int(subprocess.check_output(["du", "-sm", cluster.folder / "n1"]).split()[0]),
-    }
+    return {"idle_cores": round((cluster.cpu_seconds() - cpu) / SECONDS / len(cluster.ports), 3)}
+
+
+def disk_mb(cluster: Brokers) -> int:
+    return int(subprocess.check_output(["du", "-sm", cluster.folder / "n1"]).split()[0])
 
 
 def hang(cluster: Brokers, partitions: int) -> dict[str, float]:
@@ -127,8 +129,13 @@ def measure(cluster: Brokers, partitions: int) -> dict[str, float]:
     subprocess.run([os.environ["LSFS"], *create], check=True, stdout=subprocess.DEVNULL)
     row = {"created_s": wait_until(lambda: are_led(cluster.ports, partitions), began)}
     settle(cluster)
+    row |= {"empty_rss_mb": cluster.resident_mb(), "empty_disk_mb": disk_mb(cluster)}
+    began = time.monotonic()
+    rdkafka.first_records(cluster, TOPIC, partitions)
+    row |= {"first_records_s": round(time.monotonic() - began, 2), "disk_mb": disk_mb(cluster)}
+    settle(cluster)
     row |= idle(cluster)
-    write(cluster, iter(range(partitions)))
+    row |= rdkafka.tail(cluster, TOPIC, partitions) if len(cluster.ports) == 1 else {}
     row |= small_batches(cluster, partitions)
     row |= {"rss_mb": cluster.resident_mb(), "descriptors": len(os.listdir(f"/proc/{cluster.processes[0].pid}/fd"))}
     row |= hang(cluster, partitions) if len(cluster.ports) > 2 and partitions > 2 else {}

@@ -1,4 +1,4 @@
-"""The producer of race.py once more, with librdkafka and its defaults. It needs the package confluent-kafka."""
+"""Loads with librdkafka and its defaults. It needs the package confluent-kafka."""
 
 import os
 import random
@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from brokers import Brokers
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 # Records that are handed over between two looks at the clock, and of which one is timed.
 BURST = 5
@@ -57,3 +57,33 @@ def measure(cluster: Brokers, topic: str, steady_rate: int, scale: float) -> dic
         "rdkafka_p99_ms": round(latencies[len(latencies) * 99 // 100] * 1000),
         "rdkafka_cores": round(cores, 2),
     }
+
+
+def first_records(cluster: Brokers, topic: str, partitions: int) -> None:
+    producer = Producer({"bootstrap.servers": cluster.address})
+    errors: list[object] = []
+    for number in range(partitions):
+        producer.produce(topic, bytes(256), partition=number, on_delivery=lambda error, _: errors.append(error))
+    if producer.flush(300) or any(errors):
+        raise RuntimeError(f"not all partitions have their record: {set(map(str, errors))}")
+
+
+def tail(cluster: Brokers, topic: str, partitions: int, rate: int = 500) -> dict[str, float]:
+    """The cores that a slow producer takes, and those that a consumer of all partitions adds."""
+    producer = Producer({"bootstrap.servers": cluster.address})
+    consumer = Consumer({"bootstrap.servers": cluster.address, "group.id": "tail", "enable.auto.commit": False})
+
+    def cores(seconds: int) -> float:
+        cpu, began = cluster.cpu_seconds(), time.monotonic()
+        for sent in range(rate * seconds):
+            producer.produce(topic, bytes(256), partition=random.randrange(partitions))
+            consumer.consume(100, 0)
+            time.sleep(max(0, began + sent / rate - time.monotonic()))
+        return (cluster.cpu_seconds() - cpu) / (time.monotonic() - began)
+
+    _warm, alone = cores(2), cores(4)
+    consumer.assign([TopicPartition(topic, number, 0) for number in range(partitions)])
+    _warm, both = cores(2), cores(4)
+    producer.flush()
+    consumer.close()
+    return {"producer_cores": round(alone, 3), "tailing_cores": round(both - alone, 3)}

@@ -1,19 +1,21 @@
 //! Which type reads an entry of the meta log, by the number with which the entry begins.
 //!
 //! [`MetaCommand`] and its answers are released, and cannot grow. The commands of a new table are an enum of their own in its file,
-//! with their own answers. They implement [`Change`] here, and are written by `MetaLog::change_here`, which neither
-//! audits them nor checks that all nodes can read them. So a new table raises the level of nodes, and the version in `state.rs`.
+//! with their own answers. They implement [`Change`] here, and are written by `MetaLog::change` or `change_here`, which neither
+//! audit them nor check that all nodes can read them. So a new table raises the level of nodes, and the version in `state.rs`.
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
+use super::partitions::PartitionChange;
 use super::state::MetaState;
 use super::stored::Stored;
 use super::transactions::{Step, TransactionChange};
 
 const TRANSACTION: u32 = 23;
 const ASSIGNED: u32 = 24;
+const PARTITION: u32 = 25;
 
 /// A command of any table.
 pub(crate) trait Change {
@@ -36,6 +38,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         ..=command::LAST_NUMBER => Ok(Box::new(MetaCommand::decode(bytes)?)),
         TRANSACTION => decode::<TransactionChange>(bytes),
         ASSIGNED => decode::<AssignedChange>(bytes),
+        PARTITION => decode::<PartitionChange>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
 }
@@ -97,5 +100,20 @@ impl Change for AssignedChange {
 
     fn encode(&self) -> Vec<u8> {
         encode(ASSIGNED, self)
+    }
+}
+
+impl Change for PartitionChange {
+    fn adds_to_state(&self) -> bool {
+        false
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        state.change_partitions(*self);
+        serde_json::to_vec(&())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(PARTITION, self)
     }
 }

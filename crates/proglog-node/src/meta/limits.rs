@@ -1,7 +1,9 @@
 //! The levels of formats, and the limits on which all nodes must agree.
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
+/// From this level on partitions can be dormant.
+pub const PLACEMENT_LEVEL: u32 = 7;
 /// From this level on there are transactions, and groups whose partitions the server assigns.
 pub const TRANSACTION_LEVEL: u32 = 6;
 /// From this level on topics take all of Kafka's settings, and groups stay as long as they do there.

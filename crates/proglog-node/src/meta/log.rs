@@ -209,7 +209,13 @@ impl MetaLog {
     /// # Errors
     /// See [`MetaError`].
     pub async fn write(&self, command: &MetaCommand) -> Result<MetaAnswer, MetaError> {
-        let bytes = self.encode(self.admit(command)?.as_ref().unwrap_or(command))?;
+        let audited = self.admit(command)?;
+        Ok(self.change::<Result<_, Refused>>(audited.as_ref().unwrap_or(command)).await??)
+    }
+
+    /// The same for a command of any table, whose answer has this type.
+    pub(crate) async fn change<A: DeserializeOwned>(&self, change: &impl Change) -> Result<A, MetaError> {
+        let bytes = self.encode(change)?;
         let deadline = deadline_after(LEADER_TIME);
         let answer = loop {
             match self.group.write(bytes.clone()).await {
@@ -220,7 +226,7 @@ impl MetaLog {
                 written => break written?,
             }
         };
-        Ok(read_answer::<Result<_, Refused>>(&answer)?)
+        Ok(read_answer(&answer))
     }
 
     /// Writes a command only if this node leads, at once: it depends on what this node knows, and a later leader may know more.

@@ -1,7 +1,7 @@
 //! What all nodes know of a cluster: its nodes, its topics and who has them, its users and rules, and what consumer groups have read.
 //!
 //! The meta log is a replicated log like that of a partition. Each entry is a [`MetaCommand`], and [`MetaState`] is what
-//! they lead to. Each of its tables has one file: `nodes`, `topics`, `groups`, `transactions`, `access` and `audit`. `change` says how another is added.
+//! they lead to. Each of its tables has one file: `nodes`, `topics`, `partitions`, `groups`, `transactions`, `access` and `audit`. `change` says how another is added.
 //!
 //! **Invariants.** [`MetaState::apply`] depends on nothing but the state and the command. Ids are never used again.
 
@@ -17,6 +17,7 @@ mod limits;
 mod lists;
 mod log;
 mod nodes;
+mod partitions;
 mod placement;
 mod setting;
 mod settings;
@@ -41,10 +42,12 @@ pub use groups::ConsumerGroup;
 pub(crate) use groups::{AssignedChange, OFFSET_BYTES};
 pub use groups::{CommittedOffset, Generation, GroupMember, Offsets};
 pub(crate) use limits::{GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL, PRODUCER_IDS_IN_BLOCK};
-pub use limits::{LEVEL, PARTITIONS_MAX, TRANSACTION_LEVEL};
+pub use limits::{LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, TRANSACTION_LEVEL};
 pub use log::{MetaError, MetaLog};
 pub use nodes::ClusterNode;
 pub(crate) use nodes::FIRST_NODE;
+pub use partitions::Deferred;
+pub(crate) use partitions::PartitionChange;
 pub use setting::{Setting, SettingFault};
 pub use setting::{Values, words_of};
 pub use settings::TopicSettings;

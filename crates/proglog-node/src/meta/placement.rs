@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::nodes::{ClusterNode, FIRST_NODE};
+use super::partitions::PartitionNotes;
 use super::topic::Topic;
 
 /// What a node has to do.
@@ -13,9 +14,11 @@ struct Load {
 }
 
 /// Gives each partition as many nodes as its topic asks for, as far as there are any, and spreads the leaders.
-///
-/// A partition without a log keeps its nodes. Any of them may begin the log, and they have to agree on its members.
-pub(super) fn place(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<String, Topic>) {
+pub(super) fn place(
+    nodes: &BTreeMap<u64, ClusterNode>,
+    topics: &mut BTreeMap<String, Topic>,
+    notes: &PartitionNotes,
+) {
     let staying = nodes.iter().filter(|(_, node)| !node.is_leaving).map(|(id, _)| (*id, Load::default()));
     let mut loads: BTreeMap<u64, Load> = staying.collect();
     if loads.is_empty() {
@@ -25,8 +28,9 @@ pub(super) fn place(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<St
     for topic in topics.values_mut() {
         let count = topic.settings.replication_factor();
         topic.replicas.resize_with(topic.partitions as usize, Vec::new);
-        for (number, replicas) in (0..).zip(&mut topic.replicas) {
-            if topic.begun.contains(&number) || !replicas.iter().any(|node| nodes.contains_key(node)) {
+        for number in 0..topic.partitions {
+            let (can_move, replicas) = (notes.can_move(topic, number), &mut topic.replicas[number as usize]);
+            if can_move || !replicas.iter().any(|node| nodes.contains_key(node)) {
                 replicas.retain(|node| loads.contains_key(node));
                 replicas.truncate(count);
             }
@@ -37,9 +41,10 @@ pub(super) fn place(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<St
     }
     for topic in topics.values_mut() {
         let count = topic.settings.replication_factor();
-        for (number, replicas) in (0..).zip(&mut topic.replicas) {
+        for number in 0..topic.partitions {
+            let (can_move, replicas) = (notes.can_move(topic, number), &mut topic.replicas[number as usize]);
             let is_new = replicas.is_empty();
-            while (is_new || topic.begun.contains(&number))
+            while (is_new || can_move)
                 && replicas.len() < count
                 && let Some(node) = best(nodes, &loads, replicas)
             {
@@ -59,7 +64,11 @@ pub(super) fn place(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<St
 
 /// Moves copies from nodes that have many to nodes that have few, and returns how many. A partition gives up one copy at most, and
 /// never lies in fewer racks afterwards.
-pub(super) fn rebalance(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMap<String, Topic>) -> u32 {
+pub(super) fn rebalance(
+    nodes: &BTreeMap<u64, ClusterNode>,
+    topics: &mut BTreeMap<String, Topic>,
+    notes: &PartitionNotes,
+) -> u32 {
     let there = nodes.iter().filter(|(_, node)| !node.is_leaving && !node.is_away);
     let mut loads: BTreeMap<u64, Load> = there.map(|(id, _)| (*id, Load::default())).collect();
     for node in topics.values().flat_map(|topic| &topic.replicas).flatten() {
@@ -67,8 +76,9 @@ pub(super) fn rebalance(nodes: &BTreeMap<u64, ClusterNode>, topics: &mut BTreeMa
     }
     let mut moved = 0;
     for topic in topics.values_mut() {
-        for (number, replicas) in (0..).zip(&mut topic.replicas) {
-            if !topic.begun.contains(&number) || !replicas.iter().all(|node| loads.contains_key(node)) {
+        for number in 0..topic.partitions {
+            let (can_move, replicas) = (notes.can_move(topic, number), &mut topic.replicas[number as usize]);
+            if !can_move || !replicas.iter().all(|node| loads.contains_key(node)) {
                 continue;
             }
             let moves = (0..replicas.len()).filter_map(|at| {
@@ -125,16 +135,16 @@ mod tests {
     #[test]
     fn partitions_grow_with_the_cluster_and_leaders_are_spread() {
         let mut topics = topics(9);
-        place(&BTreeMap::new(), &mut topics);
+        place(&BTreeMap::new(), &mut topics, &PartitionNotes::default());
         assert!(topics["t"].replicas.iter().all(|replicas| replicas == &[1]));
         for count in 1..=5 {
-            place(&cluster(&vec![""; count]), &mut topics);
+            place(&cluster(&vec![""; count]), &mut topics, &PartitionNotes::default());
             let replicas = &topics["t"].replicas;
             assert!(replicas.iter().all(|replicas| replicas.len() == count.min(3)));
         }
         assert_eq!([1, 2, 3].map(|node| leads(&topics, node)), [3, 3, 3]);
         let before = topics.clone();
-        place(&cluster(&[""; 5]), &mut topics);
+        place(&cluster(&[""; 5]), &mut topics, &PartitionNotes::default());
         assert_eq!(topics, before, "nothing moves without need");
     }
 
@@ -142,7 +152,7 @@ mod tests {
     fn replicas_lie_in_different_racks_and_leave_nodes_that_go() {
         let mut nodes = cluster(&["a", "a", "b", "b", "c"]);
         let mut topics = topics(20);
-        place(&nodes, &mut topics);
+        place(&nodes, &mut topics, &PartitionNotes::default());
         let is_spread = |replicas: &Vec<u64>, nodes: &BTreeMap<u64, ClusterNode>| {
             let racks: BTreeSet<_> = replicas.iter().map(|node| nodes[node].contact.rack.clone()).collect();
             racks.len() == 3
@@ -150,7 +160,7 @@ mod tests {
         assert!(topics["t"].replicas.iter().all(|replicas| is_spread(replicas, &nodes)));
         assert!((1..=5).all(|node| (3..=5).contains(&leads(&topics, node))));
         nodes.get_mut(&1).unwrap().is_leaving = true;
-        place(&nodes, &mut topics);
+        place(&nodes, &mut topics, &PartitionNotes::default());
         assert!(topics["t"].replicas.iter().all(|replicas| !replicas.contains(&1)));
         assert!(topics["t"].replicas.iter().all(|replicas| is_spread(replicas, &nodes)));
     }
@@ -159,12 +169,12 @@ mod tests {
     fn a_new_node_gets_its_share_but_no_rack_is_given_up() {
         for (racks, shares) in [([""; 4], [6, 6, 6, 6]), (["a", "b", "c", "c"], [8, 8, 4, 4])] {
             let mut topics = topics(8);
-            place(&cluster(&racks[..3]), &mut topics);
-            assert_eq!(rebalance(&cluster(&racks), &mut topics), shares[3]);
+            place(&cluster(&racks[..3]), &mut topics, &PartitionNotes::default());
+            assert_eq!(rebalance(&cluster(&racks), &mut topics, &PartitionNotes::default()), shares[3]);
             let share =
                 |node| topics["t"].replicas.iter().filter(|nodes| nodes.contains(&node)).count() as u32;
             assert_eq!([1, 2, 3, 4].map(share), shares);
-            assert_eq!(rebalance(&cluster(&racks), &mut topics), 0);
+            assert_eq!(rebalance(&cluster(&racks), &mut topics, &PartitionNotes::default()), 0);
         }
     }
 
@@ -173,14 +183,14 @@ mod tests {
         let mut nodes = cluster(&["", "", ""]);
         nodes.get_mut(&1).unwrap().is_away = true;
         let mut topics = topics(4);
-        place(&nodes, &mut topics);
+        place(&nodes, &mut topics, &PartitionNotes::default());
         assert!(topics["t"].replicas.iter().all(|replicas| replicas.len() == 2 && !replicas.contains(&1)));
         nodes.get_mut(&1).unwrap().is_away = false;
-        place(&nodes, &mut topics);
+        place(&nodes, &mut topics, &PartitionNotes::default());
         assert!(topics["t"].replicas.iter().all(|replicas| replicas.len() == 3), "it is back");
         nodes.values_mut().for_each(|node| node.is_away = true);
         let before = topics.clone();
-        place(&nodes, &mut topics);
+        place(&nodes, &mut topics, &PartitionNotes::default());
         assert_eq!(topics, before, "it keeps what it has");
     }
 
@@ -188,20 +198,20 @@ mod tests {
     fn the_nodes_of_a_partition_stay_until_its_log_has_begun() {
         let mut topics = topics(2);
         topics.get_mut("t").unwrap().begun = [0].into();
-        place(&cluster(&[""]), &mut topics);
-        place(&cluster(&["", "", ""]), &mut topics);
+        place(&cluster(&[""]), &mut topics, &PartitionNotes::default());
+        place(&cluster(&["", "", ""]), &mut topics, &PartitionNotes::default());
         let lengths = |topics: &BTreeMap<String, Topic>| -> Vec<usize> {
             topics["t"].replicas.iter().map(Vec::len).collect()
         };
         assert_eq!(lengths(&topics), [3, 1]);
         topics.get_mut("t").unwrap().begun = [0, 1].into();
-        place(&cluster(&["", "", ""]), &mut topics);
+        place(&cluster(&["", "", ""]), &mut topics, &PartitionNotes::default());
         assert_eq!(lengths(&topics), [3, 3]);
         // Nobody can begin it any more, nor has.
         topics.get_mut("t").unwrap().begun.clear();
         let mut others = cluster(&[""; 6]);
         others.retain(|node, _| *node > 3);
-        place(&others, &mut topics);
+        place(&others, &mut topics, &PartitionNotes::default());
         assert!(topics["t"].replicas.iter().all(|replicas| replicas.len() == 3 && replicas[0] > 3));
     }
 }

@@ -13,11 +13,12 @@ use super::catalog::REMOTE_ENABLE;
 use super::command::MetaCommand;
 use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Terms};
 use super::limits::{
-    ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PRODUCER_IDS_IN_BLOCK, SKIPPED,
-    STORE_LEVEL, TRANSACTION_LEVEL,
+    ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK,
+    SKIPPED, STORE_LEVEL, TRANSACTION_LEVEL,
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
+use super::partitions::{Deferred, PartitionChange};
 use super::placement::{place, rebalance};
 use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
@@ -26,7 +27,9 @@ use super::topics::{Topics, is_topic_name};
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
+/// It is written until the log needs [`PLACEMENT_LEVEL`].
+const VERSION_WITHOUT_NOTES: u32 = 5;
 /// It is written until the log needs [`TRANSACTION_LEVEL`].
 const VERSION_WITHOUT_TRANSACTIONS: u32 = 4;
 /// It is written until the log needs [`KAFKA_LEVEL`].
@@ -71,6 +74,27 @@ impl MetaState {
     #[doc(hidden)]
     pub fn name_of(&self, topic: u32) -> Option<&str> {
         self.topics.names.get(&topic).map(String::as_str)
+    }
+
+    /// The partitions whose logs wait for a first record, or are being made for it.
+    #[doc(hidden)]
+    pub fn deferred(&self) -> &BTreeMap<Place, Deferred> {
+        &self.topics.notes.deferred
+    }
+
+    pub(crate) fn is_dormant(&self, place: Place) -> bool {
+        self.deferred().get(&place) == Some(&Deferred::Dormant)
+    }
+
+    /// How many partitions there are, and whether a [`PartitionChange::Defer`] was written.
+    pub(crate) fn partition_count(&self) -> (u32, bool) {
+        (self.topics.partitions(), self.topics.notes.eager_max.is_some())
+    }
+
+    /// The nodes of a partition; none if it does not exist.
+    pub(crate) fn nodes_of(&self, (topic, number): Place) -> &[u64] {
+        let found = self.name_of(topic).and_then(|name| self.topic(name)?.replicas.get(number as usize));
+        found.map_or(&[], Vec::as_slice)
     }
 
     /// All consumer groups, by id.
@@ -156,7 +180,7 @@ impl MetaState {
     /// Notes that topics or nodes are others now.
     fn note_change(&mut self) {
         self.changes += 1;
-        place(&self.nodes.by_id, &mut self.topics.by_name);
+        place(&self.nodes.by_id, &mut self.topics.by_name, &self.topics.notes);
     }
 
     /// Applies a command. If it is refused, nothing has changed.
@@ -257,7 +281,7 @@ impl MetaState {
                 }
             },
             MetaCommand::Rebalance => {
-                let moved = rebalance(&self.nodes.by_id, &mut self.topics.by_name);
+                let moved = rebalance(&self.nodes.by_id, &mut self.topics.by_name, &self.topics.notes);
                 self.note_change();
                 return Ok(MetaAnswer::Moved(moved));
             }
@@ -277,6 +301,12 @@ impl MetaState {
         self.transactions.apply(change, &mut self.groups, &mut self.next_producer_id)
     }
 
+    pub(super) fn change_partitions(&mut self, change: PartitionChange) {
+        self.need(PLACEMENT_LEVEL, true);
+        self.topics.notes.apply(change);
+        self.changes += 1;
+    }
+
     pub(super) fn change_assigned(&mut self, mut change: AssignedChange) -> Result<(), Unclaimed> {
         self.need(TRANSACTION_LEVEL, true);
         if let AssignedChange::Commit { offsets, .. } = &mut change {
@@ -294,6 +324,7 @@ impl MetaState {
             let _checked =
                 self.create_topic(name.to_string(), 1, &[(REMOTE_ENABLE.to_string(), "true".to_string())]);
         }
+        self.topics.notes.deferred.remove(&(id, number));
         let topic =
             self.topics.by_name.get_mut(name).filter(|topic| topic.id == id && number < PARTITIONS_MAX);
         topic.map(|topic| topic.partitions = topic.partitions.max(number + 1)).is_some()
@@ -371,7 +402,8 @@ impl MetaState {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == TRANSACTION_LEVEL => VERSION,
+            _ if self.needed_level == PLACEMENT_LEVEL => VERSION,
+            _ if self.needed_level == TRANSACTION_LEVEL => VERSION_WITHOUT_NOTES,
             _ if self.needed_level == KAFKA_LEVEL => VERSION_WITHOUT_TRANSACTIONS,
             true => VERSION_WITHOUT_MARKS,
             false => VERSION_WITHOUT_ACCESS,
@@ -392,10 +424,13 @@ impl MetaState {
             self.access.encode(&mut out);
             self.events.encode(&mut out);
         }
-        if version == VERSION {
+        if version >= VERSION_WITHOUT_NOTES {
             self.transactions.put(&mut out);
             self.groups.pending.put(&mut out);
             self.groups.assigned.put(&mut out);
+        }
+        if version == VERSION {
+            self.topics.notes.put(&mut out);
         }
         out.into_bytes()
     }
@@ -424,14 +459,17 @@ impl MetaState {
             })?;
             nodes = Nodes::decode(fields, next_node_id)?;
         }
-        let topics = Topics::decode(fields, has_nodes, next_topic_id, skipped)?;
+        let mut topics = Topics::decode(fields, has_nodes, next_topic_id, skipped)?;
         let (mut groups, mut transactions) = (Groups::decode(fields)?, Transactions::default());
         let (access, events) =
             if has_access { (Access::decode(fields)?, Events::decode(fields)?) } else { Default::default() };
-        if version == VERSION {
+        if version >= VERSION_WITHOUT_NOTES {
             transactions = Stored::take(fields, "transactions")?;
             groups.pending = Stored::take(fields, "offsets of transactions")?;
             groups.assigned = Stored::take(fields, "members of groups")?;
+        }
+        if version == VERSION {
+            topics.notes = Stored::take(fields, "notes on partitions")?;
         }
         fields.end()?;
         let mut state = MetaState {
@@ -444,13 +482,14 @@ impl MetaState {
             events,
             transactions,
             needed_level: match version {
-                VERSION => TRANSACTION_LEVEL,
+                VERSION => PLACEMENT_LEVEL,
+                VERSION_WITHOUT_NOTES => TRANSACTION_LEVEL,
                 VERSION_WITHOUT_TRANSACTIONS => KAFKA_LEVEL,
                 _ => 0,
             },
         };
         if !has_nodes {
-            place(&state.nodes.by_id, &mut state.topics.by_name);
+            place(&state.nodes.by_id, &mut state.topics.by_name, &state.topics.notes);
         }
         Ok(state)
     }

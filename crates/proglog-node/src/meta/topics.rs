@@ -7,6 +7,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use super::answer::Refused;
 use super::limits::{NAME_BYTES_MAX, PARTITIONS_MAX, SKIPPED};
 use super::lists::{put_list, put_text, take_list, take_setting};
+use super::partitions::PartitionNotes;
 use super::settings::TopicSettings;
 use super::topic::{HEARTBEAT_MS, Topic, heartbeat_ms_among};
 
@@ -23,6 +24,7 @@ pub(super) struct Topics {
     pub(super) next_id: u32,
     /// Ids of topics that were left out: the first of each range, and the one after the last.
     pub(super) skipped: Vec<(u32, u32)>,
+    pub(super) notes: PartitionNotes,
 }
 
 impl Topics {
@@ -30,6 +32,10 @@ impl Topics {
     pub(super) fn only(&self, name: &str) -> Topics {
         let topic = self.by_name.get_key_value(name).map(|(name, topic)| (name.clone(), topic.clone()));
         Topics { by_name: topic.into_iter().collect(), ..Topics::default() }
+    }
+
+    pub(super) fn partitions(&self) -> u32 {
+        self.by_name.values().map(|topic| topic.partitions).sum()
     }
 
     fn topic_mut(&mut self, name: &str) -> Result<&mut Topic, Refused> {
@@ -57,7 +63,8 @@ impl Topics {
             .map_err(|fault| Refused::Setting(fault.to_string()))?;
         let id = self.next_id;
         self.next_id += 1;
-        let all = self.by_name.values().map(|topic| topic.partitions).sum::<u32>() + partitions;
+        let all = self.partitions() + partitions;
+        self.notes.add(id, 0..partitions, all);
         let heartbeat_ms = heartbeat_ms_among(all);
         self.names.insert(id, name.clone());
         self.by_name.insert(name, Topic { id, partitions, settings, heartbeat_ms, ..Topic::default() });
@@ -76,23 +83,28 @@ impl Topics {
     pub(super) fn delete(&mut self, name: String) -> Result<u32, Refused> {
         let topic = self.by_name.remove(&name).ok_or(Refused::NoTopic(name))?;
         self.names.remove(&topic.id);
+        self.notes.forget_topic(topic.id);
         Ok(topic.id)
     }
 
     pub(super) fn add_partitions(&mut self, name: String, partitions: u32) -> Result<(), Refused> {
         let topic = self.topic_mut(&name)?;
-        let has = topic.partitions;
+        let (id, has) = (topic.id, topic.partitions);
         if partitions <= has || partitions > PARTITIONS_MAX {
             return Err(Refused::Partitions { name, asked: partitions, has });
         }
         topic.partitions = partitions;
+        self.notes.add(id, has..partitions, self.partitions());
         Ok(())
     }
 
     pub(super) fn note_begun(&mut self, topic: u32, partitions: Vec<u32>) -> Result<(), Refused> {
         let found = self.by_name.values_mut().find(|known| known.id == topic);
         let found = found.ok_or_else(|| Refused::NoTopic(topic.to_string()))?;
-        found.begun.extend(partitions);
+        for number in partitions {
+            found.begun.insert(number);
+            self.notes.deferred.remove(&(topic, number));
+        }
         Ok(())
     }
 
@@ -157,6 +169,12 @@ impl Topics {
             Ok((name, Topic { id, partitions, settings, heartbeat_ms, begun, replicas }))
         })?;
         let names = topics.iter().map(|(name, topic)| (topic.id, name.clone())).collect();
-        Ok(Topics { by_name: topics.into_iter().collect(), names, next_id, skipped })
+        Ok(Topics {
+            by_name: topics.into_iter().collect(),
+            names,
+            next_id,
+            skipped,
+            notes: PartitionNotes::default(),
+        })
     }
 }

@@ -288,7 +288,7 @@ impl Node {
         self.replicas.hand_over().await;
     }
 
-    /// A partition. If it is being opened, waits for it.
+    /// A partition. If it has no log yet or is being opened, waits for that.
     ///
     /// # Errors
     /// See [`PartitionFault`].

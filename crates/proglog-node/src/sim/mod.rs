@@ -282,9 +282,16 @@ async fn start_all(world: &Shared, machines: u64) {
 
 /// Starts the members, and makes the topic.
 async fn begin(world: &Shared, settings: &[(&str, &str)]) {
+    begin_with(world, settings, false).await;
+}
+
+async fn begin_with(world: &Shared, settings: &[(&str, &str)], is_dormant: bool) {
     start_all(world, NODES).await;
     let settings = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    let created = ask(world, Some(1), async |node| {
+    let created = ask(world, Some(1), async move |node| {
+        if is_dormant {
+            node.meta().change::<()>(&crate::meta::PartitionChange::Defer { eager_max: 0 }).await.unwrap();
+        }
         node.create_topic(TOPIC, PARTITIONS as u32, settings, false).await.unwrap();
     });
     created.await.expect("a node that is up answers");
@@ -313,7 +320,7 @@ async fn live(world: Shared, seed: u64) -> u64 {
         ("remote.storage.delay.ms", "100"),
         ("local.retention.bytes", "0"),
     ];
-    begin(&world, if store.is_some() { &tiered } else { &[] }).await;
+    begin_with(&world, if store.is_some() { &tiered } else { &[] }, seed.is_multiple_of(3)).await;
     let known = SharedKnown::default();
     let end = Instant::now() + TROUBLE;
     let producers =

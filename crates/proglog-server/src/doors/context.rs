@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use proglog_node::access::Caller;
 use proglog_node::node::Node;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::budget::Budget;
 use super::pace::Pace;
@@ -29,6 +29,8 @@ pub(super) struct Context {
     pub(super) session: Arc<Mutex<Session>>,
     /// And its produce requests.
     pub(super) pace: Arc<Pace>,
+    /// It closes when the last of them that was held back has begun.
+    pub(super) held: Arc<Mutex<Option<oneshot::Receiver<()>>>>,
     /// When the connection began.
     pub(super) connected_at: tokio::time::Instant,
 }

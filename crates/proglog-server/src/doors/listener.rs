@@ -134,6 +134,7 @@ impl Server {
         let context = Context {
             session: Arc::default(),
             pace: Arc::default(),
+            held: Arc::default(),
             connected_at: tokio::time::Instant::now(),
             observers: options.observers.unwrap_or_else(|| LogEventPublisher::new(Arc::clone(&node))),
             node,
@@ -332,6 +333,7 @@ async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, socket: std::net::TcpStream, 
             address,
             session: Arc::default(),
             pace: Arc::default(),
+            held: Arc::default(),
             connected_at: tokio::time::Instant::now(),
             ..doors.context.clone()
         };

@@ -41,6 +41,21 @@ pub enum Glance {
     Home { offset: i64 },
 }
 
+impl Glance {
+    fn without_records(self) -> Value {
+        match self {
+            Glance::Ends => json!([0, 0]),
+            Glance::OffsetAt { .. } => json!(0),
+            Glance::Outline => json!(Outline::default()),
+            Glance::Timeline { .. } => json!([[], 0]),
+            Glance::Age { .. } => {
+                json!(Age { offset: 0, records: 0, time_ms: None, is_read: false, is_exact: false })
+            }
+            Glance::Home { .. } => Value::Null,
+        }
+    }
+}
+
 /// The counters of a node that its history is made of.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Pulse {
@@ -64,6 +79,9 @@ impl Admin {
         let answer =
             match (self.replicas.partition_of(place.0, place.1), self.router.leader_of(place.0, place.1)) {
                 (Ok(partition), _) => self.look_at(&partition, question).await?,
+                (Err(_), _) if self.replicas.is_dormant(place) || self.replicas.awaits_log(place) => {
+                    question.without_records()
+                }
                 (Err(_), Some((leader, _))) if leader != self.membership.identity.id => {
                     let asked = self.membership.ask_bytes(
                         leader,

@@ -74,7 +74,9 @@ impl Admin {
         let (now, mut health, mut leaders) = (Instant::now(), Health::default(), BTreeMap::new());
         let others =
             self.membership.peer_states.conditions(self.meta.group().leader().map(|(leader, _)| leader));
-        for (node, condition) in others.into_iter().chain([(self.membership.identity.id, self.condition())]) {
+        let own =
+            self.recent_greeting(|said| said.condition.clone()).flatten().unwrap_or_else(|| self.condition());
+        for (node, condition) in others.into_iter().chain([(self.membership.identity.id, own)]) {
             health.losses.extend(condition.losses.iter().filter_map(|loss| self.name_loss(node, loss)));
             if self.membership.is_alive(node) {
                 leaders.extend(condition.works.into_iter().map(|group| (group, node)));
@@ -98,7 +100,10 @@ impl Admin {
             for (number, replicas) in (0..).zip(&topic.replicas) {
                 let (group, needed) =
                     (group_of((topic.id, number)), topic.settings.min_insync_replicas().min(replicas.len()));
-                let leader = leaders.get(&group).copied();
+                let place = (topic.id, number);
+                let of_dormant =
+                    || self.router.first_leader(place).filter(|_| self.replicas.is_dormant(place));
+                let leader = leaders.get(&group).copied().or_else(of_dormant);
                 let has_enough = || {
                     needed <= replicas.len() / 2 + 1
                         || self.router.in_sync(topic, number, leader).len() >= needed

@@ -58,11 +58,12 @@ impl Admin {
     pub(crate) fn is_spare(&self, node: u64) -> bool {
         let (here, changes) = (self.membership.identity.id, self.meta.read(MetaState::changes));
         let has_said = |topic: u32, number: u32| {
-            let leader = self.router.leader_of(topic, number);
+            let leader = self.router.elected(topic, number);
             let group = group_of((topic, number));
-            leader.is_some_and(|leader| {
-                leader.0 == here || self.membership.peer_states.has_said(leader, group, changes)
-            })
+            self.replicas.is_dormant((topic, number))
+                || leader.is_some_and(|leader| {
+                    leader.0 == here || self.membership.peer_states.has_said(leader, group, changes)
+                })
         };
         let all_have = |(_, topic): (String, Topic)| (0..topic.partitions).all(|it| has_said(topic.id, it));
         let meta = self.meta.group();
@@ -110,6 +111,11 @@ impl Admin {
         greeting
     }
 
+    pub(super) fn recent_greeting<T>(&self, look: impl FnOnce(&Greeting) -> T) -> Option<T> {
+        let time = GREET_EVERY.min(REPEATED_FOR_EACH_PARTITION * self.replicas.partitions.count() as u32);
+        lock(&self.last_greeting).as_ref().filter(|(at, _)| at.elapsed() < time).map(|(_, said)| look(said))
+    }
+
     /// Hears what another node says, and answers the same.
     pub(crate) fn greeted(&self, greeting: Greeting) -> Greeting {
         let has_left = self.meta.read(|state| state.has_removed(greeting.node));
@@ -118,9 +124,7 @@ impl Admin {
             self.membership.hear(greeting);
             self.membership.peer_states.note_call(node);
         }
-        let time = GREET_EVERY.min(REPEATED_FOR_EACH_PARTITION * self.replicas.partitions.count() as u32);
-        let recent = lock(&self.last_greeting).clone().filter(|(at, _)| at.elapsed() < time);
-        let own = recent.map_or_else(|| self.greeting(), |(_, own)| own);
+        let own = self.recent_greeting(Greeting::clone).unwrap_or_else(|| self.greeting());
         Greeting { has_left, ticks: self.local_groups.ledger.ticks(), ..own }
     }
 

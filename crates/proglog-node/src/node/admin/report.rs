@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::Admin;
 use super::topics::TopicFault;
 use crate::api::{ClusterPartitions, Explained, PartitionNodes, RecordPlace, Replica};
-use crate::meta::{MetaAnswer, MetaCommand, MetaError, Refused, Topic};
+use crate::meta::{MetaAnswer, MetaCommand, MetaError, Place, Refused, Topic};
 use crate::node::layout::{META_GROUP, group_of, partition_of};
 use crate::node::membership::questions::{EXPLAIN, REPORT};
 use crate::node::replicas::fault::PartitionFault;
@@ -99,11 +99,30 @@ impl Admin {
                 .map(|((_, node), report)| (*node, report))
                 .collect();
             let partition = partition_of(group).map_or(0, |(_, number)| number);
-            let seen = assess(&nodes, &of_group);
+            let seen = match partition_of(group).filter(|place| self.replicas.is_dormant(*place)) {
+                // Any other node will do for it.
+                Some(_) if gone.is_some() => continue,
+                Some(place) => self.assess_dormant(place, &nodes),
+                None => assess(&nodes, &of_group),
+            };
             may_fail = may_fail.min(seen.may_fail);
             partitions.push(PartitionNodes { topic, partition, ..seen });
         }
         ClusterPartitions { may_fail, partitions }
+    }
+
+    fn assess_dormant(&self, place: Place, nodes: &BTreeSet<u64>) -> PartitionNodes {
+        let (leader, lags) = (self.router.first_leader(place), nodes.iter().map(|node| (*node, 0)).collect());
+        let status = GroupStatus { leader, lags, voters: nodes.clone(), ..GroupStatus::default() };
+        let report = Report { status, ..Report::default() };
+        assess(
+            nodes,
+            &nodes
+                .iter()
+                .filter(|node| self.membership.is_alive(**node))
+                .map(|node| (*node, &report))
+                .collect(),
+        )
     }
 
     /// The number of a node that is named by it, or by its name.

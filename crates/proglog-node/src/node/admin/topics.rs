@@ -5,11 +5,13 @@ use proglog_replication::raft::WriteError;
 use super::Admin;
 use crate::api::PartitionInfo;
 use crate::meta::{
-    KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, Refused, Setting, SettingFault,
-    Topic, Values, tiered_by_default,
+    KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, PLACEMENT_LEVEL, PartitionChange,
+    Place, Refused, Setting, SettingFault, Topic, Values, tiered_by_default,
 };
 use crate::node::replicas::fault::PartitionFault;
 
+/// While a cluster has no more partitions, new ones get their logs at once, so that a first record waits for nothing.
+const EAGER_MAX: u32 = 100;
 /// The longest value of a setting. Zeros before a number would fill the meta state and hide the event of a change.
 const VALUE_BYTES_MAX: usize = 64;
 /// The same for a list of replicas, as in Kafka.
@@ -108,7 +110,7 @@ impl Admin {
         settings: Vec<(String, String)>,
         only_check: bool,
     ) -> Result<Topic, TopicFault> {
-        self.check_room(partitions as usize)?;
+        self.prepare_for(partitions, only_check).await?;
         let chosen = match &self.replicas.tier {
             Some(tier) if tier.options().tiers_new_topics && self.replicas.check_reach(tier).is_ok() => {
                 tiered_by_default(&settings)
@@ -129,7 +131,9 @@ impl Admin {
         let topic = self.meta.read(|state| state.topic(name).cloned());
         match topic {
             Some(topic) => {
-                for partition in 0..topic.partitions {
+                for partition in
+                    (0..topic.partitions).filter(|number| !self.replicas.is_dormant((topic.id, *number)))
+                {
                     // One that cannot be opened is a topic nevertheless; who uses it hears why.
                     let _opened = self.replicas.partition_here(topic.id, partition).await;
                 }
@@ -166,7 +170,7 @@ impl Admin {
         only_check: bool,
     ) -> Result<(), TopicFault> {
         let has = self.meta.read(|state| state.topic(name).map_or(0, |topic| topic.partitions));
-        self.check_room(partitions.saturating_sub(has) as usize)?;
+        self.prepare_for(partitions.saturating_sub(has), only_check).await?;
         self.change(name, MetaCommand::AddPartitions { name: name.to_string(), partitions }, only_check).await
     }
 
@@ -176,15 +180,31 @@ impl Admin {
         self.change(name, MetaCommand::DeleteTopic { name: name.to_string() }, false).await
     }
 
-    fn check_room(&self, asked: usize) -> Result<(), TopicFault> {
-        let (most, has) = (self.replicas.partitions_max(), self.replicas.partitions.count());
+    /// Checks that there is room for more partitions, and has them begin dormant if they are many.
+    async fn prepare_for(&self, more: u32, only_check: bool) -> Result<(), TopicFault> {
+        let (asked, most, open) =
+            (more as usize, self.replicas.partitions_max(), self.replicas.partitions.count());
+        let (has, (all, defers), level) = self.meta.read(|state| {
+            let is_here = |place: Place| {
+                state.is_dormant(place) && state.nodes_of(place).contains(&self.membership.identity.id)
+            };
+            (
+                open + state.deferred().keys().filter(|place| is_here(**place)).count(),
+                state.partition_count(),
+                state.level(),
+            )
+        });
         if has + asked > most {
             return Err(TopicFault::TooMany { asked, most, has });
         }
-        match asked == 0 || self.replicas.room.has_partitions(asked, has) {
-            true => Ok(()),
-            false => Err(TopicFault::DiskFull { asked }),
+        let are_dormant = level >= PLACEMENT_LEVEL && all + more > EAGER_MAX;
+        if asked > 0 && !self.replicas.room.has_partitions(if are_dormant { 1 } else { asked }, open) {
+            return Err(TopicFault::DiskFull { asked });
         }
+        if are_dormant && !defers && !only_check {
+            self.meta.change::<()>(&PartitionChange::Defer { eager_max: EAGER_MAX }).await?;
+        }
+        Ok(())
     }
 
     /// The name of a setting as all nodes understand it in a command.
@@ -239,6 +259,9 @@ impl Admin {
         let offset = if offset == -1 { next } else { offset };
         if !(0..=next).contains(&offset) {
             return Err(TopicFault::OutOfRange { offset, start, next });
+        }
+        if self.replicas.is_dormant((found.id, number)) {
+            return Ok(0);
         }
         self.replicas.room.need();
         // First, so that no crash hides it.

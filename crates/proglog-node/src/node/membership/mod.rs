@@ -34,6 +34,8 @@ pub struct Membership {
     /// The others are greeted now, and not only when it is time.
     pub(super) greets_early: Notify,
     heard_in_sync: HeardInSync,
+    /// How many rounds of `hear_all_together` have begun; and the last that has ended, with its outcome.
+    hearing: (AtomicU64, tokio::sync::Mutex<(u64, bool)>),
     /// Held while a node is taken in, and while records leave this one for a store that only it reaches.
     pub(super) admitting: tokio::sync::Mutex<()>,
     /// [`MetaState::changes`] of the leader when this node started; `MAX` until it has heard that. Before it knows them, it makes no logs:
@@ -72,6 +74,7 @@ impl Membership {
             peer_states: Arc::default(),
             greets_early: Notify::new(),
             heard_in_sync: HeardInSync::default(),
+            hearing: Default::default(),
             admitting: tokio::sync::Mutex::default(),
             has_left: AtomicBool::new(false),
             has_begun_cluster,

@@ -1,5 +1,6 @@
 //! The questions that nodes ask each other. Smaller numbers are questions about logs.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,6 +57,16 @@ impl Membership {
         let mut progress = self.meta.group().progress();
         let heard = progress.wait_for(|_| self.meta.read(MetaState::changes) >= changes);
         timeout(ANSWER_TIME, heard).await.is_ok_and(|heard| heard.is_ok())
+    }
+
+    /// The same for many callers at once. Those that come during one question share the next.
+    pub(crate) async fn hear_all_together(&self) -> bool {
+        let (rounds, last) = &self.hearing;
+        let (before, mut last) = (rounds.load(Ordering::SeqCst), last.lock().await);
+        if last.0 <= before {
+            *last = (rounds.fetch_add(1, Ordering::SeqCst) + 1, self.hear_all().await);
+        }
+        last.1
     }
 
     /// Asks another node. `None` if it does not answer soon.

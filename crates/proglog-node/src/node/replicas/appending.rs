@@ -140,7 +140,11 @@ impl Appender<'_> {
         };
         // With the topic's compression it may be larger.
         let batch = fitting(take_in(fitting(batch)?, intake).await.map_err(NotAppended::Rejected)?)?;
-        let (partition, mut needed) = (replicas.partition_here(id, number as u32).await?, 0);
+        let partition = match replicas.partition_here(id, number as u32).await {
+            Err(_) if replicas.lacks_room((id, number as u32)) => return Err(AppendFault::DiskFull.into()),
+            found => found?,
+        };
+        let mut needed = 0;
         if self.wants_min_insync && min_insync > 1 {
             // As in Kafka, no more are needed than there are.
             let (copies, _) = replicas

@@ -11,6 +11,7 @@ pub(super) mod scrub;
 mod stalls;
 pub(super) mod storage;
 mod store;
+mod waking;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -44,6 +45,7 @@ pub struct Replicas {
     /// What `lsfs verify` has found last.
     findings: Mutex<Vec<Finding>>,
     pub(super) stalls: Mutex<Stalls>,
+    wanted: waking::Wanted,
 }
 
 impl Replicas {
@@ -66,6 +68,7 @@ impl Replicas {
             tier,
             findings: Mutex::default(),
             stalls: Mutex::default(),
+            wanted: waking::Wanted::default(),
         }
     }
 
@@ -95,6 +98,7 @@ impl Replicas {
         let here = self.membership.identity.id;
         let has = |topic: u32, number: u32| {
             self.partitions.opened(topic, number).is_ok_and(|partition| partition.group().is_voter())
+                || self.is_dormant((topic, number))
         };
         let has_all = self.topics().into_iter().all(|(_, topic)| {
             let placed = (0u32..).zip(&topic.replicas).filter(|(_, nodes)| nodes.contains(&here));
@@ -169,7 +173,7 @@ impl Replicas {
         self.partitions.opened(id, number)
     }
 
-    /// A partition. If it is being opened, waits for it.
+    /// A partition. If it is dormant or being opened, waits for it.
     pub(crate) async fn partition(
         &self,
         topic: &str,
@@ -188,7 +192,10 @@ impl Replicas {
         // A copy that is not needed any more hears of nothing new.
         match self.partition_of(topic, number) {
             Ok(here) if here.group().leading_term().is_ok() => Ok(here),
-            _ if self.should_have(topic, number) => self.partitions.get(topic, number).await,
+            _ if self.should_have(topic, number) => {
+                self.wake((topic, number)).await?;
+                self.partitions.get(topic, number).await
+            }
             _ => Err(PartitionFault::Elsewhere),
         }
     }
@@ -198,7 +205,7 @@ impl Replicas {
         let is_present = self.meta.read(|state| self.membership.has_caught_up(state));
         // An old state may say that no other node has a partition.
         if is_present || !self.membership.is_new_member {
-            self.partitions.follow(is_present, || self.topics());
+            self.partitions.follow(is_present, &self.meta);
         }
     }
 
@@ -216,7 +223,7 @@ impl Replicas {
     /// Waits until its partitions are open, and returns whether none has failed or lost entries, and the store has what has left them.
     pub(crate) async fn has_lost_nothing(&self) -> bool {
         for (_, topic) in self.topics() {
-            for number in 0..topic.partitions {
+            for number in (0..topic.partitions).filter(|number| !self.is_dormant((topic.id, *number))) {
                 let partition = match self.partition_here(topic.id, number).await {
                     Ok(partition)
                         if partition.group().log().lost().is_ok_and(|lost| lost.is_empty())
@@ -245,10 +252,6 @@ impl Replicas {
 
     /// Whether the meta log gives a partition to this node.
     pub(super) fn should_have(&self, topic: u32, number: u32) -> bool {
-        let has = |nodes: &Vec<u64>| nodes.contains(&self.membership.identity.id);
-        self.meta.read(|state| {
-            let found = state.name_of(topic).and_then(|name| state.topic(name));
-            found.is_some_and(|topic| topic.replicas.get(number as usize).is_some_and(has))
-        })
+        self.meta.read(|state| state.nodes_of((topic, number)).contains(&self.membership.identity.id))
     }
 }

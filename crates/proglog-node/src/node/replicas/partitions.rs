@@ -1,5 +1,6 @@
 //! The partitions that a node has open.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 use super::fault::PartitionFault;
 use super::scrub::mend;
 use super::storage::Storage;
-use crate::meta::{MetaState, Topic};
+use crate::meta::{Deferred, MetaLog, MetaState, Place, Topic};
 use crate::node::layout::{DELETED_FILE, NODE_DIR, group_of, topic_dir};
 
 /// Partitions that are opened or stopped at the same time.
@@ -33,6 +34,8 @@ const OPENING_WAIT: Duration = Duration::from_secs(10);
 /// Memory for the newest entries of all partitions, and the most that one gets of it. The page cache has those before.
 const CACHE_BYTES: usize = 32 << 20;
 const CACHE_SHARE_MAX: usize = 1 << 20;
+/// Partitions share so many signals that one was opened, so that one without a slot takes no memory.
+const SIGNALS: usize = 256;
 
 type Opened = Option<Result<Arc<Partition>, Arc<GroupError>>>;
 
@@ -66,6 +69,7 @@ pub(crate) struct Partitions {
     logged: Arc<Mutex<BTreeMap<(u32, u32), String>>>,
     /// Changes when there are other slots. `false` once the node stops.
     is_running: watch::Sender<bool>,
+    signals: Vec<watch::Sender<u64>>,
 }
 
 impl Partitions {
@@ -91,6 +95,7 @@ impl Partitions {
             cache_share: Arc::default(),
             logged: Arc::default(),
             is_running: watch::Sender::new(true),
+            signals: (0..SIGNALS).map(|_| watch::Sender::new(0)).collect(),
         }
     }
 
@@ -100,12 +105,17 @@ impl Partitions {
 
     /// Opens the partitions that are missing, and removes those of topics that are gone. The topics are read when nobody else
     /// does so: an older list would lack topics that are there. New logs are made only if `is_present`.
-    pub(super) fn follow(&self, is_present: bool, read_topics: impl FnOnce() -> Vec<(String, Topic)>) {
+    pub(super) fn follow(&self, is_present: bool, meta: &MetaLog) {
         let mut slots = self.slots();
         if !*self.is_running.borrow() {
             return;
         }
-        let topics = read_topics();
+        let (topics, deferred): (Vec<_>, _) = meta.read(|state| {
+            (
+                state.topics().map(|(name, topic)| (name.to_string(), topic.clone())).collect(),
+                state.deferred().clone(),
+            )
+        });
         let ids: BTreeSet<u32> = topics.iter().map(|(_, topic)| topic.id).collect();
         let mut gone = BTreeMap::<PathBuf, Vec<watch::Receiver<Opened>>>::new();
         slots.retain(|(id, _), slot| {
@@ -121,14 +131,20 @@ impl Partitions {
         }
         for (name, topic) in topics {
             let topic_dir = topic_dir(&self.dir, &name, topic.id);
-            for (number, nodes) in (0..).zip(&topic.replicas) {
+            let disk = &self.storage.env.disk;
+            let listed = LazyCell::new(|| disk.list_dirs(&topic_dir).map(BTreeSet::from_iter));
+            for (number, nodes) in (0u32..).zip(&topic.replicas) {
                 if slots.contains_key(&(topic.id, number)) {
                     continue;
                 }
+                let is_dormant = deferred.get(&(topic.id, number)) == Some(&Deferred::Dormant);
                 // What lies here counts until the others do without it.
-                let is_here = is_present && nodes.contains(&self.node_id)
-                    || self.storage.env.disk.exists(&topic_dir.join(number.to_string()));
-                if is_here {
+                let has_files = || match &*listed {
+                    Ok(names) if is_dormant => names.contains(&number.to_string()),
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
+                    _ => disk.exists(&topic_dir.join(number.to_string())),
+                };
+                if is_present && nodes.contains(&self.node_id) && !is_dormant || has_files() {
                     slots.insert((topic.id, number), self.open(&topic_dir, &name, &topic, number));
                 }
             }
@@ -179,6 +195,15 @@ impl Partitions {
         self.slots().contains_key(&place)
     }
 
+    fn signal_of(&self, (topic, number): Place) -> &watch::Sender<u64> {
+        &self.signals[topic.wrapping_add(number) as usize % SIGNALS]
+    }
+
+    /// It changes when this partition is opened, and with some others.
+    pub(super) fn opens(&self, place: Place) -> watch::Receiver<u64> {
+        self.signal_of(place).subscribe()
+    }
+
     /// How many partitions there are.
     pub(crate) fn count(&self) -> usize {
         self.slots().len()
@@ -219,6 +244,7 @@ impl Partitions {
         let folder = self.tier.as_ref().map(|tier| tier.folder(name, topic.id, number));
         let (logged, place) = (Arc::clone(&self.logged), (topic.id, number));
         let (storage, cache_share) = (self.storage.clone(), Arc::clone(&self.cache_share));
+        let signal = self.signal_of(place).clone();
         self.threads.next().spawn(async move {
             let begun = Instant::now();
             let opened = loop {
@@ -250,6 +276,7 @@ impl Partitions {
             sender.send_replace(Some(
                 opened.map(|partition| Arc::new(partition.with_folder(folder))).map_err(Arc::new),
             ));
+            signal.send_modify(|count| *count += 1);
         });
         Slot { topic_dir: topic_dir.to_path_buf(), opened }
     }

@@ -18,7 +18,7 @@ use super::membership::questions::{DESCRIBE, MEMBERS};
 use super::replicas::Replicas;
 use super::replicas::fault::PartitionFault;
 use crate::api::PartitionInfo;
-use crate::meta::{MetaAnswer, MetaCommand, MetaError, MetaLog, PRODUCER_IDS_IN_BLOCK, Topic};
+use crate::meta::{MetaAnswer, MetaCommand, MetaError, MetaLog, PRODUCER_IDS_IN_BLOCK, Place, Topic};
 
 /// Partitions that are asked for their ends at the same time. Each answer takes a round of heartbeats.
 pub const ENDS_AT_ONCE: usize = 64;
@@ -71,7 +71,10 @@ impl Router {
         let heard = || self.membership.last_in_sync(group_of((topic.id, number)));
         let known = here.or_else(heard);
         // A leader that says nothing of it has just begun the partition.
-        let is_new = || leader.is_some_and(|leader| self.membership.peer_states.has_greeted(leader));
+        let is_new = || {
+            leader.is_some_and(|leader| self.membership.peer_states.has_greeted(leader))
+                || self.replicas.is_dormant((topic.id, number))
+        };
         let has_records = |node: &u64| {
             Some(*node) == leader || known.as_ref().map_or_else(is_new, |known| known.contains(node))
         };
@@ -95,6 +98,27 @@ impl Router {
 
     /// The node that leads a partition and the term, as far as this one knows. `None` if that node is not there any more.
     pub fn leader_of(&self, topic: u32, number: u32) -> Option<(u64, u64)> {
+        self.elected(topic, number).or_else(|| Some((self.first_leader((topic, number))?, 0)))
+    }
+
+    /// The node that takes the first record of a deferred partition, if enough are there for that.
+    pub(super) fn first_leader(&self, place: Place) -> Option<u64> {
+        let nodes = self.meta.read(|state| {
+            (state.deferred().contains_key(&place) && self.membership.has_caught_up(state))
+                .then(|| state.nodes_of(place).to_vec())
+        })?;
+        let mut alive = nodes.iter().copied().filter(|node| self.membership.is_alive(*node));
+        alive.next().filter(|_| alive.count() >= nodes.len() / 2)
+    }
+
+    /// Whether this node answers for a partition that awaits its log.
+    pub fn stands_in(&self, place: Place) -> bool {
+        self.replicas.awaits_log(place)
+            && self.leader_of(place.0, place.1) == Some((self.membership.identity.id, 0))
+    }
+
+    /// The leader of a partition's log, and its term.
+    pub(super) fn elected(&self, topic: u32, number: u32) -> Option<(u64, u64)> {
         let here = self
             .replicas
             .partitions
@@ -168,6 +192,9 @@ impl Router {
     /// # Errors
     /// If it has no leader, or that one does not answer.
     pub async fn describe(&self, topic: &Topic, number: u32) -> Result<PartitionInfo, PartitionFault> {
+        if self.replicas.is_dormant_now((topic.id, number)).await? {
+            return Ok(PartitionInfo { partition: number, ..PartitionInfo::default() });
+        }
         match self.leader_of(topic.id, number) {
             Some((leader, _)) if leader != self.membership.identity.id => {
                 let asked = self.membership.ask(leader, DESCRIBE, group_of((topic.id, number)), Bytes::new());
@@ -180,7 +207,7 @@ impl Router {
     /// Returns when all partitions of a new topic have leaders, or that takes too long.
     pub(super) async fn wait_for_leaders(&self, topic: &Topic) {
         let deadline = Instant::now() + LEADER_TIME;
-        for number in 0..topic.partitions {
+        for number in (0..topic.partitions).filter(|number| !self.replicas.is_dormant((topic.id, *number))) {
             while self.describe(topic, number).await.is_err() && Instant::now() < deadline {
                 tokio::time::sleep(LOOK_AGAIN_AFTER).await;
             }

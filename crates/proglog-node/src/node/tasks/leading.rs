@@ -166,7 +166,7 @@ impl Leader {
     async fn note_begun(&self) {
         for (_, Topic { id: topic, partitions, begun, .. }) in self.replicas.topics() {
             let is_new =
-                |number: &u32| !begun.contains(number) && self.router.leader_of(topic, *number).is_some();
+                |number: &u32| !begun.contains(number) && self.router.elected(topic, *number).is_some();
             let partitions: Vec<u32> = (0..partitions).filter(is_new).collect();
             if !partitions.is_empty() {
                 let noted = self.meta.write(&MetaCommand::NoteBegun { topic, partitions }).await;

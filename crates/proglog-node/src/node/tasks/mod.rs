@@ -14,6 +14,7 @@ mod retention;
 mod sessions;
 mod tiering;
 mod transactions;
+mod waking;
 
 use std::sync::Arc;
 
@@ -54,6 +55,7 @@ pub(super) fn start(
     tasks.spawn(transactions::keep_ending(transactions.clone()));
     tasks.spawn(transactions::keep_sweeping(transactions.clone()));
     tasks.spawn(sessions::keep_ending(groups.clone(), admin.clone()));
+    tasks.spawn(waking::keep_waking(replicas.clone()));
     tasks.spawn(health::keep_watching(admin.clone()));
     tasks.spawn(audit::keep_audit(authorizer.clone(), meta.clone()));
     let compactor = Compactor {

@@ -41,6 +41,8 @@ impl Transactions {
 
     /// Also on a disk that takes no records any more: readers wait for it.
     pub(crate) async fn mark_here(&self, place: Place, marker: Marker) -> Option<()> {
+        // Also without records: it must keep out those that come late.
+        self.replicas.wake(place).await.ok()?;
         self.replicas.partition_of(place.0, place.1).ok()?.mark(marker).await.ok()
     }
 

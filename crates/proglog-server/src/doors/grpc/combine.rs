@@ -220,6 +220,7 @@ mod tests {
         let context = Context {
             session: Arc::default(),
             pace: Arc::default(),
+            held: Arc::default(),
             connected_at: tokio::time::Instant::now(),
             observers: crate::observers::LogEventPublisher::new(Arc::clone(&node)),
             node: Arc::clone(&node),

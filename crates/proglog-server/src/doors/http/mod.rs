@@ -287,7 +287,10 @@ async fn partitions(context: &Context, name: &str, topic: &Topic, page: &Page) -
             Ok(info) => PartitionInfo { nodes, ..info },
             // Without a leader, what is here is better than nothing.
             Err(fault) => {
-                let here = context.node.partition(name, number as i32).await;
+                let here = match context.node.replicas().awaits_log((topic.id, number)) {
+                    true => Err(fault.clone()),
+                    false => context.node.partition(name, number as i32).await,
+                };
                 let known =
                     here.map_or_else(|_| PartitionInfo::default(), |partition| info(&partition, number));
                 PartitionInfo {

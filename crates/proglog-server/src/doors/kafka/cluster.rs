@@ -323,10 +323,13 @@ pub(super) async fn log_dirs(context: &Context, request: DescribeLogDirsRequest)
     let topics = context.node.replicas().topics().into_iter().map(|(name, topic)| {
         let partitions =
             (0..topic.partitions).filter(|number| is_wanted(&name, *number)).filter_map(|number| {
-                let partition = context.node.replicas().partition_of(topic.id, number).ok()?;
+                let bytes = match context.node.replicas().partition_of(topic.id, number) {
+                    Ok(partition) => partition.stored_bytes().unwrap_or(0),
+                    Err(_) => context.node.replicas().awaits_log((topic.id, number)).then_some(0)?,
+                };
                 Some(DescribeLogDirsPartition {
                     partition_index: number as i32,
-                    partition_size: partition.stored_bytes().unwrap_or(0) as i64,
+                    partition_size: bytes as i64,
                     ..DescribeLogDirsPartition::default()
                 })
             });

@@ -188,7 +188,11 @@ impl Fetch<'_> {
             let allowed = |name: String| context.may(Action::Consume, Resource::topic(&name)).map(|()| name);
             let (name, id) =
                 (self.name_of(&of_topic[0].0).and_then(allowed), context.topic_id(of_topic[0].0.0));
+            let deferring = name.as_ref().ok().and_then(|name| replicas.id_if_deferring(name));
             for (topic, asked, log_bytes) in of_topic.iter().cloned() {
+                if deferring.is_some_and(|id| self.park_without_log(&topic, id, &asked)) {
+                    continue;
+                }
                 let partition = name.as_ref().map_err(|code| *code).and_then(|name| {
                     let by_name =
                         replicas.partition_now(name, asked.partition).map_err(|fault| fault.code())?;
@@ -207,6 +211,22 @@ impl Fetch<'_> {
                 });
             }
         }
+    }
+
+    /// Parks a partition that awaits its log here, and returns whether it has.
+    fn park_without_log(&mut self, topic: &TopicKey, id: u32, asked: &FetchPartition) -> bool {
+        let (node, place) = (&self.context.node, (id, asked.partition as u32));
+        let news = node.replicas().news_of_log(place);
+        if !node.router().stands_in(place) {
+            return false;
+        }
+        if asked.fetch_offset != 0 || asked.current_leader_epoch > 0 {
+            // The client may know more than this node. Only a log can tell.
+            node.replicas().want_log(place);
+            return false;
+        }
+        self.session.park(Arc::clone(topic), without_records(asked.partition, Some([0; 3])), 0, news);
+        true
     }
 
     /// Parks the partitions that the client has read to their ends, and returns what was read of the others.

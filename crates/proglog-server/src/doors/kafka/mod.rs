@@ -11,6 +11,7 @@ mod consumers;
 mod faults;
 mod fetch;
 mod groups;
+mod holding;
 mod login;
 mod offsets;
 mod produce;

@@ -39,19 +39,27 @@ pub(super) fn check_epoch(partition: &Partition, known: i32) -> Result<i32, Erro
     }
 }
 
-/// A partition that this node leads at this moment, and its epoch.
+/// A partition that this node leads at this moment, and its epoch. `None` if it is dormant.
 pub(super) async fn led(
     context: &Context,
     topic: &str,
     index: i32,
     known_epoch: i32,
-) -> Result<(Arc<Partition>, i32), ErrorCode> {
+) -> Result<Option<(Arc<Partition>, i32)>, ErrorCode> {
     context.may(Action::Describe, Resource::topic(topic))?;
+    let place = context.node.replicas().find(topic, index, |topic| topic.id).map_err(|fault| fault.code())?;
+    if context.node.replicas().is_dormant_now(place).await.map_err(|fault| fault.code())? {
+        return match context.node.router().stands_in(place) {
+            true if known_epoch > 0 => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
+            true => Ok(None),
+            false => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+        };
+    }
     let partition = context.node.partition(topic, index).await.map_err(|fault| fault.code())?;
     // Another leader may know a later end.
     partition.group().confirm_lead().await.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
     let epoch = check_epoch(&partition, known_epoch)?;
-    Ok((partition, epoch))
+    Ok(Some((partition, epoch)))
 }
 
 fn unreadable(error: ReadError) -> ErrorCode {
@@ -100,8 +108,14 @@ async fn find(
     version: i16,
     isolation: Isolation,
 ) -> Result<Option<FoundRecord>, ErrorCode> {
-    let (partition, epoch) = led(context, topic, asked.partition_index, asked.current_leader_epoch).await?;
+    let found = led(context, topic, asked.partition_index, asked.current_leader_epoch).await?;
     let place = |offset, leader_epoch| Ok(Some(FoundRecord { offset, timestamp: -1, leader_epoch }));
+    if asked.timestamp < if version >= WITH_NEWEST { NEWEST_TIMESTAMP } else { EARLIEST } {
+        return Err(ErrorCode::UNSUPPORTED_VERSION);
+    }
+    let Some((partition, epoch)) = found else {
+        return if matches!(asked.timestamp, LATEST | EARLIEST) { place(0, 0) } else { Ok(None) };
+    };
     let (start, next) = (partition.start_offset(), partition.end_for(isolation));
     let visible =
         |found: Option<FoundRecord>| found.filter(|found| found.offset < partition.end_for(isolation));
@@ -110,10 +124,7 @@ async fn find(
         EARLIEST if start == partition.next_offset() || version < WITH_EPOCHS => place(start, epoch),
         // Tools commit this epoch, and consumers then commit no older one.
         EARLIEST => place(start, partition.oldest_batch(start).await.map_or(-1, |batch| batch.leader_epoch)),
-        NEWEST_TIMESTAMP if version >= WITH_NEWEST => {
-            partition.find_newest().await.map(visible).map_err(unreadable)
-        }
-        ..0 => Err(ErrorCode::UNSUPPORTED_VERSION),
+        NEWEST_TIMESTAMP => partition.find_newest().await.map(visible).map_err(unreadable),
         timestamp => partition.find_time(timestamp).await.map(visible).map_err(unreadable),
     }
 }
@@ -143,7 +154,9 @@ async fn end_of(
     topic: &str,
     asked: &OffsetForLeaderPartition,
 ) -> Result<Option<(i32, i64)>, ErrorCode> {
-    let (partition, _) = led(context, topic, asked.partition, asked.current_leader_epoch).await?;
+    let Some((partition, _)) = led(context, topic, asked.partition, asked.current_leader_epoch).await? else {
+        return Ok((asked.leader_epoch == 0).then_some((0, 0)));
+    };
     match asked.leader_epoch {
         ..0 => Ok(None),
         epoch => partition.end_of_epoch(epoch).await.map_err(unreadable),

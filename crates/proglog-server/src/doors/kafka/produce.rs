@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
 use super::faults::{Coded, Failure};
+use super::holding::Hold;
 use super::row::time_of;
 use super::transactions::enlist;
 use super::{Answer, Asked, Context, Refused, Response};
@@ -48,8 +49,53 @@ pub(super) async fn begin(
     frame_bytes: usize,
     taken: Option<Taken>,
 ) -> Response {
+    let deadline = Instant::now() + time_of(&request, false).max(TIME_MIN);
+    let Some(mut hold) = Hold::of(context, &request) else {
+        return append_all(context, asked, request, frame_bytes, taken, deadline).await;
+    };
+    let context = context.clone();
+    in_background(async move {
+        let response = match hold.wait(&context, deadline).await {
+            true => append_all(&context, asked, request, frame_bytes, taken, deadline).await,
+            false => refuse_all(asked, request, ErrorCode::REQUEST_TIMED_OUT.into()),
+        };
+        drop(hold);
+        response.await
+    })
+}
+
+fn in_background(
+    answering: impl Future<Output = Result<Option<Answer>, Refused>> + Send + 'static,
+) -> Response {
+    let answered = tokio::spawn(answering);
+    Box::pin(async {
+        answered.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
+    })
+}
+
+fn refuse_all(asked: Asked, request: ProduceRequest, failure: Failure) -> Response {
+    let (code, mut message) = Failure::fields(&Err::<(), _>(failure));
+    let mut partition = |data: PartitionProduceData| PartitionProduceResponse {
+        error_message: message.take(),
+        ..refuse(data.index, ErrorCode(code))
+    };
+    let responses = request.topic_data.into_iter().map(|topic| TopicProduceResponse {
+        name: topic.name,
+        partition_responses: topic.partition_data.into_iter().map(&mut partition).collect(),
+    });
+    let response = ProduceResponse { responses: responses.collect(), throttle_time_ms: 0 };
+    Box::pin(async move { answer(&asked, request.acks != 0, &response) })
+}
+
+async fn append_all(
+    context: &Context,
+    asked: Asked,
+    request: ProduceRequest,
+    frame_bytes: usize,
+    taken: Option<Taken>,
+    deadline: Instant,
+) -> Response {
     let (wants_answer, begun_at) = (request.acks != 0, Instant::now());
-    let deadline = begun_at + time_of(&request, false).max(TIME_MIN);
     let transaction = match request {
         _ if asked.version < OLDEST_VERSION => Err(ErrorCode::UNSUPPORTED_VERSION.into()),
         ProduceRequest { acks: ..-1 | 2.., .. } => Err(ErrorCode::INVALID_REQUIRED_ACKS.into()),
@@ -60,18 +106,9 @@ pub(super) async fn begin(
         _ => Ok(None),
     };
     let mut begun: Vec<Begun> = Vec::new();
-    let Ok(transaction) = transaction else {
-        let (code, mut message) = Failure::fields(&transaction);
-        let mut partition = |data: PartitionProduceData| PartitionProduceResponse {
-            error_message: message.take(),
-            ..refuse(data.index, ErrorCode(code))
-        };
-        let responses = request.topic_data.into_iter().map(|topic| TopicProduceResponse {
-            name: topic.name,
-            partition_responses: topic.partition_data.into_iter().map(&mut partition).collect(),
-        });
-        let response = ProduceResponse { responses: responses.collect(), throttle_time_ms: 0 };
-        return Box::pin(async move { answer(&asked, wants_answer, &response) });
+    let transaction = match transaction {
+        Ok(transaction) => transaction,
+        Err(failure) => return refuse_all(asked, request, failure),
     };
     let mut grown_bytes = 0;
     for topic in request.topic_data {
@@ -128,10 +165,7 @@ pub(super) async fn begin(
                 .await;
         answer(&asked, wants_answer, &ProduceResponse { responses, throttle_time_ms })
     };
-    let answered = tokio::spawn(answering.instrument(span));
-    Box::pin(async {
-        answered.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
-    })
+    in_background(answering.instrument(span))
 }
 
 fn check_compression(batch: &[u8], version: i16) -> Result<(), ErrorCode> {

@@ -54,7 +54,7 @@ pub(super) async fn of_partitions(
 
 async fn of_partition(context: &Context, topic: &str, index: i32) -> Result<Vec<ProducerState>, ErrorCode> {
     context.may(Action::Consume, Resource::topic(topic))?;
-    let (partition, _) = led(context, topic, index, -1).await?;
+    let Some((partition, _)) = led(context, topic, index, -1).await? else { return Ok(Vec::new()) };
     let producers = partition.active_producers().into_iter().map(|(producer_id, one)| ProducerState {
         producer_id,
         producer_epoch: one.epoch.into(),

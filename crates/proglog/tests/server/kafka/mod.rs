@@ -2,6 +2,7 @@
 
 mod beside;
 mod cluster;
+mod dormant;
 mod groups;
 mod records;
 mod sessions;

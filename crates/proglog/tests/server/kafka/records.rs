@@ -9,15 +9,15 @@ use crate::running::until;
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
-fn from(offset: i64) -> FetchPartition {
+pub(super) fn from(offset: i64) -> FetchPartition {
     with!(FetchPartition, fetch_offset: offset, partition_max_bytes: 1 << 20)
 }
 
-fn fetching(topic: &str, partitions: Vec<FetchPartition>) -> FetchRequest {
+pub(super) fn fetching(topic: &str, partitions: Vec<FetchPartition>) -> FetchRequest {
     with!(FetchRequest, session_id: -1, topics: one!(fetch_request::FetchTopic, topic: name(topic), partitions: partitions))
 }
 
-async fn fetch(at: &str, topic: &str, asked: FetchPartition) -> fetch_response::PartitionData {
+pub(super) async fn fetch(at: &str, topic: &str, asked: FetchPartition) -> fetch_response::PartitionData {
     call(at, 12, fetching(topic, vec![asked])).await.responses.remove(0).partitions.remove(0)
 }
 
@@ -39,7 +39,7 @@ fn batches(data: &fetch_response::PartitionData) -> Vec<(BatchHeader, Vec<i64>)>
 }
 
 /// The error, the offset and its epoch.
-async fn look_up(at: &str, timestamp: i64, epoch: i32) -> (String, i64, i32) {
+pub(super) async fn look_up(at: &str, timestamp: i64, epoch: i32) -> (String, i64, i32) {
     let asked =
         one!(list_offsets_request::ListOffsetsPartition, timestamp: timestamp, current_leader_epoch: epoch);
     let request = with!(ListOffsetsRequest, topics: one!(list_offsets_request::ListOffsetsTopic, name: name("t"), partitions: asked));
