@@ -74,9 +74,7 @@ impl Admin {
         let (now, mut health, mut leaders) = (Instant::now(), Health::default(), BTreeMap::new());
         let others =
             self.membership.peer_states.conditions(self.meta.group().leader().map(|(leader, _)| leader));
-        let own =
-            self.recent_greeting(|said| said.condition.clone()).flatten().unwrap_or_else(|| self.condition());
-        for (node, condition) in others.into_iter().chain([(self.membership.identity.id, own)]) {
+        for (node, condition) in others.into_iter().chain([(self.membership.identity.id, self.condition())]) {
             health.losses.extend(condition.losses.iter().filter_map(|loss| self.name_loss(node, loss)));
             if self.membership.is_alive(node) {
                 leaders.extend(condition.works.into_iter().map(|group| (group, node)));

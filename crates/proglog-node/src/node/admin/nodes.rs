@@ -111,11 +111,6 @@ impl Admin {
         greeting
     }
 
-    pub(super) fn recent_greeting<T>(&self, look: impl FnOnce(&Greeting) -> T) -> Option<T> {
-        let time = GREET_EVERY.min(REPEATED_FOR_EACH_PARTITION * self.replicas.partitions.count() as u32);
-        lock(&self.last_greeting).as_ref().filter(|(at, _)| at.elapsed() < time).map(|(_, said)| look(said))
-    }
-
     /// Hears what another node says, and answers the same.
     pub(crate) fn greeted(&self, greeting: Greeting) -> Greeting {
         let has_left = self.meta.read(|state| state.has_removed(greeting.node));
@@ -124,7 +119,9 @@ impl Admin {
             self.membership.hear(greeting);
             self.membership.peer_states.note_call(node);
         }
-        let own = self.recent_greeting(Greeting::clone).unwrap_or_else(|| self.greeting());
+        let time = GREET_EVERY.min(REPEATED_FOR_EACH_PARTITION * self.replicas.partitions.count() as u32);
+        let recent = lock(&self.last_greeting).clone().filter(|(at, _)| at.elapsed() < time);
+        let own = recent.map_or_else(|| self.greeting(), |(_, own)| own);
         Greeting { has_left, ticks: self.local_groups.ledger.ticks(), ..own }
     }
 

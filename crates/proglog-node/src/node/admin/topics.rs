@@ -198,7 +198,8 @@ impl Admin {
             return Err(TopicFault::TooMany { asked, most, has });
         }
         let are_dormant = level >= PLACEMENT_LEVEL && all + more > EAGER_MAX;
-        if asked > 0 && !self.replicas.room.has_partitions(if are_dormant { 1 } else { asked }, open) {
+        let soon = if are_dormant { asked.min(EAGER_MAX as usize) } else { asked };
+        if asked > 0 && !self.replicas.room.has_partitions(soon, open) {
             return Err(TopicFault::DiskFull { asked });
         }
         if are_dormant && !defers && !only_check {

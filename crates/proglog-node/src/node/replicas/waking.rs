@@ -66,7 +66,7 @@ impl Replicas {
     }
 
     /// Whether a partition stays dormant because the disk is nearly full.
-    pub(super) fn lacks_room(&self, place: Place) -> bool {
+    pub(crate) fn lacks_room(&self, place: Place) -> bool {
         self.is_dormant(place) && !self.room.has_partitions(1, self.partitions.count())
     }
 

@@ -41,7 +41,10 @@ impl Transactions {
 
     /// Also on a disk that takes no records any more: readers wait for it.
     pub(crate) async fn mark_here(&self, place: Place, marker: Marker) -> Option<()> {
-        // Also without records: it must keep out those that come late.
+        if self.replicas.lacks_room(place) && self.replicas.is_dormant_now(place).await.ok()? {
+            // No batch was enlisted, since that needs a log.
+            return Some(());
+        }
         self.replicas.wake(place).await.ok()?;
         self.replicas.partition_of(place.0, place.1).ok()?.mark(marker).await.ok()
     }

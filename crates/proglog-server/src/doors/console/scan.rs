@@ -141,6 +141,11 @@ impl Scan {
         let partition = self.partition;
         let unreadable = |reason: String| Failed::unavailable(format!("partition {partition}: {reason}"));
         watcher.guest.wait().await;
+        let replicas = watcher.context.node.replicas();
+        if replicas.id_if_deferring(&self.topic).is_some_and(|id| replicas.is_dormant((id, partition))) {
+            self.is_at_end = true;
+            return Ok(());
+        }
         // Each time: the partition may have moved.
         let reader = watcher
             .context

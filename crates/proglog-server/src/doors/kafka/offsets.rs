@@ -114,7 +114,8 @@ async fn find(
         return Err(ErrorCode::UNSUPPORTED_VERSION);
     }
     let Some((partition, epoch)) = found else {
-        return if matches!(asked.timestamp, LATEST | EARLIEST) { place(0, 0) } else { Ok(None) };
+        // With an epoch, librdkafka validates the offset just as the first records come, and can deliver them twice.
+        return if matches!(asked.timestamp, LATEST | EARLIEST) { place(0, -1) } else { Ok(None) };
     };
     let (start, next) = (partition.start_offset(), partition.end_for(isolation));
     let visible =

@@ -35,6 +35,9 @@ async fn looking_makes_no_files_and_a_waiting_consumer_gets_the_first_record() {
     assert_eq!((empty.error_code, empty.high_watermark), (0, 0));
     assert_eq!(running.node.trim("t", 0, -1).await.unwrap(), 0);
     assert!(running.node.health().await.works() && running.node.has_lost_nothing().await);
+    assert_eq!(look_up(&at, -1, 0).await.2, -1, "there is no epoch to validate");
+    let page = running.http("GET /v1/topics/t/records HTTP/1.0\r\n\r\n").await;
+    assert!(page.contains("200 OK"), "{page}");
     assert_eq!(logs_in(dir.path()), 0);
 
     let (mut consumer, mut producer) = (connect(&running).await, connect(&running).await);
