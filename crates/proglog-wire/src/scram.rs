@@ -60,8 +60,13 @@ impl Hash {
         let (hmac, pbkdf2) = self.algorithms();
         let mut salted = vec![0; hmac.digest_algorithm().output_len()];
         pbkdf2::derive(pbkdf2, iterations, salt, password.as_bytes(), &mut salted);
-        let client = self.sign(&salted, "Client Key");
-        let keys = Keys { stored: self.of(&client), server: self.sign(&salted, "Server Key") };
+        self.keys_of(&salted)
+    }
+
+    /// The same from a password that is salted and hashed already.
+    pub fn keys_of(self, salted: &[u8]) -> (Vec<u8>, Keys) {
+        let client = self.sign(salted, "Client Key");
+        let keys = Keys { stored: self.of(&client), server: self.sign(salted, "Server Key") };
         (client, keys)
     }
 }

@@ -19,8 +19,13 @@ use tokio::time::{Instant, timeout};
 use super::{CLIENT_ID, ClientError, Credentials, Security, accept};
 use crate::protocol::access::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use crate::protocol::cluster::ApiVersionsRequest;
+use crate::protocol::groups::{OffsetCommitRequest, OffsetFetchRequest};
+use crate::protocol::records::ProduceRequest;
 use crate::protocol::{REQUEST_BYTES_MAX, Request, decode_response, encode_request};
 
+/// In later versions, these requests name topics only by their ids.
+const LAST_BY_NAME: [(i16, i16); 3] =
+    [(ProduceRequest::API.key, 12), (OffsetCommitRequest::API.key, 9), (OffsetFetchRequest::API.key, 9)];
 /// A server that does not take a connection within this time is not there.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// A server that does not answer within this time is gone. Fetches and joins wait for less.
@@ -77,6 +82,7 @@ impl Connection {
         let request = ApiVersionsRequest {
             client_software_name: CLIENT_ID.to_string(),
             client_software_version: env!("CARGO_PKG_VERSION").to_string(),
+            ..Default::default()
         };
         // Every server understands the first version.
         let response = match connection.call_soon(&request, 0).await {
@@ -149,7 +155,8 @@ impl Connection {
     fn version_of<R: Request>(&self) -> Result<i16, ClientError> {
         let ours = R::API.versions;
         let common = self.versions.get(&R::API.key).and_then(|(oldest, newest)| {
-            let version = (*newest).min(*ours.end());
+            let by_name = LAST_BY_NAME.iter().find(|(key, _)| *key == R::API.key);
+            let version = (*newest).min(by_name.map_or(*ours.end(), |(_, last)| *last));
             (version >= *oldest && version >= *ours.start()).then_some(version)
         });
         common.ok_or_else(|| ClientError::Version { address: self.address.clone(), request: R::API.name })

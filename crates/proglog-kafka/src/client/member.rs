@@ -216,8 +216,11 @@ impl Member {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let topics =
-            vec![OffsetFetchRequestTopic { name: self.topic.clone(), partition_indexes: partitions }];
+        let topics = vec![OffsetFetchRequestTopic {
+            topic_id: 0,
+            name: self.topic.clone(),
+            partition_indexes: partitions,
+        }];
         let group = OffsetFetchRequestGroup {
             group_id: self.group.clone(),
             topics: Some(topics.clone()),
@@ -264,7 +267,7 @@ impl Member {
             group_id: self.group.clone(),
             generation_id: self.generation,
             member_id: self.id.clone(),
-            topics: vec![OffsetCommitRequestTopic { name: self.topic.clone(), partitions }],
+            topics: vec![OffsetCommitRequestTopic { topic_id: 0, name: self.topic.clone(), partitions }],
             ..OffsetCommitRequest::default()
         };
         let refusal = |response: &crate::protocol::groups::OffsetCommitResponse| {

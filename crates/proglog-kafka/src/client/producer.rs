@@ -397,6 +397,7 @@ impl Sending {
             acks: -1,
             timeout_ms: 30_000,
             topic_data: vec![TopicProduceData {
+                topic_id: 0,
                 name: self.topic.clone(),
                 partition_data: vec![PartitionProduceData { index: self.partition, records: Some(batch) }],
             }],

@@ -1,4 +1,4 @@
-//! Logging in by SASL, and rules.
+//! Logging in by SASL, passwords, and rules.
 
 use bytes::Bytes;
 
@@ -122,6 +122,72 @@ messages! {
         operation: i8,
         permission_type: i8,
     }
+
+    /// Asks which passwords users have; all users if none is named.
+    struct DescribeUserScramCredentialsRequest {
+        users: Option<Vec<UserName>>,
+    }
+
+    /// A user.
+    struct UserName {
+        name: String,
+    }
+
+    /// Their passwords.
+    struct DescribeUserScramCredentialsResponse {
+        throttle_time_ms: i32,
+        error_code: i16,
+        error_message: Option<String>,
+        results: Vec<UserCredentials>,
+    }
+
+    /// Those of one user.
+    struct UserCredentials {
+        user: String,
+        error_code: i16,
+        error_message: Option<String>,
+        credential_infos: Vec<CredentialInfo>,
+    }
+
+    /// How one is hashed.
+    struct CredentialInfo {
+        mechanism: i8,
+        iterations: i32,
+    }
+
+    /// Removes and sets passwords.
+    struct AlterUserScramCredentialsRequest {
+        deletions: Vec<ScramCredentialDeletion>,
+        upsertions: Vec<ScramCredentialUpsertion>,
+    }
+
+    /// One that is removed.
+    struct ScramCredentialDeletion {
+        name: String,
+        mechanism: i8,
+    }
+
+    /// One that is set.
+    struct ScramCredentialUpsertion {
+        name: String,
+        mechanism: i8,
+        iterations: i32,
+        salt: Bytes,
+        salted_password: Bytes,
+    }
+
+    /// What became of them.
+    struct AlterUserScramCredentialsResponse {
+        throttle_time_ms: i32,
+        results: Vec<UserResult>,
+    }
+
+    /// What became of a user's.
+    struct UserResult {
+        user: String,
+        error_code: i16,
+        error_message: Option<String>,
+    }
 }
 
 requests! {
@@ -130,4 +196,6 @@ requests! {
     CreateAclsRequest = 30, 1..=3, flexible 2 => CreateAclsResponse;
     DeleteAclsRequest = 31, 1..=3, flexible 2 => DeleteAclsResponse;
     SaslAuthenticateRequest = 36, 0..=2, flexible 2 => SaslAuthenticateResponse;
+    DescribeUserScramCredentialsRequest = 50, 0..=0, flexible 0 => DescribeUserScramCredentialsResponse;
+    AlterUserScramCredentialsRequest = 51, 0..=0, flexible 0 => AlterUserScramCredentialsResponse;
 }

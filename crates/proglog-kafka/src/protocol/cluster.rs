@@ -7,6 +7,8 @@ messages! {
     struct ApiVersionsRequest {
         client_software_name: String [3..],
         client_software_version: String [3..],
+        cluster_id: Option<String> [5..],
+        node_id: i32 [5..] = -1,
     }
 
     /// The versions.
@@ -52,6 +54,7 @@ messages! {
         controller_id: i32 [1..] = -1,
         topics: Vec<MetadataResponseTopic>,
         cluster_authorized_operations: i32 [8..=10] = i32::MIN,
+        error_code: i16 [13..],
     }
 
     /// A node.
@@ -115,6 +118,7 @@ messages! {
     struct DescribeClusterRequest {
         include_cluster_authorized_operations: bool,
         endpoint_type: i8 [1..] = 1,
+        include_fenced_brokers: bool [2..],
     }
 
     /// The nodes.
@@ -135,6 +139,7 @@ messages! {
         host: String,
         port: i32,
         rack: Option<String>,
+        is_fenced: bool [2..],
     }
 
     /// Asks what partitions take on the disk.
@@ -162,6 +167,7 @@ messages! {
         topics: Vec<DescribeLogDirsTopic>,
         total_bytes: i64 [4..] = -1,
         usable_bytes: i64 [4..] = -1,
+        is_cordoned: bool [5..],
     }
 
     /// A topic in it.
@@ -180,9 +186,9 @@ messages! {
 }
 
 requests! {
-    MetadataRequest = 3, 0..=12, flexible 9 => MetadataResponse;
-    FindCoordinatorRequest = 10, 0..=4, flexible 3 => FindCoordinatorResponse;
-    ApiVersionsRequest = 18, 0..=3, flexible 3 => ApiVersionsResponse;
-    DescribeLogDirsRequest = 35, 1..=4, flexible 2 => DescribeLogDirsResponse;
-    DescribeClusterRequest = 60, 0..=1, flexible 0 => DescribeClusterResponse;
+    MetadataRequest = 3, 0..=13, flexible 9 => MetadataResponse;
+    FindCoordinatorRequest = 10, 0..=6, flexible 3 => FindCoordinatorResponse;
+    ApiVersionsRequest = 18, 0..=5, flexible 3 => ApiVersionsResponse;
+    DescribeLogDirsRequest = 35, 1..=5, flexible 2 => DescribeLogDirsResponse;
+    DescribeClusterRequest = 60, 0..=2, flexible 0 => DescribeClusterResponse;
 }

@@ -124,7 +124,8 @@ messages! {
 
     /// In a topic.
     struct OffsetCommitRequestTopic {
-        name: String,
+        name: String [..10],
+        topic_id: u128 [10..],
         partitions: Vec<OffsetCommitRequestPartition>,
     }
 
@@ -144,7 +145,8 @@ messages! {
 
     /// For a topic.
     struct OffsetCommitResponseTopic {
-        name: String,
+        name: String [..10],
+        topic_id: u128 [10..],
         partitions: Vec<OffsetCommitResponsePartition>,
     }
 
@@ -172,7 +174,8 @@ messages! {
 
     /// Partitions of a topic.
     struct OffsetFetchRequestTopic {
-        name: String,
+        name: String [..10],
+        topic_id: u128 [10..],
         partition_indexes: Vec<i32>,
     }
 
@@ -193,7 +196,8 @@ messages! {
 
     /// In a topic.
     struct OffsetFetchResponseTopic {
-        name: String,
+        name: String [..10],
+        topic_id: u128 [10..],
         partitions: Vec<OffsetFetchResponsePartition>,
     }
 
@@ -242,6 +246,7 @@ messages! {
     /// A group.
     struct DescribedGroup {
         error_code: i16,
+        error_message: Option<String> [6..],
         group_id: String,
         group_state: String,
         protocol_type: String,
@@ -275,6 +280,7 @@ messages! {
     struct DeletableGroupResult {
         group_id: String,
         error_code: i16,
+        error_message: Option<String> [3..],
     }
 
     /// Forgets how far a group has read some partitions.
@@ -351,14 +357,14 @@ pub fn decode_said<T: Field + Default>(said: Bytes) -> T {
 }
 
 requests! {
-    OffsetCommitRequest = 8, 2..=9, flexible 8 => OffsetCommitResponse;
-    OffsetFetchRequest = 9, 1..=9, flexible 6 => OffsetFetchResponse;
+    OffsetCommitRequest = 8, 2..=10, flexible 8 => OffsetCommitResponse;
+    OffsetFetchRequest = 9, 1..=10, flexible 6 => OffsetFetchResponse;
     JoinGroupRequest = 11, 0..=9, flexible 6 => JoinGroupResponse;
     HeartbeatRequest = 12, 0..=4, flexible 4 => HeartbeatResponse;
     LeaveGroupRequest = 13, 0..=5, flexible 4 => LeaveGroupResponse;
     SyncGroupRequest = 14, 0..=5, flexible 4 => SyncGroupResponse;
-    DescribeGroupsRequest = 15, 0..=5, flexible 5 => DescribeGroupsResponse;
+    DescribeGroupsRequest = 15, 0..=6, flexible 5 => DescribeGroupsResponse;
     ListGroupsRequest = 16, 0..=5, flexible 3 => ListGroupsResponse;
-    DeleteGroupsRequest = 42, 0..=2, flexible 2 => DeleteGroupsResponse;
+    DeleteGroupsRequest = 42, 0..=3, flexible 2 => DeleteGroupsResponse;
     OffsetDeleteRequest = 47, 0..=0, flexible 1 => OffsetDeleteResponse;
 }

@@ -1,17 +1,20 @@
 //! Kafka's requests and responses: bytes to values and back, as pure functions.
 //!
 //! [`codec`] has the types that all messages are made of. The messages have Kafka's names and fields, so that its own
-//! documents explain them: [`records`], [`topics`], [`groups`], [`consumers`], [`transactions`], [`access`] and [`cluster`].
+//! documents explain them: [`records`], [`topics`], [`groups`], [`consumers`], [`transactions`], [`access`], [`cluster`],
+//! [`placement`] and [`absent`].
 //!
 //! **Invariants.** No input makes a reader panic or take more memory than [`codec::DECODED_BYTES_MAX`] and its own length.
 //! A writer leaves out the fields that a version does not have.
 
+pub mod absent;
 pub mod access;
 pub mod cluster;
 pub mod consumers;
 mod error_code;
 pub mod groups;
 mod macros;
+pub mod placement;
 pub mod records;
 pub mod topics;
 pub mod transactions;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::cluster::MetadataResponseBroker;
 use super::macros::{messages, requests};
 
 /// The `isolation_level` of a client that reads only what is committed.
@@ -18,7 +19,8 @@ messages! {
 
     /// The batches for a topic.
     struct TopicProduceData {
-        name: String,
+        name: String [..13],
+        topic_id: u128 [13..],
         partition_data: Vec<PartitionProduceData>,
     }
 
@@ -32,11 +34,12 @@ messages! {
     struct ProduceResponse {
         responses: Vec<TopicProduceResponse>,
         throttle_time_ms: i32 [1..],
-    }
+    } [tagged node_endpoints: Vec<MetadataResponseBroker>]
 
     /// Those for a topic.
     struct TopicProduceResponse {
-        name: String,
+        name: String [..13],
+        topic_id: u128 [13..],
         partition_responses: Vec<PartitionProduceResponse>,
     }
 
@@ -49,6 +52,12 @@ messages! {
         log_start_offset: i64 [5..] = -1,
         record_errors: Vec<BatchIndexAndErrorMessage> [8..],
         error_message: Option<String> [8..],
+    } [tagged current_leader: LeaderIdAndEpoch]
+
+    /// Where a client that is sent away should go.
+    struct LeaderIdAndEpoch {
+        leader_id: i32,
+        leader_epoch: i32,
     }
 
     /// Why a batch was refused.
@@ -59,7 +68,7 @@ messages! {
 
     /// Reads batches.
     struct FetchRequest {
-        replica_id: i32 = -1,
+        replica_id: i32 [..15] = -1,
         max_wait_ms: i32,
         min_bytes: i32,
         max_bytes: i32 = i32::MAX,
@@ -101,7 +110,7 @@ messages! {
         error_code: i16 [7..],
         session_id: i32 [7..],
         responses: Vec<FetchableTopicResponse>,
-    }
+    } [tagged node_endpoints: Vec<MetadataResponseBroker>]
 
     /// Those of a topic.
     struct FetchableTopicResponse {
@@ -120,7 +129,7 @@ messages! {
         aborted_transactions: Option<Vec<AbortedTransaction>>,
         preferred_read_replica: i32 [11..] = -1,
         records: Option<Bytes>,
-    } [tagged diverging_epoch: DivergingEpoch]
+    } [tagged diverging_epoch: DivergingEpoch] [tagged current_leader: LeaderIdAndEpoch]
 
     /// Up to where the log is the one that the client has read.
     struct DivergingEpoch {
@@ -139,6 +148,7 @@ messages! {
         replica_id: i32 = -1,
         isolation_level: i8 [2..],
         topics: Vec<ListOffsetsTopic>,
+        timeout_ms: i32 [10..] = 30_000,
     }
 
     /// In a topic.
@@ -233,9 +243,9 @@ messages! {
 
 requests! {
     // Versions 0 to 2 are only named: without them, older librdkafka does not compress.
-    ProduceRequest = 0, 0..=12, flexible 9 => ProduceResponse within timeout_ms;
-    FetchRequest = 1, 4..=13, flexible 12 => FetchResponse;
-    ListOffsetsRequest = 2, 1..=7, flexible 6 => ListOffsetsResponse;
+    ProduceRequest = 0, 0..=13, flexible 9 => ProduceResponse within timeout_ms;
+    FetchRequest = 1, 4..=18, flexible 12 => FetchResponse;
+    ListOffsetsRequest = 2, 1..=11, flexible 6 => ListOffsetsResponse;
     InitProducerIdRequest = 22, 0..=5, flexible 2 => InitProducerIdResponse;
     OffsetForLeaderEpochRequest = 23, 2..=4, flexible 4 => OffsetForLeaderEpochResponse;
 }

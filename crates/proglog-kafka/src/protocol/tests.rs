@@ -1,7 +1,7 @@
 //! Every message in every version, against the codec of another project, and bytes that are none.
 
 use bytes::{Buf, Bytes, BytesMut};
-use kafka_protocol::protocol::{Decodable, Encodable};
+use kafka_protocol::protocol::{Decodable, Encodable, Message};
 use kafka_protocol::{ResponseError, messages as theirs};
 use proglog_wire::codec::{DECODED_BYTES_MAX, Field};
 
@@ -69,7 +69,8 @@ macro_rules! compare_all {
                 let api = $module::$request::API;
                 // The other codec does not know the versions that are only named.
                 let oldest = if api.key == 0 { 3 } else { *api.versions.start() };
-                for version in oldest..=*api.versions.end() {
+                // Nor a few of the newest. The comparison with Kafka has those.
+                for version in oldest..=theirs::$request::VERSIONS.max.min(*api.versions.end()) {
                     let is_flexible = api.is_flexible(version);
                     samples += compare::<$module::$request, theirs::$request>(api.name, version, is_flexible);
                     type Response = <$module::$request as Request>::Response;
@@ -123,11 +124,30 @@ compare_all! {
     transactions::ListTransactionsRequest, ListTransactionsResponse;
     consumers::ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse;
     consumers::ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse;
+    transactions::WriteTxnMarkersRequest, WriteTxnMarkersResponse;
+    access::DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse;
+    access::AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse;
+    topics::ListConfigResourcesRequest, ListConfigResourcesResponse;
+    placement::ElectLeadersRequest, ElectLeadersResponse;
+    placement::AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse;
+    placement::ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse;
+    placement::DescribeQuorumRequest, DescribeQuorumResponse;
+    placement::DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse;
+    absent::AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse;
+    absent::CreateDelegationTokenRequest, CreateDelegationTokenResponse;
+    absent::RenewDelegationTokenRequest, RenewDelegationTokenResponse;
+    absent::ExpireDelegationTokenRequest, ExpireDelegationTokenResponse;
+    absent::DescribeDelegationTokenRequest, DescribeDelegationTokenResponse;
+    absent::DescribeClientQuotasRequest, DescribeClientQuotasResponse;
+    absent::AlterClientQuotasRequest, AlterClientQuotasResponse;
+    absent::UpdateFeaturesRequest, UpdateFeaturesResponse;
 }
 
 #[test]
 fn every_api_is_compared_and_listed_once() {
     let mut keys = [
+        absent::KEYS,
+        placement::KEYS,
         access::KEYS,
         cluster::KEYS,
         groups::KEYS,

@@ -247,6 +247,24 @@ messages! {
         config_operation: i8,
         value: Option<String>,
     }
+
+    /// Asks what has settings.
+    struct ListConfigResourcesRequest {
+        resource_types: Vec<i8> [1..] = vec![16],
+    }
+
+    /// What has.
+    struct ListConfigResourcesResponse {
+        throttle_time_ms: i32,
+        error_code: i16,
+        config_resources: Vec<ConfigResource>,
+    }
+
+    /// A topic or node.
+    struct ConfigResource {
+        resource_name: String,
+        resource_type: i8 [1..] = 16,
+    }
 }
 
 requests! {
@@ -257,4 +275,5 @@ requests! {
     AlterConfigsRequest = 33, 0..=2, flexible 2 => AlterConfigsResponse;
     CreatePartitionsRequest = 37, 0..=3, flexible 2 => CreatePartitionsResponse within timeout_ms;
     IncrementalAlterConfigsRequest = 44, 0..=1, flexible 1 => AlterConfigsResponse;
+    ListConfigResourcesRequest = 74, 0..=1, flexible 0 => ListConfigResourcesResponse;
 }

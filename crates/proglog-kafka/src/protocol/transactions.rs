@@ -1,14 +1,24 @@
 //! Transactions: what is in them, how they end, and which there are.
 
-use super::groups::OffsetCommitResponseTopic;
+use super::groups::OffsetCommitResponsePartition;
 use super::macros::{messages, requests};
 
 messages! {
     /// Names partitions that a transaction writes to.
     struct AddPartitionsToTxnRequest {
+        transactions: Vec<AddedPartitions> [4..],
+        transactional_id: String [..4],
+        producer_id: i64 [..4],
+        producer_epoch: i16 [..4],
+        topics: Vec<TopicPartitions> [..4],
+    }
+
+    /// Those of one of several transactions.
+    struct AddedPartitions {
         transactional_id: String,
         producer_id: i64,
         producer_epoch: i16,
+        verify_only: bool,
         topics: Vec<TopicPartitions>,
     }
 
@@ -21,7 +31,22 @@ messages! {
     /// Whether each was added.
     struct AddPartitionsToTxnResponse {
         throttle_time_ms: i32,
-        topics: Vec<OffsetCommitResponseTopic>,
+        error_code: i16 [4..],
+        transactions: Vec<AddedPartitionsResult> [4..],
+        topics: Vec<TopicResults> [..4],
+    }
+
+    /// For one of several transactions.
+    struct AddedPartitionsResult {
+        transactional_id: String,
+        topics: Vec<TopicResults>,
+    }
+
+    /// An error or none for each partition of a topic. Only `TxnOffsetCommit` has the versions with ids.
+    struct TopicResults {
+        name: String [..6],
+        topic_id: u128 [6..],
+        partitions: Vec<OffsetCommitResponsePartition>,
     }
 
     /// Names a group whose offsets a transaction commits.
@@ -68,7 +93,8 @@ messages! {
 
     /// In a topic.
     struct TxnOffsetCommitRequestTopic {
-        name: String,
+        name: String [..6],
+        topic_id: u128 [6..],
         partitions: Vec<TxnOffsetCommitRequestPartition>,
     }
 
@@ -83,7 +109,7 @@ messages! {
     /// Whether it was noted.
     struct TxnOffsetCommitResponse {
         throttle_time_ms: i32,
-        topics: Vec<OffsetCommitResponseTopic>,
+        topics: Vec<TopicResults>,
     }
 
     /// Asks who has written to partitions lately.
@@ -166,14 +192,41 @@ messages! {
         producer_id: i64,
         transaction_state: String,
     }
+
+    /// Ends transactions in partitions.
+    struct WriteTxnMarkersRequest {
+        markers: Vec<WritableTxnMarker>,
+    }
+
+    /// That of one producer.
+    struct WritableTxnMarker {
+        producer_id: i64,
+        producer_epoch: i16,
+        commits: bool,
+        topics: Vec<TopicPartitions>,
+        coordinator_epoch: i32,
+        transaction_version: i8 [2..],
+    }
+
+    /// Whether they have ended.
+    struct WriteTxnMarkersResponse {
+        markers: Vec<WritableTxnMarkerResult>,
+    }
+
+    /// Whether one has.
+    struct WritableTxnMarkerResult {
+        producer_id: i64,
+        topics: Vec<TopicResults>,
+    }
 }
 
 requests! {
-    AddPartitionsToTxnRequest = 24, 0..=3, flexible 3 => AddPartitionsToTxnResponse;
+    AddPartitionsToTxnRequest = 24, 0..=5, flexible 3 => AddPartitionsToTxnResponse;
     AddOffsetsToTxnRequest = 25, 0..=4, flexible 3 => AddOffsetsToTxnResponse;
     EndTxnRequest = 26, 0..=5, flexible 3 => EndTxnResponse;
-    TxnOffsetCommitRequest = 28, 0..=5, flexible 3 => TxnOffsetCommitResponse;
+    TxnOffsetCommitRequest = 28, 0..=6, flexible 3 => TxnOffsetCommitResponse;
     DescribeProducersRequest = 61, 0..=0, flexible 0 => DescribeProducersResponse;
     DescribeTransactionsRequest = 65, 0..=0, flexible 0 => DescribeTransactionsResponse;
     ListTransactionsRequest = 66, 0..=2, flexible 0 => ListTransactionsResponse;
+    WriteTxnMarkersRequest = 27, 1..=2, flexible 1 => WriteTxnMarkersResponse;
 }

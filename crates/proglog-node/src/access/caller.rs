@@ -1,8 +1,9 @@
 //! Who has sent a request.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use super::rule::{ANONYMOUS, Action};
+use super::action::Action;
+use super::rule::ANONYMOUS;
 use super::secret::Salt;
 
 /// Who has sent a request.
@@ -32,6 +33,11 @@ impl Caller {
     /// One without TLS that has not said who it is.
     pub fn anonymous(address: SocketAddr) -> Caller {
         Caller { principal: ANONYMOUS.to_string(), proof: Proof::Unneeded, address, has_tls: false }
+    }
+
+    /// Who it is for rules.
+    pub(crate) fn asking(&self) -> (&str, Option<IpAddr>) {
+        (&self.principal, Some(self.address.ip()))
     }
 
     /// The same one, now that it has shown who it is.

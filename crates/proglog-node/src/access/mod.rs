@@ -4,17 +4,17 @@
 //!
 //! **Invariants.** A rule that denies wins over all that allow. Nothing here prints a secret or its hash.
 
+mod action;
 mod caller;
 mod policy;
 mod rule;
 mod secret;
 
+pub use action::{Action, Operation};
 pub use caller::Caller;
 pub use caller::Denied;
 pub use caller::Proof;
 pub use policy::{Policy, PolicyFault};
-pub use rule::{
-    ANONYMOUS, Action, RULES_MAX, Resource, ResourceKind, Rule, RuleFault, Rules, TRANSACTION_LABEL,
-};
+pub use rule::{ANONYMOUS, RULES_MAX, Resource, ResourceKind, Rule, RuleFault, Rules, TRANSACTION_LABEL};
 pub(crate) use secret::user_of_token;
 pub use secret::{ClusterKey, Secret};

@@ -76,7 +76,8 @@ fn parse_line(line: &str) -> Result<Vec<Rule>, RuleFault> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::rule::Action::{Admin, Consume, Delete, Describe, Produce};
+    use super::super::Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
+    use super::super::Operation::{AlterConfigs, DescribeConfigs, Plain};
     use super::super::rule::{Resource, Rules};
     use super::*;
 
@@ -121,9 +122,38 @@ mod tests {
             ("root", Produce, of_cluster("transaction:pay-1"), false),
             ("all", Produce, of_cluster("transaction:a"), false),
         ] {
-            assert_eq!(rules.allow(principal, action, resource), expected, "{principal} {action} {resource}");
+            assert_eq!(
+                rules.allow((principal, None), action.into(), resource),
+                expected,
+                "{principal} {action} {resource}"
+            );
         }
-        assert!(Rules::default().allow("anonymous", Admin, Resource::CLUSTER));
+        assert!(Rules::default().have_admin(("anonymous", None)));
+    }
+
+    #[test]
+    fn hosts_and_the_operations_of_kafka_give_no_more_than_they_say() {
+        let text = "p, near, t, consume@10.0.0.1\np, far, t, admin\np, far, t, admin@0:0:0:0:0:0:0:1, deny\np, far, t, alter-configs, deny\n\
+            p, tuner, t, alter-configs\np, maker, cluster, create\np, barred, cluster, create\np, barred, t, create, deny";
+        let rules: Rules = Policy::parse(text).unwrap().rules.iter().collect();
+        for (principal, host, operation, expected) in [
+            ("near", "::ffff:10.0.0.1", Plain(Consume), true),
+            ("near", "10.0.0.2", Plain(Describe), false),
+            ("far", "::1", Plain(Consume), false),
+            ("far", "::2", Plain(Alter), true),
+            ("far", "::2", AlterConfigs, false),
+            ("far", "::2", DescribeConfigs, true),
+            ("tuner", "::1", DescribeConfigs, true),
+            ("tuner", "::1", Plain(Alter), false),
+            ("maker", "::1", Plain(Create), true),
+            ("maker", "::1", Plain(Describe), false),
+            ("barred", "::1", Plain(Create), false),
+        ] {
+            let allowed = rules.allow((principal, host.parse().ok()), operation, Resource::topic("t"));
+            assert_eq!(allowed, expected, "{principal} {host} {operation}");
+        }
+        assert!(!rules.allow(("maker", None), Plain(Describe), Resource::CLUSTER));
+        assert_eq!(Policy::parse("p, a, *, create").unwrap().rules.len(), 1);
     }
 
     #[test]
@@ -142,6 +172,8 @@ mod tests {
             "p, a, transaction:, produce",
             "p, a, transaction:t, alter",
             "p, a, t, write",
+            "p, a, t, produce@example.org",
+            "p, a, t, idempotent-write",
             "p, a, t, produce, dny",
             "p, a\u{1b}, t, produce",
             "p, \"a, t, produce",

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
+
+use super::action::{Action, Operation};
 
 /// The principal of callers that have not said who they are.
 pub const ANONYMOUS: &str = "anonymous";
@@ -11,39 +14,6 @@ pub const RULES_MAX: usize = 10_000;
 const NAME_BYTES_MAX: usize = 255;
 /// What stands before a transactional id in the name of its resource.
 pub const TRANSACTION_LABEL: &str = "transaction:";
-
-/// What a caller does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Action {
-    /// Appends records.
-    Produce,
-    /// Reads records or files, or is a member of a group.
-    Consume,
-    /// Makes a topic.
-    Create,
-    /// Changes a topic, or the nodes of the cluster.
-    Alter,
-    /// Deletes a topic, records or a group.
-    Delete,
-    /// Sees that something is there. Whoever may do anything else with it may do that.
-    Describe,
-    /// All actions. On the cluster, also those on users and rules.
-    Admin,
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Action::Produce => "produce",
-            Action::Consume => "consume",
-            Action::Create => "create",
-            Action::Alter => "alter",
-            Action::Delete => "delete",
-            Action::Describe => "describe",
-            Action::Admin => "admin",
-        })
-    }
-}
 
 /// A kind of resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,8 +42,7 @@ impl ResourceKind {
         }
     }
 
-    #[doc(hidden)]
-    pub fn actions(self) -> &'static [Action] {
+    fn actions(self) -> &'static [Action] {
         use Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
         match self {
             ResourceKind::Topic => &[Produce, Consume, Create, Alter, Delete, Describe, Admin],
@@ -114,12 +83,20 @@ impl<'a> Resource<'a> {
         act(Resource(ResourceKind::Cluster, &format!("{TRANSACTION_LABEL}{id}")))
     }
 
-    fn actions(&self) -> &'static [Action] {
-        if self.is_transaction() {
-            &[Action::Produce, Action::Describe, Action::Admin]
-        } else {
-            self.0.actions()
-        }
+    /// All that rules can say of it.
+    #[doc(hidden)]
+    pub fn operations(&self) -> impl Iterator<Item = Operation> + use<> {
+        use Operation::{AlterConfigs, ClusterAction, CreateTopics, DescribeConfigs, IdempotentWrite};
+        let (actions, others): (&[Action], &[Operation]) = match self.0 {
+            _ if self.is_transaction() => (&[Action::Produce, Action::Describe, Action::Admin], &[]),
+            ResourceKind::Topic | ResourceKind::Group => (self.0.actions(), &[DescribeConfigs, AlterConfigs]),
+            ResourceKind::Namespace => (self.0.actions(), &[]),
+            ResourceKind::Cluster => (
+                self.0.actions(),
+                &[CreateTopics, DescribeConfigs, AlterConfigs, ClusterAction, IdempotentWrite],
+            ),
+        };
+        actions.iter().copied().map(Operation::Plain).chain(others.iter().copied())
     }
 }
 
@@ -143,9 +120,12 @@ pub struct Rule {
     #[doc(hidden)]
     pub pattern: String,
     #[doc(hidden)]
-    pub action: Action,
+    pub operation: Operation,
     #[doc(hidden)]
     pub denies: bool,
+    /// The only address of callers that it is about, as it was written.
+    #[doc(hidden)]
+    pub host: Option<String>,
 }
 
 /// Why words are no rule.
@@ -155,6 +135,7 @@ pub struct RuleFault(pub(crate) String);
 
 impl Rule {
     /// The rules that these words stand for: one, but for the resource `*`, which has one for each kind with that action.
+    /// An action may end with `@` and an IP address.
     ///
     /// # Errors
     /// If such a rule could never match: a `deny` that is misspelt would go unnoticed.
@@ -195,17 +176,32 @@ impl Rule {
                 "{resource:?} is no resource: expected *, cluster, topic:NAME, group:NAME, transaction:NAME or namespace:NAME; a name may end with *"
             )));
         }
+        let (action, host) =
+            action.split_once('@').map_or((action, None), |(action, host)| (action, Some(host)));
+        if let Some(host) = host.filter(|host| host.parse::<IpAddr>().is_err()) {
+            return Err(RuleFault(format!("{host:?} is no host: expected one IP address")));
+        }
         let rule = |kind: &ResourceKind| {
-            let action =
-                *Resource(*kind, pattern).actions().iter().find(|known| known.to_string() == action)?;
+            // `*` has all topics already.
+            let is_meant = |known: &Operation| {
+                known.to_string() == action && (resource, *known) != ("*", Operation::CreateTopics)
+            };
+            let operation = Resource(*kind, pattern).operations().find(is_meant)?;
             let pattern =
                 if (*kind, pattern) == (ResourceKind::Cluster, "*") { "" } else { pattern }.to_string();
-            Some(Rule { principal: principal.to_string(), kind: *kind, pattern, action, denies })
+            Some(Rule {
+                principal: principal.to_string(),
+                kind: *kind,
+                pattern,
+                operation,
+                denies,
+                host: host.map(str::to_string),
+            })
         };
         let rules: Vec<Rule> = kinds.iter().filter_map(rule).collect();
         if rules.is_empty() {
             let known: Vec<String> =
-                Resource(kinds[0], pattern).actions().iter().map(Action::to_string).collect();
+                Resource(kinds[0], pattern).operations().map(|known| known.to_string()).collect();
             return Err(RuleFault(format!(
                 "{resource} has no action {action:?}: expected one of {}",
                 known.join(", ")
@@ -218,6 +214,19 @@ impl Rule {
     #[doc(hidden)]
     pub fn resource(&self) -> String {
         Resource(self.kind, &self.pattern).to_string()
+    }
+
+    /// Its action with its host, as [`Rule::parse`] reads them.
+    #[doc(hidden)]
+    pub fn action(&self) -> String {
+        self.host
+            .as_ref()
+            .map_or_else(|| self.operation.to_string(), |host| format!("{}@{host}", self.operation))
+    }
+
+    /// Whether it has an [`Action`], and holds for all hosts.
+    pub(crate) fn is_plain(&self) -> bool {
+        matches!(self.operation, Operation::Plain(_)) && self.host.is_none()
     }
 
     #[doc(hidden)]
@@ -237,23 +246,36 @@ impl Rule {
         self.pattern.strip_suffix('*').map_or(name == self.pattern, |prefix| name.starts_with(prefix))
     }
 
-    fn covers(&self, principal: &str, action: Action, Resource(kind, name): Resource<'_>) -> bool {
-        let is_implied = self.action == Action::Admin || action == Action::Describe && !self.denies;
+    fn covers(
+        &self,
+        (principal, from): Asking<'_>,
+        asked: Operation,
+        Resource(kind, name): Resource<'_>,
+    ) -> bool {
+        let is_there = |host: &String| {
+            from.map_or(!self.denies, |from| {
+                host.parse::<IpAddr>().is_ok_and(|host| host.to_canonical() == from.to_canonical())
+            })
+        };
         // `*` gives nothing to strangers.
         let is_for_all = self.principal == "*" && (self.denies || principal != ANONYMOUS);
         (self.principal == principal || is_for_all)
             && self.kind == kind
             && self.names(name)
-            && (self.action == action || is_implied)
+            && self.operation.covers(asked, self.denies, kind == ResourceKind::Topic)
+            && self.host.as_ref().is_none_or(is_there)
     }
 }
 
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let effect = if self.denies { ", deny" } else { "" };
-        write!(f, "p, {}, {}, {}{effect}", self.principal, self.resource(), self.action)
+        write!(f, "p, {}, {}, {}{effect}", self.principal, self.resource(), self.action())
     }
 }
+
+/// A principal, and where it calls from. Without that, the question is whether it may from some host.
+type Asking<'a> = (&'a str, Option<IpAddr>);
 
 /// Rules by principal and by name or prefix: a decision does not take longer because there are many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -283,27 +305,35 @@ impl Rules {
     }
 
     /// Whether a principal may do something. Without any rule, everybody may do all.
-    pub(crate) fn allow(&self, principal: &str, action: Action, resource: Resource<'_>) -> bool {
+    pub(crate) fn allow(&self, asking: Asking<'_>, action: Operation, resource: Resource<'_>) -> bool {
         // The rules that `*` stands for are stored one by one, and none of them names transactional ids.
         let of_admins = resource
             .is_transaction()
-            .then(|| self.verdict(principal, Action::Admin, Resource::CLUSTER))
+            .then(|| self.verdict(asking, Action::Admin.into(), Resource::CLUSTER))
             .flatten();
-        self.verdict(principal, action, resource)
+        self.verdict(asking, action, resource)
             .into_iter()
             .chain(of_admins)
             .min()
+            .or_else(|| {
+                self.verdict(asking, Operation::CreateTopics, Resource::CLUSTER)
+                    .filter(|_| action == Action::Create.into())
+            })
             .unwrap_or(self.0.is_empty())
     }
 
+    pub(crate) fn have_admin(&self, asking: Asking<'_>) -> bool {
+        self.allow(asking, Action::Admin.into(), Resource::CLUSTER)
+    }
+
     /// `None` if no rule says anything.
-    fn verdict(&self, principal: &str, action: Action, resource: Resource<'_>) -> Option<bool> {
+    fn verdict(&self, asking: Asking<'_>, action: Operation, resource: Resource<'_>) -> Option<bool> {
         let Resource(_, name) = resource;
         let stems = (0..=name.len().min(NAME_BYTES_MAX)).filter_map(|end| name.get(..end));
         let mut is_allowed = None;
-        for by_stem in [principal, "*"].into_iter().filter_map(|principal| self.0.get(principal)) {
+        for by_stem in [asking.0, "*"].into_iter().filter_map(|principal| self.0.get(principal)) {
             let near = stems.clone().filter_map(|stem| by_stem.get(stem)).flatten();
-            for rule in near.filter(|rule| rule.covers(principal, action, resource)) {
+            for rule in near.filter(|rule| rule.covers(asking, action, resource)) {
                 if rule.denies {
                     return Some(false);
                 }

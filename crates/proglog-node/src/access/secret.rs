@@ -12,6 +12,9 @@ use subtle::ConstantTimeEq;
 /// No two secrets have the same one.
 pub(crate) type Salt = [u8; 16];
 
+/// It is stored in place of the rounds of a password for both mechanisms.
+const ONE_MECHANISM: NonZeroU32 = NonZeroU32::MAX;
+
 /// The salted hash of a password or a token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
@@ -25,8 +28,19 @@ pub struct Secret {
 
 #[derive(Clone, PartialEq, Eq)]
 enum Hashed {
-    Password { iterations: NonZeroU32, sha256: Keys, sha512: Keys },
+    Password {
+        iterations: NonZeroU32,
+        sha256: Keys,
+        sha512: Keys,
+    },
     Token(Vec<u8>),
+    /// A password for one mechanism. Its salt is the choice of a client, and that of the secret only names it.
+    Scram {
+        hash: Hash,
+        iterations: NonZeroU32,
+        salt: Vec<u8>,
+        keys: Keys,
+    },
 }
 
 impl fmt::Debug for Secret {
@@ -67,6 +81,27 @@ impl Secret {
         Secret { salt, expires_ms, hashed: Hashed::Password { iterations: ITERATIONS, sha256, sha512 } }
     }
 
+    /// A password that a client has hashed for one mechanism.
+    #[doc(hidden)]
+    pub fn of_salted(hash: Hash, iterations: NonZeroU32, salt: &[u8], salted: &[u8]) -> Secret {
+        let hashed = Hashed::Scram { hash, iterations, salt: salt.to_vec(), keys: hash.keys_of(salted).1 };
+        Secret { salt: random(), expires_ms: None, hashed }
+    }
+
+    pub(crate) fn only_mechanism(&self) -> Option<Hash> {
+        if let Hashed::Scram { hash, .. } = self.hashed { Some(hash) } else { None }
+    }
+
+    /// Takes a mechanism from it, and returns whether anything is left. Who has logged in with what changes must do so again.
+    pub(crate) fn give_up(&mut self, given_up: Hash) -> bool {
+        let hash = if given_up == Hash::Sha256 { Hash::Sha512 } else { Hash::Sha256 };
+        if let (Some(_), Some((iterations, salt, keys))) = (self.keys(given_up), self.keys(hash)) {
+            self.hashed = Hashed::Scram { hash, iterations, salt: salt.to_vec(), keys: keys.clone() };
+            self.salt = self.salt.map(|byte| !byte);
+        }
+        self.keys(given_up).is_none()
+    }
+
     /// Makes a token.
     #[doc(hidden)]
     pub fn new_token(user: &str, expires_ms: Option<i64>) -> (String, Secret) {
@@ -93,7 +128,7 @@ impl Secret {
     }
 
     pub(crate) fn is_password(&self) -> bool {
-        matches!(self.hashed, Hashed::Password { .. })
+        !matches!(self.hashed, Hashed::Token(_))
     }
 
     #[doc(hidden)]
@@ -105,11 +140,18 @@ impl Secret {
         self.expires_ms.is_none_or(|end| now_ms < end)
     }
 
-    /// What SCRAM needs. `None` for a token.
+    /// The rounds, the salt and the keys for a mechanism of SCRAM, if it has that.
     #[doc(hidden)]
-    pub fn keys(&self, hash: Hash) -> Option<(NonZeroU32, &Keys)> {
-        let Hashed::Password { iterations, sha256, sha512 } = &self.hashed else { return None };
-        Some((*iterations, if hash == Hash::Sha256 { sha256 } else { sha512 }))
+    pub fn keys(&self, wanted: Hash) -> Option<(NonZeroU32, &[u8], &Keys)> {
+        match &self.hashed {
+            Hashed::Password { iterations, sha256, sha512 } => {
+                Some((*iterations, &self.salt, if wanted == Hash::Sha256 { sha256 } else { sha512 }))
+            }
+            Hashed::Scram { hash, iterations, salt, keys } if *hash == wanted => {
+                Some((*iterations, salt, keys))
+            }
+            _ => None,
+        }
     }
 
     /// Whether this is its password or token. For a password it takes milliseconds.
@@ -118,6 +160,9 @@ impl Secret {
         let (found, expected) = match &self.hashed {
             Hashed::Password { iterations, sha256, .. } => {
                 (Hash::Sha256.derive(shown, &self.salt, *iterations).1.stored, &sha256.stored)
+            }
+            Hashed::Scram { hash, iterations, salt, keys } => {
+                (hash.derive(shown, salt, *iterations).1.stored, &keys.stored)
             }
             Hashed::Token(hash) => (Hash::Sha256.sign(&self.salt, shown), hash),
         };
@@ -134,6 +179,12 @@ impl Secret {
                 [&sha256.stored, &sha256.server, &sha512.stored, &sha512.server]
                     .into_iter()
                     .for_each(|key| out.put_bytes(key));
+            }
+            Hashed::Scram { hash, iterations, salt, keys } => {
+                out.put_u32(ONE_MECHANISM.get());
+                [salt, &keys.stored, &keys.server].into_iter().for_each(|bytes| out.put_bytes(bytes));
+                out.put_u32(iterations.get());
+                out.put_u32((*hash == Hash::Sha512).into());
             }
             Hashed::Token(hash) => {
                 out.put_u32(0);
@@ -152,6 +203,17 @@ impl Secret {
         let iterations = NonZeroU32::new(fields.u32("iterations")?);
         let mut hash = || fields.bytes("hash of a secret").map(<[u8]>::to_vec);
         let hashed = match iterations {
+            Some(ONE_MECHANISM) => Hashed::Scram {
+                salt: hash()?,
+                keys: Keys { stored: hash()?, server: hash()? },
+                iterations: NonZeroU32::new(fields.u32("iterations")?)
+                    .ok_or(StateFault::Value { field: "iterations", found: 0 })?,
+                hash: if fields.truth("whether a password has SHA-512")? {
+                    Hash::Sha512
+                } else {
+                    Hash::Sha256
+                },
+            },
             Some(iterations) => Hashed::Password {
                 iterations,
                 sha256: Keys { stored: hash()?, server: hash()? },

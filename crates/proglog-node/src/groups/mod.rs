@@ -14,6 +14,7 @@ mod expiry;
 mod group;
 mod heartbeats;
 mod reconciling;
+pub(crate) mod records;
 #[cfg(test)]
 mod tests;
 mod view;

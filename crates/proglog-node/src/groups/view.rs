@@ -56,10 +56,17 @@ fn classic(state: &MetaState, id: &str, member: &AssignedMember) -> GroupMember 
 
 /// What classic consumers say to each other: a version, the fields, and no data of a user.
 fn said(put: impl FnOnce(&mut Writer)) -> Vec<u8> {
+    written(0, |out| {
+        put(out);
+        out.put(&-1_i32);
+    })
+}
+
+/// Fields of Kafka's protocol after a version.
+pub(super) fn written(version: i16, put: impl FnOnce(&mut Writer)) -> Vec<u8> {
     let mut out = Writer::new(0, false);
-    out.put(&0_i16);
+    out.put(&version);
     put(&mut out);
-    out.put(&-1_i32);
     let mut frame = out.into_frame();
     let length = frame.get_u32();
     frame.copy_to_bytes(length as usize).into()

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+use proglog_wire::scram::Hash;
 use serde::{Deserialize, Serialize};
 
 use super::lists::{put_list, put_text, take_list};
-use crate::access::{ANONYMOUS, Action, ClusterKey, Policy, RULES_MAX, Resource, Rule, Rules, Secret};
+use super::stored::stored;
+use crate::access::{ANONYMOUS, ClusterKey, Policy, RULES_MAX, Rule, Rules, Secret};
 
 const ADD_SECRET: u32 = 1;
 const REMOVE_USER: u32 = 2;
@@ -56,6 +58,18 @@ pub enum AccessChange {
         policy: Policy,
     },
 }
+
+/// Takes one mechanism of SCRAM from a user. One without secrets is forgotten.
+pub(crate) struct ForgetPassword {
+    pub(crate) user: String,
+    pub(crate) hash: Hash,
+}
+
+stored!(struct ForgetPassword { user, hash });
+stored!(enum Hash {
+    1 => Sha256 {},
+    2 => Sha512 {},
+});
 
 /// Why users and rules stay as they are.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -143,6 +157,12 @@ impl Access {
         self.files.get(&node) == Some(&policy.digest)
     }
 
+    pub(super) fn forget_password(&mut self, ForgetPassword { user, hash }: &ForgetPassword) {
+        let mut secrets = self.users.remove(user).unwrap_or_default();
+        secrets.retain_mut(|secret| secret.give_up(*hash));
+        self.users.extend((!secrets.is_empty()).then(|| (user.clone(), secrets)));
+    }
+
     /// If a change is refused, nothing has changed.
     pub(super) fn apply(&mut self, change: AccessChange) -> Result<(), AccessRefused> {
         match change {
@@ -155,8 +175,11 @@ impl Access {
                     return Err(AccessRefused::Name);
                 }
                 let mut secrets = if replaces { Vec::new() } else { self.secrets(&user).to_vec() };
-                secrets
-                    .retain(|old| old.is_valid_at(time_ms) && !(old.is_password() && secret.is_password()));
+                secrets.retain(|old| old.is_valid_at(time_ms));
+                match secret.only_mechanism() {
+                    Some(hash) => secrets.retain_mut(|old| old.give_up(hash)),
+                    None => secrets.retain(|old| !(old.is_password() && secret.is_password())),
+                }
                 secrets.push(secret);
                 if secrets.len() > SECRETS_MAX
                     || self.users.len() >= USERS_MAX && !self.users.contains_key(&user)
@@ -188,10 +211,7 @@ impl Access {
                 }
                 let rules: Rules = added.union(&self.of_file).collect();
                 // Before, too: another admin may have taken its right while this was on its way.
-                if [&self.rules, &rules]
-                    .iter()
-                    .any(|rules| !rules.allow(&by, Action::Admin, Resource::CLUSTER))
-                {
+                if [&self.rules, &rules].iter().any(|rules| !rules.have_admin((&by, None))) {
                     return Err(if by == ANONYMOUS {
                         AccessRefused::Nameless
                     } else {
@@ -248,9 +268,7 @@ impl Access {
 
 fn put_rules(out: &mut FieldWriter, rules: &BTreeSet<Rule>) {
     put_list(out, rules, |out, rule| {
-        [&rule.principal, &rule.resource(), &rule.action.to_string()]
-            .into_iter()
-            .for_each(|text| put_text(out, text));
+        [&rule.principal, &rule.resource(), &rule.action()].into_iter().for_each(|text| put_text(out, text));
         out.put_u32(rule.denies.into());
     });
 }

@@ -11,7 +11,7 @@ use super::command::MetaCommand;
 use super::lists::{put_list, put_text, take_list};
 use super::nodes::ClusterNode;
 use super::settings::Origin;
-use crate::access::{Action, Caller, Resource, Rule};
+use crate::access::{Caller, Rule};
 
 /// The topic that says who has changed what, and who was denied.
 pub const AUDIT_TOPIC: &str = "_audit";
@@ -148,8 +148,7 @@ impl Events {
 
     /// Whether the present caller may add one. Else it could push out the events of what it has done.
     pub(super) fn have_room(&self, access: &Access) -> bool {
-        let is_admin =
-            |caller: &Arc<Caller>| access.rules().allow(&caller.principal, Action::Admin, Resource::CLUSTER);
+        let is_admin = |caller: &Arc<Caller>| access.rules().have_admin(caller.asking());
         self.bytes < WAITING_BYTES_MAX / 4 || CALLER.try_with(is_admin).unwrap_or(true)
     }
 

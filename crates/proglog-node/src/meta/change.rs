@@ -6,6 +6,7 @@
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
+use super::access::ForgetPassword;
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
 use super::partitions::PartitionChange;
@@ -16,6 +17,7 @@ use super::transactions::{Step, TransactionChange};
 const TRANSACTION: u32 = 23;
 const ASSIGNED: u32 = 24;
 const PARTITION: u32 = 25;
+const FORGET_PASSWORD: u32 = 26;
 
 /// A command of any table.
 pub(crate) trait Change {
@@ -39,6 +41,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         TRANSACTION => decode::<TransactionChange>(bytes),
         ASSIGNED => decode::<AssignedChange>(bytes),
         PARTITION => decode::<PartitionChange>(bytes),
+        FORGET_PASSWORD => decode::<ForgetPassword>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
 }
@@ -105,15 +108,33 @@ impl Change for AssignedChange {
 
 impl Change for PartitionChange {
     fn adds_to_state(&self) -> bool {
+        matches!(self, PartitionChange::Assign { .. })
+    }
+
+    fn may_make_room(&self) -> bool {
         false
     }
 
     fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
-        state.change_partitions(*self);
-        serde_json::to_vec(&())
+        serde_json::to_vec(&state.change_partitions(*self))
     }
 
     fn encode(&self) -> Vec<u8> {
         encode(PARTITION, self)
+    }
+}
+
+impl Change for ForgetPassword {
+    fn adds_to_state(&self) -> bool {
+        false
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        state.forget_password(&self);
+        serde_json::to_vec(&())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(FORGET_PASSWORD, self)
     }
 }

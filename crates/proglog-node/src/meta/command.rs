@@ -4,10 +4,12 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::AccessChange;
 use super::groups::{CommittedOffset, Generation};
+use super::limits::{PLACEMENT_LEVEL, TRANSACTION_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::nodes::ClusterNode;
 use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
+use crate::access::Rule;
 
 const CREATE_TOPIC: u32 = 1;
 const SET_TOPIC: u32 = 2;
@@ -194,17 +196,26 @@ impl MetaCommand {
         self.names_setting(|(_, name)| is_of_store(name))
     }
 
-    /// Whether it has a rule about transactional ids.
-    pub(super) fn has_transaction_rules(&self) -> bool {
-        match self {
+    /// The level that its rules and secrets need, if that is a later one than all others do.
+    pub(super) fn access_level(&self) -> u32 {
+        let of_rule = |rule: &Rule| match rule.is_plain() {
+            false => PLACEMENT_LEVEL,
+            true if rule.is_of_transactions() => TRANSACTION_LEVEL,
+            true => 0,
+        };
+        let level = match self {
             MetaCommand::Access(AccessChange::ChangeRules { add, remove, .. }) => {
-                add.iter().chain(remove).any(|rule| rule.is_of_transactions())
+                add.iter().chain(remove).map(of_rule).max()
             }
             MetaCommand::Access(AccessChange::SetPolicy { policy, .. }) => {
-                policy.rules.iter().any(|rule| rule.is_of_transactions())
+                policy.rules.iter().map(of_rule).max()
             }
-            _ => false,
-        }
+            MetaCommand::Access(AccessChange::AddSecret { secret, .. }) => {
+                secret.only_mechanism().map(|_| PLACEMENT_LEVEL)
+            }
+            _ => None,
+        };
+        level.unwrap_or(0)
     }
 
     pub(super) fn has_marks(&self) -> bool {
@@ -426,5 +437,15 @@ impl MetaCommand {
         };
         fields.end()?;
         Ok(command)
+    }
+}
+
+impl Stored for Box<MetaCommand> {
+    fn put(&self, out: &mut FieldWriter) {
+        out.put_bytes(&self.encode());
+    }
+
+    fn take(fields: &mut FieldReader<'_>, field: &'static str) -> Result<Self, StateFault> {
+        MetaCommand::decode(fields.bytes(field)?).map(Box::new)
     }
 }

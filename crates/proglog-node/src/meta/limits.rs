@@ -2,7 +2,7 @@
 
 /// The newest formats that this version understands.
 pub const LEVEL: u32 = 7;
-/// From this level on partitions can be dormant.
+/// From this level on partitions can be dormant or placed by users, and there are Kafka's other ACLs, its passwords and its topic of offsets.
 pub const PLACEMENT_LEVEL: u32 = 7;
 /// From this level on there are transactions, and groups whose partitions the server assigns.
 pub const TRANSACTION_LEVEL: u32 = 6;

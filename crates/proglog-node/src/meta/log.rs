@@ -18,9 +18,9 @@ use super::answer::{MetaAnswer, Refused};
 use super::audit::{event_of, sign};
 use super::change::{Change, decode_change};
 use super::command::MetaCommand;
-use super::limits::{ACCESS_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL};
+use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, STORE_LEVEL};
+use super::partitions::PartitionChange;
 use super::state::MetaState;
-use super::transaction::TransactionFault;
 
 /// The log begins anew after this many bytes, or as many as the state has if that is more.
 const BASE_EVERY_BYTES: u64 = 1 << 20;
@@ -250,6 +250,20 @@ impl MetaLog {
         Ok(read_answer(&answer))
     }
 
+    pub(crate) async fn change_partitions(&self, change: &PartitionChange) -> Result<(), MetaError> {
+        self.check_level(PLACEMENT_LEVEL)?;
+        Ok(self.change::<Result<_, Refused>>(change).await??)
+    }
+
+    pub(crate) fn check_level(&self, needed: u32) -> Result<(), Refused> {
+        match self.read(MetaState::level) {
+            level if level < needed => Err(Refused::Setting(format!(
+                "this needs level {needed}, and a node has level {level}: upgrade all nodes first"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether changes are written with their events.
     pub(crate) fn has_events(&self) -> bool {
         let is_wanted = self.wants_events.load(Ordering::Relaxed);
@@ -291,7 +305,7 @@ impl MetaLog {
     }
 
     /// Checks that all nodes understand a command. Returns it with its event, if it needs one.
-    fn admit(&self, command: &MetaCommand) -> Result<Option<MetaCommand>, MetaError> {
+    pub(crate) fn admit(&self, command: &MetaCommand) -> Result<Option<MetaCommand>, MetaError> {
         let (is_access, level) = (matches!(command, MetaCommand::Access(_)), self.read(MetaState::level));
         if is_access && level < ACCESS_LEVEL {
             return Err(Refused::Level(level).into());
@@ -299,9 +313,7 @@ impl MetaLog {
         if command.is_of_store() && level < STORE_LEVEL {
             return Err(Refused::StoreLevel(level).into());
         }
-        if command.has_transaction_rules() && level < TRANSACTION_LEVEL {
-            return Err(Refused::Setting(TransactionFault::Level.to_string()).into());
-        }
+        self.check_level(command.access_level())?;
         let event = self.read(|state| event_of(command, state.access(), state.nodes()));
         event
             .filter(|_| is_access || self.has_events())

@@ -8,6 +8,7 @@
 mod access;
 mod answer;
 mod assigned;
+mod assigning;
 mod audit;
 mod catalog;
 mod change;
@@ -30,6 +31,7 @@ mod topics;
 mod transaction;
 mod transactions;
 
+pub(crate) use access::ForgetPassword;
 pub use access::{Access, AccessChange, AccessRefused};
 pub use answer::{MetaAnswer, Refused};
 pub use assigned::{AssignedGroup, AssignedMember, Claim, Subscription, Unclaimed};
@@ -46,8 +48,8 @@ pub use limits::{LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, TRANSACTION_LEVEL};
 pub use log::{MetaError, MetaLog};
 pub use nodes::ClusterNode;
 pub(crate) use nodes::FIRST_NODE;
-pub use partitions::Deferred;
 pub(crate) use partitions::PartitionChange;
+pub use partitions::{Deferred, OFFSETS_TOPIC, Reassignment};
 pub use setting::{Setting, SettingFault};
 pub use setting::{Values, words_of};
 pub use settings::TopicSettings;

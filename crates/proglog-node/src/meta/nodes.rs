@@ -101,6 +101,10 @@ impl Nodes {
         Ok(())
     }
 
+    pub(super) fn stays(&self, id: u64) -> bool {
+        self.by_id.get(&id).is_some_and(|node| !node.is_leaving)
+    }
+
     /// Whether there is a node beside this one that stays.
     fn has_other_node(&self, id: u64) -> bool {
         self.by_id.iter().any(|(other, node)| *other != id && !node.is_leaving)

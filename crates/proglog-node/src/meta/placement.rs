@@ -32,7 +32,7 @@ pub(super) fn place(
             let (can_move, replicas) = (notes.can_move(topic, number), &mut topic.replicas[number as usize]);
             if can_move || !replicas.iter().any(|node| nodes.contains_key(node)) {
                 replicas.retain(|node| loads.contains_key(node));
-                replicas.truncate(count);
+                replicas.truncate(notes.fixed_count((topic.id, number)).unwrap_or(count));
             }
             for node in replicas {
                 loads.entry(*node).and_modify(|load| load.replicas += 1);
@@ -43,9 +43,9 @@ pub(super) fn place(
         let count = topic.settings.replication_factor();
         for number in 0..topic.partitions {
             let (can_move, replicas) = (notes.can_move(topic, number), &mut topic.replicas[number as usize]);
-            let is_new = replicas.is_empty();
+            let (is_new, fixed) = (replicas.is_empty(), notes.fixed_count((topic.id, number)));
             while (is_new || can_move)
-                && replicas.len() < count
+                && replicas.len() < fixed.unwrap_or(count)
                 && let Some(node) = best(nodes, &loads, replicas)
             {
                 loads.entry(node).and_modify(|load| load.replicas += 1);
@@ -54,7 +54,7 @@ pub(super) fn place(
             // The node that leads fewest comes first, unless that changes next to nothing.
             let leads = |node: &u64| loads.get(node).map_or(usize::MAX, |load| load.leads);
             let fewest = (0..replicas.len()).min_by_key(|at| leads(&replicas[*at])).unwrap_or_default();
-            if leads(&replicas[fewest]) < leads(&replicas[0]) {
+            if fixed.is_none() && leads(&replicas[fewest]) < leads(&replicas[0]) {
                 replicas.swap(0, fewest);
             }
             loads.entry(replicas[0]).and_modify(|load| load.leads += 1);
@@ -78,7 +78,10 @@ pub(super) fn rebalance(
     for topic in topics.values_mut() {
         for number in 0..topic.partitions {
             let (can_move, replicas) = (notes.can_move(topic, number), &mut topic.replicas[number as usize]);
-            if !can_move || !replicas.iter().all(|node| loads.contains_key(node)) {
+            if !can_move
+                || notes.fixed_count((topic.id, number)).is_some()
+                || !replicas.iter().all(|node| loads.contains_key(node))
+            {
                 continue;
             }
             let moves = (0..replicas.len()).filter_map(|at| {

@@ -68,7 +68,8 @@ impl Setting {
     }
 
     /// A value in its usual spelling.
-    pub(crate) fn normal(&self, value: &str) -> Result<String, SettingFault> {
+    #[doc(hidden)]
+    pub fn normal(&self, value: &str) -> Result<String, SettingFault> {
         self.values.normal(value.trim()).ok_or_else(|| self.refuse(value, self.values.expected()))
     }
 

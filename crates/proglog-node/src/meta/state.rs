@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use proglog_replication::raft::Bug;
 
-use super::access::Access;
+use super::access::{Access, ForgetPassword};
 use super::answer::{MetaAnswer, Refused};
 use super::assigned::{AssignedGroup, Unclaimed};
 use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
-use super::catalog::REMOTE_ENABLE;
+use super::catalog::{CLEANUP_POLICY, REMOTE_ENABLE, SEGMENT_BYTES};
 use super::command::MetaCommand;
 use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Terms};
 use super::limits::{
@@ -18,7 +18,7 @@ use super::limits::{
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
-use super::partitions::{Deferred, PartitionChange};
+use super::partitions::{Deferred, OFFSETS_TOPIC, PartitionChange, Reassignment};
 use super::placement::{place, rebalance};
 use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
@@ -80,6 +80,29 @@ impl MetaState {
     #[doc(hidden)]
     pub fn deferred(&self) -> &BTreeMap<Place, Deferred> {
         &self.topics.notes.deferred
+    }
+
+    #[doc(hidden)]
+    pub fn reassignments(&self) -> &BTreeMap<Place, Reassignment> {
+        &self.topics.notes.reassignments
+    }
+
+    /// How many replicas a partition has once its reassignment has ended.
+    #[doc(hidden)]
+    pub fn replica_count(&self, place: Place) -> usize {
+        self.reassignments().get(&place).map_or(self.nodes_of(place), |moving| &moving.to).len()
+    }
+
+    /// The id of the topic that shows what groups commit.
+    #[doc(hidden)]
+    pub fn offsets_topic(&self) -> Option<u32> {
+        self.topics.notes.offsets_topic
+    }
+
+    /// Whether only nodes write to a topic.
+    #[doc(hidden)]
+    pub fn is_internal(&self, topic: &str) -> bool {
+        topic == AUDIT_TOPIC || topic == OFFSETS_TOPIC && self.offsets_topic().is_some()
     }
 
     pub(crate) fn is_dormant(&self, place: Place) -> bool {
@@ -180,6 +203,7 @@ impl MetaState {
     /// Notes that topics or nodes are others now.
     fn note_change(&mut self) {
         self.changes += 1;
+        self.topics.follow_reassignments(&self.nodes);
         place(&self.nodes.by_id, &mut self.topics.by_name, &self.topics.notes);
     }
 
@@ -189,7 +213,7 @@ impl MetaState {
     /// See [`Refused`].
     pub fn apply(&mut self, command: MetaCommand) -> Result<MetaAnswer, Refused> {
         self.need(KAFKA_LEVEL, command.has_marks());
-        self.need(TRANSACTION_LEVEL, command.has_transaction_rules());
+        self.need(command.access_level(), true);
         match command {
             MetaCommand::CreateTopic { name, partitions, settings } => {
                 return self.create_topic(name, partitions, &settings).map(MetaAnswer::Topic);
@@ -301,9 +325,49 @@ impl MetaState {
         self.transactions.apply(change, &mut self.groups, &mut self.next_producer_id)
     }
 
-    pub(super) fn change_partitions(&mut self, change: PartitionChange) {
+    pub(super) fn change_partitions(&mut self, change: PartitionChange) -> Result<(), Refused> {
         self.need(PLACEMENT_LEVEL, true);
-        self.topics.notes.apply(change);
+        match change {
+            PartitionChange::Defer { eager_max } => self.topics.notes.eager_max = Some(eager_max),
+            PartitionChange::Wake { places } => {
+                places.into_iter().for_each(|place| self.topics.notes.wake(place));
+                // Their first records wait at the nodes that are placed first now.
+                self.changes += 1;
+                return Ok(());
+            }
+            PartitionChange::Assign { command, topic, first, nodes } => {
+                if let Some(node) = nodes.iter().flatten().find(|node| !self.nodes.stays(**node)) {
+                    return Err(Refused::NoNode(node.to_string()));
+                }
+                let has = self.topic(&topic).map_or(0, |topic| topic.partitions);
+                self.apply(*command)?;
+                let id = self.topic(&topic).ok_or(Refused::NoTopic(topic))?.id;
+                // Somebody else may have made some of them meanwhile.
+                let new = (first..PARTITIONS_MAX).zip(nodes).filter(|(number, _)| *number >= has);
+                new.for_each(|(number, nodes)| self.topics.pin((id, number), nodes));
+            }
+            PartitionChange::Reassign { targets } => {
+                targets.into_iter().for_each(|(place, to)| self.topics.reassign(place, to))
+            }
+            PartitionChange::Arrive { targets } => {
+                targets.into_iter().for_each(|(place, to)| self.topics.arrive(place, to))
+            }
+            PartitionChange::MakeOffsetsTopic => {
+                let settings = [(CLEANUP_POLICY, "compact"), (SEGMENT_BYTES, "8388608")]
+                    .map(|(name, value)| (name.to_string(), value.to_string()));
+                let id = self.topics.create(OFFSETS_TOPIC.to_string(), 1, &settings)?;
+                self.topics.notes.deferred.remove(&(id, 0));
+                self.topics.notes.offsets_topic = Some(id);
+            }
+        }
+        self.topics.adopt_counts();
+        self.note_change();
+        Ok(())
+    }
+
+    pub(super) fn forget_password(&mut self, change: &ForgetPassword) {
+        self.need(PLACEMENT_LEVEL, true);
+        self.access.forget_password(change);
         self.changes += 1;
     }
 
@@ -337,6 +401,7 @@ impl MetaState {
         for topic in self.topics.by_name.values_mut() {
             (topic.begun, topic.replicas) = Default::default();
         }
+        (self.topics.notes.pinned, self.topics.notes.reassignments) = Default::default();
         self.groups.begin_again(end_of);
         self.transactions = Transactions::default();
         self.note_change();

@@ -104,6 +104,16 @@ impl<T: Stored> Stored for Option<T> {
     }
 }
 
+impl<T: Stored> Stored for Vec<T> {
+    fn put(&self, out: &mut FieldWriter) {
+        put_list(out, self, |out, value| value.put(out));
+    }
+
+    fn take(fields: &mut FieldReader<'_>, field: &'static str) -> Result<Self, StateFault> {
+        take_list(fields, field, |fields| T::take(fields, field))
+    }
+}
+
 impl<T: Stored + Ord> Stored for BTreeSet<T> {
     fn put(&self, out: &mut FieldWriter) {
         put_list(out, self, |out, value| value.put(out));

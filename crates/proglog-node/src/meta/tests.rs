@@ -1,4 +1,4 @@
-//! The table of transactions, by the bytes that the log has.
+//! The tables of transactions and of partitions, by the bytes that the log has.
 
 use lsfs_proof::{Choices, budget};
 
@@ -164,4 +164,65 @@ fn steps_in_any_order_change_no_decision_and_any_bytes_panic_nowhere() {
         }
     }
     assert!(decided.len() > 5);
+}
+
+/// Longer: as the test before.
+#[test]
+fn reassignments_in_any_order_keep_the_old_nodes_until_they_arrive() {
+    let (mut choices, mut state) = (Choices::new(1), MetaState::default());
+    let node = |key: u64| {
+        let contact = proglog_replication::cluster::Contact { level: LEVEL, ..Default::default() };
+        ClusterNode { key, name: key.to_string(), contact, ..ClusterNode::default() }
+    };
+    state.apply(MetaCommand::SetNode { id: 1, node: node(1) }).unwrap();
+    for key in 2..=5 {
+        state.apply(MetaCommand::AddNode { is_named: true, node: node(key) }).unwrap();
+    }
+    let (topic, mut settled) = ("t".to_string(), vec![3, 1]);
+    let command = MetaCommand::CreateTopic { name: topic.clone(), partitions: 4, settings: Vec::new() };
+    let first =
+        PartitionChange::Assign { command: command.into(), topic, first: 0, nodes: vec![settled.clone(); 4] };
+    state.change_partitions(first.clone()).unwrap();
+    state.apply(MetaCommand::NoteBegun { topic: 0, partitions: vec![0, 1, 2, 3] }).unwrap();
+    for round in 0..budget("PROGLOG_FUZZ_ROUNDS", 1000, 10_000) {
+        let to: Vec<u64> =
+            (1..=5).cycle().skip(choices.below(5) as usize).take(1 + choices.below(3) as usize).collect();
+        let moving = state.reassignments().get(&PLACE).map(|moving| moving.to.clone());
+        let change = match choices.below(4) {
+            0 => PartitionChange::Reassign { targets: [(PLACE, None)].into() },
+            1 => {
+                settled = moving.clone().unwrap_or(settled);
+                PartitionChange::Arrive { targets: [(PLACE, moving.unwrap_or(to))].into() }
+            }
+            _ => {
+                if to.len() == settled.len() && to.iter().all(|node| settled.contains(node)) {
+                    settled.clone_from(&to);
+                }
+                PartitionChange::Reassign { targets: [(PLACE, Some(to))].into() }
+            }
+        };
+        for mut bytes in [change.encode(), first.encode(), state.encode()] {
+            let at = choices.below(bytes.len() as u64) as usize;
+            bytes[at] = choices.next() as u8;
+            let _either_is_fine = (
+                decode_change(&bytes).map(|change| change.apply(&mut state.clone())),
+                MetaState::decode(&bytes),
+            );
+        }
+        decode_change(&change.encode()).unwrap().apply(&mut state).unwrap();
+        assert_eq!(state.apply(MetaCommand::Rebalance), Ok(MetaAnswer::Moved(0)), "round {round}");
+        let nodes = state.nodes_of(PLACE);
+        assert!(settled.iter().all(|node| nodes.contains(node)), "round {round}");
+        assert!(nodes == settled || !state.reassignments().is_empty(), "round {round}");
+        assert_eq!(MetaState::decode(&state.encode()).as_ref(), Ok(&state));
+    }
+
+    state.change_partitions(PartitionChange::Reassign { targets: [((0, 1), Some(vec![5]))].into() }).unwrap();
+    state.apply(MetaCommand::RemoveNode { id: 5 }).unwrap();
+    assert_eq!(state.nodes_of((0, 1)), [3, 1], "it is cancelled");
+    state.apply(MetaCommand::RemoveNode { id: 1 }).unwrap();
+    assert!(matches!(state.nodes_of((0, 1)), [3, 2 | 4]), "a node that leaves is replaced");
+    let settings = vec![(REPLICATION_FACTOR.to_string(), Some("3".to_string()))];
+    state.apply(MetaCommand::SetTopic { name: "t".to_string(), settings }).unwrap();
+    assert_eq!(state.nodes_of((0, 1)).len(), 3);
 }

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::answer::Refused;
+use super::catalog::REPLICATION_FACTOR;
 use super::limits::{NAME_BYTES_MAX, PARTITIONS_MAX, SKIPPED};
 use super::lists::{put_list, put_text, take_list, take_setting};
 use super::partitions::PartitionNotes;
-use super::settings::TopicSettings;
+use super::settings::{Origin, TopicSettings};
 use super::topic::{HEARTBEAT_MS, Topic, heartbeat_ms_among};
 
 pub fn is_topic_name(name: &str) -> bool {
@@ -76,6 +77,10 @@ impl Topics {
         let changed =
             topic.settings.changed(settings.iter().map(|(name, value)| (name.as_str(), value.as_deref())));
         topic.settings = changed.map_err(|fault| Refused::Setting(fault.to_string()))?;
+        if settings.iter().any(|(name, _)| Origin::of(name).1 == REPLICATION_FACTOR) {
+            let id = topic.id;
+            self.notes.unpin(id);
+        }
         Ok(())
     }
 

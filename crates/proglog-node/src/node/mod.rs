@@ -47,6 +47,7 @@ pub use admin::Admin;
 pub use admin::defaults::Defaults;
 pub use admin::figures::PartitionFigures;
 pub use admin::glance::{Glance, Pulse};
+pub use admin::quorum::Quorum;
 pub use admin::reviving::NotRecovered;
 pub use admin::topics::TopicFault;
 pub use layout::{COPIED_FILE, DEFAULT_TOPIC, HISTORY_DIR, JOURNAL_DIR, OBSERVERS_DIR, partition_of};
@@ -394,7 +395,7 @@ impl Node {
         settings: Vec<(String, String)>,
         only_check: bool,
     ) -> Result<Topic, TopicFault> {
-        self.admin.create_topic(name, partitions, settings, only_check).await
+        self.admin.create_topic(name, partitions, Vec::new(), settings, only_check).await
     }
 
     /// Changes settings of a topic; `None` goes back to the default.
@@ -420,7 +421,7 @@ impl Node {
         partitions: u32,
         only_check: bool,
     ) -> Result<(), TopicFault> {
-        self.admin.add_partitions(name, partitions, only_check).await
+        self.admin.add_partitions(name, partitions, Vec::new(), only_check).await
     }
 
     /// Deletes a topic with its records.

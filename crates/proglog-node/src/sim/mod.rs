@@ -212,6 +212,28 @@ async fn replace(world: Shared) {
         let _maybe = ask(&world, None, async |node| node.rebalance().await).await;
         sleep(Duration::from_millis(pause % 1000)).await;
     }
+    for turn in (0..6).filter(|_| pause % 4 == 1) {
+        sleep(Duration::from_millis(pause % 700)).await;
+        let reassigning = ask(&world, None, async move |node| {
+            let (topic, nodes) = node.meta().read(|state| {
+                Some((state.topic(TOPIC)?.id, Vec::from_iter(state.nodes().keys().copied())))
+            })?;
+            let target = |number| {
+                nodes.iter().copied().cycle().skip(turn + number as usize).take(NODES as usize).collect()
+            };
+            // Each third time, they are cancelled.
+            let moves = turn % 3 < 2 && nodes.len() > NODES as usize;
+            node.admin()
+                .reassign(
+                    (0..PARTITIONS as u32)
+                        .map(|number| ((topic, number), moves.then(|| target(number))))
+                        .collect(),
+                )
+                .await
+                .ok()
+        });
+        let _maybe = reassigning.await;
+    }
     loop {
         let left = ask(&world, Some(NODES + 1), async move |node| {
             let (new, old) = ((NODES + 1).to_string(), number.to_string());
@@ -290,7 +312,10 @@ async fn begin_with(world: &Shared, settings: &[(&str, &str)], is_dormant: bool)
     let settings = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let created = ask(world, Some(1), async move |node| {
         if is_dormant {
-            node.meta().change::<()>(&crate::meta::PartitionChange::Defer { eager_max: 0 }).await.unwrap();
+            node.meta()
+                .change_partitions(&crate::meta::PartitionChange::Defer { eager_max: 0 })
+                .await
+                .unwrap();
         }
         node.create_topic(TOPIC, PARTITIONS as u32, settings, false).await.unwrap();
     });

@@ -11,7 +11,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use console::Sites;
-use proglog_node::access::{Action, Caller, Denied, Resource, ResourceKind};
+use proglog_node::access::{Action, Caller, Denied, Operation, Resource, ResourceKind};
 use proglog_node::api::ApiError;
 use proglog_node::meta::on_behalf_of;
 use proglog_node::node::{DEFAULT_TOPIC, Node};
@@ -45,7 +45,8 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ) => may(Describe, topic),
         ("GET", ["v1", "topics", _, "records" | "tail", ..]) => may(Consume, topic),
         ("POST", ["v1", "topics", _, "records"]) => may(Produce, topic),
-        ("PATCH", ["v1", "topics", _]) => may(Alter, topic),
+        ("PATCH", ["v1", "topics", _]) => may(Alter, topic)
+            .and_then(|()| node.authorizer().authorize(caller, Operation::AlterConfigs, topic)),
         ("DELETE", ["v1", "topics", _]) | ("POST", ["v1", "topics", _, "trim"]) => may(Delete, topic),
         ("GET", ["v1", "groups", _]) => may(Describe, group),
         ("PATCH", ["v1", "groups", _]) => may(Consume, group),

@@ -22,6 +22,8 @@ use super::topic::{Out, table};
 ///
 /// A name may end with *, and a name alone is a topic. `admin` stands for all actions, and each action
 /// allows `describe`. A policy file has the same words: `p, shop, orders, produce`, with `, deny` or not.
+/// An action may name the only host that it is about: `consume@10.0.0.7`. Kafka's other operations are
+/// describe-configs and alter-configs, and on the cluster also create, cluster-action and idempotent-write.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct AclArgs {

@@ -62,7 +62,7 @@ assert about == {f"User:{name}" for name in ["root", "shop", "shop.example", "re
 
 # These would mean more here than in Kafka.
 narrow = [
-    rule(Operation.WRITE, ResourceType.TOPIC, "default", Pattern.LITERAL, host="10.0.0.1"),
+    rule(Operation.WRITE, ResourceType.TOPIC, "default", Pattern.LITERAL, host="a-name.example"),
     rule(Operation.WRITE, ResourceType.TOPIC, "d*", Pattern.LITERAL),
 ]
 assert len(admin.create_acls(narrow)["failed"]) == 2 and not produces("report")

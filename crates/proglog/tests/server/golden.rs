@@ -12,12 +12,13 @@ use proglog::client::{Client, Credentials, ProducerOptions, Security, Start};
 use proglog::meta::{CommittedOffset, MetaCommand};
 
 use super::clients::read_all;
+use super::kafka::operators::{SALTED, logs_in, set_password};
 use super::kafka::transactions::{Transactional, joining};
 use super::kafka::wire::call;
 use super::running::{Running, record_of};
 
 /// The folder of the version that is written now.
-const VERSION: &str = "v3";
+const VERSION: &str = "v4";
 /// The folder that is no version.
 const ACCESS: &str = "access";
 /// Without the process that held them they mean nothing.
@@ -73,9 +74,24 @@ async fn list(running: &Running) -> String {
             writeln!(text, "member {id}: epoch {}, {:?}", member.epoch, member.granted).unwrap();
         }
     });
+    if logs_in(&running.address(), "password").await {
+        running.node.meta().read(|state| {
+            let rules: Vec<_> = state.access().listed().map(|(rule, _)| rule.to_string()).collect();
+            writeln!(
+                text,
+                "{rules:?}; {} deferred; offsets in {:?}",
+                state.deferred().len(),
+                state.offsets_topic()
+            )
+            .unwrap();
+        });
+    }
     let client = running.client().await;
     for (name, about) in topics {
         writeln!(text, "topic {name}: {about}").unwrap();
+        if running.node.meta().read(|state| state.is_internal(&name)) {
+            continue;
+        }
         let mut consumer = client.consumer(&name, Start::Beginning).await.unwrap();
         for record in read_all(&mut consumer).await {
             let value = record.value.as_deref().map(String::from_utf8_lossy);
@@ -122,6 +138,13 @@ async fn write(dir: &Path) -> Running {
         assert!(id == "open" || producer.end(id == "committed").await == "ok");
     }
     assert_eq!(call(&running.address(), 1, joining("member", 60_000)).await.error_code, 0);
+    assert_eq!(set_password(&running.address(), Some(SALTED)).await, "ok");
+    let policy =
+        proglog::access::Policy::parse("p, anonymous, *, admin\np, app, t, alter-configs@10.0.0.1").unwrap();
+    running.node.set_policy(policy).await.unwrap();
+    running.node.admin().want_offsets_topic().await;
+    running.node.create_topic("wide", 100, Vec::new(), false).await.unwrap();
+    crate::cluster::append_when_led(&running.node, "wide", b"awake").await.unwrap();
     running
 }
 

@@ -102,11 +102,12 @@ pub enum TopicFault {
 }
 
 impl Admin {
-    /// Makes a topic. With `only_check` it is only said whether that would work.
-    pub(crate) async fn create_topic(
+    /// Makes a topic. With `only_check` it is only said whether that would work. `nodes` are those of each partition, or empty.
+    pub async fn create_topic(
         &self,
         name: &str,
         partitions: u32,
+        nodes: Vec<Vec<u64>>,
         settings: Vec<(String, String)>,
         only_check: bool,
     ) -> Result<Topic, TopicFault> {
@@ -127,7 +128,7 @@ impl Admin {
         if only_check {
             return Ok(self.try_out(name, command)?.topic(name).cloned().unwrap_or_default());
         }
-        self.change(name, command, false).await?;
+        self.make_partitions(name, command, partitions, nodes).await?;
         let topic = self.meta.read(|state| state.topic(name).cloned());
         match topic {
             Some(topic) => {
@@ -162,16 +163,41 @@ impl Admin {
         self.change(name, MetaCommand::SetTopic { name: name.to_string(), settings }, only_check).await
     }
 
-    /// Gives a topic more partitions.
-    pub(crate) async fn add_partitions(
+    /// Gives a topic more partitions. `nodes` are those of each new one, or empty.
+    pub async fn add_partitions(
         &self,
         name: &str,
         partitions: u32,
+        nodes: Vec<Vec<u64>>,
         only_check: bool,
     ) -> Result<(), TopicFault> {
         let has = self.meta.read(|state| state.topic(name).map_or(0, |topic| topic.partitions));
         self.prepare_for(partitions.saturating_sub(has), only_check).await?;
-        self.change(name, MetaCommand::AddPartitions { name: name.to_string(), partitions }, only_check).await
+        let command = MetaCommand::AddPartitions { name: name.to_string(), partitions };
+        match only_check {
+            true => self.change(name, command, true).await,
+            false => self.make_partitions(name, command, partitions, nodes).await,
+        }
+    }
+
+    async fn make_partitions(
+        &self,
+        name: &str,
+        command: MetaCommand,
+        partitions: u32,
+        nodes: Vec<Vec<u64>>,
+    ) -> Result<(), TopicFault> {
+        // What one node has alone is copied when others join.
+        if nodes.is_empty() || self.membership.is_only_one() {
+            return self.change(name, command, false).await;
+        }
+        let (command, first) =
+            (self.meta.admit(&command)?.unwrap_or(command).into(), partitions - nodes.len() as u32);
+        self.meta
+            .change_partitions(&PartitionChange::Assign { command, topic: name.to_string(), first, nodes })
+            .await?;
+        self.replicas.open_partitions();
+        Ok(())
     }
 
     /// Deletes a topic with its records.
@@ -203,7 +229,7 @@ impl Admin {
             return Err(TopicFault::DiskFull { asked });
         }
         if are_dormant && !defers && !only_check {
-            self.meta.change::<()>(&PartitionChange::Defer { eager_max: EAGER_MAX }).await?;
+            self.meta.change_partitions(&PartitionChange::Defer { eager_max: EAGER_MAX }).await?;
         }
         Ok(())
     }
@@ -243,7 +269,7 @@ impl Admin {
         if let Some(topic) = self.meta.read(|state| state.topic(name).cloned()) {
             return Ok(topic);
         }
-        match self.create_topic(name, self.defaults().partitions, Vec::new(), false).await {
+        match self.create_topic(name, self.defaults().partitions, Vec::new(), Vec::new(), false).await {
             Err(TopicFault::Meta(MetaError::Refused(Refused::TopicExists(_)))) => {
                 let topic = self.meta.read(|state| state.topic(name).cloned());
                 topic.ok_or_else(|| MetaError::Refused(Refused::NoTopic(name.to_string())).into())

@@ -31,6 +31,7 @@ pub(crate) const RECOVER: u8 = 47;
 pub(crate) const CLEAR_LOSSES: u8 = 48;
 pub(crate) const TRANSACTION: u8 = 49;
 pub(crate) const MARK: u8 = 50;
+pub(crate) const QUORUM: u8 = 51;
 /// A question that is answered from memory.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 

@@ -98,7 +98,8 @@ impl Replicas {
         while !self.room.has_partitions(places.len(), self.partitions.count()) && places.pop_last().is_some()
         {
         }
-        if !places.is_empty() && self.meta.change::<()>(&PartitionChange::Wake { places }).await.is_ok() {
+        if !places.is_empty() && self.meta.change_partitions(&PartitionChange::Wake { places }).await.is_ok()
+        {
             self.open_partitions();
         }
     }

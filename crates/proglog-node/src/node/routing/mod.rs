@@ -61,15 +61,19 @@ impl Router {
         }
     }
 
-    /// The replicas of a partition that are in sync, as far as this node knows.
-    pub fn in_sync(&self, topic: &Topic, number: u32, leader: Option<u64>) -> Vec<u64> {
+    /// What the leader of a partition has last said of its replicas.
+    pub(super) fn said_in_sync(&self, place: Place) -> Option<Vec<u64>> {
         let here = self
             .replicas
-            .partition_of(topic.id, number)
+            .partition_of(place.0, place.1)
             .ok()
             .and_then(|partition| self.replicas.in_sync_here(&partition));
-        let heard = || self.membership.last_in_sync(group_of((topic.id, number)));
-        let known = here.or_else(heard);
+        here.or_else(|| self.membership.last_in_sync(group_of(place)))
+    }
+
+    /// The replicas of a partition that are in sync, as far as this node knows.
+    pub fn in_sync(&self, topic: &Topic, number: u32, leader: Option<u64>) -> Vec<u64> {
+        let known = self.said_in_sync((topic.id, number));
         // A leader that says nothing of it has just begun the partition.
         let is_new = || {
             leader.is_some_and(|leader| self.membership.peer_states.has_greeted(leader))

@@ -3,6 +3,7 @@
 mod audit;
 pub(super) mod denials;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use lsfs::Env;
 use proglog_replication::metrics::Metrics;
 use proglog_replication::raft::deadline_after;
+use proglog_wire::scram::Hash;
 use proglog_wire::threads::blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -17,8 +19,13 @@ use super::clock::now_ms;
 use super::membership::Membership;
 use super::replicas::Replicas;
 use super::routing::Router;
-use crate::access::{ANONYMOUS, Action, Caller, Denied, Policy, Proof, Resource, Secret, user_of_token};
-use crate::meta::{AUDIT_TOPIC, Access, AccessChange, MetaCommand, MetaError, MetaLog};
+use crate::access::{
+    ANONYMOUS, Action, Caller, Denied, Operation, Policy, Proof, Resource, Rule, Rules, Secret, user_of_token,
+};
+use crate::meta::{
+    AUDIT_TOPIC, Access, AccessChange, AccessRefused, ForgetPassword, MetaCommand, MetaError, MetaLog,
+    PLACEMENT_LEVEL,
+};
 use denials::Denials;
 
 /// A caller waits this long for a node that does not know the rules yet.
@@ -118,6 +125,45 @@ impl Authorizer {
         Ok(())
     }
 
+    /// Adds and removes rules, unless the caller is no admin afterwards. The meta log does not know its host.
+    pub async fn change_rules(
+        &self,
+        caller: &Caller,
+        add: BTreeSet<Rule>,
+        remove: BTreeSet<Rule>,
+    ) -> Result<(), MetaError> {
+        let by = caller.principal.clone();
+        let rules: Rules = self.meta.read(|state| {
+            state
+                .access()
+                .listed()
+                .map(|(rule, _)| rule)
+                .filter(|rule| !remove.contains(rule))
+                .chain(&add)
+                .collect()
+        });
+        if rules.have_admin((&by, None)) && !rules.have_admin(caller.asking()) {
+            return Err(MetaError::Refused(AccessRefused::LockOut(by).into()));
+        }
+        self.change_access(AccessChange::ChangeRules { by, add, remove }).await
+    }
+
+    /// Takes a mechanism of SCRAM from a user.
+    pub async fn forget_password(&self, caller: &Caller, user: String, hash: Hash) -> Result<(), MetaError> {
+        self.meta.check_level(PLACEMENT_LEVEL)?;
+        let is_last = self.meta.read(|state| {
+            state.access().secrets(&user).iter().all(|secret| secret.only_mechanism() == Some(hash))
+        });
+        if is_last && caller.principal == user && matches!(caller.proof, Proof::Secret(_)) {
+            return Err(MetaError::Refused(AccessRefused::OwnUser(user).into()));
+        }
+        let mechanism = if hash == Hash::Sha256 { "SCRAM-SHA-256" } else { "SCRAM-SHA-512" };
+        self.meta
+            .write_event(serde_json::json!({"event": "user.remove", "user": user, "mechanism": mechanism}))
+            .await?;
+        self.meta.change(&ForgetPassword { user, hash }).await
+    }
+
     fn verify_by(&self, access: &Access, caller: &Caller) -> Result<(), Denied> {
         let holds = match caller.proof {
             Proof::Unneeded if access.rules().admit_strangers() => true,
@@ -137,28 +183,39 @@ impl Authorizer {
     }
 
     /// Whether a caller may do something, without a trace: lists leave out what it may not see.
-    pub fn permits(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
+    pub fn permits(&self, caller: &Caller, operation: impl Into<Operation>, resource: Resource<'_>) -> bool {
+        let operation = operation.into();
         self.meta.read(|state| {
-            let allow = |action, resource| state.access().rules().allow(&caller.principal, action, resource);
-            let keeps_audit = match action {
-                _ if resource != Resource::topic(AUDIT_TOPIC) => true,
+            let rules = state.access().rules();
+            let spares_internal = match operation.action() {
+                _ if resource != Resource::topic(resource.1) || !state.is_internal(resource.1) => true,
+                Action::Produce => false,
+                _ if resource.1 != AUDIT_TOPIC => true,
                 Action::Consume | Action::Describe => true,
-                Action::Alter => allow(Action::Admin, Resource::CLUSTER),
-                Action::Produce | Action::Create | Action::Delete | Action::Admin => false,
+                Action::Alter => rules.have_admin(caller.asking()),
+                Action::Create | Action::Delete | Action::Admin => false,
             };
-            keeps_audit && self.verify_by(state.access(), caller).is_ok() && allow(action, resource)
+            spares_internal
+                && self.verify_by(state.access(), caller).is_ok()
+                && rules.allow(caller.asking(), operation, resource)
         })
     }
 
     /// Decides whether a caller may do something. The decision is counted, and a denial logged.
-    pub fn authorize(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> Result<(), Denied> {
-        if self.permits(caller, action, resource) {
+    pub fn authorize(
+        &self,
+        caller: &Caller,
+        operation: impl Into<Operation>,
+        resource: Resource<'_>,
+    ) -> Result<(), Denied> {
+        let operation = operation.into();
+        if self.permits(caller, operation, resource) {
             self.metrics.acl_allowed.inc();
             return Ok(());
         }
         let forbidden = || Denied::Forbidden {
             principal: caller.principal.clone(),
-            action,
+            action: operation.action(),
             resource: resource.to_string(),
         };
         Err(self.deny(caller, self.verify(caller).err().unwrap_or_else(forbidden)))
@@ -174,11 +231,13 @@ impl Authorizer {
         denied
     }
 
-    /// The hash of a user's password, or a decoy.
-    pub fn password_of(&self, user: &str) -> Secret {
+    /// The hash of a user's password for a mechanism or its newest, or a decoy.
+    pub fn password_of(&self, user: &str, hash: Option<Hash>) -> Secret {
         self.meta.read(|state| {
             let decoy = Secret::decoy(user, state.access().key());
-            state.access().secrets(user).iter().find(|secret| secret.is_password()).cloned().unwrap_or(decoy)
+            let fits =
+                |secret: &&Secret| hash.map_or(secret.is_password(), |hash| secret.keys(hash).is_some());
+            state.access().secrets(user).iter().rfind(fits).cloned().unwrap_or(decoy)
         })
     }
 
@@ -230,7 +289,7 @@ impl Authorizer {
         if proved.is_none() {
             // The turn goes along: the work does not end when its caller hangs up.
             let turn = Arc::clone(&self.hashing).lock_owned().await;
-            let (secret, password) = (self.password_of(user), password.to_string());
+            let (secret, password) = (self.password_of(user, None), password.to_string());
             (proved, _) = blocking(move || (secret.matches(&password).then_some(secret), turn)).await;
         }
         self.log_in(caller, user, proved)

@@ -137,6 +137,7 @@ impl Leader {
             // Before new nodes get copies: a partition has to be begun for that.
             self.note_begun().await;
             self.note_nodes().await;
+            self.admin.end_reassignments().await;
         }
         is_done
     }

@@ -8,6 +8,7 @@ mod disk;
 mod greeting;
 mod health;
 pub(super) mod leading;
+mod offsets_topic;
 mod promises;
 mod requests;
 mod retention;
@@ -56,6 +57,7 @@ pub(super) fn start(
     tasks.spawn(transactions::keep_sweeping(transactions.clone()));
     tasks.spawn(sessions::keep_ending(groups.clone(), admin.clone()));
     tasks.spawn(waking::keep_waking(replicas.clone()));
+    tasks.spawn(offsets_topic::keep_showing(replicas.clone()));
     tasks.spawn(health::keep_watching(admin.clone()));
     tasks.spawn(audit::keep_audit(authorizer.clone(), meta.clone()));
     let compactor = Compactor {

@@ -24,7 +24,7 @@ use crate::node::membership::joining::missed_by;
 use crate::node::membership::peer_states::ConnectionGuard;
 use crate::node::membership::questions::{
     CHANGES, CLEAN, CLEAN_EVERYWHERE, CLEAR_LOSSES, DESCRIBE, EXPLAIN, FIGURES, GLANCE, GREET, JOIN, MARK,
-    MEMBERS, PRODUCE, PULSE, READ, RECOVER, REPORT, TRANSACTION, WAIT,
+    MEMBERS, PRODUCE, PULSE, QUORUM, READ, RECOVER, REPORT, TRANSACTION, WAIT,
 };
 use crate::node::replicas::Replicas;
 use crate::node::replicas::fault::PartitionFault;
@@ -178,6 +178,7 @@ impl Requests {
             GLANCE => {
                 json(&self.admin.glance_here(partition_of(group)?, serde_json::from_slice(&body).ok()?).await)
             }
+            QUORUM => json(&self.admin.quorum_here()?),
             PULSE => json(&self.admin.pulse()),
             CLEAN => json(&self.router.clean_here(partition_of(group)?)),
             CLEAN_EVERYWHERE => json(&self.router.clean_everywhere(partition_of(group)?).await?),

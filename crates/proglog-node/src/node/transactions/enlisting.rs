@@ -39,6 +39,15 @@ impl Transactions {
         Ok((number, places))
     }
 
+    /// The partitions of a producer's open transaction, if this node coordinates.
+    pub async fn enlisted(&self, id: &str, holder: Holder) -> Result<BTreeSet<Place>, TransactionFault> {
+        self.confirm().await?;
+        self.look(id, |one| {
+            one.check(holder)
+                .map(|()| if one.phase == Phase::Open { one.partitions.clone() } else { BTreeSet::new() })
+        })?
+    }
+
     pub(super) async fn enlist_here(
         &self,
         id: &str,

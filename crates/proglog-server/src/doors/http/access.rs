@@ -98,7 +98,7 @@ pub(super) async fn rules(State(context): Shared) -> Json<Acls> {
     let info = |(rule, is_of_file): (&Rule, bool)| RuleInfo {
         principal: rule.principal.clone(),
         resource: rule.resource(),
-        action: rule.action.to_string(),
+        action: rule.action(),
         deny: rule.denies,
         is_of_file,
     };
@@ -120,7 +120,6 @@ pub(super) async fn change_rules(
     change: Result<Json<AclChange>, JsonRejection>,
 ) -> Answer<Acls> {
     let Json(AclChange { add, remove }) = change?;
-    let (by, add, remove) = (caller.principal.clone(), parse(&add)?, parse(&remove)?);
-    context.node.authorizer().change_access(AccessChange::ChangeRules { by, add, remove }).await?;
+    context.node.authorizer().change_rules(&caller, parse(&add)?, parse(&remove)?).await?;
     Ok(rules(State(context)).await)
 }

@@ -8,8 +8,7 @@ use proglog_kafka::protocol::access::{
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
     DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
-use proglog_node::access::{Action, Resource, ResourceKind, Rule, TRANSACTION_LABEL};
-use proglog_node::meta::AccessChange;
+use proglog_node::access::{Action, Operation, Resource, ResourceKind, Rule, TRANSACTION_LABEL};
 
 use super::Context;
 use super::faults::{Because, Coded, Failure};
@@ -25,22 +24,23 @@ const ALLOW: i8 = 3;
 const KINDS: [(ResourceKind, i8); 3] =
     [(ResourceKind::Topic, 2), (ResourceKind::Group, 3), (ResourceKind::Cluster, 4)];
 const TRANSACTIONAL_ID: i8 = 5;
-const ACTIONS: [(Action, i8); 7] = [
-    (Action::Admin, 2),
-    (Action::Consume, 3),
-    (Action::Produce, 4),
-    (Action::Create, 5),
-    (Action::Delete, 6),
-    (Action::Alter, 7),
-    (Action::Describe, 8),
-];
 
-/// Kafka's operations on settings, and those on the cluster that need no rule of their own here.
-const CREATE: i8 = 5;
-const CLUSTER_ACTION: i8 = 9;
-const DESCRIBE_CONFIGS: i8 = 10;
-const ALTER_CONFIGS: i8 = 11;
-const IDEMPOTENT_WRITE: i8 = 12;
+/// Kafka's number for an operation.
+fn number_of(operation: Operation) -> i8 {
+    match operation {
+        Operation::Plain(Action::Admin) => 2,
+        Operation::Plain(Action::Consume) => 3,
+        Operation::Plain(Action::Produce) => 4,
+        Operation::Plain(Action::Create) | Operation::CreateTopics => 5,
+        Operation::Plain(Action::Delete) => 6,
+        Operation::Plain(Action::Alter) => 7,
+        Operation::Plain(Action::Describe) => 8,
+        Operation::ClusterAction => 9,
+        Operation::DescribeConfigs => 10,
+        Operation::AlterConfigs => 11,
+        Operation::IdempotentWrite => 12,
+    }
+}
 
 impl Context {
     /// What the client may do, with a bit for each of Kafka's operations, if it has asked for that.
@@ -48,19 +48,11 @@ impl Context {
         if !is_asked {
             return i32::MIN;
         }
-        let own = ACTIONS
-            .into_iter()
-            .filter(|(action, _)| *action != Action::Admin && resource.0.actions().contains(action));
-        let implied: &[(Action, i8)] = match resource.0 {
-            ResourceKind::Topic => &[(Action::Describe, DESCRIBE_CONFIGS), (Action::Alter, ALTER_CONFIGS)],
-            ResourceKind::Group => &[DESCRIBE_CONFIGS, ALTER_CONFIGS].map(|bit| (Action::Admin, bit)),
-            _ => &[CREATE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE]
-                .map(|bit| (Action::Admin, bit)),
+        let is_allowed = |operation: &Operation| {
+            *operation != Action::Admin.into()
+                && self.node.authorizer().permits(&self.caller, *operation, resource)
         };
-        let allowed = own
-            .chain(implied.iter().copied())
-            .filter(|(action, _)| self.node.authorizer().permits(&self.caller, *action, resource));
-        allowed.fold(0, |bits, (_, bit)| bits | 1 << bit)
+        resource.operations().filter(is_allowed).fold(0, |bits, operation| bits | 1 << number_of(operation))
     }
 }
 
@@ -79,17 +71,18 @@ fn to_kafka(rule: &Rule) -> Option<AclCreation> {
         resource_name: name.to_string(),
         pattern_type,
         principal: format!("User:{}", rule.principal),
-        host: "*".to_string(),
-        operation: ACTIONS.iter().find(|(action, _)| *action == rule.action)?.1,
+        host: rule.host.as_deref().unwrap_or("*").to_string(),
+        operation: number_of(rule.operation),
         permission_type: if rule.denies { DENY } else { ALLOW },
     })
 }
 
 fn from_kafka(acl: &AclCreation) -> Result<Rule, String> {
-    const POSSIBLE: &str = "rules are for User:NAME on all hosts, about a topic, a group, a transactional id or the cluster, and for READ, WRITE, CREATE, DELETE, ALTER, \
-        DESCRIBE or ALL; ALTER and DESCRIBE cover configs, and idempotent writes need no rule";
+    const POSSIBLE: &str = "ACLs are for User:NAME, and about a topic, a group, a transactional id or the cluster with one of its operations";
 
-    let (action, _) = ACTIONS.iter().find(|(_, code)| *code == acl.operation).ok_or(POSSIBLE)?;
+    let mut known = Resource::topic("").operations().chain(Resource::CLUSTER.operations());
+    let operation = known.find(|known| number_of(*known) == acl.operation).ok_or(POSSIBLE)?;
+    let action = if acl.host == "*" { operation.to_string() } else { format!("{operation}@{}", acl.host) };
     let name = match KINDS.iter().find(|(_, code)| *code == acl.resource_type) {
         Some((ResourceKind::Cluster, _)) => Resource::CLUSTER.to_string(),
         Some((kind, _)) => Resource(*kind, &acl.resource_name).to_string(),
@@ -97,7 +90,7 @@ fn from_kafka(acl: &AclCreation) -> Result<Rule, String> {
         None => return Err(POSSIBLE.to_string()),
     };
     let resource = format!("{name}{}", if acl.pattern_type == PREFIXED { "*" } else { "" });
-    let rules = Rule::parse(&acl.principal, &resource, &action.to_string(), acl.permission_type == DENY);
+    let rules = Rule::parse(&acl.principal, &resource, &action, acl.permission_type == DENY);
     // Only a rule that means exactly what was asked.
     let rule =
         rules.map_err(|fault| fault.to_string())?.pop().filter(|rule| to_kafka(rule).as_ref() == Some(acl));
@@ -143,9 +136,7 @@ async fn change(context: &Context, add: BTreeSet<Rule>, remove: BTreeSet<Rule>) 
     if add.is_empty() && remove.is_empty() {
         return (ErrorCode::NONE.0, None);
     }
-    let by = context.caller.principal.clone();
-    let changed =
-        context.node.authorizer().change_access(AccessChange::ChangeRules { by, add, remove }).await;
+    let changed = context.node.authorizer().change_rules(&context.caller, add, remove).await;
     Failure::fields(&changed.map_err(|error| error.code().because(error)))
 }
 
@@ -154,6 +145,7 @@ pub(super) async fn describe(context: &Context, filter: DescribeAclsRequest) -> 
     if let Err(code) = context.may(Action::Admin, Resource::CLUSTER) {
         return DescribeAclsResponse { error_code: code.0, ..DescribeAclsResponse::default() };
     }
+    context.catch_up().await;
     let mut resources = BTreeMap::<_, Vec<AclDescription>>::new();
     for (_, acl) in matching(context, &filter) {
         let AclCreation {

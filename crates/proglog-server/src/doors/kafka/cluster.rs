@@ -1,5 +1,6 @@
 //! Which nodes and topics there are.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use proglog_kafka::protocol::ErrorCode;
@@ -11,7 +12,8 @@ use proglog_kafka::protocol::cluster::{
     MetadataResponseTopic,
 };
 use proglog_node::access::{Action, Resource};
-use proglog_node::meta::{AUDIT_TOPIC, Topic, is_topic_name};
+use proglog_node::meta::{OFFSETS_TOPIC, Topic, is_topic_name};
+use proglog_replication::cluster::Contact;
 use tokio::time::Instant;
 
 use super::faults::{Because, Coded, Failure};
@@ -32,7 +34,27 @@ const FIND_SEVERAL: i16 = 4;
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
+pub(super) fn host_and_port(address: &str) -> Option<(String, i32)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']).to_string(), port.parse().ok()?))
+}
+
+fn broker_at((id, contact): (u64, Contact)) -> Option<MetadataResponseBroker> {
+    let (host, port) = host_and_port(&contact.clients)?;
+    Some(MetadataResponseBroker {
+        node_id: id as i32,
+        host,
+        port,
+        rack: Some(contact.rack).filter(|rack| !rack.is_empty()),
+    })
+}
+
 impl Context {
+    /// The directory of the node, from the root: tools pass it back.
+    pub(super) fn log_dir(&self) -> PathBuf {
+        std::path::absolute(self.node.dir()).unwrap_or_else(|_| self.node.dir().to_path_buf())
+    }
+
     pub(super) fn node_id(&self) -> i32 {
         self.node.identity().id as i32
     }
@@ -90,7 +112,7 @@ impl Context {
         };
         MetadataResponseTopic {
             topic_id: self.topic_uuid(topic.id),
-            is_internal: name == AUDIT_TOPIC,
+            is_internal: self.node.meta().read(|state| state.is_internal(&name)),
             name: Some(name),
             partitions: (0..topic.partitions).map(partition).collect(),
             ..MetadataResponseTopic::default()
@@ -98,25 +120,15 @@ impl Context {
     }
 
     /// The nodes that clients can reach, this one among them.
-    fn brokers(&self) -> Vec<MetadataResponseBroker> {
+    pub(super) fn brokers(&self) -> Vec<MetadataResponseBroker> {
         let (host, port) = self.address.clone();
-        let named = |rack: String| Some(rack).filter(|rack| !rack.is_empty());
         let here = MetadataResponseBroker {
             node_id: self.node_id(),
             host,
             port: port.into(),
-            rack: named(self.node.membership().rack()),
+            rack: Some(self.node.membership().rack()).filter(|rack| !rack.is_empty()),
         };
-        let others = self.node.membership().others_known().into_iter().filter_map(|(id, contact)| {
-            let (host, port) = contact.clients.rsplit_once(':')?;
-            let host = host.trim_matches(['[', ']']).to_string();
-            Some(MetadataResponseBroker {
-                node_id: id as i32,
-                host,
-                port: port.parse().ok()?,
-                rack: named(contact.rack),
-            })
-        });
+        let others = self.node.membership().others_known().into_iter().filter_map(broker_at);
         let is_known = self.node.authorizer().verify(&self.caller).is_ok();
         std::iter::once(here).chain(others.filter(|_| is_known)).collect()
     }
@@ -153,13 +165,7 @@ impl Context {
 pub(super) async fn metadata(context: &Context, asked: &Asked, request: MetadataRequest) -> MetadataResponse {
     let wants_all = request.topics.as_ref().is_none_or(|topics| topics.is_empty() && asked.version == 0);
     let mut topics: Vec<_> = if wants_all {
-        let seen = context
-            .node
-            .replicas()
-            .topics()
-            .into_iter()
-            .filter(|(name, _)| context.sees(Resource::topic(name)));
-        seen.map(|(name, topic)| context.topic(name, &topic)).collect()
+        all_topics(context).await.into_iter().map(|(name, topic)| context.topic(name, &topic)).collect()
     } else {
         let wanted = request.topics.unwrap_or_default();
         let mut topics = Vec::new();
@@ -195,10 +201,34 @@ pub(super) async fn metadata(context: &Context, asked: &Asked, request: Metadata
     }
 }
 
-async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool) -> MetadataResponseTopic {
+/// Those that the client may see. As in Kafka, that of the offsets is among them from the first group on.
+pub(super) async fn all_topics(context: &Context) -> Vec<(String, Topic)> {
+    if context.sees(Resource::topic(OFFSETS_TOPIC))
+        && context.node.meta().read(|state| state.groups().next().is_some())
+    {
+        context.node.admin().want_offsets_topic().await;
+    }
+    context
+        .node
+        .replicas()
+        .topics()
+        .into_iter()
+        .filter(|(name, _)| context.sees(Resource::topic(name)))
+        .collect()
+}
+
+pub(super) async fn find(
+    context: &Context,
+    wanted: MetadataRequestTopic,
+    may_create: bool,
+) -> MetadataResponseTopic {
     let MetadataRequestTopic { topic_id, name } = wanted;
     // Java sends an empty name beside an id.
     let name = name.filter(|name| topic_id == 0 || !name.is_empty());
+    let is_of_offsets = name.as_deref() == Some(OFFSETS_TOPIC);
+    if is_of_offsets && context.sees(Resource::topic(OFFSETS_TOPIC)) {
+        context.node.admin().want_offsets_topic().await;
+    }
     let knows_all = context.node.meta().read(|state| context.node.membership().has_caught_up(state));
     let found = context.node.meta().read(|state| match &name {
         Some(name) => state.topic(name).map(|topic| (name.clone(), topic.clone())),
@@ -210,7 +240,7 @@ async fn find(context: &Context, wanted: MetadataRequestTopic, may_create: bool)
     // Whether it is there or not, the answer is the same.
     let meant = name.as_ref().or(found.as_ref().map(|(name, _)| name));
     let is_hidden = meant.is_some_and(|name| context.may(Action::Describe, Resource::topic(name)).is_err());
-    let makes = may_create && context.creates_topics;
+    let makes = may_create && context.creates_topics && !is_of_offsets;
     let found = match (found, name.clone()) {
         _ if is_hidden => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
         (Some(found), _) => Ok(found),
@@ -292,18 +322,22 @@ pub(super) async fn describe(context: &Context, request: DescribeClusterRequest)
         let error_message = Some("all nodes are brokers".to_string());
         return DescribeClusterResponse { error_code, error_message, ..DescribeClusterResponse::default() };
     }
-    let broker = |MetadataResponseBroker { node_id, host, port, rack }| DescribeClusterBroker {
-        broker_id: node_id,
-        host,
-        port,
-        rack,
+    let mut brokers = context.brokers();
+    if request.include_fenced_brokers {
+        let mut nodes = context.node.meta().read(|state| state.nodes().clone());
+        nodes.retain(|id, _| brokers.iter().all(|broker| broker.node_id != *id as i32));
+        brokers.extend(nodes.into_iter().filter_map(|(id, node)| broker_at((id, node.contact))));
+    }
+    let broker = |MetadataResponseBroker { node_id, host, port, rack }| {
+        let is_fenced = request.include_fenced_brokers && !context.node.membership().is_alive(node_id as u64);
+        DescribeClusterBroker { broker_id: node_id, host, port, rack, is_fenced }
     };
     DescribeClusterResponse {
         cluster_authorized_operations: context
             .operations(request.include_cluster_authorized_operations, Resource::CLUSTER),
         cluster_id: context.node.identity().cluster_id.clone(),
         controller_id: context.controller(),
-        brokers: context.brokers().into_iter().map(broker).collect(),
+        brokers: brokers.into_iter().map(broker).collect(),
         ..DescribeClusterResponse::default()
     }
 }
@@ -336,7 +370,7 @@ pub(super) async fn log_dirs(context: &Context, request: DescribeLogDirsRequest)
         DescribeLogDirsTopic { partitions: partitions.collect(), name }
     });
     let result = DescribeLogDirsResult {
-        log_dir: context.node.dir().display().to_string(),
+        log_dir: context.log_dir().display().to_string(),
         topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(),
         total_bytes: context.node.env().disk.total_bytes(context.node.dir()).map_or(-1, |bytes| bytes as i64),
         usable_bytes: context.node.replicas().free_bytes().map_or(-1, |bytes| bytes as i64),

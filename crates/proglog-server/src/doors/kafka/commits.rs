@@ -19,9 +19,11 @@ use super::repeats::once;
 use super::{Asked, Context};
 
 /// The longest text that can be kept with an offset, in the letters of Java, as in Kafka.
-const METADATA_LETTERS_MAX: usize = 4096;
+pub(super) const METADATA_LETTERS_MAX: usize = 4096;
 /// From this version on, a commit is told that its group is unknown.
 const WITH_NOT_FOUND: i16 = 9;
+/// From this version on, commits and questions about them name topics by their ids.
+const BY_ID: i16 = 10;
 
 /// The id and the partitions of a topic that the client may read.
 fn consumed(context: &Context, name: &str) -> Result<(u32, u32), ErrorCode> {
@@ -52,7 +54,8 @@ pub(super) async fn commit(
     };
     OffsetCommitResponse {
         throttle_time_ms: 0,
-        topics: commit_by(context, Ok(()), &request.group_id, request.topics, write).await,
+        topics: commit_by(context, Ok(()), &request.group_id, request.topics, asked.version >= BY_ID, write)
+            .await,
     }
 }
 
@@ -62,12 +65,14 @@ pub(super) async fn commit_by<F: Future<Output = i16>>(
     allowed: Result<(), ErrorCode>,
     group: &str,
     topics: Vec<OffsetCommitRequestTopic>,
+    by_id: bool,
     write: impl FnOnce(Vec<(u32, u32, CommittedOffset)>) -> F,
 ) -> Vec<OffsetCommitResponseTopic> {
     let (mut offsets, mut refused) = (Vec::new(), BTreeMap::new());
     let is_member = allowed.and_then(|()| context.may(Action::Consume, Resource::group(group)));
     for (at, topic) in topics.iter().enumerate() {
-        let known = is_member.and_then(|()| consumed(context, &topic.name));
+        let name = if by_id { context.topic_name(topic.topic_id) } else { Ok(topic.name.clone()) };
+        let known = is_member.and(name).and_then(|name| consumed(context, &name));
         for partition in &topic.partitions {
             let index = partition.partition_index;
             let metadata = partition.committed_metadata.clone().unwrap_or_default();
@@ -102,7 +107,11 @@ pub(super) async fn commit_by<F: Future<Output = i16>>(
             partition_index: partition.partition_index,
             error_code: *refused.get(&(at, partition.partition_index)).unwrap_or(&code),
         });
-        OffsetCommitResponseTopic { partitions: partitions.collect(), name: topic.name }
+        OffsetCommitResponseTopic {
+            partitions: partitions.collect(),
+            name: topic.name,
+            topic_id: topic.topic_id,
+        }
     });
     topics.filter(|topic| !topic.partitions.is_empty()).collect()
 }
@@ -115,15 +124,24 @@ pub(super) async fn committed(
 ) -> OffsetFetchResponse {
     // Only the coordinator knows the last commit.
     let confirmed = context.node.groups().confirm().await.map_err(|fault| fault.code());
-    let read = |group_id: &str, wanted: Option<_>, is_member: Result<(), ErrorCode>| {
+    let read = |group_id: &str,
+                mut wanted: Option<Vec<OffsetFetchRequestTopic>>,
+                is_member: Result<(), ErrorCode>| {
         let allowed = context.may(Action::Describe, Resource::group(group_id)).and(confirmed).and(is_member);
-        let are_named = wanted.is_some();
-        let mut topics =
-            context.node.meta().read(|state| offsets_of(state, group_id, wanted, request.require_stable));
+        let (are_named, by_id) = (wanted.is_some(), asked.version >= BY_ID);
+        for topic in wanted.iter_mut().flatten().filter(|_| by_id) {
+            topic.name = context.topic_name(topic.topic_id).unwrap_or_default();
+        }
+        let mut topics = context
+            .node
+            .meta()
+            .read(|state| offsets_of(context, state, group_id, wanted, request.require_stable));
         topics.retain(|topic| are_named || allowed.is_ok() && context.sees(Resource::topic(&topic.name)));
         for topic in &mut topics {
+            let known =
+                if by_id && topic.name.is_empty() { Err(ErrorCode::UNKNOWN_TOPIC_ID) } else { Ok(()) };
             let Err(code) =
-                allowed.and_then(|()| context.may(Action::Describe, Resource::topic(&topic.name)))
+                allowed.and(known).and_then(|()| context.may(Action::Describe, Resource::topic(&topic.name)))
             else {
                 continue;
             };
@@ -159,6 +177,7 @@ fn check_member(state: &MetaState, asking: &OffsetFetchRequestGroup) -> Result<(
 
 /// The offsets that a group has committed: for some partitions, or all that it has.
 fn offsets_of(
+    context: &Context,
     state: &MetaState,
     group_id: &str,
     wanted: Option<Vec<OffsetFetchRequestTopic>>,
@@ -170,6 +189,7 @@ fn offsets_of(
         let of_topic = |id: u32| offsets.range((id, 0)..=(id, u32::MAX)).map(|((_, index), _)| *index as i32);
         let topics = state.topics().map(|(name, topic)| OffsetFetchRequestTopic {
             name: name.to_string(),
+            topic_id: context.topic_uuid(topic.id),
             partition_indexes: of_topic(topic.id).collect(),
         });
         topics.filter(|topic| !topic.partition_indexes.is_empty()).collect()
@@ -187,15 +207,16 @@ fn offsets_of(
         }
     };
     // Each once, since a text can go with an offset. Some clients name a topic more than once, with other partitions.
-    let mut seen = BTreeMap::<String, BTreeSet<i32>>::new();
+    let mut seen = BTreeMap::<_, BTreeSet<i32>>::new();
     let topics = wanted.into_iter().map(|topic| {
         let id = state.topic(&topic.name).map(|topic| topic.id);
         // By name: whether there is such a topic may be a secret.
-        let seen = seen.entry(topic.name.clone()).or_default();
+        let seen = seen.entry((topic.name.clone(), topic.topic_id)).or_default();
         let indexes = topic.partition_indexes.into_iter().filter(|index| seen.insert(*index));
         OffsetFetchResponseTopic {
             partitions: indexes.map(|index| partition(id, index)).collect(),
             name: topic.name,
+            topic_id: topic.topic_id,
         }
     });
     topics.collect()

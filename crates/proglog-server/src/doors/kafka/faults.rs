@@ -13,6 +13,12 @@ pub(super) trait Coded {
     fn code(&self) -> ErrorCode;
 }
 
+impl Coded for ErrorCode {
+    fn code(&self) -> ErrorCode {
+        *self
+    }
+}
+
 impl Coded for PartitionFault {
     fn code(&self) -> ErrorCode {
         match self {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::faults::Coded;
 use super::offsets::{check_epoch, isolation_of};
-use super::{Answer, Asked, Context, WAIT_MAX};
+use super::{Answer, Asked, Context, WAIT_MAX, hints};
 use crate::doors::budget::Taken;
 use crate::doors::context::stopping;
 use crate::doors::session::{Session, TopicKey, without_records};
@@ -85,11 +85,12 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
         wanted: Vec::new(),
         has_waited: false,
     };
-    let (response, taken) = match fetch.session.begin(request, fetch.by_id) {
+    let (mut response, taken) = match fetch.session.begin(request, fetch.by_id) {
         Ok(()) => fetch.answer(min_bytes, max_bytes, deadline).await,
         Err(code) => (FetchResponse { error_code: code.0, ..FetchResponse::default() }, None),
     };
     *lock(&context.session) = fetch.session;
+    hints::for_consumer(context, asked.version, &mut response);
     Answer::holding(encode_response::<FetchRequest>(&response, asked.version, asked.correlation_id), taken)
 }
 

@@ -24,6 +24,8 @@ use crate::doors::context::stopping;
 const JOIN_WITH_RETURN: i16 = 4;
 /// From this version on, a leader understands that it has nothing to share out.
 const JOIN_WITH_SKIP: i16 = 9;
+/// From this version on, it is an error to ask for a group that there is not.
+const DESCRIBE_WITH_NOT_FOUND: i16 = 6;
 /// The longest time that a member can be silent, as in Kafka.
 pub(super) const SESSION_MAX_MS: i32 = 30 * 60 * 1000;
 
@@ -212,7 +214,11 @@ pub(super) async fn list(context: &Context, request: ListGroupsRequest) -> ListG
 }
 
 /// Groups with their members.
-pub(super) async fn describe(context: &Context, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+pub(super) async fn describe(
+    context: &Context,
+    asked: &Asked,
+    request: DescribeGroupsRequest,
+) -> DescribeGroupsResponse {
     let is_coordinator = context.node.meta().coordinating_term().is_some();
     let groups = once(request.groups, String::clone).into_iter().map(|group_id| {
         let denied = context.may(Action::Describe, Resource::group(&group_id)).err();
@@ -223,6 +229,17 @@ pub(super) async fn describe(context: &Context, request: DescribeGroupsRequest) 
         }
         let (ConsumerGroup { generation, .. }, state) =
             context.node.groups().look(&group_id).unwrap_or((ConsumerGroup::default(), "Dead"));
+        if state == "Dead" && asked.version >= DESCRIBE_WITH_NOT_FOUND {
+            let (error_code, error_message) =
+                (ErrorCode::GROUP_ID_NOT_FOUND.0, Some(format!("there is no group {group_id:.200}")));
+            return DescribedGroup {
+                group_id,
+                error_code,
+                error_message,
+                group_state: state.to_string(),
+                ..DescribedGroup::default()
+            };
+        }
         // Until then, the protocol may become another one.
         let is_stable = state == "Stable";
         let members = generation.members.into_iter().map(|member| DescribedGroupMember {
@@ -255,7 +272,7 @@ pub(super) async fn delete(context: &Context, request: DeleteGroupsRequest) -> D
             Ok(()) => code_of(&context.node.admin().delete_group(&group_id).await),
             Err(code) => code.0,
         };
-        results.push(DeletableGroupResult { group_id, error_code });
+        results.push(DeletableGroupResult { group_id, error_code, error_message: None });
     }
     DeleteGroupsResponse { throttle_time_ms: 0, results }
 }

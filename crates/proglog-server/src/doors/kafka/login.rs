@@ -140,16 +140,16 @@ impl Login {
             (Mechanism::Scram(hash), None) => {
                 let first =
                     First::read(message).ok_or_else(|| node.authorizer().deny(caller, Denied::Wrong))?;
-                let secret = node.authorizer().password_of(&first.user);
-                let (iterations, _) = secret.keys(hash).ok_or(Denied::Wrong)?;
-                let challenge = first.challenge(&nonce(), &secret.salt, iterations);
+                let secret = node.authorizer().password_of(&first.user, Some(hash));
+                let (iterations, salt, _) = secret.keys(hash).ok_or(Denied::Wrong)?;
+                let challenge = first.challenge(&nonce(), salt, iterations);
                 self.challenged = Some(Box::new((first, challenge.clone(), secret)));
                 return Ok(challenge);
             }
             (Mechanism::Scram(hash), Some(challenged)) => {
                 let (first, challenge, secret) = *challenged;
                 let checked =
-                    secret.keys(hash).and_then(|(_, keys)| first.check(hash, keys, &challenge, message));
+                    secret.keys(hash).and_then(|(.., keys)| first.check(hash, keys, &challenge, message));
                 let proved = checked.is_some().then_some(secret);
                 last = checked.unwrap_or_default();
                 node.authorizer().log_in(caller, &first.user, proved)

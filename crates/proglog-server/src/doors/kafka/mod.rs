@@ -3,32 +3,39 @@
 //! [`connection`] reads requests and writes responses in their order. [`requests`] leads each one to its function; there is
 //! one file for each family of them.
 
+mod absent;
 mod acls;
 mod cluster;
 mod commits;
 pub(super) mod connection;
 mod consumers;
+mod elections;
 mod faults;
 mod fetch;
 mod groups;
+mod hints;
 mod holding;
 mod login;
 mod offsets;
+mod pages;
+mod placement;
 mod produce;
 mod producers;
+mod quorum;
 mod repeats;
 mod requests;
 mod row;
 mod settings;
 mod topics;
 mod transactions;
+mod users;
 
 use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
 use proglog_kafka::protocol::{ErrorCode, Fault};
-use proglog_node::access::{Action, Denied, Resource, ResourceKind};
+use proglog_node::access::{Action, Denied, Operation, Resource, ResourceKind};
 use proglog_node::meta::MetaError;
 use proglog_replication::metrics::TimedRequest;
 use proglog_wire::parts::Parts;
@@ -38,10 +45,17 @@ use super::context::Context;
 
 /// No request waits longer, for nodes or for records.
 const WAIT_MAX: Duration = Duration::from_secs(300);
+/// How long a node waits for the newest state before it says what it knows.
+const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 
 impl Context {
+    /// A client may have changed something through another node a moment ago. Without a leader, what is here is better than nothing.
+    async fn catch_up(&self) {
+        let _late = tokio::time::timeout(CATCH_UP_TIME, self.node.authorizer().hear_present_rules()).await;
+    }
+
     /// Decides whether the client may do something.
-    fn may(&self, action: Action, resource: Resource<'_>) -> Result<(), ErrorCode> {
+    fn may(&self, action: impl Into<Operation>, resource: Resource<'_>) -> Result<(), ErrorCode> {
         self.node.authorizer().authorize(&self.caller, action, resource).map_err(|_| match resource.0 {
             _ if resource.is_transaction() => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
             ResourceKind::Topic => ErrorCode::TOPIC_AUTHORIZATION_FAILED,

@@ -21,9 +21,22 @@ use super::{Asked, Context};
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const NEWEST_TIMESTAMP: i64 = -3;
-/// The first versions of `ListOffsets` with epochs, and with [`NEWEST_TIMESTAMP`].
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_NOT_TIERED: i64 = -6;
+/// The first version of `ListOffsets` with epochs.
 const WITH_EPOCHS: i16 = 4;
-const WITH_NEWEST: i16 = 7;
+
+/// The least time that a version knows.
+fn least_time(version: i16) -> i64 {
+    match version {
+        ..7 => EARLIEST,
+        7 => NEWEST_TIMESTAMP,
+        8 => EARLIEST_LOCAL,
+        9 | 10 => LATEST_TIERED,
+        _ => EARLIEST_NOT_TIERED,
+    }
+}
 
 pub(super) fn isolation_of(level: i8) -> Isolation {
     if level == READ_COMMITTED { Isolation::Committed } else { Isolation::Uncommitted }
@@ -110,21 +123,38 @@ async fn find(
 ) -> Result<Option<FoundRecord>, ErrorCode> {
     let found = led(context, topic, asked.partition_index, asked.current_leader_epoch).await?;
     let place = |offset, leader_epoch| Ok(Some(FoundRecord { offset, timestamp: -1, leader_epoch }));
-    if asked.timestamp < if version >= WITH_NEWEST { NEWEST_TIMESTAMP } else { EARLIEST } {
+    if asked.timestamp < least_time(version) {
         return Err(ErrorCode::UNSUPPORTED_VERSION);
     }
     let Some((partition, epoch)) = found else {
         // With an epoch, librdkafka validates the offset just as the first records come, and can deliver them twice.
-        return if matches!(asked.timestamp, LATEST | EARLIEST) { place(0, -1) } else { Ok(None) };
+        return if matches!(asked.timestamp, LATEST | EARLIEST | EARLIEST_LOCAL) {
+            place(0, -1)
+        } else {
+            Ok(None)
+        };
     };
     let (start, next) = (partition.start_offset(), partition.end_for(isolation));
+    let (local_start, tiered) =
+        partition.group().with_state(|state| (state.local_start_offset(), state.tiered().offset));
+    let is_tiered = || {
+        context.node.meta().read(|state| state.topic(topic).is_some_and(|topic| topic.settings.is_tiered()))
+    };
     let visible =
         |found: Option<FoundRecord>| found.filter(|found| found.offset < partition.end_for(isolation));
     match asked.timestamp {
         LATEST => place(next, epoch),
-        EARLIEST if start == partition.next_offset() || version < WITH_EPOCHS => place(start, epoch),
+        EARLIEST_LOCAL if local_start > start => place(local_start, -1),
+        LATEST_TIERED if tiered > start => place(tiered - 1, -1),
+        EARLIEST_NOT_TIERED if is_tiered() => place(tiered.max(start), -1),
+        LATEST_TIERED | EARLIEST_NOT_TIERED => Ok(None),
+        EARLIEST | EARLIEST_LOCAL if start == partition.next_offset() || version < WITH_EPOCHS => {
+            place(start, epoch)
+        }
         // Tools commit this epoch, and consumers then commit no older one.
-        EARLIEST => place(start, partition.oldest_batch(start).await.map_or(-1, |batch| batch.leader_epoch)),
+        EARLIEST | EARLIEST_LOCAL => {
+            place(start, partition.oldest_batch(start).await.map_or(-1, |batch| batch.leader_epoch))
+        }
         NEWEST_TIMESTAMP => partition.find_newest().await.map(visible).map_err(unreadable),
         timestamp => partition.find_time(timestamp).await.map(visible).map_err(unreadable),
     }

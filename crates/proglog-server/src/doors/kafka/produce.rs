@@ -10,6 +10,7 @@ use proglog_kafka::protocol::records::{
 };
 use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Resource};
+use proglog_node::meta::OFFSETS_TOPIC;
 use proglog_node::node::NotAppended;
 use proglog_partition::partition::{Partition, Producing};
 use proglog_replication::raft::waiting_until;
@@ -21,13 +22,15 @@ use super::faults::{Coded, Failure};
 use super::holding::Hold;
 use super::row::time_of;
 use super::transactions::enlist;
-use super::{Answer, Asked, Context, Refused, Response};
+use super::{Answer, Asked, Context, Refused, Response, hints};
 use crate::doors::budget::Taken;
 
 /// Oldest version of batches that are stored. Older requests are named only because old clients look for them.
 const OLDEST_VERSION: i16 = 3;
 /// The first version whose batches may have Zstandard.
 const WITH_ZSTD: i16 = 7;
+/// From this version on, requests name topics by their ids.
+const BY_ID: i16 = 13;
 /// `acks` of a producer that wants `min.insync.replicas`.
 const ALL: i16 = -1;
 /// A batch that is sent away waits no longer for an election to end.
@@ -39,29 +42,50 @@ const GROWN_BYTES_MAX: usize = 1 << 20;
 const TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Batches of one topic on their way, by partition. Those that were refused or finished have their answers.
-type Begun = (String, Vec<(i32, Result<(Arc<Partition>, Producing), PartitionProduceResponse>)>);
+type Begun = (String, u128, Vec<(i32, Result<(Arc<Partition>, Producing), PartitionProduceResponse>)>);
 
 /// Puts the batches into their logs, and returns the response that will be there when they are durable.
 pub(super) async fn begin(
     context: &Context,
     asked: Asked,
-    request: ProduceRequest,
+    mut request: ProduceRequest,
     frame_bytes: usize,
     taken: Option<Taken>,
 ) -> Response {
     let deadline = Instant::now() + time_of(&request, false).max(TIME_MIN);
+    name_topics(context, asked.version, &mut request);
     let Some(mut hold) = Hold::of(context, &request) else {
         return append_all(context, asked, request, frame_bytes, taken, deadline).await;
     };
     let context = context.clone();
     in_background(async move {
-        let response = match hold.wait(&context, deadline).await {
+        let is_in_time = hold.wait(&context, deadline).await;
+        // Another topic may have the name by now.
+        name_topics(&context, asked.version, &mut request);
+        let response = match is_in_time {
             true => append_all(&context, asked, request, frame_bytes, taken, deadline).await,
             false => refuse_all(asked, request, ErrorCode::REQUEST_TIMED_OUT.into()),
         };
         drop(hold);
         response.await
     })
+}
+
+/// A topic whose id is unknown has an empty name afterwards.
+fn name_topics(context: &Context, version: i16, request: &mut ProduceRequest) {
+    for topic in request.topic_data.iter_mut().filter(|_| version >= BY_ID) {
+        topic.name = context.topic_name(topic.topic_id).unwrap_or_default();
+    }
+}
+
+fn check_topic(context: &Context, version: i16, name: &str) -> Result<(), ErrorCode> {
+    match name {
+        "" if version >= BY_ID => Err(ErrorCode::UNKNOWN_TOPIC_ID),
+        OFFSETS_TOPIC if context.node.meta().read(|state| state.is_internal(name)) => {
+            Err(ErrorCode::INVALID_TOPIC_EXCEPTION)
+        }
+        _ => context.may(Action::Produce, Resource::topic(name)),
+    }
 }
 
 fn in_background(
@@ -81,9 +105,10 @@ fn refuse_all(asked: Asked, request: ProduceRequest, failure: Failure) -> Respon
     };
     let responses = request.topic_data.into_iter().map(|topic| TopicProduceResponse {
         name: topic.name,
+        topic_id: topic.topic_id,
         partition_responses: topic.partition_data.into_iter().map(&mut partition).collect(),
     });
-    let response = ProduceResponse { responses: responses.collect(), throttle_time_ms: 0 };
+    let response = ProduceResponse { responses: responses.collect(), ..Default::default() };
     Box::pin(async move { answer(&asked, request.acks != 0, &response) })
 }
 
@@ -113,7 +138,7 @@ async fn append_all(
     let mut grown_bytes = 0;
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
-        let allowed = context.may(Action::Produce, Resource::topic(&topic.name));
+        let allowed = check_topic(context, asked.version, &topic.name);
         let mut appender = context.node.replicas().appender(&topic.name, request.acks == ALL);
         appender.transaction = transaction.as_ref();
         for PartitionProduceData { index, records } in topic.partition_data {
@@ -138,14 +163,14 @@ async fn append_all(
             partitions.push((index, producing));
         }
         if !partitions.is_empty() {
-            begun.push((topic.name, partitions));
+            begun.push((topic.name, topic.topic_id, partitions));
         }
     }
     let (context, span) = (context.clone(), asked.timed.span.clone());
     // It goes on while answers before it are not there yet: its memory is given back when it is durable.
     let answering = async move {
         let mut responses = Vec::with_capacity(begun.len());
-        for (name, partitions) in begun {
+        for (name, topic_id, partitions) in begun {
             let mut partition_responses = Vec::with_capacity(partitions.len());
             for (index, producing) in partitions {
                 partition_responses.push(match producing {
@@ -153,7 +178,7 @@ async fn append_all(
                     Err(refused) => refused,
                 });
             }
-            responses.push(TopicProduceResponse { name, partition_responses });
+            responses.push(TopicProduceResponse { name, topic_id, partition_responses });
         }
         drop(taken);
         let batches = responses.iter().flat_map(|topic| &topic.partition_responses);
@@ -163,7 +188,9 @@ async fn append_all(
         let _late =
             timeout_at(deadline.min(Instant::now() + ELECTION_TIME), wait_for_leaders(&context, &responses))
                 .await;
-        answer(&asked, wants_answer, &ProduceResponse { responses, throttle_time_ms })
+        let mut response = ProduceResponse { responses, throttle_time_ms, node_endpoints: None };
+        hints::for_producer(&context, asked.version, &mut response);
+        answer(&asked, wants_answer, &response)
     };
     in_background(answering.instrument(span))
 }

@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 
 use proglog_kafka::protocol::ErrorCode;
+use proglog_kafka::protocol::groups::OffsetCommitResponsePartition;
 use proglog_kafka::protocol::transactions::{
     DescribeProducersRequest, DescribeProducersResponse, DescribeTransactionsRequest,
     DescribeTransactionsResponse, DescribedTransaction, ListTransactionsRequest, ListTransactionsResponse,
-    ListedTransaction, PartitionProducers, ProducerState, TopicPartitions, TopicProducers,
+    ListedTransaction, PartitionProducers, ProducerState, TopicPartitions, TopicProducers, TopicResults,
+    WritableTxnMarker, WritableTxnMarkerResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use proglog_node::access::{Action, Resource};
 use proglog_node::groups::{by_topic, whole_pattern};
 use proglog_node::meta::{Phase, Transaction};
 
 use super::Context;
-use super::faults::Coded;
+use super::faults::{Coded, code_of};
 use super::offsets::led;
 use super::repeats::{keep_last, once};
 
@@ -150,4 +152,58 @@ fn listed(context: &Context, request: ListTransactionsRequest) -> Result<Vec<Lis
             && Resource::with_transaction(id, |resource| context.sees(resource))
     });
     Ok(listed)
+}
+
+/// An operator aborts the transactions that producers have open in partitions.
+pub(super) async fn abort(context: &Context, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+    let mut markers = Vec::new();
+    for marker in request.markers {
+        let mut topics = Vec::new();
+        for topic in &marker.topics {
+            let mut partitions = Vec::new();
+            for partition_index in once(topic.partitions.clone(), |index| *index) {
+                let error_code = code_of(&abort_in(context, &marker, &topic.name, partition_index).await);
+                partitions.push(OffsetCommitResponsePartition { partition_index, error_code });
+            }
+            topics.push(TopicResults { name: topic.name.clone(), topic_id: 0, partitions });
+        }
+        markers.push(WritableTxnMarkerResult { producer_id: marker.producer_id, topics });
+    }
+    WriteTxnMarkersResponse { markers }
+}
+
+/// The coordinator aborts it as a whole: a marker in one partition would tear it.
+async fn abort_in(
+    context: &Context,
+    marker: &WritableTxnMarker,
+    topic: &str,
+    index: i32,
+) -> Result<(), ErrorCode> {
+    context.may(Action::Alter, Resource::CLUSTER)?;
+    if marker.commits {
+        return Err(ErrorCode::INVALID_REQUEST);
+    }
+    let producer = led(context, topic, index, -1)
+        .await?
+        .and_then(|(partition, _)| partition.active_producers().remove(&marker.producer_id));
+    let Some(producer) = producer.filter(|producer| producer.open_from.is_some()) else { return Ok(()) };
+    if producer.epoch > marker.producer_epoch {
+        return Err(ErrorCode::INVALID_PRODUCER_EPOCH);
+    }
+    let id = context.node.meta().read(|state| {
+        state
+            .transactions()
+            .busy()
+            .find(|(_, one)| one.holder.id == marker.producer_id)
+            .map(|(id, _)| id.clone())
+    });
+    let id = id.ok_or(ErrorCode::INVALID_TXN_STATE)?;
+    context.may_use_transaction(Action::Produce, &id)?;
+    context
+        .node
+        .meta()
+        .write_event(serde_json::json!({"event": "transaction.abort", "transaction": id}))
+        .await
+        .map_err(|error| error.code())?;
+    context.node.transactions().abort(&id).await.map_err(|fault| fault.code())
 }

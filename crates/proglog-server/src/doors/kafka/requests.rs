@@ -6,7 +6,8 @@ use bytes::{Buf, Bytes};
 use proglog_kafka::protocol::cluster::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, Feature};
 use proglog_kafka::protocol::{Api, ErrorCode, Fault, Request, RequestHeader, encode_response};
 use proglog_kafka::protocol::{
-    access as a, cluster as c, consumers as m, groups as g, records as r, topics as t, transactions as x,
+    absent as n, access as a, cluster as c, consumers as m, groups as g, placement as p, records as r,
+    topics as t, transactions as x,
 };
 use proglog_node::meta::{TRANSACTION_LEVEL, on_behalf_of};
 use proglog_replication::metrics::{Door, Kind};
@@ -18,53 +19,70 @@ use tracing::Instrument;
 use super::row::{Rights, Row, UNCOUNTED_BYTES, handle, requests, time_of};
 use super::{Answer, Asked, Context, Refused, Response, Taken};
 use super::{
-    acls, cluster, commits, consumers, fetch, groups, offsets, produce, producers, settings, topics,
-    transactions,
+    absent, acls, cluster, commits, consumers, elections, fetch, groups, offsets, pages, placement, produce,
+    producers, quorum, settings, topics, transactions, users,
 };
 
 // In the order of their numbers: message, versions, `Rights`, flags of `Row`, and how `handle!` calls which function.
 requests! {
-    r::ProduceRequest, 0..=12, Known => begins(produce::begin);
-    r::FetchRequest, 4..=13, Known => answers(fetch::fetch);
-    r::ListOffsetsRequest, 1..=7, Known, is_brief => calls_with_asked(offsets::list);
-    c::MetadataRequest, 0..=12, Open, can_repeat, is_brief => calls_with_asked(cluster::metadata);
-    g::OffsetCommitRequest, 2..=9, Known => calls_with_asked(commits::commit);
-    g::OffsetFetchRequest, 1..=9, Known, can_repeat => calls_with_asked(commits::committed);
-    c::FindCoordinatorRequest, 0..=4, Open => calls_with_asked(cluster::coordinator);
+    r::ProduceRequest, 0..=13, Known => begins(produce::begin);
+    r::FetchRequest, 4..=18, Known => answers(fetch::fetch);
+    r::ListOffsetsRequest, 1..=11, Known, is_brief => calls_with_asked(offsets::list);
+    c::MetadataRequest, 0..=13, Open, can_repeat, is_brief => calls_with_asked(cluster::metadata);
+    g::OffsetCommitRequest, 2..=10, Known => calls_with_asked(commits::commit);
+    g::OffsetFetchRequest, 1..=10, Known, can_repeat => calls_with_asked(commits::committed);
+    c::FindCoordinatorRequest, 0..=6, Open => calls_with_asked(cluster::coordinator);
     g::JoinGroupRequest, 0..=9, Known => calls_with_asked(groups::join);
     g::HeartbeatRequest, 0..=4, Known => calls(groups::heartbeat);
     g::LeaveGroupRequest, 0..=5, Known => calls_with_asked(groups::leave);
     g::SyncGroupRequest, 0..=5, Known => calls(groups::sync);
-    g::DescribeGroupsRequest, 0..=5, Known, can_repeat => calls(groups::describe);
+    g::DescribeGroupsRequest, 0..=6, Known, can_repeat => calls_with_asked(groups::describe);
     g::ListGroupsRequest, 0..=5, Known, can_repeat => calls(groups::list);
     a::SaslHandshakeRequest, 0..=1, Open => logs_in();
-    c::ApiVersionsRequest, 0..=3, Open => calls(api_versions);
+    c::ApiVersionsRequest, 0..=5, Open => calls(api_versions);
     t::CreateTopicsRequest, 2..=7, Fresh => calls(topics::create);
     t::DeleteTopicsRequest, 1..=6, Fresh => calls(topics::delete);
     t::DeleteRecordsRequest, 0..=2, Fresh => calls(topics::delete_records);
     r::InitProducerIdRequest, 0..=5, Known => calls_with_asked(transactions::producer_id);
     r::OffsetForLeaderEpochRequest, 2..=4, Known, is_brief => calls(offsets::ends_of_epochs);
-    x::AddPartitionsToTxnRequest, 0..=3, Known => calls_with_asked(transactions::add_partitions);
+    x::AddPartitionsToTxnRequest, 0..=5, Known => calls_with_asked(transactions::add_partitions);
     x::AddOffsetsToTxnRequest, 0..=4, Known => calls_with_asked(transactions::add_group);
     x::EndTxnRequest, 0..=5, Known => begins(transactions::end);
-    x::TxnOffsetCommitRequest, 0..=5, Known => calls_with_asked(transactions::commit_offsets);
+    x::WriteTxnMarkersRequest, 1..=2, Fresh => calls(producers::abort);
+    x::TxnOffsetCommitRequest, 0..=6, Known => calls_with_asked(transactions::commit_offsets);
     a::DescribeAclsRequest, 1..=3, Known => calls(acls::describe);
     a::CreateAclsRequest, 1..=3, Fresh => calls(acls::create);
     a::DeleteAclsRequest, 1..=3, Fresh => calls(acls::delete);
     t::DescribeConfigsRequest, 1..=4, Known, can_repeat => calls(settings::describe);
     t::AlterConfigsRequest, 0..=2, Fresh => calls(settings::replace);
-    c::DescribeLogDirsRequest, 1..=4, Known, can_repeat => calls(cluster::log_dirs);
+    n::AlterReplicaLogDirsRequest, 1..=2, Known => calls(absent::move_replicas);
+    c::DescribeLogDirsRequest, 1..=5, Known, can_repeat => calls(cluster::log_dirs);
     a::SaslAuthenticateRequest, 0..=2, Open => logs_in();
     t::CreatePartitionsRequest, 0..=3, Fresh => calls(topics::add_partitions);
-    g::DeleteGroupsRequest, 0..=2, Fresh => calls(groups::delete);
+    n::CreateDelegationTokenRequest, 1..=3, Known => calls(absent::create_token);
+    n::RenewDelegationTokenRequest, 1..=2, Known => calls(absent::change_token);
+    n::ExpireDelegationTokenRequest, 1..=2, Known => calls(absent::change_token);
+    n::DescribeDelegationTokenRequest, 1..=3, Known => calls(absent::describe_tokens);
+    g::DeleteGroupsRequest, 0..=3, Fresh => calls(groups::delete);
+    p::ElectLeadersRequest, 0..=2, Fresh => calls(elections::elect);
     t::IncrementalAlterConfigsRequest, 0..=1, Fresh => calls(settings::change);
+    p::AlterPartitionReassignmentsRequest, 0..=1, Fresh => calls(placement::reassign);
+    p::ListPartitionReassignmentsRequest, 0..=0, Fresh, can_repeat => calls(placement::list);
     g::OffsetDeleteRequest, 0..=0, Fresh => calls(commits::delete);
-    c::DescribeClusterRequest, 0..=1, Known => calls(cluster::describe);
+    n::DescribeClientQuotasRequest, 0..=1, Known => calls(absent::describe_quotas);
+    n::AlterClientQuotasRequest, 0..=1, Known => calls(absent::change_quotas);
+    a::DescribeUserScramCredentialsRequest, 0..=0, Fresh, can_repeat => calls(users::describe);
+    a::AlterUserScramCredentialsRequest, 0..=0, Fresh => calls(users::change);
+    p::DescribeQuorumRequest, 0..=2, Known => calls(quorum::describe);
+    n::UpdateFeaturesRequest, 0..=2, Known => calls(absent::change_features);
+    c::DescribeClusterRequest, 0..=2, Known => calls(cluster::describe);
     x::DescribeProducersRequest, 0..=0, Known, can_repeat, is_brief => calls(producers::of_partitions);
     x::DescribeTransactionsRequest, 0..=0, Known, can_repeat => calls(producers::describe);
     x::ListTransactionsRequest, 0..=2, Known, can_repeat => calls(producers::list);
     m::ConsumerGroupHeartbeatRequest, 0..=1, Known => calls_with_asked(consumers::heartbeat);
     m::ConsumerGroupDescribeRequest, 0..=1, Known, can_repeat => calls(consumers::describe);
+    t::ListConfigResourcesRequest, 0..=1, Known, can_repeat => calls(settings::list);
+    p::DescribeTopicPartitionsRequest, 0..=0, Known, can_repeat, is_brief => calls(pages::describe);
 }
 
 pub(super) fn row_of(key: i16) -> Option<&'static Row> {
@@ -114,13 +132,21 @@ fn kind_of(api: &Api) -> Kind {
     }
 }
 
-async fn api_versions(context: &Context, _: ApiVersionsRequest) -> ApiVersionsResponse {
+async fn api_versions(context: &Context, request: ApiVersionsRequest) -> ApiVersionsResponse {
+    // A client may say whom it expects at this address.
+    match (request.cluster_id, request.node_id) {
+        (None, -1) => {}
+        (None, _) | (_, -1) => return versions(ErrorCode::INVALID_REQUEST),
+        (Some(cluster), node)
+            if cluster == context.node.identity().cluster_id && node == context.node_id() => {}
+        _ => return versions(ErrorCode::REBOOTSTRAP_REQUIRED),
+    }
     let feature = |(name, level): (&str, i16)| Feature {
         name: name.to_string(),
         min_version: level,
         max_version: level,
     };
-    let features = [("group.version", 1), ("transaction.version", 2)].map(feature).to_vec();
+    let features = absent::FEATURES.map(feature).to_vec();
     let mut answer =
         ApiVersionsResponse { supported_features: Some(features.clone()), ..versions(ErrorCode::NONE) };
     // A client that hears of these from one node expects them of all.

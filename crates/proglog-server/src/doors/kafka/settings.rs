@@ -1,22 +1,22 @@
 //! Showing the settings of topics and nodes, and changing those of topics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use proglog_kafka::protocol::topics::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse, AlterableConfig, AlteredConfigs,
-    DescribeConfigsRequest, DescribeConfigsResourceResult as Shown, DescribeConfigsResponse,
+    ConfigResource, DescribeConfigsRequest, DescribeConfigsResourceResult as Shown, DescribeConfigsResponse,
     DescribeConfigsResult, DescribeConfigsSynonym, IncrementalAlterConfigsRequest,
+    ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 use proglog_kafka::protocol::{ErrorCode, REQUEST_BYTES_MAX};
-use proglog_node::access::{Action, Resource};
+use proglog_node::access::{Operation, Resource};
 use proglog_node::meta::{
     MIN_INSYNC, REPLICATION_FACTOR, SETTINGS, Setting, Topic, TopicSettings, Values, is_topic_name, words_of,
 };
 use proglog_replication::raft::LAG_TIME_MAX;
 
 use super::Context;
-use super::faults::{Because, Failure};
+use super::faults::{Because, Failure, code_of};
 use super::repeats::repeated;
 
 /// What settings can belong to.
@@ -29,6 +29,7 @@ const GROUP: i8 = 32;
 const SET_FOR_TOPIC: i8 = 1;
 const SET_AT_START: i8 = 4;
 const SET_BY_DEFAULT: i8 = 5;
+const SET_FOR_LOGGER: i8 = 6;
 /// What is done to a setting.
 const SET: i8 = 0;
 const UNSET: i8 = 1;
@@ -44,8 +45,12 @@ const LIST: i8 = 7;
 
 /// A resource is described so often in one answer: that is much larger than its name.
 const REPEATS_MAX: usize = 4;
-/// How long a node waits for the newest settings before it says those that it knows.
-const CATCH_UP_TIME: Duration = Duration::from_secs(2);
+/// Tools set these around a reassignment, and fail if they cannot. They have no effect.
+const THROTTLES: [&str; 3] = [
+    "leader.replication.throttled.rate",
+    "follower.replication.throttled.rate",
+    "replica.alter.log.dirs.io.max.bytes.per.second",
+];
 
 fn synonym(name: &str, value: impl ToString, source: i8) -> DescribeConfigsSynonym {
     DescribeConfigsSynonym { name: name.to_string(), value: Some(value.to_string()), source }
@@ -95,9 +100,12 @@ fn of_broker(context: &Context) -> Vec<Shown> {
         Shown { name: setting.broker_name.to_string(), value, ..shown }
     });
     let scheme = if context.caller.has_tls { "SSL" } else { "PLAINTEXT" };
+    let may_see_paths =
+        context.node.authorizer().permits(&context.caller, Operation::DescribeConfigs, Resource::CLUSTER);
     let own = [
         ("advertised.listeners", format!("{scheme}://{}", proglog_wire::socket::address(host, port)), LIST),
         ("auto.create.topics.enable", context.creates_topics.to_string(), BOOLEAN),
+        ("auto.leader.rebalance.enable", true.to_string(), BOOLEAN),
         ("broker.id", context.node_id().to_string(), INT),
         ("broker.rack", context.node.membership().rack(), STRING),
         ("delete.topic.enable", true.to_string(), BOOLEAN),
@@ -105,8 +113,16 @@ fn of_broker(context: &Context) -> Vec<Shown> {
         ("group.consumer.session.timeout.ms", defaults.consumer_session_ms.to_string(), INT),
         ("group.max.session.timeout.ms", super::groups::SESSION_MAX_MS.to_string(), INT),
         ("group.min.session.timeout.ms", defaults.session_min_ms.to_string(), INT),
+        (
+            "log.dirs",
+            if may_see_paths { context.log_dir().display().to_string() } else { String::new() },
+            LIST,
+        ),
         ("node.id", context.node_id().to_string(), INT),
         ("num.partitions", defaults.partitions.to_string(), INT),
+        ("offset.metadata.max.bytes", super::commits::METADATA_LETTERS_MAX.to_string(), INT),
+        ("offsets.topic.num.partitions", 1.to_string(), INT),
+        ("process.roles", "broker,controller".to_string(), LIST),
         ("replica.lag.time.max.ms", LAG_TIME_MAX.as_millis().to_string(), LONG),
         ("socket.request.max.bytes", REQUEST_BYTES_MAX.to_string(), INT),
         ("transaction.max.timeout.ms", proglog_node::node::TRANSACTION_MS_MAX.to_string(), INT),
@@ -126,9 +142,52 @@ fn of_broker(context: &Context) -> Vec<Shown> {
     own.chain(of_topics).map(fixed).collect()
 }
 
+/// The most that any part of the node logs.
+fn root_logger() -> Shown {
+    let level = tracing::level_filters::LevelFilter::current().to_string().to_uppercase();
+    Shown {
+        name: "root".to_string(),
+        value: Some(level),
+        read_only: true,
+        config_source: SET_FOR_LOGGER,
+        ..Shown::default()
+    }
+}
+
+/// Names all that has settings.
+pub(super) async fn list(
+    context: &Context,
+    request: ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    let kinds = if request.resource_types.is_empty() {
+        [TOPIC, BROKER, LOGGER].into()
+    } else {
+        BTreeSet::from_iter(request.resource_types)
+    };
+    let (mut listed, mut config_resources) =
+        (context.may(Operation::DescribeConfigs, Resource::CLUSTER), Vec::new());
+    for resource_type in kinds {
+        let names: Vec<String> = match resource_type {
+            TOPIC => {
+                context.node.meta().read(|state| state.topics().map(|(name, _)| name.to_string()).collect())
+            }
+            BROKER | LOGGER => context.brokers().iter().map(|broker| broker.node_id.to_string()).collect(),
+            CLIENT_METRICS | GROUP => continue,
+            _ => {
+                listed = listed.and(Err(ErrorCode::UNSUPPORTED_VERSION));
+                break;
+            }
+        };
+        config_resources
+            .extend(names.into_iter().map(|resource_name| ConfigResource { resource_name, resource_type }));
+    }
+    config_resources.retain(|_| listed.is_ok());
+    ListConfigResourcesResponse { throttle_time_ms: 0, error_code: code_of(&listed), config_resources }
+}
+
 fn with_topic<T>(
     context: &Context,
-    action: Action,
+    action: Operation,
     name: &str,
     look: impl FnOnce(&Topic) -> T,
 ) -> Result<T, Failure> {
@@ -147,8 +206,7 @@ fn with_topic<T>(
 
 /// Shows settings.
 pub(super) async fn describe(context: &Context, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
-    // A client may have changed them through another node a moment ago. Without a leader, what is here is better than nothing.
-    let _late = tokio::time::timeout(CATCH_UP_TIME, context.node.authorizer().hear_present_rules()).await;
+    context.catch_up().await;
     let mut seen = BTreeMap::<_, usize>::new();
     let resources = request.resources.into_iter().filter(|resource| {
         *seen
@@ -159,8 +217,11 @@ pub(super) async fn describe(context: &Context, request: DescribeConfigsRequest)
     });
     let results = resources.map(|resource| {
         let found = match (resource.resource_type, resource.resource_name.as_str()) {
-            (TOPIC, name) => with_topic(context, Action::Describe, name, |topic| of_topic(topic).collect()),
-            (BROKER, "") | (LOGGER | CLIENT_METRICS | GROUP, _) => Ok(Vec::new()),
+            (TOPIC, name) => {
+                with_topic(context, Operation::DescribeConfigs, name, |topic| of_topic(topic).collect())
+            }
+            (BROKER, "") | (CLIENT_METRICS | GROUP, _) => Ok(Vec::new()),
+            (LOGGER, _) => Ok(vec![root_logger()]),
             (BROKER, id) if id == context.node_id().to_string() => Ok(of_broker(context)),
             (BROKER, _) => {
                 Err(ErrorCode::INVALID_REQUEST.because(format!("this is node {}", context.node_id())))
@@ -238,6 +299,13 @@ async fn alter(
             TOPIC if !resource_name.is_empty() => {
                 change_topic(context, &resource_name, configs, replaces, request.validate_only).await
             }
+            BROKER
+                if configs.iter().all(|config| {
+                    config.config_operation == UNSET || THROTTLES.contains(&config.name.as_str())
+                }) =>
+            {
+                context.may(Operation::AlterConfigs, Resource::CLUSTER).map_err(Failure::from)
+            }
             _ => invalid("only topics have settings that can be changed while the server runs"),
         };
         let (error_code, error_message) = Failure::fields(&changed);
@@ -258,7 +326,7 @@ async fn change_topic(
     replaces: bool,
     only_check: bool,
 ) -> Result<(), Failure> {
-    let settings = with_topic(context, Action::Alter, topic, |topic| topic.settings.clone())?;
+    let settings = with_topic(context, Operation::AlterConfigs, topic, |topic| topic.settings.clone())?;
     let unnamed =
         settings.replaceable().filter(|name| replaces && configs.iter().all(|config| config.name != *name));
     let mut changes: Vec<_> = unnamed.map(|name| (name.to_string(), None)).collect();

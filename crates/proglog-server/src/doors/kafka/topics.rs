@@ -13,6 +13,7 @@ use proglog_node::meta::{REPLICATION_FACTOR, Topic};
 
 use super::Context;
 use super::faults::{Because, Coded, Failure};
+use super::placement::check_assignment;
 use super::repeats::{keep_last, once, repeated};
 use super::settings::of_topic;
 
@@ -38,24 +39,6 @@ pub(super) fn check_new_name(context: &Context, name: &str) -> Result<(), Failur
     })
 }
 
-/// Checks the nodes that a client names for new partitions. Only a single node can do as it is told.
-fn check_assignment<'a>(
-    context: &Context,
-    is_complete: bool,
-    mut nodes: impl Iterator<Item = &'a Vec<i32>>,
-) -> Result<(), Failure> {
-    let reason = match node_count(context) {
-        2.. => "the cluster chooses the nodes of each partition itself; say how many partitions and copies"
-            .to_string(),
-        _ if !is_complete => "each new partition must be assigned once".to_string(),
-        _ if nodes.any(|nodes| *nodes != [context.node_id()]) => {
-            format!("there is only the node {}", context.node_id())
-        }
-        _ => return Ok(()),
-    };
-    Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT.because(reason))
-}
-
 /// Makes topics.
 pub(super) async fn create(context: &Context, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let twice = repeated(request.topics.iter().map(|topic| topic.name.clone()));
@@ -75,7 +58,7 @@ pub(super) async fn create(context: &Context, request: CreateTopicsRequest) -> C
 }
 
 async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool) -> Result<Topic, Failure> {
-    let CreatableTopic { name, num_partitions, replication_factor, mut assignments, configs } = wanted;
+    let CreatableTopic { name, num_partitions, mut replication_factor, mut assignments, configs } = wanted;
     context.may(Action::Create, Resource::topic(&name))?;
     // First, since programs make their topics at each start, and pass over only this error.
     if context.node.meta().read(|state| state.topic(&name).is_some()) {
@@ -88,6 +71,7 @@ async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool)
         let value = config.value.ok_or_else(missing)?;
         settings.push((config.name, value));
     }
+    let mut nodes = Vec::new();
     // -1 stands for the default.
     let partitions = match (assignments.len(), num_partitions, replication_factor) {
         (0, -1, _) => context.node.admin().defaults().partitions,
@@ -96,11 +80,9 @@ async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool)
             assignments.sort_by_key(|assignment| assignment.partition_index);
             let is_complete =
                 assignments.iter().map(|assignment| assignment.partition_index).eq(0..count as i32);
-            check_assignment(
-                context,
-                is_complete,
-                assignments.iter().map(|assignment| &assignment.broker_ids),
-            )?;
+            let named = assignments.iter().map(|assignment| &assignment.broker_ids);
+            nodes = check_assignment(context, is_complete, assignments[0].broker_ids.len(), named)?;
+            replication_factor = nodes[0].len() as i16;
             count as u32
         }
         _ => {
@@ -119,7 +101,7 @@ async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool)
             return Err(ErrorCode::INVALID_REPLICATION_FACTOR.because(reason));
         }
     }
-    Ok(context.node.create_topic(&name, partitions, settings, only_check).await?)
+    Ok(context.node.admin().create_topic(&name, partitions, nodes, settings, only_check).await?)
 }
 
 fn made_topic(context: &Context, topic: &Topic, only_check: bool) -> CreatableTopicResult {
@@ -202,12 +184,19 @@ pub(super) async fn add_partitions(
 async fn grow(context: &Context, topic: &CreatePartitionsTopic, only_check: bool) -> Result<(), Failure> {
     context.may(Action::Alter, Resource::topic(&topic.name))?;
     let count = topic.count.max(0) as u32;
-    let has = context.node.meta().read(|state| Some(state.topic(&topic.name)?.partitions));
-    if let Some((assignments, has)) = topic.assignments.as_ref().zip(has).filter(|(_, has)| count > *has) {
-        let is_complete = assignments.len() == (count - has) as usize;
-        check_assignment(context, is_complete, assignments.iter().map(|assignment| &assignment.broker_ids))?;
-    }
-    Ok(context.node.add_partitions(&topic.name, count, only_check).await?)
+    let found = context.node.meta().read(|state| {
+        state.topic(&topic.name).map(|topic| (topic.partitions, state.replica_count((topic.id, 0))))
+    });
+    let nodes = match topic.assignments.as_ref().zip(found) {
+        Some((named, (has, replicas))) if count > has => check_assignment(
+            context,
+            named.len() == (count - has) as usize,
+            replicas,
+            named.iter().map(|one| &one.broker_ids),
+        )?,
+        _ => Vec::new(),
+    };
+    Ok(context.node.admin().add_partitions(&topic.name, count, nodes, only_check).await?)
 }
 
 /// Deletes records before an offset.

@@ -10,17 +10,18 @@ use proglog_kafka::protocol::groups::{
 use proglog_kafka::protocol::records::{InitProducerIdRequest, InitProducerIdResponse, ProduceRequest};
 use proglog_kafka::protocol::transactions::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
-    EndTxnRequest, EndTxnResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    AddedPartitions, AddedPartitionsResult, EndTxnRequest, EndTxnResponse, TopicResults,
+    TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use proglog_kafka::protocol::{ErrorCode, encode_response};
-use proglog_node::access::{Action, Resource};
+use proglog_node::access::{Action, Operation, Resource};
 use proglog_node::groups::{Caller, GroupFault};
 use proglog_node::meta::{Holder, Place, TransactionFault};
 use proglog_node::node::{PartitionFault, TRANSACTION_MS_MAX};
 use proglog_wire::batch::{BatchHeader, Producer};
 
 use super::commits::commit_by;
-use super::faults::{Because, Coded, Failure};
+use super::faults::{Because, Coded, Failure, code_of};
 use super::groups::ID_BYTES_MAX;
 use super::repeats::once;
 use super::{Asked, Context, Refused, Response, Taken};
@@ -34,6 +35,9 @@ const PRODUCE_ABORTABLE: i16 = 11;
 const COMMIT_ABORTABLE: i16 = 4;
 const INIT_FENCED: i16 = 4;
 const OTHERS_FENCED: i16 = 2;
+/// The first version that names topics by their ids, and the first that only brokers of Kafka send.
+const COMMIT_BY_ID: i16 = 6;
+const ADD_SEVERAL: i16 = 4;
 
 /// A few long ids must not fill the table.
 const TRANSACTIONAL_ID_BYTES_MAX: usize = 1024;
@@ -47,10 +51,6 @@ fn code_for(knows_fenced: bool) -> impl Fn(TransactionFault) -> ErrorCode {
             fault.code()
         }
     }
-}
-
-fn number_of<T>(outcome: Result<T, ErrorCode>) -> i16 {
-    outcome.err().unwrap_or(ErrorCode::NONE).0
 }
 
 fn check_id(context: &Context, id: &str) -> Result<(), ErrorCode> {
@@ -93,7 +93,7 @@ pub(super) async fn producer_id(
         }
     };
     let Holder { id: producer_id, epoch: producer_epoch } = given.unwrap_or(NOBODY);
-    InitProducerIdResponse { throttle_time_ms: 0, error_code: number_of(given), producer_id, producer_epoch }
+    InitProducerIdResponse { throttle_time_ms: 0, error_code: code_of(&given), producer_id, producer_epoch }
 }
 
 /// Has the coordinator agree to the transactional batches of a request. `None` if it has none.
@@ -139,12 +139,30 @@ pub(super) async fn enlist(
     })
 }
 
-/// Adds all partitions, or none.
 pub(super) async fn add_partitions(
     context: &Context,
     asked: &Asked,
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
+    let AddPartitionsToTxnRequest { transactions, transactional_id, producer_id, producer_epoch, topics } =
+        request;
+    let mut response = AddPartitionsToTxnResponse::default();
+    if asked.version < ADD_SEVERAL {
+        let only =
+            AddedPartitions { transactional_id, producer_id, producer_epoch, verify_only: false, topics };
+        response.topics = add_to_one(context, asked, only).await.topics;
+    } else if let Err(code) = context.may(Operation::ClusterAction, Resource::CLUSTER) {
+        response.error_code = code.0;
+    } else {
+        for one in transactions {
+            response.transactions.push(add_to_one(context, asked, one).await);
+        }
+    }
+    response
+}
+
+/// Adds all partitions, or none.
+async fn add_to_one(context: &Context, asked: &Asked, request: AddedPartitions) -> AddedPartitionsResult {
     let (id, holder) =
         (&request.transactional_id, Holder { id: request.producer_id, epoch: request.producer_epoch });
     let (allowed, mut found) = (check_id(context, id), Vec::new());
@@ -162,24 +180,31 @@ pub(super) async fn add_partitions(
             .collect();
         found.push((topic.name, places));
     }
-    let places: Result<_, _> = found.iter().flat_map(|(_, places)| places).map(|(_, place)| *place).collect();
+    let places: Result<BTreeSet<_>, _> =
+        found.iter().flat_map(|(_, places)| places).map(|(_, place)| *place).collect();
     let added = match allowed.and(places) {
+        Ok(_) if request.verify_only => {
+            context.node.transactions().enlisted(id, holder).await.map_err(code_for(true))
+        }
         Ok(places) => context
             .node
             .transactions()
-            .add(id, holder, places, None, context.connected_at)
+            .add(id, holder, places.clone(), None, context.connected_at)
             .await
+            .map(|()| places)
             .map_err(code_for(asked.version >= OTHERS_FENCED)),
         Err(_) => Err(ErrorCode::OPERATION_NOT_ATTEMPTED),
     };
+    let check =
+        |place| added.as_ref().map_err(|code| *code)?.get(&place).ok_or(ErrorCode::TRANSACTION_ABORTABLE);
     let topics = found.into_iter().map(|(name, places)| {
         let answers = places.into_iter().map(|(partition_index, place)| OffsetCommitResponsePartition {
             partition_index,
-            error_code: number_of(place.and(added)),
+            error_code: code_of(&place.and_then(check)),
         });
-        OffsetCommitResponseTopic { name, partitions: answers.collect() }
+        TopicResults { name, topic_id: 0, partitions: answers.collect() }
     });
-    AddPartitionsToTxnResponse { throttle_time_ms: 0, topics: topics.collect() }
+    AddedPartitionsResult { topics: topics.collect(), transactional_id: request.transactional_id }
 }
 
 pub(super) async fn add_group(
@@ -203,7 +228,7 @@ pub(super) async fn add_group(
         }
         denied => denied,
     };
-    AddOffsetsToTxnResponse { throttle_time_ms: 0, error_code: number_of(added) }
+    AddOffsetsToTxnResponse { throttle_time_ms: 0, error_code: code_of(&added) }
 }
 
 pub(super) async fn commit_offsets(
@@ -231,7 +256,7 @@ pub(super) async fn commit_offsets(
         {
             return fault.code().0;
         }
-        number_of(kept.map_err(|fault| match fault {
+        code_of(&kept.map_err(|fault| match fault {
             TransactionFault::NotOpen if asked.version >= COMMIT_ABORTABLE => {
                 ErrorCode::TRANSACTION_ABORTABLE
             }
@@ -246,12 +271,27 @@ pub(super) async fn commit_offsets(
             committed_leader_epoch: one.committed_leader_epoch,
             committed_metadata: one.committed_metadata,
         });
-        OffsetCommitRequestTopic { name: topic.name, partitions: partitions.collect() }
+        OffsetCommitRequestTopic {
+            name: topic.name,
+            topic_id: topic.topic_id,
+            partitions: partitions.collect(),
+        }
     });
-    TxnOffsetCommitResponse {
-        throttle_time_ms: 0,
-        topics: commit_by(context, check_id(context, id), group, topics.collect(), write).await,
-    }
+    let topics = commit_by(
+        context,
+        check_id(context, id),
+        group,
+        topics.collect(),
+        asked.version >= COMMIT_BY_ID,
+        write,
+    )
+    .await;
+    let results = |OffsetCommitResponseTopic { name, topic_id, partitions }| TopicResults {
+        name,
+        topic_id,
+        partitions,
+    };
+    TxnOffsetCommitResponse { throttle_time_ms: 0, topics: topics.into_iter().map(results).collect() }
 }
 
 /// Commits or aborts. Unlike other requests, it can end its connection.
@@ -280,7 +320,7 @@ pub(super) async fn end(
         };
         let Holder { id: producer_id, epoch: producer_epoch } = next.unwrap_or(NOBODY);
         let response =
-            EndTxnResponse { throttle_time_ms: 0, error_code: number_of(next), producer_id, producer_epoch };
+            EndTxnResponse { throttle_time_ms: 0, error_code: code_of(&next), producer_id, producer_epoch };
         Ok(Some(encode_response::<EndTxnRequest>(&response, asked.version, asked.correlation_id).into()))
     })
 }

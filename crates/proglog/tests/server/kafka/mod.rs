@@ -4,6 +4,7 @@ mod beside;
 mod cluster;
 mod dormant;
 mod groups;
+pub(crate) mod operators;
 mod records;
 mod sessions;
 mod topics;

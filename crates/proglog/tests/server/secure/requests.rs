@@ -139,6 +139,22 @@ async fn each_request_of_kafka_needs_its_rules() {
     check(&running, &["transaction:x, describe"], asked, |answer| answer.contains("states: []")).await;
     let asked = async || http(&running, "GET /v1/transactions?all=true", "").await;
     check(&running, &["transaction:x, describe"], asked, |answer| !answer.contains("Empty")).await;
+    needs!(["t, produce"], 13, ProduceRequest, acks: 1, topic_data: one!(produce_request::TopicProduceData, topic_id: id, partition_data: one!()));
+    needs!(["t, describe"], 0, DescribeTopicPartitionsRequest, topics: one!(describe_topic_partitions_request::TopicRequest, name: name("t")));
+    needs!(["t, alter-configs@127.0.0.1"], 1, AlterConfigsRequest, resources: one!(alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: name("t")));
+    needs!(["cluster, alter"], 1, AlterPartitionReassignmentsRequest);
+    needs!(["cluster, alter"], 2, ElectLeadersRequest);
+    needs!(["cluster, alter"], 1, UpdateFeaturesRequest);
+    needs!(["cluster, alter"], 1, WriteTxnMarkersRequest, markers: one!(write_txn_markers_request::WritableTxnMarker, transaction_result: true, topics: one!(write_txn_markers_request::WritableTxnMarkerTopic, partition_indexes: one!())));
+    needs!(["cluster, alter"], 2, AlterReplicaLogDirsRequest, dirs: one!(alter_replica_log_dirs_request::AlterReplicaLogDir, topics: one!(alter_replica_log_dirs_request::AlterReplicaLogDirTopic, partitions: one!())));
+    needs!(["cluster, describe"], 0, ListPartitionReassignmentsRequest);
+    needs!(["cluster, describe"], 2, DescribeQuorumRequest);
+    needs!(["cluster, describe-configs"], 1, ListConfigResourcesRequest);
+    needs!(["cluster, describe-configs"], 1, DescribeClientQuotasRequest);
+    needs!(["cluster, alter-configs"], 1, AlterClientQuotasRequest, entries: one!());
+    needs!(["cluster, cluster-action"], 4, AddPartitionsToTxnRequest);
+    needs!(["cluster, admin"], 0, DescribeUserScramCredentialsRequest);
+    needs!(["cluster, admin"], 0, AlterUserScramCredentialsRequest, deletions: one!());
     needs!(["t, delete"], 3, DeleteTopicsRequest, topic_names: vec![name("t")]);
     needs!(["cluster, describe"], 3, DescribeLogDirsRequest);
     needs!(["cluster, admin"], 2, DescribeAclsRequest);
@@ -149,6 +165,9 @@ async fn each_request_of_kafka_needs_its_rules() {
     use ApiKey::*;
     let others =
         [ApiVersions, SaslHandshake, SaslAuthenticate, DescribeCluster, ListGroups, ListTransactions];
+    let refused =
+        [CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken, DescribeDelegationToken];
+    checked.extend(refused.map(|key| key as i16));
     checked.extend(others.map(|key| key as i16));
     let known = ask(&mut connect(&running).await, 0, &with!(ApiVersionsRequest)).await.unwrap().api_keys;
     assert_eq!(checked, known.iter().map(|api| api.api_key).collect());

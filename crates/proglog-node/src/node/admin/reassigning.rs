@@ -1,0 +1,52 @@
+//! Moves partitions to the nodes that a user names. Their leaders change the members, as for a rebalance.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use super::Admin;
+use super::topics::TopicFault;
+use crate::meta::{MetaError, PLACEMENT_LEVEL, PartitionChange, Place};
+
+impl Admin {
+    /// Begins or replaces reassignments, and cancels those without a target.
+    pub async fn reassign(&self, targets: BTreeMap<Place, Option<Vec<u64>>>) -> Result<(), TopicFault> {
+        if targets.is_empty() || self.membership.is_only_one() {
+            return Ok(());
+        }
+        self.meta.check_level(PLACEMENT_LEVEL).map_err(MetaError::from)?;
+        let named: BTreeMap<_, _> = self.meta.read(|state| {
+            targets
+                .iter()
+                .map(|((id, number), to)| {
+                    (format!("{}/{number}", state.name_of(*id).unwrap_or_default()), to)
+                })
+                .collect()
+        });
+        self.meta.write_event(json!({"event": "partition.reassign", "partitions": named})).await?;
+        Ok(self.meta.change_partitions(&PartitionChange::Reassign { targets }).await?)
+    }
+
+    /// Ends the reassignments whose new nodes have the records.
+    pub(crate) async fn end_reassignments(&self) {
+        let (moving, mut targets) = (self.meta.read(|state| state.reassignments().clone()), BTreeMap::new());
+        if moving.is_empty() {
+            return;
+        }
+        for (_, topic) in self.replicas.topics() {
+            for (&place, one) in moving.range((topic.id, 0)..(topic.id, topic.partitions)) {
+                let in_sync = match self.replicas.is_dormant(place) {
+                    true => Some(self.router.in_sync(&topic, place.1, None)),
+                    false => self.router.said_in_sync(place).filter(|_| topic.begun.contains(&place.1)),
+                };
+                let alive = in_sync.into_iter().flatten().filter(|node| self.membership.is_alive(*node));
+                if one.is_done(&Vec::from_iter(alive)) {
+                    targets.insert(place, one.to.clone());
+                }
+            }
+        }
+        if !targets.is_empty() {
+            let _next_time = self.meta.change_partitions(&PartitionChange::Arrive { targets }).await;
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Requests for what there is not. They are answered, since tools take a server without them for a very old Kafka.
+
+use std::path::Path;
+
+use proglog_kafka::protocol::ErrorCode;
+use proglog_kafka::protocol::absent::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse, AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse, CreateDelegationTokenResponse, DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse, DescribeDelegationTokenResponse, FeatureResult, QuotaResult,
+    RenewDelegationTokenResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
+use proglog_kafka::protocol::groups::OffsetCommitResponsePartition;
+use proglog_kafka::protocol::transactions::{TopicPartitions, TopicResults};
+use proglog_node::access::{Action, Operation, Resource};
+
+use super::Context;
+use super::faults::{Because, Failure, code_of};
+
+/// Kafka's features that there are, with their only levels.
+pub(super) const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
+const NO_TOKENS: i16 = ErrorCode::DELEGATION_TOKEN_AUTH_DISABLED.0;
+
+pub(super) async fn create_token<R>(_: &Context, _: R) -> CreateDelegationTokenResponse {
+    CreateDelegationTokenResponse { error_code: NO_TOKENS, ..Default::default() }
+}
+
+pub(super) async fn change_token<R>(_: &Context, _: R) -> RenewDelegationTokenResponse {
+    RenewDelegationTokenResponse { error_code: NO_TOKENS, ..Default::default() }
+}
+
+pub(super) async fn describe_tokens<R>(_: &Context, _: R) -> DescribeDelegationTokenResponse {
+    DescribeDelegationTokenResponse { error_code: NO_TOKENS, ..Default::default() }
+}
+
+pub(super) async fn describe_quotas(
+    context: &Context,
+    _: DescribeClientQuotasRequest,
+) -> DescribeClientQuotasResponse {
+    let error_code = code_of(&context.may(Operation::DescribeConfigs, Resource::CLUSTER));
+    DescribeClientQuotasResponse { error_code, entries: Some(Vec::new()), ..Default::default() }
+}
+
+/// Removing a quota succeeds.
+pub(super) async fn change_quotas(
+    context: &Context,
+    request: AlterClientQuotasRequest,
+) -> AlterClientQuotasResponse {
+    let allowed = context.may(Operation::AlterConfigs, Resource::CLUSTER);
+    let entries = request.entries.into_iter().map(|entry| {
+        let (error_code, error_message) = Failure::fields(&match allowed {
+            Ok(()) if entry.ops.iter().any(|change| !change.remove) => {
+                Err(ErrorCode::INVALID_REQUEST.because("this server has no quotas"))
+            }
+            allowed => allowed.map_err(Failure::from),
+        });
+        QuotaResult { error_code, error_message, entity: entry.entity }
+    });
+    AlterClientQuotasResponse { throttle_time_ms: 0, entries: entries.collect() }
+}
+
+/// A move into the node's only directory succeeds.
+pub(super) async fn move_replicas(
+    context: &Context,
+    request: AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
+    let (allowed, mut results) = (context.may(Action::Alter, Resource::CLUSTER), Vec::new());
+    for dir in request.dirs {
+        let is_own = Path::new(&dir.path) == context.log_dir();
+        for TopicPartitions { name, partitions } in dir.topics {
+            let result = |partition_index| {
+                let error_code = match allowed {
+                    Ok(()) if is_own => {
+                        code_of(&context.node.replicas().find(&name, partition_index, |_| ()))
+                    }
+                    allowed => allowed.err().unwrap_or(ErrorCode::LOG_DIR_NOT_FOUND).0,
+                };
+                OffsetCommitResponsePartition { partition_index, error_code }
+            };
+            results.push(TopicResults {
+                partitions: partitions.into_iter().map(result).collect(),
+                name,
+                topic_id: 0,
+            });
+        }
+    }
+    AlterReplicaLogDirsResponse { throttle_time_ms: 0, results }
+}
+
+/// Setting the level that a feature has succeeds.
+pub(super) async fn change_features(
+    context: &Context,
+    request: UpdateFeaturesRequest,
+) -> UpdateFeaturesResponse {
+    let level_of =
+        |feature: &str| FEATURES.iter().find(|(name, _)| *name == feature).map_or(0, |(_, level)| *level);
+    let other =
+        request.feature_updates.iter().find(|update| update.max_version_level != level_of(&update.feature));
+    let changed = match (context.may(Action::Alter, Resource::CLUSTER), other) {
+        (Ok(()), Some(other)) => Err(ErrorCode::INVALID_UPDATE_VERSION.because(format!(
+            "{:.200} has only the level {}",
+            other.feature,
+            level_of(&other.feature)
+        ))),
+        (allowed, _) => allowed.map_err(Failure::from),
+    };
+    let (error_code, error_message) = Failure::fields(&changed);
+    let results = request.feature_updates.into_iter().map(|update| FeatureResult {
+        feature: update.feature,
+        error_code,
+        error_message: None,
+    });
+    UpdateFeaturesResponse { throttle_time_ms: 0, error_code, error_message, results: results.collect() }
+}
