@@ -35,8 +35,11 @@ const S3FS: &str = "s3fs>=2025.5";
 /// All but [`S3FS`] and boto3.
 const PYTHON: &str = "confluent-kafka==2.* flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
                       prometheus-client==0.* py-partiql-parser pyarrow pyyaml";
-const POMS: [(&str, &str); 2] =
-    [("java", "crates/proglog/tests/foreign/pom.xml"), ("kafka", "bench/kafka/pom.xml")];
+const POMS: [(&str, &str); 3] = [
+    ("java", "crates/proglog/tests/foreign/pom.xml"),
+    ("kafka", "bench/kafka/pom.xml"),
+    ("mirror-maker", "crates/lsfs-cli/tests/cli/mirror-maker.pom.xml"),
+];
 const GO_MODULE: &str = "crates/proglog/tests/kafka/programs/go";
 
 pub(crate) fn install(dir: &Path) -> Result<()> {

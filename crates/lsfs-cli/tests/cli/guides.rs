@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use lsfs_proof::{has_programs, skip};
+use lsfs_proof::{has_programs, installed, skip};
 use regex::Regex;
 
 /// Set for the test in its namespaces: its directory.
@@ -25,10 +25,13 @@ fn pattern(text: &str) -> Regex {
 }
 
 /// Commands that need a terminal of their own.
-static STAYS: LazyLock<Regex> = LazyLock::new(|| pattern(r"lsfs up|consume.*--follow|kvs watch \|"));
+static STAYS: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"lsfs up|consume.*--follow|kvs watch \||^connect-mirror-maker"));
 /// Commands that only look. They are repeated until a node has done what it does by itself.
 static LOOKS: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(r"^(ls |lsfs (status|topics( describe.*)?$|groups$|consume users|consume --from-store))")
+    pattern(
+        r"^(ls |bash same.sh |lsfs (status|topics( describe.*)?$|groups$|consume users|consume --from-store))",
+    )
 });
 static VARIES: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"\b[\d.]+ (B|[KMG]iB|ms|s|min)\b|\S+ \(process \d+\)"));
@@ -275,6 +278,23 @@ fn a_download_starts_once_and_never_on_the_port_of_a_stranger() {
     }
 }
 
+#[test]
+#[ignore = "interop"]
+fn kafka() {
+    if std::env::var_os("LSFS_TEST_ROOT").is_some() {
+        return skip("a package's root has no Java to run Kafka");
+    }
+    let (Some(kafka), Some(mirror), true) =
+        (installed("kafka"), installed("mirror-maker"), has_programs(&["java"]))
+    else {
+        return;
+    };
+    let Some(mut terminal) = terminal() else { return };
+    let mut set_up = lsfs_proof::command(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/guide-kafka.sh"));
+    assert!(set_up.args([kafka, mirror]).current_dir(&terminal.dir).status().unwrap().success());
+    terminal.follow("docs/guides/kafka.md");
+}
+
 macro_rules! guides {
     ($($name:ident),*) => {$(
         #[test]
@@ -285,4 +305,4 @@ macro_rules! guides {
     )*};
 }
 
-guides!(cluster, disaster, events, kafka, keys, training);
+guides!(cluster, disaster, events, keys, training);
