@@ -39,6 +39,12 @@ fn each_input_counts_once_through_kills_of_nodes_and_programs() {
 }
 
 #[test]
+#[ignore = "interop, alone"]
+fn kafkas_tools_do_the_same_job_and_a_reassignment_loses_nothing_through_kills() {
+    run_with_tools("programs/tools.py", &[]);
+}
+
+#[test]
 #[ignore = "long"]
 fn go_clients_give_up_nothing_on_a_busy_machine() {
     run_with_tools("programs/busy.py", &[]);
