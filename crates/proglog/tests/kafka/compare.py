@@ -3,7 +3,7 @@
 
 It fails for such a difference, for a listed one that is gone, and if too few of the core requests agree.
 It needs Python 3.11, Java 17, LSFS (the program) and KAFKA_LIBS (a folder with the jars of bench/kafka/pom.xml),
-and installs nothing. It starts one node of each server on loopback, one after the other.
+and installs nothing. It starts each server on loopback, one after the other, with one node and with three.
 
 In comparison/, scenarios/ has the core requests, which are a fixed measure; new ones go into relatives/.
 normal.py says what is not compared, and listed.py how a difference is listed.
@@ -39,7 +39,7 @@ def outcomes_of_kafka(runs: list[Run], saved: Saved) -> list[Outcome]:
     known, fresh = [saved.get(run) for run in runs], []
     if lacking := [run for run, outcome in zip(runs, known, strict=True) if outcome is None]:
         print(f"starting Kafka for {len(lacking)} of {len(runs)} runs", file=sys.stderr)
-        with started("kafka") as server:
+        with started("kafka", lacking[0].scenario.nodes) as server:
             fresh = play(server, lacking)
         for run, outcome in zip(lacking, fresh, strict=True):
             saved.add(run, outcome)
@@ -48,10 +48,12 @@ def outcomes_of_kafka(runs: list[Run], saved: Saved) -> list[Outcome]:
 
 def compare(scenarios: list[Scenario], patterns: list[Pattern], arguments: argparse.Namespace) -> list[str]:
     """Prints the differences and the counts, and returns the reasons to fail."""
-    with started(arguments.other) as server:
-        runs = plan(scenarios, common_versions(server))
-        got = play(server, runs)
-    played = list(zip(runs, outcomes_of_kafka(runs, Saved(arguments.kafka_answers)), got, strict=True))
+    played: list[tuple[Run, Outcome, Outcome]] = []
+    for nodes in sorted({one.nodes for one in scenarios}):
+        with started(arguments.other, nodes) as server:
+            runs = plan([one for one in scenarios if one.nodes == nodes], common_versions(server))
+            got = play(server, runs)
+        played += zip(runs, outcomes_of_kafka(runs, Saved(arguments.kafka_answers)), got, strict=True)
     other = "lsfs" if arguments.other == "lsfs" else "the other Kafka"
     steps = described((step for outcomes in played for step in steps_of(*outcomes)), other)
     different = [name for name, lines in steps.items() if lines]
@@ -66,7 +68,7 @@ def compare(scenarios: list[Scenario], patterns: list[Pattern], arguments: argpa
     print(f"{sum(further)} of {len(further)} further requests agree")
 
     faults = [f"{run.scenario.name} is stuck with Kafka: {kafka.stuck}" for run, kafka, _ in played if kafka.stuck]
-    names, is_whole = {run.scenario.name for run in runs}, not (arguments.only or arguments.scenarios)
+    names, is_whole = {run.scenario.name for run, _, _ in played}, not (arguments.only or arguments.scenarios)
     faults += [f"{one.name} needs a version that {other} lacks" for one in scenarios if one.name not in names]
     if unlisted:
         faults.append(f"{len(unlisted)} of {len(different)} differences are not listed in {arguments.list}")

@@ -14,6 +14,9 @@ RUNS_AT_ONCE = 6
 class Scenario:
     play: Callable[[Script], None]
     subjects: dict[str, range]
+    nodes: int
+    # It runs after all others, since it stops a node.
+    is_last: bool
 
     @property
     def name(self) -> str:
@@ -44,13 +47,13 @@ class _WatchedVersions(dict[str, int]):
         return self.used.setdefault(request, super().__getitem__(request))
 
 
-def scenario(*subjects: str) -> Callable[[Callable[[Script], None]], Scenario]:
+def scenario(*subjects: str, nodes: int = 1, is_last: bool = False) -> Callable[[Callable[[Script], None]], Scenario]:
     """Marks a function as a scenario about these requests, each given as "Fetch", "Fetch 9+" or "Fetch 4-8".
 
     Without any, it runs once, in the newest versions.
     """
     parts = [subject.partition(" ") for subject in subjects]
-    return lambda play: Scenario(play, {name: span(versions or "0+") for name, _, versions in parts})
+    return lambda play: Scenario(play, {name: span(versions or "0+") for name, _, versions in parts}, nodes, is_last)
 
 
 def plan(scenarios: list[Scenario], common: dict[str, range]) -> list[Run]:
@@ -63,10 +66,13 @@ def plan(scenarios: list[Scenario], common: dict[str, range]) -> list[Run]:
     return runs
 
 
-def play(server: Server, runs: list[Run], first_number: int = 0) -> list[Outcome]:
+def play(server: Server, runs: list[Run]) -> list[Outcome]:
+    def play_one(number: int) -> Outcome:
+        return _play_one(server, runs[number], f"run{number:05}-")
+
     with ThreadPoolExecutor(RUNS_AT_ONCE) as pool:
-        prefixes = [f"run{first_number + number:05}-" for number in range(len(runs))]
-        return list(pool.map(lambda run, prefix: _play_one(server, run, prefix), runs, prefixes))
+        begun = [None if run.scenario.is_last else pool.submit(play_one, number) for number, run in enumerate(runs)]
+    return [one.result() if one else play_one(number) for number, one in enumerate(begun)]
 
 
 def _play_one(server: Server, run: Run, prefix: str) -> Outcome:

@@ -1,4 +1,4 @@
-"""Starts one node of Kafka or lsfs, and brings it into the state that scenarios expect."""
+"""Starts Kafka or lsfs, and brings it into the state that scenarios expect."""
 
 import hashlib
 import os
@@ -41,11 +41,13 @@ LSFS_POLICY = "p, anonymous, *, admin\n"
 
 
 @contextmanager
-def started(kind: str) -> Iterator[Server]:
+def started(kind: str, nodes: int = 1) -> Iterator[Server]:
     with tempfile.TemporaryDirectory(prefix="compare.") as name:
         folder = Path(name)
         if kind == "kafka":
-            node = brokers.kafka(folder, settings=KAFKA_SETTINGS, jvm=CHEAP_JVM)
+            node = brokers.kafka(folder, nodes, settings=KAFKA_SETTINGS, jvm=CHEAP_JVM)
+        elif nodes > 1:
+            node = brokers.lsfs(folder, nodes)
         else:
             (folder / "policy.csv").write_text(LSFS_POLICY)
             node = brokers.lsfs(folder, flags=["--rack", "zone-1", "--acl-policy-file", "policy.csv"])
@@ -63,13 +65,19 @@ def common_versions(server: Server) -> dict[str, range]:
 
 
 def _prepare(kind: str, node: brokers.Brokers) -> Server:
-    server = Server(node.ports[0], node.ports[0])
+    def stop_last_node() -> None:
+        node.processes[len(node.ports) - 1].terminate()
+        node.processes[len(node.ports) - 1].wait()
+
+    server = Server(node.ports[0], node.ports[0], stop_last_node, node=1)
     versions: dict[str, int] = {}
     script = Script(server, versions, "unused-")
     server.offers = _offers(script)
     versions |= {name: both[-1] for name, both in common_versions(server).items()}
-    server.node = script.until(request("DescribeCluster"), lambda answer: bool(answer["Brokers"]))["ControllerId"]
+    script.until(request("DescribeCluster"), lambda answer: len(answer["Brokers"]) == len(node.ports))
     script.do(create_topic(MARKS) + create_topic(server.restarted.name))
+    if len(node.ports) > 1:
+        return server
     topic = script.find(server.restarted.name)
     script.do(produce(topic, batch(3)))
     if kind == "kafka":
@@ -83,8 +91,7 @@ def _prepare(kind: str, node: brokers.Brokers) -> Server:
     script.close()
 
     # A restart is the only way to a second leader epoch on one node.
-    node.processes[0].terminate()
-    node.processes[0].wait()
+    stop_last_node()
     node.start(0)
     node.wait(0)
     script = Script(server, versions, "unused-")

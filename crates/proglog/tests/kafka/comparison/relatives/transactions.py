@@ -52,11 +52,13 @@ class Producer:
         return init_producer_id().but(TransactionalId=self.id)
 
     def of_protocol(self, asked, first_new):
-        return asked.in_version(first_new if self.is_new else min(self.s.versions[asked.name], first_new - 1))
+        version = self.s.versions[asked.name]
+        return asked.in_version(max(version, first_new) if self.is_new else min(version, first_new - 1))
 
     def add(self, topic, *partitions):
         fields = self.who | {"TransactionalId": self.id, "Topics": [{"Name": topic.name, "Partitions": partitions}]}
-        return request("AddPartitionsToTxn", **{f"V3AndBelow{name}": value for name, value in fields.items()})
+        asked = request("AddPartitionsToTxn", **{f"V3AndBelow{name}": value for name, value in fields.items()})
+        return asked.but(Transactions=[fields]).in_version(min(self.s.versions[asked.name], 3))
 
     def add_group(self):
         return request("AddOffsetsToTxn", TransactionalId=self.id, GroupId=self.s.group, **self.who)
@@ -72,7 +74,7 @@ class Producer:
         self.sequence += 1
 
     def commit(self, topic, offset):
-        topics = [{"Name": topic.name, "Partitions": [{"PartitionIndex": 0, "CommittedOffset": offset}]}]
+        topics = commit(self.s.group, topic, offset).body["Topics"]
         asked = request("TxnOffsetCommit", TransactionalId=self.id, GroupId=self.s.group, Topics=topics, **self.who)
         return self.of_protocol(asked, 5)
 
@@ -219,3 +221,27 @@ def lists_of_transactions(s):
     }
     for what, fields in filters.items():
         s.ask(what, request("ListTransactions", **fields), s.only_own("TransactionStates", "TransactionalId"))
+
+
+@scenario("AddPartitionsToTxn 4+", "WriteTxnMarkers")
+def transactions_of_others(s):
+    topic, producer = s.topic(partitions=2), Producer(s)
+    add = producer.add(topic, 0).in_version(s.versions["AddPartitionsToTxn"])
+    verify = add.but(Transactions=[producer.add(topic, 0, 1).body["Transactions"][0] | {"VerifyOnly": True}])
+    s.ask("add a partition as a broker does", add)
+    s.ask("verify it and another", verify)
+    s.do(producer.send(topic))
+    marker = producer.who | {"Topics": [{"Name": topic.name, "PartitionIndexes": [0, 7]}]}
+    s.ask("abort as an operator does", request("WriteTxnMarkers", Markers=[marker]))
+    s.ask("the stable offset", list_offsets(topic).but(IsolationLevel=1))
+
+
+@scenario("TxnOffsetCommit 5+")
+def commits_in_transactions(s):
+    topic, producer = s.topic(), Producer(s, is_new=True)
+    as_member = producer.commit(topic, 1).but(MemberId="nobody", GenerationIdOrMemberEpoch=3)
+    s.ask("as a member of an unknown group", as_member)
+    s.ask("for an unknown topic", producer.commit(s.missing, 1))
+    joining = {"RebalanceTimeoutMs": 60_000, "SubscribedTopicNames": [topic.name], "TopicPartitions": []}
+    s.do(request("ConsumerGroupHeartbeat", GroupId=s.group, MemberId="nobody", **joining))
+    s.ask("in another epoch of a member", as_member.but(GenerationIdOrMemberEpoch=77))
