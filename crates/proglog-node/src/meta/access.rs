@@ -137,7 +137,8 @@ impl Access {
     }
 
     /// The secrets of a user; none if it is unknown.
-    pub(crate) fn secrets(&self, user: &str) -> &[Secret] {
+    #[doc(hidden)]
+    pub fn secrets(&self, user: &str) -> &[Secret] {
         self.users.get(user).map_or(&[], Vec::as_slice)
     }
 

@@ -35,11 +35,6 @@ impl Topics {
         match target {
             Some(to) if BTreeSet::from_iter(&to) == BTreeSet::from_iter(&*nodes) => self.pin(place, to),
             Some(to) => drop(self.notes.reassignments.insert(place, Reassignment { from, to })),
-            // Its log is being made on the nodes of both, so the way back is a reassignment, too.
-            None if *nodes != from => {
-                let back = Reassignment { from: nodes.clone(), to: from };
-                self.notes.reassignments.insert(place, back);
-            }
             None => {}
         }
     }
@@ -68,12 +63,14 @@ impl Topics {
     pub(super) fn follow_reassignments(&mut self, cluster: &Nodes) {
         for (place, mut moving) in std::mem::take(&mut self.notes.reassignments) {
             moving.from.retain(|node| cluster.stays(*node));
+            let is_deferred = self.notes.deferred.contains_key(&place);
             match self.nodes_mut(place) {
                 Some((nodes, true)) if !moving.to.iter().all(|node| cluster.stays(*node)) => {
                     *nodes = moving.from;
                     continue;
                 }
-                Some((nodes, true)) => *nodes = moving.nodes(),
+                // A new log would need the votes of new nodes that may be down.
+                Some((nodes, true)) if !is_deferred => *nodes = moving.nodes(),
                 _ => {}
             }
             self.notes.reassignments.insert(place, moving);

@@ -125,7 +125,9 @@ impl PartitionNotes {
 
     /// How many nodes a partition has by the word of a user. Only a node that leaves is replaced then.
     pub(super) fn fixed_count(&self, place: Place) -> Option<usize> {
-        let moving = self.reassignments.get(&place).map(|moving| moving.nodes().len());
+        let moving = self.reassignments.get(&place).map(|moving| {
+            if self.deferred.contains_key(&place) { moving.from.len().max(1) } else { moving.nodes().len() }
+        });
         moving.or(self.pinned.get(&place).map(|count| *count as usize))
     }
 

@@ -218,6 +218,8 @@ fn reassignments_in_any_order_keep_the_old_nodes_until_they_arrive() {
     }
 
     state.change_partitions(PartitionChange::Reassign { targets: [((0, 1), Some(vec![5]))].into() }).unwrap();
+    let stored = [0, 1, 2, 3, 0, 1, 0, 1, 5, 0, 0].map(u32::to_le_bytes).concat();
+    assert!(state.encode().ends_with(&stored), "its partition, old and new nodes, and no topic of offsets");
     state.apply(MetaCommand::RemoveNode { id: 5 }).unwrap();
     assert_eq!(state.nodes_of((0, 1)), [3, 1], "it is cancelled");
     state.apply(MetaCommand::RemoveNode { id: 1 }).unwrap();
@@ -225,4 +227,17 @@ fn reassignments_in_any_order_keep_the_old_nodes_until_they_arrive() {
     let settings = vec![(REPLICATION_FACTOR.to_string(), Some("3".to_string()))];
     state.apply(MetaCommand::SetTopic { name: "t".to_string(), settings }).unwrap();
     assert_eq!(state.nodes_of((0, 1)).len(), 3);
+
+    state.change_partitions(PartitionChange::Defer { eager_max: 0 }).unwrap();
+    let (topic, dormant) = ("t".to_string(), (0, 4));
+    let command = MetaCommand::AddPartitions { name: topic.clone(), partitions: 5 }.into();
+    state
+        .change_partitions(PartitionChange::Assign { command, topic, first: 4, nodes: vec![vec![2]] })
+        .unwrap();
+    state
+        .change_partitions(PartitionChange::Reassign { targets: [(dormant, Some(vec![4]))].into() })
+        .unwrap();
+    assert_eq!(state.nodes_of(dormant), [2], "its first record does not need the new node");
+    state.change_partitions(PartitionChange::Arrive { targets: [(dormant, vec![4])].into() }).unwrap();
+    assert_eq!(state.nodes_of(dormant), [4]);
 }

@@ -8,7 +8,7 @@ pub(super) mod health;
 mod nodes;
 mod offsets_topic;
 pub(super) mod quorum;
-mod reassigning;
+pub(super) mod reassigning;
 mod report;
 pub(super) mod reviving;
 pub(super) mod topics;

@@ -3,10 +3,15 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::Admin;
 use super::topics::TopicFault;
 use crate::meta::{MetaError, PLACEMENT_LEVEL, PartitionChange, Place};
+use crate::node::membership::greeting::GREET_EVERY;
+
+/// Since when the targets of reassignments are in sync.
+pub(crate) type Arrivals = BTreeMap<(Place, Vec<u64>), Instant>;
 
 impl Admin {
     /// Begins or replaces reassignments, and cancels those without a target.
@@ -27,8 +32,9 @@ impl Admin {
         Ok(self.meta.change_partitions(&PartitionChange::Reassign { targets }).await?)
     }
 
-    /// Ends the reassignments whose new nodes have the records.
-    pub(crate) async fn end_reassignments(&self) {
+    /// Ends the reassignments whose new nodes have the records, once all nodes have heard that: they would show too few in sync.
+    pub(crate) async fn end_reassignments(&self, arrivals: &mut Arrivals) {
+        let before = std::mem::take(arrivals);
         let (moving, mut targets) = (self.meta.read(|state| state.reassignments().clone()), BTreeMap::new());
         if moving.is_empty() {
             return;
@@ -36,12 +42,17 @@ impl Admin {
         for (_, topic) in self.replicas.topics() {
             for (&place, one) in moving.range((topic.id, 0)..(topic.id, topic.partitions)) {
                 let in_sync = match self.replicas.is_dormant(place) {
-                    true => Some(self.router.in_sync(&topic, place.1, None)),
+                    true => Some(one.to.clone()),
                     false => self.router.said_in_sync(place).filter(|_| topic.begun.contains(&place.1)),
                 };
                 let alive = in_sync.into_iter().flatten().filter(|node| self.membership.is_alive(*node));
                 if one.is_done(&Vec::from_iter(alive)) {
-                    targets.insert(place, one.to.clone());
+                    let key = (place, one.to.clone());
+                    let since = before.get(&key).copied().unwrap_or_else(Instant::now);
+                    arrivals.insert(key, since);
+                    if since.elapsed() > GREET_EVERY {
+                        targets.insert(place, one.to.clone());
+                    }
                 }
             }
         }

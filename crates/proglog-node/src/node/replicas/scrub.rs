@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lsfs_raft::{Entries, RaftLog};
 use proglog_partition::partition::Partition;
+use proglog_replication::raft::RepairError;
 use proglog_wire::threads::blocking;
 
 use super::Replicas;
@@ -115,7 +116,9 @@ fn read_on(log: &RaftLog, from: u64, most: u64) -> (Option<u64>, u64) {
 
 /// Puts back what is known to be lost of a partition, if other nodes have it.
 pub(crate) async fn mend(partition: &Arc<Partition>) {
-    if let Err(error) = partition.group().restore_lost().await {
-        tracing::error!(dir = %partition.dir().display(), %error, "records are lost here");
+    match partition.group().restore_lost().await {
+        // A stopped one was deleted, or has moved.
+        Ok(_) | Err(RepairError::Log(lsfs_raft::Error::Stopped { .. })) => {}
+        Err(error) => tracing::error!(dir = %partition.dir().display(), %error, "records are lost here"),
     }
 }

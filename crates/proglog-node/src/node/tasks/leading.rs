@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use crate::meta::{ClusterNode, MetaCommand, MetaLog, MetaState, Topic};
 use crate::node::admin::Admin;
+use crate::node::admin::reassigning::Arrivals;
 use crate::node::membership::Membership;
 use crate::node::replicas::Replicas;
 use crate::node::routing::Router;
@@ -55,7 +56,7 @@ async fn step<S: State>(
 impl Leader {
     /// Follows the meta log as long as the node is open: opens partitions, and leads logs to their members.
     pub(super) async fn run(self) {
-        let mut seen = None;
+        let (mut seen, mut arrivals) = (None, Arrivals::new());
         let meta = &self.meta;
         let mut progress = meta.group().progress();
         loop {
@@ -66,7 +67,7 @@ impl Leader {
                 self.replicas.open_partitions();
                 self.membership.note_contacts().await;
             }
-            let is_done = self.lead().await;
+            let is_done = self.lead(&mut arrivals).await;
             let pause = if is_done { LOOK_EVERY } else { STEP_EVERY };
             tokio::select! {
                 biased;
@@ -77,7 +78,7 @@ impl Leader {
     }
 
     /// Takes a step for each log that this node leads. Returns whether nothing is left to do.
-    async fn lead(&self) -> bool {
+    async fn lead(&self, arrivals: &mut Arrivals) -> bool {
         let is_current = self.meta.read(|state| self.membership.has_caught_up(state));
         let (voters, learners) = self.meta.read(meta_members);
         let mut is_done = match step(self.meta.group(), is_current, &voters, &learners).await {
@@ -112,8 +113,12 @@ impl Leader {
                         if (nodes[0] != self.membership.identity.id || is_full)
                             && hand_overs < HAND_OVERS =>
                     {
-                        // With a full disk, anybody else is better.
-                        let better = if is_full { &nodes[..] } else { &nodes[..1] };
+                        // With a full disk, or as a node that is to go, anybody else is better.
+                        let better = if is_full || !nodes.contains(&self.membership.identity.id) {
+                            &nodes[..]
+                        } else {
+                            &nodes[..1]
+                        };
                         let ready = better
                             .iter()
                             .copied()
@@ -137,7 +142,7 @@ impl Leader {
             // Before new nodes get copies: a partition has to be begun for that.
             self.note_begun().await;
             self.note_nodes().await;
-            self.admin.end_reassignments().await;
+            self.admin.end_reassignments(arrivals).await;
         }
         is_done
     }

@@ -8,7 +8,7 @@ use proglog_kafka::protocol::access::{
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
     DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
-use proglog_node::access::{Action, Operation, Resource, ResourceKind, Rule, TRANSACTION_LABEL};
+use proglog_node::access::{ANONYMOUS, Action, Operation, Resource, ResourceKind, Rule, TRANSACTION_LABEL};
 
 use super::Context;
 use super::faults::{Because, Coded, Failure};
@@ -24,6 +24,7 @@ const ALLOW: i8 = 3;
 const KINDS: [(ResourceKind, i8); 3] =
     [(ResourceKind::Topic, 2), (ResourceKind::Group, 3), (ResourceKind::Cluster, 4)];
 const TRANSACTIONAL_ID: i8 = 5;
+const KAFKAS_ANONYMOUS: &str = "ANONYMOUS";
 
 /// Kafka's number for an operation.
 fn number_of(operation: Operation) -> i8 {
@@ -47,6 +48,9 @@ impl Context {
     pub(super) fn operations(&self, is_asked: bool, resource: Resource<'_>) -> i32 {
         if !is_asked {
             return i32::MIN;
+        }
+        if resource == Resource::CLUSTER && !self.sees(resource) {
+            return 0;
         }
         let is_allowed = |operation: &Operation| {
             *operation != Action::Admin.into()
@@ -80,6 +84,12 @@ fn to_kafka(rule: &Rule) -> Option<AclCreation> {
 fn from_kafka(acl: &AclCreation) -> Result<Rule, String> {
     const POSSIBLE: &str = "ACLs are for User:NAME, and about a topic, a group, a transactional id or the cluster with one of its operations";
 
+    if acl.resource_name.contains('*') && (acl.resource_name != "*" || acl.pattern_type != LITERAL) {
+        return Err(
+            "* stands only alone, as a literal name: for names with one beginning, use a prefixed ACL"
+                .to_string(),
+        );
+    }
     let mut known = Resource::topic("").operations().chain(Resource::CLUSTER.operations());
     let operation = known.find(|known| number_of(*known) == acl.operation).ok_or(POSSIBLE)?;
     let action = if acl.host == "*" { operation.to_string() } else { format!("{operation}@{}", acl.host) };
@@ -95,6 +105,12 @@ fn from_kafka(acl: &AclCreation) -> Result<Rule, String> {
     let rule =
         rules.map_err(|fault| fault.to_string())?.pop().filter(|rule| to_kafka(rule).as_ref() == Some(acl));
     rule.ok_or_else(|| POSSIBLE.to_string())
+}
+
+/// Whether this is Kafka's word for clients without a name, and no user is called so.
+fn means_anonymous(context: &Context, principal: &str) -> bool {
+    principal.strip_prefix("User:") == Some(KAFKAS_ANONYMOUS)
+        && context.node.meta().read(|state| state.access().secrets(KAFKAS_ANONYMOUS).is_empty())
 }
 
 /// The rules that a filter asks for.
@@ -122,11 +138,16 @@ fn matching(context: &Context, filter: &DescribeAclsRequest) -> Vec<(Rule, AclCr
             && is_text(&filter.principal, &acl.principal)
             && is_text(&filter.host, &acl.host)
     };
+    let anonymous = filter.principal.as_ref().filter(|principal| means_anonymous(context, principal));
+    let as_asked = |rule: &Rule| match anonymous.filter(|_| rule.principal == ANONYMOUS) {
+        Some(principal) => Some(AclCreation { principal: principal.clone(), ..to_kafka(rule)? }),
+        None => to_kafka(rule),
+    };
     context.node.meta().read(|state| {
         state
             .access()
             .listed()
-            .filter_map(|(rule, _)| Some((rule.clone(), to_kafka(rule)?)))
+            .filter_map(|(rule, _)| Some((rule.clone(), as_asked(rule)?)))
             .filter(is_wanted)
             .collect()
     })
@@ -175,9 +196,13 @@ pub(super) async fn describe(context: &Context, filter: DescribeAclsRequest) -> 
 /// Adds rules.
 pub(super) async fn create(context: &Context, request: CreateAclsRequest) -> CreateAclsResponse {
     let allowed = context.may(Action::Admin, Resource::CLUSTER);
-    let read = |acl| {
+    let read = |acl: &AclCreation| {
         allowed.map_err(|code| (code.0, None))?;
-        from_kafka(acl).map_err(|reason| (ErrorCode::INVALID_REQUEST.0, Some(reason)))
+        let mut rule = from_kafka(acl).map_err(|reason| (ErrorCode::INVALID_REQUEST.0, Some(reason)))?;
+        if means_anonymous(context, &acl.principal) {
+            rule.principal = ANONYMOUS.to_string();
+        }
+        Ok(rule)
     };
     let rules: Vec<Result<Rule, _>> = request.creations.iter().map(read).collect();
     let added = change(context, rules.iter().flatten().cloned().collect(), BTreeSet::new()).await;

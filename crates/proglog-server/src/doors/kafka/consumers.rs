@@ -154,7 +154,7 @@ fn described(context: &Context, id: &str) -> Result<DescribedGroup, Failure> {
     context.node.meta().coordinating_term().ok_or(ErrorCode::NOT_COORDINATOR)?;
     let group = context.node.meta().read(|state| state.assigned_groups().get(id).cloned());
     let group = group.ok_or_else(|| {
-        ErrorCode::GROUP_ID_NOT_FOUND.because("no group of this name uses the consumer protocol")
+        ErrorCode::GROUP_ID_NOT_FOUND.because("the group does not exist, or uses the classic protocol")
     })?;
     let (group_state, assignor_name) = (group.state().to_string(), group.assignor().to_string());
     let member = |(member_id, member): (String, AssignedMember)| DescribedMember {

@@ -77,7 +77,7 @@ async fn elect_one(
             .because("there are no unclean elections: see `lsfs cluster recover`"));
     }
     while leader() != Some(first) {
-        if Instant::now() >= deadline || !router.in_sync(topic, number, leader()).contains(&first) {
+        if Instant::now() >= deadline || !context.node.membership().is_alive(first) {
             return Err(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE
                 .because(format!("node {first} is down, behind or slow")));
         }

@@ -1,6 +1,7 @@
 //! Which producers and transactions there are.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use proglog_kafka::protocol::ErrorCode;
 use proglog_kafka::protocol::groups::OffsetCommitResponsePartition;
@@ -13,6 +14,7 @@ use proglog_kafka::protocol::transactions::{
 use proglog_node::access::{Action, Resource};
 use proglog_node::groups::{by_topic, whole_pattern};
 use proglog_node::meta::{Phase, Transaction};
+use proglog_partition::partition::Partition;
 
 use super::Context;
 use super::faults::{Coded, code_of};
@@ -54,9 +56,24 @@ pub(super) async fn of_partitions(
     DescribeProducersResponse { throttle_time_ms: 0, topics }
 }
 
+/// This node's replica, unless that is dormant. Tools that look for hanging transactions ask followers, too.
+fn followed(context: &Context, topic: &str, index: i32) -> Result<Option<Arc<Partition>>, ErrorCode> {
+    let replicas = context.node.replicas();
+    let place = replicas.find(topic, index, |topic| topic.id).map_err(|fault| fault.code())?;
+    match replicas.partition_of(place.0, place.1) {
+        Ok(partition) => Ok(Some(partition)),
+        Err(_) if replicas.is_dormant(place) => Ok(None),
+        Err(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+    }
+}
+
 async fn of_partition(context: &Context, topic: &str, index: i32) -> Result<Vec<ProducerState>, ErrorCode> {
     context.may(Action::Consume, Resource::topic(topic))?;
-    let Some((partition, _)) = led(context, topic, index, -1).await? else { return Ok(Vec::new()) };
+    let partition = match led(context, topic, index, -1).await {
+        Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => followed(context, topic, index)?,
+        led => led?.map(|(partition, _)| partition),
+    };
+    let Some(partition) = partition else { return Ok(Vec::new()) };
     let producers = partition.active_producers().into_iter().map(|(producer_id, one)| ProducerState {
         producer_id,
         producer_epoch: one.epoch.into(),

@@ -87,17 +87,17 @@ async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool)
         }
         _ => {
             return Err(ErrorCode::INVALID_REQUEST
-                .because("beside an assignment, the numbers of partitions and copies must be -1"));
+                .because("beside an assignment, the numbers of partitions and replicas must be -1"));
         }
     };
     match (replication_factor, node_count(context)) {
         // What one node has alone is copied when others join.
         (-1, _) | (1, 1) => {}
-        (copies @ 1.., nodes) if copies as usize <= nodes => {
-            settings.push((REPLICATION_FACTOR.to_string(), copies.to_string()))
+        (replicas @ 1.., nodes) if replicas as usize <= nodes => {
+            settings.push((REPLICATION_FACTOR.to_string(), replicas.to_string()))
         }
-        (copies, nodes) => {
-            let reason = format!("{copies} copies need as many nodes, and there are {nodes}");
+        (replicas, nodes) => {
+            let reason = format!("{replicas} replicas need as many nodes, and there are {nodes}");
             return Err(ErrorCode::INVALID_REPLICATION_FACTOR.because(reason));
         }
     }

@@ -16,7 +16,7 @@ use proglog_kafka::protocol::transactions::{
 use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Operation, Resource};
 use proglog_node::groups::{Caller, GroupFault};
-use proglog_node::meta::{Holder, Place, TransactionFault};
+use proglog_node::meta::{Holder, Place, TransactionFault, Unclaimed};
 use proglog_node::node::{PartitionFault, TRANSACTION_MS_MAX};
 use proglog_wire::batch::{BatchHeader, Producer};
 
@@ -240,9 +240,16 @@ pub(super) async fn commit_offsets(
         (&request.transactional_id, Holder { id: request.producer_id, epoch: request.producer_epoch });
     let (group, instance_id) = (request.group_id.as_str(), request.group_instance_id.as_deref());
     let caller = Caller { member_id: &request.member_id, instance_id, generation: request.generation_id };
+    // From this version on, it also hears the errors of a plain commit.
+    let (by_id, is_assigned) = (asked.version >= COMMIT_BY_ID, || {
+        context.node.meta().read(|state| state.assigned_groups().contains_key(group))
+    });
     let write = |offsets: Vec<_>| async move {
         let claim = match context.node.groups().claim(group, &caller) {
             Ok(claim) => claim,
+            Err(GroupFault::Generation) if by_id && context.node.groups().look(group).is_none() => {
+                return ErrorCode::GROUP_ID_NOT_FOUND.0;
+            }
             Err(fault) => return fault.code().0,
         };
         let offsets = offsets.into_iter().map(|(topic, number, offset)| ((topic, number), offset)).collect();
@@ -259,6 +266,9 @@ pub(super) async fn commit_offsets(
         code_of(&kept.map_err(|fault| match fault {
             TransactionFault::NotOpen if asked.version >= COMMIT_ABORTABLE => {
                 ErrorCode::TRANSACTION_ABORTABLE
+            }
+            TransactionFault::Group(Unclaimed::Stale) if by_id && is_assigned() => {
+                ErrorCode::STALE_MEMBER_EPOCH
             }
             TransactionFault::Busy => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             fault => fault.code(),
@@ -277,15 +287,7 @@ pub(super) async fn commit_offsets(
             partitions: partitions.collect(),
         }
     });
-    let topics = commit_by(
-        context,
-        check_id(context, id),
-        group,
-        topics.collect(),
-        asked.version >= COMMIT_BY_ID,
-        write,
-    )
-    .await;
+    let topics = commit_by(context, check_id(context, id), group, topics.collect(), by_id, write).await;
     let results = |OffsetCommitResponseTopic { name, topic_id, partitions }| TopicResults {
         name,
         topic_id,

@@ -96,6 +96,20 @@ async fn a_password_from_a_kafka_client_holds_until_it_is_removed() {
     running.stop().await;
 }
 
+#[tokio::test]
+async fn an_acl_with_kafkas_word_for_anonymous_holds() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    running.node.set_policy(proglog::access::Policy::parse("p, anonymous, *, admin").unwrap()).await.unwrap();
+    let creations = one!(create_acls_request::AclCreation, resource_type: 2, resource_name: name("t"), resource_pattern_type: 3, principal: name("User:ANONYMOUS"), host: name("*"), operation: 4, permission_type: 2);
+    assert_eq!(call(&at, 3, with!(CreateAclsRequest, creations: creations)).await.results[0].error_code, 0);
+    assert_eq!(said(produce(&at, "t", batch_at(&[1])).await.error_code), "TopicAuthorizationFailed");
+    let filters = one!(delete_acls_request::DeleteAclsFilter, resource_type_filter: 2, resource_name_filter: Some(name("t")), pattern_type_filter: 3, principal_filter: Some(name("User:ANONYMOUS")), host_filter: None, operation: 1, permission_type: 1);
+    call(&at, 3, with!(DeleteAclsRequest, filters: filters)).await;
+    assert_eq!(produce(&at, "t", batch_at(&[1])).await.base_offset, 0);
+    running.stop().await;
+}
+
 async fn commit(running: &Running, group: &str, offset: i64) {
     let offsets = vec![(0, 0, CommittedOffset { offset, ..CommittedOffset::default() })];
     let command =

@@ -107,9 +107,8 @@ def passwords(run):
 def acls(run):
     run("acls --list")
     run("acls --add --allow-principal User:ANONYMOUS --operation All --cluster", settle=False)
-    # lsfs has no super users, so the caller needs rules. Under lsfs's name for it, they do not depend on the last one.
-    for resources in "--cluster", "--topic * --group *":
-        run.call(f"acls --add --allow-principal User:anonymous --operation All {resources}")
+    # lsfs has no super users, so the caller needs rules.
+    run.call("acls --add --allow-principal User:ANONYMOUS --operation All --topic * --group *")
     others = without(r"(?i).*User:anonymous.*")
     rules = [
         "--allow-principal User:shop --producer --topic orders",
