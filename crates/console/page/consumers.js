@@ -57,7 +57,7 @@ function reset({ group, topic, partitions }) {
       h('p', { role: 'status' }, `${plural(sum(1), 'record')} would be read again, and ${spaced(sum(-1))} skipped.`,
         first && ` The next one would be of ${local(first.time_ms).replace('T', ' ')}.`),
       table(['partition', ['now at', 'n'], ['then at', 'n'], ['left to read', 'n']], moves.slice(0, 8).map(one =>
-        [one.partition, one.partition, one.from == null ? '–' : spaced(one.from), spaced(one.offset), spaced(one.next_offset - one.offset)])),
+        [one.partition, one.partition, one.from == null ? '–' : one.from, one.offset, spaced(one.next_offset - one.offset)])),
       moves.length > 8 && note(`And ${plural(moves.length - 8, 'more partition')}.`),
       note(h('code', command('proglog', 'group', 'reset', named(group, `--topic=${topic}`, '--to', to)))),
     ]
@@ -93,7 +93,7 @@ function group(name, query) {
   const info = polled('group', url(['groups', name]), 5000), skip = +query.skip || 0
   const partitions = lag => {
     const sorted = lag.partitions.toSorted((one, other) => other.lag_ms - one.lag_ms || other.records - one.records)
-    const row = one => [one.partition, one.partition, one.lag_ms == null ? '?' : one.records ? span(one.lag_ms) : '0', one.records == null ? '?' : spaced(one.records), spaced(one.offset)]
+    const row = one => [one.partition, one.partition, one.lag_ms == null ? '?' : one.records ? span(one.lag_ms) : '0', one.records == null ? '?' : spaced(one.records), one.offset]
     return sheet(12, [`Partitions of ${lag.topic}`, 'the worst first'],
       table(['partition', ['time', 'n'], ['records', 'n'], ['goes on at', 'n']], sorted.slice(skip, skip + PARTITION_ROWS).map(row)), pages(sorted.length, PARTITION_ROWS),
       h('div.tools', h('button', { disabled: lag.members > 0, onclick: () => reset(lag) }, 'Reset…'), lag.members > 0 && h('span.soft', 'A group can be reset when it has no members.')))

@@ -32,8 +32,8 @@ function charts({ query, live }) {
       { name: 'in', colour: 'writing', isFilled: true, of: sample => sample.produced_bytes / 1024 ** power },
     ], time))),
     sheet(4, ['Time until a record is durable', 'ms'], from(history, () => plot('Milliseconds until a record is durable', samples, [
-      { name: '99 %', colour: 'ink', isFilled: true, of: sample => sample.commit_p99_ms || null },
-      { name: 'half', colour: 'soft', of: sample => sample.commit_p50_ms || null },
+      { name: 'p99', colour: 'ink', isFilled: true, of: sample => sample.commit_p99_ms || null },
+      { name: 'p50', colour: 'soft', of: sample => sample.commit_p50_ms || null },
     ], time))),
   ]
 }
@@ -42,12 +42,25 @@ function charts({ query, live }) {
 export const findings = status => status?.findings.length > 0 && sheet(12, 'What needs a look', h('ul.findings', status.findings.map(finding =>
   h('li', h('span', { class: finding.is_alarm && 'alarm' }, visible(finding.text)), h('code', reaching(finding.command))))))
 
+/** The topics to show: if not all fit, half of the rows are for the busiest ones, and the rest for the largest. */
+function leading() {
+  const first = polled('storage', url(['storage'], { limit: TOPICS }), 3000), total = first.data?.total
+  if (!(total > TOPICS)) return first
+  const all = polled('usage', url(['topics'], { usage: true }), Math.max(10_000, 100 * total))
+  if (!all.data) return all
+  const by = figure => all.data.topics.toSorted((one, other) => other.usage[figure] - one.usage[figure])
+  const busiest = by('records_a_second').slice(0, TOPICS / 2).filter(topic => topic.usage.records_a_second > 0)
+  const names = [...new Set([...busiest, ...by('bytes')])].slice(0, TOPICS).map(topic => topic.name)
+  const chosen = polled('leading', url(['storage'], { topic: names.join(',') }), 3000)
+  return { ...chosen, data: chosen.data && { ...chosen.data, total } }
+}
+
 function places({ total, rows }, program) {
   const isEmpty = rows.every(row => row.records === 0) && total <= TOPICS
   return [
     h('div.strip', rows.map(row => [h('a', { href: link(['topics', row.topic]) }, row.topic), segments(row.blocks), h('em', size(bytesOf(row.blocks)))]),
       h('span'), h('div.axis', h('span', 'older'), h('span', 'now')), h('span')),
-    total > TOPICS && note(h('a', { href: link(['storage']) }, `All ${plural(total, 'topic')}`)),
+    total > TOPICS && note('These are the busiest and the largest. ', h('a', { href: link(['storage']) }, `All ${plural(total, 'topic')}`)),
     isEmpty && note('There are no records yet. This sends one: ', h('code', `echo '{"hello": "world"}' | ${command(program, 'produce', 'greetings')}`)),
   ]
 }
@@ -70,7 +83,7 @@ export function overview(view) {
       status?.findings.length > 1 && findings(status),
       hasCluster && charts(view),
       sheet(12, ['Where your data lives', keys(legend), 'one block is one segment, or a few'],
-        from(polled('storage', url(['storage'], { limit: TOPICS }), 3000), storage => places(storage, program))),
+        from(leading(), storage => places(storage, program))),
       sheet(widths[0], ['Consumers', 'behind the newest record'], from(lags, ({ lags }) => lagTable(lags, true))),
       hasCluster && sheet(widths[1], ['Cluster', 'filled: leader'], nodeMap({ limit: PARTITIONS }).map),
       hasFiles && sheet(widths[2], ['Files being read', 'from the first byte to the last'], reading(7)),

@@ -23,7 +23,7 @@ function sendAgain(topic, record) {
       note(`It goes to the end, with ${plural(record.headers.length, 'header')} as before. Every consumer of the topic will read it.`)],
   }), async ({ key, value, partition }) => {
     const sent = await change('POST', url(['topics', topic, 'records']), { partition: +partition, headers: record.headers, key: edited(record.key, key), value: edited(record.value, value) })
-    say(`Sent: it is record ${spaced(sent.offset)} of partition ${sent.partition}.`)
+    say(`Sent: it is record ${sent.offset} of partition ${sent.partition}.`)
     step({ record: `${sent.partition}/${sent.offset}` })
   })
 }
@@ -31,7 +31,7 @@ function sendAgain(topic, record) {
 /** @param {string} place partition and offset, with a slash between them */
 export function recordSheet(topic, place) {
   const [partition, offset] = place.split('/').map(Number), path = ['topics', topic, 'records', partition, offset]
-  const shown = sheet(4, [`Record ${spaced(offset)}`, `of partition ${partition}`], from(polled('record', url(path)), record => [
+  const shown = sheet(4, [`Record ${offset}`, `of partition ${partition}`], from(polled('record', url(path)), record => [
     facts([
       ['written', `${day(record.time_ms, 'numeric')}, ${exactClock(record.time_ms)}`],
       ['key', inLine(record.key)],

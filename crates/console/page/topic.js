@@ -70,7 +70,7 @@ function list({ records }, query, isLive) {
     h('thead', h('tr', h('th.time', isLive ? 'newest first' : 'oldest first'), h('th.place', 'partition / offset'), h('th.name', 'key'), h('th', 'value'))),
     h('tbody', records.map((record, at) => h('tr', { key: placeOf(record), 'aria-current': placeOf(record) === query.record && 'true', onclick: event => open(event, record) },
       h('td.soft', h('a', { href: changed({ record: placeOf(record) }), title: moment(record.time_ms), tabindex: at === 0 || placeOf(record) === query.record ? 0 : -1 }, exactClock(record.time_ms))),
-      h('td.soft.place', `${record.partition} / ${spaced(record.offset)}`),
+      h('td.soft.place', `${record.partition} / ${record.offset}`),
       h('td.name', record.key && inLine(record.key, words)),
       h('td', inLine(record.value, words)))))))
 }
@@ -97,7 +97,7 @@ function partitionChoice(partitions, chosen) {
 }
 
 function partitionTable({ partitions }, total) {
-  const row = one => [one.partition, one.partition, spaced(one.start_offset), spaced(one.next_offset), size(one.stored_bytes),
+  const row = one => [one.partition, one.partition, one.start_offset, one.next_offset, size(one.stored_bytes),
     one.fault ? h('span.alarm', { title: one.fault }, one.fault) : one.nodes.join(', ')]
   return [table(['', ['first', 'n'], ['next', 'n'], ['on disk', 'n'], ['nodes', 'more']], partitions.map(row)), pages(total, PARTITION_ROWS)]
 }

@@ -604,3 +604,18 @@ signal.pause()";
     tab.picture("transactions").await;
     assert_eq!(tab.take_errors(), Vec::<String>::new());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
+async fn the_overview_shows_the_largest_topic_and_offsets_are_plain_numbers() {
+    let Some(tab) = Tab::new().await else { return };
+    let node = Node::up(&Arc::new(tempfile::tempdir().unwrap()), "node-1", "0", "");
+    (0..9).for_each(|number| node.produce(&format!("a{number}"), (0..1).map(order)));
+    node.produce("zoo", (0..2000).map(order));
+    tab.open(&node.address).await;
+    tab.sees(".strip", "^zoo").await;
+    tab.picture("largest").await;
+    tab.click(".strip a", "zoo").await;
+    tab.sees("td.place", "0 / 1999").await;
+    assert_eq!(tab.take_errors(), Vec::<String>::new());
+}

@@ -97,7 +97,8 @@ impl Watcher {
 }
 
 #[derive(Deserialize)]
-pub(super) struct OneTopic {
+pub(super) struct NamedTopics {
+    /// With commas between them.
     topic: Option<String>,
 }
 
@@ -105,15 +106,14 @@ pub(super) async fn of_topics(
     State(watcher): Shared,
     caller: Called,
     Asked(page): Asked<Page>,
-    Asked(only): Asked<OneTopic>,
+    Asked(only): Asked<NamedTopics>,
 ) -> Json<Storage> {
     let topics = match only.topic {
-        Some(name) => watcher
-            .topic(&name)
-            .ok()
-            .filter(|_| watcher.sees(&caller, Resource::topic(&name)))
-            .map(|topic| (name, topic))
-            .into_iter()
+        Some(names) => names
+            .split(',')
+            .filter(|name| watcher.sees(&caller, Resource::topic(name)))
+            .take(ROWS)
+            .filter_map(|name| Some((name.to_string(), watcher.topic(name).ok()?)))
             .collect(),
         None => topics_for(&watcher.context, &caller),
     };
