@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use lsfs::{Corruption, Env, Error, Reader};
 use lsfs_log::LogRecords;
+use lsfs_terminal::escape::shown;
 use lsfs_terminal::output::{self, Output};
 use lsfs_terminal::stop::StopRequest;
 use lsfs_tools::report::{Damage, records_in_words};
@@ -375,7 +376,8 @@ impl Printer {
         let written = if self.json {
             self.write_json(index, type_code, payload)
         } else {
-            self.output.write_all(payload).and_then(|()| self.output.write_all(b"\n"))
+            let written = shown(&mut self.output).write_all(payload);
+            written.and_then(|()| self.output.write_all(b"\n"))
         };
         written.context(output::CANNOT_WRITE)
     }
@@ -384,7 +386,7 @@ impl Printer {
         let text = std::str::from_utf8(payload).ok();
         let payload_base64 = text.is_none().then(|| STANDARD.encode(payload));
         serde_json::to_writer(
-            &mut self.output,
+            shown(&mut self.output),
             &RecordLine { index, type_code, payload: text, payload_base64 },
         )?;
         self.output.write_all(b"\n")

@@ -8,6 +8,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
 use indicatif::ProgressBar;
 use lsfs::{DataReader, DataStream, DataStreamOptions, Error, Reader};
+use lsfs_terminal::escape::shown;
 use lsfs_terminal::input::{CANNOT_READ, Input, Readiness, Wait, is_no_input_yet};
 use lsfs_terminal::output;
 use lsfs_terminal::progress;
@@ -229,7 +230,7 @@ fn read(args: &ReadArgs) -> anyhow::Result<()> {
     }
     reader.seek(SeekFrom::Start(args.offset.0))?;
     let mut left = args.length.map_or(u64::MAX, |length| length.0).min(byte_count - args.offset.0);
-    let mut output = output::open()?;
+    let mut output = shown(output::open()?);
     let mut chunk = vec![0; CHUNK_BYTES];
     while left > 0 {
         let room = left.min(CHUNK_BYTES as u64) as usize;

@@ -36,7 +36,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::FromArgMatches;
-use lsfs_terminal::log;
+use lsfs_terminal::{hints, log};
 use proglog::cli::{Command as OfNode, run_as};
 
 use command_line::{Cli, Command, OF_FILES};
@@ -55,7 +55,13 @@ fn main() -> ExitCode {
     if let Some(product) = arguments.get(1).and_then(Product::named) {
         return (product.run)(arguments.split_off(1));
     }
-    let matches = command_line::command().get_matches_from(&arguments);
+    let matches = command_line::command().try_get_matches_from(&arguments).unwrap_or_else(|error| {
+        let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
+        let is_of_kafka = ["-", "produce", "consume", "topic", "group", "transaction", "cluster", "status"]
+            .iter()
+            .any(|start| word.starts_with(start));
+        if is_of_kafka { hints::for_kafka_users(error) } else { error }.exit()
+    });
     match matches.subcommand_name() {
         Some(name) if OF_FILES.contains(&name) => return seekfs_server::cli::run_as(LSFS.name, arguments),
         Some(name) if Product::named(name).is_some() => {

@@ -24,6 +24,7 @@ use lsfs_terminal::output::{self, Output};
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs, bytes_in_time, counted};
+use lsfs_terminal::text::{TextReader, bare_line, doubt_about};
 use lsfs_tools::kinds::{MAPPED_LOG, RECORD_STREAM};
 use lsfs_tools::place::{self, Place};
 use serde::Serialize;
@@ -55,14 +56,17 @@ pub(crate) struct RecordArgs {
     /// The stream's directory
     dir: PathBuf,
     /// How a new log keeps its records; a directory that holds one keeps its own [default: block]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     store: Option<StoreArg>,
     /// Type code of the records, any 64-bit number
     #[arg(long = "type", value_name = "N", default_value_t = 0)]
     type_code: u64,
     /// When records are made durable
-    #[arg(long, value_enum, default_value_t)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t)]
     sync: SyncMode,
+    /// What the input is: lines are stored byte for byte, and text may have CRLF, a byte-order mark or UTF-16
+    #[arg(long, value_name = "FORMAT", value_parser = ["lines", "text"], ignore_case = true, default_value = "lines")]
+    input_format: String,
     /// Print the index of each record once it is durable, one a line
     #[arg(long)]
     ack: bool,
@@ -107,7 +111,8 @@ pub(crate) fn run(args: &RecordArgs) -> anyhow::Result<()> {
     let stop = StopRequest::install()?;
     let record_limit_bytes = u32::try_from(args.record_limit.0).unwrap_or(u32::MAX);
     let options = StreamOptions { record_limit_bytes, ..args.stream.options() };
-    let input = Input::open()?;
+    let is_text = args.input_format.eq_ignore_ascii_case("text");
+    let input = TextReader::new(Input::open()?, is_text);
     let (stream, limit_bytes) = match store {
         StoreArg::Block => {
             let stream = RecordStream::open(&args.dir, options)?;
@@ -130,6 +135,8 @@ pub(crate) fn run(args: &RecordArgs) -> anyhow::Result<()> {
         first_index: stream.durable_index(),
         recorded,
         only_whole_lines: args.resume,
+        is_text,
+        has_doubted: false,
         stream,
         type_code: args.type_code,
         mode: args.sync,
@@ -321,6 +328,9 @@ struct Recording {
     recorded: Option<Recorded>,
     /// With --resume.
     only_whole_lines: bool,
+    is_text: bool,
+    /// Whether the user knows that the lines do not look plain.
+    has_doubted: bool,
     type_code: u64,
     mode: SyncMode,
     /// How many of the newest records stay at least.
@@ -348,10 +358,19 @@ impl Recording {
         Ok(())
     }
 
-    fn record_all(&mut self, lines: &mut LineReader<Input>, stop: &StopRequest) -> anyhow::Result<()> {
+    fn record_all(
+        &mut self,
+        lines: &mut LineReader<TextReader<Input>>,
+        stop: &StopRequest,
+    ) -> anyhow::Result<()> {
         loop {
             self.record_what_is_read(lines, stop)?;
-            if lines.is_at_end() || self.wait_for_input(lines.input(), stop)? == Readiness::Stopped {
+            if lines.is_at_end() || stop.is_made() {
+                return Ok(());
+            }
+            if let Some(input) = lines.input().awaited()
+                && self.wait_for_input(input, stop)? == Readiness::Stopped
+            {
                 return Ok(());
             }
             lines.read_more().context(CANNOT_READ)?;
@@ -362,7 +381,7 @@ impl Recording {
     }
 
     /// Refuses an input that ended before the lines that are recorded already: it does not begin with them.
-    fn expect_all_recorded(&self, lines: &LineReader<Input>) -> anyhow::Result<()> {
+    fn expect_all_recorded(&self, lines: &LineReader<TextReader<Input>>) -> anyhow::Result<()> {
         let Some(Recorded { next, end, .. }) = self.recorded else { return Ok(()) };
         // The last line may have been recorded without its `\n`, before this was said to be resumed.
         let is_last_without_end = next + 1 == end && lines.has_rest();
@@ -376,12 +395,20 @@ impl Recording {
 
     fn record_what_is_read(
         &mut self,
-        lines: &mut LineReader<Input>,
+        lines: &mut LineReader<TextReader<Input>>,
         stop: &StopRequest,
     ) -> anyhow::Result<()> {
         while !stop.is_made()
-            && let Some(line) = lines.next_read()?
+            && let (before, Some(mut line)) = (lines.lines(), lines.next_read()?)
         {
+            if self.is_text {
+                line = bare_line(line).with_context(|| format!("line {}", before + 1))?;
+            } else if !self.has_doubted
+                && let Some(doubt) = doubt_about(line, before == 0)
+            {
+                self.has_doubted = true;
+                tracing::warn!("{doubt}");
+            }
             if let Some(recorded) = &mut self.recorded {
                 if recorded.has(line, &self.stream)? {
                     self.skipped_records += 1;

@@ -113,7 +113,7 @@ fn get(args: &GetArgs) -> anyhow::Result<()> {
     let state = FinalData::read(&args.dir)?;
     let state = state.ok_or_else(|| No(format!("no state was ever set in {}", args.dir.display())))?;
     if !args.json {
-        return output::print(&state.bytes);
+        return output::show(&state.bytes);
     }
     let text = std::str::from_utf8(&state.bytes).ok();
     let state_base64 = text.is_none().then(|| STANDARD.encode(&state.bytes));

@@ -12,7 +12,7 @@ const SEGMENT_SIZE_DEFAULT: &str = "64MiB";
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct StreamArgs {
     /// Compression of what is written now; what is there already stays as it is
-    #[arg(long, value_enum, default_value_t)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t)]
     compression: CompressionArg,
     /// Segment files grow up to this size
     #[arg(long, value_name = "SIZE", default_value = SEGMENT_SIZE_DEFAULT)]

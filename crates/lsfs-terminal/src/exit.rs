@@ -66,7 +66,11 @@ pub fn report(
         return ExitCode::SUCCESS;
     }
     // Nothing is left to do when standard error is closed, too.
-    let _closed = writeln!(io::stderr(), "{program}: {}", with_own_commands(message(&error)));
+    let _closed = writeln!(
+        io::stderr(),
+        "{program}: {}",
+        crate::escape::escaped(with_own_commands(message(&error)).as_bytes())
+    );
     error.chain().find_map(code_of).unwrap_or(FAILURE).into()
 }
 

@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::AsFd;
+use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -49,6 +51,17 @@ impl Input {
     pub fn open() -> anyhow::Result<Input> {
         let descriptor = io::stdin().as_fd().try_clone_to_owned().context(CANNOT_READ)?;
         Ok(Input { file: File::from(descriptor) })
+    }
+
+    /// Opens a file in its place.
+    pub fn of_file(path: &Path) -> anyhow::Result<Input> {
+        Ok(Input { file: File::open(path).with_context(|| format!("could not read {}", path.display()))? })
+    }
+
+    /// Whether nothing comes for so long. After an error, a read says what is wrong.
+    pub fn pauses_for(&self, time: Duration) -> bool {
+        Timespec::try_from(time)
+            .is_ok_and(|time| poll(&mut [PollFd::new(&self.file, PollFlags::IN)], Some(&time)) == Ok(0))
     }
 
     /// What reading would find.

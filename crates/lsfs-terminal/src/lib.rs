@@ -3,10 +3,14 @@
 //! [`input`] and [`lines`] read standard input, [`output`] writes standard output, [`progress`] and [`log`] say on standard
 //! error what is going on, and [`summary`] what was done. [`size`] reads and shows numbers of bytes, [`stop`] turns Ctrl-C into a request to stop in good
 //! order, and [`exit`] has the exit codes. [`node`] finds the node on this machine.
+//! [`text`], [`records`] and [`time`] read what people have saved or typed, and [`escape`] shows what is stored.
 
 #![forbid(unsafe_code)]
 
+pub mod escape;
 pub mod exit;
+#[cfg(feature = "commands")]
+pub mod hints;
 pub mod input;
 pub mod lines;
 #[cfg(feature = "commands")]
@@ -15,8 +19,13 @@ pub mod log;
 pub mod node;
 pub mod output;
 pub mod progress;
+#[cfg(feature = "commands")]
+pub mod records;
 pub mod size;
 pub mod stop;
 pub mod summary;
+pub mod text;
+#[cfg(feature = "commands")]
+pub mod time;
 #[cfg(feature = "opentelemetry")]
 mod traces;

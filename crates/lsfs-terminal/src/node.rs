@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
+use crate::text::{FILE_MAX, read_file};
+
 /// The port for clients of a node without settings.
 pub const PORT: u16 = 8400;
 
@@ -17,21 +19,39 @@ pub fn config_file(named: Option<&Path>) -> Option<PathBuf> {
 
 /// Where the node of the configuration file is reached. What is wrong with that file is said by those who need all of it.
 pub fn address(named: Option<&Path>) -> String {
-    let text = config_file(named).and_then(|path| std::fs::read_to_string(path).ok());
+    let text = config_file(named).and_then(|path| read_file(&path, FILE_MAX).ok());
     let file: Table = text.and_then(|text| text.parse().ok()).unwrap_or_default();
     let bound = file
         .get("bind-addr")
         .and_then(Value::as_str)
         .map(|bound| bound.rsplit_once(':').map_or(bound, |(host, _)| host));
     let host = bound.filter(|host| !["0.0.0.0", "[::]"].contains(host)).unwrap_or("127.0.0.1");
-    format!("{host}:{}", file.get("rpc-port").and_then(Value::as_integer).unwrap_or(PORT.into()))
+    let port = file.get("rpc-port").and_then(|port| meant(port, Value::is_integer)?.as_integer());
+    format!("{host}:{}", port.unwrap_or(PORT.into()))
+}
+
+/// The first reading of a setting that fits: as it is, in lower case, or without its quotes.
+pub fn meant(value: &Value, fits: impl Fn(&Value) -> bool) -> Option<Value> {
+    let lower = value.as_str().map(|text| text.trim().to_lowercase());
+    let bare = lower
+        .as_ref()
+        .and_then(|text| text.parse::<Value>().ok())
+        .filter(|bare| !bare.is_table() && !bare.is_array());
+    [Some(value.clone()), lower.map(Value::String), bare].into_iter().flatten().find(fits)
 }
 
 /// An address as people write it, as host and port: it may lack the usual port, or be a URL.
 pub fn parse_address(text: &str) -> Result<String, &'static str> {
-    let address = text.trim().trim_start_matches("http://").trim_end_matches('/');
+    let (scheme, address) = text.trim().split_once("://").unwrap_or(("tcp", text.trim()));
+    let address = address.trim_end_matches('/');
+    match &*scheme.to_lowercase() {
+        "http" | "kafka" | "plaintext" | "sasl_plaintext" | "tcp" => {}
+        "https" | "ssl" | "sasl_ssl" | "tls" | "kafka+ssl" => {
+            return Err("expected HOST:PORT; --tls-ca-file turns TLS on");
+        }
+        _ => return Err("expected HOST:PORT, without this scheme"),
+    }
     match address.rsplit_once(':') {
-        _ if address.starts_with("https://") => Err("expected HOST:PORT; --tls-ca-file turns TLS on"),
         _ if address.is_empty() => Err("expected HOST:PORT"),
         Some((_, port)) if port.parse::<u16>().is_ok() => Ok(address.to_string()),
         Some(_) if !address.ends_with(']') => Err("expected HOST:PORT, with a port from 1 to 65535"),

@@ -1,13 +1,14 @@
 //! Standard output without the line buffering of the standard library.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use anyhow::Context;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use crate::escape::escaped;
 use crate::stop::StopRequest;
 
 const BUFFER_BYTES: usize = 1 << 20;
@@ -33,11 +34,16 @@ pub fn print(bytes: &[u8]) -> anyhow::Result<()> {
     }
 }
 
+/// The same for stored text, whose control characters are escaped on a terminal.
+pub fn show(bytes: &[u8]) -> anyhow::Result<()> {
+    if io::stdout().is_terminal() { print(escaped(bytes).as_bytes()) } else { print(bytes) }
+}
+
 /// Prints a value as one line of JSON.
 pub fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
-    print(&line)
+    show(&line)
 }
 
 /// Sleeps, or returns `false` early when the reader of standard output has closed its pipe, or the command should stop.

@@ -1,4 +1,4 @@
-//! Byte sizes as people write them: `64MiB`, `1 GiB`, `4096`.
+//! Byte sizes as people write them: `64MiB`, `1.5 GiB`, `1G`, `4096`. As in Kubernetes, only units with an `i` are powers of 1024.
 
 use std::fmt;
 use std::str::FromStr;
@@ -27,21 +27,28 @@ impl FromStr for ByteSize {
 
     fn from_str(text: &str) -> Result<ByteSize, String> {
         let trimmed = text.trim();
-        let digits = trimmed.find(|c: char| !c.is_ascii_digit()).unwrap_or(trimmed.len());
-        let (number, rest) = trimmed.split_at(digits);
-        if number.is_empty() {
-            return Err("expected a whole number of bytes, such as 64MiB or 4096".to_string());
+        let digits = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
+        let (number, unit) = (&trimmed[..digits], trimmed[digits..].trim_start());
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if whole.is_empty() || fraction.contains('.') || unit.starts_with(',') {
+            return Err(
+                "expected a number of bytes without separators, such as 4096, 64MiB or 1.5GiB".to_string()
+            );
         }
-        if rest.starts_with(['.', ',']) {
-            return Err("only whole numbers: write 1536MiB for one and a half GiB".to_string());
-        }
-        let unit = rest.trim_start();
-        let Some((_, factor)) = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)) else {
+        let is_meant = |name: &str| {
+            [name, name.trim_end_matches('B')].iter().any(|name| name.eq_ignore_ascii_case(unit))
+        };
+        let Some(&(_, factor)) = UNITS.iter().find(|(name, _)| is_meant(name)) else {
             return Err(format!(
                 "unknown unit {unit:?}: use B, KiB, MiB, GiB or TiB (powers of 1024) or kB, MB, GB, TB (of 1000)"
             ));
         };
-        let bytes = number.parse::<u64>().ok().and_then(|number| number.checked_mul(*factor));
+        if factor == 1 && !fraction.is_empty() {
+            return Err("only a number with a unit can have a fraction, as 1.5GiB".to_string());
+        }
+        let part =
+            fraction.bytes().rev().fold(0, |part, digit| (part + u64::from(digit - b'0') * factor) / 10);
+        let bytes = whole.parse::<u64>().ok().and_then(|whole| whole.checked_mul(factor)?.checked_add(part));
         bytes.map(ByteSize).ok_or_else(|| "more than 2^64 bytes".to_string())
     }
 }
@@ -89,6 +96,10 @@ mod tests {
             ("2tib", 2 << 40),
             ("10kB", 10_000),
             ("5mb", 5_000_000),
+            ("1G", 1_000_000_000),
+            ("1Gi", 1 << 30),
+            ("1.5 GiB", 1536 << 20),
+            ("0.29k", 290),
             ("18446744073709551615", u64::MAX),
         ] {
             assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text:?}");
@@ -98,11 +109,11 @@ mod tests {
     #[test]
     fn says_what_would_be_good() {
         for (text, hint) in [
-            ("", "whole number"),
-            ("MiB", "whole number"),
-            ("-1", "whole number"),
-            ("1.5GiB", "1536MiB"),
-            ("64M", "MiB"),
+            ("", "a number"),
+            ("MiB", "a number"),
+            ("-1", "a number"),
+            ("1,5GiB", "1.5GiB"),
+            ("1.000", "unit"),
             ("64 bananas", "KiB"),
             ("18446744073709551616", "2^64"),
             ("18014398509481984KiB", "2^64"),

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::{Span, SpanRelativeTo, Unit};
+use lsfs_terminal::{node, time};
 #[cfg(feature = "crt")]
 use seekfs::store::open_crt;
 use seekfs::store::{Bucket, Directory, ObjectStore, S3Options, open_cloud, open_s3};
@@ -321,11 +321,7 @@ pub struct ConfigFault(String);
 /// # Errors
 /// If it is none, or has months or years.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let milliseconds = text.parse().ok().and_then(|span: Span| {
-        span.total((Unit::Millisecond, SpanRelativeTo::days_are_24_hours()))
-            .ok()
-            .filter(|total| *total >= 0.0)
-    });
+    let milliseconds = time::milliseconds(text).filter(|total| *total >= 0.0);
     let wrong = || format!("{text:?} is no time; expected one such as 500ms, 10s or 1d");
     milliseconds.map(|total| Duration::from_millis(total as u64)).ok_or_else(wrong)
 }
@@ -343,12 +339,13 @@ pub fn is_secret(key: &str) -> bool {
 /// A text as the value that it is in a file, if its key wants such a one: a name may well be a number.
 pub fn value_of(key: &str, text: &str) -> Option<Value> {
     let parsed = format!("value = {text}").parse::<Table>().ok().and_then(|mut table| table.remove("value"));
-    let is_wanted = |value: &Value| {
-        let mut alone = Table::new();
-        insert(&mut alone, key, value.clone());
-        alone.try_into::<Config>().is_ok()
-    };
-    parsed.into_iter().chain([Value::String(text.to_string())]).find(is_wanted)
+    parsed.filter(|value| fits(key, value)).or_else(|| node::meant(&text.into(), |value| fits(key, value)))
+}
+
+fn fits(key: &str, value: &Value) -> bool {
+    let mut alone = Table::new();
+    insert(&mut alone, key, value.clone());
+    alone.try_into::<Config>().is_ok()
 }
 
 fn insert(table: &mut Table, key: &str, value: Value) {
@@ -377,6 +374,13 @@ impl Config {
         };
         let mut table: Table = file.parse().map_err(fault)?;
         table.retain(|key, value| value.is_table() && !OF_OTHERS.contains(&key) || key == "mount");
+        let written = Value::Table(table.clone());
+        for (key, _) in KEYS {
+            let value = key.split('.').try_fold(&written, |table, part| table.get(part));
+            if let Some(meant) = value.and_then(|value| node::meant(value, |value| fits(key, value))) {
+                insert(&mut table, key, meant);
+            }
+        }
         for (key, text) in settings {
             // Not the value itself: it may be a secret.
             let help = KEYS.iter().find(|(known, _)| known == key).map_or("", |(_, help)| help);

@@ -62,7 +62,7 @@ pub(crate) fn run(store_dir: &StoreDir, args: &CasArgs) -> CommandResult {
         Swap::Done => return Ok(Outcome::Done),
         Swap::Differs { current: Some(mut current) } => {
             current.push(b'\n');
-            output::print(&current)?;
+            output::show(&current)?;
         }
         Swap::Differs { current: None } => output::print(KEY_NOT_FOUND)?,
     }

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use crate::transfer::write_json_line;
 use anyhow::Context;
+use lsfs_terminal::escape::shown;
 
 use super::exit::{self, Outcome};
 use super::store_dir::StoreDir;
@@ -30,7 +31,7 @@ pub(crate) fn run(store_dir: &StoreDir, args: &DumpArgs) -> CommandResult {
     let Some(store) = store_dir.read()? else { return Ok(Outcome::Done) };
     // The position is taken first: the feed may repeat a change that the dump has, and misses none.
     let position = store.position()?;
-    let (mut output, mut outcome) = (output::open()?, Outcome::Done);
+    let (mut output, mut outcome) = (shown(output::open()?), Outcome::Done);
     for pair in store.iter()? {
         match pair {
             Ok((key, value)) => {

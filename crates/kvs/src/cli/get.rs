@@ -39,7 +39,7 @@ pub(crate) fn run(store_dir: &StoreDir, args: &GetArgs) -> CommandResult {
             if !args.no_newline {
                 value.push(b'\n');
             }
-            output::print(&value)?;
+            output::show(&value)?;
             Ok(Outcome::Done)
         }
         None => {

@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use crate::transfer::write_json_line;
 use crate::{Error, Range, end_of_prefix};
 use anyhow::Context;
+use lsfs_terminal::escape::shown;
 
 use super::exit::{self, Outcome};
 use super::store_dir::StoreDir;
@@ -63,7 +64,7 @@ type Pair = (Vec<u8>, Option<Vec<u8>>);
 /// Prints them.
 pub(crate) fn run(store_dir: &StoreDir, args: &ListArgs) -> CommandResult {
     let Some(store) = store_dir.read()? else { return Ok(Outcome::Done) };
-    let (mut output, mut outcome) = (output::open()?, Outcome::Done);
+    let (mut output, mut outcome) = (shown(output::open()?), Outcome::Done);
     let (mut lower, mut upper) = bounds(args);
     let mut left = args.limit.unwrap_or(u64::MAX);
     'view: while left > 0 {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use crate::{FeedStart, Position};
 use anyhow::Context;
+use lsfs_terminal::escape::shown;
 use lsfs_terminal::stop::StopRequest;
+use lsfs_terminal::time::{is_beginning, is_end};
 
 use super::exit::Outcome;
 use super::store_dir::StoreDir;
@@ -45,8 +47,8 @@ pub(crate) struct WatchArgs {
 
 fn parse_start(text: &str) -> crate::Result<FeedStart> {
     match text {
-        "first" => Ok(FeedStart::First),
-        "now" => Ok(FeedStart::Now),
+        _ if is_beginning(text) => Ok(FeedStart::First),
+        _ if is_end(text) => Ok(FeedStart::Now),
         _ => text.parse::<Position>().map(FeedStart::At),
     }
 }
@@ -65,7 +67,10 @@ pub(crate) fn run(store_dir: &StoreDir, args: &WatchArgs) -> CommandResult {
         };
         match change {
             Some(change) if change.key.starts_with(prefix) => {
-                change.write_line(&mut output).and_then(|()| output.flush()).context(output::CANNOT_WRITE)?;
+                change
+                    .write_line(shown(&mut output))
+                    .and_then(|()| output.flush())
+                    .context(output::CANNOT_WRITE)?;
                 left -= 1;
             }
             Some(_) => {}

@@ -156,13 +156,13 @@ fn dump_load_and_batch() {
     kvs_with_input(two.path(), &["load", "--compression", "lz4"], dump.as_bytes()).expect(0, "3\n");
     assert_eq!(kvs(two.path(), &["dump"]).stdout(), dump);
     kvs(two.path(), &["get", "d"]).expect(0, "4\n");
-    let wrong = b"{\"key\":\"a\",\"value\":\"9\"}\n{\"key\":7,\"value\":\"x\"}\n";
-    kvs_with_input(two.path(), &["batch"], wrong).fails(2, &["line 2", "key is not a string"]);
+    let wrong = b"{\"key\":\"a\",\"value\":\"9\"}\n{\"key\":null,\"value\":\"x\"}\n";
+    kvs_with_input(two.path(), &["batch"], wrong).fails(2, &["line 2", "has no key"]);
     kvs(two.path(), &["get", "a"]).expect(0, "1\n");
     let nothing = tempfile::tempdir().unwrap();
     let example = r#"a line like {"key":"k","value":"v"}"#;
     kvs_with_input(nothing.path(), &["load"], b"nonsense")
-        .fails(2, &["line 1: it is not", example, "jq -Rc"]);
+        .fails(2, &["line 1: it is not", example, "--input-format"]);
     assert!(is_empty(nothing.path()));
 }
 

@@ -6,9 +6,10 @@ const HEAD: &str = "| command or flag | variable | |\n|---|---|---|\n";
 /// Flags are listed apart from their commands if that saves so many rows.
 const SAVED_ROWS_MIN: usize = 6;
 /// The heading of each set of shared flags, after the program of its first command and its first flag.
-const HEADINGS: [(&str, &str, &str); 8] = [
+const HEADINGS: [(&str, &str, &str); 9] = [
     ("lsfs", "--config-file", "Node flags"),
     ("lsfs", "--quiet", "Summary flags"),
+    ("kvs", "--input-format", "Input flags"),
     ("kvs", "--from", "Listing flags"),
     ("kvs", "--json", "JSON of kvs"),
     ("proglog", "--server", "Client flags"),

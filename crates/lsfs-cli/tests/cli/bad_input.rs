@@ -29,7 +29,7 @@ fn wrong_usage_exits_with_2() {
     lsfs!("record").run().expect(2);
     lsfs!("recrod", &dir).run().expect(2);
     lsfs!("record", &dir, "--sync", "sometimes").run().expect(2).says(&["each, batch, none"]);
-    lsfs!("record", &dir, "--segment-size", "64M").run().expect(2).says(&["MiB"]);
+    lsfs!("record", &dir, "--segment-size", "64X").run().expect(2).says(&["MiB"]);
     lsfs!("record", &dir, "--segment-size", "1").run().expect(2).says(&["segment_bytes"]);
     lsfs!("record", &dir, "--record-limit", "2GiB").run().expect(2).says(&["record_limit_bytes"]);
     lsfs!("record", &dir, "--type", "-1").run().expect(2);

@@ -15,6 +15,7 @@ mod follow;
 mod golden;
 mod guides;
 mod healing;
+mod input;
 mod inspect;
 mod interrupt;
 mod kill;

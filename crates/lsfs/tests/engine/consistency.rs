@@ -230,6 +230,7 @@ const EDGES: [(&str, &[&str]); 24] = [
         &[
             "console",
             "lsfs",
+            "lsfs-terminal",
             "proglog-kafka",
             "proglog-node",
             "proglog-partition",

@@ -128,6 +128,10 @@ fn explain(code: i16) -> String {
             "no topic can have this name: use letters, digits, '.', '_' and '-'".to_string()
         }
         ErrorCode::MESSAGE_TOO_LARGE => "a record is larger than the topic allows".to_string(),
+        ErrorCode::KAFKA_STORAGE_ERROR => format!(
+            "the server answers {}: its disk may be full or damaged, or its object store unreachable",
+            code.name()
+        ),
         ErrorCode::CORRUPT_MESSAGE => "the batch is damaged".to_string(),
         ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED => {
             format!(
@@ -431,13 +435,14 @@ impl Client {
         Ok(self.ask("the cluster", &request, |_| (0, None)).await?.cluster_id)
     }
 
-    /// The largest batch that a topic takes, if the server says.
-    async fn batch_bytes_max(&self, topic: &str) -> Option<usize> {
+    /// A setting of a topic, if the server says it.
+    #[doc(hidden)]
+    pub async fn setting<T: std::str::FromStr>(&self, topic: &str, name: &str) -> Option<T> {
         const TOPIC: i8 = 2;
         let resource = DescribeConfigsResource {
             resource_type: TOPIC,
             resource_name: topic.to_string(),
-            configuration_keys: Some(vec!["max.message.bytes".to_string()]),
+            configuration_keys: Some(vec![name.to_string()]),
         };
         let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
         let response = self.anyone().await.ok()?.call(&request).await.ok()?;

@@ -86,6 +86,8 @@ pub struct Producer {
     present_taken: u64,
     /// When partitions were last looked for.
     looked_at: Instant,
+    /// Records that were put into any lane.
+    given: u64,
 }
 
 /// The way to one partition.
@@ -123,6 +125,9 @@ struct Open {
     records: u64,
     /// Bytes of keys and values in the batch.
     bytes: u64,
+    /// Among all records of the producer, the first of this batch, and of the one that is on its way or has failed.
+    first: Option<u64>,
+    first_sent: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -158,7 +163,7 @@ impl Producer {
             let code = ErrorCode::LEADER_NOT_AVAILABLE.0;
             return Err(ClientError::refused(format!("topic {topic}"), code, None));
         }
-        let most = client.batch_bytes_max(topic).await.unwrap_or(usize::MAX);
+        let most = client.setting(topic, "max.message.bytes").await.unwrap_or(usize::MAX);
         options.batch_bytes = options.batch_bytes.min(most);
         let mut producer = Producer {
             client,
@@ -170,6 +175,7 @@ impl Producer {
             present: 0,
             present_taken: 0,
             looked_at: Instant::now(),
+            given: 0,
         };
         producer.add_lanes(leaders);
         // Many producers that send little begin in different partitions.
@@ -183,7 +189,13 @@ impl Producer {
         for (partition, leader) in leaders.into_iter().skip(self.lanes.len()) {
             let builder = BatchBuilder::new(compression, batch_bytes);
             let shared = Arc::new(Shared {
-                open: Mutex::new(Open { builder: builder.clone(), records: 0, bytes: 0 }),
+                open: Mutex::new(Open {
+                    builder: builder.clone(),
+                    records: 0,
+                    bytes: 0,
+                    first: None,
+                    first_sent: None,
+                }),
                 filled: Notify::new(),
                 done: watch::Sender::default(),
             });
@@ -265,6 +277,8 @@ impl Producer {
                 let mut open = shared.open();
                 match open.builder.push(record) {
                     Ok(()) => {
+                        open.first.get_or_insert(self.given);
+                        self.given += 1;
                         open.records += 1;
                         open.bytes += bytes_of(record);
                         if open.builder.record_count() == 1 {
@@ -331,7 +345,13 @@ impl Producer {
         self.lanes.iter().map(|lane| lane.shared.done.borrow().records).sum()
     }
 
-    /// Bytes of their keys and values.
+    /// Records that are durable from the first one on, without a gap. Partitions do not wait for each other.
+    pub fn records_without_gap(&self) -> u64 {
+        let first_open = |open: MutexGuard<'_, Open>| open.first_sent.or(open.first);
+        self.lanes.iter().filter_map(|lane| first_open(lane.shared.open())).min().unwrap_or(self.given)
+    }
+
+    /// Bytes of the keys and values that are durable.
     pub fn bytes(&self) -> u64 {
         self.lanes.iter().map(|lane| lane.shared.done.borrow().bytes).sum()
     }
@@ -363,6 +383,7 @@ impl Sending {
                 let bytes = {
                     let mut open = shared.open();
                     std::mem::swap(&mut open.builder, &mut self.spare);
+                    open.first_sent = open.first.take();
                     std::mem::take(&mut open.bytes)
                 };
                 let records = u64::from(self.spare.record_count());
@@ -375,6 +396,7 @@ impl Sending {
                 }
                 let appended = self.append(batch).await;
                 let has_failed = appended.is_err();
+                shared.open().first_sent.take_if(|_| !has_failed);
                 shared.done.send_modify(|done| match appended {
                     Ok(base_offset) => {
                         done.records += records;

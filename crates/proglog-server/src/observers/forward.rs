@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use lsfs_terminal::text::{self, FILE_MAX};
 use proglog_kafka::client::{Client, Credentials, Producer, ProducerOptions, Security};
 use proglog_wire::batch::Compression;
 use proglog_wire::tls::{ClientTls, Pem};
@@ -42,11 +43,11 @@ pub struct Forward {
 
 fn read(path: &Path) -> Result<Pem, ObserverError> {
     let name = path.display().to_string();
-    Ok(Pem { bytes: std::fs::read(path).map_err(|error| format!("could not read {name}: {error}"))?, name })
+    Ok(Pem { bytes: text::read_bytes(path, FILE_MAX).map_err(|error| format!("{error:#}"))?, name })
 }
 
 fn read_secret(path: &Path) -> Result<String, ObserverError> {
-    Ok(String::from_utf8(read(path)?.bytes)?.trim_end_matches(['\r', '\n']).to_string())
+    Ok(text::read_secret(path).map_err(|error| format!("{error:#}"))?)
 }
 
 impl Forward {

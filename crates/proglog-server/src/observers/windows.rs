@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jiff::{Span, SpanRelativeTo, Unit};
+pub use lsfs_terminal::time::milliseconds;
 use serde::{Deserialize, Serialize};
 
 /// A length of time, written as `500ms`, `30s`, `5m`, `2h` or `7d`.
@@ -22,11 +22,6 @@ impl Period {
     pub fn duration(self) -> std::time::Duration {
         std::time::Duration::from_millis(self.0 as u64)
     }
-}
-
-/// Milliseconds of a length of time whose days have 24 hours. `None` if it is none, or has months or years.
-pub fn milliseconds(text: &str) -> Option<f64> {
-    text.parse::<Span>().ok()?.total((Unit::Millisecond, SpanRelativeTo::days_are_24_hours())).ok()
 }
 
 impl TryFrom<String> for Period {

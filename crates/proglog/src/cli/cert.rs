@@ -17,7 +17,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::exit::WrongUsage;
-use super::server_arg::read_text;
+use super::server_arg::{read_pem, read_text};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// A certificate is valid for clocks that are late by this much.
@@ -79,7 +79,7 @@ impl Wanted {
     fn hosts(&self) -> Option<Vec<String>> {
         let old = || {
             let [path, _] = paths(&self.out, &self.name);
-            Some(alternative_names(&CertificateDer::from_pem_file(path).ok()?))
+            Some(alternative_names(&CertificateDer::from_pem_slice(&read_pem(&path).ok()?.bytes).ok()?))
         };
         Some(self.san.clone()).filter(|san| !san.is_empty()).or_else(old)
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
+use lsfs_terminal::node::meant;
 use proglog_node::nearest::nearest;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
@@ -20,11 +21,17 @@ pub(super) fn read<A: Args + DeserializeOwned>(path: &Path) -> anyhow::Result<(A
     let shown = path.display();
     let text = read_text(path)?;
     let wrong = |reason: String| WrongUsage(format!("{shown}: {}", reason.trim_end()));
-    let whole: Table = text.parse().map_err(|error: toml::de::Error| {
+    let mut whole: Table = text.parse().map_err(|error: toml::de::Error| {
         // Not the line itself: it may have a secret.
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         wrong(format!("line {}: {}", before.matches('\n').count() + 1, error.message()))
     })?;
+    for (key, value) in &mut whole {
+        let fits = |value: &Value| Table::from_iter([(key.clone(), value.clone())]).try_into::<A>().is_ok();
+        if let Some(meant) = meant(value, fits) {
+            *value = meant;
+        }
+    }
     let mut table = whole.clone();
     table.retain(|key, _| !OF_OTHERS.contains(&key));
     let observers = table.remove("observers").map(observer_config::read).transpose().map_err(wrong)?;

@@ -1,20 +1,20 @@
 //! `proglog consume`: prints records.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::Duration;
 
-use anyhow::Context;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use anyhow::{Context, ensure};
+use lsfs_terminal::escape::shown;
 use lsfs_terminal::output::{self, CANNOT_WRITE, Output};
 use lsfs_terminal::stop::StopRequest;
 use proglog_kafka::client::{Client, ClientError, Consumer, FetchedRecord, Start};
 use proglog_node::node::DEFAULT_TOPIC;
 use proglog_server::filter::{Candidate, Filter, FilterFault};
-use serde::Serialize;
 
-use super::start::StartArg;
+use super::exit::WrongUsage;
+use super::printed::{CSV_HEADER, Template, write_csv, write_json};
+use super::start::{StartArg, offsets};
 use super::store::read_store;
 use super::stored::StoreConsumer;
 use super::{ServerArg, runtime, stopped, unless_stopped};
@@ -30,6 +30,7 @@ use super::{ServerArg, runtime, stopped, unless_stopped};
 Examples:
   proglog consume access --from -10 --follow
   proglog consume access --from 11:40 --count 3
+  proglog consume access --from yesterday --until today --csv
   proglog consume access --json | jq .value
   proglog consume orders --where 'status==\"failed\"'
   proglog consume access --partition 2 --from -1
@@ -40,9 +41,12 @@ pub struct ConsumeArgs {
     #[arg(default_value = DEFAULT_TOPIC)]
     topic: String,
     /// Where to begin: beginning, end, an offset, -N for the last N records of each partition, or a time: 11:40,
-    /// 2026-01-31T11:40 (both as clocks show it here), 15m or 7d (ago). A group goes on where it has stopped
+    /// 2026-01-31T11:40 (both as clocks show it here), @UNIX_TIME, 15m or 7d (ago). A group goes on where it has stopped
     #[arg(long, value_name = "WHERE", default_value = "beginning", allow_hyphen_values = true)]
     from: StartArg,
+    /// Stop before this offset or time, which is written as for --from
+    #[arg(long, value_name = "WHERE", allow_hyphen_values = true, conflicts_with = "follow")]
+    until: Option<StartArg>,
     /// Wait for records that come, until Ctrl-C
     #[arg(long, short)]
     follow: bool,
@@ -65,6 +69,9 @@ pub struct ConsumeArgs {
     /// One JSON object a line. Keys and values that are not UTF-8 are key_base64 and value_base64; headers are pairs
     #[arg(long, conflicts_with = "format")]
     json: bool,
+    /// A table for spreadsheets. Text that would be a formula there gets an apostrophe before it
+    #[arg(long, conflicts_with_all = ["format", "json"])]
+    csv: bool,
     /// Read what was uploaded to this store, without any server: s3://BUCKET, http://HOST:PORT/BUCKET or a directory
     #[arg(long, value_name = "URL", conflicts_with = "group")]
     from_store: Option<String>,
@@ -81,169 +88,34 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// And for news in a store, where each look has a price.
 const STORE_LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// A part of what is printed of a record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
-    Text(Vec<u8>),
-    Value,
-    Key,
-    Offset,
-    Partition,
-    Timestamp,
-    Headers,
-}
-
-/// What is printed of each record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Template(Vec<Part>);
-
-impl std::str::FromStr for Template {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Template, String> {
-        let (mut parts, mut rest) = (Vec::new(), text);
-        while let Some(first) = rest.chars().next() {
-            let (part, length) = match first {
-                '{' => {
-                    let end = rest.find('}').ok_or("a { has no }; write \\{ for the character itself")?;
-                    let part = match &rest[1..end] {
-                        "value" => Part::Value,
-                        "key" => Part::Key,
-                        "offset" => Part::Offset,
-                        "partition" => Part::Partition,
-                        "timestamp" => Part::Timestamp,
-                        "headers" => Part::Headers,
-                        other => {
-                            return Err(format!(
-                                "there is no {{{other}}}, but {{value}}, {{key}}, {{offset}}, {{partition}}, {{timestamp}} and \
-                             {{headers}}"
-                            ));
-                        }
-                    };
-                    (part, end + 1)
-                }
-                '\\' => {
-                    let escaped = rest[1..].chars().next().ok_or("a \\ at the end stands for nothing")?;
-                    let text = match escaped {
-                        'n' => "\n".to_string(),
-                        't' => "\t".to_string(),
-                        '0' => "\0".to_string(),
-                        other => other.to_string(),
-                    };
-                    (Part::Text(text.into_bytes()), 1 + escaped.len_utf8())
-                }
-                _ => {
-                    let end = rest.find(['{', '\\']).unwrap_or(rest.len());
-                    (Part::Text(rest.as_bytes()[..end].to_vec()), end)
-                }
-            };
-            parts.push(part);
-            rest = &rest[length..];
-        }
-        Ok(Template(parts))
-    }
-}
-
-impl Template {
-    fn write(&self, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
-        for part in &self.0 {
-            match part {
-                Part::Text(text) => out.write_all(text)?,
-                Part::Value => out.write_all(record.value.as_deref().unwrap_or_default())?,
-                Part::Key => out.write_all(record.key.as_deref().unwrap_or_default())?,
-                Part::Offset => write!(out, "{}", record.offset)?,
-                Part::Partition => write!(out, "{}", record.partition)?,
-                Part::Timestamp => write!(out, "{}", record.timestamp)?,
-                Part::Headers => {
-                    for (at, (name, value)) in record.headers.iter().enumerate() {
-                        let comma = if at == 0 { "" } else { "," };
-                        write!(out, "{comma}{name}=")?;
-                        out.write_all(value.as_deref().unwrap_or_default())?;
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// A record as JSON.
-#[derive(Debug, Serialize)]
-struct Line<'a> {
-    topic: &'a str,
-    partition: i32,
-    offset: i64,
-    timestamp: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
-    /// Null for a record without a value.
-    #[serde(skip_serializing_if = "Omitted::is_omitted")]
-    value: Omitted<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
-    /// Names and values: a name can come more than once.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    headers: Vec<(&'a str, Option<String>)>,
-}
-
-/// A text, null, or not even that.
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-enum Omitted<'a> {
-    There(Option<&'a str>),
-    Omitted,
-}
-
-impl Omitted<'_> {
-    fn is_omitted(&self) -> bool {
-        matches!(self, Omitted::Omitted)
-    }
-}
-
-/// Bytes as text, or in base64 if they are none.
-fn text_or_base64(bytes: &[u8]) -> Result<&str, String> {
-    std::str::from_utf8(bytes).map_err(|_| STANDARD.encode(bytes))
-}
-
-fn write_json(topic: &str, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
-    let key = record.key.as_deref().map(text_or_base64);
-    let value = record.value.as_deref().map(text_or_base64);
-    let headers = record.headers.iter().map(|(name, value)| {
-        let value =
-            value.as_deref().map(|value| text_or_base64(value).map_or_else(|base64| base64, str::to_string));
-        (name.as_str(), value)
-    });
-    let line = Line {
-        topic,
-        partition: record.partition,
-        offset: record.offset,
-        timestamp: record.timestamp,
-        key: key.clone().and_then(Result::ok),
-        key_base64: key.and_then(Result::err),
-        value: match &value {
-            Some(Err(_)) => Omitted::Omitted,
-            other => Omitted::There(other.as_ref().and_then(|value| value.as_ref().ok().copied())),
-        },
-        value_base64: value.and_then(Result::err),
-        headers: headers.collect(),
-    };
-    serde_json::to_writer(&mut *out, &line)?;
-    out.write_all(b"\n")
-}
-
 /// Prints the records that are wanted, until there were enough.
 struct Printer<'a> {
     args: &'a ConsumeArgs,
     left: u64,
+    /// The offsets of --until, by partition.
+    until: BTreeMap<i32, i64>,
     /// Whether it need not be said that the filter does not fit: it was, or it has fitted a record.
     is_told: bool,
 }
 
 impl Printer<'_> {
-    fn new(args: &ConsumeArgs) -> Printer<'_> {
-        Printer { args, left: args.count.unwrap_or(u64::MAX), is_told: false }
+    fn begin<'a>(
+        args: &'a ConsumeArgs,
+        until: BTreeMap<i32, i64>,
+        out: &mut Output,
+    ) -> anyhow::Result<Printer<'a>> {
+        if args.csv {
+            out.write_all(CSV_HEADER).and_then(|()| out.flush()).context(CANNOT_WRITE)?;
+        }
+        Ok(Printer { args, left: args.count.unwrap_or(u64::MAX), until, is_told: false })
+    }
+
+    fn end_of(&self, partition: i32) -> i64 {
+        self.until.get(&partition).copied().unwrap_or(i64::MAX)
+    }
+
+    fn wants(&self, record: &FetchedRecord) -> bool {
+        self.left > 0 && record.offset < self.end_of(record.partition)
     }
 
     fn print(&mut self, record: &FetchedRecord, out: &mut impl Write) -> anyhow::Result<()> {
@@ -271,12 +143,31 @@ impl Printer<'_> {
             }
         }
         self.left -= 1;
-        let ConsumeArgs { json, topic, format, .. } = self.args;
-        if *json { write_json(topic, record, out) } else { format.write(record, out) }.context(CANNOT_WRITE)
+        let written = match self.args {
+            ConsumeArgs { json: true, topic, .. } => write_json(topic, record, &mut shown(out)),
+            ConsumeArgs { csv: true, .. } => write_csv(record, &mut shown(out)),
+            ConsumeArgs { format, .. } => format.write(record, out),
+        };
+        written.context(CANNOT_WRITE)
     }
 }
 
 pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
+    if !args.format.has_fields() {
+        tracing::warn!(
+            "--format prints nothing of the records: write {{key}} and {{value}} in it, or give --json or --csv instead"
+        );
+    }
+    if let (Start::Time(from), Some(Start::Time(until))) | (Start::Offset(from), Some(Start::Offset(until))) =
+        (args.from.0, args.until.map(|until| until.0))
+    {
+        ensure!(
+            from <= until,
+            WrongUsage(
+                "--until is before --from; a time of day that is still to come means yesterday".to_string()
+            )
+        );
+    }
     let stop = StopRequest::install()?;
     let runtime = runtime()?;
     let mut output = output::open()?;
@@ -293,18 +184,18 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
         if args.follow {
             client = client.with_patience(Duration::MAX);
         }
-        let StartArg(start) = args.from;
-        let Some(mut consumer) = open(args, &client, start, &stop).await? else { return Ok(()) };
+        for position in args.until.iter().chain([&args.from]) {
+            position.check(&client, &args.topic, args.partition).await?;
+        }
+        let until = match args.until {
+            Some(StartArg(until)) => offsets(&client, &args.topic, args.partition, until).await?,
+            None => BTreeMap::new(),
+        };
+        let Some(mut consumer) = open(args, &client, args.from.0, &stop).await? else { return Ok(()) };
         if args.follow {
             consumer.set_patience(Duration::MAX);
         }
-        if let Start::Offset(offset) = start
-            && args.group.is_none()
-            && consumer.positions().values().all(|position| *position < offset)
-        {
-            tracing::warn!("{}: there is no offset {offset} yet; reading begins at the end", args.topic);
-        }
-        let mut printer = Printer::new(args);
+        let mut printer = Printer::begin(args, until, &mut output)?;
         let printed = loop {
             let printed = print_records(args, &mut consumer, &mut output, &stop, &mut printer).await;
             let is_gone = |error: &anyhow::Error| {
@@ -335,17 +226,17 @@ async fn print_stored(
     output: &mut Output,
     stop: &StopRequest,
 ) -> anyhow::Result<()> {
-    consumer.look(args.from.0).await?;
+    let until = consumer.begin(args.from, args.until).await?;
     if !args.follow {
         consumer.expect_topic()?;
     }
-    let mut printer = Printer::new(args);
+    let mut printer = Printer::begin(args, until, output)?;
     while printer.left > 0 && !stop.is_made() {
         match consumer.fetch().await {
             Ok(Some(fetched)) => {
                 let mut written = Ok(());
                 fetched.each(|record| {
-                    if printer.left > 0 && written.is_ok() {
+                    if printer.wants(&record) && written.is_ok() {
                         written = printer.print(&record, output);
                     }
                 })?;
@@ -406,6 +297,7 @@ async fn print_records(
         if !args.follow && has_partitions {
             if !ends.keys().eq(consumer.positions().keys()) {
                 ends = consumer.ends().await?;
+                ends.iter_mut().for_each(|(partition, end)| *end = printer.end_of(*partition).min(*end));
                 consumer.stop_at(ends.clone());
             }
             if ends.is_empty() {
@@ -423,7 +315,7 @@ async fn print_records(
         let (mut written, mut not_printed) = (Ok(()), BTreeMap::new());
         fetched.each(|record| {
             let is_later = ends.get(&record.partition).is_some_and(|end| record.offset >= *end);
-            if printer.left == 0 || written.is_err() || is_later {
+            if !printer.wants(&record) || written.is_err() || is_later {
                 not_printed.entry(record.partition).or_insert(record.offset);
                 return;
             }
@@ -439,44 +331,4 @@ async fn print_records(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn record() -> FetchedRecord {
-        FetchedRecord {
-            partition: 1,
-            offset: 7,
-            timestamp: 1000,
-            key: Some(b"k".to_vec()),
-            value: Some(b"\xff".to_vec()),
-            headers: vec![("a".to_string(), Some(b"1".to_vec())), ("b".to_string(), None)],
-        }
-    }
-
-    #[test]
-    fn templates_say_what_is_printed() {
-        let template: Template = "{partition}/{offset}\\t{key} {headers} {timestamp}\\{x\\n".parse().unwrap();
-        let mut out = Vec::new();
-        template.write(&record(), &mut out).unwrap();
-        assert_eq!(String::from_utf8(out).unwrap(), "1/7\tk a=1,b= 1000{x\n");
-        for (text, hint) in [("{valeu}", "{value}"), ("{value", "no }"), ("x\\", "at the end")] {
-            assert!(text.parse::<Template>().unwrap_err().contains(hint), "{text}");
-        }
-    }
-
-    #[test]
-    fn json_has_text_or_base64_or_null() {
-        let mut out = Vec::new();
-        write_json("t", &record(), &mut out).unwrap();
-        let expected = "{\"topic\":\"t\",\"partition\":1,\"offset\":7,\"timestamp\":1000,\"key\":\"k\",\"value_base64\":\"/w==\",\
-                        \"headers\":[[\"a\",\"1\"],[\"b\",null]]}\n";
-        assert_eq!(String::from_utf8(out).unwrap(), expected);
-        let mut out = Vec::new();
-        write_json("t", &FetchedRecord::default(), &mut out).unwrap();
-        let expected = "{\"topic\":\"t\",\"partition\":0,\"offset\":0,\"timestamp\":0,\"value\":null}\n";
-        assert_eq!(String::from_utf8(out).unwrap(), expected);
-    }
 }

@@ -1,11 +1,14 @@
 //! `proglog group`: consumer groups, and how far they have read.
 
+use anyhow::{bail, ensure};
 use hyper::Method;
+use lsfs_terminal::output;
+use proglog_kafka::client::{Client, Start};
 use proglog_node::api::{GroupChange, GroupInfo, GroupOffset, GroupSummary, Groups};
 
 use super::exit::{No, WrongUsage};
 use super::http::{call, get, in_path};
-use super::start::StartArg;
+use super::start::{StartArg, offsets};
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
 
@@ -62,6 +65,9 @@ Examples:
         /// Where it goes on: as with `consume --from`
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         to: StartArg,
+        /// Show what would change, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         out: Out,
     },
@@ -87,23 +93,12 @@ pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
         match command {
             GroupCommand::List { out } => list(out).await,
             GroupCommand::Describe { name, out } => out.get(&path(name), |group| describe(&group)).await,
-            GroupCommand::Reset { name, topic, to, out } => {
+            GroupCommand::Reset { name, topic, to, dry_run, out } => {
                 // A group that was never there is more likely a wrong name.
-                let _known: GroupInfo = get(&out.server, &path(name)).await?;
-                let client = out.server.client().await?;
-                let consumer = client.consumer(topic, to.0).await?;
-                let offsets = consumer.positions().iter().map(|(partition, offset)| GroupOffset {
-                    topic: topic.clone(),
-                    partition: *partition as u32,
-                    offset: *offset,
-                    lag: 0,
-                });
-                let change = GroupChange { offsets: offsets.collect() };
-                if change.offsets.is_empty() {
-                    return Err(No(format!("topic {topic} has no partitions")).into());
-                }
-                if change.offsets.iter().any(|offset| offset.offset < 0) {
-                    return Err(WrongUsage("an offset cannot be negative".to_string()).into());
+                let group: GroupInfo = get(&out.server, &path(name)).await?;
+                let change = plan(&out.server.client().await?, topic, *to).await?;
+                if *dry_run {
+                    return preview(group, change, out);
                 }
                 out.call(Method::PATCH, &path(name), Some(&change), |group| describe(&group)).await
             }
@@ -112,6 +107,56 @@ pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
             }
         }
     })
+}
+
+async fn plan(client: &Client, topic: &str, to: StartArg) -> anyhow::Result<GroupChange> {
+    // 0 is a usual word for the beginning.
+    if let Start::Offset(offset @ 1..) = to.0
+        && let Some(first) = offsets(client, topic, None, Start::Beginning).await?.into_values().min()
+        && offset < first
+    {
+        bail!(WrongUsage(format!(
+            "{topic} begins at offset {first}, after {offset}; that is written as `beginning`, and a time as 2026-01-31T11:40 or 15m"
+        )));
+    }
+    if matches!(to.0, Start::Time(time) if time > jiff::Timestamp::now().as_millisecond()) {
+        tracing::warn!("this time is still to come, so it means the end of {topic}");
+    }
+    let consumer = client.consumer(topic, to.0).await?;
+    let ends = consumer.ends().await?;
+    ensure!(!ends.is_empty(), No(format!("topic {topic} has no partitions")));
+    to.check_against(topic, ends.values().copied())?;
+    let offsets = consumer.positions().iter().map(|(partition, offset)| GroupOffset {
+        topic: topic.to_string(),
+        partition: *partition as u32,
+        offset: *offset,
+        lag: (ends[partition] - offset).max(0) as u64,
+    });
+    Ok(GroupChange { offsets: offsets.collect() })
+}
+
+fn preview(group: GroupInfo, change: GroupChange, out: &Out) -> anyhow::Result<()> {
+    if !group.members.is_empty() {
+        tracing::warn!("the group has members, which must stop before a reset");
+    }
+    if out.json {
+        return output::print_json(&GroupInfo { offsets: change.offsets, ..group });
+    }
+    let row = |new: &GroupOffset| {
+        let old = group.offsets.iter().find(|old| (&old.topic, old.partition) == (&new.topic, new.partition));
+        let old = old.map(|old| old.offset);
+        let moved = |sign: i64| old.map(|old| (sign * (new.offset - old)).max(0));
+        let numbers = [Some(new.partition.into()), old, Some(new.offset), moved(-1), moved(1)];
+        [new.topic.clone()]
+            .into_iter()
+            .chain(numbers.map(|number| number.map_or("-".to_string(), |number| number.to_string())))
+            .collect()
+    };
+    let head = ["topic", "partition", "offset now", "new offset", "read again", "skipped"];
+    output::print(
+        (table(&head, change.offsets.iter().map(row)) + "Nothing was changed: this is a dry run.\n")
+            .as_bytes(),
+    )
 }
 
 async fn list(out: &Out) -> anyhow::Result<()> {

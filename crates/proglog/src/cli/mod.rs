@@ -23,6 +23,7 @@ mod observer;
 mod observer_config;
 mod partition_arg;
 mod port_owner;
+mod printed;
 mod produce;
 mod recover;
 mod security;
@@ -35,6 +36,7 @@ mod store;
 mod stored;
 mod top;
 mod topic;
+mod topic_limits;
 mod transaction;
 mod user;
 mod verified;
@@ -176,7 +178,7 @@ pub fn command() -> clap::Command {
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
-        Err(error) => error.exit(),
+        Err(error) => lsfs_terminal::hints::for_kafka_users(error).exit(),
     };
     let is_server = matches!(cli.command, AnyCommand::Released(Command::Serve(_)));
     let _logging =

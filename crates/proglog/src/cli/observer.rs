@@ -1,9 +1,10 @@
 //! `proglog observer`: the observers of a node, and how far they have come.
 
 use hyper::Method;
+use proglog_kafka::client::Start;
 use proglog_node::api::{ObserverInfo, Observers, Replay};
 
-use super::http::{call, in_path};
+use super::http::{call, get, in_path};
 use super::start::StartArg;
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
@@ -84,6 +85,14 @@ pub(super) fn run(args: &ObserverArgs) -> anyhow::Result<()> {
             }
             ObserverCommand::Describe { name, out } => out.get(&path(name), describe).await,
             ObserverCommand::Replay { name, from, out } => {
+                if let Start::Offset(_) = from.0 {
+                    let ObserverInfo { topic, offsets, lag, .. } = get(&out.server, &path(name)).await?;
+                    // No partition ends later.
+                    from.check_against(
+                        &topic,
+                        offsets.iter().filter_map(|offset| offset.checked_add_unsigned(lag?)),
+                    )?;
+                }
                 out.call(Method::PATCH, &path(name), Some(&Replay { from: from.0 }), describe).await
             }
             ObserverCommand::Remove { name, server } => {

@@ -1,34 +1,34 @@
-//! `proglog produce`: lines become records.
+//! `proglog produce`: lines, rows and JSON become records.
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{anyhow, ensure};
 use futures_util::FutureExt;
-use indicatif::ProgressBar;
+use lsfs_terminal::exit::message;
 use lsfs_terminal::input::{Input, Readiness, Wait};
-use lsfs_terminal::lines::LineReader;
-use lsfs_terminal::progress;
+use lsfs_terminal::records::{Format, Header, InputArgs, Record, Sources, Target, bad, way_on};
+use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs, transferred};
 use proglog_kafka::client::{Producer, ProducerOptions};
 use proglog_node::node::DEFAULT_TOPIC;
-use proglog_wire::batch::{Compression, NewRecord};
+use proglog_wire::batch::{Compression, NewRecord, RecordHeader};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
+use super::exit::No;
+use super::topic_limits::{TopicLimits, is_about_record};
 use super::{ServerArg, runtime, unless_stopped};
 
-/// The longest line. A server may allow less.
-const LINE_BYTES_MAX: u64 = 64 << 20;
+/// The longest line, row or document. A server may allow less.
+const RECORD_MAX: ByteSize = ByteSize(64 << 20);
 
-/// Append each line of standard input to a topic, durably
+/// Append lines, CSV or JSON to a topic, durably
 ///
-/// The topic is made if there is none. Lines are bytes: only `\n` ends one, and a last line without it is a record, too.
-/// Records get the present time. Those with the same key go to the same partition, the one that Java's clients choose (for kcat:
+/// The topic is made if there is none. Without --input-format, lines are bytes: only `\n` ends one, and a last line without it is a record, too.
+/// Records get the present time, unless they bring one. Those with the same key go to the same partition, the one that Java's clients choose (for kcat:
 /// -X partitioner=murmur2_random), the others to one partition after the other. Each record is there once, also when the
 /// connection breaks meanwhile. When the command ends with 0, all are durable; Ctrl-C ends it in good order.
 #[derive(Clone, Debug, clap::Args)]
@@ -36,34 +36,44 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 Examples:
   proglog produce access < /var/log/nginx/access.log
   tail -n 0 -F app.log | proglog produce app
+  proglog produce orders orders.csv --input-format csv --key-field id
+  proglog produce orders export.json --input-format json
   echo 'user7:signed in' | proglog produce --key-delimiter : events")]
 pub struct ProduceArgs {
     /// The topic
     #[arg(default_value = DEFAULT_TOPIC)]
     topic: String,
-    /// What is before this text in a line is the record's key; `\t` is a tab. Lines without it have none
-    #[arg(long, short = 'K', value_name = "TEXT", value_parser = unescape)]
-    key_delimiter: Option<String>,
-    /// A key with nothing after its delimiter gets no value: that removes the key from a compacted topic
-    #[arg(long, short = 'Z', requires = "key_delimiter")]
-    tombstones: bool,
-    /// Read a file instead of standard input
+    /// What to read instead of standard input
+    files: Vec<PathBuf>,
+    /// A file to read before those
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// The key of all records that bring none
+    #[arg(long, short, value_name = "TEXT", conflicts_with = "key_field")]
+    key: Option<String>,
+    /// A header for all records; may be repeated
+    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = header)]
+    headers: Vec<Header>,
+    /// The partition of all records
+    #[arg(long, short, value_name = "N")]
+    partition: Option<usize>,
+    /// With what `consume --json` has printed: give each record the partition that it had
+    #[arg(long, conflicts_with = "partition")]
+    keep_partitions: bool,
     /// How batches are compressed
-    #[arg(long, short = 'z', value_enum, default_value_t)]
+    #[arg(long, short = 'z', value_enum, ignore_case = true, default_value_t)]
     compression: Compression,
+    #[command(flatten)]
+    input: InputArgs,
     #[command(flatten)]
     server: ServerArg,
     #[command(flatten)]
     summary: SummaryArgs,
 }
 
-fn unescape(text: &str) -> Result<String, String> {
-    match text {
-        "" => Err("an empty text is in every line".to_string()),
-        text => Ok(text.replace("\\t", "\t")),
-    }
+fn header(text: &str) -> Result<Header, &'static str> {
+    let (name, value) = text.split_once('=').or(text.split_once(':')).ok_or("expected NAME=VALUE")?;
+    Ok((name.to_string(), Some(value.into())))
 }
 
 /// What was done.
@@ -85,120 +95,136 @@ impl fmt::Display for Summary<'_> {
 pub(super) fn run(args: &ProduceArgs) -> anyhow::Result<()> {
     let stop = StopRequest::install()?;
     let runtime = runtime()?;
-    // Before a topic is made in vain.
-    let file = args.file.as_ref().map(|path| open(path)).transpose()?;
-    let mut input = Input::open()?;
-    if file.is_none() && Path::new(&args.topic).is_file() {
-        let topic = &args.topic;
+    let (topic, files) = (&args.topic, Vec::from_iter(args.file.iter().chain(&args.files).cloned()));
+    if files.is_empty() && Path::new(topic).is_file() {
         tracing::warn!(
             "{topic} is the topic here, and standard input is read; --file {topic} reads the file"
         );
     }
+    // Before a topic is made in vain.
+    let sources = Sources::new(&args.input, Format::Lines, files)?;
     let mut options = ProducerOptions { compression: args.compression, ..ProducerOptions::default() };
-    let is_endless = file.is_none() && input.remaining_bytes().is_none();
-    if is_endless {
+    if sources.is_endless() {
         // Who writes into a pipe does not do so again.
         options.patience = Duration::MAX;
     }
-    let producer = runtime.block_on(unless_stopped(&stop, async {
+    let (producer, limits) = runtime.block_on(unless_stopped(&stop, async {
         let client = args.server.client().await?.with_patience(options.patience);
-        Ok(client.producer(&args.topic, options).await?)
+        Ok((client.producer(topic, options).await?, TopicLimits::of(&client, topic).await))
     }))?;
-    let mut appending =
-        Appending { args, stop: &stop, runtime, producer, bytes: 0, stopwatch: Stopwatch::start() };
-    let result = match file {
-        Some((file, length)) => {
-            let lines = LineReader::new(file, LINE_BYTES_MAX);
-            appending.append_lines(lines, Some(length), |_| Ok(!stop.is_made()))
-        }
-        None => {
-            let length = input.remaining_bytes();
-            appending.append_lines(LineReader::new(input, LINE_BYTES_MAX), length, |input| {
-                Ok(input.readiness(&stop, Wait::Forever)? != Readiness::Stopped)
-            })
-        }
+    if let Some(number) = args.partition {
+        ensure!(number < producer.partitions(), No(format!("topic {topic} has no partition {number}")));
+    }
+    // The producer has timers, also where nothing waits.
+    let _context = runtime.enter();
+    let mut appending = Appending {
+        args,
+        stop: &stop,
+        runtime: &runtime,
+        producer,
+        limits,
+        sent: 0,
+        stopwatch: Stopwatch::start(),
     };
-    appending.finish(result)
-}
-
-fn open(path: &Path) -> anyhow::Result<(File, u64)> {
-    let cannot_read = || format!("could not read {}", path.display());
-    let file = File::open(path).with_context(cannot_read)?;
-    let length = file.metadata().with_context(cannot_read)?.len();
-    Ok((file, length))
+    let read = match sources.read_into(&mut appending, RECORD_MAX) {
+        // A pipe ends when its writer is stopped, too. Of a file, somebody wants all.
+        Ok(false) if !sources.is_endless() => Err(anyhow!("stopped before the end of the input")),
+        read => read.map(drop),
+    };
+    appending.finish(read)
 }
 
 struct Appending<'a> {
     args: &'a ProduceArgs,
     stop: &'a StopRequest,
-    runtime: Runtime,
+    runtime: &'a Runtime,
     producer: Producer,
-    bytes: u64,
+    limits: TopicLimits,
+    /// Records that may have reached the log.
+    sent: u64,
     stopwatch: Stopwatch,
 }
 
-impl Appending<'_> {
-    /// Appends all lines, until there are no more or `wait` says that the command should stop.
-    fn append_lines<R: Read>(
-        &mut self,
-        mut lines: LineReader<R>,
-        length: Option<u64>,
-        wait: impl Fn(&R) -> anyhow::Result<bool>,
-    ) -> anyhow::Result<()> {
-        // The producer has timers, also where nothing waits.
-        let runtime = self.runtime.handle().clone();
-        let _context = runtime.enter();
-        let bar = length.map_or_else(ProgressBar::hidden, |length| progress::bar("producing", length));
-        loop {
-            while let Some(line) = lines.next_read()? {
-                self.bytes += line.len() as u64 + 1;
-                self.append(line)?;
+impl Target for Appending<'_> {
+    fn take(&mut self, record: Record<'_>) -> anyhow::Result<()> {
+        let (args, now_ms) = (self.args, jiff::Timestamp::now().as_millisecond());
+        let partition = match record.partition {
+            _ if !args.keep_partitions => args.partition,
+            Some(number) if number < self.producer.partitions() => Some(number),
+            Some(number) => {
+                return Err(bad(format!(
+                    "topic {} has no partition {number}: add it with `proglog topic alter`",
+                    args.topic
+                )));
             }
-            bar.set_position(self.bytes);
-            if lines.is_at_end() || !wait(lines.input())? {
-                bar.finish_and_clear();
-                // A pipe ends when its writer is stopped, too. Of a file, somebody wants all.
-                return match length.filter(|_| !lines.is_at_end()) {
-                    Some(_) => Err(anyhow!("stopped before the end of the input")),
-                    None => Ok(()),
-                };
+            None => return Err(bad("it names no partition for --keep-partitions")),
+        };
+        let headers = record.headers.iter().chain(&args.headers);
+        let record = NewRecord {
+            timestamp: record.timestamp.unwrap_or(now_ms),
+            key: record.key.or(args.key.as_deref().map(str::as_bytes)),
+            value: record.value,
+            headers: &Vec::from_iter(
+                headers.map(|(name, value)| RecordHeader { key: name.as_bytes(), value: value.as_deref() }),
+            ),
+        };
+        let Some(doubt) = self.limits.doubt_about(&record, now_ms) else {
+            return self.send(partition, &record);
+        };
+        self.flush()?;
+        match self.send(partition, &record).and_then(|()| self.flush()) {
+            Err(error) if error.downcast_ref().is_some_and(is_about_record) => {
+                self.sent = self.producer.records();
+                Err(bad(format!("{doubt} ({error})")))
             }
-            lines.read_more().context("could not read the input")?;
+            stored => stored,
         }
     }
 
-    fn append(&mut self, line: &[u8]) -> anyhow::Result<()> {
-        let delimiter = self.args.key_delimiter.as_deref().map(str::as_bytes);
-        let split = delimiter.and_then(|delimiter| {
-            let at = memchr::memmem::find(line, delimiter)?;
-            Some((&line[..at], &line[at + delimiter.len()..]))
-        });
-        let (key, value) = split.map_or((None, line), |(key, value)| (Some(key), value));
-        let timestamp = jiff::Timestamp::now().as_millisecond();
-        let is_tombstone = self.args.tombstones && key.is_some() && value.is_empty();
-        let record = NewRecord { timestamp, key, value: (!is_tombstone).then_some(value), headers: &[] };
+    fn before_read(&mut self, input: &Input) -> anyhow::Result<bool> {
+        Ok(input.readiness(self.stop, Wait::Forever)? != Readiness::Stopped)
+    }
+
+    fn warn(&mut self, text: &str) {
+        tracing::warn!("{text}");
+    }
+}
+
+impl Appending<'_> {
+    fn send(&mut self, partition: Option<usize>, record: &NewRecord<'_>) -> anyhow::Result<()> {
         // Mostly there is room, and then nothing waits.
-        match self.producer.send(&record).now_or_never() {
+        match self.producer.send_to(partition, record).now_or_never() {
             Some(sent) => sent?,
             None => {
-                let sending = async { Ok(self.producer.send(&record).await?) };
+                let sending = async { Ok(self.producer.send_to(partition, record).await?) };
                 self.runtime.block_on(unless_stopped(self.stop, sending))?;
             }
         }
+        self.sent += 1;
         Ok(())
     }
 
+    fn flush(&mut self) -> anyhow::Result<()> {
+        self.runtime.block_on(unless_stopped(self.stop, async { Ok(self.producer.flush().await?) }))
+    }
+
     /// Waits until everything is durable, and says what was done.
-    fn finish(mut self, result: anyhow::Result<()>) -> anyhow::Result<()> {
-        let flushing = async { Ok(self.producer.flush().await?) };
-        let flushed = self.runtime.block_on(unless_stopped(self.stop, flushing));
+    fn finish(mut self, read: anyhow::Result<()>) -> anyhow::Result<()> {
+        let flushed = self.flush();
         self.args.summary.print(&Summary {
             topic: &self.args.topic,
             records: self.producer.records(),
             bytes: self.producer.bytes(),
             seconds: self.stopwatch.seconds(),
         });
-        result?;
-        flushed.context("records after these may be there or not")
+        let Err(error) = read.and(flushed) else { return Ok(()) };
+        let (skipped, stored) = (self.args.input.skip, self.producer.records_without_gap());
+        let state = match self.sent - stored {
+            0 => way_on(skipped, stored),
+            unsure if stored == 0 => format!("up to {unsure} of the first records may be there or not"),
+            unsure => format!("{}, and may repeat up to {unsure}", way_on(skipped, stored)),
+        };
+        let said = format!("{}; {state}", message(&error));
+        Err(error.context(said))
     }
 }

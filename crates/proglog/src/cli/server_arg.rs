@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use lsfs_terminal::node;
+use lsfs_terminal::text::{self, FILE_MAX};
 use proglog_kafka::client::{Client, ClientError, Credentials, Security};
 use proglog_wire::tls::{ClientTls, Pem};
 
@@ -51,18 +51,17 @@ impl std::fmt::Debug for ServerArg {
 }
 
 pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("could not read {}", path.display()))
+    text::read_file(path, FILE_MAX)
 }
 
 pub(super) fn read_pem(path: &Path) -> anyhow::Result<Pem> {
-    let name = path.display().to_string();
-    Ok(Pem { bytes: std::fs::read(path).with_context(|| format!("could not read {name}"))?, name })
+    Ok(Pem { bytes: text::read_bytes(path, FILE_MAX)?, name: path.display().to_string() })
 }
 
 /// A secret is no argument: everybody on the machine can see those.
 fn read_secret(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<String>> {
     let text = file
-        .map(read_text)
+        .map(text::read_secret)
         .transpose()?
         .or_else(|| std::env::var(variable).ok().filter(|text| !text.is_empty()));
     Ok(text.map(|text| text.trim_end_matches(['\r', '\n']).to_string()))

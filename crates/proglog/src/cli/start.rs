@@ -1,11 +1,13 @@
 //! Where reading begins, as people write it.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use jiff::civil::{DateTime, Time};
-use jiff::{Timestamp, ZonedDateTime};
-use proglog_kafka::client::Start;
-use proglog_server::observers::milliseconds;
+use jiff::ZonedDateTime;
+use lsfs_terminal::time::{is_beginning, is_end, moment};
+use proglog_kafka::client::{Client, ClientError, Start};
+
+use super::exit::WrongUsage;
 
 /// `beginning`, `end`, an offset, a number before the end, or a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,9 +17,10 @@ impl FromStr for StartArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<StartArg, String> {
+        let text = text.trim();
         let start = match text {
-            "beginning" => Start::Beginning,
-            "end" => Start::End,
+            _ if is_beginning(text) => Start::Beginning,
+            _ if is_end(text) => Start::End,
             _ => match text.parse::<i64>() {
                 Ok(count) if text.starts_with('-') => Start::Last(count.saturating_neg()),
                 Ok(offset) => Start::Offset(offset),
@@ -28,42 +31,53 @@ impl FromStr for StartArg {
     }
 }
 
-/// Milliseconds since 1970 of a time: a moment, the last time that a clock has shown this, or how long ago.
 fn time_of(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
-    if let Ok(timestamp) = text.parse::<Timestamp>() {
-        return Ok(timestamp.as_millisecond());
+    const EXPECTED: &str = "expected beginning, end, an offset, -N for the last N records, or a time such as 11:40, \
+        2026-01-31T11:40, '31 Jan 2026 11:40 +01:00', @UNIX_TIME, 15m or 7d (ago; m is minutes, and there are no months)";
+    moment(text, now)?.ok_or_else(|| EXPECTED.to_string())
+}
+
+impl StartArg {
+    /// Refuses an offset after the ends of all these partitions. Mostly it is a time.
+    pub(super) fn check_against(
+        self,
+        topic: &str,
+        ends: impl Iterator<Item = i64>,
+    ) -> Result<(), WrongUsage> {
+        match (self.0, ends.max()) {
+            (Start::Offset(offset), Some(end)) if offset > end => {
+                let unix =
+                    if offset >= 1_000_000_000 { format!("@{offset}") } else { "@UNIX_TIME".to_string() };
+                Err(WrongUsage(format!(
+                    "{topic} ends at offset {end}, before {offset}; a time is written as {unix}, 2026-01-31T11:40 or 15m, and the end as `end`"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
-    let local = match (text.parse::<DateTime>(), text.parse::<Time>()) {
-        // As a local time it would parse also if nobody knows its zone, and be hours off.
-        (Ok(_), _) if text.contains('[') => {
-            return text.parse::<ZonedDateTime>().map(|zoned| zoned.timestamp().as_millisecond()).map_err(
-                |error| format!("{error}; install tzdata, or give the offset: 2026-01-31T11:40+02:00"),
-            );
+
+    /// The same for a topic, or one of its partitions. Whoever reads it next hears if it is not there.
+    pub(super) async fn check(self, client: &Client, topic: &str, only: Option<i32>) -> anyhow::Result<()> {
+        let Start::Offset(1..) = self.0 else { return Ok(()) };
+        match offsets(client, topic, only, Start::End).await {
+            Err(error) if error.is_not_found() => Ok(()),
+            ends => Ok(self.check_against(topic, ends?.into_values())?),
         }
-        (Ok(date_time), _) => Some(date_time),
-        (_, Ok(_)) if text.contains(['+', '-', 'Z', 'z', '[']) => {
-            return Err("a time with a zone needs a date: 2026-01-31T11:40+02:00".to_string());
-        }
-        (_, Ok(time)) if time > now.time() => {
-            let yesterday = now.date().yesterday().map_err(|error| error.to_string())?;
-            Some(yesterday.to_datetime(time))
-        }
-        (_, Ok(time)) => Some(now.date().to_datetime(time)),
-        _ => None,
+    }
+}
+
+/// The offset of a position in each partition, or in one.
+pub(super) async fn offsets(
+    client: &Client,
+    topic: &str,
+    only: Option<i32>,
+    start: Start,
+) -> Result<BTreeMap<i32, i64>, ClientError> {
+    let consumer = match only {
+        Some(partition) => client.partition_consumer(topic, partition, start).await?,
+        None => client.consumer(topic, start).await?,
     };
-    if let Some(local) = local {
-        let zoned = local.to_zoned_datetime(now.time_zone().clone());
-        return zoned.map(|zoned| zoned.timestamp().as_millisecond()).map_err(|error| error.to_string());
-    }
-    match milliseconds(text) {
-        // `15m ago` is negative already.
-        Some(ago) => Ok(now.timestamp().as_millisecond() - ago.abs() as i64),
-        None => {
-            Err("expected beginning, end, an offset, -N for the last N records, or a time such as 11:40, \
-                       2026-01-31T11:40, 2026-01-31T11:40Z, 15m or 7d (ago)"
-                .to_string())
-        }
-    }
+    Ok(consumer.positions().clone())
 }
 
 #[cfg(test)]
@@ -75,19 +89,23 @@ mod tests {
         for (text, start) in [
             ("beginning", Start::Beginning),
             ("end", Start::End),
+            ("EARLIEST", Start::Beginning),
+            (" Latest", Start::End),
+            ("@1798430000", Start::Time(1_798_430_000_000)),
+            ("s@1798430000001", Start::Time(1_798_430_000_001)),
             ("7", Start::Offset(7)),
             ("-3", Start::Last(3)),
             ("1970-01-01T00:00:01Z", Start::Time(1000)),
         ] {
             assert_eq!(text.parse(), Ok(StartArg(start)), "{text}");
         }
-        assert!("yesterday".parse::<StartArg>().unwrap_err().contains("11:40"));
+        assert!("soon".parse::<StartArg>().unwrap_err().contains("11:40"));
     }
 
     #[test]
     fn times_are_of_this_day_and_place() {
         let now: ZonedDateTime = "2026-03-01T12:00:00+01:00[+01:00]".parse().unwrap();
-        let midnight: Timestamp = "2026-02-28T23:00:00Z".parse().unwrap();
+        let midnight: jiff::Timestamp = "2026-02-28T23:00:00Z".parse().unwrap();
         for (text, seconds) in [
             ("11:40", 42_000),
             ("12:01", 12 * 3600 + 60 - 24 * 3600),
@@ -98,11 +116,39 @@ mod tests {
             ("15m ago", 42_300),
             ("-15m", 42_300),
             ("2h", 36_000),
+            ("2H", 36_000),
+            ("0.5D", 0),
+            ("PT15M", 42_300),
+            ("9:00", 32_400),
+            ("Today", 0),
+            ("yesterday at 11 PM", -3600),
+            ("2026/3/1", 0),
+            ("01.03.2026 00:01", 60),
+            ("2/28/2026 11:59:00 PM", -60),
+            ("28/02/2026", -86_400),
+            ("March 1st, 2026 12:01am", 60),
+            ("1 Mar 2026, 00:01:00", 60),
+            ("2026-03-01 00:01:00 UTC", 3660),
+            ("2026-03-01t00:01z", 3660),
+            ("2026-03-01 00:01:00,000", 60),
+            ("2026-03-01 00:01 GMT+1", 60),
+            ("Sun, 01 Mar 2026 00:01:00 -0100", 7260),
+            ("Sun Mar  1 00:01:00 UTC 2026", 3660),
+            ("01/Mar/2026:00:01:00 +0000", 3660),
             ("2d", 43_200 - 2 * 86_400),
             ("1w", 43_200 - 7 * 86_400),
         ] {
             let expected = midnight.as_millisecond() + 1000 * seconds;
             assert_eq!(time_of(text, &now), Ok(expected), "{text}");
+        }
+        for (text, cause) in [
+            ("01/02/2026", "ambiguous"),
+            ("6M", "months"),
+            ("30 Feb 2026", "there is no"),
+            ("2026-03-01 00:01 CST", "+01:00"),
+            ("@1798430000000000", "milliseconds"),
+        ] {
+            assert!(time_of(text, &now).unwrap_err().contains(cause), "{text}");
         }
         assert!(time_of("11:40+02:00", &now).unwrap_err().contains("needs a date"));
         assert!(time_of("2026-03-01T00:01[Mars/Olympus]", &now).unwrap_err().contains("give the offset"));

@@ -9,6 +9,7 @@ use proglog_partition::partition::find_stored_time;
 use proglog_partition::tier::{Ends, Folder, StoreOptions, Tier};
 
 use super::exit::No;
+use super::start::StartArg;
 
 /// What is read at a time.
 const READ_BYTES: usize = 4 << 20;
@@ -36,6 +37,31 @@ impl StoreConsumer {
             positions: BTreeMap::new(),
             last: -1,
         }
+    }
+
+    /// Looks for the first time. Returns the offsets of `until`, beyond which the last batches may reach.
+    pub(super) async fn begin(
+        &mut self,
+        from: StartArg,
+        until: Option<StartArg>,
+    ) -> anyhow::Result<BTreeMap<i32, i64>> {
+        if let Some(StartArg(until)) = until {
+            self.look(until).await?;
+        }
+        let stops = BTreeMap::from_iter(
+            std::mem::take(&mut self.positions).into_iter().map(|(number, (_, next, _))| (number, next)),
+        );
+        self.look(from.0).await?;
+        for position in until.iter().chain([&from]) {
+            position.check_against(
+                &format!("in the object store, {}", self.topic),
+                self.positions.values().map(|(.., end)| *end),
+            )?;
+        }
+        for (number, (.., end)) in &mut self.positions {
+            *end = stops.get(number).copied().unwrap_or(*end);
+        }
+        Ok(stops)
     }
 
     /// Looks how far the store has the topic now. Partitions that are new begin at `start`.

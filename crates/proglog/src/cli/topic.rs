@@ -3,13 +3,16 @@
 use std::fmt::Write;
 
 use hyper::Method;
+use lsfs_terminal::escape::steers;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::spaced;
+use lsfs_terminal::time::milliseconds;
 use proglog_kafka::client::Start;
 use proglog_node::api::{
     NewTopic, TopicChange, TopicInfo, TopicSummary, Topics, Trim, Trimmed, in_largest_unit,
 };
+use proglog_node::meta::{REPLICATION_FACTOR, Setting, Values, words_of};
 use proglog_node::node::DEFAULT_TOPIC;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,6 +51,9 @@ Examples:
         /// How many partitions it gets
         #[arg(long, short, value_name = "N", default_value_t = 1)]
         partitions: u32,
+        /// On how many nodes each partition is, as far as the cluster has them
+        #[arg(long, short, alias = "replicas", value_name = "N")]
+        replication_factor: Option<u32>,
         /// Settings under Kafka's names; times and sizes may have units
         #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = setting)]
         settings: Vec<(String, String)>,
@@ -181,27 +187,34 @@ impl Out {
         in_words: impl FnOnce() -> anyhow::Result<String>,
     ) -> anyhow::Result<()> {
         match self.json {
-            true => output::print(&[&answer.0[..], b"\n"].concat()),
-            false => output::print(in_words()?.as_bytes()),
+            true => output::show(&[&answer.0[..], b"\n"].concat()),
+            false => output::show(in_words()?.as_bytes()),
         }
     }
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as retention.ms=7d")?;
-    let plain = if key.ends_with(".ms") { milliseconds(value) } else { bytes(key, value) };
-    Ok((key.to_string(), plain.unwrap_or_else(|| value.to_string())))
-}
-
-/// What Kafka's plain number is for `7d` or `90 min`. What is neither goes to the server, which says what it expects.
-fn milliseconds(value: &str) -> Option<String> {
-    Some(format!("{:.0}", proglog_server::observers::milliseconds(value)?))
-}
-
-/// The same for `10GiB`.
-fn bytes(key: &str, value: &str) -> Option<String> {
-    let size: ByteSize = value.parse().ok().filter(|_| key.ends_with(".bytes"))?;
-    Some(size.0.to_string())
+    let (key, value) = (key.trim(), value.trim());
+    let has_unit = value.starts_with(|first: char| first.is_ascii_digit()) && value.parse::<i64>().is_err();
+    // What is none of these goes to the server, which says what it expects.
+    let plain = match Setting::of(key).map(|setting| setting.values) {
+        _ if has_unit && key.ends_with(".bytes") => value.parse::<ByteSize>()?.0.to_string(),
+        _ if key.ends_with(".ms") => match milliseconds(value) {
+            Some(ms) => format!("{ms:.0}"),
+            None if has_unit => {
+                return Err("expected milliseconds, or a unit as in 30s, 15m, 12h, 7d or 2w".to_string());
+            }
+            None => value.to_string(),
+        },
+        Ok(Values::OneOf(known) | Values::SomeOf(known)) => {
+            let spelled =
+                |word| known.iter().copied().find(|known| known.eq_ignore_ascii_case(word)).unwrap_or(word);
+            Vec::from_iter(words_of(value.trim_matches(['[', ']'])).into_iter().map(spelled)).join(",")
+        }
+        _ => value.to_string(),
+    };
+    Ok((key.to_string(), plain))
 }
 
 pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
@@ -209,8 +222,10 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
     runtime()?.block_on(async {
         let Some(command) = &args.command else { return list(&args.out).await };
         match command {
-            TopicCommand::Create { name, partitions, settings, out } => {
-                let settings = settings.iter().cloned().collect();
+            TopicCommand::Create { name, partitions, replication_factor, settings, out } => {
+                let factor =
+                    replication_factor.map(|factor| (REPLICATION_FACTOR.to_string(), factor.to_string()));
+                let settings = settings.iter().cloned().chain(factor).collect();
                 let new = NewTopic { name: name.clone(), partitions: *partitions, settings };
                 out.call(Method::POST, "/v1/topics", Some(&new), |topic| describe(&topic)).await
             }
@@ -240,16 +255,10 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
                     return Err(No(format!("topic {name} has no partition {number}")).into());
                 }
                 let is_wanted = |number: &i32| partition.is_none_or(|only| only == *number);
-                if let Start::Offset(offset) = start {
-                    let ends = consumer.ends().await?;
-                    let end = ends.iter().filter(|(number, _)| is_wanted(number)).map(|(_, end)| *end).max();
-                    if end.is_some_and(|end| offset > end) {
-                        let end = end.unwrap_or_default();
-                        let reason = format!(
-                            "{name} ends at offset {end}, before {offset}; --all deletes all records"
-                        );
-                        return Err(WrongUsage(reason).into());
-                    }
+                if let Start::Offset(_) = start {
+                    let ends = consumer.ends().await?.into_iter().filter(|(number, _)| is_wanted(number));
+                    let checked = StartArg(start).check_against(name, ends.map(|(_, end)| end));
+                    checked.map_err(|reason| WrongUsage(format!("{reason}; --all deletes all records")))?;
                 }
                 for (number, before) in consumer.positions().iter().filter(|(number, _)| is_wanted(number)) {
                     let trim = Trim { partition: *number as u32, before: Some(*before) };
@@ -266,9 +275,6 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
 
 /// A name that a client has chosen, without what would look like another line, move the cursor, or turn the direction of text.
 pub(super) fn in_line(text: &str) -> String {
-    let steers = |letter: char| {
-        letter.is_control() || matches!(letter, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
-    };
     text.chars().map(|letter| if steers(letter) { char::REPLACEMENT_CHARACTER } else { letter }).collect()
 }
 
@@ -369,6 +375,9 @@ mod tests {
             ("retention.ms=7d", "604800000"),
             ("retention.ms=90 min", "5400000"),
             ("retention.ms=1000", "1000"),
+            ("retention.ms = 7D", "604800000"),
+            ("cleanup.policy=[Compact, DELETE]", "compact,delete"),
+            ("message.timestamp.type=logappendtime", "LogAppendTime"),
             ("retention.ms=-1", "-1"),
             ("retention.bytes=10GiB", "10737418240"),
             ("retention.bytes=-1", "-1"),
@@ -377,6 +386,6 @@ mod tests {
         ] {
             assert_eq!(setting(given).unwrap().1, value, "{given}");
         }
-        assert!(setting("retention.ms").is_err());
+        assert!(setting("retention.ms").is_err() && setting("retention.ms=6M").is_err());
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
+use anyhow::Context;
 use hyper::Method;
 use proglog_node::api::{Acls, AddedSecret, NewSecret, RuleInfo, S3Key, Users};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -167,9 +168,9 @@ fn read_password() -> anyhow::Result<String> {
         tcsetattr(&input, OptionalActions::Now, &quiet)?;
         eprint!("password: ");
     }
-    let line = io::stdin().lines().next();
+    let line = lsfs_terminal::text::read_secret_line(io::stdin());
     usual.map(|usual| tcsetattr(&input, OptionalActions::Now, &usual)).transpose()?;
-    Ok(line.transpose()?.unwrap_or_default())
+    line.context("could not read the password")
 }
 
 fn list(Users { users }: &Users) -> String {

@@ -489,7 +489,7 @@ fn wrong_observers_are_refused_before_the_start() {
         ("kind = 'alert'", "there is no kind \"alert\""),
         ("kind = 'analytics', windw = '1m'", "unknown field `windw`"),
         ("kind = 'analytics', window = '0s'", "no length of time"),
-        ("kind = 'analytics', from = 'yesterday'", "expected beginning, end"),
+        ("kind = 'analytics', from = 'soon'", "expected beginning, end"),
         ("kind = 'backup', dir = 'b', max-lag = 1", "must not skip"),
         ("kind = 'backup', dir = '~/b'", "only a shell knows"),
         ("kind = 'forward', server = 'http://a:1'", "no URL"),

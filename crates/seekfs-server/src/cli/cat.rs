@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use futures_util::TryStreamExt;
+use lsfs_terminal::escape::shown;
 use lsfs_terminal::output;
 
 use super::ViewArgs;
@@ -31,7 +32,7 @@ pub(super) async fn run(settings: &Settings, args: &CatArgs) -> anyhow::Result<(
     let view = args.view.open(settings).await?;
     let end = args.len.map_or(u64::MAX, |len| args.off.saturating_add(len));
     let mut pieces = Box::pin(view.file(&args.path)?.read(args.off..end));
-    let mut out = output::open()?;
+    let mut out = shown(output::open()?);
     while let Some(piece) = pieces.try_next().await? {
         out.write_all(&piece)?;
     }

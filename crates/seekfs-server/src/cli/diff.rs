@@ -70,7 +70,7 @@ pub(super) async fn run(settings: &Settings, args: &DiffArgs) -> anyhow::Result<
         };
         writeln!(text, "{line}").expect("a text takes everything");
     });
-    output::print(text.as_bytes())?;
+    output::show(text.as_bytes())?;
     match differences {
         0 => Ok(()),
         _ => {

@@ -63,7 +63,7 @@ pub(super) async fn run(settings: &Settings, args: &LsArgs) -> anyhow::Result<()
                 false => writeln!(text, "{name}")?,
             }
         }
-        return output::print(text.as_bytes());
+        return output::show(text.as_bytes());
     };
     let view = view(settings, namespace, args.at.as_deref()).await?;
     let files = view.tree().files_from(&args.prefix).take_while(|file| file.path.starts_with(&args.prefix));
@@ -73,5 +73,5 @@ pub(super) async fn run(settings: &Settings, args: &LsArgs) -> anyhow::Result<()
             false => writeln!(text, "{:>12}  {}", file.size, file.path)?,
         }
     }
-    output::print(text.as_bytes())
+    output::show(text.as_bytes())
 }

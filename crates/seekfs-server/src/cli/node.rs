@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use lsfs_terminal::node::parse_address;
+use lsfs_terminal::text::read_secret;
 
 use super::exit::WrongUsage;
 use crate::node::NodeStore;
@@ -16,7 +17,8 @@ pub(super) async fn objects(servers: &str) -> anyhow::Result<String> {
     // It speaks no TLS, so it must work on a system without certificates.
     let client = reqwest::Client::builder().tls_certs_only([]);
     let client = client.timeout(Duration::from_secs(10)).no_proxy().build()?;
-    let of_file = std::env::var_os("PROGLOG_TOKEN_FILE").and_then(|file| std::fs::read_to_string(file).ok());
+    let of_file = std::env::var_os("PROGLOG_TOKEN_FILE").filter(|file| std::path::Path::new(file).exists());
+    let of_file = of_file.map(|file| read_secret(file.as_ref())).transpose()?;
     let token = of_file.or_else(|| std::env::var("PROGLOG_TOKEN").ok());
     let mut left = addresses.iter();
     let (address, answer) = loop {

@@ -38,12 +38,12 @@ pub(super) async fn run(settings: &Settings, args: &PinArgs) -> anyhow::Result<(
         for (name, version) in pins {
             writeln!(text, "{version}\t{name}")?;
         }
-        return output::print(text.as_bytes());
+        return output::show(text.as_bytes());
     };
     if args.remove {
         return Ok(namespace.pin(name, None).await?);
     }
     let view = args.view.open(settings).await?;
     namespace.pin(name, Some(view.version())).await?;
-    output::print(format!("{}\n", view.version()).as_bytes())
+    output::show(format!("{}\n", view.version()).as_bytes())
 }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::Context;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use lsfs_terminal::node::{address, config_file};
+use lsfs_terminal::text::{FILE_MAX, read_file};
 use seekfs::store::{ObjectStore, open_url};
 use seekfs::{Namespace, Options, Retries, SeekFs};
 
@@ -85,9 +85,7 @@ impl Settings {
     /// The configuration that counts.
     pub(super) fn config(&self) -> anyhow::Result<Config> {
         let text = match &self.file {
-            Some(path) => {
-                std::fs::read_to_string(path).with_context(|| format!("could not read {}", path.display()))?
-            }
+            Some(path) => read_file(path, FILE_MAX)?,
             None => String::new(),
         };
         let mut config = Config::read(&text, &self.keys).map_err(|fault| {

@@ -70,5 +70,5 @@ pub(super) async fn run(settings: &Settings, args: &StatArgs) -> anyhow::Result<
         };
         writeln!(text, "{name:<11} {shown}")?;
     }
-    output::print(text.as_bytes())
+    output::show(text.as_bytes())
 }

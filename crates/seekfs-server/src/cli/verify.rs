@@ -53,9 +53,9 @@ pub(super) async fn run(settings: &Settings, args: &VerifyArgs) -> anyhow::Resul
     if args.json {
         output::print_json(&serde_json::json!({"version": version, "files": files.len(), "damage": faults}))?;
     } else if faults.is_empty() {
-        output::print(format!("{version}: {checked} as published\n").as_bytes())?;
+        output::show(format!("{version}: {checked} as published\n").as_bytes())?;
     } else {
-        output::print((faults.join("\n") + "\n").as_bytes())?;
+        output::show((faults.join("\n") + "\n").as_bytes())?;
     }
     let advice = "`seekfs publish --again` uploads everything again";
     match faults.len() {

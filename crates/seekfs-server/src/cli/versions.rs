@@ -57,7 +57,7 @@ pub(super) async fn run(settings: &Settings, args: &VersionsArgs) -> anyhow::Res
         let Line { created_at, pins, .. } = line;
         let (time, files, size) = (created_at.unwrap_or_default(), counted(files, "file"), ByteSize(bytes));
         let text = format!("{version:<7} {time}  {files}, {size}  {}", pins.join(", "));
-        output::print(format!("{}\n", text.trim_end()).as_bytes())?;
+        output::show(format!("{}\n", text.trim_end()).as_bytes())?;
     }
     Ok(())
 }

@@ -1,0 +1,172 @@
+//! Files, positions and units as people have them. The forms of each format are tested in `lsfs-terminal`.
+
+use std::ffi::OsStr;
+use std::fs;
+
+use crate::support::{Lsfs, Running, Scratch, wait_until};
+use crate::up::up;
+
+struct Site {
+    _node: Running,
+    address: String,
+    scratch: Scratch,
+}
+
+impl Site {
+    fn new() -> Site {
+        let scratch = Scratch::new();
+        let (_node, address) = up(&scratch.path(""));
+        Site { _node, address, scratch }
+    }
+
+    fn lsfs(&self, line: &str) -> Lsfs {
+        let command = Lsfs::new(&Vec::from_iter(line.split(' ').map(OsStr::new)));
+        command.in_dir(&self.scratch.path("")).with("PROGLOG_SERVER", format!("PLAINTEXT://{}", self.address))
+    }
+
+    #[track_caller]
+    fn text(&self, line: &str) -> String {
+        self.lsfs(line).run().expect(0).text().to_string()
+    }
+
+    fn save(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        fs::write(self.scratch.path(name), bytes).unwrap();
+    }
+}
+
+fn utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
+#[test]
+fn a_topic_goes_out_and_in_without_loss() {
+    let site = Site::new();
+    let export = r#"{"topic":"t","partition":1,"offset":0,"timestamp":7,"key_base64":"/w==","value":"a\nb","headers":[["h","/w=="],["h","/w=="],["",null]],"base64_headers":[1]}
+{"topic":"t","partition":1,"offset":1,"timestamp":5,"key":"","value":null}
+{"topic":"t","partition":1,"offset":2,"timestamp":9,"value_base64":"AP8="}
+"#;
+    site.text("topics create t -p 3 -r 1");
+    site.lsfs("produce t --input-format json --keep-partitions").input(&utf16(export)).expect(0);
+    assert_eq!(site.text("consume t --json"), export);
+    site.lsfs("produce t -k ann -H a=1 -p 2").input(b"=1").expect(0);
+    assert!(site.text("consume t -p 2 --csv").ends_with("Z,\"ann\",\"'=1\",\"[[\"\"a\"\",\"\"1\"\"]]\",\n"));
+}
+
+#[test]
+fn a_refusal_names_the_line_and_the_way_on() {
+    let site = Site::new();
+    site.text("topics create t -p 3 -c cleanup.policy=Compact -c max.message.bytes=1Ki");
+    for (bad, cause) in [
+        (r#"{"value":1}"#, "no key"),
+        (&format!(r#"{{"key":1,"value":"{:2000}"}}"#, ""), "too large"),
+        (r#"{"key":1,"value":1,"timestamp":99999999999999}"#, "timestamp"),
+        ("{", "not JSON"),
+    ] {
+        let input = format!("{{\"key\":1,\"value\":1}}\n\n{bad}\n{{\"key\":2,\"value\":2}}\n");
+        site.lsfs("produce t --input-format json").input(input.as_bytes()).expect(3).says(&[
+            "line 3: ",
+            cause,
+            "--skip 1 goes on from there\n",
+        ]);
+    }
+    assert_eq!(site.text("consume t"), "1\n".repeat(4));
+    for (load, code, list) in [
+        ("produce u", 3, r"consume u --format {key}\t{value}\n"),
+        ("kvs --dir s load", 2, "kvs --dir s list"),
+    ] {
+        let load = format!("{load} a.csv b.csv --input-format csv --key-field id --value-field n");
+        site.save("a.csv", "id,n\n1,a\n");
+        site.save("b.csv", "n;id\nb;2\nc\n");
+        site.lsfs(&load).run().expect(code).says(&["b.csv, line 3", "--skip 2 "]);
+        site.save("b.csv", "n;id\nb;2\nc;3\n");
+        site.text(&format!("{load} --skip 2"));
+        assert_eq!(site.text(list), "1\ta\n2\tb\n3\tc\n");
+    }
+}
+
+#[test]
+fn rows_of_an_open_pipe_are_stored() {
+    let site = Site::new();
+    let mut producing = site.lsfs("produce t --input-format csv").spawn();
+    producing.feed(b"a,b\n1,2\n3,");
+    wait_until("the row is there", || site.lsfs("consume t").run().text() == "{\"a\":\"1\",\"b\":\"2\"}\n");
+}
+
+#[test]
+fn a_time_is_no_offset() {
+    let site = Site::new();
+    let records = String::from_iter((1..=3).map(|n| format!("{{\"value\":{n},\"timestamp\":{n}000}}")));
+    site.lsfs("produce t --input-format json").input(records.as_bytes()).expect(0);
+    assert_eq!(site.text("consume t --from @2 --until @3"), "2\n");
+    assert_eq!(site.text("consume t --group g --from Earliest --until 1"), "1\n");
+    for line in [
+        "consume t --from",
+        "consume t -g h --from",
+        "consume t --until",
+        "topics trim t --before",
+        "groups reset g --topic t --to",
+    ] {
+        site.lsfs(&format!("{line} 1798430000000"))
+            .run()
+            .expect(2)
+            .says(&["ends at offset 3", "@1798430000000"]);
+    }
+    assert_eq!(
+        site.lsfs("groups reset g --topic t --to latest --dry-run --json").run().json()["offsets"][0]["offset"],
+        3
+    );
+    assert_eq!(site.text("consume t --group g"), "2\n3\n");
+    site.lsfs("consume t -o beginning").run().expect(2).says(&["--from"]);
+}
+
+#[test]
+fn small_files_may_come_from_windows_and_have_limits() {
+    let site = Site::new();
+    site.save("config", utf16("rpc-port = \"8411\"\ninsecure = \"True\"\n[cache]\nslab_size_mib = \"4\"\n"));
+    site.lsfs("config --config config").run().expect(0).prints(&["rpc-port = 8411", "insecure = true"]);
+    site.lsfs("proglog user add shop --password-stdin").input(&utf16("made-up-sécret\n")).expect(0);
+    site.save("password", "\u{feff}made-up-sécret\r\n");
+    site.text("topics --user shop --password-file password");
+    site.text("proglog cert ca --out .");
+    site.save("ca.pem", utf16(&fs::read_to_string(site.scratch.path("ca.pem")).unwrap()));
+    site.text("proglog cert server --out . --name node");
+    for line in [
+        "topics --token-file",
+        "topics --tls-ca-file",
+        "config --config",
+        "seekfs ls --config",
+        "up --data-dir d --rpc-port 0 --acl-policy-file",
+    ] {
+        site.lsfs(&format!("{line} /dev/zero")).run().expect(3).says(&["over the limit of"]);
+    }
+    site.lsfs("record r --input-format text").input(&utf16("ä\n")).expect(0);
+    site.lsfs("record r").input(b"b\r\n").expect(0).says(&["CRLF", "--input-format text"]);
+    assert_eq!(site.text("cat r"), "ä\nb\r\n");
+}
+
+#[test]
+fn only_a_terminal_gets_control_characters_escaped() {
+    if !lsfs_proof::has_programs(&["script"]) {
+        return;
+    }
+    let site = Site::new();
+    for line in ["produce t", "record r", "kvs --dir s load -K :"] {
+        site.lsfs(line).input("k:\x1b[2J\u{9b}ä\n".as_bytes()).expect(0);
+    }
+    for line in [
+        "consume t",
+        "consume t --json",
+        "consume t --csv",
+        "cat r",
+        "kvs --dir s list",
+        "kvs --dir s get k",
+        "kvs --dir s dump",
+    ] {
+        assert!(site.text(line).contains("[2J\u{9b}ä"));
+        let mut script = lsfs_proof::command("script");
+        script.args(["-qc", &format!("{} {line}", env!("CARGO_BIN_EXE_lsfs")), "/dev/null"]);
+        let shown =
+            script.current_dir(site.scratch.path("")).env("PROGLOG_SERVER", &site.address).output().unwrap();
+        assert!(String::from_utf8_lossy(&shown.stdout).contains(r"1b[2J\u009bä"), "{line}: {shown:?}");
+    }
+}

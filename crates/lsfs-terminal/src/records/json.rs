@@ -1,0 +1,162 @@
+//! Splits JSON into documents: those that follow each other, or the elements of arrays. They keep their text, and so all digits.
+
+use std::borrow::Cow;
+
+use anyhow::ensure;
+use serde::de::IgnoredAny;
+
+use super::fields::Meaning;
+use super::{Flow, Format, InputArgs, Out, Parser, bad};
+use crate::text::{MARK, NOT_UTF8};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Outside,
+    /// In an array.
+    BeforeElement,
+    AfterElement,
+}
+
+/// Follows the strings of JSON, a byte at a time.
+#[derive(Default)]
+struct Quotes {
+    is_open: bool,
+    is_escaped: bool,
+}
+
+impl Quotes {
+    /// Whether a string is open after this byte.
+    fn pass(&mut self, byte: u8) -> bool {
+        self.is_open ^= byte == b'"' && !self.is_escaped;
+        self.is_escaped = self.is_open && byte == b'\\' && !self.is_escaped;
+        self.is_open
+    }
+}
+
+/// The search for the end of a document.
+#[derive(Default)]
+struct Search {
+    at: usize,
+    depth: usize,
+    quotes: Quotes,
+    last: Option<u8>,
+}
+
+impl Search {
+    /// Its length. One that was cut off ends where the next begins, so that a pipe gets the error at once.
+    fn length(&mut self, bytes: &[u8], is_element: bool) -> Option<usize> {
+        while let Some(&byte) = bytes.get(self.at) {
+            let is_quoted = self.quotes.pass(byte);
+            match byte {
+                b'\n' if is_quoted => return Some(self.at),
+                _ if is_quoted => {}
+                b'{' if self.depth > 0 && self.last.is_some_and(|last| !b"[,:".contains(&last)) => {
+                    return Some(self.at);
+                }
+                b'{' | b'[' => self.depth += 1,
+                b'}' | b']' if self.depth == 1 => return Some(self.at + 1),
+                b'}' | b']' if self.depth > 1 => self.depth -= 1,
+                b']' | b',' if self.depth == 0 && is_element => return Some(self.at.max(1)),
+                b'\n' if self.depth == 0 && !is_element => return Some(self.at),
+                _ => {}
+            }
+            if !byte.is_ascii_whitespace() {
+                self.last = Some(byte);
+            }
+            self.at += 1;
+        }
+        None
+    }
+}
+
+pub(super) struct Json<'a> {
+    args: &'a InputArgs,
+    format: Format,
+    place: Place,
+    search: Search,
+    /// The first document decides.
+    meaning: Option<Meaning>,
+}
+
+impl Json<'_> {
+    pub(super) fn new(args: &InputArgs, format: Format) -> Json<'_> {
+        Json { args, format, place: Place::Outside, search: Search::default(), meaning: None }
+    }
+
+    fn give(&mut self, document: &[u8], out: &mut Out<'_>) -> anyhow::Result<()> {
+        let text = str::from_utf8(document.trim_ascii_end()).map_err(|_| bad(NOT_UTF8))?;
+        if let Err(error) = serde_json::from_str::<IgnoredAny>(text) {
+            let (reason, later) = (error.to_string(), error.line().saturating_sub(1) as u64);
+            let reason = reason.split(" at line ").next().unwrap_or_default();
+            let place = if later > 0 {
+                format!("in line {}", out.line + later)
+            } else {
+                format!("at its byte {}", error.column())
+            };
+            let advice = match (self.meaning, self.format) {
+                (None, Format::Json) => {
+                    r#"; expected a line like {"key":"k","value":"v"}, or another --input-format, such as csv or text"#
+                }
+                _ => "",
+            };
+            return Err(bad(format!("it is not JSON ({reason} {place}){advice}")));
+        }
+        if self.meaning.is_none() && self.format == Format::Jsonl && text.starts_with('[') {
+            out.target
+                .warn("a whole array is one record; --input-format json-array makes one of each element");
+        }
+        let text = in_one_line(text);
+        self.meaning
+            .get_or_insert_with(|| Meaning::of(&text, self.args, self.format))
+            .give(&text, self.args, out)
+    }
+}
+
+fn in_one_line(text: &str) -> Cow<'_, str> {
+    if !text.contains(['\n', '\r']) {
+        return text.into();
+    }
+    let mut quotes = Quotes::default();
+    text.chars()
+        .filter(|letter| !letter.is_ascii() || quotes.pass(*letter as u8) || !letter.is_ascii_whitespace())
+        .collect()
+}
+
+impl Parser for Json<'_> {
+    fn parse(&mut self, held: &[u8], flow: Flow, out: &mut Out<'_>) -> anyhow::Result<usize> {
+        let mut done = 0;
+        while let rest @ [first, ..] = &held[done..] {
+            let mut length = 1;
+            match (first, self.place) {
+                (b' ' | b'\t' | b'\r' | b'\n', _) => {}
+                _ if rest.starts_with(MARK) => length = MARK.len(),
+                _ if MARK.starts_with(rest) => break,
+                (b'[', Place::Outside) if self.format != Format::Jsonl => self.place = Place::BeforeElement,
+                (b']', Place::BeforeElement | Place::AfterElement) => self.place = Place::Outside,
+                (b',', Place::AfterElement) => self.place = Place::BeforeElement,
+                (_, Place::AfterElement) => return Err(bad("expected , or ] after an element of the array")),
+                (_, Place::Outside) if self.format == Format::JsonArray => {
+                    return Err(bad(
+                        "it is no JSON array: --input-format jsonl reads other documents, and `jq .NAME` takes an array out of one",
+                    ));
+                }
+                (_, place) => {
+                    let is_element = place == Place::BeforeElement;
+                    // A number at the end of an open array may have lost digits.
+                    let last = (flow == Flow::Ended && !is_element).then_some(rest.len());
+                    let Some(found) = self.search.length(rest, is_element).or(last) else { break };
+                    (length, self.search) = (found, Search::default());
+                    self.give(&rest[..length], out)?;
+                    self.place = if is_element { Place::AfterElement } else { place };
+                }
+            }
+            out.count_lines(b'\n', &rest[..length]);
+            done += length;
+        }
+        ensure!(
+            flow != Flow::Ended || self.place == Place::Outside,
+            bad("the input ends before the ] of its array: is it cut off?")
+        );
+        Ok(done)
+    }
+}

@@ -1,0 +1,195 @@
+//! Text as editors and shells save it: UTF-8 with or without a byte-order mark, or UTF-16.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
+use std::path::Path;
+
+use anyhow::{Context, anyhow, ensure};
+
+use crate::size::ByteSize;
+
+/// The largest password or token.
+pub const SECRET_MAX: ByteSize = ByteSize(64 << 10);
+/// The largest file of settings, ACLs or PEM.
+pub const FILE_MAX: ByteSize = ByteSize(16 << 20);
+
+pub(crate) const MARK: &[u8] = "\u{feff}".as_bytes();
+pub(crate) const NOT_UTF8: &str =
+    "it is not UTF-8: save it as UTF-8, or convert it, as with `iconv -f windows-1252 -t utf-8`";
+
+/// What the first bytes of an input say of it.
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Utf8,
+    Utf16(fn([u8; 2]) -> u16),
+    /// What it is instead of text, and what to do.
+    Other(&'static str),
+}
+
+impl Encoding {
+    /// With the length of its byte-order mark.
+    fn of(start: &[u8]) -> (Encoding, usize) {
+        let other = |what| (Encoding::Other(what), 0);
+        match start {
+            [0xEF, 0xBB, 0xBF, ..] => (Encoding::Utf8, 3),
+            [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => {
+                other("UTF-32: pipe it through `iconv -f utf-32 -t utf-8`")
+            }
+            [0xFF, 0xFE, ..] => (Encoding::Utf16(u16::from_le_bytes), 2),
+            [0xFE, 0xFF, ..] => (Encoding::Utf16(u16::from_be_bytes), 2),
+            [1..=0x7F, 0, 1..=0x7F, 0, ..] => (Encoding::Utf16(u16::from_le_bytes), 0),
+            [0, 1..=0x7F, 0, 1..=0x7F, ..] => (Encoding::Utf16(u16::from_be_bytes), 0),
+            [0x1F, 0x8B, ..] => other("compressed with gzip: pipe it through `zcat`"),
+            [0x28, 0xB5, 0x2F, 0xFD, ..] => other("compressed with zstd: pipe it through `zstdcat`"),
+            [0xFD, b'7', b'z', b'X', ..] => other("compressed with xz: pipe it through `xzcat`"),
+            [0x04, 0x22, 0x4D, 0x18, ..] => other("compressed with lz4: pipe it through `lz4cat`"),
+            [b'B', b'Z', b'h', _, b'1', b'A', b'Y', b'&', ..] => {
+                other("compressed with bzip2: pipe it through `bzcat`")
+            }
+            [b'P', b'K', 3, 4, ..] => {
+                other("a compressed zip archive or an Excel workbook: unpack it, or save it as CSV")
+            }
+            [0xD0, 0xCF, 0x11, 0xE0, ..] => other("an Excel workbook: save it as CSV"),
+            [b'P', b'A', b'R', b'1', 0x15, ..] => other("Parquet: export it as CSV or JSON"),
+            _ => (Encoding::Utf8, 0),
+        }
+    }
+}
+
+/// Gives UTF-8 without a byte-order mark. A read asks the input once at most, and is `Interrupted` if that gives no whole character.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct TextReader<R> {
+    input: R,
+    encoding: Option<Encoding>,
+    undecoded: Vec<u8>,
+    decoded: VecDeque<u8>,
+    /// UTF-16 is invalid after what is decoded.
+    is_broken: bool,
+}
+
+impl<R: Read> TextReader<R> {
+    /// Unless it `is_text`, the input passes as it is.
+    pub fn new(input: R, is_text: bool) -> TextReader<R> {
+        let encoding = (!is_text).then_some(Encoding::Utf8);
+        TextReader { input, encoding, undecoded: Vec::new(), decoded: VecDeque::new(), is_broken: false }
+    }
+
+    /// The input, if the next read asks it.
+    pub fn awaited(&self) -> Option<&R> {
+        (self.decoded.is_empty() && !self.is_broken).then_some(&self.input)
+    }
+
+    fn decode(&mut self, has_ended: bool) -> io::Result<()> {
+        if self.encoding.is_none()
+            && (has_ended || self.undecoded.len() >= 4 || self.undecoded.contains(&b'\n'))
+        {
+            let (encoding, mark) = Encoding::of(&self.undecoded);
+            self.encoding = Some(encoding);
+            self.undecoded.drain(..mark);
+        }
+        match self.encoding {
+            None => {}
+            Some(Encoding::Other(what)) => {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("it is {what}")));
+            }
+            Some(Encoding::Utf8) => self.decoded = std::mem::take(&mut self.undecoded).into(),
+            Some(Encoding::Utf16(unit)) => {
+                let units = self.undecoded.as_chunks().0.iter().copied().map(unit);
+                let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
+                self.undecoded.drain(..2 * text.encode_utf16().count());
+                self.decoded = text.into_bytes().into();
+                self.is_broken = self.undecoded.len() >= if has_ended { 1 } else { 4 };
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<R: Read> Read for TextReader<R> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let mut count = 0;
+        if self.awaited().is_some() {
+            count = self.input.read(buf)?;
+            if buf.is_empty() || matches!(self.encoding, Some(Encoding::Utf8)) {
+                return Ok(count);
+            }
+            self.undecoded.extend(&buf[..count]);
+            self.decode(count == 0)?;
+        }
+        match self.decoded.is_empty() {
+            true if self.is_broken => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "it begins as UTF-16, but has half a character",
+            )),
+            true if count > 0 => Err(io::ErrorKind::Interrupted.into()),
+            _ => self.decoded.read(buf),
+        }
+    }
+}
+
+/// A line of text without its carriage return, and without the byte-order mark of a file that was appended.
+pub fn bare_line(line: &[u8]) -> anyhow::Result<&[u8]> {
+    let line = line.strip_prefix(MARK).unwrap_or(line);
+    let line = str::from_utf8(line).map_err(|_| anyhow!(NOT_UTF8))?.trim_end_matches('\r');
+    ensure!(
+        !line.contains('\r'),
+        "it has a carriage return without a line feed: if those end lines, pipe it through `tr '\\r' '\\n'`"
+    );
+    Ok(line.as_bytes())
+}
+
+/// A warning if a line that is stored byte for byte was hardly meant so.
+pub fn doubt_about(line: &[u8], is_first: bool) -> Option<String> {
+    let cause = match Encoding::of(if is_first { line } else { b"" }) {
+        (Encoding::Other(what), _) => {
+            return Some(format!("the input is stored byte for byte, though it is {what}"));
+        }
+        (Encoding::Utf16(_), _) => "is UTF-16",
+        _ if line.starts_with(MARK) && line.ends_with(b"\r") => "has a byte-order mark and CRLF line ends",
+        _ if line.starts_with(MARK) => "has a byte-order mark",
+        _ if line.ends_with(b"\r") => "has a carriage return at the end of lines (CRLF)",
+        _ => return None,
+    };
+    Some(format!("the input {cause}, and is stored byte for byte; --input-format text reads it as text"))
+}
+
+/// Reads a small file. Bytes that are not UTF-8 stay.
+pub fn read_bytes(path: &Path, limit: ByteSize) -> anyhow::Result<Vec<u8>> {
+    let read = || {
+        let mut bytes = Vec::new();
+        TextReader::new(File::open(path)?, true).take(limit.0 + 1).read_to_end(&mut bytes)?;
+        within(bytes, limit)
+    };
+    read().with_context(|| format!("could not read {}", path.display()))
+}
+
+/// Reads a small file of text.
+pub fn read_file(path: &Path, limit: ByteSize) -> anyhow::Result<String> {
+    into_text(read_bytes(path, limit)?).with_context(|| format!("could not read {}", path.display()))
+}
+
+/// Reads a file with a password or a token, without its line end.
+pub fn read_secret(path: &Path) -> anyhow::Result<String> {
+    Ok(read_file(path, SECRET_MAX)?.trim_end_matches(['\r', '\n']).to_string())
+}
+
+/// Reads a line with a password or a token.
+pub fn read_secret_line(input: impl Read) -> anyhow::Result<String> {
+    let mut line = Vec::new();
+    BufReader::new(TextReader::new(input, true).take(SECRET_MAX.0 + 1)).read_until(b'\n', &mut line)?;
+    Ok(into_text(within(line, SECRET_MAX)?)?.trim_end_matches(['\r', '\n']).to_string())
+}
+
+fn within(bytes: Vec<u8>, limit: ByteSize) -> anyhow::Result<Vec<u8>> {
+    ensure!(bytes.len() as u64 <= limit.0, "it is over the limit of {limit}: is it the right file?");
+    Ok(bytes)
+}
+
+fn into_text(bytes: Vec<u8>) -> anyhow::Result<String> {
+    String::from_utf8(bytes).map_err(|error| {
+        let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        anyhow!("line {}: {NOT_UTF8}", memchr::memchr_iter(b'\n', before).count() + 1)
+    })
+}

@@ -1,0 +1,270 @@
+//! How a record is printed: by a template, as JSON, or as a row of CSV.
+
+use std::io::{self, Write};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use lsfs_terminal::escape::shown;
+use proglog_kafka::client::FetchedRecord;
+use serde::Serialize;
+
+/// A part of what is printed of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Part {
+    Text(Vec<u8>),
+    Value,
+    Key,
+    Offset,
+    Partition,
+    Timestamp,
+    Headers,
+}
+
+/// What is printed of each record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Template(Vec<Part>);
+
+impl std::str::FromStr for Template {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Template, String> {
+        let (mut parts, mut rest) = (Vec::new(), text);
+        while let Some(first) = rest.chars().next() {
+            let (part, length) = match first {
+                '{' => {
+                    let end = rest.find('}').ok_or("a { has no }; write \\{ for the character itself")?;
+                    let part = match &rest[1..end] {
+                        "value" => Part::Value,
+                        "key" => Part::Key,
+                        "offset" => Part::Offset,
+                        "partition" => Part::Partition,
+                        "timestamp" => Part::Timestamp,
+                        "headers" => Part::Headers,
+                        other => {
+                            return Err(format!(
+                                "there is no {{{other}}}, but {{value}}, {{key}}, {{offset}}, {{partition}}, {{timestamp}} and \
+                             {{headers}}"
+                            ));
+                        }
+                    };
+                    (part, end + 1)
+                }
+                '\\' => {
+                    let escaped = rest[1..].chars().next().ok_or("a \\ at the end stands for nothing")?;
+                    let text = match escaped {
+                        'n' => "\n".to_string(),
+                        't' => "\t".to_string(),
+                        '0' => "\0".to_string(),
+                        other => other.to_string(),
+                    };
+                    (Part::Text(text.into_bytes()), 1 + escaped.len_utf8())
+                }
+                _ => {
+                    let end = rest.find(['{', '\\']).unwrap_or(rest.len());
+                    (Part::Text(rest.as_bytes()[..end].to_vec()), end)
+                }
+            };
+            parts.push(part);
+            rest = &rest[length..];
+        }
+        Ok(Template(parts))
+    }
+}
+
+impl Template {
+    pub(super) fn has_fields(&self) -> bool {
+        self.0.iter().any(|part| !matches!(part, Part::Text(_)))
+    }
+
+    /// The template's own text is not escaped.
+    pub(super) fn write(&self, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
+        for part in &self.0 {
+            match part {
+                Part::Text(text) => out.write_all(text)?,
+                Part::Value => shown(&mut *out).write_all(record.value.as_deref().unwrap_or_default())?,
+                Part::Key => shown(&mut *out).write_all(record.key.as_deref().unwrap_or_default())?,
+                Part::Offset => write!(out, "{}", record.offset)?,
+                Part::Partition => write!(out, "{}", record.partition)?,
+                Part::Timestamp => write!(out, "{}", record.timestamp)?,
+                Part::Headers => {
+                    let mut out = shown(&mut *out);
+                    for (at, (name, value)) in record.headers.iter().enumerate() {
+                        let comma = if at == 0 { "" } else { "," };
+                        write!(out, "{comma}{name}=")?;
+                        out.write_all(value.as_deref().unwrap_or_default())?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A record as JSON.
+#[derive(Debug, Serialize)]
+struct Line<'a> {
+    topic: &'a str,
+    partition: i32,
+    offset: i64,
+    timestamp: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    /// Null for a record without a value.
+    #[serde(skip_serializing_if = "Omitted::is_omitted")]
+    value: Omitted<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+    /// Names and values: a name can come more than once.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<(&'a str, Option<String>)>,
+    /// Which of those, from 0, have their value in base64.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    base64_headers: Vec<usize>,
+}
+
+/// A text, null, or not even that.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+enum Omitted<'a> {
+    There(Option<&'a str>),
+    Omitted,
+}
+
+impl Omitted<'_> {
+    fn is_omitted(&self) -> bool {
+        matches!(self, Omitted::Omitted)
+    }
+}
+
+/// Bytes as text, or in base64 if they are none.
+fn text_or_base64(bytes: &[u8]) -> Result<&str, String> {
+    std::str::from_utf8(bytes).map_err(|_| STANDARD.encode(bytes))
+}
+
+/// The headers as text, and which of them are in base64.
+fn headers_of(record: &FetchedRecord) -> (Vec<(&str, Option<String>)>, Vec<usize>) {
+    let (mut headers, mut encoded) = (Vec::new(), Vec::new());
+    for (at, (name, value)) in record.headers.iter().enumerate() {
+        let text = value.as_deref().map(|value| text_or_base64(value).inspect_err(|_| encoded.push(at)));
+        headers.push((name.as_str(), text.map(|text| text.map_or_else(|base64| base64, str::to_string))));
+    }
+    (headers, encoded)
+}
+
+pub(super) fn write_json(topic: &str, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
+    let key = record.key.as_deref().map(text_or_base64);
+    let value = record.value.as_deref().map(text_or_base64);
+    let (headers, base64_headers) = headers_of(record);
+    let line = Line {
+        topic,
+        partition: record.partition,
+        offset: record.offset,
+        timestamp: record.timestamp,
+        key: key.clone().and_then(Result::ok),
+        key_base64: key.and_then(Result::err),
+        value: match &value {
+            Some(Err(_)) => Omitted::Omitted,
+            other => Omitted::There(other.as_ref().and_then(|value| value.as_ref().ok().copied())),
+        },
+        value_base64: value.and_then(Result::err),
+        headers,
+        base64_headers,
+    };
+    serde_json::to_writer(&mut *out, &line)?;
+    out.write_all(b"\n")
+}
+
+pub(super) const CSV_HEADER: &[u8] = b"partition,offset,timestamp,key,value,headers,base64\n";
+
+/// Writes text so that a spreadsheet takes it for no formula.
+fn write_cell(text: &str, out: &mut impl Write) -> io::Result<()> {
+    let is_formula = text.starts_with(['\t', '\r', '\n'])
+        || text
+            .trim_start_matches(|letter: char| letter.is_whitespace() || letter.is_control())
+            .starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']);
+    let is_number = || text.starts_with('-') && text.parse::<f64>().is_ok_and(f64::is_finite);
+    write!(out, "\"{}{}\"", if is_formula && !is_number() { "'" } else { "" }, text.replace('"', "\"\""))
+}
+
+pub(super) fn write_csv(record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
+    let time = jiff::Timestamp::from_millisecond(record.timestamp).ok().filter(|_| record.timestamp >= 0);
+    write!(
+        out,
+        "{},{},{},",
+        record.partition,
+        record.offset,
+        time.map_or(record.timestamp.to_string(), |time| format!("{time:.3}"))
+    )?;
+    let (headers, binary) = headers_of(record);
+    let headers = (!headers.is_empty()).then(|| serde_json::to_vec(&headers)).transpose()?;
+    let mut encoded = Vec::new();
+    for (name, bytes) in [("key", &record.key), ("value", &record.value), ("headers", &headers)] {
+        match bytes.as_deref().map(text_or_base64) {
+            Some(Ok(text)) => write_cell(text, out)?,
+            Some(Err(base64)) => {
+                encoded.push(name.to_string());
+                write_cell(&base64, out)?;
+            }
+            None => {}
+        }
+        out.write_all(b",")?;
+    }
+    encoded.extend(binary.iter().map(|at| format!("headers[{at}]")));
+    writeln!(out, "{}", encoded.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record() -> FetchedRecord {
+        FetchedRecord {
+            partition: 1,
+            offset: 7,
+            timestamp: 1000,
+            key: Some(b"k".to_vec()),
+            value: Some(b"\xff".to_vec()),
+            headers: vec![("a".to_string(), Some(b"1".to_vec())), ("b".to_string(), None)],
+        }
+    }
+
+    #[test]
+    fn templates_say_what_is_printed() {
+        let template: Template = "{partition}/{offset}\\t{key} {headers} {timestamp}\\{x\\n".parse().unwrap();
+        let mut out = Vec::new();
+        template.write(&record(), &mut out).unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), "1/7\tk a=1,b= 1000{x\n");
+        for (text, hint) in [("{valeu}", "{value}"), ("{value", "no }"), ("x\\", "at the end")] {
+            assert!(text.parse::<Template>().unwrap_err().contains(hint), "{text}");
+        }
+    }
+
+    #[test]
+    fn no_cell_is_a_formula() {
+        for (key, mark) in
+            [("=1", "'"), (" @a", "'"), ("-2+3", "'"), ("\tx", "'"), ("+1", "'"), ("-2.5", ""), ("a,b", "")]
+        {
+            let mut out = Vec::new();
+            write_csv(&FetchedRecord { key: Some(key.into()), ..record() }, &mut out).unwrap();
+            let expected = format!(
+                r#"1,7,1970-01-01T00:00:01.000Z,"{mark}{key}","/w==","[[""a"",""1""],[""b"",null]]",value"#
+            );
+            assert_eq!(String::from_utf8(out).unwrap(), expected + "\n");
+        }
+    }
+
+    #[test]
+    fn json_has_text_or_base64_or_null() {
+        let mut out = Vec::new();
+        write_json("t", &record(), &mut out).unwrap();
+        let expected = "{\"topic\":\"t\",\"partition\":1,\"offset\":7,\"timestamp\":1000,\"key\":\"k\",\"value_base64\":\"/w==\",\
+                        \"headers\":[[\"a\",\"1\"],[\"b\",null]]}\n";
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
+        let mut out = Vec::new();
+        write_json("t", &FetchedRecord::default(), &mut out).unwrap();
+        let expected = "{\"topic\":\"t\",\"partition\":0,\"offset\":0,\"timestamp\":0,\"value\":null}\n";
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
+    }
+}
