@@ -187,8 +187,8 @@ async fn records_arrive_are_found_again_and_stay_text_and_the_page_outlives_the_
     tab.click("button", "Send again").await;
     tab.write("[name=value]", HOSTILE).await;
     tab.click("dialog button", "Send").await;
-    tab.sees("h2", "Record 1 000").await;
-    tab.sees("[role=status]", "Sent: it is record 1 000").await;
+    tab.sees("h2", "Record 1000").await;
+    tab.sees("[role=status]", "Sent: it is record 1000").await;
     tab.sees("pre", "<img src=x onerror").await;
     tab.click("button", "Back to live").await;
     tab.write("#find", "10m").await;
