@@ -71,6 +71,13 @@ class Cluster:
         command = [self.program, "topics", "create", topic, f"-p{len(PARTITIONS)}", "--server", self.address]
         subprocess.run(command + [f"-c{each}" for each in settings], check=True, stdout=subprocess.DEVNULL, timeout=60)
 
+    def create_led_by_all(self, topic):
+        """The cluster spreads the leaders of all topics together, so a node may lead none of one."""
+        rows = [struct.pack(">5i", first, 3, *((first + at) % 3 + 1 for at in range(3))) for first in PARTITIONS]
+        body = struct.pack(">i", 1) + string(topic) + struct.pack(">ihi", -1, -1, len(rows)) + b"".join(rows)
+        error = self.ask(19, 2, body + struct.pack(">ii?", 0, 60_000, False))("iiSh")[-1]
+        assert error == 0, f"CreateTopics answers {error}"
+
     def spawn(self, name, command, **options):
         """Our programs end when their standard input closes, so also if this process is killed."""
         with open(self.folder / f"{name}.log", "a") as log:

@@ -68,7 +68,7 @@ class Program:
         activities = [*self.timers, "late-consumed"] if name == "connect" else self.timers
         # When each number was first seen. Other threads add to these, so readers take copies.
         self.seen = {(activity, partition): {} for activity in activities for partition in PARTITIONS}
-        cluster.create(name)
+        cluster.create_led_by_all(name)
         if name == "kafka-go":
             eager = ["segment.ms=1000", "min.cleanable.dirty.ratio=0.01"]
             cluster.create("kafka-go-compacted", "cleanup.policy=compact", *eager)
