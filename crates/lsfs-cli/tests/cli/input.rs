@@ -127,6 +127,11 @@ fn small_files_may_come_from_windows_and_have_limits() {
     site.lsfs("proglog user add shop --password-stdin").input(&utf16("made-up-sécret\n")).expect(0);
     site.save("password", "\u{feff}made-up-sécret\r\n");
     site.text("topics --user shop --password-file password");
+    site.lsfs("seekfs ls")
+        .with("PROGLOG_TOKEN_FILE", "/dev/zero")
+        .run()
+        .expect(0)
+        .says(&["over the limit of"]);
     site.text("proglog cert ca --out .");
     site.save("ca.pem", utf16(&fs::read_to_string(site.scratch.path("ca.pem")).unwrap()));
     site.text("proglog cert server --out . --name node");

@@ -18,15 +18,19 @@ pub(super) struct TopicLimits {
 impl TopicLimits {
     pub(super) async fn of(client: &Client, topic: &str) -> TopicLimits {
         let number = async |name| client.setting(topic, name).await.unwrap_or(i64::MAX);
+        let text = async |name| client.setting::<String>(topic, name).await.unwrap_or_default();
+        let (policy, time_type, batch_bytes, record_bytes, before_ms, after_ms) = tokio::join!(
+            text("cleanup.policy"),
+            text("message.timestamp.type"),
+            number("max.message.bytes"),
+            number("max.decompressed.message.bytes"),
+            number("message.timestamp.before.max.ms"),
+            number("message.timestamp.after.max.ms"),
+        );
         TopicLimits {
-            needs_keys: client
-                .setting(topic, "cleanup.policy")
-                .await
-                .is_some_and(|policy: String| policy.contains("compact")),
-            bytes: number("max.message.bytes").await.min(number("max.decompressed.message.bytes").await)
-                as usize,
-            ahead_ms: -number("message.timestamp.before.max.ms").await
-                ..=number("message.timestamp.after.max.ms").await,
+            needs_keys: policy.contains("compact"),
+            bytes: batch_bytes.min(record_bytes) as usize,
+            ahead_ms: if time_type == "LogAppendTime" { i64::MIN..=i64::MAX } else { -before_ms..=after_ms },
         }
     }
 
@@ -39,7 +43,8 @@ impl TopicLimits {
         } else if FRAME_BYTES + length(record.key) + length(record.value) + headers > self.bytes {
             Some("it is too large for the topic")
         } else {
-            (!self.ahead_ms.contains(&record.timestamp.saturating_sub(now_ms)))
+            // -1 is Kafka's word for no timestamp.
+            (record.timestamp != -1 && !self.ahead_ms.contains(&record.timestamp.saturating_sub(now_ms)))
                 .then_some("its timestamp is too far from now")
         }
     }
@@ -51,5 +56,18 @@ pub(super) fn is_about_record(error: &ClientError) -> bool {
     match error {
         ClientError::Refused { code, .. } => CODES.contains(&ErrorCode(*code)),
         other => matches!(other, ClientError::TooLarge(_)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_without_a_timestamp_needs_no_batch_of_its_own() {
+        let limits = TopicLimits { needs_keys: false, bytes: 1000, ahead_ms: -10..=10 };
+        let is_alone =
+            |timestamp| limits.doubt_about(&NewRecord { timestamp, ..NewRecord::default() }, 100).is_some();
+        assert_eq!([-1, 89, 90, 110, 111].map(is_alone), [false, true, false, false, true]);
     }
 }

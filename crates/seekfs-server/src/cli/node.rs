@@ -17,8 +17,11 @@ pub(super) async fn objects(servers: &str) -> anyhow::Result<String> {
     // It speaks no TLS, so it must work on a system without certificates.
     let client = reqwest::Client::builder().tls_certs_only([]);
     let client = client.timeout(Duration::from_secs(10)).no_proxy().build()?;
-    let of_file = std::env::var_os("PROGLOG_TOKEN_FILE").filter(|file| std::path::Path::new(file).exists());
-    let of_file = of_file.map(|file| read_secret(file.as_ref())).transpose()?;
+    let of_file = std::env::var_os("PROGLOG_TOKEN_FILE").and_then(|file| {
+        read_secret(file.as_ref())
+            .inspect_err(|error| tracing::warn!("PROGLOG_TOKEN_FILE is not used: {error:#}"))
+            .ok()
+    });
     let token = of_file.or_else(|| std::env::var("PROGLOG_TOKEN").ok());
     let mut left = addresses.iter();
     let (address, answer) = loop {
