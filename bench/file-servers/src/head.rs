@@ -1,5 +1,6 @@
 //! The head of an HTTP request, as far as the servers of this benchmark need it.
 
+use std::collections::HashMap;
 use std::io::{self, BufRead};
 
 /// What a client wants.
@@ -8,6 +9,8 @@ pub(crate) struct Head {
     pub(crate) method: String,
     /// With its first slash, decoded, and without what follows a question mark.
     pub(crate) path: String,
+    /// What follows it, decoded.
+    pub(crate) query: HashMap<String, String>,
     /// The first byte, and the last one if it is named.
     pub(crate) range: Option<(u64, Option<u64>)>,
     /// Bytes of the body.
@@ -23,8 +26,12 @@ impl Head {
         }
         let mut words = line.split(' ');
         head.method = words.next().unwrap_or_default().to_string();
-        let target = words.next().unwrap_or_default().split('?').next().unwrap_or_default();
-        head.path = percent_encoding::percent_decode_str(target).decode_utf8_lossy().into_owned();
+        let target = words.next().unwrap_or_default();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let decoded = |text| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
+        head.path = decoded(path);
+        let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+        head.query = pairs.map(|(name, value)| (decoded(name), decoded(value))).collect();
         loop {
             line.clear();
             input.read_line(&mut line)?;

@@ -7,6 +7,7 @@
 
 mod client;
 mod head;
+mod listing;
 mod load;
 mod mounts;
 mod origin;
@@ -75,7 +76,7 @@ fn main() -> ExitCode {
     match arguments.get(1).and_then(|first| first.to_str()) {
         Some("seekfs") => return seekfs_server::cli::run(arguments.into_iter().skip(1)),
         Some("sendfile") => sendfile::serve(&PathBuf::from(&arguments[2]), &arguments[3].to_string_lossy()),
-        // For a profile by hand.
+        // For bucket.py, and for a profile by hand.
         Some("origin") => {
             println!(
                 "{}",

@@ -1,6 +1,6 @@
 //! The store that all caches read from: objects of a directory as S3 serves them, each answer some time after its request, and counted.
 //!
-//! It reads no signatures, and only what caches ask for: objects, their heads, and whether the bucket is there.
+//! It reads no signatures, and only what caches ask for: objects, their heads, and listings.
 
 use std::fs::{self, File};
 use std::io::{BufReader, Write};
@@ -14,6 +14,7 @@ use anyhow::Result;
 use rustix::net::SendFlags;
 
 use crate::head::Head;
+use crate::listing::Keys;
 use crate::sendfile;
 
 /// The bucket that all objects are in.
@@ -40,12 +41,13 @@ impl Origin {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let counts = Arc::new(Counts::default());
+        let keys = Arc::new(Keys::of(&dir)?);
         let counted = Arc::clone(&counts);
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                let (dir, counts) = (dir.clone(), Arc::clone(&counted));
+                let (dir, keys, counts) = (dir.clone(), Arc::clone(&keys), Arc::clone(&counted));
                 std::thread::spawn(move || {
-                    let _gone = answer_all(&stream, &dir, latency, line_mb, &counts);
+                    let _gone = answer_all(&stream, &dir, &keys, latency, line_mb, &counts);
                 });
             }
         });
@@ -61,6 +63,7 @@ impl Origin {
 fn answer_all(
     stream: &TcpStream,
     dir: &std::path::Path,
+    keys: &Keys,
     latency: Duration,
     line_mb: Option<u64>,
     counts: &Counts,
@@ -74,12 +77,17 @@ fn answer_all(
         let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file);
         let Some(metadata) = metadata else {
             let (status, body) = match key.trim_matches('/').is_empty() {
-                true => ("200 OK", "<?xml version=\"1.0\"?><ListBucketResult></ListBucketResult>"),
-                false => ("404 Not Found", "<?xml version=\"1.0\"?><Error><Code>NoSuchKey</Code></Error>"),
+                true => ("200 OK", keys.list(&head.query)),
+                false => (
+                    "404 Not Found",
+                    "<?xml version=\"1.0\"?><Error><Code>NoSuchKey</Code></Error>".to_string(),
+                ),
             };
             let length = body.len();
-            let body = if head.method == "HEAD" { "" } else { body };
-            write!(&*stream, "HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}")?;
+            let body = if head.method == "HEAD" { "" } else { &body };
+            (&*stream).write_all(
+                format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}").as_bytes(),
+            )?;
             continue;
         };
         let (length, modified) = (metadata.len(), httpdate::fmt_http_date(metadata.modified()?));

@@ -90,8 +90,9 @@ pub fn is_closed_pipe(error: &anyhow::Error) -> bool {
 
 /// The chain of causes, each said once: some errors say their cause themselves.
 pub fn message(error: &anyhow::Error) -> String {
+    let root = error.root_cause().to_string();
     error.chain().map(ToString::to_string).fold(String::new(), |message, cause| {
-        match message.contains(&cause) {
+        match message.contains(&cause) || !root.is_empty() && message.ends_with(&root) {
             true => message,
             false if message.is_empty() => cause,
             false => format!("{message}: {cause}"),

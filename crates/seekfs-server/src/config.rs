@@ -11,7 +11,7 @@ use std::time::Duration;
 use lsfs_terminal::{node, time};
 #[cfg(feature = "crt")]
 use seekfs::store::open_crt;
-use seekfs::store::{Bucket, Directory, ObjectStore, S3Options, open_cloud, open_s3};
+use seekfs::store::{Bucket, Directory, ObjectStore, S3Options, S3Url, open_cloud, open_s3};
 use seekfs::{Limits, Options, Retries};
 use serde::{Deserialize, Deserializer, de};
 use toml::{Table, Value};
@@ -42,7 +42,7 @@ pub struct Config {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MountOptions {
-    /// The namespace. Without one, each is a folder.
+    /// The namespace, `NAMESPACE/FOLDER` or `s3://BUCKET/PREFIX`. Without one, each namespace is a folder.
     pub ns: Option<String>,
     /// The directory.
     pub path: PathBuf,
@@ -68,12 +68,30 @@ pub struct MountOptions {
 }
 
 impl MountOptions {
+    pub(crate) fn bucket(&self) -> Option<S3Url> {
+        S3Url::parse(self.ns.as_ref()?)
+    }
+
+    /// The namespace or bucket at the root, and what the paths there begin with.
+    pub(crate) fn root(&self) -> Option<(String, String)> {
+        if let Some(url) = self.bucket() {
+            return Some((url.bucket, url.prefix));
+        }
+        let named = format!("{}/", self.ns.as_ref()?.trim_end_matches('/'));
+        named.split_once('/').map(|(name, folder)| (name.to_string(), folder.to_string()))
+    }
+
     /// Checks that the options fit together.
     ///
     /// # Errors
     /// If they do not.
     pub fn check(&self) -> Result<(), ConfigFault> {
+        let is_url = self.ns.as_ref().is_some_and(|named| named.contains("://"));
         let reason = match &self.version {
+            _ if is_url && self.bucket().is_none_or(|url| url.endpoint.is_some()) => {
+                "a bucket is mounted as s3://BUCKET/PREFIX"
+            }
+            Some(_) if is_url => "a bucket has no versions; `seekfs publish --adopt` makes one",
             Some(_) if self.follow => "a mount has a version or follows, not both",
             Some(_) if self.ns.is_none() => "a version is of one namespace; name that, too",
             _ if self.deadline.is_zero() => "no read could wait for the store; set a deadline such as 30s",
@@ -285,13 +303,16 @@ pub const KEYS: [(&str, &str); 26] = [
         "s3.endpoint",
         "A server as a URL, or a directory [default: the node on this machine; with a bucket AWS_ENDPOINT_URL, else Amazon]",
     ),
-    ("s3.region", "The region [default: us-east-1]"),
-    ("s3.bucket", "The bucket [default: seekfs]"),
-    ("s3.access_key_id", "The access key [default: what the environment or the machine has]"),
+    ("s3.region", "The region [default: that of AWS_REGION or the AWS profile, else us-east-1]"),
+    ("s3.bucket", "The bucket, or BUCKET/PREFIX [default: seekfs]"),
+    (
+        "s3.access_key_id",
+        "The access key [default: what the environment, the AWS profile or the machine has]",
+    ),
     ("s3.secret_access_key", "Its secret; better in the environment than on the command line"),
     (
         "s3.get_budget_per_sec",
-        "Requests a second for each namespace [default: 200, for a directory no limit]",
+        "Requests a second for each namespace [default: 200; 5000 for `mount s3://`; for a directory no limit]",
     ),
     ("s3.get_mib_per_sec", "MiB a second for each namespace [default: no limit]"),
     ("s3.range_coalesce_max_mib", "The longest range of one request, in MiB [default: 32]"),
@@ -360,6 +381,10 @@ fn insert(table: &mut Table, key: &str, value: Value) {
     }
 }
 
+fn is_http(endpoint: &str) -> bool {
+    endpoint.starts_with("http://") || endpoint.starts_with("https://")
+}
+
 impl Config {
     /// Puts the text of a file and single settings together, of which later ones count.
     ///
@@ -387,10 +412,34 @@ impl Config {
             let wrong = || ConfigFault(format!("{key} cannot be what its flag or variable says. {help}"));
             insert(&mut table, key, value_of(key, text).ok_or_else(wrong)?);
         }
-        let config: Config = table.try_into().map_err(fault)?;
+        if table.get("s3").and_then(|s3| s3.get("region")).is_none() {
+            insert(&mut table, "s3.region", S3Options::from_env().region.into());
+        }
+        let mut config: Config = table.try_into().map_err(fault)?;
+        let is_url = |named: &mut String| named.starts_with("s3://");
+        if let Some(url) = config.s3.endpoint.take_if(is_url).or_else(|| config.s3.bucket.take_if(is_url)) {
+            config.name_store(&url)?;
+        }
         config.head_ttl()?;
         config.mount.iter().try_for_each(MountOptions::check)?;
         config.fault().map_or(Ok(config), |fault| Err(ConfigFault(fault)))
+    }
+
+    /// Takes the store that a directory or a URL names, as a node's `--store` does.
+    pub(crate) fn name_store(&mut self, named: &str) -> Result<(), ConfigFault> {
+        let s3 = &mut self.s3;
+        s3.engine.take_if(|engine| *engine != Engine::Crt || !named.contains("://"));
+        if let Some(url) = S3Url::parse(named) {
+            s3.bucket = Some(url.path());
+            s3.endpoint = url.endpoint.or(s3.endpoint.take().filter(|endpoint| is_http(endpoint)));
+        } else if matches!(named.split_once("://"), None | Some(("gs" | "az", _))) {
+            s3.endpoint = Some(named.to_string());
+        } else {
+            let reason =
+                "a store is a directory, s3://BUCKET/PREFIX or http://HOST:PORT/BUCKET/PREFIX, without keys";
+            return Err(ConfigFault(reason.to_string()));
+        }
+        self.fault().map_or(Ok(()), |fault| Err(ConfigFault(fault)))
     }
 
     /// What is impossible, or does not fit together.
@@ -413,7 +462,9 @@ impl Config {
             Some("a token in api.tokens or cache.peer_token is empty; everybody could show it".to_string())
         } else if api.objects_write && api.objects.is_empty() {
             Some("api.objects_write is about the buckets in api.objects, and there are none".to_string())
-        } else if has_tokens && api.objects.iter().any(|bucket| bucket == self.bucket()) {
+        } else if has_tokens
+            && api.objects.iter().any(|bucket| self.bucket().split('/').next() == Some(bucket))
+        {
             Some(format!(
                 "api.objects has {}, which is also s3.bucket: its token would open all namespaces. Keep them in another bucket",
                 self.bucket()
@@ -428,9 +479,9 @@ impl Config {
         matches!(self.engine(), Some(Engine::Sdk | Engine::Crt))
     }
 
-    /// The bucket that has the namespaces.
+    /// The bucket that has the namespaces, with their prefix if there is one.
     pub fn bucket(&self) -> &str {
-        self.s3.bucket.as_deref().unwrap_or("seekfs")
+        self.s3.bucket.as_deref().unwrap_or("seekfs").trim_end_matches('/')
     }
 
     /// Who may read what.
@@ -451,6 +502,21 @@ impl Config {
             bucket: bucket.to_string(),
             keys: access_key_id.zip(secret_access_key),
             retries,
+        }
+    }
+
+    /// The store, if it is in a bucket of S3.
+    pub(crate) fn s3_store(&self) -> Option<S3Options> {
+        let is_s3 = self.is_remote() && self.s3.endpoint.as_deref().is_none_or(is_http);
+        is_s3.then(|| S3Options { bucket: self.bucket().to_string(), ..self.other_buckets(true) })
+    }
+
+    /// How buckets are reached that are mounted or adopted: at the server of the store, or else that of the environment.
+    pub(crate) fn other_buckets(&self, repeats: bool) -> S3Options {
+        let own = self.s3_options("", repeats.then(|| self.retries()));
+        S3Options {
+            endpoint: own.endpoint.filter(|url| is_http(url)).or_else(|| S3Options::from_env().endpoint),
+            ..own
         }
     }
 
@@ -511,7 +577,7 @@ impl Config {
         Ok(Some(store))
     }
 
-    fn engine(&self) -> Option<Engine> {
+    pub(crate) fn engine(&self) -> Option<Engine> {
         let by_endpoint = |endpoint: &String| match endpoint.contains("://") {
             true => Engine::Sdk,
             false => Engine::Fs,

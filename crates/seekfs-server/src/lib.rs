@@ -5,6 +5,7 @@
 
 mod body;
 pub mod cli;
+mod conditions;
 pub mod config;
 pub mod http;
 pub mod mount;

@@ -9,7 +9,7 @@ use axum::extract::Request;
 use axum::middleware::map_request;
 use axum::routing::get;
 use axum::{Json, Router};
-use seekfs::store::open_url;
+use seekfs::store::{S3Options, S3Url, open_url};
 use seekfs::{Limits, Options, SeekFs};
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +43,9 @@ pub fn doors(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
         open_url(url, None).map_err(io::Error::other)?,
         if url.contains("://") { &usual } else { &of_disk },
     );
+    let mut buckets = S3Options::from_env();
+    buckets.endpoint = S3Url::parse(url).and_then(|url| url.endpoint).or(buckets.endpoint);
+    let fs = fs.with_buckets(&buckets);
     let hiding = Arc::clone(&gate);
     fs.hide(move |namespace, tree| hiding.hides(namespace, tree));
     let (store, of_routes) = (NodeStore { url: url.to_string() }, Arc::clone(&gate));

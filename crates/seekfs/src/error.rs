@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::layout::{NameFault, Version};
 use crate::manifest::ManifestFault;
+use crate::refusal::{self, Refusal};
 
 /// The result of a call of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -107,7 +108,7 @@ pub enum Error {
         source: Arc<std::io::Error>,
     },
     /// The store. Trying again later may help.
-    #[error("{key}: {source}")]
+    #[error("{key}: {}", plainly(source))]
     Store {
         /// The object.
         key: String,
@@ -116,9 +117,50 @@ pub enum Error {
     },
 }
 
+/// What the innermost cause of an error says.
+pub(crate) fn last_cause(error: &dyn std::error::Error) -> String {
+    std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string()
+}
+
+/// An error of a store, without the name of its variant where that says nothing.
+fn plainly(error: &object_store::Error) -> String {
+    use object_store::Error::{Generic, PermissionDenied, Unauthenticated};
+
+    match error {
+        Generic { source, .. } | PermissionDenied { source, .. } | Unauthenticated { source, .. } => {
+            source.to_string()
+        }
+        error => error.to_string(),
+    }
+}
+
 impl Error {
     pub(crate) fn store(key: impl ToString) -> impl FnOnce(object_store::Error) -> Error {
-        move |source| Error::Store { key: key.to_string(), source: Arc::new(source) }
+        use object_store::Error::{Generic, NotFound, PermissionDenied, Unauthenticated};
+
+        move |mut error| {
+            let cause = last_cause(&error);
+            if let Some(sentence) = refusal::sentence_in(&cause) {
+                match &mut error {
+                    // A listing reports every failure so.
+                    Generic { .. } if cause.contains("status code: 403") => {
+                        error = PermissionDenied { path: key.to_string(), source: sentence.into() };
+                    }
+                    Generic { source, .. }
+                    | NotFound { source, .. }
+                    | PermissionDenied { source, .. }
+                    | Unauthenticated { source, .. } => {
+                        *source = sentence.into();
+                    }
+                    _ => {}
+                }
+            }
+            Error::Store { key: key.to_string(), source: Arc::new(error) }
+        }
+    }
+
+    pub(crate) fn refused(key: &str) -> impl FnOnce(Refusal) -> Error {
+        move |refusal| Error::store(key)(refusal.into_error(key))
     }
 
     pub(crate) fn broken(key: impl ToString, reason: impl ToString) -> Error {
@@ -127,11 +169,7 @@ impl Error {
 
     /// A request was not answered. The last cause says why.
     pub(crate) fn http(key: &str) -> impl FnOnce(reqwest::Error) -> Error {
-        move |error| {
-            let first: &dyn std::error::Error = &error;
-            let causes = std::iter::successors(Some(first), |error| error.source());
-            Error::broken(key, causes.last().unwrap_or(first))
-        }
+        move |error| Error::broken(key, last_cause(&error))
     }
 
     /// Nothing has come for long.
@@ -171,7 +209,12 @@ impl Error {
         }
     }
 
-    /// Whether the store does not take the keys, or they lack a right.
+    /// Whether the store has no bucket of the name that was given.
+    pub fn is_missing_bucket(&self) -> bool {
+        matches!(self, Error::Store { source, .. } if refusal::is_of_missing_bucket(&plainly(source)))
+    }
+
+    /// Whether the store does not take the keys, the bucket or the region, or the keys lack a right.
     pub fn is_refusal(&self) -> bool {
         use object_store::Error::{PermissionDenied, Unauthenticated};
 

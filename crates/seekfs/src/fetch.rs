@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use object_store::ObjectStoreExt;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -21,13 +20,12 @@ use crate::cache::disk::DiskCache;
 use crate::cache::memory::{Expected, ExtentKey, MemoryCache};
 use crate::cache::old_pages::OldPages;
 use crate::error::{Error, Result};
-use crate::layout;
 use crate::manifest::{EXTENT_BYTES, Page, combined_crc32c, crc32c};
-use crate::namespace::{SILENCE_MAX, object};
 use crate::peers::{Chosen, Part, Peers};
 use crate::plan;
 use crate::retries::Retries;
 use crate::runs::Allowance;
+use crate::silence::{SILENCE_MAX, unless_silent};
 use crate::source::{Origin, Source};
 use crate::stats::{Counters, Residence, Stats};
 use crate::store::Pieces;
@@ -214,6 +212,11 @@ impl Fetcher {
         self.memory.has(&key) || is_on_disk() || is_in_old_page()
     }
 
+    /// Whether an extent is in no cache, and nobody has asked for it.
+    pub(crate) fn lacks(&self, source: &Source, number: u32) -> bool {
+        !self.has(source, number) && !self.on_their_way().contains_key(&source.extent_key(number))
+    }
+
     pub(crate) fn residence(&self, source: &Source, number: u32) -> Residence {
         match self.memory.has(&source.extent_key(number)) {
             true => Residence::Memory,
@@ -392,8 +395,7 @@ impl Fetcher {
                 Err(error) => (Ok(None), Err(error)),
             }
         };
-        let answers = timeout(SILENCE_MAX, answers).await;
-        let (checksums, pieces) = answers.map_err(|_| Error::silent(source.key()))?;
+        let (checksums, pieces) = unless_silent(source.key(), answers).await?;
         let (checksums, mut stream) = (checksums?, pieces?);
         let counted = if peer.is_some() { &self.counters.peer_bytes } else { &self.counters.requested_bytes };
         let (mut chunk, mut page) = (Bytes::new(), PageInParts::default());
@@ -494,7 +496,7 @@ impl Fetcher {
         let pages = &file.pages[first..file.pages.partition_point(|page| page.end() <= to)];
         let positions = pages[0].start..pages[pages.len() - 1].end();
         let of_pages = plan::extents_of(&positions);
-        let key = layout::checksums_key(source.key());
+        let key = file.checksums_key_in(namespace.name());
         let range = u64::from(of_pages.start) * 4..u64::from(of_pages.end) * 4;
         let found = match peer {
             Some(peer) => {
@@ -505,20 +507,7 @@ impl Fetcher {
                 }
                 found.into()
             }
-            None => match namespace.store().get_range(&object(&key), range.clone()).await {
-                // Who may not list a bucket is refused what is not there.
-                Err(
-                    object_store::Error::NotFound { .. }
-                    | object_store::Error::PermissionDenied { .. }
-                    | object_store::Error::Unauthenticated { .. },
-                ) => Bytes::new(),
-                // A range beyond the end of an object that was cut has no error of its own.
-                Err(error) => match namespace.store().head(&object(&key)).await {
-                    Ok(about) if about.size <= range.start => Bytes::new(),
-                    _ => return Err(Error::store(&key)(error)),
-                },
-                Ok(found) => found,
-            },
+            None => namespace.checksums_of(file, range).await?,
         };
         let checksums = Checksums { first: of_pages.start, values: numbers(&found).collect() };
         let is_right = |page: &Page| {

@@ -32,6 +32,8 @@
 //! ```
 
 mod advisor;
+mod answers;
+mod bucket_tree;
 mod budget;
 mod cache;
 mod chance;
@@ -47,15 +49,19 @@ mod open_file;
 mod peers;
 mod plan;
 pub mod publish;
+mod refusal;
 mod retries;
 mod runs;
+mod scattered;
 mod seekfs;
+mod silence;
 mod source;
 mod stats;
 pub mod store;
 mod versions;
 
 pub use advisor::FileUse;
+pub use bucket_tree::{BucketEntry, BucketTree, FolderPage, PageStart};
 pub use budget::Limits;
 pub use cache::disk::CACHE_SEGMENTS;
 #[doc(hidden)]
@@ -67,5 +73,6 @@ pub use objects::{Object, Objects, Reply};
 pub use open_file::{Ahead, OpenFile};
 pub use peers::PEER_NAME_HEADER;
 pub use retries::Retries;
+pub use scattered::ScatteredReads;
 pub use seekfs::{Options, SeekFs, View};
 pub use stats::{Residence, Stats};

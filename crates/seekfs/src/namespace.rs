@@ -1,30 +1,33 @@
 //! A namespace in its store: HEAD and manifests, as they are there.
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, Digest};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, PutResult, UpdateVersion};
+use object_store::{
+    GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, PutResult, UpdateVersion,
+};
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
 use crate::chance::blocking;
 use crate::error::{Error, Result};
 use crate::layout::{self, FileHash, Version};
-use crate::manifest::{File, Manifest, Tree};
+use crate::manifest::{Annex, File, Manifest, Tree};
 use crate::retries::Retries;
-
-/// A store that says nothing for this long is not waited for.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
+use crate::silence::{SILENCE_MAX, unless_silent};
+use crate::store::{Account, Exactly, Pieces, S3Options};
 
 /// A namespace in a store. It need not exist yet.
 #[derive(Clone, Debug)]
 pub struct Namespace {
     store: Arc<dyn ObjectStore>,
     name: Arc<str>,
+    /// Where the objects are that its versions have adopted.
+    account: Arc<Account>,
 }
 
 /// What HEAD says.
@@ -50,7 +53,23 @@ impl Namespace {
     /// If that cannot be the name of one.
     pub fn new(store: Arc<dyn ObjectStore>, name: &str) -> Result<Namespace> {
         layout::check_namespace(name)?;
-        Ok(Namespace { store, name: name.into() })
+        Ok(Namespace { store, name: name.into(), account: Arc::default() })
+    }
+
+    /// Reaches adopted objects with the server, region and keys of these options, and not with those of the environment.
+    #[must_use]
+    pub fn with_buckets(self, options: &S3Options) -> Namespace {
+        let account = Arc::<Account>::default();
+        account.set(options);
+        self.with_account(account)
+    }
+
+    pub(crate) fn with_account(self, account: Arc<Account>) -> Namespace {
+        Namespace { account, ..self }
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.account
     }
 
     /// Its name.
@@ -69,13 +88,12 @@ impl Namespace {
 
     /// The same namespace in another store.
     pub(crate) fn in_store(&self, store: Arc<dyn ObjectStore>) -> Namespace {
-        Namespace { store, name: Arc::clone(&self.name) }
+        Namespace { store, ..self.clone() }
     }
 
     /// A whole object. `None` if there is none.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<(ObjectMeta, Bytes)>> {
-        let found = timeout(SILENCE_MAX, self.store.get(&object(key))).await;
-        let found = match found.map_err(|_| Error::silent(key))? {
+        let found = match unless_silent(key, self.store.get(&object(key))).await? {
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             found => found.map_err(Error::store(key))?,
         };
@@ -127,19 +145,62 @@ impl Namespace {
     /// # Errors
     /// If there is none, or readers could not rely on it.
     pub async fn manifest(&self, version: Version) -> Result<Arc<Manifest>> {
-        Ok(self.stored_manifest(version).await?.0)
+        let ((manifest, _), _) = self.stored_manifest(version).await?;
+        Ok(Arc::new(manifest))
     }
 
     /// The same, and its bytes.
-    async fn stored_manifest(&self, version: Version) -> Result<(Arc<Manifest>, Bytes)> {
+    async fn stored_manifest(&self, version: Version) -> Result<((Manifest, Annex), Bytes)> {
         let key = layout::manifest_version_key(&self.name, version);
         let found = self.get(&key).await?;
         let (_, bytes) =
             found.ok_or_else(|| Error::NotFound(format!("version {version} of {}", self.name)))?;
         let (name, stored) = (Arc::clone(&self.name), bytes.clone());
         // A large one takes some tenths of a second.
-        let decoded = blocking(move || Manifest::decode(&name, version, &bytes)).await;
-        decoded.map(|manifest| (Arc::new(manifest), stored)).map_err(|fault| Error::Manifest { key, fault })
+        let decoded = blocking(move || Manifest::decode_with_annex(&name, version, &bytes)).await;
+        decoded.map(|manifest| (manifest, stored)).map_err(|fault| Error::Manifest { key, fault })
+    }
+
+    /// Asks for the bytes of a file, or for a range of them. They are not verified yet.
+    pub(crate) async fn bytes_of(&self, file: &File, range: Option<Range<u64>>) -> Result<Pieces> {
+        let key = file.key_in(&self.name);
+        let Some(adopted) = file.adopted() else {
+            let options = GetOptions { range: range.map(Into::into), ..Default::default() };
+            let found = self.store.get_opts(&object(&key), options).await.map_err(Error::store(&key))?;
+            return Ok(found.into_stream().map_err(move |error| Error::store(&key)(error)).boxed());
+        };
+        if file.size == 0 {
+            return Ok(futures_util::stream::empty().boxed());
+        }
+        // The ETag also shows that the publisher could see the object, which may be in any bucket that the reader's keys open.
+        let (etag, version) = (file.etag.as_deref().unwrap_or_default(), adopted.version.as_deref());
+        let wanted = Exactly { key: &adopted.key, etag, size: file.size, version };
+        match self.account.bucket(&adopted.bucket)?.get(wanted, range.unwrap_or(0..file.size)).await {
+            Err(Error::Replaced(_)) => {
+                let source = "it was replaced or deleted since it was adopted".into();
+                Err(Error::store(&file.path)(object_store::Error::NotFound { path: key, source }))
+            }
+            found => found,
+        }
+    }
+
+    /// A range of the object with the checksums of a file's extents. It is empty if there is none.
+    pub(crate) async fn checksums_of(&self, file: &File, range: Range<u64>) -> Result<Bytes> {
+        use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
+
+        for key in file.checksums_keys_in(&self.name) {
+            match self.store.get_range(&object(&key), range.clone()).await {
+                Ok(found) => return Ok(found),
+                // Who may not list a bucket is refused what is not there.
+                Err(NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. }) => {}
+                // A range beyond the end of an object that was cut has no error of its own.
+                Err(error) => match self.store.head(&object(&key)).await {
+                    Ok(about) if about.size <= range.start => {}
+                    _ => return Err(Error::store(&key)(error)),
+                },
+            }
+        }
+        Ok(Bytes::new())
     }
 
     /// Checks that the store has the bytes of a file. They are read only if the store calls them something else than when they were sent.
@@ -147,9 +208,11 @@ impl Namespace {
     /// # Errors
     /// If they are gone or others ([`Error::is_damage`]), or the store does not answer.
     pub async fn check(&self, file: &File) -> Result<()> {
+        if file.adopted().is_some() {
+            return self.bytes_of(file, Some(0..1)).await.map(drop);
+        }
         let key = file.key_in(&self.name);
-        let found = timeout(SILENCE_MAX, self.store.head(&object(&key))).await;
-        let found = found.map_err(|_| Error::silent(&key))?.map_err(Error::store(&key))?;
+        let found = unless_silent(&key, self.store.head(&object(&key))).await?.map_err(Error::store(&key))?;
         if found.size != file.size {
             let page = file.page_at(found.size).map_or(file.pages.len(), |(page, _)| page);
             return Err(Error::Damaged { path: file.path.to_string(), page });
@@ -166,16 +229,14 @@ impl Namespace {
     /// If they are not there, or a page is not as it was published.
     pub async fn read_back(&self, file: &File) -> Result<FileHash> {
         let key = file.key_in(&self.name);
-        let found =
-            timeout(SILENCE_MAX, self.store.get(&object(&key))).await.map_err(|_| Error::silent(&key))?;
-        let mut pieces = found.map_err(Error::store(&key))?.into_stream();
+        let mut pieces = unless_silent(&key, self.bytes_of(file, None)).await??;
         let (mut sha, mut rest) = (Sha256::new(), Bytes::new());
         for (page, about) in file.pages.iter().enumerate() {
             let (mut checksum, mut missing) = (Digest::new(CrcAlgorithm::Crc32Iscsi), about.len as usize);
             while missing > 0 {
                 if rest.is_empty() {
                     let next = timeout(SILENCE_MAX, pieces.next()).await.map_err(|_| Error::silent(&key))?;
-                    rest = next.ok_or_else(|| Error::cut_short(&key))?.map_err(Error::store(&key))?;
+                    rest = next.ok_or_else(|| Error::cut_short(&key))??;
                 }
                 let part = rest.split_to(missing.min(rest.len()));
                 checksum.update(&part);
@@ -197,30 +258,49 @@ impl Namespace {
         Ok(self.tree_beside(version, &[]).await?.0)
     }
 
-    /// The same, for who knows some manifests already: many versions have the same parent. Also returns the manifests that were
+    /// The same, for who knows some complete versions already: many versions have the same parent. Also returns the manifests that were
     /// fetched, the parent first.
     pub(crate) async fn tree_beside(
         &self,
         version: Version,
-        known: &[Arc<Manifest>],
+        known: &[Tree],
     ) -> Result<(Tree, Vec<(Version, Bytes)>)> {
         let (own, bytes) = self.stored_manifest(version).await?;
         let mut fetched = vec![(version, bytes)];
-        let is_parent = |known: &&Arc<Manifest>| {
-            let is_same_namespace = own.namespace_id.is_some() && known.namespace_id == own.namespace_id;
-            own.parent == Some(known.version) && is_same_namespace
+        let Manifest { parent, namespace_id, .. } = &own.0;
+        let is_known = |known: &&Tree| {
+            let is_same_namespace = namespace_id.is_some() && known.manifest().namespace_id == *namespace_id;
+            *parent == Some(known.manifest().version) && is_same_namespace
         };
-        let parent = match (own.parent, known.iter().find(is_parent)) {
+        let unfit = |fault| Error::Manifest { key: layout::manifest_version_key(&self.name, version), fault };
+        let parent = match (*parent, known.iter().find(is_known)) {
             (None, _) => None,
-            (_, Some(known)) => Some(Arc::clone(known)),
+            (_, Some(known)) => Some(known.clone()),
             (Some(parent), None) => {
                 let (manifest, bytes) = self.stored_manifest(parent).await?;
                 fetched.insert(0, (parent, bytes));
-                Some(manifest)
+                Some(Tree::stored(manifest, None).map_err(unfit)?)
             }
         };
-        let key = || layout::manifest_version_key(&self.name, version);
-        Ok((Tree::new(own, parent).map_err(|fault| Error::Manifest { key: key(), fault })?, fetched))
+        Ok((Tree::stored(own, parent).map_err(unfit)?, fetched))
+    }
+
+    /// The same for who has seen a version last, with the hash of its manifest. Decoding takes much memory, so it is
+    /// spared if the bytes are the same.
+    pub(crate) async fn tree_after(
+        &self,
+        version: Version,
+        last: Option<(Tree, FileHash)>,
+    ) -> Result<(Tree, FileHash)> {
+        if let Some((tree, hash)) = last.as_ref().filter(|(tree, _)| tree.manifest().version == version)
+            && let Some((_, bytes)) = self.get(&layout::manifest_version_key(&self.name, version)).await?
+            && FileHash::of(&bytes) == *hash
+        {
+            return Ok((tree.clone(), *hash));
+        }
+        let (tree, fetched) =
+            self.tree_beside(version, last.map(|(tree, _)| tree.of_complete()).as_slice()).await?;
+        Ok((tree, FileHash::of(fetched.last().map_or(&[], |(_, own)| own))))
     }
 }
 

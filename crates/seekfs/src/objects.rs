@@ -1,39 +1,29 @@
 //! Objects that nobody has published, read through the same caches.
 //!
 //! No manifest names their bytes, so their ETag does: it is part of what they are called in caches, and each request for bytes
-//! names it. What the store says about an object, or lists, counts for `head_ttl`.
+//! names it. What the store says about an object, or lists, counts for `head_ttl`, or until the other of the two contradicts it.
 
-use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use jiff::fmt::rfc2822::DateTimeParser;
-use quick_cache::Weighter;
-use quick_cache::sync::Cache;
 use reqwest::header::{self, HeaderMap};
-use reqwest::{Response, StatusCode};
-use sha2::{Digest, Sha256};
+use reqwest::{Method, StatusCode};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
+use crate::answers::Answers;
 use crate::error::{Error, Result};
-use crate::flights::Flights;
 use crate::layout::FileHash;
 use crate::manifest::File;
-use crate::namespace::SILENCE_MAX;
 use crate::open_file::OpenFile;
 use crate::seekfs::SeekFs;
+use crate::silence::{SILENCE_MAX, unless_silent};
 use crate::source::Origin;
-use crate::store::{Bucket, BucketRequest};
-use crate::versions::PATIENCE;
+use crate::store::{Bucket, BucketRequest, Listing};
 
-/// Memory for what is known of objects, and for listings.
-const KNOWN_BYTES: u64 = 64 << 20;
-/// What an object takes there, beside its key and headers.
+/// The memory for what is known of an object, beside its key and headers.
 const OBJECT_BYTES: usize = 800;
-/// The longest listing. One of 1,000 long keys has 3 MiB.
-const LISTING_BYTES_MAX: usize = 16 << 20;
 
 /// The objects of a bucket. Cheap to clone.
 #[derive(Clone)]
@@ -45,7 +35,68 @@ struct Inner {
     /// Questions at the same time. They do not count as requests a second: a warm object needs one each `head_ttl`.
     turns: Semaphore,
     objects: Answers<Box<str>, Arc<Object>>,
-    listings: Answers<Vec<(String, String)>, Reply>,
+    listings: Answers<Vec<(String, String)>, Arc<Listed>>,
+}
+
+/// A listing that was passed on, and what it says about keys.
+struct Listed {
+    reply: Reply,
+    listing: Option<Listing>,
+    prefix: String,
+    delimiter: String,
+    /// It has all keys after this one, up to the last one if more follow.
+    after: String,
+    last: Option<String>,
+}
+
+impl Listed {
+    fn new(query: &[(String, String)], reply: Reply) -> Listed {
+        let asked =
+            |wanted: &str| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+        let listing = Listing::parse(&reply.xml).ok();
+        let names = || listing.iter().flat_map(Listing::names);
+        let after = match asked("continuation-token") {
+            Some(_) => Some(names().min().map_or(char::MAX.to_string(), str::to_string)),
+            None => asked("start-after").or_else(|| asked("marker")),
+        };
+        let goes_on = listing.as_ref().is_some_and(|listing| listing.is_truncated);
+        let last = goes_on.then(|| names().max().unwrap_or_default().to_string());
+        let [prefix, delimiter, after] =
+            [asked("prefix"), asked("delimiter"), after].map(Option::unwrap_or_default);
+        Listed { reply, listing, prefix, delimiter, after, last }
+    }
+
+    /// Whether it says otherwise than that a key has this object, or none.
+    fn contradicts(&self, key: &str, object: Option<&File>) -> bool {
+        let (Some(listing), Some(rest)) = (&self.listing, key.strip_prefix(&self.prefix)) else {
+            return false;
+        };
+        let covers = |name: &str| *name > *self.after && self.last.as_deref().is_none_or(|last| name <= last);
+        if let Some(end) = rest.find(&self.delimiter).filter(|_| !self.delimiter.is_empty()) {
+            let folder = &key[..self.prefix.len() + end + self.delimiter.len()];
+            return object.is_some() && covers(folder) && !listing.has_folder(folder);
+        }
+        match (listing.object(key), object) {
+            (Some(listed), Some(object)) => !listed.is(object),
+            (Some(_), None) => true,
+            (None, object) => object.is_some() && covers(key),
+        }
+    }
+}
+
+/// An object as a file. Its hash stands for where it is and what the store calls it.
+pub(crate) fn file_of(bucket: &Bucket, key: &str, etag: &str, size: u64, mtime_ms: Option<i64>) -> File {
+    File {
+        path: key.into(),
+        size,
+        hash: FileHash::of(format!("{}\0{etag}\0{size}\0{key}", bucket.url()).as_bytes()),
+        pages: Arc::default(),
+        key: None,
+        has_checksums: false,
+        etag: Some(etag.into()),
+        mode: None,
+        mtime_ms,
+    }
 }
 
 /// An object, as it was when the store was asked.
@@ -70,9 +121,13 @@ pub struct Reply {
 impl Objects {
     /// Reads a bucket through the caches of `fs`.
     pub fn new(fs: &SeekFs, bucket: Bucket) -> Objects {
+        Objects::shared(fs, Arc::new(bucket))
+    }
+
+    pub(crate) fn shared(fs: &SeekFs, bucket: Arc<Bucket>) -> Objects {
         let (objects, listings) = (Answers::new(fs.options().head_ttl), Answers::new(fs.options().head_ttl));
         let turns = Semaphore::new(fs.options().limits.in_flight.max(1) as usize);
-        Objects(Arc::new(Inner { fs: fs.clone(), bucket: Arc::new(bucket), turns, objects, listings }))
+        Objects(Arc::new(Inner { fs: fs.clone(), bucket, turns, objects, listings }))
     }
 
     /// An object, as last seen.
@@ -83,13 +138,23 @@ impl Objects {
         let ask = |key: Box<str>| {
             let inner = Arc::clone(&self.0);
             async move {
-                let object = inner.object_of(&key, &inner.ask(&key, || inner.bucket.head(&key)).await?)?;
+                let found = inner.look(&key).await;
+                if matches!(found, Ok(_) | Err(Error::NotFound(_))) {
+                    let now = found.as_ref().ok().map(|object| object.file.about());
+                    inner.listings.forget_if(|_, listed| listed.contradicts(&key, now));
+                }
+                let object = found?;
                 let headers = object.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
                 let bytes = OBJECT_BYTES + 2 * key.len() + headers.sum::<usize>();
                 Ok((Arc::new(object), bytes))
             }
         };
         self.0.objects.get(key.into(), ask).await
+    }
+
+    /// An object as it is now.
+    pub(crate) async fn look(&self, key: &str) -> Result<Object> {
+        self.0.look(key).await
     }
 
     /// Lets the next reader of an object ask the store: it was replaced.
@@ -105,13 +170,15 @@ impl Objects {
         let ask = |query: Vec<(String, String)>| {
             let inner = Arc::clone(&self.0);
             async move {
-                let listing = inner.ask(inner.bucket.name(), || inner.list(&query)).await?;
+                let listed =
+                    Listed::new(&query, inner.ask(inner.bucket.name(), || inner.list(&query)).await?);
+                inner.objects.forget_if(|key, object| listed.contradicts(key, Some(object.file.about())));
                 let bytes = query.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
-                let bytes = OBJECT_BYTES + bytes + listing.xml.len();
-                Ok((listing, bytes))
+                let bytes = OBJECT_BYTES + 2 * (bytes + listed.reply.xml.len());
+                Ok((Arc::new(listed), bytes))
             }
         };
-        self.0.listings.get(query, ask).await
+        Ok(self.0.listings.get(query, ask).await?.reply.clone())
     }
 
     /// Passes a request that writes on to the store. Who reads here after the answer sees what it has done.
@@ -123,7 +190,7 @@ impl Objects {
         let answer = self.0.bucket.send(request).await?;
         // A multipart upload says 200 at once, and is complete at the end of the answer.
         let (status, headers) = (answer.status(), answer.headers().clone());
-        let xml = self.0.body_of(answer).await?;
+        let xml = self.0.bucket.body_of(answer).await?;
         // While the store is away, what is known is all that readers have.
         if !status.is_server_error() {
             self.0.objects.forget(key.as_ref());
@@ -134,6 +201,10 @@ impl Objects {
 }
 
 impl Inner {
+    async fn look(&self, key: &str) -> Result<Object> {
+        self.object_of(key, self.ask(key, || self.bucket.object(Method::HEAD, key)).await?.headers())
+    }
+
     async fn ask<T, F: Future<Output = Result<T>>>(
         &self,
         about: &str,
@@ -142,7 +213,7 @@ impl Inner {
         let _turn = timeout(SILENCE_MAX, self.turns.acquire())
             .await
             .map_err(|_| Error::Busy(self.bucket.name().into()))?;
-        let attempt = || async { timeout(SILENCE_MAX, question()).await.map_err(|_| Error::silent(about))? };
+        let attempt = || async { unless_silent(about, question()).await? };
         self.fs.options().retries.run(attempt).await
     }
 
@@ -154,18 +225,13 @@ impl Inner {
             return Err(Error::broken(key, "the store does not tell its ETag and its size"));
         };
         let written = text(header::LAST_MODIFIED).map(|time| DateTimeParser::new().parse_timestamp(time));
-        let named = format!("{}\0{etag}\0{size}\0{key}", self.bucket.url());
-        let file = File {
-            path: key.into(),
+        let file = file_of(
+            &self.bucket,
+            key,
+            etag,
             size,
-            hash: FileHash(Sha256::digest(named).into()),
-            pages: Arc::default(),
-            key: None,
-            has_checksums: false,
-            etag: Some(etag.into()),
-            mode: None,
-            mtime_ms: written.and_then(|time| Some(time.ok()?.as_millisecond())),
-        };
+            written.and_then(|time| Some(time.ok()?.as_millisecond())),
+        );
         let is_of_writer = |name: &str| {
             let of_content = ["content-type", "content-encoding", "content-language", "content-disposition"];
             of_content.contains(&name) || name == "cache-control" || name.starts_with("x-amz-meta-")
@@ -184,124 +250,6 @@ impl Inner {
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             return Err(Error::broken(self.bucket.name(), format!("the store answers {status}")));
         }
-        Ok(Reply { status, headers: HeaderMap::new(), xml: self.body_of(answer).await? })
-    }
-
-    async fn body_of(&self, mut answer: Response) -> Result<Bytes> {
-        let (name, mut body) = (self.bucket.name(), BytesMut::new());
-        while let Some(piece) = answer.chunk().await.map_err(Error::http(name))? {
-            if body.len() + piece.len() > LISTING_BYTES_MAX {
-                return Err(Error::broken(
-                    name,
-                    format!("the answer has more than {LISTING_BYTES_MAX} bytes"),
-                ));
-            }
-            body.extend_from_slice(&piece);
-        }
-        Ok(Bytes::copy_from_slice(&body))
-    }
-}
-
-/// What the store has answered of late, by question.
-struct Answers<K, T>(Arc<Remembered<K, T>>);
-
-struct Remembered<K, T> {
-    ttl: Duration,
-    known: Cache<K, Known<T>, ByBytes>,
-    /// How often something was forgotten. An answer that was asked for before is not remembered, nor given to who asks after.
-    round: Mutex<u64>,
-    flights: Flights<(K, u64), T>,
-}
-
-#[derive(Clone)]
-struct Known<T> {
-    answer: T,
-    bytes: usize,
-    asked_at: Instant,
-}
-
-#[derive(Clone)]
-struct ByBytes;
-
-impl<K, T> Weighter<K, Known<T>> for ByBytes {
-    fn weight(&self, _: &K, known: &Known<T>) -> u64 {
-        known.bytes as u64
-    }
-}
-
-impl<K: Eq + Hash, T: Clone> Remembered<K, T> {
-    fn round(&self) -> MutexGuard<'_, u64> {
-        self.round.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn remember(&self, round: u64, question: K, known: Known<T>) {
-        let present = self.round();
-        match *present == round {
-            true => self.known.insert(question, known),
-            // What is there is older still.
-            false => drop(self.known.remove(&question)),
-        }
-    }
-}
-
-impl<K, T> Answers<K, T>
-where
-    K: Clone + Eq + Hash + Send + Sync + 'static,
-    T: Clone + Send + Sync + 'static,
-{
-    fn new(ttl: Duration) -> Answers<K, T> {
-        let known = Cache::with_weighter(1024, KNOWN_BYTES, ByBytes);
-        Answers(Arc::new(Remembered { ttl, known, round: Mutex::new(0), flights: Flights::default() }))
-    }
-
-    /// A fresh answer, or the last one if the store fails or takes long. `ask` also says how much memory an answer takes.
-    async fn get<F>(&self, question: K, ask: impl FnOnce(K) -> F + Send) -> Result<T>
-    where
-        F: Future<Output = Result<(T, usize)>> + Send + 'static,
-    {
-        let round = *self.0.round();
-        let last = self.0.known.get(&question);
-        if let Some(fresh) = last.as_ref().filter(|known| known.asked_at.elapsed() < self.0.ttl) {
-            return Ok(fresh.answer.clone());
-        }
-        let fly = || {
-            let (remembered, question) = (Arc::clone(&self.0), question.clone());
-            let (asked_at, asking) = (Instant::now(), ask(question.clone()));
-            async move {
-                let asked = asking.await;
-                match &asked {
-                    Ok((answer, bytes)) => {
-                        let known = Known { answer: answer.clone(), bytes: *bytes, asked_at };
-                        remembered.remember(round, question, known);
-                    }
-                    Err(error) if error.is_temporary() => {}
-                    Err(_) => drop(remembered.known.remove(&question)),
-                }
-                asked.map(|(answer, _)| answer)
-            }
-        };
-        let asking = self.0.flights.ask((question.clone(), round), fly);
-        let Some(last) = last else { return asking.await };
-        match timeout(PATIENCE, asking).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) if !error.is_temporary() => Err(error),
-            _ => {
-                // The next ones do not wait as well, unless something else has come meanwhile.
-                if self.0.known.peek(&question).is_some_and(|known| known.asked_at == last.asked_at) {
-                    self.0.remember(round, question, Known { asked_at: Instant::now(), ..last.clone() });
-                }
-                Ok(last.answer)
-            }
-        }
-    }
-
-    /// Forgets one answer, or all.
-    fn forget(&self, question: Option<&K>) {
-        let mut round = self.0.round();
-        *round += 1;
-        match question {
-            Some(question) => drop(self.0.known.remove(question)),
-            None => self.0.known.clear(),
-        }
+        Ok(Reply { status, headers: HeaderMap::new(), xml: self.bucket.body_of(answer).await? })
     }
 }

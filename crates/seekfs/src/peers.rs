@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::chance::random;
 use crate::error::{Error, Result};
 use crate::source::{Origin, Source};
-use crate::store::{Pieces, install_cryptography, pieces_of};
+use crate::store::{Pieces, client_of, pieces_of};
 
 /// A peer that has failed is left out for this long.
 const AWAY_TIME: Duration = Duration::from_secs(60);
@@ -93,9 +93,9 @@ impl Peers {
         owner: Option<&str>,
     ) -> Peers {
         let client = (owner.is_some() || !urls.is_empty()).then(|| {
-            install_cryptography();
-            let client = Client::builder().no_proxy().redirect(redirect::Policy::none());
-            let client = client.connect_timeout(GREETING_TIME).build();
+            let client = client_of(|| {
+                Client::builder().no_proxy().redirect(redirect::Policy::none()).connect_timeout(GREETING_TIME)
+            });
             client.inspect_err(|error| tracing::warn!(%error, "no peer can be asked")).ok()
         });
         let client = client.flatten();

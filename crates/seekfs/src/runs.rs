@@ -13,7 +13,7 @@ const AHEAD_BYTES_MAX: u64 = 64 << 20;
 /// It is requested in parts of this size, side by side: one connection to S3 brings less than 100 MB/s.
 pub(crate) const AHEAD_PART_BYTES: u64 = 8 << 20;
 /// Who has begun at a file's beginning will probably read all of it. So many times what it has read is fetched ahead.
-const FROM_BEGINNING: u64 = 4;
+const FROM_BEGINNING: u64 = 16;
 /// Readers of one file that are told apart.
 const RUNS_MAX: usize = 32;
 /// The kernel's requests for one reader overtake each other. So a read still belongs to a run if it lies this near to its end, and
@@ -160,7 +160,7 @@ mod tests {
         assert!(runs.follow(&(0..MIB), u64::MAX, &Allowance::new(u64::MAX)).is_none());
         assert_eq!(
             runs.follow(&(MIB..2 * MIB), u64::MAX, &Allowance::new(u64::MAX)).unwrap().0,
-            2 * MIB..10 * MIB
+            2 * MIB..34 * MIB
         );
     }
 

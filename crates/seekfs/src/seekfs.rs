@@ -18,12 +18,14 @@ use crate::fetch::Fetcher;
 use crate::hints::{Hint, Hints};
 use crate::layout::{self, Version};
 use crate::manifest::{EXTENT_BYTES, File, Tree};
-use crate::namespace::{Namespace, SILENCE_MAX, namespaces, object};
+use crate::namespace::{Namespace, namespaces, object};
 use crate::open_file::OpenFile;
 use crate::peers::Peers;
 use crate::retries::Retries;
+use crate::silence::SILENCE_MAX;
 use crate::source::{Origin, Source};
 use crate::stats::{Counters, Stats};
+use crate::store::{Account, Bucket, S3Options};
 use crate::versions::{OpenVersion, Versions};
 
 /// A store that does not answer within this time is away.
@@ -78,6 +80,7 @@ pub struct SeekFs(Arc<Inner>);
 
 struct Inner {
     store: Arc<dyn ObjectStore>,
+    account: Arc<Account>,
     versions: Arc<Versions>,
     fetcher: Arc<Fetcher>,
     budgets: Budgets,
@@ -168,6 +171,7 @@ impl SeekFs {
         );
         SeekFs(Arc::new(Inner {
             store,
+            account: Arc::default(),
             versions: Arc::new(Versions::new(options.head_ttl, options.retries, known)),
             fetcher,
             budgets: Budgets::new(options.limits),
@@ -226,7 +230,19 @@ impl SeekFs {
     /// # Errors
     /// If none can have this name.
     pub fn namespace(&self, name: &str) -> Result<Namespace> {
-        Namespace::new(Arc::clone(&self.0.store), name)
+        Ok(Namespace::new(Arc::clone(&self.0.store), name)?.with_account(Arc::clone(&self.0.account)))
+    }
+
+    /// Reaches adopted objects and [`BucketTree`](crate::BucketTree)s with the server, region and keys of these options, and not with those of
+    /// the environment. It counts once, before the first of them is read.
+    #[must_use]
+    pub fn with_buckets(self, options: &S3Options) -> SeekFs {
+        self.0.account.set(options);
+        self
+    }
+
+    pub(crate) fn bucket(&self, name: &str) -> Result<Arc<Bucket>> {
+        self.0.account.bucket(name)
     }
 
     pub(crate) fn open(&self, origin: Origin, file: File) -> OpenFile {
@@ -347,7 +363,7 @@ impl View {
     /// A file of any version of this namespace, for who has kept what that version says about it.
     pub fn file_of(&self, version: Version, file: &File) -> OpenFile {
         let namespace = self.version.namespace.clone();
-        let key = object(&file.key_in(namespace.name()));
+        let key = file.key_in(namespace.name());
         self.fs.open(Origin::Published { namespace, version, key }, file.clone())
     }
 }

@@ -2,11 +2,8 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use futures_util::{StreamExt, TryStreamExt};
-use object_store::GetOptions;
-use object_store::path::Path;
 use sha2::{Digest, Sha256};
 
 use crate::budget::Budget;
@@ -17,13 +14,13 @@ use crate::manifest::File;
 use crate::namespace::Namespace;
 use crate::plan;
 use crate::runs::Runs;
-use crate::store::{Bucket, Pieces};
+use crate::store::{Bucket, Exactly, Pieces};
 
 /// Where the bytes of a file are.
 #[derive(Clone, Debug)]
 pub(crate) enum Origin {
     /// A version names them. Their checksums say whether they are the right ones.
-    Published { namespace: Namespace, version: Version, key: Path },
+    Published { namespace: Namespace, version: Version, key: String },
     /// Nobody has published them. Only their ETag says that.
     Object(Arc<Bucket>),
 }
@@ -49,6 +46,8 @@ pub(crate) struct Source {
     pub(crate) budget: Arc<Budget>,
     /// Who reads it in order.
     pub(crate) runs: Runs,
+    /// Reads out of order that had to ask the store.
+    pub(crate) scattered_misses: AtomicU64,
     /// A peer reads it. No other peer is asked then.
     pub(crate) is_for_peer: bool,
     /// The object with its checksums is missing or wrong.
@@ -63,7 +62,16 @@ impl Source {
         let digest = digest.chain_update(file.hash.0).finalize();
         let content = u128::from_le_bytes(*digest.first_chunk().expect("it has 32 bytes"));
         let lacks_checksums = Arc::new(AtomicBool::new(!is_object && !file.has_checksums));
-        Source { origin, file, content, budget, runs: Runs::default(), is_for_peer: false, lacks_checksums }
+        Source {
+            origin,
+            file,
+            content,
+            budget,
+            runs: Runs::default(),
+            scattered_misses: AtomicU64::new(0),
+            is_for_peer: false,
+            lacks_checksums,
+        }
     }
 
     pub(crate) fn for_peer(&self) -> Source {
@@ -73,6 +81,7 @@ impl Source {
             content: self.content,
             budget: Arc::clone(&self.budget),
             runs: Runs::default(),
+            scattered_misses: AtomicU64::new(0),
             is_for_peer: true,
             lacks_checksums: Arc::clone(&self.lacks_checksums),
         }
@@ -81,7 +90,7 @@ impl Source {
     /// The key of its bytes in the store.
     pub(crate) fn key(&self) -> &str {
         match &self.origin {
-            Origin::Published { key, .. } => key.as_ref(),
+            Origin::Published { key, .. } => key,
             Origin::Object(_) => &self.file.path,
         }
     }
@@ -89,13 +98,11 @@ impl Source {
     /// Asks the store for a range.
     pub(crate) async fn get(&self, range: Range<u64>) -> Result<Pieces> {
         match &self.origin {
-            Origin::Published { namespace, key, .. } => {
-                let options = GetOptions { range: Some(range.into()), ..Default::default() };
-                let found = namespace.store().get_opts(key, options).await.map_err(Error::store(key))?;
-                let key = key.clone();
-                Ok(found.into_stream().map_err(move |error| Error::store(&key)(error)).boxed())
+            Origin::Published { namespace, .. } => namespace.bytes_of(&self.file, Some(range)).await,
+            Origin::Object(bucket) => {
+                let (etag, size) = (self.file.etag.as_deref().unwrap_or_default(), self.file.size);
+                bucket.get(Exactly { key: self.key(), etag, size, version: None }, range).await
             }
-            Origin::Object(bucket) => bucket.get(&self.file, range).await,
         }
     }
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use crate::error::{Error, Result};
 use crate::flights::Flights;
 use crate::layout::{self, Version};
-use crate::manifest::{Manifest, Tree};
+use crate::manifest::Tree;
 use crate::namespace::{Head, Namespace, object};
 use crate::retries::Retries;
 use crate::source::Source;
@@ -380,11 +380,11 @@ impl Versions {
     }
 
     /// The complete manifests that versions are made of, as far as they are known.
-    fn complete(&self, namespace: &str) -> Vec<Arc<Manifest>> {
+    fn complete(&self, namespace: &str) -> Vec<Tree> {
         let known = self.known();
         let versions =
             known.get(namespace).into_iter().flat_map(|known| known.versions.iter().chain(&known.present));
-        versions.map(|open| Arc::clone(open.tree.complete())).collect()
+        versions.map(|open| open.tree.of_complete()).collect()
     }
 
     /// Adds a version to those that are known, and returns their numbers with those of their parents.

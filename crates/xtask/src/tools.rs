@@ -33,8 +33,12 @@ const DEBIAN: [(&str, &str); 18] = [
 
 const S3FS: &str = "s3fs>=2025.5";
 /// All but [`S3FS`] and boto3.
-const PYTHON: &str = "confluent-kafka==2.* flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
+const PYTHON: &str = "confluent-kafka==2.* duckdb flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
                       prometheus-client==0.* py-partiql-parser pyarrow pyyaml";
+/// It wants another botocore than [`S3FS`].
+const AWS: &str = "awscli==1.*";
+/// Debian has no MinIO.
+const CONDA_FORGE: &str = "minio-server rclone";
 const POMS: [(&str, &str); 3] = [
     ("java", "crates/proglog/tests/foreign/pom.xml"),
     ("kafka", "bench/kafka/pom.xml"),
@@ -45,6 +49,22 @@ const GO_MODULE: &str = "crates/proglog/tests/kafka/programs/go";
 pub(crate) fn install(dir: &Path) -> Result<()> {
     install_from_debian()?;
     fill_once(&dir.join("python"), &format!("{S3FS} {PYTHON}"), install_python_clients)?;
+    fill_once(&dir.join("aws"), AWS, |venv| {
+        show(Command::new("python3").args(["-m", "venv"]).arg(venv))?;
+        show(Command::new(venv.join("bin/pip")).args([
+            "install",
+            "--quiet",
+            "--disable-pip-version-check",
+            AWS,
+        ]))
+    })?;
+    // Without it, the tests look for these programs in PATH.
+    if run(Command::new("micromamba").arg("--version")).is_ok() {
+        fill_once(&dir.join("conda"), CONDA_FORGE, |prefix| {
+            let create = ["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"];
+            show(Command::new("micromamba").args(create).arg(prefix).args(CONDA_FORGE.split(' ')))
+        })?;
+    }
     for (folder, pom) in POMS {
         fill_once(&dir.join(folder), &fs::read_to_string(pom)?, |jars| {
             let into = format!("-DoutputDirectory={}", jars.display());

@@ -121,7 +121,10 @@ impl TierError {
         let advice = "it refuses; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and their rights. ";
         TierError::Away {
             url: url.to_string(),
-            reason: format!("{}{error}", if error.is_refusal() { advice } else { "" }),
+            reason: format!(
+                "{}{error}",
+                if error.is_refusal() && !error.is_missing_bucket() { advice } else { "" }
+            ),
         }
     }
 }

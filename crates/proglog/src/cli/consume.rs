@@ -72,7 +72,7 @@ pub struct ConsumeArgs {
     /// A table for spreadsheets. Text that would be a formula there gets an apostrophe before it
     #[arg(long, conflicts_with_all = ["format", "json"])]
     csv: bool,
-    /// Read what was uploaded to this store, without any server: s3://BUCKET, http://HOST:PORT/BUCKET or a directory
+    /// Read what was uploaded to this store, without any server: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory
     #[arg(long, value_name = "URL", conflicts_with = "group")]
     from_store: Option<String>,
     /// With --from-store: the namespace of the cluster there [default: topics]

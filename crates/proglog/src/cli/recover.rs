@@ -34,7 +34,7 @@ Examples:
   proglog recover --from s3://logs --dry-run
   proglog recover --from s3://logs --data-dir /srv/node")]
 pub struct RecoverArgs {
-    /// The store: s3://BUCKET, http://HOST:PORT/BUCKET or a directory
+    /// The store: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory
     #[arg(long, value_name = "URL")]
     from: String,
     /// The namespace of the cluster there [default: topics]

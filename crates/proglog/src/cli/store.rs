@@ -28,8 +28,8 @@ const CACHE_BYTES_MIN: u64 = 16 << 20;
 #[serde(rename_all = "kebab-case", default)]
 #[command(next_help_heading = "Tiered storage, for topics with remote.storage.enable=true")]
 pub(super) struct StoreArgs {
-    /// The object store for tiered storage, the same for all nodes: s3://BUCKET, http://HOST:PORT/BUCKET or a directory. Keys come
-    /// from AWS_ACCESS_KEY_ID and so on [default: the folder `objects` in its data, as long as it is the only node]
+    /// The object store for tiered storage, the same for all nodes: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory. Keys come
+    /// from where Amazon's tools take them [default: the folder `objects` in its data, as long as it is the only node]
     #[arg(long, env = "PROGLOG_STORE", value_name = "URL")]
     store: Option<String>,
     /// Whether new topics are tiered unless they say no [default: true for `lsfs up`, but in a cluster only with --store]

@@ -1,5 +1,7 @@
 //! `seekfs delete`: a namespace with everything in it.
 
+use std::time::Duration;
+
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
@@ -7,6 +9,7 @@ use lsfs_terminal::summary::counted;
 use super::NamespaceArg;
 use super::exit::WrongUsage;
 use super::settings::Settings;
+use super::uploading::abort_left;
 
 /// Delete a namespace: all versions, their files, and pins
 ///
@@ -33,6 +36,9 @@ pub(super) async fn run(settings: &Settings, args: &DeleteArgs) -> anyhow::Resul
         true => settings.namespace(name).await?,
         false => settings.namespace_to_change(name).await?,
     };
+    if args.yes {
+        abort_left(settings, name, Duration::ZERO).await?;
+    }
     let (objects, bytes) = if args.yes { namespace.delete().await? } else { namespace.size().await? };
     if objects == 0 {
         return Err(seekfs::Error::NotFound(format!("namespace {name}")).into());

@@ -1,5 +1,6 @@
 //! `seekfs diff`: what two versions have different.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use lsfs_terminal::output;
@@ -12,7 +13,7 @@ use super::view;
 
 /// Show what changed between two versions
 ///
-/// + is new, - is gone, ~ has other bytes. The exit code is 1 if there is a difference.
+/// + is new, - is gone, ~ has other bytes or permissions. The exit code is 1 if there is a difference.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -41,7 +42,9 @@ fn each_difference<'a>(
             (None, None) => return,
             (Some(one), Some(other)) if one.path == other.path => {
                 let (one, other) = (old.next(), new.next());
-                if one.map(|file| file.hash) != other.map(|file| file.hash) {
+                if one.map(|file| (file.hash, file.mode.unwrap_or(0o644)))
+                    != other.map(|file| (file.hash, file.mode.unwrap_or(0o644)))
+                {
                     found(one, other);
                 }
             }
@@ -56,12 +59,11 @@ pub(super) async fn run(settings: &Settings, args: &DiffArgs) -> anyhow::Result<
     let from = view(settings, ns, Some(&args.from)).await?;
     let to = view(settings, ns, args.to.as_deref()).await?;
     let (mut text, mut differences) = (String::new(), 0u64);
-    each_difference(from.tree(), to.tree(), |old, new| {
+    let mut show = |path: &str, was_there: bool, is_there: bool| {
         differences += 1;
-        let path = old.or(new).map(|file| &*file.path).unwrap_or_default();
-        let (sign, change) = match (old, new) {
-            (None, _) => ('+', "added"),
-            (_, None) => ('-', "removed"),
+        let (sign, change) = match (was_there, is_there) {
+            (false, _) => ('+', "added"),
+            (_, false) => ('-', "removed"),
             _ => ('~', "changed"),
         };
         let line = match args.json {
@@ -69,7 +71,22 @@ pub(super) async fn run(settings: &Settings, args: &DiffArgs) -> anyhow::Result<
             false => format!("{sign} {path}"),
         };
         writeln!(text, "{line}").expect("a text takes everything");
+    };
+    each_difference(from.tree(), to.tree(), |old, new| {
+        show(old.or(new).map(|file| &*file.path).unwrap_or_default(), old.is_some(), new.is_some());
     });
+    let trees = [from.tree(), to.tree()];
+    for path in
+        BTreeSet::from_iter(trees.iter().flat_map(|tree| tree.recorded_folders("")).map(|(path, _)| path))
+    {
+        let [old, new] = trees.map(|tree| tree.has_folder(path).then(|| tree.folder_mode(path)));
+        // One that comes or goes with its files needs no line.
+        let is_implied =
+            old.and(new).is_none() && trees.iter().any(|tree| tree.list(path, "", "").next().is_some());
+        if old != new && !is_implied {
+            show(path, old.is_some(), new.is_some());
+        }
+    }
     output::show(text.as_bytes())?;
     match differences {
         0 => Ok(()),

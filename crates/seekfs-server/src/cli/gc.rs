@@ -12,12 +12,13 @@ use seekfs::store::Directory;
 
 use super::NamespaceArg;
 use super::settings::Settings;
+use super::uploading::abort_left;
 use crate::config::duration;
 
 /// Remove old versions, and what only they needed
 ///
 /// Run it from time to time. What is not needed is noted first, and removed by a later run when the grace time is over: readers
-/// of an old version, and publishers at work, have so long. Pins keep their versions.
+/// of an old version, and publishers at work, have so long. Pins keep their versions. Multipart uploads that are older are aborted.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -37,6 +38,13 @@ pub(super) struct GcArgs {
     json: bool,
 }
 
+#[derive(serde::Serialize)]
+struct Collected {
+    #[serde(flatten)]
+    report: GcReport,
+    aborted_uploads: u64,
+}
+
 fn in_words(GcReport { kept, noted, removed, removed_bytes }: &GcReport) -> String {
     let (versions, freed) = (counted(kept.len() as u64, "version"), ByteSize(*removed_bytes));
     let (removed, noted) = (counted(*removed as u64, "object"), counted(*noted as u64, "object"));
@@ -53,8 +61,11 @@ pub(super) async fn run(settings: &Settings, args: &GcArgs) -> anyhow::Result<()
             .remove_unfinished(&namespace_prefix(namespace.name()), args.grace)
             .context("could not look for what killed publishers left")?;
     }
-    match args.json {
-        true => output::print_json(&report),
-        false => output::print(in_words(&report).as_bytes()),
+    let aborted_uploads = abort_left(settings, namespace.name(), args.grace).await?;
+    if args.json {
+        return output::print_json(&Collected { report, aborted_uploads });
     }
+    let aborted =
+        (aborted_uploads > 0).then(|| format!("{} aborted\n", counted(aborted_uploads, "unfinished upload")));
+    output::print((in_words(&report) + &aborted.unwrap_or_default()).as_bytes())
 }

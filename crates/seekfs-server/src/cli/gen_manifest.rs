@@ -11,11 +11,12 @@ use seekfs::publish::{Changes, Content, Publisher, UploadOptions};
 use super::NamespaceArg;
 use super::exit::No;
 use super::settings::Settings;
+use super::uploading::unless_stopped;
 
 /// Make a version with objects that are in the store already
 ///
 /// Each path is looked for as namespaces/NAME/files/PATH, and else as a file of this machine, which is uploaded. The other files
-/// of the namespace stay.
+/// of the namespace stay. `seekfs publish --adopt` takes all objects below a prefix.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_version_flag = true,
@@ -52,16 +53,20 @@ pub(super) async fn run(settings: &Settings, args: &GenManifestArgs) -> anyhow::
         return Err(No(format!("the next version of {name} is {next}, not {version}")).into());
     }
     let mut changes = Changes::default();
-    for path in &args.paths {
-        let usual = format!("{}files/{path}", namespace_prefix(name));
-        let key = args.object.as_deref().filter(|_| args.paths.len() == 1).unwrap_or(&usual);
-        let file = match namespace.adopt(path, key, &options).await {
-            Err(Error::NotFound(_)) if args.object.is_none() && Path::new(path).is_file() => {
-                publisher.upload(path, Content::File(path.into()), None, &options).await?
-            }
-            file => file?,
-        };
-        changes.put(file);
-    }
+    let add_all = async {
+        for path in &args.paths {
+            let usual = format!("{}files/{path}", namespace_prefix(name));
+            let key = args.object.as_deref().filter(|_| args.paths.len() == 1).unwrap_or(&usual);
+            let file = match namespace.adopt(path, key, &options).await {
+                Err(Error::NotFound(_)) if args.object.is_none() && Path::new(path).is_file() => {
+                    publisher.upload(path, Content::File(path.into()), None, &options).await?
+                }
+                file => file?,
+            };
+            changes.put(file);
+        }
+        Ok(())
+    };
+    unless_stopped(&publisher, add_all).await?;
     output::print(format!("{}\n", publisher.publish(changes, None).await?).as_bytes())
 }

@@ -1,7 +1,7 @@
 //! `seekfs get`: files of a version as files of this machine.
 
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -34,6 +34,27 @@ pub(super) struct GetArgs {
     view: ViewArgs,
 }
 
+impl GetArgs {
+    /// What paths begin with, if a folder is meant.
+    fn folder(&self) -> String {
+        let path = self.path.trim_end_matches('/');
+        if path.is_empty() { String::new() } else { format!("{path}/") }
+    }
+}
+
+/// Makes the folders that are empty or have unusual permissions, unless they exist. Their owner may always write to them.
+fn make_folders(view: &View, args: &GetArgs) -> anyhow::Result<()> {
+    let folder = args.folder();
+    for (path, mode) in view.tree().recorded_folders(&folder) {
+        let dir = args.to.clone().unwrap_or_default().join(&path[folder.len()..]);
+        let parents = dir.parent().map_or(Ok(()), std::fs::create_dir_all);
+        let made =
+            parents.and_then(|()| std::fs::DirBuilder::new().recursive(true).mode(mode | 0o700).create(&dir));
+        made.with_context(|| format!("could not create {}", dir.display()))?;
+    }
+    Ok(())
+}
+
 /// What is copied to where.
 fn plan(view: &View, args: &GetArgs) -> anyhow::Result<Vec<(OpenFile, PathBuf)>> {
     let path = args.path.trim_end_matches('/');
@@ -46,13 +67,13 @@ fn plan(view: &View, args: &GetArgs) -> anyhow::Result<Vec<(OpenFile, PathBuf)>>
         };
         return Ok(vec![(view.file(path)?, to)]);
     }
-    let folder = if path.is_empty() { String::new() } else { format!("{path}/") };
+    let folder = args.folder();
     let to = args.to.clone().unwrap_or_default();
     let files = view.tree().files_from(&folder).take_while(|file| file.path.starts_with(&folder));
     // Paths of a version have no `..`: nothing is written elsewhere.
     let planned = files.map(|file| Ok((view.file(&file.path)?, to.join(&file.path[folder.len()..]))));
     let planned: Vec<_> = planned.collect::<seekfs::Result<_>>()?;
-    match planned.is_empty() {
+    match !view.tree().has_folder(&folder) {
         true => {
             Err(No(format!("there is neither a file nor a folder {} in {}", args.path, view.version()))
                 .into())
@@ -93,6 +114,7 @@ fn umask() -> u32 {
 pub(super) async fn run(settings: &Settings, args: &GetArgs) -> anyhow::Result<()> {
     let view = args.view.open(settings).await?;
     let planned = plan(&view, args)?;
+    make_folders(&view, args)?;
     let bytes = planned.iter().map(|(file, _)| file.about().size).sum();
     let (bar, watch) = (progress::bar("copying", bytes), Stopwatch::start());
     let copies = planned.iter().map(|(file, to)| copy(file, to, &bar));

@@ -22,6 +22,7 @@ mod serve;
 mod server;
 mod settings;
 mod stat;
+mod uploading;
 mod verify;
 mod versions;
 
@@ -164,7 +165,12 @@ pub fn run_as(program: &str, arguments: impl IntoIterator<Item = OsString>) -> E
 fn run_command(settings: &Settings, command: Command) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     match command {
-        Command::Publish(args) => runtime.block_on(publish::run(settings, &args)),
+        Command::Publish(args) => {
+            let published = runtime.block_on(publish::run(settings, &args));
+            // After Ctrl-C, a thread may still be hashing a large file.
+            runtime.shutdown_background();
+            published
+        }
         Command::GenManifest(args) => runtime.block_on(gen_manifest::run(settings, &args)),
         Command::Ls(args) => runtime.block_on(ls::run(settings, &args)),
         Command::Stat(args) => runtime.block_on(stat::run(settings, &args)),

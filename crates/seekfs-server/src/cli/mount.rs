@@ -14,9 +14,10 @@ use std::time::Duration;
 use anyhow::Context;
 use lsfs_terminal::output;
 use lsfs_terminal::stop::StopRequest;
+use object_store::memory::InMemory;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use seekfs::SeekFs;
-use seekfs::store::Directory;
+use seekfs::store::{Directory, ObjectStore};
 use tokio::runtime::Runtime;
 
 use super::TIDY_EVERY;
@@ -29,11 +30,13 @@ use crate::mount::{ALL, Mount};
 pub(super) const HELPER: &str = "mount.seekfs";
 /// Set for the process that stays after `--detach`.
 const DETACHED: &str = "SEEKFS_DETACHED";
+/// Requests a second to a bucket that is mounted as it is, if nobody says. Amazon allows 5,500 for each prefix.
+const BUCKET_REQUESTS: u32 = 5000;
 /// Options of fstab that mount(8) has seen to, or that change nothing for files that are only read.
 const OF_OTHERS: &str = "_netdev async atime auto default_permissions defaults dev diratime exec group lazytime noatime noauto \
     nodev nodiratime nofail norelatime nosuid nouser owner relatime remount ro rw strictatime suid sync user users";
 
-/// Show a version as a read-only file system
+/// Show a version or a bucket as a read-only file system
 ///
 /// It stays until Ctrl-C, SIGTERM or `fusermount3 -u MOUNTPOINT`. Root needs nothing else, other users need fusermount3. What
 /// was read stays in memory, and on a disk if --cache-l2-segment-path names a directory. If a server has that, it is asked.
@@ -45,13 +48,14 @@ const OF_OTHERS: &str = "_netdev async atime auto default_permissions defaults d
     allow_missing_positional = true,
     after_long_help = "\
 Examples:
+  seekfs mount s3://lake/orders /mnt/orders
   seekfs mount training /mnt/training
-  seekfs mount training /mnt/training --version 12 --detach
+  seekfs mount training/images /mnt/images --version 12 --detach
   seekfs mount /mnt/all --follow --config /etc/seekfs.toml
   seekfs mount logs /mnt/logs -o follow,allow_other,s3-bucket=data"
 )]
 pub(super) struct MountArgs {
-    /// The namespace [default: each one is a folder]
+    /// A namespace, NAMESPACE/FOLDER, or any bucket as s3://BUCKET/PREFIX [default: each namespace is a folder]
     #[arg(value_name = "NS")]
     namespace: Option<String>,
     /// An empty directory
@@ -165,7 +169,16 @@ pub(super) fn start(
 }
 
 pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> anyhow::Result<()> {
-    let (mut config, options) = (settings.config()?, args.mount_options());
+    let (mut config, mut options) = (settings.config()?, args.mount_options());
+    if let Some(url) = options.bucket() {
+        if url.endpoint.is_some() || config.s3_store().is_none() {
+            config = settings.config_for(options.ns.as_deref())?;
+        }
+        config.s3.get_budget_per_sec.get_or_insert(BUCKET_REQUESTS);
+        if url.endpoint.is_some() {
+            options.ns = Some(format!("s3://{}", url.path()));
+        }
+    }
     options.check()?;
     let is_detached = std::env::var_os(DETACHED).is_some();
     match (args.is_fake, args.detach, is_detached) {
@@ -179,17 +192,24 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> a
     let stop = StopRequest::install()?;
     // It may leave the working directory.
     config.cache.l2.segment_path = config.cache.l2.segment_path.as_deref().map(from_root).transpose()?;
-    let store = match config.store_directory() {
+    let store: Arc<dyn ObjectStore> = match config.store_directory() {
+        // No namespace is read.
+        _ if options.bucket().is_some() => Arc::new(InMemory::new()),
         Some(dir) => Arc::new(Directory::new(from_root(dir)?)),
         None => runtime.block_on(settings.store_for_cache())?,
     };
+    let buckets = match options.bucket() {
+        Some(_) => config.other_buckets(false),
+        None => runtime.block_on(settings.other_buckets(false))?,
+    };
     let mut reading = config.options();
     if reading.peer_token.is_none() {
-        reading.peer_token = config.tokens().of(options.ns.as_deref().unwrap_or(ALL)).map(str::to_string);
+        reading.peer_token =
+            config.tokens().of(options.root().as_ref().map_or(ALL, |(name, _)| name)).map(str::to_string);
     }
     let fs = {
         let _entered = runtime.enter();
-        SeekFs::new(store, &reading)
+        SeekFs::new(store, &reading).with_buckets(&buckets)
     };
     let mount = start(&fs, &config, &options, runtime)?;
     if let Some(log) = log {

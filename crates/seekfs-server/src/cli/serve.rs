@@ -142,10 +142,11 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
         let reason = "the store would be this server itself; name the real one with --s3-endpoint, and set AWS_ENDPOINT_URL for clients only";
         return Err(WrongUsage(reason.to_string()).into());
     }
+    let other_buckets = runtime.block_on(settings.other_buckets(false))?;
     let fs = {
         // The cache has tasks of its own.
         let _entered = runtime.enter();
-        SeekFs::new(Arc::clone(&store), &config.options())
+        SeekFs::new(Arc::clone(&store), &config.options()).with_buckets(&other_buckets)
     };
     let objects = buckets.into_iter().map(|bucket| (bucket.name().to_string(), Objects::new(&fs, bucket)));
     let buckets = Buckets {

@@ -3,15 +3,17 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use anyhow::Context;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use lsfs_terminal::node::{address, config_file};
 use lsfs_terminal::text::{FILE_MAX, read_file};
-use seekfs::store::{ObjectStore, open_url};
-use seekfs::{Namespace, Options, Retries, SeekFs};
+use seekfs::store::{ObjectStore, S3Options};
+use seekfs::{Namespace, Options, SeekFs};
 
 use super::exit::WrongUsage;
 use super::node;
-use crate::config::{Config, KEYS, is_secret, variable};
+use crate::config::{Config, Engine, KEYS, is_secret, variable};
 
 /// What was said on the command line and in the environment.
 #[derive(Clone, Debug)]
@@ -19,6 +21,7 @@ pub(super) struct Settings {
     file: Option<PathBuf>,
     /// The node whose store is used if none is named.
     server: String,
+    store: Option<String>,
     keys: Vec<(&'static str, String)>,
 }
 
@@ -40,6 +43,11 @@ impl Args for Settings {
             .env("PROGLOG_SERVER")
             .value_name("HOST:PORT")
             .help("The node on this machine whose store is used, if none is named [default: that of the file, else 127.0.0.1:8400]");
+        let store = Arg::new("store")
+            .long("store")
+            .env("SEEKFS_STORE")
+            .value_name("URL")
+            .help("The object store, as a node names it: a directory, s3://BUCKET/PREFIX or http://HOST:PORT/BUCKET/PREFIX");
         // The names live as long as the program.
         let leak = |text: String| -> &'static str { text.leak() };
         let keys = KEYS.map(|(key, help)| {
@@ -51,7 +59,7 @@ impl Args for Settings {
                 .hide_env_values(is_secret(key))
                 .hide_short_help(true)
         });
-        let all = [file, server].into_iter().chain(keys);
+        let all = [file, server, store].into_iter().chain(keys);
         command.args(all.map(|arg| arg.global(true).help_heading("Configuration")))
     }
 
@@ -65,7 +73,16 @@ impl FromArgMatches for Settings {
         let given = |(key, _)| matches.get_one::<String>(key).map(|value| (key, value.clone()));
         let file = config_file(matches.get_one::<PathBuf>("config").map(PathBuf::as_path));
         let server = matches.get_one::<String>("server").cloned().unwrap_or_else(|| address(file.as_deref()));
-        Ok(Settings { file, server, keys: KEYS.into_iter().filter_map(given).collect() })
+        let mut store = matches.get_one::<String>("store").filter(|store| !store.is_empty()).cloned();
+        // A flag counts before a variable.
+        let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+        let is_server = matches.get_one::<String>("s3.endpoint").is_some_and(|url| url.starts_with("http"));
+        store.take_if(|store| {
+            !is_flag("store")
+                && (is_flag("s3.bucket")
+                    || is_flag("s3.endpoint") && !(is_server && store.starts_with("s3://")))
+        });
+        Ok(Settings { file, server, store, keys: KEYS.into_iter().filter_map(given).collect() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -84,6 +101,19 @@ impl Settings {
 
     /// The configuration that counts.
     pub(super) fn config(&self) -> anyhow::Result<Config> {
+        self.config_for(self.store.as_deref())
+    }
+
+    /// The same, with the store of the node on this machine if none is named.
+    pub(super) async fn with_store(&self) -> anyhow::Result<Config> {
+        match self.config()? {
+            config if config.engine().is_some() => Ok(config),
+            _ => self.config_for(Some(&node::objects(&self.server).await?)),
+        }
+    }
+
+    /// The same with another store in place of `--store`.
+    pub(super) fn config_for(&self, store: Option<&str>) -> anyhow::Result<Config> {
         let text = match &self.file {
             Some(path) => read_file(path, FILE_MAX)?,
             None => String::new(),
@@ -92,39 +122,34 @@ impl Settings {
             let place = self.file.as_ref().map(|path| format!("{}: ", path.display()));
             WrongUsage(format!("{}{fault}", place.unwrap_or_default()))
         })?;
+        store.map(|store| config.name_store(store)).transpose()?;
         if config.is_remote() && config.s3.endpoint.is_none() {
-            let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-            config.s3.endpoint =
-                names.iter().filter_map(|name| std::env::var(name).ok()).find(|url| url.starts_with("http"));
+            config.s3.endpoint = S3Options::from_env().endpoint;
+            // It must not pass for a directory.
+            config.s3.engine.get_or_insert(Engine::Sdk);
         }
         Ok(config)
     }
 
     /// The directory that the store is, if it is one: also that of the node on this machine.
     pub(super) async fn directory(&self) -> anyhow::Result<Option<PathBuf>> {
-        let config = self.config()?;
-        match config.store_directory() {
-            Some(directory) => Ok(Some(directory.to_path_buf())),
-            None if config.open_store(false)?.is_none() => Ok(Some(node::objects(&self.server).await?)
-                .filter(|url| !url.contains("://"))
-                .map(PathBuf::from)),
-            None => Ok(None),
-        }
+        Ok(self.with_store().await?.store_directory().map(PathBuf::from))
     }
 
     /// Where the store is, for people.
     pub(super) async fn place(&self) -> anyhow::Result<String> {
-        match self.directory().await? {
-            Some(directory) => Ok(directory.display().to_string()),
-            None => {
-                let config = self.config()?;
-                Ok(match &config.s3.endpoint {
-                    Some(url) if !url.starts_with("http") => url.clone(),
-                    Some(url) => format!("the bucket {} at {url}", config.bucket()),
-                    None => format!("the bucket {}", config.bucket()),
-                })
-            }
-        }
+        let config = self.with_store().await?;
+        Ok(match &config.s3.endpoint {
+            Some(url) if config.s3_store().is_none() => url.clone(),
+            Some(url) => format!("the bucket {} at {url}", config.bucket()),
+            None => format!("the bucket {}", config.bucket()),
+        })
+    }
+
+    /// How mounted and adopted buckets are reached. `--s3-endpoint` names their server, also if `--store` is a directory.
+    pub(super) async fn other_buckets(&self, repeats: bool) -> anyhow::Result<S3Options> {
+        let config = self.with_store().await?;
+        Ok(if config.s3_store().is_some() { config } else { self.config_for(None)? }.other_buckets(repeats))
     }
 
     /// The store that is configured, or else that of the node on this machine.
@@ -138,15 +163,12 @@ impl Settings {
     }
 
     async fn open_store(&self, repeats: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
-        match self.config()?.open_store(repeats)? {
-            Some(store) => Ok(store),
-            None => Ok(open_url(&node::objects(&self.server).await?, repeats.then(Retries::default))?),
-        }
+        self.with_store().await?.open_store(repeats)?.context("no store is named")
     }
 
     /// A namespace there.
     pub(super) async fn namespace(&self, name: &str) -> anyhow::Result<Namespace> {
-        Ok(Namespace::new(self.store().await?, name)?)
+        Ok(Namespace::new(self.store().await?, name)?.with_buckets(&self.other_buckets(true).await?))
     }
 
     /// The same for a command that changes it. That of a cluster is refused: it has the only copy of old records.
@@ -168,6 +190,6 @@ impl Settings {
 
         let store = self.store().await?;
         let options = Options { memory_bytes: MEMORY_BYTES, disk: None, ..self.config()?.options() };
-        Ok(SeekFs::new(store, &options))
+        Ok(SeekFs::new(store, &options).with_buckets(&self.other_buckets(true).await?))
     }
 }

@@ -32,6 +32,10 @@ async fn check(namespace: &Namespace, file: &File) -> Option<String> {
     match namespace.read_back(file).await {
         Ok(found) if found == file.hash => None,
         Ok(found) => Some(format!("{} has the hash {found}, not {}", file.path, file.hash)),
+        // Its object may have the name of another file.
+        Err(seekfs::Error::Store { source, .. }) if file.key.is_some() => {
+            Some(seekfs::Error::Store { key: file.path.to_string(), source }.to_string())
+        }
         Err(error) => Some(error.to_string()),
     }
 }

@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::{Failed, admit, view};
 use crate::body::body_of;
+use crate::conditions::names;
 use crate::paths::Paths;
 
 #[derive(Debug, Deserialize)]
@@ -69,15 +70,6 @@ fn by_header(text: &str, size: u64) -> Wanted {
     }
 }
 
-/// Whether a list of entity tags has this one. For a condition of reading, a weak one is as good.
-fn names(headers: &HeaderMap, name: HeaderName, etag: &str) -> bool {
-    let lists = headers.get_all(name).into_iter().filter_map(|list| list.to_str().ok());
-    lists
-        .flat_map(|list| list.split(','))
-        .map(str::trim)
-        .any(|tag| tag == "*" || tag.trim_start_matches("W/") == etag)
-}
-
 pub(super) async fn blob(
     State(fs): State<SeekFs>,
     paths: Paths,
@@ -107,11 +99,11 @@ pub(super) async fn blob(
     };
     tell(header::ETAG, etag.clone());
     tell(HeaderName::from_static("x-seekfs-version"), view.version().to_string());
-    if headers.contains_key(header::IF_MATCH) && !names(&headers, header::IF_MATCH, &etag) {
+    if names(&headers, header::IF_MATCH, &etag) == Some(false) {
         let reason = format!("{} has the tag {etag} in {}", query.path, view.version());
         return Err(Failed(StatusCode::PRECONDITION_FAILED, reason));
     }
-    if names(&headers, header::IF_NONE_MATCH, &etag) {
+    if names(&headers, header::IF_NONE_MATCH, &etag) == Some(true) {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         return Ok(response);
     }

@@ -144,19 +144,20 @@ impl HotFiles {
         if free.f_bavail.saturating_mul(free.f_frsize) / 2 < about.size {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let (mut copy, mut hash) = (nameless(&self.dir)?, Sha256::new());
+        // An object of a bucket has no pages, and no hash of its bytes.
+        let (mut copy, mut hash) = (nameless(&self.dir)?, (!about.pages.is_empty()).then(Sha256::new));
         let mut steps = Box::pin(file.read(0..about.size).chunks(32));
         while let Some(pieces) = steps.next().await {
             let write = move || {
                 let pieces = pieces.into_iter().collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
                 // In one write, so that the system keeps it in large pages.
                 let bytes = pieces.concat();
-                hash.update(&bytes);
+                hash.iter_mut().for_each(|hash| hash.update(&bytes));
                 copy.write_all(&bytes).map(|()| (copy, hash))
             };
             (copy, hash) = tokio::task::spawn_blocking(write).await??;
         }
-        if FileHash(hash.finalize().into()) != about.hash {
+        if hash.is_some_and(|hash| FileHash(hash.finalize().into()) != about.hash) {
             return Err(io::Error::other("its bytes have another hash than its version says"));
         }
         // A write that fails later would leave other bytes, and nobody verifies them again.

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fuser::{BackingId, INodeNo};
-use seekfs::OpenFile;
 use seekfs::layout::Version;
 use seekfs::manifest::{Entry, File};
+use seekfs::{BucketEntry, OpenFile};
 
 use super::shown::Current;
 
@@ -42,6 +42,8 @@ pub(super) struct FileNode {
     pub(super) file: File,
     pub(super) version: Version,
     turn: u64,
+    /// A read has shown that its key has another object by now.
+    pub(super) is_replaced: bool,
     pub(super) modified_ms: Option<i64>,
     /// Bytes that this process has answered with.
     pub(super) served: u64,
@@ -63,12 +65,17 @@ pub(super) struct Open {
 pub(super) enum Found<'a> {
     /// A folder, by its prefix.
     Folder(&'a str),
-    File(&'a File, &'a Current),
+    /// A file with its version, or an object of a bucket.
+    File(&'a File, Option<&'a Current>),
 }
 
 impl<'a> Found<'a> {
     pub(super) fn of(entry: Entry<'a>, current: &'a Current) -> Found<'a> {
-        if entry.is_folder { Found::Folder(entry.name) } else { Found::File(entry.file, current) }
+        if entry.is_folder { Found::Folder(entry.name) } else { Found::File(entry.file, Some(current)) }
+    }
+
+    pub(super) fn in_bucket(entry: &'a BucketEntry) -> Found<'a> {
+        entry.file().map_or(Found::Folder(entry.key()), |object| Found::File(object, None))
     }
 
     fn is(self, namespace: &str, node: &Node) -> bool {
@@ -97,9 +104,10 @@ impl<'a> Found<'a> {
             Found::File(file, current) => Node::File(Box::new(FileNode {
                 namespace,
                 file: file.clone(),
-                version: current.view.version(),
-                turn: current.turn,
-                modified_ms: file.mtime_ms.or(current.created_ms),
+                version: current.map_or(Version(0), |current| current.view.version()),
+                turn: current.map_or(0, |current| current.turn),
+                is_replaced: false,
+                modified_ms: file.mtime_ms.or_else(|| current?.created_ms),
                 served: 0,
                 given_up: Vec::new(),
                 open: None,
@@ -124,7 +132,7 @@ impl Inodes {
     pub(super) fn number_of(&self, namespace: &str, found: Found<'_>) -> INodeNo {
         let mut hasher = DefaultHasher::new();
         match found {
-            Found::Folder("") if found.is(namespace, &self.0[&INodeNo::ROOT].0) => return INodeNo::ROOT,
+            Found::Folder(_) if found.is(namespace, &self.0[&INodeNo::ROOT].0) => return INodeNo::ROOT,
             Found::Folder(prefix) => (namespace, prefix).hash(&mut hasher),
             Found::File(file, _) => {
                 (namespace, &file.path, file.hash, file.mode, file.mtime_ms).hash(&mut hasher)
@@ -143,13 +151,23 @@ impl Inodes {
         let number = self.number_of(namespace, found);
         let (node, told) = self.0.entry(number).or_insert_with(|| (found.node(namespace), 0));
         *told += 1;
+        if let Node::File(known) = node {
+            known.is_replaced = false;
+        }
         // The later version may have the same bytes under another key.
-        if let (Node::File(known), Found::File(file, current)) = (&mut *node, found)
+        if let (Node::File(known), Found::File(file, Some(current))) = (&mut *node, found)
             && known.turn < current.turn
         {
             (known.file, known.version, known.turn) = (file.clone(), current.view.version(), current.turn);
         }
         (number, node)
+    }
+
+    /// As many numbers as there are inodes beyond a limit.
+    pub(super) fn beyond(&self, limit: usize) -> Vec<u64> {
+        let is_closed = |node: &Node| !matches!(node, Node::File(file) if file.open.is_some());
+        let closed = self.0.iter().filter(|(_, (node, _))| is_closed(node));
+        closed.map(|(number, _)| number.0).take(self.0.len().saturating_sub(limit)).collect()
     }
 
     /// Notes that the kernel has forgotten an inode so many times.

@@ -1,7 +1,7 @@
-//! The mount: versions as a read-only file system. docs/semantics.md says what it promises.
+//! The mount: versions or a bucket as a read-only file system. docs/semantics.md says what it promises.
 //!
-//! `point` checks the directory, `shown` knows which versions are shown, `inodes` what the kernel knows of them, and `filesystem`
-//! answers the kernel. `hot` has copies of files that the kernel reads by itself.
+//! `point` checks the directory, `shown` knows which versions are shown, `inodes` what the kernel knows of them, and `requests`
+//! answers the kernel from `filesystem`. `hot` has copies of files that the kernel reads by itself.
 //!
 //! **Invariants.** An inode stands for a path and its content, so the kernel's cache of it is never out of date. No thread that takes the
 //! kernel's requests waits for the store, and this process never uses its own mount.
@@ -9,7 +9,10 @@
 mod filesystem;
 mod hot;
 mod inodes;
+mod listing;
 mod point;
+mod prune;
+mod requests;
 mod shown;
 
 use std::io::{self, PipeReader};
@@ -24,9 +27,10 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::config::MountOptions;
-use filesystem::{Files, Requests};
+use filesystem::Files;
 use hot::HotFiles;
 use point::MountPoint;
+use requests::Requests;
 use shown::Shown;
 
 /// What stands for all namespaces where the name of one is expected.
@@ -71,7 +75,7 @@ pub struct Mount {
     unmounter: SessionUnmounter,
     /// Ends when the kernel has no more requests.
     ended: PipeReader,
-    following: Option<JoinHandle<()>>,
+    upkeep: Option<JoinHandle<()>>,
     description: String,
 }
 
@@ -90,7 +94,7 @@ impl Mount {
         let point = MountPoint::find(&options.path)?;
         let turn = point.prepare()?;
         let shown = Arc::new(runtime.block_on(Shown::new(fs, options))?);
-        let files = Arc::new(Files::new(Arc::clone(&shown), options, runtime.clone()));
+        let files = Arc::new(Files::new(fs, Arc::clone(&shown), options, runtime.clone()));
         let refused = |error: io::Error| MountError::System {
             path: point.path().to_path_buf(),
             reason: error.to_string().trim().to_string(),
@@ -113,7 +117,13 @@ impl Mount {
             }
             Err(reason) => format!("this process answers all reads: {reason}"),
         };
-        let following = options.follow.then(|| runtime.spawn(Arc::clone(&shown).follow(session.notifier())));
+        let upkeep = match shown.bucket {
+            Some(_) => {
+                let device = session.as_fd().try_clone_to_owned().map_err(refused)?;
+                Some(runtime.spawn(prune::keep_few(Arc::clone(&files), device)))
+            }
+            None => options.follow.then(|| runtime.spawn(Arc::clone(&shown).follow(session.notifier()))),
+        };
         let (unmounter, (ended, running)) = (session.unmount_callable(), io::pipe().map_err(refused)?);
         let run = move || {
             if let Err(error) = session.run() {
@@ -123,7 +133,7 @@ impl Mount {
         };
         std::thread::Builder::new().name("seekfs-mount".to_string()).spawn(run).map_err(refused)?;
         let description = format!("{} at {}; {reads}", shown.describe(), point.path().display());
-        Ok(Mount { device, files, unmounter, ended, following, description })
+        Ok(Mount { device, files, unmounter, ended, upkeep, description })
     }
 
     /// What is mounted where, and who answers reads.
@@ -147,7 +157,7 @@ fn config_of(options: &MountOptions) -> Config {
         MountOption::RO,
         MountOption::DefaultPermissions,
         // `mount -a` knows by this name that its line of fstab is done.
-        MountOption::FSName(options.ns.as_deref().unwrap_or(ALL).to_string()),
+        MountOption::FSName(options.ns.as_deref().unwrap_or(ALL).replace([',', '\\'], "_")),
         MountOption::CUSTOM(format!("subtype={}", point::SUBTYPE)),
     ];
     config.mount_options.extend(options.noexec.then_some(MountOption::NoExec));
@@ -167,7 +177,7 @@ impl AsFd for Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        self.following.iter().for_each(JoinHandle::abort);
+        self.upkeep.iter().for_each(JoinHandle::abort);
         self.files.close();
         let has_ended =
             poll(&mut [PollFd::new(&self.ended, PollFlags::IN)], Some(&Timespec::default())) == Ok(1);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use fuser::Notifier;
-use seekfs::{SeekFs, View};
+use seekfs::{BucketTree, Error, SeekFs, View};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::MountOptions;
@@ -31,8 +31,12 @@ pub(super) struct Current {
 /// The versions of a mount.
 pub(super) struct Shown {
     fs: SeekFs,
-    /// The namespace at the root. Without one, each is a folder there, and gets its version when it is first entered.
+    /// The namespace or bucket at the root. Without one, each namespace is a folder there, and gets its version when it is first entered.
     pub(super) root: Option<Arc<str>>,
+    /// What the paths at the root begin with.
+    pub(super) folder: String,
+    /// If the root is in a bucket. It has no versions: each name is looked up anew when its time is over.
+    pub(super) bucket: Option<BucketTree>,
     pub(super) follows: bool,
     /// Whether the kernel can be told to drop all its entries.
     has_epochs: AtomicBool,
@@ -44,32 +48,51 @@ pub(super) struct Shown {
 
 impl Shown {
     pub(super) async fn new(fs: &SeekFs, options: &MountOptions) -> seekfs::Result<Shown> {
+        let (root, folder) = options.root().unzip();
+        let bucket = match options.bucket() {
+            Some(url) => Some(BucketTree::open(fs, &url.bucket, &url.prefix).await?),
+            None => None,
+        };
         let shown = Shown {
             fs: fs.clone(),
-            root: options.ns.as_deref().map(Arc::from),
-            follows: options.follow,
+            root: root.map(Arc::from),
+            folder: folder.unwrap_or_default(),
+            follows: options.follow && bucket.is_none(),
+            bucket,
             has_epochs: AtomicBool::new(false),
             current: RwLock::default(),
             turns: AtomicU64::new(1),
             listed: Mutex::default(),
         };
         let Some(name) = &shown.root else {
-            shown.namespaces().await?;
+            if shown.namespaces().await?.is_empty() {
+                tracing::warn!(
+                    "nothing is published in this store yet; a bucket is mounted as it is by naming s3://BUCKET"
+                );
+            }
             return Ok(shown);
         };
+        if shown.bucket.is_some() {
+            return Ok(shown);
+        }
         let version = match &options.version {
             None => None,
             Some(named) => Some(fs.version_named(name, named).await?),
         };
-        shown.begin(name, fs.view(name, version).await?);
+        let Current { view, .. } = shown.begin(name, fs.view(name, version).await?);
+        if !shown.folder.is_empty() && !view.tree().has_folder(&shown.folder) {
+            return Err(Error::NotFound(format!("folder {} in {} of {name}", shown.folder, view.version())));
+        }
         Ok(shown)
     }
 
     pub(super) fn describe(&self) -> String {
         let follows = if self.follows { ", and the versions that follow," } else { "" };
-        match self.root.as_ref().and_then(|name| Some((name, self.at_hand(name)?))) {
-            Some((name, current)) => format!("{} of {name}{follows}", current.view.version()),
-            None => format!("all namespaces{follows}"),
+        let Some(name) = &self.root else { return format!("all namespaces{follows}") };
+        let path = format!("{name}/{}", self.folder);
+        match self.at_hand(name) {
+            Some(current) => format!("{} of {}{follows}", current.view.version(), path.trim_end_matches('/')),
+            None => format!("s3://{path}"),
         }
     }
 
@@ -118,7 +141,10 @@ impl Shown {
     /// Files and bytes of all versions that are shown.
     pub(super) fn size(&self) -> (u64, u64) {
         let all: Vec<Current> = self.all().values().cloned().collect();
-        let files = all.iter().flat_map(|current| current.view.tree().files_from(""));
+        let files = all
+            .iter()
+            .flat_map(|current| current.view.tree().list(&self.folder, "", ""))
+            .map(|entry| entry.file);
         files.fold((0, 0), |(files, bytes), file| (files + 1, file.size.saturating_add(bytes)))
     }
 

@@ -10,7 +10,6 @@ use s3s::dto::{
 };
 use s3s::{S3Result, s3_error};
 use seekfs::View;
-use seekfs::manifest::File;
 
 use super::Door;
 use crate::paths::Paths;
@@ -22,21 +21,16 @@ const SECONDS_MAX: i64 = 253_402_300_799;
 /// What `encoding-type=url` escapes.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_');
 
-/// When a file was changed, in milliseconds since 1970.
-pub(super) fn modified(view: &View, file: &File) -> Option<i64> {
-    file.mtime_ms.or_else(|| view.tree().manifest().created_ms())
-}
-
 /// A time in whole seconds, as S3 tells it.
 pub(super) fn timestamp(ms: Option<i64>) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs((ms.unwrap_or(0) / 1000).clamp(0, SECONDS_MAX) as u64)
 }
 
-/// What both operations ask.
-struct Listing<'a> {
-    prefix: &'a str,
-    delimiter: &'a str,
-    most: i32,
+/// What all listings ask.
+pub(super) struct Listing<'a> {
+    pub(super) prefix: &'a str,
+    pub(super) delimiter: &'a str,
+    pub(super) most: i32,
     is_escaped: bool,
 }
 
@@ -48,7 +42,7 @@ struct Page {
 }
 
 impl<'a> Listing<'a> {
-    fn new(
+    pub(super) fn new(
         prefix: Option<&'a str>,
         delimiter: Option<&'a str>,
         most: Option<i32>,
@@ -62,7 +56,7 @@ impl<'a> Listing<'a> {
         Ok(Listing { prefix, delimiter, most, is_escaped: encoding.is_some() })
     }
 
-    fn text(&self, text: &str) -> String {
+    pub(super) fn text(&self, text: &str) -> String {
         if self.is_escaped { utf8_percent_encode(text, ESCAPED).to_string() } else { text.to_string() }
     }
 
@@ -78,7 +72,7 @@ impl<'a> Listing<'a> {
                     key: name,
                     size: Some(entry.file.size as i64),
                     e_tag: Some(ETag::Strong(entry.file.hash.to_string())),
-                    last_modified: Some(timestamp(modified(view, entry.file)).into()),
+                    last_modified: Some(timestamp(view.tree().published_ms(entry.file)).into()),
                     storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
                     ..Default::default()
                 }),

@@ -4,10 +4,12 @@
 //!
 //! **Invariant.** No body is read before it is known that its sender may write.
 
+mod chunked;
 mod gate;
 mod list;
 mod pass;
 mod read;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +36,7 @@ pub struct Buckets {
     pub objects: BTreeMap<String, Objects>,
     /// Whether what is written to them is passed on.
     pub is_writable: bool,
-    /// The bucket that has the namespaces. If it is among them, nobody writes into a namespace by it.
+    /// The bucket that has the namespaces, with their prefix. If it is among them, nobody writes into a namespace by it.
     pub of_namespaces: Option<String>,
 }
 
@@ -69,6 +71,7 @@ async fn answer(State((door, service)): State<(Door, S3Service)>, mut request: R
     let refused = match *request.method() {
         Method::GET | Method::HEAD => {
             *request.body_mut() = Body::empty();
+            join_lists(request.headers_mut());
             None
         }
         _ => door.check_write(&request).err(),
@@ -85,6 +88,18 @@ async fn answer(State((door, service)): State<(Door, S3Service)>, mut request: R
         Ok(response) if response.status() == StatusCode::FORBIDDEN => door.advise(response).map(Body::new),
         Ok(response) => response.map(Body::new),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+/// `s3s` refuses a list of entity tags on several lines. A signature covers them as one.
+fn join_lists(headers: &mut HeaderMap) {
+    for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
+        let lines: Vec<&[u8]> = headers.get_all(&name).iter().map(header::HeaderValue::as_bytes).collect();
+        if lines.len() > 1
+            && let Ok(joined) = lines.join(&b',').try_into()
+        {
+            headers.insert(name, joined);
+        }
     }
 }
 
@@ -161,6 +176,7 @@ fn failed(missing: S3ErrorCode) -> impl FnOnce(Error) -> S3Error {
     move |error| {
         let code = match &error {
             Error::NotFound(_) | Error::Name(_) => missing,
+            _ if error.is_missing_bucket() => S3ErrorCode::NoSuchBucket,
             Error::Busy(_) => S3ErrorCode::SlowDown,
             Error::Replaced(_) => S3ErrorCode::ServiceUnavailable,
             _ if error.is_temporary() => S3ErrorCode::ServiceUnavailable,

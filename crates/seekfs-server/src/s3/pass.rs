@@ -12,7 +12,7 @@ use s3s::{Body, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use seekfs::store::BucketRequest;
 use seekfs::{Objects, Reply};
 
-use super::{AnyName, Door, failed, signer, text};
+use super::{AnyName, Door, chunked, failed, signer, text};
 
 /// The parameters of `ListObjects` and `ListObjectsV2`.
 const OF_LISTINGS: [&str; 9] = [
@@ -150,19 +150,24 @@ impl Door {
             !is_private && unknown.into_iter().any(|prefix| name.as_str().starts_with(prefix))
         };
         let is_form = text(headers, "content-type").to_lowercase().contains("multipart/form-data");
-        let is_in_namespace = self.buckets.of_namespaces.as_deref() == Some(&*target.bucket)
-            && target.key.as_deref().is_none_or(|key| key.trim_start_matches('/').starts_with("namespaces/"));
+        // rclone tries to create the bucket before it uploads.
+        if request.method() == Method::PUT && target.key.is_none() && target.query.is_empty() {
+            return Err(s3_error!(BucketAlreadyOwnedByYou));
+        }
+        let namespaces = self.buckets.of_namespaces.as_ref().map(|store| format!("{store}/namespaces/"));
+        let is_in_namespace =
+            namespaces.as_ref().and_then(|path| path.split_once('/')).is_some_and(|(bucket, prefix)| {
+                // Some stores take several slashes for one.
+                let plain =
+                    |key: &str| String::from_iter(key.split_inclusive('/').filter(|part| *part != "/"));
+                *bucket == *target.bucket
+                    && target.key.as_deref().is_none_or(|key| plain(key).starts_with(prefix))
+            });
         let reason = if !target.is_write(request.method()) || is_form && request.method() == Method::POST {
             "only PutObject, multipart uploads and DeleteObject(s) are passed on; ask the store itself"
                 .to_string()
         } else if let Some(name) = headers.keys().find(|name| is_unknown(name)) {
             format!("{name} is not passed on: copy, rename, tag and grant at the store itself")
-        } else if text(headers, "x-amz-content-sha256").starts_with("STREAMING-")
-            || text(headers, "content-encoding").contains("aws-chunked")
-        {
-            "aws-chunked uploads are not passed on; set AWS_REQUEST_CHECKSUM_CALCULATION=when_required, turn chunked encoding off, or \
-             write to the store itself"
-                .to_string()
         } else if let Some(name) = unsigned_header(request).filter(|_| self.gate.checks_signatures()) {
             format!("{name} is not signed")
         } else if is_in_namespace {
@@ -196,16 +201,19 @@ impl S3Route for Door {
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let Target { objects, key, query, .. } =
             self.target(&request.uri).ok_or_else(|| s3_error!(InvalidURI))?;
-        let replied = match request.method {
+        let replied = match request.method.clone() {
             Method::GET => objects.list(query).await,
             method => {
                 let hash = text(&request.headers, "x-amz-content-sha256").parse().ok();
-                let body =
-                    Some((reqwest::Body::wrap(request.input), hash)).filter(|_| method != Method::DELETE);
                 let mut headers = passed_on(&request.headers);
-                if body.is_none() {
+                let body = if method == Method::DELETE {
                     headers.remove(header::CONTENT_LENGTH);
-                }
+                    None
+                } else if method == Method::PUT && chunked::is_chunked(&request.headers) {
+                    Some((chunked::receive(request, &mut headers).await?, None))
+                } else {
+                    Some((reqwest::Body::wrap(request.input), hash))
+                };
                 objects
                     .write(BucketRequest { method, key: key.as_deref(), query: &query, headers, body })
                     .await

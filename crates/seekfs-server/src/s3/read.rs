@@ -5,17 +5,20 @@ use std::time::SystemTime;
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use s3s::dto::{
-    Bucket, ETag, ETagCondition, GetBucketLocationInput, GetBucketLocationOutput, GetObjectInput,
-    GetObjectOutput, HeadBucketInput, HeadBucketOutput, HeadObjectInput, HeadObjectOutput, ListBucketsInput,
-    ListBucketsOutput, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output,
-    Timestamp,
+    Bucket, BucketVersioningStatus, GetBucketLocationInput, GetBucketLocationOutput,
+    GetBucketVersioningInput, GetBucketVersioningOutput, GetObjectInput, GetObjectOutput,
+    GetObjectTaggingInput, GetObjectTaggingOutput, HeadBucketInput, HeadBucketOutput, HeadObjectInput,
+    HeadObjectOutput, ListBucketsInput, ListBucketsOutput, ListMultipartUploadsInput,
+    ListMultipartUploadsOutput, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput,
+    ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output, Timestamp,
 };
 use s3s::{S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use seekfs::{Error, OpenFile};
 
-use super::list::{self, modified, timestamp};
-use super::{Door, failed, signer};
+use super::list::{self, timestamp};
+use super::{Door, failed, signer, text, versions};
 use crate::body::{body_of, body_of_object};
+use crate::conditions::names;
 
 /// An object that is replaced all the time is looked at so often for one request.
 const LOOKS_MAX: usize = 4;
@@ -27,25 +30,23 @@ struct Asked<'a> {
     version: Option<&'a str>,
     range: Option<s3s::dto::Range>,
     part: Option<i32>,
-    if_match: Option<&'a ETagCondition>,
-    if_none_match: Option<&'a ETagCondition>,
+    headers: &'a HeaderMap,
     if_modified_since: Option<&'a Timestamp>,
     if_unmodified_since: Option<&'a Timestamp>,
 }
 
 /// Both inputs have these fields, and nothing else in common.
 macro_rules! asked {
-    ($input:expr) => {
+    ($request:expr) => {
         Asked {
-            bucket: &$input.bucket,
-            key: &$input.key,
-            version: $input.version_id.as_deref(),
-            range: $input.range,
-            part: $input.part_number,
-            if_match: $input.if_match.as_ref(),
-            if_none_match: $input.if_none_match.as_ref(),
-            if_modified_since: $input.if_modified_since.as_ref(),
-            if_unmodified_since: $input.if_unmodified_since.as_ref(),
+            bucket: &$request.input.bucket,
+            key: &$request.input.key,
+            version: $request.input.version_id.as_deref(),
+            range: $request.input.range,
+            part: $request.input.part_number,
+            headers: &$request.headers,
+            if_modified_since: $request.input.if_modified_since.as_ref(),
+            if_unmodified_since: $request.input.if_unmodified_since.as_ref(),
         }
     };
 }
@@ -82,19 +83,26 @@ fn leave_to_caller(input: &GetObjectInput, headers: &mut HeaderMap) {
 }
 
 impl Asked<'_> {
+    /// The range, unless `If-Range` says that the client has the beginning of other bytes.
+    fn range_of(&self, etag: &str, modified: SystemTime) -> Option<s3s::dto::Range> {
+        let had = text(self.headers, "if-range");
+        let is_same = || {
+            had.trim_matches('"') == etag.trim_matches('"')
+                || httpdate::parse_http_date(had).ok() == Some(modified)
+        };
+        self.range.filter(|_| !self.headers.contains_key(header::IF_RANGE) || is_same())
+    }
+
     /// The conditions, in the order that HTTP wants. `modified` has whole seconds.
     fn check(&self, etag: &str, modified: SystemTime) -> Result<(), S3ErrorCode> {
-        let names = |condition: &ETagCondition| {
-            condition.as_etag().map(ETag::value).is_none_or(|named| named == etag)
-        };
         let is_unchanged =
             || self.if_unmodified_since.is_none_or(|since| Timestamp::from(modified) <= *since);
-        if !self.if_match.map_or_else(is_unchanged, names) {
+        if !names(self.headers, header::IF_MATCH, etag).unwrap_or_else(is_unchanged) {
             return Err(S3ErrorCode::PreconditionFailed);
         }
-        // Only the very time counts: a later version may bring a file with an earlier one.
+        // Only the very time counts: a client may have read the old bytes after the new ones were published.
         let is_known = || self.if_modified_since.is_some_and(|since| Timestamp::from(modified) == *since);
-        match self.if_none_match.map_or_else(is_known, names) {
+        match names(self.headers, header::IF_NONE_MATCH, etag).unwrap_or_else(is_known) {
             true => Err(S3ErrorCode::NotModified),
             false => Ok(()),
         }
@@ -122,12 +130,13 @@ impl Door {
                 let view = self.view(asked.bucket, asked.version).await?;
                 let file = view.file(asked.key).map_err(failed(S3ErrorCode::NoSuchKey))?;
                 headers.insert("x-amz-version-id", view.version().0.into());
-                let (etag, modified) = (format!("\"{}\"", file.about().hash), modified(&view, file.about()));
+                let (etag, modified) =
+                    (format!("\"{}\"", file.about().hash), view.tree().published_ms(file.about()));
                 (file, etag, modified)
             }
         };
         let (size, modified) = (file.about().size, timestamp(modified));
-        let checked = asked.check(etag.trim_start_matches("W/").trim_matches('"'), modified);
+        let (checked, wanted) = (asked.check(&etag, modified), asked.range_of(&etag, modified));
         headers.insert(header::ETAG, value(etag)?);
         headers.insert(header::LAST_MODIFIED, value(httpdate::fmt_http_date(modified))?);
         if let Err(code) = checked {
@@ -140,7 +149,7 @@ impl Door {
             return Err(s3_error!(InvalidRange, "{} is one part here; ask for a range", asked.key));
         }
         let (mut range, mut content_range) = (0..size, None);
-        if let Some(wanted) = asked.range {
+        if let Some(wanted) = wanted {
             let Ok(part) = wanted.check(size) else {
                 let all = [(header::CONTENT_RANGE, value(format!("bytes */{size}"))?)];
                 let error = s3_error!(InvalidRange, "{} has {size} bytes", asked.key);
@@ -157,6 +166,14 @@ impl Door {
         Ok(Found { file, range, content_range, headers })
     }
 
+    /// For what only the store could say about its own buckets.
+    fn check_is_namespace(&self, bucket: &str) -> S3Result<()> {
+        match self.buckets.objects.contains_key(bucket) {
+            true => Err(s3_error!(NotImplemented, "only namespaces answer this here; ask the store itself")),
+            false => Ok(()),
+        }
+    }
+
     async fn check_bucket(&self, bucket: &str) -> S3Result<()> {
         match self.buckets.objects.contains_key(bucket) {
             true => Ok(()),
@@ -168,7 +185,7 @@ impl Door {
 #[async_trait::async_trait]
 impl S3 for Door {
     async fn get_object(&self, request: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
-        let asked = asked!(request.input);
+        let asked = asked!(request);
         let (objects, mut looks) = (self.buckets.objects.get(asked.bucket), 1..LOOKS_MAX);
         loop {
             let Found { file, range, content_range, mut headers } = self.find(&asked).await?;
@@ -194,7 +211,7 @@ impl S3 for Door {
         &self,
         request: S3Request<HeadObjectInput>,
     ) -> S3Result<S3Response<HeadObjectOutput>> {
-        let Found { headers, content_range, .. } = self.find(&asked!(request.input)).await?;
+        let Found { headers, content_range, .. } = self.find(&asked!(request)).await?;
         Ok(S3Response::with_headers(HeadObjectOutput { content_range, ..Default::default() }, headers))
     }
 
@@ -212,6 +229,47 @@ impl S3 for Door {
     ) -> S3Result<S3Response<ListObjectsOutput>> {
         let paths = self.gate.paths(&request.extensions, signer(&request));
         list::with_markers(self, &paths, request.input).await.map(S3Response::new)
+    }
+
+    async fn list_object_versions(
+        &self,
+        request: S3Request<ListObjectVersionsInput>,
+    ) -> S3Result<S3Response<ListObjectVersionsOutput>> {
+        self.check_is_namespace(&request.input.bucket)?;
+        let paths = self.gate.paths(&request.extensions, signer(&request));
+        versions::list(self, &paths, request.input).await.map(S3Response::new)
+    }
+
+    async fn get_bucket_versioning(
+        &self,
+        request: S3Request<GetBucketVersioningInput>,
+    ) -> S3Result<S3Response<GetBucketVersioningOutput>> {
+        self.check_is_namespace(&request.input.bucket)?;
+        self.check_bucket(&request.input.bucket).await?;
+        let status = Some(BucketVersioningStatus::from_static(BucketVersioningStatus::ENABLED));
+        Ok(S3Response::new(GetBucketVersioningOutput { status, ..Default::default() }))
+    }
+
+    /// Published files have no tags. Tools that copy between buckets ask for them.
+    async fn get_object_tagging(
+        &self,
+        request: S3Request<GetObjectTaggingInput>,
+    ) -> S3Result<S3Response<GetObjectTaggingOutput>> {
+        let GetObjectTaggingInput { bucket, key, version_id, .. } = &request.input;
+        self.check_is_namespace(bucket)?;
+        self.view(bucket, version_id.as_deref()).await?.file(key).map_err(failed(S3ErrorCode::NoSuchKey))?;
+        Ok(S3Response::new(GetObjectTaggingOutput::default()))
+    }
+
+    /// A namespace takes no uploads.
+    async fn list_multipart_uploads(
+        &self,
+        request: S3Request<ListMultipartUploadsInput>,
+    ) -> S3Result<S3Response<ListMultipartUploadsOutput>> {
+        self.check_is_namespace(&request.input.bucket)?;
+        self.check_bucket(&request.input.bucket).await?;
+        let (bucket, is_truncated) = (Some(request.input.bucket), Some(false));
+        Ok(S3Response::new(ListMultipartUploadsOutput { bucket, is_truncated, ..Default::default() }))
     }
 
     async fn head_bucket(

@@ -184,7 +184,8 @@ fn files_with_the_same_bytes_are_verified_each() {
     let shell = Shell::new();
     shell.write("in/a", b"same");
     shell.write("in/b", b"same");
-    shell.ok("publish in");
+    shell.ok("publish in/a");
+    shell.ok("publish in/b --again");
     shell.ok("verify");
     fs::remove_dir_all(shell.path("store/namespaces/data/files/b")).unwrap();
     let (code, out, _) = shell.run("verify");
@@ -192,6 +193,9 @@ fn files_with_the_same_bytes_are_verified_each() {
     let (code, json, _) = shell.run("verify --json");
     let expected = serde_json::json!({"version": 1, "files": 2, "damage": [out.trim_end()]});
     assert_eq!((code, serde_json::from_str::<serde_json::Value>(&json).unwrap()), (4, expected));
+    shell.ok("publish in/a --to shares");
+    fs::remove_dir_all(shell.path("store/namespaces/data/files/a")).unwrap();
+    assert!(shell.run("verify").1.contains("shares/a: "));
 }
 
 #[test]
@@ -253,10 +257,10 @@ fn nothing_that_is_published_makes_a_namespace_unusable() {
     shell.write("d/x", b"in a folder");
     shell.write("a", b"a file");
     std::os::unix::fs::symlink("nowhere", shell.path("d/dangling")).unwrap();
-    shell.ok("publish d --to a");
+    shell.ok("publish d --to a --exclude dangling");
     let (code, _, err) = shell.run("publish a");
     assert!(code == 3 && err.contains("a would be a file, and a folder"), "{code} {err}");
-    shell.ok("publish d --to b");
+    shell.ok("publish d --to b --exclude dangling");
     assert_ne!(shell.run("publish a --to b/x").0, 0);
     assert_eq!(shell.ok("cat a/x"), "in a folder");
 

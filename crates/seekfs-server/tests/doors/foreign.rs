@@ -13,7 +13,7 @@ fn call(place: &Place, arguments: &str) -> String {
     let (python, script) =
         (python().unwrap(), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/foreign/clients.py"));
     let python = python.display();
-    place.ok(&format!("AWS_EC2_METADATA_DISABLED=true AWS_REQUEST_CHECKSUM_CALCULATION=when_required '{python}' '{script}' {arguments}"))
+    place.ok(&format!("'{python}' '{script}' {arguments}"))
 }
 
 /// A store with the same files in the namespace `my_data` and the bucket `raw`.

@@ -1,5 +1,6 @@
 //! The built command as programs meet it that know nothing of it: through a mount, through the S3 door, and beside its peers.
 
+mod buckets;
 mod cli;
 mod faults;
 mod foreign;
@@ -7,6 +8,7 @@ mod http;
 mod mount;
 mod objects;
 mod peers;
+mod reach;
 mod s3;
 #[path = "../../../seekfs/tests/namespaces/support/s3.rs"]
 mod s3_server;
@@ -14,3 +16,5 @@ mod semantics;
 mod store;
 mod story;
 mod support;
+mod syncing;
+mod trees;

@@ -28,7 +28,7 @@ fn programs_read_a_tree(place: &Place) {
     ["0-a", "0.a", "00", "ü"].iter().for_each(|name| place.write(&format!("in/{name}"), name));
     place.write("in/repository/run", "#!/bin/sh\necho it runs\n");
     place.ok("cd in/repository; chmod +x run; git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm one");
-    place.ok("find in -type d -empty -delete; seekfs publish in --ns data; cd in; find . -type f -exec md5sum {} + > ../sums");
+    place.ok("seekfs publish in --ns data; cd in; find . -type f -exec md5sum {} + > ../sums");
     let mount = place.start("mount data mnt --cache-l2-segment-path cache");
 
     thread::scope(|scope| {

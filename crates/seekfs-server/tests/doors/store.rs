@@ -23,6 +23,8 @@ pub(crate) enum Fault {
     Silent,
     /// Long answers have a wrong bit.
     Lying,
+    /// Requests get this status and code.
+    Refusing(u16, &'static str),
 }
 
 #[derive(Default)]
@@ -30,6 +32,7 @@ struct State {
     fault: Mutex<Fault>,
     bytes: AtomicU64,
     requests: Mutex<Vec<String>>,
+    last_head: Mutex<String>,
 }
 
 /// Passes connections on to a server.
@@ -65,6 +68,11 @@ impl Line {
         self.state.bytes.swap(0, Ordering::Relaxed)
     }
 
+    /// The beginning of the last request.
+    pub(crate) fn last_head(&self) -> String {
+        self.state.last_head.lock().unwrap().clone()
+    }
+
     /// Method and target of the requests since the last call.
     pub(crate) fn take_requests(&self) -> Vec<String> {
         std::mem::take(&mut self.state.requests.lock().unwrap())
@@ -86,10 +94,16 @@ impl State {
             }
             if !is_request {
                 self.bytes.fetch_add(length as u64, Ordering::Relaxed);
-            } else if let Some((request, _)) =
+            } else if let Some((request, headers)) =
                 String::from_utf8_lossy(&buffer[..length.min(2000)]).split_once(" HTTP/1.1\r\n")
             {
                 self.requests.lock().unwrap().push(request.to_string());
+                *self.last_head.lock().unwrap() = format!("{request}\n{headers}");
+            }
+            if let Fault::Refusing(status, code) = fault {
+                let xml = format!("<Error><Code>{code}</Code><Region>eu-west-1</Region></Error>");
+                let _closed = write!(from, "HTTP/1.1 {status} No\r\nConnection: close\r\n\r\n{xml}");
+                break;
             }
             if to.write_all(&buffer[..length]).is_err() {
                 break;

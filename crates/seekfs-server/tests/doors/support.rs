@@ -104,6 +104,7 @@ impl Place {
             .env("HOME", self.dir.path());
         command.env("SEEKFS_S3_ENDPOINT", &self.endpoint).env("SEEKFS_S3_GET_BUDGET_PER_SEC", "100000");
         command.env("AWS_ACCESS_KEY_ID", KEYS.0).env("AWS_SECRET_ACCESS_KEY", KEYS.1);
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
         command
     }
 

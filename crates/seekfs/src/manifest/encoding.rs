@@ -1,24 +1,32 @@
 //! Manifests as gzipped JSON.
 
-use std::io::{Read, Write};
+use std::fmt;
+use std::io::{self, BufWriter, Read};
 
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use object_store::path::Path;
-use serde::{Deserialize, Serialize};
+use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{File, Manifest, ManifestFault, Page};
-use crate::layout::{FileHash, Version, checksums_key, file_key};
+use super::{Adopted, Annex, File, Folders, Manifest, ManifestFault, Page};
+use crate::layout::{FileHash, Version, check_path, file_key};
 
+/// What is written. A manifest that names none has layout 1.
+const LAYOUT: u32 = 2;
 /// The longest JSON: some 300,000 files. Tests need not wait for that many.
 const JSON_BYTES_MAX: u64 = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 
 /// A manifest as others read it. Fields that we do not know are passed over.
 #[derive(Serialize, Deserialize)]
-struct ManifestJson {
+struct ManifestJson<F> {
     version: Version,
-    files: Vec<FileJson>,
+    #[serde(default)]
+    layout: u32,
+    files: F,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    folders: Option<Folders>,
     #[serde(default)]
     parents: Vec<Version>,
     #[serde(default)]
@@ -42,6 +50,8 @@ struct FileJson {
     mode: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mtime: Option<i64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    published: Option<i64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,8 +72,8 @@ struct StorageJson {
 }
 
 impl FileJson {
-    fn read(self, namespace: &str) -> Result<File, ManifestFault> {
-        let FileJson { path, size, hash, page_table, storage, mode, mtime } = self;
+    fn read(self, namespace: &str, layout: u32) -> Result<File, ManifestFault> {
+        let FileJson { path, size, hash, page_table, storage, mode, mtime, .. } = self;
         let hash: FileHash =
             hash.parse().map_err(|reason| ManifestFault::Json(format!("the hash of {path}: {reason}")))?;
         let mut pages = Vec::with_capacity(page_table.len());
@@ -77,24 +87,30 @@ impl FileJson {
         // Some write a page for an empty file.
         pages.retain(|page| size > 0 || page.len > 0);
         let StorageJson { key, etag, crc32c_key } = storage;
-        // As the store writes it: others compare it with what is there.
-        let key = Path::parse(&key)
-            .map_err(|reason| ManifestFault::Json(format!("the key of {path}: {reason}")))?;
-        let has_checksums = crc32c_key.is_some_and(|found| found == checksums_key(key.as_ref()));
-        Ok(File {
+        let key: String = match layout > 1 && Adopted::parse(&key).is_some() {
+            true => key,
+            // As the store writes it: others compare it with what is there.
+            false => Path::parse(&key)
+                .map_err(|reason| ManifestFault::Json(format!("the key of {path}: {reason}")))?
+                .into(),
+        };
+        let mut file = File {
             size,
             hash,
             pages: pages.into(),
-            key: (key.as_ref() != file_key(namespace, &path, &hash)).then(|| key.as_ref().into()),
-            has_checksums,
+            key: (key != file_key(namespace, &path, &hash)).then(|| key.into()),
+            has_checksums: false,
             etag: etag.map(Into::into),
             mode,
             mtime_ms: mtime,
             path: path.into(),
-        })
+        };
+        file.has_checksums =
+            crc32c_key.is_some_and(|found| file.checksums_keys_in(namespace).any(|key| key == found));
+        Ok(file)
     }
 
-    fn of(file: &File, namespace: &str) -> FileJson {
+    fn of(file: &File, published: Option<i64>, namespace: &str) -> FileJson {
         let key = file.key_in(namespace);
         let page = |(number, page): (usize, &Page)| PageJson {
             page_id: number as u64,
@@ -108,23 +124,104 @@ impl FileJson {
             hash: format!("{:?}", file.hash),
             page_table: file.pages.iter().enumerate().map(page).collect(),
             storage: StorageJson {
-                crc32c_key: file.has_checksums.then(|| checksums_key(&key)),
+                crc32c_key: file.has_checksums.then(|| file.checksums_key_in(namespace)),
                 key,
                 etag: file.etag.as_deref().map(str::to_string),
             },
             mode: file.mode,
             mtime: file.mtime_ms,
+            published,
         }
     }
 }
 
-impl File {
-    /// The key of its bytes in the store.
-    pub fn key_in(&self, namespace: &str) -> String {
-        match &self.key {
-            Some(key) => key.to_string(),
-            None => file_key(namespace, &self.path, &self.hash),
+/// Hands over the `files` of a manifest one by one: as [`FileJson`], all of them would take three times the memory.
+struct EachFile<F>(F);
+
+impl<'de, F: FnMut(FileJson)> DeserializeSeed<'de> for &mut EachFile<F> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, files: D) -> Result<(), D::Error> {
+        files.deserialize_seq(self)
+    }
+}
+
+impl<'de, F: FnMut(FileJson)> Visitor<'de> for &mut EachFile<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of files")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut manifest: M) -> Result<(), M::Error> {
+        while let Some(name) = manifest.next_key::<String>()? {
+            match name.as_str() {
+                "files" => manifest.next_value_seed(&mut *self)?,
+                _ => manifest.next_value().map(|IgnoredAny| ())?,
+            }
         }
+        Ok(())
+    }
+
+    fn visit_seq<S: SeqAccess<'de>>(self, mut files: S) -> Result<(), S::Error> {
+        while let Some(file) = files.next_element()? {
+            self.0(file);
+        }
+        Ok(())
+    }
+}
+
+/// Writes the files of a namespace in the same way.
+struct FilesOf<'a>(&'a str, &'a [(&'a File, Option<i64>)]);
+
+impl Serialize for FilesOf<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(self.1.iter().map(|(file, published)| FileJson::of(file, *published, self.0)))
+    }
+}
+
+/// A manifest that is about to be written. It borrows its files.
+pub(crate) struct Draft<'a> {
+    /// All but the files.
+    pub(crate) head: Manifest,
+    /// Sorted, each with the second at which it was published.
+    pub(crate) files: Vec<(&'a File, Option<i64>)>,
+    pub(crate) folders: Option<Folders>,
+}
+
+impl Draft<'_> {
+    /// Checks each file and folder by itself.
+    pub(crate) fn check(&self) -> Result<(), ManifestFault> {
+        check_folders(self.folders.as_ref())?;
+        self.files.iter().try_for_each(|(file, _)| {
+            check_path(&file.path)?;
+            file.check_pages()
+        })
+    }
+
+    pub(crate) fn encode(&self, namespace: &str) -> Result<Vec<u8>, ManifestFault> {
+        self.head.encode_with(FilesOf(namespace, &self.files), self.folders.clone())
+    }
+}
+
+fn check_folders(folders: Option<&Folders>) -> Result<(), ManifestFault> {
+    folders.into_iter().flat_map(Folders::keys).try_for_each(|path| match path.strip_suffix('/') {
+        Some(path) => Ok(check_path(path)?),
+        None => Err(ManifestFault::Json(format!("the folder {path:?} has no slash at its end"))),
+    })
+}
+
+/// Takes bytes until its room is used up.
+struct Limited<W>(W, u64);
+
+impl<W: io::Write> io::Write for Limited<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1 = self.1.checked_sub(bytes.len() as u64).ok_or(io::ErrorKind::FileTooLarge)?;
+        self.0.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -134,25 +231,44 @@ impl Manifest {
     /// # Errors
     /// The first thing that is wrong with it.
     pub fn decode(namespace: &str, version: Version, gzipped: &[u8]) -> Result<Manifest, ManifestFault> {
+        Ok(Manifest::decode_with_annex(namespace, version, gzipped)?.0)
+    }
+
+    pub(crate) fn decode_with_annex(
+        namespace: &str,
+        version: Version,
+        gzipped: &[u8],
+    ) -> Result<(Manifest, Annex), ManifestFault> {
         let mut json = Vec::new();
         let read = GzDecoder::new(gzipped).take(JSON_BYTES_MAX + 1).read_to_end(&mut json);
         read.map_err(|error| ManifestFault::Gzip(error.to_string()))?;
         if json.len() as u64 > JSON_BYTES_MAX {
             return Err(ManifestFault::TooLarge(JSON_BYTES_MAX));
         }
-        let read: ManifestJson =
-            serde_json::from_slice(&json).map_err(|error| ManifestFault::Json(error.to_string()))?;
-        drop(json);
+        let unreadable = |error: serde_json::Error| ManifestFault::Json(error.to_string());
+        let read: ManifestJson<IgnoredAny> = serde_json::from_slice(&json).map_err(unreadable)?;
+        if read.layout > LAYOUT {
+            return Err(ManifestFault::Json(format!("its layout {} needs a later release", read.layout)));
+        }
         if read.version != version {
             return Err(ManifestFault::Version { found: read.version, expected: version });
         }
         if read.parents.len() > 1 {
             return Err(ManifestFault::Parents(read.parents.len()));
         }
-        let files = read.files.into_iter().map(|file| file.read(namespace));
+        check_folders(read.folders.as_ref())?;
+        let (mut files, mut published, mut first_fault) = (Vec::new(), Vec::new(), None);
+        let mut each = EachFile(|file: FileJson| {
+            published.push(file.published.unwrap_or(0));
+            match file.read(namespace, read.layout) {
+                Ok(file) => files.push(file),
+                Err(fault) => first_fault = first_fault.take().or(Some(fault)),
+            }
+        });
+        serde_json::Deserializer::from_slice(&json).deserialize_map(&mut each).map_err(unreadable)?;
         let manifest = Manifest {
             version,
-            files: files.collect::<Result<_, _>>()?,
+            files: first_fault.map_or(Ok(files), Err)?,
             parent: read.parents.first().copied(),
             tombstones: read.tombstones,
             created_at: read.created_at,
@@ -160,7 +276,7 @@ impl Manifest {
             namespace_id: read.namespace_id,
         };
         manifest.check()?;
-        Ok(manifest)
+        Ok((manifest, Annex { published, folders: read.folders }))
     }
 
     /// The manifest's bytes.
@@ -168,9 +284,16 @@ impl Manifest {
     /// # Errors
     /// If it has so many files that nobody would read it.
     pub fn encode(&self, namespace: &str) -> Result<Vec<u8>, ManifestFault> {
+        let files: Vec<_> = self.files.iter().map(|file| (file, None)).collect();
+        self.encode_with(FilesOf(namespace, &files), None)
+    }
+
+    fn encode_with(&self, files: FilesOf<'_>, folders: Option<Folders>) -> Result<Vec<u8>, ManifestFault> {
         let json = ManifestJson {
             version: self.version,
-            files: self.files.iter().map(|file| FileJson::of(file, namespace)).collect(),
+            layout: LAYOUT,
+            files,
+            folders,
             parents: self.parent.into_iter().collect(),
             tombstones: self.tombstones.clone(),
             created_at: self.created_at.clone(),
@@ -178,16 +301,16 @@ impl Manifest {
             namespace_id: self.namespace_id.clone(),
         };
         let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
-        let json = serde_json::to_vec(&json).expect("all its keys are texts");
-        if json.len() as u64 > JSON_BYTES_MAX {
-            return Err(ManifestFault::TooLarge(JSON_BYTES_MAX));
-        }
-        Ok(gzip.write_all(&json).and_then(|()| gzip.finish()).expect("memory takes everything"))
+        let mut text = BufWriter::new(Limited(&mut gzip, JSON_BYTES_MAX));
+        let fits = serde_json::to_writer(&mut text, &json).is_ok() & text.into_inner().is_ok();
+        gzip.finish().ok().filter(|_| fits).ok_or(ManifestFault::TooLarge(JSON_BYTES_MAX))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use serde_json::{Value, json};
 
     use super::*;
@@ -275,6 +398,8 @@ mod tests {
             (json!([{"path": "a"}]), none(), "missing field"),
             (json!([stored_at("s3://bucket/a")]), none(), "the key of a"),
             (json!([]), json!({"version": 13}), "it is version v-13, not v-12"),
+            (json!([]), json!({"layout": 3}), "layout 3 needs a later release"),
+            (json!([]), json!({"folders": {"../a/": 448}}), "no path of a file"),
             (json!([]), json!({"parents": [1, 2]}), "2 parents"),
             (json!([]), json!({"tombstones": ["b", "a"]}), "a follows b"),
         ] {

@@ -7,14 +7,18 @@
 //! the file's end, and each begins at an extent. What breaks this is refused by name when it is read.
 
 mod encoding;
+mod storage;
 mod tree;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use crc_fast::CrcAlgorithm;
 
 use crate::layout::{FileHash, NameFault, Version};
 
+pub(crate) use encoding::Draft;
+pub(crate) use storage::Adopted;
 pub use tree::{Entry, Tree};
 
 /// The unit of fetching, caching and verifying.
@@ -39,6 +43,18 @@ pub struct Manifest {
     pub follows: Option<Version>,
     /// The same for all versions, until the namespace is deleted and made anew: then they begin again at v-1.
     pub namespace_id: Option<String>,
+}
+
+/// The permissions of folders, by their paths with a slash at the end.
+pub(crate) type Folders = BTreeMap<Box<str>, u32>;
+
+/// What layout 2 adds to a [`Manifest`], whose fields are final.
+#[derive(Debug, Default)]
+pub(crate) struct Annex {
+    /// For each file, the second since 1970 at which its path got these bytes, or 0 if that is unknown.
+    published: Vec<i64>,
+    /// All folders that the files do not imply. `None` for those of the parent.
+    folders: Option<Folders>,
 }
 
 /// A file of a version.

@@ -1,15 +1,17 @@
 //! All files of a version, also of one that is only a change.
 
-use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
-use super::{File, Manifest, ManifestFault, folders, is_below};
+use super::{Annex, File, Folders, Manifest, ManifestFault, folders, is_below};
 
 /// The files of a version: those of its manifest, and those of the parent that it has not changed.
 #[derive(Clone, Debug)]
 pub struct Tree {
     own: Arc<Manifest>,
     parent: Option<Arc<Manifest>>,
+    /// That of its own manifest, and that of the complete one.
+    annexes: [Arc<Annex>; 2],
 }
 
 /// A line of a listing: a file, or a folder that stands for all files in it.
@@ -34,12 +36,15 @@ impl<'a> Entry<'a> {
 }
 
 impl Tree {
+    /// The permissions of a folder for which none are recorded.
+    pub const FOLDER_MODE: u32 = 0o755;
+
     /// Puts a manifest and its parent together.
     ///
     /// # Errors
     /// If the parent is a change itself, or a file of one has the name of a folder of the other.
     pub fn new(own: Arc<Manifest>, parent: Option<Arc<Manifest>>) -> Result<Tree, ManifestFault> {
-        let tree = Tree { own, parent };
+        let tree = Tree { own, parent, annexes: Default::default() };
         let Some(parent) = &tree.parent else { return Ok(tree) };
         if parent.parent.is_some() {
             return Err(ManifestFault::ParentIsChange(parent.version));
@@ -66,13 +71,75 @@ impl Tree {
         self.parent.as_ref().unwrap_or(&self.own)
     }
 
-    /// What has changed since that one; `None` for a path that is gone.
-    pub(crate) fn changes(&self) -> BTreeMap<Box<str>, Option<File>> {
-        if self.parent.is_none() {
-            return BTreeMap::new();
+    /// A manifest as it was stored, on top of its parent.
+    pub(crate) fn stored(
+        (own, annex): (Manifest, Annex),
+        parent: Option<Tree>,
+    ) -> Result<Tree, ManifestFault> {
+        let annex = Arc::new(annex);
+        let of_complete = Arc::clone(parent.as_ref().map_or(&annex, |parent| &parent.annexes[0]));
+        Ok(Tree {
+            annexes: [annex, of_complete],
+            ..Tree::new(Arc::new(own), parent.map(|parent| parent.own))?
+        })
+    }
+
+    /// The version that the complete manifest is by itself.
+    pub(crate) fn of_complete(&self) -> Tree {
+        Tree {
+            own: Arc::clone(self.complete()),
+            parent: None,
+            annexes: [&self.annexes[1]; 2].map(Arc::clone),
         }
-        let gone = self.own.tombstones.iter().map(|path| (path.as_str().into(), None));
-        gone.chain(self.own.files.iter().map(|file| (file.path.clone(), Some(file.clone())))).collect()
+    }
+
+    /// What has changed since that one; `None` for a path that is gone.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = (&str, Option<&File>)> {
+        self.parent.iter().flat_map(|_| {
+            let gone = self.own.tombstones.iter().map(|path| (path.as_str(), None));
+            gone.chain(self.own.files.iter().map(|file| (&*file.path, Some(file))))
+        })
+    }
+
+    /// The second since 1970 at which a path got its bytes, if its manifest says so.
+    pub(crate) fn published(&self, path: &str) -> Option<i64> {
+        let number = self.number_of(path)?;
+        let (annex, at) = number.checked_sub(self.own.files.len()).map_or((0, number), |at| (1, at));
+        self.annexes[annex].published.get(at).copied().filter(|second| *second > 0)
+    }
+
+    /// When the path of a file got these bytes, in milliseconds since 1970. It moves forward by at least a second whenever they
+    /// change, whatever time the file itself has. For a file that 0.1 has published, it is that time.
+    pub fn published_ms(&self, file: &File) -> Option<i64> {
+        let recorded = self.published(&file.path).map(|second| second.saturating_mul(1000));
+        recorded.or(file.mtime_ms).or_else(|| self.own.created_ms())
+    }
+
+    fn folders(&self) -> Option<&Folders> {
+        self.annexes.iter().find_map(|annex| annex.folders.as_ref())
+    }
+
+    /// The folders that are empty or have unusual permissions, as far as they begin with a prefix: their paths, which end with a
+    /// slash, and their permissions.
+    pub fn recorded_folders<'a, 'b>(
+        &'a self,
+        prefix: &'b str,
+    ) -> impl Iterator<Item = (&'a str, u32)> + use<'a, 'b> {
+        let from = self.folders().map(|all| all.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)));
+        let below = from.into_iter().flatten().take_while(move |(path, _)| path.starts_with(prefix));
+        // A file that is published later takes the place of an empty folder.
+        let there = below.filter(|(path, _)| folders(path).all(|folder| self.file(folder).is_none()));
+        there.map(|(path, mode)| (&**path, mode & 0o777))
+    }
+
+    /// Whether there is a folder, as in `a/b/`.
+    pub fn has_folder(&self, path: &str) -> bool {
+        self.list(path, "", "").next().is_some() || self.recorded_folders(path).next().is_some()
+    }
+
+    /// The permissions of a folder, as in `a/b/`.
+    pub fn folder_mode(&self, path: &str) -> u32 {
+        self.folders().and_then(|all| all.get(path)).map_or(Tree::FOLDER_MODE, |mode| mode & 0o777)
     }
 
     /// The file with this path.
@@ -144,6 +211,8 @@ impl Tree {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;

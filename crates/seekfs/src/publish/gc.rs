@@ -6,6 +6,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -13,13 +14,13 @@ use futures_util::stream::{self, StreamExt};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use crate::chance::random;
 use crate::error::{Error, Result};
 use crate::layout::{self, Version};
 use crate::manifest::{File, Tree};
-use crate::namespace::{Namespace, SILENCE_MAX, object};
+use crate::namespace::{Namespace, object};
+use crate::silence::unless_silent;
 
 /// What garbage collection keeps and removes.
 #[derive(Clone, Copy, Debug)]
@@ -278,11 +279,14 @@ impl Namespace {
 
     /// Checks that the bytes of files are there, for who has not just put them there.
     pub(super) async fn check_there(&self, files: impl Iterator<Item = &File>) -> Result<()> {
-        let there: BTreeSet<Path> = self.list("files").await?.into_iter().map(|meta| meta.location).collect();
-        let prefix = self.key("files/");
+        // Hashes take a tenth of the memory of keys.
+        let (prefix, hasher) = (self.key("files/"), RandomState::new());
+        let listed =
+            self.store().list(Some(&object(&prefix))).map_ok(|meta| hasher.hash_one(meta.location.as_ref()));
+        let there: BTreeSet<u64> = listed.try_collect().await.map_err(Error::store(&prefix))?;
         for file in files {
             let key = file.key_in(self.name());
-            if key.starts_with(&prefix) && !there.contains(&object(&key)) {
+            if key.starts_with(&prefix) && !there.contains(&hasher.hash_one(&key)) {
                 return Err(Error::Collected(file.path.to_string()));
             }
         }
@@ -360,8 +364,7 @@ impl Namespace {
     /// Whether garbage collection has said nothing since. Its list may be long, so it is not read again.
     pub(super) async fn is_still(&self, garbage: &Garbage) -> Result<bool> {
         let key = self.key(NOTED);
-        let found = timeout(SILENCE_MAX, self.store().head(&object(&key))).await;
-        match found.map_err(|_| Error::silent(&key))? {
+        match unless_silent(&key, self.store().head(&object(&key))).await? {
             Err(object_store::Error::NotFound { .. }) => Ok(garbage.collected_at.is_none()),
             found => found.map_err(Error::store(key)).map(|meta| {
                 let is_same = meta.e_tag.is_some() && meta.e_tag == garbage.e_tag;
@@ -394,11 +397,7 @@ impl Namespace {
         let mut named = BTreeSet::new();
         for (version, tree) in &kept {
             named.insert(layout::manifest_version_key(self.name(), *version));
-            for file in tree.files_from("") {
-                let key = file.key_in(self.name());
-                named.insert(layout::checksums_key(&key));
-                named.insert(key);
-            }
+            named.extend(tree.files_from("").flat_map(|file| self.keys_of(file)));
         }
         // What was uploaded may wait for its version. A version is noted with its files, or it would be there without them.
         files.retain(|meta| meta.last_modified.timestamp_millis() <= now - grace);
@@ -454,6 +453,11 @@ impl Namespace {
         self.note(noted, &removing_now, now).await.map(|()| report)
     }
 
+    /// The objects that a file needs.
+    fn keys_of(&self, file: &File) -> impl Iterator<Item = String> + use<> {
+        file.checksums_keys_in(self.name()).chain([file.key_in(self.name())])
+    }
+
     /// The keys of the files that these versions name themselves.
     async fn files_of(&self, versions: Vec<Version>) -> Result<BTreeSet<String>> {
         let manifests = versions.into_iter().map(|version| self.manifest(version));
@@ -462,10 +466,7 @@ impl Namespace {
         while let Some(manifest) = manifests.next().await {
             match manifest {
                 Err(Error::NotFound(_)) => {}
-                manifest => keys.extend(manifest?.files.iter().flat_map(|file| {
-                    let key = file.key_in(self.name());
-                    [layout::checksums_key(&key), key]
-                })),
+                manifest => keys.extend(manifest?.files.iter().flat_map(|file| self.keys_of(file))),
             }
         }
         Ok(keys)

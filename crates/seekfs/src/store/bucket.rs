@@ -11,16 +11,36 @@ use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{self, HeaderMap, HeaderValue};
-use reqwest::{Body, Client, Method, Response, StatusCode, Url, redirect};
+use reqwest::{Body, Method, Response, StatusCode};
 
-use super::s3::{CONNECT_TIME, S3Options, builder, is_public};
+use super::listing::{Listing, quoted};
+use super::s3::S3Options;
+use super::transport::{Transport, unreachable};
 use crate::error::{Error, Result};
 use crate::layout::{self, FileHash, NameFault};
-use crate::manifest::File;
+use crate::refusal::Refusal;
+use crate::silence::unless_silent;
 
 /// What a signature wants escaped in a query, and in a path.
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
+
+/// The longest listing. One of 1,000 long keys has 3 MiB.
+const LISTING_BYTES_MAX: usize = 16 << 20;
+
+pub(super) fn query_of<const N: usize>(pairs: [(&str, &str); N]) -> Vec<(String, String)> {
+    pairs.map(|(name, value)| (name.to_string(), value.to_string())).into()
+}
+
+/// One state of an object. The bytes of any other are refused.
+#[derive(Clone, Copy)]
+pub(crate) struct Exactly<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) etag: &'a str,
+    pub(crate) size: u64,
+    /// In a bucket that keeps versions, this one outlasts a replacement.
+    pub(crate) version: Option<&'a str>,
+}
 
 /// The bytes of an answer, as they arrive.
 pub(crate) type Pieces = BoxStream<'static, Result<Bytes>>;
@@ -43,7 +63,7 @@ pub struct Bucket {
     region: String,
     /// `None` for a bucket that everybody may read.
     credentials: Option<AwsCredentialProvider>,
-    client: Client,
+    transport: Transport,
 }
 
 /// A request to a bucket.
@@ -69,18 +89,21 @@ impl Bucket {
     pub fn open(options: &S3Options) -> Result<Bucket> {
         let (name, region) = (options.bucket.clone(), options.region.clone());
         layout::check_namespace(&name)?;
-        let builder = builder(options).map_err(Error::store(&name))?;
-        let endpoint =
-            options.endpoint.clone().unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
-        let url = Url::parse(&format!("{}/{name}", endpoint.trim_end_matches('/')));
-        let url = url.map_err(|error| Error::broken(&endpoint, error))?.to_string();
-        let is_public = is_public(&builder);
-        let store = builder.build().map_err(Error::store(&name))?;
-        let credentials = (!is_public).then(|| store.credentials().clone());
-        // No limit for the answer: it would count the time of an upload. Readers have limits of their own.
-        let client = Client::builder().connect_timeout(CONNECT_TIME);
-        let client = client.redirect(redirect::Policy::none()).build().map_err(Error::http(&name))?;
-        Ok(Bucket { name, url, region, credentials, client })
+        let url = format!("{}/{name}", options.server().map_err(Error::store(&name))?);
+        let (transport, credentials) = options.connect().map_err(Error::store(&name))?;
+        Ok(Bucket { name, url, region, credentials, transport })
+    }
+
+    /// Another bucket of the same server.
+    pub(super) fn beside(&self, name: &str) -> Result<Bucket> {
+        layout::check_namespace(name)?;
+        Ok(Bucket {
+            name: name.to_string(),
+            url: format!("{}{name}", &self.url[..self.url.len() - self.name.len()]),
+            region: self.region.clone(),
+            credentials: self.credentials.clone(),
+            transport: self.transport.clone(),
+        })
     }
 
     /// Its name.
@@ -119,60 +142,113 @@ impl Bucket {
                 .try_authorize(&mut signed, hash.map(|hash| &hash.0[..]))
                 .map_err(Error::store(about))?;
         }
-        let mut request = self.client.request(method, url).headers(signed.into_parts().0.headers);
+        let mut request = self.transport.client.request(method, url).headers(signed.into_parts().0.headers);
         if let Some((body, _)) = body {
             request = request.body(body);
         }
-        request.send().await.map_err(Error::http(about))
+        request.send().await.map_err(|error| Error::broken(about, unreachable(&error)))
     }
 
-    /// The headers of an object.
-    pub(crate) async fn head(&self, key: &str) -> Result<HeaderMap> {
-        let request = BucketRequest { method: Method::HEAD, key: Some(key), ..Default::default() };
-        let answer = self.send(request).await?;
-        match answer.status() {
-            StatusCode::OK => Ok(answer.headers().clone()),
-            StatusCode::NOT_FOUND => Err(Error::NotFound(format!("object {key} in {}", self.name))),
-            status => Err(refusal(key, status)),
+    /// Sends a request without a body, and waits out throttling.
+    pub(crate) async fn ask(
+        &self,
+        method: Method,
+        key: Option<&str>,
+        query: &[(String, String)],
+        headers: HeaderMap,
+    ) -> Result<std::result::Result<Response, Refusal>> {
+        let send = || async {
+            let request =
+                BucketRequest { method: method.clone(), key, query, headers: headers.clone(), body: None };
+            unless_silent(key.unwrap_or(&self.name), self.send(request)).await?
+        };
+        self.transport.patiently(send).await
+    }
+
+    /// The XML of an answer.
+    pub(crate) async fn body_of(&self, mut answer: Response) -> Result<Bytes> {
+        let (name, mut body) = (&self.name, Vec::new());
+        while let Some(piece) = answer.chunk().await.map_err(Error::http(name))? {
+            if body.len() + piece.len() > LISTING_BYTES_MAX {
+                return Err(Error::broken(
+                    name,
+                    format!("the answer has more than {LISTING_BYTES_MAX} bytes"),
+                ));
+            }
+            body.extend_from_slice(&piece);
         }
+        Ok(body.into_boxed_slice().into())
     }
 
-    /// A range of an object, if it is still the one with this ETag.
-    pub(crate) async fn get(&self, object: &File, range: Range<u64>) -> Result<Pieces> {
-        let (key, etag) = (&*object.path, object.etag.as_deref().unwrap_or_default());
-        let (first, last, size) = (range.start, range.end - 1, object.size);
+    /// A page of the keys with a prefix. `more` are further parameters of `ListObjectsV2`.
+    pub(crate) async fn list<const N: usize>(
+        &self,
+        prefix: &str,
+        token: Option<&str>,
+        more: [(&str, &str); N],
+    ) -> Result<Listing> {
+        let mut query = query_of([("list-type", "2"), ("encoding-type", "url"), ("prefix", prefix)]);
+        query.extend(query_of(more));
+        query.extend(token.into_iter().flat_map(|token| query_of([("continuation-token", token)])));
+        let about = format!("s3://{}/{prefix}", self.name);
+        let answer =
+            self.ask(Method::GET, None, &query, HeaderMap::new()).await?.map_err(Error::refused(&about))?;
+        let listing = Listing::parse(&unless_silent(&about, self.body_of(answer)).await??);
+        let mut listing = listing.map_err(|reason| Error::broken(&about, reason))?;
+        let next = listing.next_continuation_token.as_deref();
+        if listing.is_truncated && (next.is_none() || next == token) {
+            return Err(Error::broken(
+                about,
+                "the listing is cut short, and the store does not say where it goes on",
+            ));
+        }
+        listing.contents.retain(|object| object.key.starts_with(prefix));
+        listing.common_prefixes.retain(|folder| folder.prefix.starts_with(prefix));
+        Ok(listing)
+    }
+
+    /// Asks for an object with GET or HEAD, as it is now.
+    pub(crate) async fn object(&self, method: Method, key: &str) -> Result<Response> {
+        self.ask(method, Some(key), &[], HeaderMap::new()).await?.map_err(|refusal| match refusal.status {
+            StatusCode::NOT_FOUND => Error::NotFound(format!("object {key} in {}", self.name)),
+            _ => Error::refused(key)(refusal),
+        })
+    }
+
+    /// A range of an object, if it is still the same.
+    pub(crate) async fn get(&self, object: Exactly<'_>, range: Range<u64>) -> Result<Pieces> {
+        let (Exactly { key, etag, size, version }, first, last) = (object, range.start, range.end - 1);
         let mut headers = HeaderMap::new();
         for (name, value) in [(header::RANGE, &*format!("bytes={first}-{last}")), (header::IF_MATCH, etag)] {
             headers.insert(name, HeaderValue::from_str(value).map_err(|error| Error::broken(key, error))?);
         }
-        let answer = self.send(BucketRequest { key: Some(key), headers, ..Default::default() }).await?;
-        let says = |name, expected: &str| answer.headers().get(name).is_some_and(|found| found == expected);
+        let query = version.map(|version| query_of([("versionId", version)])).unwrap_or_default();
         let replaced = || Err(Error::Replaced(key.to_string()));
-        match answer.status() {
-            StatusCode::PRECONDITION_FAILED | StatusCode::NOT_FOUND | StatusCode::RANGE_NOT_SATISFIABLE => {
-                replaced()
+        let answer = match self.ask(Method::GET, Some(key), &query, headers).await? {
+            Ok(answer) => answer,
+            // To read by version is a right of its own, and a copy of the bucket has other versions.
+            Err(refusal) if version.is_some() && matches!(refusal.status.as_u16(), 400 | 403 | 404) => {
+                return Box::pin(self.get(Exactly { version: None, ..object }, range)).await;
             }
-            status if !status.is_success() => Err(refusal(key, status)),
-            // Some servers ignore the condition.
-            _ if !says(header::ETAG, etag) => replaced(),
-            _ if says(header::CONTENT_RANGE, &format!("bytes {first}-{last}/{size}")) => {
-                Ok(pieces_of(answer, key))
+            Err(refusal)
+                if refusal.cause().is_none() && matches!(refusal.status.as_u16(), 404 | 412 | 416) =>
+            {
+                return replaced();
             }
-            StatusCode::OK if range == (0..size) && answer.content_length() == Some(size) => {
-                Ok(pieces_of(answer, key))
-            }
-            _ => Err(Error::broken(key, format!("the store answers with other bytes than {first}-{last}"))),
+            Err(refusal) => return Err(Error::refused(key)(refusal)),
+        };
+        let text = |name| answer.headers().get(name).and_then(|value| value.to_str().ok());
+        // Some servers ignore the condition.
+        if text(header::ETAG).map(quoted) != Some(quoted(etag)) {
+            return replaced();
         }
-    }
-}
-
-fn refusal(key: &str, status: StatusCode) -> Error {
-    let said = format!("the store answers {status}");
-    match status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            Error::store(key)(object_store::Error::PermissionDenied { path: key.into(), source: said.into() })
+        let is_whole =
+            answer.status() == StatusCode::OK && range == (0..size) && answer.content_length() == Some(size);
+        match is_whole || text(header::CONTENT_RANGE) == Some(&format!("bytes {first}-{last}/{size}")) {
+            true => Ok(pieces_of(answer, key)),
+            false => {
+                Err(Error::broken(key, format!("the store answers with other bytes than {first}-{last}")))
+            }
         }
-        _ if status.is_redirection() => Error::broken(key, said + "; the bucket may be in another s3.region"),
-        _ => Error::broken(key, said),
     }
 }

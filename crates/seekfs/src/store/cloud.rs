@@ -4,29 +4,33 @@ use std::sync::Arc;
 
 use object_store::{Error, ObjectStore, Result};
 
-use super::s3::{client_options, install_cryptography, retry_config};
+use super::s3::{retry_config, split_prefix};
+use super::transport::Transport;
 use crate::retries::Retries;
 
-/// Opens `gs://BUCKET`, or `az://CONTAINER` of the account that `AZURE_STORAGE_ACCOUNT_NAME` names. Nobody is asked yet.
+/// Opens `gs://BUCKET`, or `az://CONTAINER` of the account that `AZURE_STORAGE_ACCOUNT_NAME` names. Both may have a
+/// prefix. Nobody is asked yet.
 ///
 /// # Errors
 /// If this program was built without it, or the environment contradicts itself.
 pub fn open_cloud(url: &str, retries: Option<Retries>) -> Result<Arc<dyn ObjectStore>> {
-    install_cryptography();
-    let (client, retries) = (client_options(), retry_config(retries));
-    match url.split("://").next() {
+    let (scheme, path) = url.split_once("://").unwrap_or_default();
+    let (bucket, prefix) = split_prefix(path);
+    let whole = format!("{scheme}://{bucket}");
+    let (transport, retries) = (Transport::new(retries, &[], None)?, retry_config(retries));
+    match scheme {
         #[cfg(feature = "gcs")]
-        Some("gs") => {
-            let builder = object_store::gcp::GoogleCloudStorageBuilder::from_env().with_url(url);
-            Ok(Arc::new(builder.with_client_options(client).with_retry(retries).build()?))
+        "gs" => {
+            let builder = object_store::gcp::GoogleCloudStorageBuilder::from_env().with_url(whole);
+            super::s3::below(builder.with_http_connector(transport).with_retry(retries).build()?, &prefix)
         }
         #[cfg(feature = "azure")]
-        Some("az") => {
-            let builder = object_store::azure::MicrosoftAzureBuilder::from_env().with_url(url);
-            Ok(Arc::new(builder.with_client_options(client).with_retry(retries).build()?))
+        "az" => {
+            let builder = object_store::azure::MicrosoftAzureBuilder::from_env().with_url(whole);
+            super::s3::below(builder.with_http_connector(transport).with_retry(retries).build()?, &prefix)
         }
         _ => {
-            let _unused = (client, retries);
+            let _unused = (transport, retries, whole, prefix);
             let reason =
                 format!("{url}: this program was built without it; gs:// needs the feature gcs, az:// azure");
             Err(Error::Generic { store: "cloud", source: reason.into() })

@@ -22,7 +22,7 @@ use object_store::{
     ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-use super::s3::{S3Options, open_s3};
+use super::s3::{S3Options, below, open_s3};
 
 const STORE: &str = "S3 (CRT)";
 
@@ -42,7 +42,8 @@ fn generic(source: impl std::error::Error + Send + Sync + 'static) -> Error {
 /// # Errors
 /// If the options contradict each other.
 pub fn open_crt(options: &S3Options) -> Result<Arc<dyn ObjectStore>> {
-    let rest = open_s3(options)?;
+    let (bucket, prefix) = options.bucket_and_prefix();
+    let rest = open_s3(&S3Options { bucket: bucket.to_string(), ..options.clone() })?;
     let mut endpoint = EndpointConfig::new(&options.region);
     if let Some(address) = &options.endpoint {
         let uri = Uri::new_from_str(&Allocator::default(), address).map_err(generic)?;
@@ -59,7 +60,7 @@ pub fn open_crt(options: &S3Options) -> Result<Arc<dyn ObjectStore>> {
         config = config.auth_config(S3ClientAuthConfig::Provider(keys));
     }
     let client = S3CrtClient::new(config).map_err(generic)?;
-    Ok(Arc::new(Crt { client, bucket: options.bucket.clone(), rest }))
+    below(Crt { client, bucket: bucket.to_string(), rest }, &prefix)
 }
 
 impl Crt {

@@ -4,48 +4,65 @@ use std::sync::Arc;
 
 use object_store::{Error, ObjectStore, Result};
 
+use super::s3::split_prefix;
 use super::{Directory, S3Options, open_cloud, open_s3};
 use crate::retries::Retries;
 
-/// Opens a directory, `s3://BUCKET`, `http://HOST:PORT/BUCKET` (also `https`), `gs://BUCKET` or `az://CONTAINER`. Keys and region
-/// come from the environment. Nobody is asked yet.
+/// A place in a bucket: `s3://BUCKET/PREFIX`, or `https://HOST:PORT/BUCKET/PREFIX`. The prefix is optional, and is not escaped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct S3Url {
+    /// The server, if the URL names one.
+    pub endpoint: Option<String>,
+    /// The bucket.
+    pub bucket: String,
+    /// Empty, or with a slash at its end.
+    pub prefix: String,
+}
+
+impl S3Url {
+    /// Reads a URL. `None` if it is not of S3, or has a password: URLs are shown to people.
+    pub fn parse(url: &str) -> Option<S3Url> {
+        let (endpoint, path) = match url.split_once("://")? {
+            ("s3" | "s3a", path) => (None, path),
+            (scheme @ ("http" | "https"), rest) if !rest.contains('?') => {
+                let (host, path) = rest.split_once('/').filter(|(host, _)| !host.contains(['@', ' ']))?;
+                let endpoint = format!("{scheme}://{host}");
+                reqwest::Url::parse(&endpoint).ok()?;
+                (Some(endpoint), path)
+            }
+            _ => return None,
+        };
+        let (bucket, prefix) = split_prefix(path);
+        // A secret may have a slash.
+        let has_password = bucket.contains(':') && prefix.contains('@');
+        let is_plain = !bucket.is_empty() && !bucket.contains(['@', '?', ' ']) && !has_password;
+        is_plain.then(|| S3Url { endpoint, bucket: bucket.to_string(), prefix })
+    }
+
+    /// Bucket and prefix, as [`S3Options::bucket`] has them.
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.bucket, self.prefix).trim_end_matches('/').to_string()
+    }
+}
+
+/// Opens a directory, an [`S3Url`], `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. All else comes from where the tools of that cloud
+/// take it. Nobody is asked yet.
 ///
 /// # Errors
 /// If the text is none of them, or there are no keys.
 pub fn open_url(url: &str, retries: Option<Retries>) -> Result<Arc<dyn ObjectStore>> {
-    let Some((scheme, rest)) = url.split_once("://") else { return Ok(Arc::new(Directory::new(url))) };
+    let Some((scheme, _)) = url.split_once("://") else { return Ok(Arc::new(Directory::new(url))) };
     if matches!(scheme, "gs" | "az") {
         return open_cloud(url, retries);
     }
-    let Some((endpoint, bucket)) = endpoint_and_bucket(scheme, rest) else {
-        let reason = "expected a directory, s3://BUCKET or http://HOST:PORT/BUCKET, without keys or a prefix";
+    let Some(url) = S3Url::parse(url) else {
+        let reason =
+            "expected a directory, s3://BUCKET/PREFIX or http://HOST:PORT/BUCKET/PREFIX, without keys";
         return Err(Error::Generic { store: "URL", source: reason.into() });
     };
-    let said = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let region = said("AWS_REGION").or_else(|| said("AWS_DEFAULT_REGION"));
-    open_s3(&S3Options {
-        endpoint: endpoint.or_else(|| said("AWS_ENDPOINT_URL_S3")).or_else(|| said("AWS_ENDPOINT_URL")),
-        region: region.unwrap_or_else(|| "us-east-1".to_string()),
-        bucket: bucket.to_string(),
-        keys: None,
-        retries,
-    })
-}
-
-fn endpoint_and_bucket<'a>(scheme: &str, rest: &'a str) -> Option<(Option<String>, &'a str)> {
-    // A URL is shown to people, so it must not have a password.
-    let rest = Some(rest.trim_end_matches('/')).filter(|rest| !rest.contains(['@', '?', ' ']))?;
-    let (endpoint, bucket) = match scheme {
-        "s3" => (None, rest),
-        "http" | "https" => {
-            let (host, bucket) = rest.split_once('/')?;
-            let endpoint = format!("{scheme}://{host}");
-            reqwest::Url::parse(&endpoint).ok()?;
-            (Some(endpoint), bucket)
-        }
-        _ => return None,
-    };
-    (!bucket.is_empty() && !bucket.contains('/')).then_some((endpoint, bucket))
+    let usual = S3Options::from_env();
+    open_s3(&S3Options { bucket: url.path(), endpoint: url.endpoint.or(usual.endpoint), retries, ..usual })
 }
 
 #[cfg(test)]
@@ -53,13 +70,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_names_one_whole_bucket() {
-        assert_eq!(endpoint_and_bucket("s3", "logs/"), Some((None, "logs")));
-        assert_eq!(endpoint_and_bucket("http", "h:9/logs"), Some((Some("http://h:9".to_string()), "logs")));
+    fn a_url_names_a_bucket_and_a_prefix() {
+        let parts = |url| {
+            S3Url::parse(url).map(|url| [url.endpoint.unwrap_or_default(), url.bucket, url.prefix]).unwrap()
+        };
+        assert_eq!(parts("s3://logs/"), ["", "logs", ""]);
+        assert_eq!(parts("s3://logs/a b/c@d"), ["", "logs", "a b/c@d/"]);
+        assert_eq!(parts("http://h:9/logs/old/"), ["http://h:9", "logs", "old/"]);
         for url in
-            ["s3://", "s3://logs/old", "http://h:9", "http://h:x/logs", "http://a:b@h/logs", "ftp://h/logs"]
+            ["s3://", "s3://a:b/c@logs", "http://h:9", "http://h:x/logs", "http://a:b@h/logs", "ftp://h/logs"]
         {
             assert!(open_url(url, None).unwrap_err().to_string().contains("expected a directory"), "{url}");
         }
+    }
+
+    #[test]
+    fn fuzz_a_url_that_is_read_is_read_the_same_again() {
+        lsfs_proof::fuzz(b"http://h:9/logs/a/b", |text| {
+            let Some(url) = S3Url::parse(&String::from_utf8_lossy(text)) else { return };
+            assert_eq!(S3Url::parse(&format!("s3://{}", url.path())), Some(S3Url { endpoint: None, ..url }));
+        });
     }
 }

@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
 /// Its keys.
-pub(crate) const KEYS: (&str, &str) = ("id", "secret");
+pub(crate) const KEYS: (&str, &str) = ("dummy", "dummy-secret");
 
 /// Serves the folders of a directory as buckets, to those who have the keys.
 pub(crate) async fn serve(listener: TcpListener, dir: PathBuf, (id, secret): (&str, &str)) {
