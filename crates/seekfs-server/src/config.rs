@@ -571,7 +571,9 @@ impl Config {
                 }
                 let options = self.s3_options(self.bucket(), retries);
                 let opened = if engine == Engine::Crt { open_crt(&options) } else { open_s3(&options) };
-                opened.map_err(|error| ConfigFault(error.to_string()))?
+                opened.map_err(|error| {
+                    ConfigFault(std::error::Error::source(&error).unwrap_or(&error).to_string())
+                })?
             }
         };
         Ok(Some(store))

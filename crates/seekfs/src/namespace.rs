@@ -175,7 +175,13 @@ impl Namespace {
         // The ETag also shows that the publisher could see the object, which may be in any bucket that the reader's keys open.
         let (etag, version) = (file.etag.as_deref().unwrap_or_default(), adopted.version.as_deref());
         let wanted = Exactly { key: &adopted.key, etag, size: file.size, version };
-        match self.account.bucket(&adopted.bucket)?.get(wanted, range.unwrap_or(0..file.size)).await {
+        let (bucket, range) = (self.account.bucket(&adopted.bucket)?, range.unwrap_or(0..file.size));
+        let mut found = bucket.get(wanted, range.clone()).await;
+        if version.is_none() && matches!(found, Err(Error::Replaced(_))) {
+            // The version of an object that was there before the bucket kept any.
+            found = bucket.get(Exactly { version: Some("null"), ..wanted }, range).await;
+        }
+        match found {
             Err(Error::Replaced(_)) => {
                 let source = "it was replaced or deleted since it was adopted".into();
                 Err(Error::store(&file.path)(object_store::Error::NotFound { path: key, source }))

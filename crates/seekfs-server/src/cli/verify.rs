@@ -61,7 +61,7 @@ pub(super) async fn run(settings: &Settings, args: &VerifyArgs) -> anyhow::Resul
     } else {
         output::show((faults.join("\n") + "\n").as_bytes())?;
     }
-    let advice = "`seekfs publish --again` uploads everything again";
+    let advice = "`seekfs publish --again` uploads or adopts everything again";
     match faults.len() {
         0 => Ok(()),
         count => {

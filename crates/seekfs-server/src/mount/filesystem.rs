@@ -410,6 +410,6 @@ async fn persist<T, F: Future<Output = seekfs::Result<T>>>(
         }
     };
     let done = timeout(deadline, trying).await;
-    let reason = reason.as_deref().unwrap_or("the store does not answer");
+    let reason = reason.as_deref().unwrap_or("the store does not answer, or throttles");
     done.map_err(|_| Failure::GivenUp(format!("{reason}; given up after {deadline:?}")))?
 }

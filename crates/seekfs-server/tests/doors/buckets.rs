@@ -73,6 +73,11 @@ fn adopted_objects_are_neither_copied_nor_mistaken() {
     writer.ask("PUT /raw/table/a", &[], &body(2, 200_000));
     let (code, said) = place.run("seekfs verify -n table --store own");
     assert!(code == 4 && said.contains("since it was adopted"), "{said}");
+    let (code, said) = place.run(
+        "export SEEKFS_STORE=own; seekfs publish --adopt s3://raw/table -n table; seekfs restore 1 -n table",
+    );
+    assert!(code == 3 && said.contains("since it was adopted"), "{said}");
+    assert_eq!(place.run("seekfs publish --adopt s3://raw/table -n table --store s3://raw/table/lsfs").0, 2);
     place.ok("seekfs delete -n table --store own --yes; test -f store/raw/table/a");
 }
 
@@ -133,13 +138,15 @@ fn tables_and_repositories_are_read_from_minio() {
     let _mount = lake.place.start("mount mnt");
     assert_eq!(lake.ok("lake read_table mnt/orders; cd mnt/git; git fsck --strict; git status --short; git log --format=%s"), "one\n");
 
+    lake.ok("seekfs publish --adopt s3://raw --exclude many -n late; lake replace_with_versions; seekfs verify -n late");
+
     let (id, secret) = KEYS;
     let role = "role_arn = arn:aws:iam::1:role/any\nsource_profile = default";
     lake.place.write(
         ".aws/config",
         format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}\n{role}"),
     );
-    assert_eq!(lake.ok("unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY; seekfs ls"), "git\norders\n");
+    assert_eq!(lake.ok("unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY; seekfs ls"), "git\nlate\norders\n");
     assert!(lake.line.last_head().contains("x-amz-security-token"));
 }
 

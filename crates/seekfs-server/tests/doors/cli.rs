@@ -191,7 +191,7 @@ fn files_with_the_same_bytes_are_verified_each() {
     let (code, out, _) = shell.run("verify");
     assert!(code == 4 && out.contains("files/b/") && !out.contains("files/a/"), "{code} {out}");
     let (code, json, _) = shell.run("verify --json");
-    let expected = serde_json::json!({"version": 1, "files": 2, "damage": [out.trim_end()]});
+    let expected = serde_json::json!({"version": 2, "files": 2, "damage": [out.trim_end()]});
     assert_eq!((code, serde_json::from_str::<serde_json::Value>(&json).unwrap()), (4, expected));
     shell.ok("publish in/a --to shares");
     fs::remove_dir_all(shell.path("store/namespaces/data/files/a")).unwrap();
@@ -260,7 +260,8 @@ fn nothing_that_is_published_makes_a_namespace_unusable() {
     shell.ok("publish d --to a --exclude dangling");
     let (code, _, err) = shell.run("publish a");
     assert!(code == 3 && err.contains("a would be a file, and a folder"), "{code} {err}");
-    shell.ok("publish d --to b --exclude dangling");
+    fs::remove_file(shell.path("d/dangling")).unwrap();
+    shell.ok("publish d --to b");
     assert_ne!(shell.run("publish a --to b/x").0, 0);
     assert_eq!(shell.ok("cat a/x"), "in a folder");
 

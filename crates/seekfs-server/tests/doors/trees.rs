@@ -25,6 +25,7 @@ fn links_folders_and_permissions_come_back() {
     );
     place.ok("seekfs restore 1 -n data; seekfs diff -n data 1 4; seekfs get -n data / out");
     assert_eq!(place.ok(&format!("cd out; {LIST}")), first);
+    assert_eq!(place.ok("seekfs publish out/private -n other --to p -q; seekfs get -n other / o 2> /dev/null; stat -c %a o/p"), "v-1\n700\n");
     if can_mount() {
         let mount = place.start("mount data mnt");
         assert_eq!(place.ok(&format!("cd mnt; {LIST}")), first);
@@ -119,7 +120,7 @@ fn stores_of_each_layout_are_read_changed_and_collected() {
     for (layout, folders) in [(1, "dir\n"), (2, "dir\nempty\n")] {
         let place = Place::new();
         place.ok(&format!("cp -r '{}/tests/golden/layout-{layout}' store", env!("CARGO_MANIFEST_DIR")));
-        place.ok("seekfs get -n data / in; seekfs pin -n data old v-2");
+        place.ok("seekfs get -n data / in; seekfs pin -n data old --at v-2");
         assert_eq!(place.ok("find in -mindepth 1 -type d -printf '%P\\n' | sort"), folders);
         place.ok("mv in/dir in/moved; seekfs publish in -n data; for n in 1 2 3; do seekfs gc -n data --grace 0s --versions 0; done");
         place.ok("seekfs verify -n data; seekfs verify -n data --at old");

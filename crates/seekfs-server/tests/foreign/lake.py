@@ -70,6 +70,12 @@ def read_odd_keys():
     assert os.listdir("mnt/empty") == []
 
 
+def replace_with_versions():
+    s3 = boto3.client("s3")
+    s3.put_bucket_versioning(Bucket="raw", VersioningConfiguration={"Status": "Enabled"})
+    s3.put_object(Bucket="raw", Key=SHOWN[-1], Body=b"other")
+
+
 def count_uploads():
     print(len(boto3.client("s3").list_multipart_uploads(Bucket="seekfs").get("Uploads", [])))
 

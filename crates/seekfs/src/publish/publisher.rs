@@ -169,6 +169,9 @@ impl Publisher {
             Error::Collected(path) => not_found(format!("{path} of {version} any more"))(),
             error => error,
         })?;
+        let adopted: Vec<&File> = changes.files().filter(|file| file.adopted().is_some()).collect();
+        let checks = (0..adopted.len()).map(|at| self.namespace().check(adopted[at]));
+        stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE).try_collect::<()>().await?;
         self.publish_checked(changes, Some(present)).await
     }
 

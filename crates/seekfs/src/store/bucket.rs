@@ -227,7 +227,7 @@ impl Bucket {
         let answer = match self.ask(Method::GET, Some(key), &query, headers).await? {
             Ok(answer) => answer,
             // To read by version is a right of its own, and a copy of the bucket has other versions.
-            Err(refusal) if version.is_some() && matches!(refusal.status.as_u16(), 400 | 403 | 404) => {
+            Err(refusal) if version.is_some() && matches!(refusal.status.as_u16(), 400 | 403 | 404 | 501) => {
                 return Box::pin(self.get(Exactly { version: None, ..object }, range)).await;
             }
             Err(refusal)

@@ -12,13 +12,13 @@ use object_store::{CredentialProvider, StaticCredentialProvider};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, Method, RequestBuilder, Url};
 use serde::Deserialize;
+use tokio::time::timeout;
 
 use super::profile::{Profile, from_home, is_yes, variable};
-use super::transport::{client_of, generic};
+use super::transport::{Transport, client_of, generic};
 use crate::chance::blocking;
 use crate::error::last_cause;
 use crate::flights::Flights;
-use crate::refusal::Refusal;
 
 /// Keys are renewed this long before they expire, or after half of a shorter life.
 const RENEWED_BEFORE: SignedDuration = SignedDuration::from_mins(10);
@@ -27,6 +27,10 @@ const AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(1);
 /// A program or server that names no expiry is asked again after this time.
 const USUAL_LIFE: SignedDuration = SignedDuration::from_mins(15);
 const ANSWER_TIME: Duration = Duration::from_secs(10);
+/// A program may wait for somebody to log in.
+const PROGRAM_TIME: Duration = Duration::from_secs(120);
+/// While the keys in hand are valid, a request waits no longer for new ones.
+const RENEWAL_WAIT: Duration = Duration::from_millis(250);
 /// Roles that are assumed one after the other.
 const ROLES_MAX: usize = 8;
 
@@ -36,7 +40,7 @@ type Result<T> = std::result::Result<T, String>;
 pub(super) fn find(
     given: Option<&(String, String)>,
     region: &str,
-    client: &Client,
+    transport: &Transport,
 ) -> Result<Option<AwsCredentialProvider>> {
     let fixed = match given {
         Some((id, secret)) => Some(Keys::fixed(id.clone(), secret.clone(), token_of(id))),
@@ -46,7 +50,8 @@ pub(super) fn find(
         return Ok(Some(Arc::new(StaticCredentialProvider::new(keys.checked()?))));
     }
     if KeySource::find()?.is_some() {
-        let issuer = Issuer { client: client.clone(), region: region.to_string(), held: Mutex::default() };
+        let issuer =
+            Issuer { transport: transport.clone(), region: region.to_string(), held: Mutex::default() };
         return Ok(Some(Arc::new(Renewed { issuer: Arc::new(issuer), renewals: Flights::default() })));
     }
     match is_yes(variable("AWS_EC2_METADATA_DISABLED")) {
@@ -142,7 +147,7 @@ impl KeySource {
     fn of(profile: &Profile, depth: usize) -> Result<Option<KeySource>> {
         let name = &profile.name;
         if profile.is_missing() {
-            return Err(format!("there is no profile {name} in ~/.aws/config or ~/.aws/credentials"));
+            return Err(format!("there is no profile {name} in the config and credentials files of AWS"));
         }
         if depth > ROLES_MAX {
             return Err(format!("source_profile of the profile {name} leads in a circle"));
@@ -212,15 +217,6 @@ fn token_in(file: &str) -> Result<String> {
     Ok(token.trim().to_string())
 }
 
-async fn ask(request: RequestBuilder, whom: &str) -> Result<String> {
-    let failed = |error: reqwest::Error| format!("{whom} does not answer: {}", last_cause(&error));
-    let answer = request.timeout(ANSWER_TIME).send().await.map_err(failed)?;
-    match answer.status().is_success() {
-        true => answer.text().await.map_err(failed),
-        false => Err(format!("{whom} gives no keys: {}", Refusal::of(answer).await.detail())),
-    }
-}
-
 #[derive(Clone)]
 struct Held {
     keys: Arc<AwsCredential>,
@@ -229,7 +225,7 @@ struct Held {
 }
 
 struct Issuer {
-    client: Client,
+    transport: Transport,
     region: String,
     held: Mutex<Option<Held>>,
 }
@@ -237,6 +233,19 @@ struct Issuer {
 impl Issuer {
     fn held(&self) -> std::sync::MutexGuard<'_, Option<Held>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn ask(&self, request: RequestBuilder, whom: &str) -> Result<String> {
+        let failed = |error: reqwest::Error| format!("{whom} does not answer: {}", last_cause(&error));
+        let send = || async {
+            let request =
+                request.try_clone().ok_or_else(|| format!("the URL or the token for {whom} is malformed"))?;
+            request.timeout(ANSWER_TIME).send().await.map_err(failed)
+        };
+        match self.transport.patiently(send).await? {
+            Ok(answer) => answer.text().await.map_err(failed),
+            Err(refusal) => Err(format!("{whom} gives no keys: {}", refusal.detail())),
+        }
     }
 
     async fn renew(&self) -> Result<Held> {
@@ -258,7 +267,9 @@ impl Issuer {
         match source {
             KeySource::Written(keys) => Ok(keys),
             KeySource::Program(mut command, name) => {
-                let done = blocking(move || command.stdin(Stdio::null()).output()).await;
+                let done =
+                    timeout(PROGRAM_TIME, blocking(move || command.stdin(Stdio::null()).output())).await;
+                let done = done.map_err(|_| format!("{name} has not ended within {PROGRAM_TIME:?}"))?;
                 let done = done.map_err(|error| format!("{name} does not start: {error}"))?;
                 match done.status.success() {
                     true => Keys::of_json(&done.stdout, &name),
@@ -276,7 +287,7 @@ impl Issuer {
                 let token = of_file.transpose()?.or_else(|| variable("AWS_CONTAINER_AUTHORIZATION_TOKEN"));
                 let request =
                     token.iter().fold(client.get(url), |request, token| request.header(AUTHORIZATION, token));
-                Keys::of_json(ask(request, WHOM).await?.as_bytes(), WHOM)
+                Keys::of_json(self.ask(request, WHOM).await?.as_bytes(), WHOM)
             }
             KeySource::Role(parameters, None) => self.assume(&parameters, None).await,
             KeySource::Role(parameters, Some(source)) => {
@@ -313,8 +324,8 @@ impl Issuer {
             let authorizer = AwsAuthorizer::new(signer, "sts", &self.region);
             authorizer.try_authorize(&mut signed, None).map_err(|error| wrong(&error))?;
         }
-        let request = self.client.post(&url).headers(signed.into_parts().0.headers).body(form);
-        let assumed = quick_xml::de::from_str::<Assumed>(&ask(request, &format!("STS at {url}")).await?);
+        let request = self.transport.client.post(&url).headers(signed.into_parts().0.headers).body(form);
+        let assumed = quick_xml::de::from_str::<Assumed>(&self.ask(request, &format!("STS at {url}")).await?);
         Ok(assumed.map_err(|_| wrong(&"its answer has no keys"))?.result.keys)
     }
 }
@@ -352,7 +363,14 @@ impl CredentialProvider for Renewed {
             });
             Ok(usable.map(|usable| Arc::clone(&held.insert(usable).keys)))
         };
-        self.renewals.ask((), renew).await.map_err(generic)?.map_err(generic)
+        let mut renewal = std::pin::pin!(self.renewals.ask((), renew));
+        if let Ok(renewed) = timeout(RENEWAL_WAIT, &mut renewal).await {
+            return renewed.map_err(generic)?.map_err(generic);
+        }
+        if let Some(held) = self.issuer.held().as_ref().filter(|held| Timestamp::now() < held.expires_at) {
+            return Ok(Arc::clone(&held.keys));
+        }
+        renewal.await.map_err(generic)?.map_err(generic)
     }
 }
 

@@ -62,11 +62,10 @@ impl S3Options {
         if is_yes(AmazonS3Builder::from_env().get_config_value(&Key::SkipSignature)) {
             return Ok((transport, None));
         }
-        let keys =
-            match credentials::find(self.keys.as_ref(), &self.region, &transport.client).map_err(generic)? {
-                Some(keys) => keys,
-                None => self.role_of_instance()?,
-            };
+        let keys = match credentials::find(self.keys.as_ref(), &self.region, &transport).map_err(generic)? {
+            Some(keys) => keys,
+            None => self.role_of_instance()?,
+        };
         Ok((transport, Some(keys)))
     }
 

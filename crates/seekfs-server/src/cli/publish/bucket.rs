@@ -1,5 +1,6 @@
 //! The objects below a prefix of a bucket, for `--adopt`.
 
+use anyhow::ensure;
 use futures_util::TryStreamExt;
 use seekfs::Namespace;
 use seekfs::manifest::Tree;
@@ -7,6 +8,7 @@ use seekfs::publish::BucketObject;
 use seekfs::store::S3Url;
 
 use super::selection::{SelectedFolder, Selection};
+use crate::cli::exit::WrongUsage;
 
 /// Selects them. `store` is the bucket and prefix with the namespaces, which are not the user's objects.
 pub(super) async fn select(
@@ -18,6 +20,11 @@ pub(super) async fn select(
     let own = store.and_then(|store| {
         Some(format!("{store}/namespaces/").strip_prefix(&format!("{}/", url.bucket))?.to_string())
     });
+    if let Some(own) = own.as_ref().filter(|own| own.starts_with(&url.prefix)) {
+        let reason = "the store lies among the objects to adopt; name a --store outside their prefix";
+        ensure!(url.prefix.is_empty(), WrongUsage(reason.to_string()));
+        tracing::warn!("{own} is left out: this command writes to it");
+    }
     let (mut objects, mut markers) = (namespace.objects_below(url), Vec::new());
     while let Some(object) = objects.try_next().await? {
         let path = &object.key[url.prefix.len()..];

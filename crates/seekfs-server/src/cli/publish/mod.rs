@@ -6,6 +6,7 @@ mod hashes;
 mod selection;
 
 use std::io::{self, IsTerminal};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, fs};
@@ -27,7 +28,7 @@ use super::exit::WrongUsage;
 use super::settings::Settings;
 use super::uploading::unless_stopped;
 use directory::{Walk, is_node};
-use selection::{Exclusion, Selection};
+use selection::{Exclusion, SelectedFolder, Selection};
 
 /// Files on their way at the same time: a store takes many small ones. Each large one may hold some parts of 16 MiB.
 const AT_ONCE: usize = 16;
@@ -178,6 +179,13 @@ async fn stage_files(
         let own =
             store.into_iter().chain(hashes::directory().and_then(|dir| dir.canonicalize().ok())).collect();
         Walk { selection: &mut selection, own, entered: Vec::new() }.enter(&real, "")?;
+        if !to.is_empty() {
+            selection.folders.push(SelectedFolder {
+                path: String::new(),
+                mode: about.mode() & 0o777,
+                is_empty: false,
+            });
+        }
     } else {
         let name =
             source.file_name().and_then(|name| name.to_str()).context("the file needs a name in UTF-8")?;

@@ -25,7 +25,11 @@ pub(super) struct Exclusion {
 }
 
 impl Exclusion {
-    pub(super) fn parse(text: &str) -> Result<Exclusion, glob::PatternError> {
+    pub(super) fn parse(text: &str) -> anyhow::Result<Exclusion> {
+        ensure!(
+            !text.starts_with('!'),
+            "a pattern cannot bring files back; for a name that begins with !, write **/{text}"
+        );
         let bare = text.trim_end_matches('/');
         let pattern = Pattern::new(bare.trim_start_matches("./").trim_start_matches('/'))?;
         Ok(Exclusion { pattern, is_anchored: bare.contains('/'), is_for_folders: bare != text })
@@ -112,7 +116,7 @@ impl<'a, T> Selection<'a, T> {
         );
         if self.files.is_empty() {
             return Err(WrongUsage(format!(
-                "there are no files in {source}; `seekfs delete` removes a namespace"
+                "there are no files in {source}; if the whole namespace is meant to go, use `seekfs delete`"
             ))
             .into());
         }
@@ -128,6 +132,7 @@ mod tests {
     #[test]
     fn patterns_are_as_in_gitignore() {
         let paths = [("a.tmp", false), ("b", true), ("b/a.tmp", false), ("b/b", false), ("b/c/.tmp", false)];
+        assert!(Exclusion::parse("!kept").is_err());
         for (pattern, expected) in [
             ("*.tmp", "a.tmp b/a.tmp b/c/.tmp"),
             ("/*.tmp", "a.tmp"),
