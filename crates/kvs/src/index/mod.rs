@@ -17,7 +17,7 @@ use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use lsfs::Env;
 use lsfs::io::OpenMode;
@@ -35,6 +35,9 @@ use crate::error::{Error, Result};
 const SWEPT_PAGES: u32 = 64;
 /// This many pages may be in memory, even if the budget is smaller.
 const CACHED_PAGES_MIN: usize = 16;
+
+/// A page replaces another in memory when look-ups have missed it so often. Replacing one stops all other look-ups.
+const MISSES_BEFORE_KEPT: u8 = 128;
 
 /// What a checkpoint's root says of the index, to open it again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +89,8 @@ struct PageEntry {
     is_as_opened: bool,
     /// Whether it was used since the hand last passed.
     used: AtomicBool,
+    /// Look-ups that have read it from the file since it was last in memory.
+    misses: AtomicU8,
     depth: u8,
     /// The number of slots, if the page is in memory. Kept here to save look-ups a cache line.
     len: u16,
@@ -102,6 +107,7 @@ impl PageEntry {
             place: None,
             is_as_opened: false,
             used: AtomicBool::new(true),
+            misses: AtomicU8::new(0),
         }
     }
 }
@@ -212,6 +218,7 @@ impl Index {
                 place: Some(extent.entry),
                 is_as_opened: true,
                 used: AtomicBool::new(false),
+                misses: AtomicU8::new(0),
                 depth: extent.depth,
                 len: 0,
                 prefix: extent.prefix,
@@ -277,6 +284,22 @@ impl Index {
             entry.used.store(true, Ordering::Relaxed);
         }
         Some(page.candidates(hash, entry.depth, entry.len))
+    }
+
+    /// The addresses that may hold the key, from a page that is not in memory and stays out of it. Many threads can do this
+    /// at once. `None` if the page should be loaded instead: there is room for it, or it is asked for often.
+    pub(crate) fn peek_candidates(&self, hash: u64) -> Result<Option<SmallVec<[u64; 4]>>> {
+        let number = self.directory.find(hash);
+        let PageEntry { resident: None, place: Some(place), misses, .. } = &self.pages[number as usize]
+        else {
+            return Ok(None);
+        };
+        let has_room = self.cache.resident < self.cache.budget_pages;
+        if has_room || self.has_obsolete() || misses.fetch_add(1, Ordering::Relaxed) >= MISSES_BEFORE_KEPT {
+            return Ok(None);
+        }
+        let page = self.read(number, *place)?;
+        Ok(Some(page.candidates(hash, page.depth(), page.len() as u16).collect()))
     }
 
     /// The addresses that may hold the key; reads the page if necessary.
@@ -414,6 +437,7 @@ impl Index {
             let entry = &mut self.pages[number as usize];
             entry.len = page.len() as u16;
             entry.resident = Some(Arc::new(page));
+            *entry.misses.get_mut() = 0;
             self.cache.resident += 1;
             if entry.is_as_opened && !self.obsolete.is_empty() {
                 self.take_out_obsolete(number);

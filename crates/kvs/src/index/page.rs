@@ -288,12 +288,12 @@ impl Page {
             *slot = u64::from_le_bytes(*bytes);
         }
         page.count = count;
-        let is_sound = usize::from(count) <= PAGE_SLOTS
-            && page.slots().is_sorted()
-            && page
-                .slots()
-                .iter()
-                .all(|&slot| tag_of(slot) != 0 && known_bits(tag_of(slot)) >= KNOWN_BITS_MIN);
+        let is_sound = page.slots.get(..usize::from(count)).is_some_and(|slots| {
+            // A tag that knows enough bits has its marker after the common ones. Without an early exit, the processor
+            // checks many slots at once.
+            slots.is_sorted()
+                && slots.iter().fold(true, |all, &slot| all & (tag_of(slot) & !COMMON_MASK != 0))
+        });
         if is_sound { Ok(page) } else { Err(PageFault::Slots(count)) }
     }
 }

@@ -344,3 +344,21 @@ fn look_ups_go_on_where_no_changed_page_can_be_written() {
     checked.reopen(16);
     checked.check();
 }
+
+#[test]
+fn a_page_that_does_not_fit_is_read_in_passing_until_it_is_asked_for_often() {
+    let mut checked = Checked::new(&SimDisk::new(7), 7, 1000);
+    checked.set_all(0..20_000);
+    checked.checkpoint().unwrap();
+    checked.reopen(CACHED_PAGES_MIN);
+    assert_eq!(checked.index.peek_candidates(checked.hash(0)).unwrap(), None, "there is room");
+    for key in 0..200 {
+        checked.index.load_candidates(checked.hash(key)).unwrap();
+    }
+    let key = (0..).find(|key| checked.index.candidates(checked.hash(*key)).is_none()).unwrap();
+    let hash = checked.hash(key);
+    for _ in 0..MISSES_BEFORE_KEPT {
+        assert!(checked.index.peek_candidates(hash).unwrap().unwrap().contains(&checked.model[&key]));
+    }
+    assert_eq!(checked.index.peek_candidates(hash).unwrap(), None);
+}
