@@ -10,6 +10,7 @@ import importlib
 import json
 import mmap
 import os
+import random
 import shutil
 import sqlite3
 import statistics
@@ -124,6 +125,19 @@ def reading_sqlite(path):
     return timed(lambda: sum(1 for _ in database(path).execute("select rowid, type, payload from log")))
 
 
+def at_random(path: str) -> float:
+    with lsfs.RecordStream(path) as log:
+        log.extend([PAYLOAD] * READ_RECORDS)
+        assert sum(1 for _ in log) == READ_RECORDS
+        return float(rate(lambda: log[random.randrange(READ_RECORDS)]))
+
+
+def at_random_sqlite(path: str) -> float:
+    reading_sqlite(path)
+    connection, query = database(path), "select type, payload from log where rowid = ?"
+    return float(rate(lambda: connection.execute(query, (random.randrange(READ_RECORDS) + 1,)).fetchone()))
+
+
 def reading_disk(path):
     """As many bytes with direct I/O, as lsfs reads them. sqlite3 reads the page cache."""
     size, run = READ_RECORDS * len(PAYLOAD), mmap.mmap(-1, 1 << 20)
@@ -197,6 +211,7 @@ ROWS = {
     "uvloop, one task": (case(tasks, count=1, run=uvloop.run), {"the blocking call": blocking}),
     "reading, one by one": (case(reading, is_batched=False), {"sqlite3": reading_sqlite}),
     "reading, batches()": (case(reading, is_batched=True), {"sqlite3": reading_sqlite, "the disk": reading_disk}),
+    "log[i] at random": (at_random, {"sqlite3": at_random_sqlite}),
     "the Raft log": (
         case(raft, module="lsfs.raftengine", name="LsfsLog"),
         {"SQLite log": SQLITE_LOG, "LMDB log": LMDB_LOG},

@@ -46,7 +46,7 @@ pub(crate) use crate::write_path::group_commit::Sequence;
 use crate::write_path::group_commit::{GATHER_PAUSE, GroupCommit, Turns, WritePath, parity};
 use crate::write_path::live::{self, Published};
 use crate::write_path::space::Space;
-use lsfs_io::{Access, AlignedBuf, Runtime, SharedPage, Step, WriteSync};
+use lsfs_io::{Access, AlignedBuf, SharedPage, Step, WriteSync};
 
 /// The callback of an `append_then`. It gets the record's index, or the error.
 pub(crate) type Callback = Box<dyn FnOnce(Result<u64>) + Send>;
@@ -737,8 +737,21 @@ impl Source for StreamWriter {
         let at = state.sealed.partition_point(|extent| extent.next_index <= index);
         Ok(state.sealed.get(at).filter(|_| index >= state.first_index).cloned())
     }
+    fn durable_extent_of(&self, index: u64) -> Option<Extent> {
+        let state = self.state();
+        let (next_index, end_position) = (state.durable_index, state.durable_position);
+        let extent = Extent { segment: Arc::clone(&state.active), next_index, end_position };
+        drop(state);
+        (extent.holds(index) && self.block_in_memory(&extent.segment, index).is_none()).then_some(extent)
+    }
     /// Fills `target` with blocks of the segment from `first` on. Blocks that are not in memory come from the disk.
-    fn fetch(&self, extent: &Extent, first: u32, target: &mut [u8]) -> Result<usize> {
+    fn fetch(
+        &self,
+        extent: &Extent,
+        through: Option<&OpenSegment>,
+        first: u32,
+        target: &mut [u8],
+    ) -> Result<usize> {
         let segment = &extent.segment;
         let mut end = extent.last_block() + 1;
         {
@@ -761,7 +774,7 @@ impl Source for StreamWriter {
         }
         let wanted = end.saturating_sub(first) as usize * segment.block_bytes;
         let len = wanted.min(target.len());
-        segment.read_blocks(first, &mut target[..len])
+        segment.read_blocks_through(through, first, &mut target[..len])
     }
     /// The block of the segment in which the record begins, if that block is in memory.
     fn block_in_memory(&self, segment: &Segment, index: u64) -> Option<u32> {
@@ -772,9 +785,6 @@ impl Source for StreamWriter {
             return Some(block);
         }
         state.cache.block_of(segment.base_index, index)
-    }
-    fn runtime(&self) -> Arc<dyn Runtime> {
-        Arc::clone(&self.env.runtime)
     }
     fn lost_ranges(&self) -> Vec<Range<u64>> {
         self.lost_ranges()

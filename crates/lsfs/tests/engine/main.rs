@@ -7,6 +7,7 @@ mod files;
 mod format_examples;
 mod journal;
 mod models;
+mod page_cache;
 mod record_stream;
 mod regressions;
 mod repair;

@@ -307,7 +307,7 @@ fn live_bytes_are_counted_and_survive_a_close() {
 }
 
 /// Empties the page cache of the files in a directory. `false` if their file system keeps them.
-fn drop_page_cache(dir: &std::path::Path) -> bool {
+pub(super) fn drop_page_cache(dir: &std::path::Path) -> bool {
     let disk = Env::default().disk;
     let is_dropped = |name: &str| {
         let file = disk.open(&dir.join(name), lsfs::io::OpenMode::Write, 4096).unwrap();
@@ -346,7 +346,7 @@ fn small_entries_stay_in_the_page_cache_and_large_ones_pass_it() {
 }
 
 /// Bytes that devices have read for this thread.
-fn read_bytes() -> Option<u64> {
+pub(super) fn read_bytes() -> Option<u64> {
     let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
     counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
 }

@@ -13,6 +13,8 @@ use crate::api::{Finding, Findings};
 
 /// What is read at least in one turn.
 const TURN_BYTES_MIN: u64 = 1 << 20;
+/// About what an entry takes in its file besides its command.
+const FRAMING_BYTES: u64 = 64;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Where reading goes on.
@@ -100,11 +102,12 @@ fn anywhere(replicas: &Replicas, partitions: &[((u32, u32), Arc<Partition>)]) ->
 fn read_on(log: &RaftLog, from: u64, most: u64) -> (Option<u64>, u64) {
     let first = log.first_index().ok().flatten().unwrap_or_default();
     let Ok(mut entries) = log.entries(from.max(first)..).map(Entries::skip_gaps) else { return (None, 0) };
-    log.drop_cached(from.max(first), most);
+    // The count below is an estimate, and nothing that this turn reads may come from the cache.
+    log.drop_cached(from.max(first), most * 2);
     let mut bytes = 0;
     while bytes < most {
         match entries.lend_next(|entry| entry.command.len() as u64) {
-            Ok(Some(read)) => bytes += read,
+            Ok(Some(read)) => bytes += read + FRAMING_BYTES,
             Ok(None) => return (None, bytes),
             // The log knows now that it is lost.
             Err(error) if error.is_corruption() => entries.skip_to(entries.next_index() + 1),
