@@ -96,12 +96,20 @@ fn not_kept(error: io::Error) -> S3Error {
     s3_error!(InternalError, "the upload could not be kept in {}: {error}", std::env::temp_dir().display())
 }
 
+const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
+
+/// The length of the data, if the client knew it beforehand.
+fn announced_length(headers: &HeaderMap) -> S3Result<Option<u64>> {
+    let length = headers.contains_key(DECODED_LENGTH).then(|| text(headers, DECODED_LENGTH).parse());
+    length.transpose().map_err(|_| s3_error!(InvalidArgument, "{DECODED_LENGTH} is not a number of bytes"))
+}
+
 /// Receives the whole body of a request, and returns its data. `headers`, which go to the store, are made to fit.
 pub(super) async fn receive(
     mut request: S3Request<Body>,
     headers: &mut HeaderMap,
 ) -> S3Result<reqwest::Body> {
-    let length = text(&request.headers, "x-amz-decoded-content-length").parse::<u64>().ok();
+    let length = announced_length(&request.headers)?;
     let trailer = text(&request.headers, "x-amz-trailer").to_lowercase();
     let mut crc =
         CRCS.iter().find(|(name, ..)| *name == trailer).map(|(_, kind, bytes)| (Digest::new(*kind), *bytes));
@@ -177,6 +185,19 @@ fn body_of(kept: SpooledTempFile) -> reqwest::Body {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_length_may_be_missing_but_not_malformed() {
+        let length = |value| {
+            let header = (HeaderName::from_static(DECODED_LENGTH), HeaderValue::from_static(value));
+            announced_length(&HeaderMap::from_iter([header]))
+        };
+        assert_eq!(announced_length(&HeaderMap::new()).unwrap(), None);
+        assert_eq!(length("13").unwrap(), Some(13));
+        for wrong in ["", "-1", "13 bytes", "18446744073709551616"] {
+            assert_eq!(*length(wrong).unwrap_err().code(), s3s::S3ErrorCode::InvalidArgument, "{wrong}");
+        }
+    }
 
     #[test]
     fn fuzz_it_does_not_matter_where_a_body_is_cut() {
