@@ -738,6 +738,10 @@ impl Source for StreamWriter {
         Ok(state.sealed.get(at).filter(|_| index >= state.first_index).cloned())
     }
     fn durable_extent_of(&self, index: u64) -> Option<Extent> {
+        // The stream of a journal has written the record into the page cache, and reads it there.
+        if self.member.get().is_some() {
+            return None;
+        }
         let state = self.state();
         let (next_index, end_position) = (state.durable_index, state.durable_position);
         let extent = Extent { segment: Arc::clone(&state.active), next_index, end_position };
