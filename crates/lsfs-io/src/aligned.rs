@@ -3,6 +3,7 @@
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
+use std::sync::Arc;
 
 /// Alignment of every [`AlignedBuf`] in bytes. It is enough for every known device.
 pub const MEMORY_ALIGNMENT: usize = 4096;
@@ -15,6 +16,8 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 pub struct AlignedBuf {
     start: NonNull<u8>,
     len: usize,
+    /// The owner of the memory, if this is a piece of another buffer. Nobody reads or writes through it.
+    whole: Option<Arc<AlignedBuf>>,
 }
 
 // SAFETY: the buffer owns its memory alone, like a `Box<[u8]>`.
@@ -30,7 +33,7 @@ impl AlignedBuf {
     pub fn zeroed(len: usize) -> Self {
         assert!(len.is_multiple_of(super::SECTOR_BYTES), "aligned buffer of {len} bytes");
         if len == 0 {
-            return AlignedBuf { start: NonNull::dangling(), len };
+            return AlignedBuf { start: NonNull::dangling(), len, whole: None };
         }
         let layout = Self::layout(len);
         // SAFETY: the layout has a non-zero size.
@@ -49,7 +52,23 @@ impl AlignedBuf {
         }
         // SAFETY: `len` bytes from `start` on were just allocated.
         unsafe { start.as_ptr().write_bytes(0, len) };
-        AlignedBuf { start, len }
+        AlignedBuf { start, len, whole: None }
+    }
+
+    /// As many buffers of `len` zero bytes as fit a huge page, and at least one. A device gets each as one stretch of memory,
+    /// where other buffers are a list of small pages. The memory is freed with the last of them.
+    ///
+    /// # Panics
+    /// If `len` is zero, or not a multiple of 512.
+    pub fn contiguous(len: usize) -> Vec<AlignedBuf> {
+        assert!(len > 0 && len.is_multiple_of(super::SECTOR_BYTES), "aligned buffer of {len} bytes");
+        let step = len.next_multiple_of(MEMORY_ALIGNMENT);
+        let whole = Arc::new(AlignedBuf::zeroed(step.max(HUGE_PAGE_BYTES)));
+        // SAFETY: the pieces lie within the whole, do not overlap, and keep it alive.
+        let start_of = |n: usize| unsafe { whole.start.add(n * step) };
+        (0..whole.len / step)
+            .map(|n| AlignedBuf { start: start_of(n), len, whole: Some(Arc::clone(&whole)) })
+            .collect()
     }
 
     /// A larger buffer with the same first bytes.
@@ -67,7 +86,7 @@ impl AlignedBuf {
 
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
-        if self.len > 0 {
+        if self.len > 0 && self.whole.is_none() {
             // SAFETY: allocated in `zeroed` with this very layout.
             unsafe { dealloc(self.start.as_ptr(), Self::layout(self.len)) }
         }
@@ -98,6 +117,20 @@ impl std::fmt::Debug for AlignedBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pieces_are_aligned_apart_and_outlive_each_other() {
+        for (len, count) in [(256 << 10, 8), ((600 << 10) + 512, 3), (3 << 20, 1)] {
+            let mut pieces = AlignedBuf::contiguous(len);
+            assert_eq!(pieces.len(), count);
+            pieces.iter_mut().zip(1..).for_each(|(piece, byte)| piece.fill(byte));
+            for (piece, byte) in pieces.into_iter().zip(1..) {
+                assert!(
+                    (piece.as_ptr() as usize).is_multiple_of(MEMORY_ALIGNMENT) && *piece == *vec![byte; len]
+                );
+            }
+        }
+    }
 
     #[test]
     fn is_aligned_zeroed_and_grows() {

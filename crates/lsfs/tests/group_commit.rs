@@ -68,6 +68,10 @@ mod write_path {
                 }
             }
 
+            pub(crate) fn set_and_relay(&self, new: u32) {
+                self.set_and_wake_all(new);
+            }
+
             pub(crate) fn set_and_wake_all(&self, new: u32) {
                 *self.value.lock().unwrap() = new;
                 self.changed.notify_all();

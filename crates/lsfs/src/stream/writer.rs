@@ -516,8 +516,9 @@ impl StreamWriter {
                 false => wakers.append(&mut state.wakers[parity]),
             }
             if state.turns.take_sleepers(parity) {
+                let write_bytes = state.average_write_bytes;
                 drop(state);
-                self.group.wake(parity);
+                self.group.wake_after(parity, write_bytes);
                 state = self.state();
             }
         }

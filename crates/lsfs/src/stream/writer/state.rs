@@ -9,6 +9,7 @@ use crate::stream::segment::{Extent, OpenSegment, Segment};
 use crate::stream::writer::WriteState;
 use crate::stream::writer::new_segment::identity;
 use crate::write_path::group_commit::{GroupState, Turns};
+use crate::write_path::space::BULK_WRITE_BYTES;
 use lsfs_io::AlignedBuf;
 use lsfs_io::mutant::{self, Mutant};
 
@@ -26,7 +27,8 @@ impl WriteState {
         let forgotten = self.expected_batch_bytes / 16;
         self.expected_batch_bytes = self.blocks.pending_bytes().max(self.expected_batch_bytes - forgotten);
         let wanted = self.blocks.buffer_bytes_for(self.expected_batch_bytes);
-        Some(self.cache.take_spare(wanted).unwrap_or_else(|| AlignedBuf::zeroed(wanted)))
+        let is_bulk = self.average_write_bytes >= BULK_WRITE_BYTES;
+        Some(self.cache.take_spare(wanted).unwrap_or_else(|| self.cache.new_buffer(wanted, is_bulk)))
     }
 
     /// Whether a record of this size needs a new segment.
