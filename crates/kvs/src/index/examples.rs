@@ -21,8 +21,14 @@ pub(crate) fn page_image() -> Vec<u8> {
     page.insert(HASH, ADDRESS);
     let mut image = vec![0; PAGE_BYTES];
     page.encode(&mut image, FILE_ID, 5, 4);
-    let expected =
-        ExpectedPage { file_id: FILE_ID, place: 5, depth: 3, prefix: 0xA000_0000, generation_max: 4 };
+    let expected = ExpectedPage {
+        file_id: FILE_ID,
+        place: 5,
+        depth: 3,
+        prefix: 0xA000_0000,
+        generation_max: 4,
+        checksum: None,
+    };
     assert_eq!(Page::decode(&image, &expected), Ok(page));
     assert!(image[40..].iter().all(|&byte| byte == 0));
     image[..40].to_vec()

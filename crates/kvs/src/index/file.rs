@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use lsfs::Env;
 use lsfs::codec::crc32c;
 use lsfs::io::{AlignedBuf, File, FileMap, OpenMode, WriteSync};
 
-use super::page::{ExpectedPage, PAGE_BYTES, Page};
+use super::page::{ExpectedPage, PAGE_BYTES, Page, stored_checksum};
 use crate::bytes::{u32_at, u64_at};
 use crate::error::{Error, Result};
 
@@ -21,14 +22,15 @@ const RUN_PAGES: usize = 64;
 
 /// An open index file.
 ///
-/// Pages are written with direct I/O and read through the page cache. Each write drops the old page from the cache, also
-/// one that the system has read ahead meanwhile.
+/// Pages are written and read through the page cache, so an index that is larger than its memory does not wait for the device.
 #[derive(Debug)]
 pub(crate) struct PageFile {
     pub(crate) id: u64,
     file: Arc<dyn File>,
     /// A mapping of the file, which may have grown since.
     map: RwLock<Option<Box<dyn FileMap>>>,
+    /// Whether the last sync has failed. A later one says nothing of what was written before.
+    pub(super) has_failed_sync: AtomicBool,
 }
 
 impl PageFile {
@@ -37,19 +39,19 @@ impl PageFile {
         let id = env.runtime.random();
         let path = path_of(dir, id);
         let error = |error| Error::io("create", &path, PAGE_BYTES as u64, error);
-        let file = env.disk.open(&path, OpenMode::CreateNew, PAGE_BYTES).map_err(error)?;
+        let file = env.disk.open_cached(&path, OpenMode::CreateNew, PAGE_BYTES).map_err(error)?;
         let mut image = AlignedBuf::zeroed(PAGE_BYTES);
         encode_header(&mut image, id);
         file.write_all_at(&image, 0, WriteSync::Later).map_err(error)?;
-        Ok(PageFile { id, file, map: RwLock::default() })
+        Ok(PageFile { id, file, map: RwLock::default(), has_failed_sync: AtomicBool::new(false) })
     }
 
     /// Opens the file with this id.
     pub(crate) fn open(env: &Env, dir: &Path, id: u64, mode: OpenMode) -> Result<PageFile> {
         let path = path_of(dir, id);
-        let file = env.disk.open(&path, mode, PAGE_BYTES);
+        let file = env.disk.open_cached(&path, mode, PAGE_BYTES);
         let file = file.map_err(|error| damaged(&path, 0, format!("it cannot be opened: {error}")))?;
-        let file = PageFile { id, file, map: RwLock::default() };
+        let file = PageFile { id, file, map: RwLock::default(), has_failed_sync: AtomicBool::new(false) };
         let image = file.read_image(0)?;
         check_header(&image, id).map_err(|reason| file.damaged(0, reason))?;
         Ok(file)
@@ -119,18 +121,40 @@ impl PageFile {
             for (&(place, page), image) in rest[..run].iter().zip(buf.chunks_exact_mut(PAGE_BYTES)) {
                 page.encode(image, self.id, place, generation);
             }
-            let bytes = &buf[..run * PAGE_BYTES];
-            self.file
-                .write_all_at(bytes, position_of(first), WriteSync::Later)
-                .map_err(|error| Error::io("write", self.file.path(), bytes.len() as u64, error))?;
+            self.write_at(&buf[..run * PAGE_BYTES], first)?;
+            if run == RUN_PAGES {
+                self.file.start_writing(position_of(first)..position_of(first + run as u32));
+            }
             rest = &rest[run..];
         }
         Ok(())
     }
 
+    /// Writes a page that leaves the memory. Returns its checksum.
+    pub(super) fn write_evicted(&self, place: u32, page: &Page, generation: u32) -> Result<u32> {
+        let mut image = AlignedBuf::zeroed(PAGE_BYTES);
+        page.encode(&mut image, self.id, place, generation);
+        self.write_at(&image, place).map(|()| stored_checksum(&image))
+    }
+
+    fn write_at(&self, bytes: &[u8], place: u32) -> Result<()> {
+        self.file
+            .write_all_at(bytes, position_of(place), WriteSync::Later)
+            .map_err(|error| Error::io("write", self.file.path(), bytes.len() as u64, error))
+    }
+
+    /// Lets the next reads see the device.
+    pub(super) fn drop_cached(&self) -> Result<()> {
+        *self.map.write().unwrap_or_else(PoisonError::into_inner) = None;
+        self.file.drop_cached(0..self.len_bytes()?);
+        Ok(())
+    }
+
     /// Makes everything written durable.
     pub(crate) fn sync(&self) -> Result<()> {
-        self.file.sync().map_err(|error| Error::io("sync", self.file.path(), 0, error))
+        let synced = self.file.sync();
+        self.has_failed_sync.store(synced.is_err(), Ordering::Relaxed);
+        synced.map_err(|error| Error::io("sync", self.file.path(), 0, error))
     }
 
     /// Gives the space of places back to the file system. They then read as zeros, which is not a valid page.

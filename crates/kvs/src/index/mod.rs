@@ -35,6 +35,8 @@ use crate::error::{Error, Result};
 const SWEPT_PAGES: u32 = 64;
 /// This many pages may be in memory, even if the budget is smaller.
 const CACHED_PAGES_MIN: usize = 16;
+/// While a checkpoint is written, other pages may take this part of the budget, even if that exceeds it.
+const BESIDE_FROZEN_PART: usize = 16;
 
 /// A page replaces another in memory when look-ups have missed it so often. Replacing one stops all other look-ups.
 const MISSES_BEFORE_KEPT: u8 = 128;
@@ -75,6 +77,8 @@ struct CacheState {
     budget_pages: usize,
     resident: usize,
     dirty: usize,
+    /// Pages that a checkpoint holds.
+    frozen: usize,
     /// The hand of the clock algorithm: the next page that may be evicted.
     hand: usize,
 }
@@ -85,6 +89,8 @@ struct PageEntry {
     resident: Option<Arc<Page>>,
     /// The place in the file with the present version of the page; `None` if it was changed since.
     place: Option<u32>,
+    /// Its checksum, if an eviction has written it. If that write is lost, an older version may lie at the same place.
+    evicted_as: Option<u32>,
     /// Whether the page is unchanged since the open: `place` is that of the opened checkpoint.
     is_as_opened: bool,
     /// Whether it was used since the hand last passed.
@@ -105,6 +111,7 @@ impl PageEntry {
             prefix: page.prefix(),
             resident: Some(Arc::new(page)),
             place: None,
+            evicted_as: None,
             is_as_opened: false,
             used: AtomicBool::new(true),
             misses: AtomicU8::new(0),
@@ -173,7 +180,13 @@ impl Index {
             directory: Directory::of_one(0),
             pages: vec![PageEntry::new_dirty(Page::empty(0, 0))],
             places: Places::new(),
-            cache: CacheState { budget_pages: budget_pages(budget_bytes), resident: 1, dirty: 1, hand: 0 },
+            cache: CacheState {
+                budget_pages: budget_pages(budget_bytes),
+                resident: 1,
+                dirty: 1,
+                frozen: 0,
+                hand: 0,
+            },
             obsolete: Vec::new(),
             removed_obsolete: 0,
             generation: 1,
@@ -216,6 +229,7 @@ impl Index {
             .map(|extent| PageEntry {
                 resident: None,
                 place: Some(extent.entry),
+                evicted_as: None,
                 is_as_opened: true,
                 used: AtomicBool::new(false),
                 misses: AtomicU8::new(0),
@@ -230,7 +244,13 @@ impl Index {
             directory,
             pages,
             places,
-            cache: CacheState { budget_pages: budget_pages(budget_bytes), resident: 0, dirty: 0, hand: 0 },
+            cache: CacheState {
+                budget_pages: budget_pages(budget_bytes),
+                resident: 0,
+                dirty: 0,
+                frozen: 0,
+                hand: 0,
+            },
             obsolete: Vec::new(),
             removed_obsolete: 0,
             generation: root.generation.saturating_add(1),
@@ -379,6 +399,7 @@ impl Index {
     /// Reads all pages from the file, even if they are in memory, and counts their slots. Calls `damaged` for those
     /// that do not verify.
     pub(crate) fn count_slots(&mut self, mut damaged: impl FnMut(Error)) -> Result<u64> {
+        self.file.drop_cached()?;
         let mut slots = 0;
         for number in 0..self.pages.len() as u32 {
             if let PageEntry { resident: Some(page), place: Some(place), .. } = &self.pages[number as usize]
@@ -395,6 +416,15 @@ impl Index {
             }
         }
         Ok(slots)
+    }
+
+    /// Fails if a failed sync may have lost evicted pages, which no checkpoint must then name.
+    pub(crate) fn check_evicted(&self) -> Result<()> {
+        let has_failed = self.file.has_failed_sync.load(Ordering::Relaxed);
+        match has_failed && self.pages.iter().any(|entry| entry.evicted_as.is_some()) {
+            true => Err(self.damaged("a sync has failed, and may have lost pages".to_string())),
+            false => Ok(()),
+        }
     }
 
     /// The error for an index that contradicts the log.
@@ -424,6 +454,7 @@ impl Index {
             depth: entry.depth,
             prefix: entry.prefix,
             generation_max: if entry.is_as_opened { self.opened_generation } else { u32::MAX },
+            checksum: entry.evicted_as,
         })
     }
 
@@ -464,7 +495,7 @@ impl Index {
     fn change(&mut self, number: u32, change: impl FnOnce(&mut Page)) {
         let entry = &mut self.pages[number as usize];
         if let Some(place) = entry.place.take() {
-            entry.is_as_opened = false;
+            (entry.is_as_opened, entry.evicted_as) = (false, None);
             self.places.leave(place);
             self.cache.dirty += 1;
         }
@@ -502,7 +533,10 @@ impl Index {
     /// be given back.
     fn make_room(&mut self, kept: u32) -> Result<()> {
         let (mut looked_at, mut is_disk_full) = (0, false);
-        while self.cache.resident >= self.cache.budget_pages && looked_at < 2 * self.pages.len() {
+        // Without some room beside the pages of a checkpoint, each search would pass over all pages.
+        let most =
+            self.cache.budget_pages.max(self.cache.frozen + self.cache.budget_pages / BESIDE_FROZEN_PART);
+        while self.cache.resident >= most && looked_at < 2 * self.pages.len() {
             looked_at += 1;
             let number = self.cache.hand;
             self.cache.hand = (number + 1) % self.pages.len();
@@ -517,15 +551,16 @@ impl Index {
                     continue;
                 }
                 let place = self.places.take_current();
-                if let Err(error) =
-                    self.file.write(&mut [(place, &**page as &dyn PageImage)], self.generation)
-                {
-                    self.places.leave(place);
-                    if !error.is_full() {
-                        return Err(error);
+                match self.file.write_evicted(place, page, self.generation) {
+                    Ok(checksum) => entry.evicted_as = Some(checksum),
+                    Err(error) => {
+                        self.places.leave(place);
+                        if !error.is_full() {
+                            return Err(error);
+                        }
+                        is_disk_full = true;
+                        continue;
                     }
-                    is_disk_full = true;
-                    continue;
                 }
                 entry.place = Some(place);
                 self.cache.dirty -= 1;
@@ -552,7 +587,7 @@ impl Index {
             };
             self.places.hold(place);
         }
-        self.cache.dirty = 0;
+        (self.cache.dirty, self.cache.frozen) = (0, frozen.len());
         let pages = &self.pages;
         let directory = self.directory.map(|number| pages[number as usize].place.expect("given above"));
         let directory_places = directory.chunks().map(|_| self.places.take_pending()).collect();
@@ -571,6 +606,7 @@ impl Index {
     /// Ends a checkpoint whose root is durable. It is the last one now.
     pub(crate) fn checkpoint_done(&mut self, checkpoint: Checkpoint) {
         drop(checkpoint);
+        self.cache.frozen = 0;
         self.places.checkpoint_done();
     }
 
@@ -584,6 +620,7 @@ impl Index {
                 self.places.leave(frozen.place);
             }
         }
+        self.cache.frozen = 0;
         self.places.checkpoint_failed();
     }
 

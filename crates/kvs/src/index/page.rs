@@ -70,6 +70,12 @@ pub(crate) struct ExpectedPage {
     pub(crate) prefix: u32,
     /// The last checkpoint for which the page may have been written. A later one has overwritten the expected page.
     pub(crate) generation_max: u32,
+    /// Its checksum, if it is known.
+    pub(crate) checksum: Option<u32>,
+}
+
+pub(super) fn stored_checksum(image: &[u8]) -> u32 {
+    u32_at(image, 4)
 }
 
 /// Why bytes are not the page that was expected.
@@ -259,12 +265,12 @@ impl Page {
 
     /// Reads a page from an image of [`PAGE_BYTES`] bytes, and checks that it is the expected one.
     pub(crate) fn decode(image: &[u8], expected: &ExpectedPage) -> Result<Page, PageFault> {
-        let ExpectedPage { file_id, place, depth, prefix, generation_max } = *expected;
+        let ExpectedPage { file_id, place, depth, prefix, generation_max, checksum } = *expected;
         let magic = u32_at(image, 0);
         if magic != MAGIC {
             return Err(PageFault::Magic(magic));
         }
-        let (stored, computed) = (u32_at(image, 4), crc32c(0, &image[8..PAGE_BYTES]));
+        let (stored, computed) = (stored_checksum(image), crc32c(0, &image[8..PAGE_BYTES]));
         if stored != computed {
             return Err(PageFault::Checksum { stored, computed });
         }
@@ -273,6 +279,7 @@ impl Page {
             ("page", u32_at(image, 16).into(), place.into()),
             ("of prefix", u32_at(image, 20).into(), prefix.into()),
             ("of depth", image[26].into(), depth.into()),
+            ("of checksum", stored.into(), checksum.unwrap_or(stored).into()),
         ] {
             if found != expected {
                 return Err(PageFault::Other { field, found, expected });
@@ -487,7 +494,14 @@ mod tests {
         page.insert(hash(1), 0x1234);
         let mut image = [0; PAGE_BYTES];
         page.encode(&mut image, 9, 5, 4);
-        let good = ExpectedPage { file_id: 9, place: 5, depth: 3, prefix: page.prefix(), generation_max: 4 };
+        let good = ExpectedPage {
+            file_id: 9,
+            place: 5,
+            depth: 3,
+            prefix: page.prefix(),
+            generation_max: 4,
+            checksum: None,
+        };
         let decode = |image: &[u8]| Page::decode(image, &good);
         assert_eq!(decode(&image).unwrap(), page);
         let mut bad = image;
