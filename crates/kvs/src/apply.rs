@@ -42,15 +42,19 @@ pub(crate) struct Applier<'a> {
 impl Applier<'_> {
     /// Applies the queued commands in order, and removes them from the queue. After an error the rest stays there.
     pub(crate) fn apply(&self, writer: &mut Writer, queue: &mut ApplyQueue) -> Result<()> {
-        while !queue.commands.is_empty() {
-            self.apply_independent(writer, queue)?;
+        self.apply_all_but(0, writer, queue)
+    }
+
+    fn apply_all_but(&self, kept: usize, writer: &mut Writer, queue: &mut ApplyQueue) -> Result<()> {
+        while queue.commands.len() > kept {
+            self.apply_independent(queue.commands.len() - kept, writer, queue)?;
         }
         Ok(())
     }
 
     /// Applies the oldest commands up to the first one that replaces another of them.
-    fn apply_independent(&self, writer: &mut Writer, queue: &mut ApplyQueue) -> Result<()> {
-        let commands = queue.independent();
+    fn apply_independent(&self, most: usize, writer: &mut Writer, queue: &mut ApplyQueue) -> Result<()> {
+        let commands = queue.independent(most);
         let unknown: Vec<(u64, &[u8])> = commands
             .iter()
             .filter_map(|command| match &command.replaces {
@@ -62,7 +66,8 @@ impl Applier<'_> {
             let table = self.table.read();
             commands.iter().for_each(|command| table.index.prefetch_for_change(command.hash));
         }
-        let mut found = self.table.find_each_in_index(self.log, &unknown, Damaged::Ignore)?.into_iter();
+        let (found, were_cached) = self.table.find_each_in_index(self.log, &unknown, Damaged::Ignore)?;
+        let mut found = found.into_iter();
         let mut applied: Vec<(Option<Hit>, u8, Pointer)> = Vec::with_capacity(commands.len());
         let outcome = {
             let mut table = self.table.write();
@@ -81,6 +86,7 @@ impl Applier<'_> {
         }
         self.log.release_each(applied.iter().filter_map(|(old, ..)| Some(old.as_ref()?.head.pointer)));
         queue.remove_oldest(applied.len());
+        queue.count_read(were_cached);
         outcome
     }
 }
@@ -94,10 +100,17 @@ impl Inner {
     pub(crate) fn add_pending<'a>(
         &self,
         writer: &mut Writer,
-        commands: impl IntoIterator<Item = (u64, u8, Pointer, Replaces<&'a [u8]>)>,
+        commands: impl IntoIterator<Item = (&'a [u8], u64, u8, Pointer, Replaces<&'a [u8]>)>,
     ) {
+        let notes_keys = self.notes_keys();
+        if notes_keys {
+            writer.recent.begin_batch(writer.log_end, writer.keys, self.memory_max());
+        }
         let mut table = self.table.write();
-        for (hash, kind, pointer, replaces) in commands {
+        for (key, hash, kind, pointer, replaces) in commands {
+            if notes_keys {
+                writer.recent.push(key, kind, pointer);
+            }
             if table.pending.last_appended_segment() != Some(pointer.segment) {
                 // Gives the segment a slot, which look-ups need. Slots do not run out: there are more than a log has
                 // segments.
@@ -109,21 +122,35 @@ impl Inner {
         }
     }
 
+    /// Prepares for a command with this hash. In a cold store, the disk begins to read the frame that it replaces, and has
+    /// that done when the command is applied.
+    pub(crate) fn expect_command(&self, writer: &mut Writer, hash: u64) -> Result<()> {
+        if writer.to_apply.is_cold() {
+            writer.to_apply.count_read(self.table.fetch(&self.log, hash)?);
+        }
+        self.apply_opened(writer, hash)
+    }
+
     /// Applies all commands that were appended since the open.
     pub(crate) fn apply_appended(&self, writer: &mut Writer) -> Result<()> {
-        if writer.to_apply.commands.is_empty() {
+        self.apply_appended_but(0, writer)
+    }
+
+    /// As [`Inner::apply_appended`], but the newest `kept` stay pending.
+    pub(crate) fn apply_appended_but(&self, kept: usize, writer: &mut Writer) -> Result<()> {
+        if writer.to_apply.commands.len() <= kept {
             return Ok(());
         }
         let mut queue = std::mem::take(&mut writer.to_apply);
         let count = queue.commands.len();
-        let outcome = self.applier().apply(writer, &mut queue);
+        let outcome = self.applier().apply_all_but(kept, writer, &mut queue);
         self.table.write().pending.applied_appended(count - queue.commands.len());
         writer.to_apply = queue;
         outcome
     }
 
     /// Applies the commands with this hash that the open found.
-    pub(crate) fn apply_opened(&self, writer: &mut Writer, hash: u64) -> Result<()> {
+    fn apply_opened(&self, writer: &mut Writer, hash: u64) -> Result<()> {
         while self.has_opened.load(Ordering::Relaxed) {
             let oldest = self.table.read().pending.oldest(hash);
             let Some(command) = oldest else { return Ok(()) };

@@ -19,7 +19,11 @@ use crate::runs::Merging;
 use crate::segments::Hit;
 
 /// Bytes of frames that are moved each time the writer's lock is taken.
-const MOVE_BYTES: usize = 64 << 10;
+const MOVE_BYTES: usize = 32 << 10;
+/// The live frames among so many units of a segment are moved in the order of their keys, so that a scan finds neighbours.
+const ORDERED_UNITS: u64 = 8;
+/// Frames that are looked up each time the lock of the table is taken.
+const LOOKED_UP_FRAMES: usize = 512;
 
 /// A frame that may have to be moved.
 struct LiveFrame<'a> {
@@ -185,7 +189,7 @@ impl Inner {
             let is_end = entry.is_none();
             group_bytes += entry.as_ref().map_or(0, |entry| entry.body.len());
             group.extend(entry);
-            if is_end || group_bytes >= MOVE_BYTES {
+            if is_end || group_bytes as u64 >= ORDERED_UNITS * self.options.unit_bytes() {
                 match self.move_live(&group, oldest_left) {
                     Ok(is_whole) => is_moved &= is_whole,
                     // The segment has a frame that is no valid command, or a lost one.
@@ -238,18 +242,34 @@ impl Inner {
     /// Appends the live frames among these again, and drops removes that hide nothing any more. Returns `false` if a
     /// frame had to stay: a lost command may be newer, and a copy would count as newer than that one.
     fn move_live(&self, group: &[Entry], oldest_left: Option<u32>) -> Result<bool> {
-        let mut frames = Vec::with_capacity(group.len());
-        for entry in group {
-            let command = command_of(entry)?;
-            let hash = self.hasher.hash(command.key);
-            frames.push(LiveFrame { entry, command, hash, address: 0, is_checked: false });
+        let mut live = Vec::new();
+        for entries in group.chunks(LOOKED_UP_FRAMES) {
+            let mut frames = Vec::with_capacity(entries.len());
+            for entry in entries {
+                let command = command_of(entry)?;
+                let hash = self.hasher.hash(command.key);
+                frames.push(LiveFrame { entry, command, hash, address: 0, is_checked: false });
+            }
+            // First without the writer's lock: most frames are stale, and stay stale. Only the others are checked again
+            // under the lock.
+            live.extend(self.live_of(frames)?);
         }
-        // First without the writer's lock: most frames are stale, and stay stale. Only the others are checked again
-        // under the lock.
-        let live = self.live_of(frames)?;
-        if live.is_empty() {
-            return Ok(true);
+        live.sort_unstable_by_key(|frame| frame.command.key);
+        let (mut live, mut is_whole) = (live.into_iter(), true);
+        while live.len() > 0 {
+            let mut bytes = 0;
+            let fitting = live.as_slice().iter().take_while(|frame| {
+                bytes += frame.entry.body.len();
+                bytes <= MOVE_BYTES
+            });
+            let count = fitting.count().max(1);
+            is_whole &= self.move_if_live(live.by_ref().take(count).collect(), oldest_left)?;
         }
+        Ok(is_whole)
+    }
+
+    /// The part of [`Inner::move_live`] that holds the writer's lock.
+    fn move_if_live(&self, live: Vec<LiveFrame<'_>>, oldest_left: Option<u32>) -> Result<bool> {
         let mut writer = self.writer();
         // A copy must not hide a command that was written meanwhile.
         self.apply_appended(&mut writer)?;
@@ -315,7 +335,7 @@ impl Inner {
         // Also after an error, because the first copies may be in the log.
         let commands = frames.iter().zip(&copies).zip(placed).map(|((frame, copy), pointer)| {
             let old = Hit { address: frame.address, head: frame.entry.head() };
-            (frame.hash, copy.kind, pointer, Replaces::Known(Some(old)))
+            (frame.command.key, frame.hash, copy.kind, pointer, Replaces::Known(Some(old)))
         });
         self.add_pending(writer, commands);
         Ok(appended?)

@@ -119,11 +119,22 @@ const QUEUED_MAX: usize = 32;
 /// The queue is also applied when its keys have this many bytes.
 const QUEUED_KEY_BYTES_MAX: usize = 64 << 10;
 
+/// Fewer are enough while other writers would wait for them.
+const CONTENDED_GROUP: usize = 12;
+/// In a cold store, so many commands wait for the disk to read what they replace.
+const IN_FLIGHT: usize = 128;
+/// Commands that are applied together in a cold store, where each costs a page fault.
+const COLD_GROUP: usize = 4;
+/// Reads from memory after which a store is no longer cold.
+const COLD_READS: u32 = 256;
+
 /// Commands to be applied, in the order of the log.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
     pub(crate) commands: Vec<QueuedCommand>,
     pub(crate) keys: Vec<u8>,
+    /// The store counts as cold until so many more reads have found their frames in memory.
+    cold_reads: u32,
 }
 
 /// A command to be applied.
@@ -151,6 +162,24 @@ impl ApplyQueue {
         self.commands.len() >= QUEUED_MAX || self.keys.len() >= QUEUED_KEY_BYTES_MAX
     }
 
+    /// How many of the newest commands need not be applied before the next one is added.
+    pub(crate) fn may_wait(&self, is_contended: bool) -> usize {
+        match self.is_cold() && self.keys.len() < QUEUED_KEY_BYTES_MAX {
+            true if self.commands.len() >= IN_FLIGHT + COLD_GROUP => IN_FLIGHT,
+            false if self.is_full() || (is_contended && self.commands.len() >= CONTENDED_GROUP) => 0,
+            _ => self.commands.len(),
+        }
+    }
+
+    /// Whether replaced frames had to come from the disk lately.
+    pub(crate) fn is_cold(&self) -> bool {
+        self.cold_reads > 0
+    }
+
+    pub(crate) fn count_read(&mut self, was_cached: bool) {
+        self.cold_reads = if was_cached { self.cold_reads.saturating_sub(1) } else { COLD_READS };
+    }
+
     pub(crate) fn push(&mut self, hash: u64, kind: u8, pointer: Pointer, replaces: Replaces<&[u8]>) {
         let replaces = match replaces {
             Replaces::Known(hit) => Replaces::Known(hit),
@@ -163,8 +192,8 @@ impl ApplyQueue {
     }
 
     /// The oldest commands that can be looked up together, because none of them replaces another.
-    pub(crate) fn independent(&self) -> &[QueuedCommand] {
-        let first = &self.commands[..self.commands.len().min(QUEUED_MAX)];
+    pub(crate) fn independent(&self, most: usize) -> &[QueuedCommand] {
+        let first = &self.commands[..self.commands.len().min(most).min(QUEUED_MAX)];
         let is_repeated = |at: &usize| first[..*at].iter().any(|command| command.hash == first[*at].hash);
         let end = (1..first.len()).find(is_repeated).unwrap_or(first.len());
         &first[..end]
@@ -183,6 +212,15 @@ impl ApplyQueue {
         self.commands.drain(..count);
         if self.commands.is_empty() {
             self.keys.clear();
+        } else if self.commands.len() <= IN_FLIGHT && self.keys.len() >= QUEUED_KEY_BYTES_MAX / 2 {
+            // The queue of a cold store is never empty.
+            let old = std::mem::take(&mut self.keys);
+            for command in &mut self.commands {
+                if let Replaces::LastOf(key) = &mut command.replaces {
+                    self.keys.extend_from_slice(&old[key.clone()]);
+                    *key = self.keys.len() - key.len()..self.keys.len();
+                }
+            }
         }
     }
 }
@@ -259,7 +297,7 @@ mod queue_tests {
         }
         let mut parts = Vec::new();
         while !queue.commands.is_empty() {
-            let part: Vec<u64> = queue.independent().iter().map(|command| command.hash).collect();
+            let part: Vec<u64> = queue.independent(usize::MAX).iter().map(|command| command.hash).collect();
             queue.remove_oldest(part.len());
             parts.push(part);
         }

@@ -1,7 +1,7 @@
 //! Sorted runs of a store that is open for writing: when they are written, and by whom.
 //!
-//! Sets and gets do nothing for runs. They are written when the store is idle or closed ([`Sorting`]). A scan reads the
-//! part of the log that no run covers, and from then on the background writes runs all the time. `compact` merges
+//! A set only notes its key. The background sorts these keys during a load, and all the time once anybody has scanned.
+//! Other commands are read from the log by a scan, or when the store is idle or closed ([`Sorting`]). `compact` merges
 //! everything into one run.
 //!
 //! **Locks.** The lock of [`Runs`](crate::runs::Runs) is taken after that of maintenance and before that of the writer.
@@ -37,7 +37,9 @@ const STEP_UNITS: u64 = 256;
 /// Runs are written at rest only if the disk has this much room for each key.
 const ROOM_PER_KEY_BYTES: u64 = 64;
 /// At most this many bytes of sorted keys are in memory for each byte of a unit. More go into a run.
-const MEMORY_PER_UNIT_BYTE: u64 = 64;
+const MEMORY_PER_UNIT_BYTE: u64 = 32;
+/// A load gets a run when its sorted keys take this many units of memory.
+const LOAD_RUN_UNITS: u64 = 8;
 
 /// Keeps the segments up to a number from being reclaimed.
 #[derive(Debug)]
@@ -108,8 +110,8 @@ pub(crate) fn view_of(owner: &Arc<Owner>) -> Result<Arc<View>> {
     let mut pin = Pin::all(inner);
     let (parts, end) = {
         let mut state = inner.runs.state();
-        let end = inner.writer().log_end;
-        inner.catch_up_runs(&mut state, end)?;
+        let end = inner.catch_up_runs(&mut state)?;
+        state.merge_small()?;
         (state.parts.clone(), end)
     };
     pin.lower_to(end.segment);
@@ -123,7 +125,7 @@ impl Inner {
         self.table.read().index.file_id()
     }
 
-    fn memory_max(&self) -> usize {
+    pub(crate) fn memory_max(&self) -> usize {
         (MEMORY_PER_UNIT_BYTE * self.options.unit_bytes()) as usize
     }
 
@@ -139,9 +141,27 @@ impl Inner {
         Ok(())
     }
 
-    /// Reads the log up to `end`, so that the parts cover it. The caller keeps the segments from being reclaimed.
-    fn catch_up_runs(&self, state: &mut State, end: LogPlace) -> Result<()> {
+    /// Whether sets note their keys for the next sorted part.
+    pub(crate) fn notes_keys(&self) -> bool {
+        self.options.sorting == Sorting::AtRest || self.runs.is_wanted.load(Ordering::Relaxed)
+    }
+
+    /// Makes the parts cover the log, and returns its end. The caller keeps the segments from being reclaimed.
+    fn catch_up_runs(&self, state: &mut State) -> Result<LogPlace> {
         self.load_runs(state)?;
+        let (recent, end) = {
+            let mut writer = self.writer();
+            (std::mem::take(&mut writer.recent), writer.log_end)
+        };
+        if recent.follows(end_of(&state.parts)) {
+            self.gather_to(state, recent.from)?;
+            state.parts.push(recent.into_part());
+        }
+        self.gather_to(state, end).map(|()| end)
+    }
+
+    /// Reads the log up to `end`, so that the parts cover it.
+    fn gather_to(&self, state: &mut State, end: LogPlace) -> Result<()> {
         while end_of(&state.parts) < end {
             if !self.gather_some(state, end)? {
                 // The rest does not fit into memory, so it is written into a run here.
@@ -192,7 +212,10 @@ impl Inner {
 
     /// Bytes of the log that no run covers.
     fn bytes_without_run(&self, state: &State) -> u64 {
-        let LogPlace { segment, position } = end_of(&state.parts[..state.first_in_memory()]);
+        self.bytes_after(end_of(&state.parts[..state.first_in_memory()]))
+    }
+
+    fn bytes_after(&self, LogPlace { segment, position }: LogPlace) -> u64 {
         let uncovered = self.log.segments().into_iter().filter(|info| info.number >= segment);
         uncovered
             .map(|info| match info.number == segment {
@@ -200,6 +223,53 @@ impl Inner {
                 false => info.total_bytes,
             })
             .sum()
+    }
+
+    /// The part of a background step that sorts the keys of a load, so that a scan has little left to sort. Their runs are
+    /// not merged before the store is idle or scanned.
+    pub(crate) fn sort_load(&self, maintenance: &mut Maintenance) -> Result<()> {
+        let unit_bytes = self.options.unit_bytes();
+        let (from, is_load) = {
+            let writer = self.writer();
+            if (writer.recent.memory_bytes() as u64) < unit_bytes
+                || self.runs.is_wanted.load(Ordering::Relaxed)
+            {
+                return Ok(());
+            }
+            (writer.recent.from, writer.recent.is_load(writer.keys))
+        };
+        let mut state = self.runs.state();
+        self.load_runs(&mut state)?;
+        let unread_bytes = self.bytes_after(end_of(&state.parts)).saturating_sub(self.bytes_after(from));
+        if !is_load || unread_bytes > RUN_UNITS * unit_bytes || !self.may_sort(maintenance) {
+            let _dropped_without_lock = std::mem::take(&mut self.writer().recent);
+            return Ok(());
+        }
+        let sorted = self.catch_up_runs(&mut state).and_then(|end| {
+            state.settled_to = end;
+            let memory_bytes: usize = state.parts.iter().map(Part::memory_bytes).sum();
+            drop(state);
+            match memory_bytes as u64 >= LOAD_RUN_UNITS * unit_bytes {
+                true => self.merge_runs(maintenance, Merging { is_of_all: false, keys_max: 0 }),
+                false => Ok(()),
+            }
+        });
+        sorted.inspect_err(|_| self.give_up_sorting(maintenance))
+    }
+
+    /// Whether runs may be written that nobody has asked for.
+    fn may_sort(&self, maintenance: &Maintenance) -> bool {
+        let needed = ROOM_PER_KEY_BYTES * self.writer().keys + REST_UNITS * self.options.unit_bytes();
+        !maintenance.has_given_up_sorting
+            && !maintenance.has_met_unsortable_log
+            && self.options.env.disk.free_bytes(&self.dir).ok().is_none_or(|free| free >= needed)
+    }
+
+    fn give_up_sorting(&self, maintenance: &mut Maintenance) {
+        maintenance.has_given_up_sorting = true;
+        let mut state = self.runs.state();
+        let runs = state.first_in_memory();
+        self.runs.obsolete().extend(state.parts.drain(runs..).filter_map(|part| part.run_id()));
     }
 
     /// The part of a background step that writes runs: if anybody scans the store, and enough was written.
@@ -224,18 +294,14 @@ impl Inner {
 
     /// The bytes of the log without a run, if runs are worth writing when nothing else is written.
     pub(crate) fn bytes_to_sort_at_rest(&self, maintenance: &Maintenance) -> Result<Option<u64>> {
-        if maintenance.has_given_up_sorting || maintenance.has_met_unsortable_log {
-            return Ok(None);
-        }
         let mut state = self.runs.state();
         self.load_runs(&mut state)?;
         let (bytes, least) = (self.bytes_without_run(&state), REST_UNITS * self.options.unit_bytes());
         let is_wanted = self.options.sorting == Sorting::AtRest || self.is_scanned(&state);
-        let needed = ROOM_PER_KEY_BYTES * self.writer().keys + least;
-        let has_room = || self.options.env.disk.free_bytes(&self.dir).ok().is_none_or(|free| free >= needed);
         let is_due = bytes >= least
+            || state.has_many_runs()
             || (self.are_most_keys_gone(&state) && end_of(&state.parts) < self.writer().log_end);
-        Ok((is_wanted && is_due && has_room()).then_some(bytes))
+        Ok((is_wanted && is_due && self.may_sort(maintenance)).then_some(bytes))
     }
 
     /// Whether the runs have far more keys than the store. Compaction drops removes, so no later run shows that.
@@ -258,27 +324,24 @@ impl Inner {
     pub(crate) fn sort_some(&self, maintenance: &mut Maintenance) -> Result<()> {
         let step = || {
             let mut state = self.runs.state();
-            let log_end = self.writer().log_end;
-            let end = self.end_of_step(end_of(&state.parts)).map_or(log_end, |end| end.min(log_end));
+            let unread_end = {
+                let writer = self.writer();
+                if writer.recent.follows(end_of(&state.parts)) { writer.recent.from } else { writer.log_end }
+            };
+            let end = self.end_of_step(end_of(&state.parts)).map_or(unread_end, |end| end.min(unread_end));
             self.gather_some(&mut state, end)?;
-            match end_of(&state.parts) < log_end {
+            match end_of(&state.parts) < unread_end {
                 // Under the lock: a scan would have to keep all the rest in memory meanwhile.
                 true => self.write_memory_parts(&mut state).map(|()| false),
                 false => Ok(true),
             }
         };
         let sorted = step().and_then(|is_last| match is_last {
-            true => self.merge_runs(maintenance, self.merging(u64::MAX)),
+            true => self.sort_log(maintenance, self.merging(u64::MAX)),
             false => Ok(()),
         });
         self.has_reclaimable.store(true, Ordering::Relaxed);
-        if sorted.is_err() {
-            maintenance.has_given_up_sorting = true;
-            let mut state = self.runs.state();
-            let runs = state.first_in_memory();
-            self.runs.obsolete().extend(state.parts.drain(runs..).filter_map(|part| part.run_id()));
-        }
-        sorted
+        sorted.inspect_err(|_| self.give_up_sorting(maintenance))
     }
 
     /// The end of the sealed segment in which a step from this place has read enough.
@@ -311,11 +374,7 @@ impl Inner {
 
     /// Writes a run of the part of the log that has none.
     pub(crate) fn sort_log(&self, maintenance: &mut Maintenance, merging: Merging) -> Result<()> {
-        {
-            let mut state = self.runs.state();
-            let end = self.writer().log_end;
-            self.catch_up_runs(&mut state, end)?;
-        }
+        self.catch_up_runs(&mut self.runs.state())?;
         self.merge_runs(maintenance, merging)
     }
 

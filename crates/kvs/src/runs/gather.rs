@@ -1,12 +1,10 @@
 //! Reads a stretch of the log into a part.
 
-use std::sync::Arc;
-
 use lsfs::codec::Pointer;
 use lsfs::{Entries, Entry};
 
+use super::Part;
 use super::sorted::{Gathered, LastCommand};
-use super::{Keys, Part};
 use crate::command::is_remove;
 use crate::error::{Error, Result};
 use crate::log::{Log, LogPlace, command_of, next_there};
@@ -140,6 +138,6 @@ impl Gathering {
     fn into_part(mut self, from: LogPlace, end: Option<LogPlace>) -> Part {
         self.gathered.truncate(self.commands);
         let to = end.unwrap_or(self.end).max(self.end);
-        Part { from, to, keys: Keys::Memory(Arc::new(self.gathered.into_sorted())) }
+        Part::sorted(from..to, self.gathered)
     }
 }

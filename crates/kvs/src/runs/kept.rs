@@ -8,6 +8,8 @@ use super::{Part, merge_newest, parts_to_merge};
 use crate::error::Result;
 use crate::log::LogPlace;
 
+const UNMERGED_RUNS_MAX: usize = 4;
+
 /// The sorted parts of a store.
 #[derive(Debug, Default)]
 pub(crate) struct Runs {
@@ -27,6 +29,8 @@ pub(crate) struct State {
     pub(crate) parts: Vec<Part>,
     /// Parts before this place are being written into a run, and must not change.
     pub(crate) frozen_to: LogPlace,
+    /// Parts before this place wait for the background to write them, so it is no use to merge them in memory.
+    pub(crate) settled_to: LogPlace,
 }
 
 /// Which runs are merged with the parts in memory.
@@ -77,7 +81,7 @@ impl State {
 
     /// Merges small parts in memory.
     pub(crate) fn merge_small(&mut self) -> Result<()> {
-        merge_newest(&mut self.parts, self.frozen_to)
+        merge_newest(&mut self.parts, self.frozen_to.max(self.settled_to))
     }
 
     /// The first of the parts to merge into one run. The merge goes up to the last part.
@@ -86,6 +90,11 @@ impl State {
         let should_be = self.parts.len() - parts_to_merge(&self.parts).max(1).min(self.parts.len());
         let first = if merging.is_of_all { 0 } else { should_be };
         (first..in_memory).find(|&first| self.keys_in_runs(first) <= merging.keys_max).unwrap_or(in_memory)
+    }
+
+    /// Whether a load has left so many runs that merging them is worth a step of its own.
+    pub(crate) fn has_many_runs(&self) -> bool {
+        parts_to_merge(&self.parts[..self.first_in_memory()]) > UNMERGED_RUNS_MAX
     }
 
     /// The keys of the runs from this one on.

@@ -1,5 +1,6 @@
 //! Merges sorted parts: returns each key once, with its last command.
 
+use std::cmp::Ordering;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
@@ -23,6 +24,8 @@ struct Cursor {
     source: Source,
     /// The present key; `None` at the end.
     at: Option<usize>,
+    /// The [head](Sorted::head) of that key, inverted for a descending scan.
+    rank: u128,
 }
 
 #[derive(Debug)]
@@ -48,7 +51,7 @@ impl Cursor {
             Keys::Run(run) => {
                 let mut block = Block::default();
                 if !run.load_leaf(bound, direction == Direction::Backward, &mut block)? {
-                    return Ok(Cursor { source: Source::Run(Arc::clone(run), block), at: None });
+                    return Ok(Cursor { source: Source::Run(Arc::clone(run), block), at: None, rank: 0 });
                 }
                 Source::Run(Arc::clone(run), block)
             }
@@ -65,7 +68,8 @@ impl Cursor {
             }
         };
         let at = (keys.len() > 0).then_some(at);
-        let mut cursor = Cursor { source, at };
+        let mut cursor = Cursor { source, at, rank: 0 };
+        cursor.update_rank(direction);
         if is_before {
             // The bound falls between this leaf and its neighbour.
             cursor.advance(direction)?;
@@ -93,7 +97,13 @@ impl Cursor {
                 Direction::Backward => run.load_previous(block)?.then(|| block.entries.len() - 1),
             };
         }
+        self.update_rank(direction);
         Ok(())
+    }
+
+    fn update_rank(&mut self, direction: Direction) {
+        let head = self.at.map_or(0, |at| self.source.keys().head(at, 0));
+        self.rank = if direction == Direction::Forward { head } else { !head };
     }
 }
 
@@ -102,6 +112,8 @@ impl Cursor {
 pub(crate) struct Merge {
     /// One cursor for each part, the newest first.
     cursors: Vec<Cursor>,
+    /// A binary heap of the numbers of the cursors that have a key. The next key is on top, in its newest part.
+    heap: Vec<usize>,
     direction: Direction,
 }
 
@@ -114,8 +126,10 @@ impl Merge {
     ) -> Result<Merge> {
         let cursors = parts.rev().map(|part| Cursor::seek(part, bound, direction));
         let cursors: Vec<Cursor> = cursors.collect::<Result<_>>()?;
-        let cursors = cursors.into_iter().filter(|cursor| cursor.at.is_some()).collect();
-        Ok(Merge { cursors, direction })
+        let heap = (0..cursors.len()).filter(|&n| cursors[n].at.is_some()).collect();
+        let mut merge = Merge { cursors, heap, direction };
+        (0..merge.heap.len() / 2).rev().for_each(|place| merge.sink(place));
+        Ok(merge)
     }
 
     /// Calls `take` with each following key and its last command, a set or a remove, until `take` breaks. Returns
@@ -124,83 +138,110 @@ impl Merge {
         &mut self,
         mut take: impl FnMut(&[u8], LastCommand) -> ControlFlow<()>,
     ) -> Result<bool> {
-        let mut is_stopped = false;
-        while !is_stopped {
-            let Some(first) = self.first_of(|_| true) else { return Ok(true) };
-            let next = self.first_of(|n| n != first);
-            let key_of = |n: usize| self.cursors[n].key().expect("cursors at their end are dropped");
-            if next.is_some_and(|next| key_of(next) == key_of(first)) {
-                is_stopped = self.take_newest(first, &mut take)?;
-                continue;
+        while let Some(&first) = self.heap.first() {
+            let Cursor { source, at, .. } = &self.cursors[first];
+            let (keys, at) = (source.keys(), at.expect("cursors at their end leave the heap"));
+            let flow = take(keys.key(at), keys.spot(at));
+            // Older commands of this key are next to the top.
+            while let Some(place) =
+                (1..self.heap.len().min(3)).find(|&place| self.compare(first, self.heap[place]).is_eq())
+            {
+                self.advance(place)?;
             }
-            // Keys of this cursor's block that come before those of all other cursors need no comparison.
-            let Cursor { source, at } = &self.cursors[first];
-            let (keys, from) = (source.keys(), at.expect("it has a key"));
-            let mut last = from;
-            loop {
-                is_stopped = take(keys.key(last), keys.spot(last)).is_break();
-                let after = match self.direction {
-                    Direction::Forward => Some(last + 1).filter(|&after| after < keys.len()),
-                    Direction::Backward => last.checked_sub(1),
-                };
-                match after {
-                    Some(after)
-                        if !is_stopped
-                            && next.is_none_or(|next| self.is_before(keys.key(after), key_of(next))) =>
-                    {
-                        last = after;
-                    }
-                    _ => break,
-                }
+            self.advance(0)?;
+            if flow.is_break() {
+                return Ok(false);
             }
-            self.cursors[first].at = Some(last);
-            self.cursors[first].advance(self.direction)?;
-            self.drop_ended();
         }
-        Ok(false)
+        Ok(true)
     }
 
-    /// Calls `take` with the key of a cursor, and moves all cursors with that key past it.
-    fn take_newest(
-        &mut self,
-        first: usize,
-        take: &mut impl FnMut(&[u8], LastCommand) -> ControlFlow<()>,
-    ) -> Result<bool> {
-        let (cursor, older) = self.cursors[first..].split_first_mut().expect("there is this one");
-        let (keys, at) = (cursor.source.keys(), cursor.at.expect("it has a key"));
-        let key = keys.key(at);
-        let is_stopped = take(key, keys.spot(at)).is_break();
-        for cursor in older.iter_mut().filter(|cursor| cursor.key() == Some(key)) {
-            cursor.advance(self.direction)?;
-        }
+    /// Moves the cursor on that is on top of the heap, or next to it.
+    #[inline]
+    fn advance(&mut self, place: usize) -> Result<()> {
+        let cursor = &mut self.cursors[self.heap[place]];
         cursor.advance(self.direction)?;
-        self.drop_ended();
-        Ok(is_stopped)
-    }
-
-    fn is_before(&self, key: &[u8], other: &[u8]) -> bool {
-        match self.direction {
-            Direction::Forward => key < other,
-            Direction::Backward => key > other,
+        if cursor.at.is_none() {
+            self.heap.swap_remove(place);
         }
+        self.sink(place);
+        Ok(())
     }
 
-    /// The cursor with the first key in this direction; of several with the same key, the newest. Considers only those
-    /// for which `is_asked_for` holds.
-    fn first_of(&self, is_asked_for: impl Fn(usize) -> bool) -> Option<usize> {
-        let mut found: Option<(usize, &[u8])> = None;
-        for (n, cursor) in self.cursors.iter().enumerate().filter(|(n, _)| is_asked_for(*n)) {
-            let key = cursor.key().expect("cursors at their end are dropped");
-            if found.is_none_or(|(_, first)| self.is_before(key, first)) {
-                found = Some((n, key));
+    #[inline]
+    fn sink(&mut self, mut place: usize) {
+        loop {
+            let left = 2 * place + 1;
+            let child = left + usize::from(self.is_before(left + 1, left));
+            if !self.is_before(child, place) {
+                return;
             }
+            self.heap.swap(child, place);
+            place = child;
         }
-        found.map(|(n, _)| n)
     }
 
-    fn drop_ended(&mut self) {
-        if self.cursors.iter().any(|cursor| cursor.at.is_none()) {
-            self.cursors.retain(|cursor| cursor.at.is_some());
+    /// Whether the heap has a cursor at `place`, which comes before that at an earlier place.
+    #[inline]
+    fn is_before(&self, place: usize, earlier: usize) -> bool {
+        self.heap.get(place).is_some_and(|&one| {
+            let other = self.heap[earlier];
+            self.compare(one, other).then(one.cmp(&other)).is_lt()
+        })
+    }
+
+    /// Compares the keys of two cursors in the direction of the merge.
+    #[inline]
+    fn compare(&self, one: usize, other: usize) -> Ordering {
+        let (one, other) = (&self.cursors[one], &self.cursors[other]);
+        one.rank.cmp(&other.rank).then_with(|| match self.direction {
+            Direction::Forward => one.key().cmp(&other.key()),
+            Direction::Backward => other.key().cmp(&one.key()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use lsfs::codec::{FrameLayout, Pointer};
+
+    use super::super::sorted::Gathered;
+    use super::*;
+    use crate::log::LogPlace;
+
+    #[test]
+    fn any_number_of_parts_gives_the_last_command_of_each_key() {
+        for count in 0..40u32 {
+            let mut last = BTreeMap::new();
+            let mut part = |number: u32| {
+                let mut gathered = Gathered::default();
+                for n in 0..(number * 37 + count) % 90 {
+                    // Keys that differ only in their length, or only after their heads.
+                    let mixed = (n * 131 + number * 17) as usize;
+                    let key =
+                        [vec![7; count as usize], vec![0; mixed % 23], vec![n as u8 % 3; mixed % 2]].concat();
+                    let pointer = Pointer::new(number, n, 0, FrameLayout::Packed);
+                    let spot = LastCommand { pointer, is_remove: false };
+                    gathered.push(&key, spot);
+                    last.insert(key, spot);
+                }
+                Part::sorted(LogPlace::new(number, 0)..LogPlace::new(number + 1, 0), gathered)
+            };
+            let parts: Vec<Part> = (0..count).map(&mut part).collect();
+            let mut wanted = Vec::from_iter(last);
+            for direction in [Direction::Forward, Direction::Backward] {
+                let (mut merge, mut found) =
+                    (Merge::seek(parts.iter(), Bound::Unbounded, direction).unwrap(), Vec::new());
+                let mut take = |key: &[u8], spot| {
+                    found.push((key.to_vec(), spot));
+                    ControlFlow::Break(())
+                };
+                while !merge.each(&mut take).unwrap() {}
+                assert_eq!(found, wanted, "{count} parts, {direction:?}");
+                wanted.reverse();
+            }
         }
     }
 }

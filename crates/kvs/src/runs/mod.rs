@@ -14,11 +14,12 @@ mod gather;
 mod kept;
 mod merge;
 mod reading;
+mod recent;
 mod run;
 mod sorted;
 mod view;
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -32,12 +33,13 @@ pub(crate) use self::gather::{gather, refuse_damage};
 pub(crate) use self::kept::{Merging, Runs, State};
 pub(crate) use self::merge::{Direction, Merge};
 pub(crate) use self::reading::ReaderRuns;
+pub(crate) use self::recent::Recent;
 #[cfg(test)]
 pub(crate) use self::run::examples;
 pub(crate) use self::run::is_run;
 pub(crate) use self::run::remove_run;
 use self::run::{Run, RunWriter, id_of};
-use self::sorted::LastCommand;
+use self::sorted::{Gathered, LastCommand};
 pub(crate) use self::sorted::{Sorted, is_above, is_below};
 pub(crate) use self::view::{Keeper, SegmentTable, SetFrame, SetFrames, View};
 
@@ -56,6 +58,19 @@ enum Keys {
 }
 
 impl Part {
+    /// Sorts the commands of a stretch of the log.
+    fn sorted(stretch: Range<LogPlace>, commands: Gathered) -> Part {
+        Part { from: stretch.start, to: stretch.end, keys: Keys::Memory(Arc::new(commands.into_sorted())) }
+    }
+
+    /// The memory that its keys take.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        match &self.keys {
+            Keys::Memory(keys) => keys.memory_bytes(),
+            Keys::Run(_) => 0,
+        }
+    }
+
     /// The number of keys.
     fn len(&self) -> u64 {
         match &self.keys {

@@ -42,13 +42,35 @@ impl Sorted {
         &self.keys[slot.key_at..slot.key_at + usize::from(slot.key_len)]
     }
 
+    /// The 16 bytes of a key after the first `skipped`, as a number. If the heads of keys differ, they compare as the keys do.
+    #[inline]
+    pub(super) fn head(&self, n: usize, skipped: usize) -> u128 {
+        let slot = &self.slots[n];
+        let piece = self.keys[slot.key_at + skipped..].first_chunk::<PIECE_BYTES>().expect("keys are padded");
+        let beyond_key = u128::MAX.unbounded_shr(8 * (u32::from(slot.key_len) - skipped as u32));
+        u128::from_be_bytes(*piece) & !beyond_key
+    }
+
+    /// The number of bytes with which all keys begin.
+    fn shared_bytes(&self) -> usize {
+        let shared = (0..self.len()).map(|n| self.key(n)).reduce(|shared, key| {
+            &shared[..shared.iter().zip(key).take_while(|(one, other)| one == other).count()]
+        });
+        shared.map_or(0, <[u8]>::len)
+    }
+
     pub(crate) fn spot(&self, n: usize) -> LastCommand {
         self.slots[n].spot
     }
 
     /// Memory in use, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.keys.capacity() + self.slots.capacity() * size_of::<Slot>()
+        self.used + self.len() * size_of::<Slot>()
+    }
+
+    /// No keys, and room for as many as these.
+    fn with_same_room(&self) -> Sorted {
+        Sorted { keys: vec![0; self.used + PIECE_BYTES], used: 0, slots: Vec::with_capacity(self.len()) }
     }
 
     pub(crate) fn clear(&mut self) {
@@ -142,35 +164,22 @@ impl Gathered {
     /// The last command of each key, in the order of the keys.
     pub(crate) fn into_sorted(self) -> Sorted {
         let commands = self.commands;
-        // The first bytes of each key lie beside its number, so most comparisons do not read the key itself.
-        let mut order: Vec<(u64, u32)> =
-            (0..commands.len()).map(|n| (head_of(commands.key(n)), n as u32)).collect();
-        order.sort_unstable_by(|&(head, n), &(other_head, other)| {
-            let by_key = || commands.key(n as usize).cmp(commands.key(other as usize));
-            head.cmp(&other_head).then_with(by_key).then(n.cmp(&other))
-        });
-        let mut sorted = Sorted {
-            keys: vec![0; commands.used + PIECE_BYTES],
-            used: 0,
-            slots: Vec::with_capacity(commands.slots.len()),
-        };
-        for (at, &(_, n)) in order.iter().enumerate() {
-            let key = commands.key(n as usize);
-            let is_last = order.get(at + 1).is_none_or(|&(_, next)| commands.key(next as usize) != key);
-            if is_last {
-                sorted.push(key, commands.spot(n as usize));
+        // Each number is the head of a key, with its place in the log in the low bits. So most keys are not compared.
+        let (shared, low) = (commands.shared_bytes(), u128::from(u32::MAX));
+        let mut order: Vec<u128> =
+            (0..commands.len()).map(|n| commands.head(n, shared) & !low | n as u128).collect();
+        order.sort_unstable();
+        let key_of = |number: &u128| commands.key((number & low) as usize);
+        let mut sorted = commands.with_same_room();
+        for alike in order.chunk_by_mut(|one, other| one | low == other | low) {
+            alike.sort_by_key(key_of);
+            for same in alike.chunk_by(|one, other| key_of(one) == key_of(other)) {
+                let last = &same[same.len() - 1];
+                sorted.push(key_of(last), commands.spot((last & low) as usize));
             }
         }
         sorted
     }
-}
-
-/// The first eight bytes of a key as a number that compares as they do.
-fn head_of(key: &[u8]) -> u64 {
-    let mut head = [0; 8];
-    let len = key.len().min(8);
-    head[..len].copy_from_slice(&key[..len]);
-    u64::from_be_bytes(head)
 }
 
 /// Whether a key lies within a lower bound.

@@ -72,14 +72,16 @@ pub(super) fn is_cached(segment: &Segment, position: u32) -> bool {
         && segment.mapped_part(position.into()).is_none_or(|part| part.map.is_cached(position.into()))
 }
 
-/// Lets the disk begin to read the beginning of the frame at a position, if that is not in memory.
-pub(super) fn fetch(segment: &Segment, position: u32) {
-    if let Some(part) =
-        segment.mapped_part(position.into()).filter(|part| !part.map.is_cached(position.into()))
-    {
-        segment.count_miss();
-        part.map.fetch(position.into()..(u64::from(position) + FETCHED_BYTES).min(part.end));
-    }
+/// Whether the frame at a position is in memory. If not, the disk begins to read its beginning.
+pub(super) fn fetch(segment: &Segment, position: u32) -> bool {
+    let position = u64::from(position);
+    let Some(part) = segment.mapped_part(position).filter(|part| !part.map.is_cached(position)) else {
+        prefetch(segment, position as u32);
+        return true;
+    };
+    segment.count_miss();
+    part.map.fetch(position..(position + FETCHED_BYTES).min(part.end));
+    false
 }
 
 /// Fills `start` with the first bytes of a body. Also returns their number, which is less if the body is shorter. If

@@ -15,6 +15,8 @@ use crate::segment_set::{EntryHead, PLACES_PER_PROBE, SegmentHandle};
 const PREFETCH_ENTRIES: usize = 12;
 /// Bytes prefetched of one entry. In a longer entry the processor recognises the sequential reads itself.
 const PREFETCH_BYTES_MAX: u64 = 512;
+/// Reading ahead ends at a multiple of this, so that its requests are not small.
+const AHEAD_BYTES: u64 = 64 << 10;
 
 /// Entries of several segments in one buffer. When it is used again, it allocates nothing.
 ///
@@ -61,7 +63,7 @@ impl EntryBuffer {
         let mut parts = Parts { segments, known: segments.iter().map(|_| None).collect() };
         // Page faults would ask the disk for one entry at a time.
         if !wanted.iter().step_by(PLACES_PER_PROBE).all(|one| parts.is_cached(one)) {
-            wanted.iter().for_each(|one| parts.fetch(one));
+            parts.fetch(wanted);
         }
         wanted.iter().take(PREFETCH_ENTRIES).for_each(|one| parts.ask_for(one));
         for (n, one) in wanted.iter().enumerate() {
@@ -153,10 +155,26 @@ impl<'a> Parts<'a> {
         self.of(*nth as usize, pointer).is_none_or(|part| part.map.is_cached(pointer.position.into()))
     }
 
-    fn fetch(&mut self, (nth, pointer): &(u32, Pointer)) {
-        if let Some(part) = self.of(*nth as usize, pointer) {
-            let start = u64::from(pointer.position);
-            part.map.fetch(start..(start + pointer.frame_bytes()).min(part.end));
+    /// Lets the disk begin to read these entries, and neighbours in one request.
+    fn fetch(&mut self, wanted: &[(u32, Pointer)]) {
+        let mut wanted = wanted.to_vec();
+        wanted.sort_unstable_by_key(|(nth, pointer)| (*nth, pointer.position));
+        let are_near = |(nth, one): &(u32, Pointer), (other, next): &(u32, Pointer)| {
+            nth == other && u64::from(next.position) < one.end() + PAGE_BYTES as u64
+        };
+        for near in wanted.chunk_by(are_near) {
+            let ((nth, first), (_, last)) = (near[0], near[near.len() - 1]);
+            if let Some(part) = self.of(nth as usize, &first) {
+                // Entries that follow each other exactly were written in this order, so the next call wants what follows.
+                let is_in_order =
+                    near.len() > 2 && near.is_sorted_by(|one, next| one.1.end() == next.1.position.into());
+                let end = if is_in_order {
+                    (2 * last.end() - u64::from(first.position)).next_multiple_of(AHEAD_BYTES)
+                } else {
+                    last.end()
+                };
+                part.fetch(first.position.into()..end);
+            }
         }
     }
 
