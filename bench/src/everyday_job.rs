@@ -12,7 +12,7 @@ use crate::contender::ContenderId;
 use crate::contenders::kv::KeyValue;
 use crate::disk::{self, Traffic};
 use crate::kv_data::{self, Random, Zipf};
-use crate::kv_order::{Everyday, KvContent};
+use crate::kv_order::{Everyday, KvContent, Written};
 use crate::kv_steps::{Clock, fill, open, random_numbers, set_numbers};
 use crate::machine::{self, CpuClock};
 use crate::metric::{Metric, Sample, median};
@@ -77,6 +77,36 @@ pub fn carry_out(id: ContenderId, dir: &Path, content: &KvContent, job: &Everyda
             Ok(sample)
         }
         Everyday::RangeAfterLoad => order(filled()?, content),
+        Everyday::ColdScan { written } => {
+            let store = open(id, dir, content)?;
+            let mut numbers = Vec::from_iter((0..content.keys).map(|number| (number, 0)));
+            match written {
+                Written::AtRandom => {}
+                Written::InOrder => numbers.sort_by_cached_key(|(number, _)| kv_data::key(*number)),
+                Written::Compacted => {
+                    numbers.extend(random_numbers(content, 5).take(content.keys as usize / 4))
+                }
+            }
+            set_numbers(&*store, numbers.into_iter(), content.value_bytes, 100, None)?;
+            if *written == Written::Compacted {
+                store.compact()?;
+            }
+            store.close()?;
+            disk::drop_caches(dir)?;
+            measure(open(id, dir, content)?, dir, content, |store| {
+                ensure!(store.scan()? == (content.keys, content.bytes()), "the scan has not found all pairs");
+                Ok(content.keys)
+            })
+        }
+        Everyday::LoadAndGet { seconds } => {
+            let (store, load_ms) = timed(filled)?;
+            let (_, range_ms) = timed(|| store.range(b"8", RANGE_ENTRIES))?;
+            let mut sample = measure(store, dir, content, |store| gets(store, content, *seconds))?;
+            sample
+                .0
+                .extend([(Metric::Loaded, content.keys as f64 * 1e3 / load_ms), (Metric::RangeMs, range_ms)]);
+            Ok(sample)
+        }
         Everyday::OneKey => one_key(id, dir, content),
         Everyday::Compact => {
             let store = filled()?;
@@ -173,6 +203,23 @@ fn mixed(store: Box<dyn KeyValue>, dir: &Path, content: &KvContent, seconds: f64
     })?;
     sample.0.extend([(Metric::GetP999Us, gets.us(0.999)), (Metric::SetP999Us, sets.us(0.999))]);
     Ok(sample)
+}
+
+/// Gets keys at random on two threads, and returns how many.
+fn gets(store: &dyn KeyValue, content: &KvContent, seconds: f64) -> Result<u64> {
+    let one = |seed| -> Result<u64> {
+        let (mut reader, mut value, begun) = (store.reader()?, Vec::new(), Instant::now());
+        let mut numbers =
+            random_numbers(content, seed).take_while(|_| begun.elapsed().as_secs_f64() < seconds);
+        numbers.try_fold(0, |count, (number, _)| {
+            ensure!(reader.get(&kv_data::key(number), &mut value)?, "key {number} is not there");
+            Ok(count + 1)
+        })
+    };
+    thread::scope(|scope| {
+        let other = scope.spawn(|| one(1));
+        Ok(one(2)? + other.join().expect("a thread panicked")?)
+    })
 }
 
 fn order(store: Box<dyn KeyValue>, content: &KvContent) -> Result<Sample> {

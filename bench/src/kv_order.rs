@@ -137,6 +137,16 @@ pub enum Everyday {
     },
     /// Fill, and read a short range at once.
     RangeAfterLoad,
+    /// Load, and then get keys at random on two threads.
+    LoadAndGet {
+        /// The time of the gets.
+        seconds: f64,
+    },
+    /// Scan a store that is not in the page cache.
+    ColdScan {
+        /// How it was written.
+        written: Written,
+    },
     /// Make a store, set one key, and close it.
     OneKey,
     /// Fill, set all keys twice more, and compact.
@@ -146,4 +156,15 @@ pub enum Everyday {
         /// For how long.
         seconds: f64,
     },
+}
+
+/// How the keys came into a store.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub enum Written {
+    /// Each once, in no order.
+    AtRandom,
+    /// Each once, in ascending order.
+    InOrder,
+    /// In no order, and a quarter as many again. Then the store was compacted.
+    Compacted,
 }

@@ -76,6 +76,8 @@ pub enum Metric {
     RangeMib,
     /// Pairs per second of the first scan.
     FirstScan,
+    /// Keys that were loaded in a second.
+    Loaded,
     /// Time of a close, in milliseconds.
     CloseMs,
     /// Bytes the file system has allocated for a small store, in KiB.
@@ -124,6 +126,7 @@ impl Metric {
             Metric::RangeMs => "first range ms",
             Metric::RangeMib => "first range MiB",
             Metric::FirstScan => "first scan/s",
+            Metric::Loaded => "loaded/s",
             Metric::CloseMs => "close ms",
             Metric::AllocatedKib => "allocated KiB",
             Metric::RateKept => "rate, end/start",
@@ -151,6 +154,7 @@ impl Metric {
             | Metric::DeviceWrittenMib
             | Metric::OwnMemoryMib
             | Metric::FirstScan
+            | Metric::Loaded
             | Metric::AllocatedKib => 0,
             Metric::MbPerSecond
             | Metric::PeakRssMib

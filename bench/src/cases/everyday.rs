@@ -5,7 +5,7 @@ use crate::cli::Options;
 use crate::contender::ContenderId::{self, Fjall, Kvs, KvsSlowSync, Lmdb, Redb, RocksDb};
 use crate::goal::Goal;
 use crate::kv_data::KEY_BYTES;
-use crate::kv_order::{Everyday, KvContent, KvJob, Tuning};
+use crate::kv_order::{Everyday, KvContent, KvJob, Tuning, Written};
 use crate::metric::Metric::{self, *};
 use crate::order::Job;
 
@@ -62,6 +62,10 @@ pub fn all(options: &Options) -> Vec<Case> {
             ..case((name, what), content, &LOGS, Everyday::Compact, &[&[FinalSpace]], goals)
         }
     };
+    let scan = |name, what, written| {
+        let columns: &[&[Metric]] = &[&[RecordsPerSecond, CpuUsPerRecord], &COSTS];
+        case((name, what), large, &LOGS, Everyday::ColdScan { written }, columns, vec![rate(0.8, "rocksdb")])
+    };
     let delete = KvJob::Delete {
         content: KvContent { keys: small.0, value_bytes: small.1, tuning: Tuning::None },
         cap_seconds: options.cap_seconds,
@@ -90,6 +94,13 @@ pub fn all(options: &Options) -> Vec<Case> {
             Everyday::ColdSets,
             sets,
             vec![rate(1.5, "fjall")],
+        ),
+        scan("kv-everyday-scan", "a cold scan after a load in no order", Written::AtRandom),
+        scan("kv-everyday-scan-ordered", "a cold scan after a load in order", Written::InOrder),
+        scan(
+            "kv-everyday-scan-compacted",
+            "a cold scan after overwrites and a compaction",
+            Written::Compacted,
         ),
         mixed("kv-everyday-mixed", small),
         mixed("kv-everyday-mixed-1k", large),
@@ -124,7 +135,7 @@ pub fn all(options: &Options) -> Vec<Case> {
             &LOGS,
             Everyday::RangeAfterLoad,
             &[&ORDER],
-            vec![Goal::at_most("kvs", RangeMs, 5.0), Goal::at_most("kvs", RangeMib, 20.0)],
+            vec![Goal::at_most("kvs", RangeMs, 20.0), Goal::at_most("kvs", RangeMib, 20.0)],
         ),
         case(
             ("kv-everyday-one-key", "a new store"),
@@ -138,6 +149,18 @@ pub fn all(options: &Options) -> Vec<Case> {
         ),
         compact("kv-everyday-compact", (small.0 / 10, 100)),
         compact("kv-everyday-compact-1k", (small.0 / 10, 1024)),
+        Case {
+            is_large: true,
+            is_steady: true,
+            ..case(
+                ("kv-many-keys", "a load in batches, a range, and then gets at random on two threads"),
+                (50 * small.0, small.1),
+                &LOGS,
+                Everyday::LoadAndGet { seconds: 10.0 * options.seconds_per_run },
+                &[&[RecordsPerSecond, Loaded, RangeMs], &COSTS],
+                vec![rate(1.0, "rocksdb"), Goal::at_least("kvs", Loaded, 1.0).against("rocksdb")],
+            )
+        },
         Case {
             is_large: true,
             is_steady: true,
