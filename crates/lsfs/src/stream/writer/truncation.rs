@@ -24,7 +24,7 @@ impl StreamWriter {
             if index < bounds.first_index || index >= bounds.next_index {
                 return Err(Error::OutOfRange { index, held: bounds.first_index..bounds.next_index });
             }
-            let (extent, end_position) = crate::stream::cursor::end_of_record(self, index)?;
+            let (extent, end_position) = crate::stream::search::end_of_record(self, index)?;
             match extent.segment.open()?.header.is_sparse {
                 true => self.end_in_rewritten(decided, source, &extent, index + 1),
                 false => self.end_at(decided, extent, bounds.first_index..index + 1, end_position),
