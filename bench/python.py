@@ -10,7 +10,6 @@ import importlib
 import json
 import mmap
 import os
-import random
 import shutil
 import sqlite3
 import statistics
@@ -26,6 +25,9 @@ import lsfs.aio
 import uvloop
 
 ROUNDS, SECONDS, PAYLOAD, READ_RECORDS = 5, 1.0, bytes([7]) * 256, 500_000
+# Multiples of it meet each record once, far from the one before.
+STEP = 309_017
+SCATTERED = [turn * STEP % READ_RECORDS for turn in range(READ_RECORDS)]
 CRATE = Path(__file__).resolve().parents[1] / "crates/lsfs-python"
 clock = time.perf_counter
 
@@ -64,9 +66,8 @@ def blocking(path, batch=1, threads=1):
 
 
 @functools.cache
-def rust_program():
-
-    build = ["cargo", "build", "--release", "--example", "appends", "--message-format", "json"]
+def rust_program(name="appends"):
+    build = ["cargo", "build", "--release", "--example", name, "--message-format", "json"]
     built = map(json.loads, subprocess.check_output(build, cwd=CRATE).splitlines())
     return next(message["executable"] for message in built if message.get("executable"))
 
@@ -128,14 +129,17 @@ def reading_sqlite(path):
 def at_random(path: str) -> float:
     with lsfs.RecordStream(path) as log:
         log.extend([PAYLOAD] * READ_RECORDS)
-        assert sum(1 for _ in log) == READ_RECORDS
-        return float(rate(lambda: log[random.randrange(READ_RECORDS)]))
+        return [float(timed(lambda: sum(1 for at in SCATTERED if log[at]))) for _ in ("cold", "cached")][-1]
+
+
+def at_random_rust(path: str) -> float:
+    return float(subprocess.check_output([rust_program("reads"), path, str(READ_RECORDS), str(STEP)]))
 
 
 def at_random_sqlite(path: str) -> float:
     reading_sqlite(path)
     connection, query = database(path), "select type, payload from log where rowid = ?"
-    return float(rate(lambda: connection.execute(query, (random.randrange(READ_RECORDS) + 1,)).fetchone()))
+    return float(timed(lambda: sum(1 for at in SCATTERED if connection.execute(query, (at + 1,)).fetchone())))
 
 
 def reading_disk(path):
@@ -211,7 +215,7 @@ ROWS = {
     "uvloop, one task": (case(tasks, count=1, run=uvloop.run), {"the blocking call": blocking}),
     "reading, one by one": (case(reading, is_batched=False), {"sqlite3": reading_sqlite}),
     "reading, batches()": (case(reading, is_batched=True), {"sqlite3": reading_sqlite, "the disk": reading_disk}),
-    "log[i] at random": (at_random, {"sqlite3": at_random_sqlite}),
+    "log[i] at random": (at_random, {"Rust": at_random_rust, "sqlite3": at_random_sqlite}),
     "the Raft log": (
         case(raft, module="lsfs.raftengine", name="LsfsLog"),
         {"SQLite log": SQLITE_LOG, "LMDB log": LMDB_LOG},

@@ -112,6 +112,8 @@ class _Records:
     def __getitem__(self, index: slice) -> list[Record]: ...
     def __getitem__(self, index: SupportsIndex | slice) -> Record | list[Record]:
         """A record keeps its index when older ones are purged. Negative ones count from the end."""
+        if type(index) is int and 0 <= index < 1 << 63:
+            return record_of(self._records().get(index))
         if isinstance(index, slice):
             held = self._held(index)
             return list(self.records(held.start, held.stop)) if held.step == 1 else [self[at] for at in held]
