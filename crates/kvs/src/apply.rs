@@ -2,15 +2,15 @@
 //!
 //! To apply a command means: find the command that it replaces, make the index point to the new one, and update the
 //! counts. That costs two random reads, one in the index and one in the log. So commands first stay
-//! [`pending`](crate::pending), where look-ups find them. Appended commands are applied together, once there are some
-//! dozens, so that their reads overlap. Commands that an open found after the checkpoint are applied when their key is
+//! [`pending`](crate::pending), where look-ups find them. Appended commands are applied some at a time, and
+//! later in a cold store, so that their reads overlap. Commands that an open found after the checkpoint are applied when their key is
 //! written, when something needs the whole index, or by the background. A rebuild applies the whole log.
 //!
 //! **Invariants.** Commands with one hash are applied in the order of the log. A command is in the index before it
 //! stops being pending. Commands are applied only under the writer's lock. A pending frame counts as live, and so does
 //! the frame that it replaces.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering;
 
 use lsfs::codec::Pointer;
@@ -46,15 +46,23 @@ impl Applier<'_> {
     }
 
     fn apply_all_but(&self, kept: usize, writer: &mut Writer, queue: &mut ApplyQueue) -> Result<()> {
-        while queue.commands.len() > kept {
-            self.apply_independent(queue.commands.len() - kept, writer, queue)?;
+        let mut left = 0..queue.commands.len().saturating_sub(kept);
+        let mut outcome = Ok(());
+        while !left.is_empty() && outcome.is_ok() {
+            outcome = self.apply_independent(&mut left, writer, queue);
         }
-        Ok(())
+        queue.remove_oldest(left.start);
+        outcome
     }
 
-    /// Applies the oldest commands up to the first one that replaces another of them.
-    fn apply_independent(&self, most: usize, writer: &mut Writer, queue: &mut ApplyQueue) -> Result<()> {
-        let commands = queue.independent(most);
+    /// Applies the first of these commands, up to one that replaces another of them, and takes them out of `left`.
+    fn apply_independent(
+        &self,
+        left: &mut Range<usize>,
+        writer: &mut Writer,
+        queue: &mut ApplyQueue,
+    ) -> Result<()> {
+        let commands = queue.independent(left.clone());
         let unknown: Vec<(u64, &[u8])> = commands
             .iter()
             .filter_map(|command| match &command.replaces {
@@ -85,7 +93,7 @@ impl Applier<'_> {
             writer.count_replaced(old.as_ref(), *kind, *pointer);
         }
         self.log.release_each(applied.iter().filter_map(|(old, ..)| Some(old.as_ref()?.head.pointer)));
-        queue.remove_oldest(applied.len());
+        left.start += applied.len();
         queue.count_read(were_cached);
         outcome
     }

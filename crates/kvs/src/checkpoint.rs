@@ -67,6 +67,7 @@ impl Inner {
     pub(crate) fn write_checkpoint(&self, maintenance: &mut Maintenance) -> Result<()> {
         maintenance.check(&self.dir)?;
         self.complete_or_rebuild(maintenance)?;
+        self.table.read().index.check_evicted()?;
         // Taken before the writer's lock, in the same order as `reclaim_compacted`.
         let reclaimable = self.reclaimable().clone();
         let (frozen, root, uncovered) = {

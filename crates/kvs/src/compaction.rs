@@ -187,7 +187,7 @@ impl Inner {
                 Err(error) => return Err(error.into()),
             };
             let is_end = entry.is_none();
-            group_bytes += entry.as_ref().map_or(0, |entry| entry.body.len());
+            group_bytes += entry.as_ref().map_or(0, |entry| entry.body.len() + size_of::<Entry>());
             group.extend(entry);
             if is_end || group_bytes as u64 >= ORDERED_UNITS * self.options.unit_bytes() {
                 match self.move_live(&group, oldest_left) {
@@ -263,7 +263,9 @@ impl Inner {
                 bytes <= MOVE_BYTES
             });
             let count = fitting.count().max(1);
-            is_whole &= self.move_if_live(live.by_ref().take(count).collect(), oldest_left)?;
+            // Once more without the lock, which gives writers their turn, and brings the pages of the index back.
+            let piece = self.live_of(live.by_ref().take(count).collect())?;
+            is_whole &= self.move_if_live(piece, oldest_left)?;
         }
         Ok(is_whole)
     }

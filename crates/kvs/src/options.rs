@@ -13,7 +13,7 @@ pub struct Options {
     /// every open.
     pub compression: Compression,
     /// Memory for pages of the index, in bytes. With 12 bytes for each key, all of it stays in memory. The least is 64
-    /// KiB.
+    /// KiB. While a checkpoint is written, its pages take memory besides.
     pub index_bytes: usize,
     /// Compaction begins when the stale bytes exceed this percentage of the live bytes plus a 64th of `segment_bytes`.
     /// Files beside the log lower that limit a little. A close compacts to a ninth of it, but writes at most an eighth
@@ -46,10 +46,10 @@ pub struct Options {
 pub enum Sorting {
     /// Not before somebody scans. A store that is never scanned spends no time and no space on order.
     OnDemand,
-    /// The default: when nothing was written for a second, and at the close.
+    /// The default: when nothing was written for a second, at the close, and while most sets add new keys.
     #[default]
     AtRest,
-    /// Also while it is written, in the background. For programs that scan in the middle of long loads.
+    /// Also while keys are overwritten or removed, in the background.
     Always,
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct Pending {
     appended_bits: [u64; APPENDED_BITS_WORDS],
 }
 
-/// 1024 bits for some 32 commands: few look-ups of other keys find their bit set.
+/// 1024 bits for some dozens of commands: few look-ups of other keys find their bit set.
 const APPENDED_BITS_WORDS: usize = 16;
 
 /// The word and the bit of a hash.
@@ -157,7 +157,7 @@ pub(crate) enum Replaces<Key> {
 }
 
 impl ApplyQueue {
-    /// Whether the queue must be applied before the next command is added.
+    /// Whether there are enough commands to apply them together.
     pub(crate) fn is_full(&self) -> bool {
         self.commands.len() >= QUEUED_MAX || self.keys.len() >= QUEUED_KEY_BYTES_MAX
     }
@@ -192,8 +192,8 @@ impl ApplyQueue {
     }
 
     /// The oldest commands that can be looked up together, because none of them replaces another.
-    pub(crate) fn independent(&self, most: usize) -> &[QueuedCommand] {
-        let first = &self.commands[..self.commands.len().min(most).min(QUEUED_MAX)];
+    pub(crate) fn independent(&self, among: Range<usize>) -> &[QueuedCommand] {
+        let first = &self.commands[among.start..among.end.min(among.start + QUEUED_MAX)];
         let is_repeated = |at: &usize| first[..*at].iter().any(|command| command.hash == first[*at].hash);
         let end = (1..first.len()).find(is_repeated).unwrap_or(first.len());
         &first[..end]
@@ -207,18 +207,24 @@ impl ApplyQueue {
         Ok(hash)
     }
 
+    /// Where the keys begin that are still needed.
+    fn first_key_at(&self) -> usize {
+        let first = self.commands.iter().find_map(|command| match &command.replaces {
+            Replaces::LastOf(key) => Some(key.start),
+            Replaces::Known(_) => None,
+        });
+        first.unwrap_or(self.keys.len())
+    }
+
     /// Removes the oldest commands, which are applied now.
     pub(crate) fn remove_oldest(&mut self, count: usize) {
         self.commands.drain(..count);
-        if self.commands.is_empty() {
-            self.keys.clear();
-        } else if self.commands.len() <= IN_FLIGHT && self.keys.len() >= QUEUED_KEY_BYTES_MAX / 2 {
-            // The queue of a cold store is never empty.
-            let old = std::mem::take(&mut self.keys);
+        let unused = self.first_key_at();
+        if 2 * unused >= self.keys.len() {
+            self.keys.drain(..unused);
             for command in &mut self.commands {
                 if let Replaces::LastOf(key) = &mut command.replaces {
-                    self.keys.extend_from_slice(&old[key.clone()]);
-                    *key = self.keys.len() - key.len()..self.keys.len();
+                    *key = key.start - unused..key.end - unused;
                 }
             }
         }
@@ -297,7 +303,8 @@ mod queue_tests {
         }
         let mut parts = Vec::new();
         while !queue.commands.is_empty() {
-            let part: Vec<u64> = queue.independent(usize::MAX).iter().map(|command| command.hash).collect();
+            let part: Vec<u64> =
+                queue.independent(0..queue.commands.len()).iter().map(|command| command.hash).collect();
             queue.remove_oldest(part.len());
             parts.push(part);
         }

@@ -128,7 +128,7 @@ impl Inner {
 
     /// As [`Inner::complete_index`], for maintenance. If the index is damaged, rebuilds it.
     pub(crate) fn complete_or_rebuild(&self, maintenance: &mut Maintenance) -> Result<()> {
-        match self.complete_index().and_then(|()| self.table.read().index.check_evicted()) {
+        match self.complete_index() {
             Err(error) if error.index_damage().is_some() => {
                 self.rebuild_within(maintenance, &error).map(drop)
             }

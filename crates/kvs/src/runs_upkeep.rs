@@ -6,18 +6,16 @@
 //!
 //! **Locks.** The lock of [`Runs`](crate::runs::Runs) is taken after that of maintenance and before that of the writer.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use lsfs::SetStats;
 
 use crate::error::{Error, Result};
-use crate::inner::{CallGuard, Inner, Maintenance, Owner};
+use crate::inner::{Inner, Maintenance};
 use crate::log::LogPlace;
 use crate::options::Sorting;
 use crate::runs::{
-    Keeper, Merging, Part, State, View, end_of, find_runs, gather, mend, merge_into_run, refuse_damage,
-    remove_run,
+    Merging, Part, State, end_of, find_runs, gather, mend, merge_into_run, refuse_damage, remove_run,
 };
 
 /// Once anybody scans, the background writes a run after this many units of log.
@@ -40,84 +38,6 @@ const ROOM_PER_KEY_BYTES: u64 = 64;
 const MEMORY_PER_UNIT_BYTE: u64 = 32;
 /// A load gets a run when its sorted keys take this many units of memory.
 const LOAD_RUN_UNITS: u64 = 8;
-
-/// Keeps the segments up to a number from being reclaimed.
-#[derive(Debug)]
-struct Pin {
-    inner: Arc<Inner>,
-    segment: u32,
-}
-
-impl Pin {
-    /// Keeps all segments.
-    fn all(inner: &Arc<Inner>) -> Pin {
-        // Held so that no segment is reclaimed between the choice of segments and the pin.
-        let _reclaimable = inner.reclaimable();
-        *inner.runs.pins().entry(u32::MAX).or_default() += 1;
-        Pin { inner: Arc::clone(inner), segment: u32::MAX }
-    }
-
-    /// Keeps the segments up to this one only.
-    fn lower_to(&mut self, segment: u32) {
-        *self.inner.runs.pins().entry(segment).or_default() += 1;
-        self.let_go();
-        self.segment = segment;
-    }
-
-    fn let_go(&self) {
-        let mut pins = self.inner.runs.pins();
-        if let Some(count) = pins.get_mut(&self.segment) {
-            *count -= 1;
-            if *count == 0 {
-                pins.remove(&self.segment);
-            }
-        }
-    }
-}
-
-impl Drop for Pin {
-    fn drop(&mut self) {
-        self.let_go();
-    }
-}
-
-/// A view of a writer keeps its segments from being reclaimed, and the store open.
-#[derive(Debug)]
-struct StoreKeeper {
-    // Dropped before `_owner`, whose drop may close the store. The close then finds the segments free.
-    pin: Pin,
-    _owner: Arc<Owner>,
-}
-
-impl Keeper for StoreKeeper {
-    fn mended(&self, part: &Part) {
-        let order = &self.pin.inner.runs;
-        let mut state = order.state();
-        let damaged = state.parts.iter_mut().find(|other| (other.from, other.to) == (part.from, part.to));
-        if let Some(damaged) = damaged {
-            order.obsolete().extend(damaged.run_id());
-            *damaged = part.clone();
-        }
-    }
-}
-
-/// A view of the store as it is now.
-pub(crate) fn view_of(owner: &Arc<Owner>) -> Result<Arc<View>> {
-    let _call = CallGuard::enter();
-    let inner = owner.inner();
-    inner.runs.is_wanted.store(true, Ordering::Relaxed);
-    inner.remove_obsolete_runs();
-    let mut pin = Pin::all(inner);
-    let (parts, end) = {
-        let mut state = inner.runs.state();
-        let end = inner.catch_up_runs(&mut state)?;
-        state.merge_small()?;
-        (state.parts.clone(), end)
-    };
-    pin.lower_to(end.segment);
-    let keeper = Box::new(StoreKeeper { pin, _owner: Arc::clone(owner) });
-    Ok(Arc::new(View::new(parts, Arc::new(inner.log.clone()), keeper)?))
-}
 
 impl Inner {
     /// The id that the store's runs carry.
@@ -147,7 +67,7 @@ impl Inner {
     }
 
     /// Makes the parts cover the log, and returns its end. The caller keeps the segments from being reclaimed.
-    fn catch_up_runs(&self, state: &mut State) -> Result<LogPlace> {
+    pub(crate) fn catch_up_runs(&self, state: &mut State) -> Result<LogPlace> {
         self.load_runs(state)?;
         let (recent, end) = {
             let mut writer = self.writer();
@@ -230,12 +150,14 @@ impl Inner {
     pub(crate) fn sort_load(&self, maintenance: &mut Maintenance) -> Result<()> {
         let unit_bytes = self.options.unit_bytes();
         let (from, is_load) = {
-            let writer = self.writer();
+            let mut writer = self.writer();
             if (writer.recent.memory_bytes() as u64) < unit_bytes
                 || self.runs.is_wanted.load(Ordering::Relaxed)
             {
                 return Ok(());
             }
+            // The keys of a large batch are not counted yet.
+            self.apply_appended_but(writer.to_apply.may_wait(false), &mut writer)?;
             (writer.recent.from, writer.recent.is_load(writer.keys))
         };
         let mut state = self.runs.state();
@@ -366,8 +288,13 @@ impl Inner {
         let per_byte =
             if is_cheap || self.runs.is_wanted.load(Ordering::Relaxed) { CLOSE_PER_WRITTEN_BYTE } else { 0 };
         let most = per_byte.saturating_mul(appended_bytes).max(CLOSE_UNITS * self.options.unit_bytes());
-        match bytes <= most {
-            true => self.sort_log(maintenance, self.merging(most / MERGED_KEY_BYTES)),
+        let merging = self.merging(most / MERGED_KEY_BYTES);
+        // Runs that this close cannot merge are no reason to write the newest of them again.
+        let is_of_use = bytes >= REST_UNITS * self.options.unit_bytes()
+            || merging.is_of_all
+            || self.runs.state().keys_in_runs(0) <= merging.keys_max;
+        match bytes <= most && is_of_use {
+            true => self.sort_log(maintenance, merging),
             false => Ok(()),
         }
     }

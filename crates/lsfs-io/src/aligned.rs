@@ -20,7 +20,7 @@ pub struct AlignedBuf {
     whole: Option<Arc<AlignedBuf>>,
 }
 
-// SAFETY: the buffer owns its memory alone, like a `Box<[u8]>`.
+// SAFETY: nobody else touches the bytes of a buffer, as with a `Box<[u8]>`.
 unsafe impl Send for AlignedBuf {}
 // SAFETY: shared references only read.
 unsafe impl Sync for AlignedBuf {}

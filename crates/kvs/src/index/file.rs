@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use lsfs::Env;
 use lsfs::codec::crc32c;
@@ -29,8 +29,9 @@ pub(crate) struct PageFile {
     file: Arc<dyn File>,
     /// A mapping of the file, which may have grown since.
     map: RwLock<Option<Box<dyn FileMap>>>,
-    /// Whether the last sync has failed. A later one says nothing of what was written before.
-    pub(super) has_failed_sync: AtomicBool,
+    has_evicted: AtomicBool,
+    /// A failed sync after an eviction. A later sync says nothing of what was written before.
+    pub(super) lost_by: OnceLock<Error>,
 }
 
 impl PageFile {
@@ -43,7 +44,7 @@ impl PageFile {
         let mut image = AlignedBuf::zeroed(PAGE_BYTES);
         encode_header(&mut image, id);
         file.write_all_at(&image, 0, WriteSync::Later).map_err(error)?;
-        Ok(PageFile { id, file, map: RwLock::default(), has_failed_sync: AtomicBool::new(false) })
+        Ok(PageFile { id, file, map: RwLock::default(), has_evicted: false.into(), lost_by: OnceLock::new() })
     }
 
     /// Opens the file with this id.
@@ -51,7 +52,13 @@ impl PageFile {
         let path = path_of(dir, id);
         let file = env.disk.open_cached(&path, mode, PAGE_BYTES);
         let file = file.map_err(|error| damaged(&path, 0, format!("it cannot be opened: {error}")))?;
-        let file = PageFile { id, file, map: RwLock::default(), has_failed_sync: AtomicBool::new(false) };
+        let file = PageFile {
+            id,
+            file,
+            map: RwLock::default(),
+            has_evicted: false.into(),
+            lost_by: OnceLock::new(),
+        };
         let image = file.read_image(0)?;
         check_header(&image, id).map_err(|reason| file.damaged(0, reason))?;
         Ok(file)
@@ -134,6 +141,7 @@ impl PageFile {
     pub(super) fn write_evicted(&self, place: u32, page: &Page, generation: u32) -> Result<u32> {
         let mut image = AlignedBuf::zeroed(PAGE_BYTES);
         page.encode(&mut image, self.id, place, generation);
+        self.has_evicted.store(true, Ordering::SeqCst);
         self.write_at(&image, place).map(|()| stored_checksum(&image))
     }
 
@@ -152,9 +160,11 @@ impl PageFile {
 
     /// Makes everything written durable.
     pub(crate) fn sync(&self) -> Result<()> {
-        let synced = self.file.sync();
-        self.has_failed_sync.store(synced.is_err(), Ordering::Relaxed);
-        synced.map_err(|error| Error::io("sync", self.file.path(), 0, error))
+        self.file.sync().map_err(|error| Error::io("sync", self.file.path(), 0, error)).inspect_err(|error| {
+            if self.has_evicted.load(Ordering::SeqCst) {
+                self.lost_by.get_or_init(|| error.clone());
+            }
+        })
     }
 
     /// Gives the space of places back to the file system. They then read as zeros, which is not a valid page.

@@ -420,11 +420,7 @@ impl Index {
 
     /// Fails if a failed sync may have lost evicted pages, which no checkpoint must then name.
     pub(crate) fn check_evicted(&self) -> Result<()> {
-        let has_failed = self.file.has_failed_sync.load(Ordering::Relaxed);
-        match has_failed && self.pages.iter().any(|entry| entry.evicted_as.is_some()) {
-            true => Err(self.damaged("a sync has failed, and may have lost pages".to_string())),
-            false => Ok(()),
-        }
+        self.file.lost_by.get().cloned().map_or(Ok(()), Err)
     }
 
     /// The error for an index that contradicts the log.

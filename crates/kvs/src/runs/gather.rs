@@ -121,7 +121,7 @@ impl Gathering {
                     next = LogPlace::end_of(entry.pointer);
                     count += 1;
                 }
-                // The log continues in the next segment, which is the last.
+                // The log continues in the next segment, in which `end` lies.
                 Err(lsfs::Error::NoEntry { .. }) if end.segment > next.segment => {
                     next = LogPlace::new(end.segment, SEGMENT_START);
                 }

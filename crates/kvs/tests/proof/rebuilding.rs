@@ -487,3 +487,34 @@ fn damaged_runs_are_named_by_verify_and_rebuilt_by_who_scans() {
     }
     assert!(named > 20, "{named} named, {passed} without meaning");
 }
+
+/// A store whose index is larger than its memory, and the name of the index's file.
+fn evicting(disk: &SimDisk) -> (KvStore, String) {
+    let options = Options { background: false, segment_bytes: 1 << 20, ..options(sim_env(disk, 1)) };
+    let store = buffered(&KvStore::open_with(DIR, options).unwrap());
+    (0..8_000u32).for_each(|n| store.put(n.to_le_bytes(), "old").unwrap());
+    let mut names = disk.paths().into_iter().map(|path| path.to_string_lossy().into_owned());
+    (store, names.find(|name| name.contains("/index-")).unwrap())
+}
+
+#[test]
+fn a_lost_eviction_brings_no_old_value_back() {
+    let disk = SimDisk::new(1);
+    let (store, index) = evicting(&disk);
+    disk.inject(DiskFault::nth(5, &index, FaultKind::LostWrite));
+    (0..2_000u32).for_each(|n| store.put(n.to_le_bytes(), "new").unwrap());
+    assert!((0..2_000u32).all(|n| store.get_bytes(n.to_le_bytes()).unwrap().unwrap() == b"new"));
+    assert_eq!(store.stats().index_rebuilds, 1);
+}
+
+#[test]
+fn no_checkpoint_names_evicted_pages_after_a_failed_sync() {
+    let disk = SimDisk::new(1);
+    let (store, index) = evicting(&disk);
+    disk.inject(DiskFault::nth(0, &index, FaultKind::SyncError));
+    let failure = store.checkpoint().unwrap_err().to_string();
+    assert_eq!(store.checkpoint().unwrap_err().to_string(), failure);
+    let store = open_store(&kill_writer(&disk, store), 2);
+    assert!((0..8_000u32).all(|n| store.contains(n.to_le_bytes()).unwrap()));
+    assert_eq!(store.stats().index_rebuilds, 0);
+}

@@ -174,3 +174,40 @@ fn runs_behind_a_damaged_one_are_removed_when_they_are_merged() {
     (0..2).for_each(|_| assert_eq!(store.iter().unwrap().count() as u64, 2 * KEYS));
     assert_eq!(runs().count() as u64, store.stats().sorted_runs, "{} before", old.len());
 }
+
+#[test]
+fn a_load_is_sorted_as_it_goes_and_merged_at_rest_but_overwrites_wait() {
+    let (disk, runtime) = (SimDisk::new(9), SimRuntime::always_inline(1));
+    let env = Env { disk: Arc::new(disk.clone()), runtime: Arc::new(runtime.clone()) };
+    let options = Options { segment_bytes: 256 << 10, stale_percent: 500, ..options(env) };
+    let store = buffered(&KvStore::open_with(DIR, options).unwrap());
+    let put_all = |value: u8| {
+        (0..KEYS).for_each(|n| store.put((n * 617 % KEYS).to_be_bytes(), [value; 100]).unwrap());
+        store.stats()
+    };
+    let loaded = put_all(1);
+    assert!(loaded.sorted_runs > 5 && loaded.unsorted_bytes < loaded.log_bytes / 5, "{loaded:?}");
+    for _ in 0..5 {
+        runtime.advance(Duration::from_secs(2));
+        runtime.run_outstanding();
+    }
+    assert_eq!(store.stats().sorted_runs, 1);
+    let overwritten = put_all(2);
+    assert_eq!((overwritten.sorted_runs, overwritten.unsorted_bytes), (1, loaded.log_bytes));
+    let wanted = (0..KEYS).map(|n| (n.to_be_bytes().to_vec(), vec![2; 100]));
+    assert!(store.iter().unwrap().map(Result::unwrap).eq(wanted));
+}
+
+#[test]
+fn a_load_in_large_batches_is_sorted_as_it_goes() {
+    let disk = SimDisk::new(10);
+    let (store, _rest) = open(&disk);
+    let mut batch = kvs::Batch::new();
+    for n in 0..KEYS {
+        batch.put(n.to_le_bytes(), [1]);
+        if batch.len() == 1_000 {
+            store.write(&std::mem::take(&mut batch)).unwrap();
+        }
+    }
+    assert_eq!(store.stats().unsorted_bytes, 0);
+}

@@ -15,6 +15,8 @@ use crate::segment_set::{EntryHead, PLACES_PER_PROBE, SegmentHandle};
 const PREFETCH_ENTRIES: usize = 12;
 /// Bytes prefetched of one entry. In a longer entry the processor recognises the sequential reads itself.
 const PREFETCH_BYTES_MAX: u64 = 512;
+/// Nothing is read ahead for fewer entries.
+const LONG_SCAN_ENTRIES: usize = 128;
 /// Reading ahead ends at a multiple of this, so that its requests are not small.
 const AHEAD_BYTES: u64 = 64 << 10;
 
@@ -157,23 +159,27 @@ impl<'a> Parts<'a> {
 
     /// Lets the disk begin to read these entries, and neighbours in one request.
     fn fetch(&mut self, wanted: &[(u32, Pointer)]) {
-        let mut wanted = wanted.to_vec();
-        wanted.sort_unstable_by_key(|(nth, pointer)| (*nth, pointer.position));
-        let are_near = |(nth, one): &(u32, Pointer), (other, next): &(u32, Pointer)| {
-            nth == other && u64::from(next.position) < one.end() + PAGE_BYTES as u64
+        let mut order = Vec::from_iter(0..wanted.len());
+        order.sort_unstable_by_key(|&n| (wanted[n].0, wanted[n].1.position));
+        let span = |n: usize| u64::from(wanted[n].1.position)..wanted[n].1.end();
+        let are_near = |&one: &usize, &next: &usize| {
+            wanted[one].0 == wanted[next].0 && span(next).start < span(one).end + PAGE_BYTES as u64
         };
-        for near in wanted.chunk_by(are_near) {
-            let ((nth, first), (_, last)) = (near[0], near[near.len() - 1]);
-            if let Some(part) = self.of(nth as usize, &first) {
-                // Entries that follow each other exactly were written in this order, so the next call wants what follows.
-                let is_in_order =
-                    near.len() > 2 && near.is_sorted_by(|one, next| one.1.end() == next.1.position.into());
-                let end = if is_in_order {
-                    (2 * last.end() - u64::from(first.position)).next_multiple_of(AHEAD_BYTES)
-                } else {
-                    last.end()
-                };
-                part.fetch(first.position.into()..end);
+        for near in order.chunk_by(are_near) {
+            let (first, last) = (near[0], near[near.len() - 1]);
+            let mut range = span(first).start..span(last).end;
+            // Entries that follow each other exactly were written in order, so a long scan wants their neighbours next.
+            let is_in_order =
+                near.len() > 2 && near.is_sorted_by(|&one, &next| span(one).end == span(next).start);
+            if is_in_order && wanted.len() >= LONG_SCAN_ENTRIES {
+                let bytes = range.end - range.start;
+                match first < last {
+                    true => range.end = (range.end + bytes).next_multiple_of(AHEAD_BYTES),
+                    false => range.start = range.start.saturating_sub(bytes) / AHEAD_BYTES * AHEAD_BYTES,
+                }
+            }
+            if let Some(part) = self.of(wanted[first].0 as usize, &wanted[first].1) {
+                part.fetch(range);
             }
         }
     }

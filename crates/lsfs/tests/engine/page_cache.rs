@@ -24,6 +24,8 @@ fn fill(stream: &RecordStream, end: u64, version: u64) {
 fn filled(dir: &Path) -> RecordStream {
     let stream =
         RecordStream::open(dir, StreamOptions { cache_bytes: 0, ..StreamOptions::default() }).unwrap();
+    // The writer keeps its last batch in memory, so that one is small.
+    fill(&stream, RECORDS - 1, 0);
     fill(&stream, RECORDS, 0);
     stream
 }

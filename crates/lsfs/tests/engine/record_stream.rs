@@ -233,3 +233,22 @@ fn expect_no_removed_files(dir: &Path) {
     let held: Vec<String> = held_files(dir).into_iter().filter(|file| file.ends_with("(deleted)")).collect();
     assert!(held.is_empty(), "a file keeps its space as long as somebody has it open: {held:#?}");
 }
+
+#[test]
+fn steady_retention_recycles_its_segments_instead_of_making_new_ones() {
+    const KEPT: u64 = 2_500;
+    let runtime = std::sync::Arc::new(lsfs::io::SimRuntime::always_inline(1));
+    let env = lsfs::Env { disk: std::sync::Arc::new(lsfs::io::SimDisk::new(1)), runtime };
+    let stream = RecordStream::open_in(env, "/stream", StreamOptions::default()).unwrap();
+    let zeros_after = |records: u64| {
+        for _ in 0..records {
+            let index = stream.append(0, &[1; 8000]).unwrap();
+            if index.is_multiple_of(50) {
+                stream.purge_before(index.saturating_sub(KEPT)).unwrap();
+            }
+        }
+        stream.stats().zero_bytes
+    };
+    let settled = zeros_after(3 * KEPT);
+    assert_eq!(zeros_after(KEPT), settled);
+}
