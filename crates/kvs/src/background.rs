@@ -85,7 +85,7 @@ impl Inner {
         };
         let recorded = recorded.and(self.sort_load(maintenance));
         // A set compares its key with that of the frame which it replaces.
-        if self.log.stats().used_bytes <= lsfs::io::memory_bytes() / 2 && self.log.load_missed() {
+        if self.fits_memory() && self.log.load_missed() {
             return recorded.map(|()| Step::Again);
         }
         // Even if the disk is full, because compaction gives space back.

@@ -19,7 +19,7 @@ use crate::runs::Merging;
 use crate::segments::Hit;
 
 /// Bytes of frames that are moved each time the writer's lock is taken.
-const MOVE_BYTES: usize = 32 << 10;
+const MOVE_BYTES: usize = 64 << 10;
 /// The live frames among so many units of a segment are moved in the order of their keys, so that a scan finds neighbours.
 const ORDERED_UNITS: u64 = 8;
 /// Frames that are looked up each time the lock of the table is taken.
@@ -161,6 +161,18 @@ impl Inner {
 
     /// Compacts a segment: moves its live frames to the end of the log.
     pub(crate) fn compact(&self, maintenance: &mut Maintenance, number: u32) -> Result<()> {
+        self.compact_segment(maintenance, number, !self.fits_memory())
+    }
+
+    /// Whether the page cache can be expected to keep the whole log.
+    pub(crate) fn fits_memory(&self) -> bool {
+        self.log.stats().used_bytes <= lsfs::io::memory_bytes() / 2
+    }
+
+    /// With `is_ordered`, it spends time on an order that only scans from the disk gain by.
+    fn compact_segment(&self, maintenance: &mut Maintenance, number: u32, is_ordered: bool) -> Result<()> {
+        let group_bytes_max =
+            if is_ordered { ORDERED_UNITS * self.options.unit_bytes() } else { MOVE_BYTES as u64 };
         self.complete_or_rebuild(maintenance)?;
         if self.log.segments().iter().any(|info| info.number == number && info.live_bytes == 0) {
             // Nothing is live, so it need not be read.
@@ -189,8 +201,8 @@ impl Inner {
             let is_end = entry.is_none();
             group_bytes += entry.as_ref().map_or(0, |entry| entry.body.len() + size_of::<Entry>());
             group.extend(entry);
-            if is_end || group_bytes as u64 >= ORDERED_UNITS * self.options.unit_bytes() {
-                match self.move_live(&group, oldest_left) {
+            if is_end || group_bytes as u64 >= group_bytes_max {
+                match self.move_live(&group, oldest_left, is_ordered) {
                     Ok(is_whole) => is_moved &= is_whole,
                     // The segment has a frame that is no valid command, or a lost one.
                     Err(error) if error.is_corruption() && error.index_damage().is_none() => {
@@ -241,7 +253,7 @@ impl Inner {
 
     /// Appends the live frames among these again, and drops removes that hide nothing any more. Returns `false` if a
     /// frame had to stay: a lost command may be newer, and a copy would count as newer than that one.
-    fn move_live(&self, group: &[Entry], oldest_left: Option<u32>) -> Result<bool> {
+    fn move_live(&self, group: &[Entry], oldest_left: Option<u32>, is_ordered: bool) -> Result<bool> {
         let mut live = Vec::new();
         for entries in group.chunks(LOOKED_UP_FRAMES) {
             let mut frames = Vec::with_capacity(entries.len());
@@ -253,6 +265,9 @@ impl Inner {
             // First without the writer's lock: most frames are stale, and stay stale. Only the others are checked again
             // under the lock.
             live.extend(self.live_of(frames)?);
+        }
+        if !is_ordered && !live.is_empty() {
+            return self.move_if_live(live, oldest_left);
         }
         live.sort_unstable_by_key(|frame| frame.command.key);
         let (mut live, mut is_whole) = (live.into_iter(), true);
@@ -381,9 +396,9 @@ impl Inner {
                 }
             }
             while let Some(victim) = self.victim(&maintenance, Aim::All) {
-                match self.compact(&mut maintenance, victim) {
+                match self.compact_segment(&mut maintenance, victim, true) {
                     Err(error) if error.is_full() && self.use_reserve() => {
-                        self.compact(&mut maintenance, victim)?;
+                        self.compact_segment(&mut maintenance, victim, true)?;
                     }
                     other => other?,
                 }

@@ -69,11 +69,11 @@ impl Cursor {
         };
         let at = (keys.len() > 0).then_some(at);
         let mut cursor = Cursor { source, at, rank: 0 };
-        cursor.update_rank(direction);
         if is_before {
             // The bound falls between this leaf and its neighbour.
             cursor.advance(direction)?;
         }
+        cursor.update_rank(direction);
         Ok(cursor)
     }
 
@@ -81,6 +81,7 @@ impl Cursor {
         self.at.map(|at| self.source.keys().key(at))
     }
 
+    #[inline]
     fn advance(&mut self, direction: Direction) -> Result<()> {
         let Some(at) = self.at else { return Ok(()) };
         let keys = self.source.keys();
@@ -97,7 +98,6 @@ impl Cursor {
                 Direction::Backward => run.load_previous(block)?.then(|| block.entries.len() - 1),
             };
         }
-        self.update_rank(direction);
         Ok(())
     }
 
@@ -164,7 +164,10 @@ impl Merge {
         if cursor.at.is_none() {
             self.heap.swap_remove(place);
         }
-        self.sink(place);
+        if self.heap.len() > 1 {
+            cursor.update_rank(self.direction);
+            self.sink(place);
+        }
         Ok(())
     }
 
