@@ -152,7 +152,7 @@ impl Inner {
         }
         let (uncovered, _) = self.uncovered();
         if uncovered.is_worth_last_checkpoint(self.options.background, self.options.unit_bytes()) {
-            self.write_checkpoint(maintenance)?;
+            self.checkpoint_if_room(maintenance)?;
             self.release_index_space(1);
         }
         if self.writer().uncovered_bytes == 0

@@ -64,6 +64,17 @@ impl Inner {
         self.write_checkpoint(&mut self.maintenance())
     }
 
+    /// Makes the log durable, and writes a checkpoint unless the disk is too full. Without it, the next open reads more.
+    pub(crate) fn checkpoint_if_room(&self, maintenance: &mut Maintenance) -> Result<()> {
+        match self.write_checkpoint(maintenance) {
+            Err(error) if error.is_full() && maintenance.in_doubt.is_none() => {
+                tracing::warn!(dir = %self.dir.display(), %error, "no checkpoint was written");
+                Ok(self.log.sync()?)
+            }
+            other => other,
+        }
+    }
+
     pub(crate) fn write_checkpoint(&self, maintenance: &mut Maintenance) -> Result<()> {
         maintenance.check(&self.dir)?;
         self.complete_or_rebuild(maintenance)?;
@@ -112,6 +123,12 @@ impl Inner {
             return Err(error.clone());
         }
         if let Err(error) = written {
+            // The last room on the disk is for removes and compaction.
+            if error.is_full()
+                && let Err(error) = frozen.release()
+            {
+                tracing::warn!(dir = %self.dir.display(), %error, "the index keeps space that it does not need");
+            }
             self.table.write().index.checkpoint_failed(frozen);
             let mut writer = self.writer();
             let (uncovered_bytes, uncovered_commands, next_hint) = uncovered;

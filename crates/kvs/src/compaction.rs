@@ -409,7 +409,7 @@ impl Inner {
                 }
             }
         }
-        self.checkpoint()?;
+        self.checkpoint_if_room(&mut self.maintenance())?;
         let sorted = self.sort_log(&mut self.maintenance(), Merging { is_of_all: true, keys_max: u64::MAX });
         self.remove_obsolete_runs();
         match sorted {

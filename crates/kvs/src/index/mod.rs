@@ -662,6 +662,15 @@ impl Checkpoint {
         }
     }
 
+    /// Gives back the space that [`Checkpoint::write`] has taken. No root may name this checkpoint.
+    pub(crate) fn release(&self) -> Result<()> {
+        let mut places = self.directory_places.clone();
+        places.extend(self.frozen.iter().map(|frozen| frozen.place));
+        places.sort_unstable();
+        let stretches = places.chunk_by(|one, next| one + 1 == *next);
+        self.file.release(&Vec::from_iter(stretches.map(|places| places[0]..places[0] + places.len() as u32)))
+    }
+
     /// Writes pages and directory, and makes them and the file's name durable.
     pub(crate) fn write(&self, env: &Env, dir: &Path) -> Result<()> {
         let chunks: Vec<_> = self.directory.chunks().collect();
