@@ -61,7 +61,7 @@ impl ReverseCursor {
     /// The record before the one returned last; `None` at the start of the range or of the stream.
     ///
     /// # Errors
-    /// As for [`Cursor::next_record`].
+    /// As for [`Cursor::next_record`](super::Cursor::next_record).
     pub fn next_record(&mut self) -> Result<Option<Record>> {
         let first_index = match self.first_index {
             Some(first_index) => first_index,
