@@ -209,6 +209,7 @@ impl Node {
         self.replicas.room.need();
         let partitions = self.replicas.partitions.stop().await;
         let meta = self.meta.stop().await;
+        self.membership.note_contacts().await;
         let promises = self.replicas.local_groups.close();
         let identity = self.identity_file.lock().unwrap_or_else(PoisonError::into_inner).take();
         let identity = identity.map_or(Ok(()), IdentityFile::close);

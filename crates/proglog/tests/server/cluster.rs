@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lsfs::Env;
 use proglog::client::{Client, ProducerOptions, Start};
@@ -31,13 +31,34 @@ pub(crate) async fn start(dir: &Path, count: usize) -> Vec<Running> {
 
 /// Waits until each node says of all that they can take another one's place.
 pub(crate) async fn ready(nodes: &[Running]) {
-    until("all nodes are ready", async || {
-        nodes.iter().all(|running| {
-            let known = running.node.nodes("");
-            known.len() == nodes.len() && known.iter().all(|node| node.is_ready)
-        })
-    })
-    .await;
+    let is_ready = |running: &Running| {
+        let known = running.node.nodes("");
+        known.len() == nodes.len() && known.iter().all(|node| node.is_ready)
+    };
+    let begun = Instant::now();
+    while !nodes.iter().all(is_ready) {
+        assert!(
+            begun.elapsed() < PATIENCE,
+            "not all are ready:\n{}",
+            nodes.iter().map(view_of).collect::<String>()
+        );
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// What a node knows of the others and of its logs.
+fn view_of(Running { node, .. }: &Running) -> String {
+    let (meta, members) = (node.meta().group(), node.meta().read(|state| state.nodes().clone()));
+    let mut view = format!("{}: {:?}\n  {members:?}\n", node.identity().name, node.nodes(""));
+    view += &format!("  meta: {:?}\n", (meta.status(), meta.promised(), meta.fault()));
+    for (name, topic) in node.replicas().topics() {
+        for number in 0..topic.partitions {
+            let here = node.replicas().partition_of(topic.id, number);
+            let log = here.map(|here| (here.group().status(), here.group().promised(), here.fault()));
+            view += &format!("  {name}/{number}: {log:?}\n");
+        }
+    }
+    view
 }
 
 /// Lets other nodes lead the partitions that this one leads.
@@ -111,6 +132,23 @@ async fn what_was_acknowledged_stays_whoever_goes_and_comes_back() {
         }
     }
     stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_remembers_addresses_that_the_metadata_log_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    // Two of four nodes cannot write to that log.
+    stop_all(start(dir.path(), 4).await).await;
+    let first = Running::join(&dir.path().join("1"), "n1", &[]).await;
+    let second = Running::join(&dir.path().join("2"), "n2", &[&first.nodes_address]).await;
+    let knows_second = |node: &Node| {
+        node.membership().others_known().iter().any(|(_, contact)| contact.nodes == second.nodes_address)
+    };
+    until("it is greeted", async || knows_second(&first.node)).await;
+    first.stop().await;
+    let first = Running::join(&dir.path().join("1"), "n1", &[]).await;
+    until("it finds the other one", async || knows_second(&first.node)).await;
+    stop_all([first, second]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

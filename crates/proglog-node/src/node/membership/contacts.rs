@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use lsfs::{Env, FinalData, FinalDataOptions};
 use proglog_replication::cluster::Contact;
@@ -26,11 +27,15 @@ fn save_contacts(env: &Env, dir: &Path, contacts: &BTreeMap<u64, Contact>) -> ls
 }
 
 impl Membership {
-    /// Notes where the nodes are, for a start with a damaged meta log.
+    /// Saves where the nodes are, if that has changed. At the next start, the meta log may be damaged or lack the newest addresses.
     pub(crate) async fn note_contacts(&self) {
         let Some(peers) = &self.peers else { return };
-        let (env, dir, contacts) = (self.env.clone(), self.dir.clone(), peers.contacts());
-        if let Err(error) = blocking(move || save_contacts(&env, &dir, &contacts)).await {
+        let mut noted = Arc::clone(&self.noted_contacts).lock_owned().await;
+        if std::mem::replace(&mut *noted, peers.contacts()) == *noted {
+            return;
+        }
+        let (env, dir) = (self.env.clone(), self.dir.clone());
+        if let Err(error) = blocking(move || save_contacts(&env, &dir, &noted)).await {
             tracing::warn!(%error, "the addresses of the other nodes were not written down");
         }
     }

@@ -8,6 +8,7 @@ pub(super) mod joining;
 pub(super) mod peer_states;
 pub(super) mod questions;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -34,6 +35,8 @@ pub struct Membership {
     /// The others are greeted now, and not only when it is time.
     pub(super) greets_early: Notify,
     heard_in_sync: HeardInSync,
+    /// The addresses that were saved last. It is locked during a save.
+    noted_contacts: Arc<tokio::sync::Mutex<BTreeMap<u64, Contact>>>,
     /// How many rounds of `hear_all_together` have begun; and the last that has ended, with its outcome.
     hearing: (AtomicU64, tokio::sync::Mutex<(u64, bool)>),
     /// Held while a node is taken in, and while records leave this one for a store that only it reaches.
@@ -74,6 +77,7 @@ impl Membership {
             peer_states: Arc::default(),
             greets_early: Notify::new(),
             heard_in_sync: HeardInSync::default(),
+            noted_contacts: Arc::default(),
             hearing: Default::default(),
             admitting: tokio::sync::Mutex::default(),
             has_left: AtomicBool::new(false),

@@ -65,8 +65,8 @@ impl Leader {
                 self.membership.learn_nodes();
                 self.membership.forget_in_sync_of_deleted();
                 self.replicas.open_partitions();
-                self.membership.note_contacts().await;
             }
+            self.membership.note_contacts().await;
             let is_done = self.lead(&mut arrivals).await;
             let pause = if is_done { LOOK_EVERY } else { STEP_EVERY };
             tokio::select! {
