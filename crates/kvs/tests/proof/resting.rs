@@ -212,10 +212,8 @@ fn a_load_in_large_batches_is_sorted_as_it_goes() {
     assert_eq!(store.stats().unsorted_bytes, 0);
 }
 
-#[test]
-fn a_checkpoint_without_room_keeps_none_and_fails_no_close() {
-    let disk = unsorted(11);
-    let options = Options { background: false, index_bytes: 1 << 20, ..options(sim_env(&disk, 12)) };
+fn without_room_for_a_checkpoint(disk: &SimDisk) -> KvStore {
+    let options = Options { background: false, index_bytes: 1 << 20, ..options(sim_env(disk, 12)) };
     let store = KvStore::open_with(DIR, options).unwrap();
     (KEYS..5 * KEYS).for_each(|n| buffered(&store).put(n.to_le_bytes(), []).unwrap());
     store.sync().unwrap();
@@ -223,7 +221,23 @@ fn a_checkpoint_without_room_keeps_none_and_fails_no_close() {
     disk.set_capacity(used + 300_000);
     assert!(matches!(store.checkpoint(), Err(kvs::Error::Engine(lsfs::Error::NoSpace { .. }))));
     assert!(disk.used_bytes() < used + 100_000, "{} after {used}", disk.used_bytes());
+    store
+}
+
+#[test]
+fn a_checkpoint_without_room_keeps_none_and_fails_no_close() {
+    let disk = unsorted(11);
+    let store = without_room_for_a_checkpoint(&disk);
     assert!(store.delete(7u64.to_le_bytes()).unwrap());
     store.close().unwrap();
     assert_eq!(open(&disk).0.stats().keys, 5 * KEYS - 1);
+}
+
+#[test]
+fn a_compaction_needs_no_room_for_its_checkpoint() {
+    let disk = unsorted(13);
+    let store = without_room_for_a_checkpoint(&disk);
+    store.compact(|_| true).unwrap();
+    store.close().unwrap();
+    assert_eq!(open(&disk).0.stats().keys, 5 * KEYS);
 }
