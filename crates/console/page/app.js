@@ -8,6 +8,7 @@ import { clock, spaced, span } from './format.js'
 import { copyButton, link, motion, note, notice, pause, problem, route, sentence, sheet } from './frame.js'
 import { keys } from './keys.js'
 import { overview } from './overview.js'
+import { schemas } from './schemas.js'
 import { drawing, follow, heartbeat, now, polled, repeat, server, stopAll, url, within } from './sources.js'
 import { storage } from './storage.js'
 import { topic } from './topic.js'
@@ -18,6 +19,7 @@ const PAGES = [
   { path: '', name: 'Overview', part: 'topics', draw: overview },
   { path: 'topics', name: 'Topics', part: 'topics', beside: live => live?.topics, draw: view => (view.path[1] ? topic : topics)(view) },
   { path: 'groups', name: 'Consumers', part: 'groups', beside: live => live?.groups, draw: consumers },
+  { path: 'schemas', name: 'Schemas', part: 'topics', draw: schemas },
   { path: 'cluster', name: 'Cluster', part: 'cluster', beside: live => live?.nodes, draw: cluster },
   { path: 'storage', name: 'Storage', part: 'topics', draw: storage },
   { path: 'files', name: 'Files', part: 'files', beside: () => 'seekfs', draw: files },

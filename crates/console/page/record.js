@@ -2,12 +2,14 @@
 
 import { h } from './dom.js'
 import { day, exactClock, plural, size, spaced } from './format.js'
-import { close, confirm, copyButton, facts, from, note, say, sheet, step } from './frame.js'
+import { close, confirm, copyButton, facts, from, link, note, say, sheet, step } from './frame.js'
 import { change, polled, url } from './sources.js'
 import { HOMES } from './strips.js'
-import { inFull, inLine } from './value.js'
+import { inFull, inLine, readable } from './value.js'
 
 const isWhole = record => record.header_count === record.headers.length && [record.key, record.value, ...record.headers.flat()].every(shown => !shown?.is_cut)
+
+const copyOf = shown => shown?.text != null && !shown.is_cut && copyButton('Copy', shown.text)
 
 function sendAgain(topic, record) {
   const field = (name, label, rows) => {
@@ -34,16 +36,17 @@ export function recordSheet(topic, place) {
   const shown = sheet(4, [`Record ${offset}`, `of partition ${partition}`], from(polled('record', url(path)), record => [
     facts([
       ['written', `${day(record.time_ms, 'numeric')}, ${exactClock(record.time_ms)}`],
-      ['key', inLine(record.key)],
+      ['key', inLine(readable(record, 'key'))],
       ['size', size(record.value?.bytes ?? 0)],
+      record.value_decoded && ['schema', record.value_decoded.error ?? h('a', { href: link(['schemas'], { id: record.value_decoded.schema_id }) }, `id ${record.value_decoded.schema_id}`)],
       record.home && ['lives in', h('span.key', { class: record.home }, record.home === 'writing' ? 'local disk, newest segment' : HOMES[record.home])],
       record.segment && ['segment', record.segment],
       record.header_count > 0 && ['headers', record.headers.map(([name, value]) => h('div', h('span.soft', inLine(name)), ' ', inLine(value))),
         record.header_count > record.headers.length && `and ${spaced(record.header_count - record.headers.length)} more`],
     ]),
-    inFull(record.value),
+    inFull(readable(record, 'value')),
     h('div.tools.pages',
-      record.value?.text != null && !record.value.is_cut && copyButton('Copy', record.value.text),
+      copyOf(readable(record, 'value')),
       record.value && h('a.button', { href: url([...path, 'value']), download: '' }, 'Save'),
       isWhole(record) && h('button', { onclick: () => sendAgain(topic, record) }, 'Send again…'),
       h('button.close', { onclick: () => close('record') }, 'Close')),

@@ -35,7 +35,7 @@ async function ask(address, options) {
   if (answer.ok) return answer
   const text = await answer.text()
   let said = text
-  try { said = JSON.parse(text).error } catch { /* It is a sentence already. */ }
+  try { const { error, message } = JSON.parse(text); said = error ?? message } catch { /* It is a sentence already. */ }
   if (answer.status === 401) Object.assign(server, { refusal: said, lostAt: null })
   throw new Refused(answer.status, said || `the server answers ${answer.status}`)
 }

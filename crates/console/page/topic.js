@@ -8,7 +8,7 @@ import { life } from './plot.js'
 import { recordSheet } from './record.js'
 import { follow, get, now, polled, url, use } from './sources.js'
 import { bytesOf } from './strips.js'
-import { inLine, wordsOf } from './value.js'
+import { inLine, readable, wordsOf } from './value.js'
 
 const ROWS = 100, PARTITION_ROWS = 16
 /** What the server reads together. */
@@ -71,8 +71,8 @@ function list({ records }, query, isLive) {
     h('tbody', records.map((record, at) => h('tr', { key: placeOf(record), 'aria-current': placeOf(record) === query.record && 'true', onclick: event => open(event, record) },
       h('td.soft', h('a', { href: changed({ record: placeOf(record) }), title: moment(record.time_ms), tabindex: at === 0 || placeOf(record) === query.record ? 0 : -1 }, exactClock(record.time_ms))),
       h('td.soft.place', `${record.partition} / ${record.offset}`),
-      h('td.name', record.key && inLine(record.key, words)),
-      h('td', inLine(record.value, words)))))))
+      h('td.name', record.key && inLine(readable(record, 'key'), words)),
+      h('td', inLine(readable(record, 'value'), words)))))))
 }
 
 function progress({ records, passed, scanned, reached_ms: reached, is_at_end: isAtEnd, next }, query, isLive) {

@@ -28,6 +28,9 @@ export const wordsOf = (filter = '') =>
   (/[=<>([&|"]/.test(filter) ? [...filter.matchAll(/"([^"]+)"|'([^']+)'/g)].map(found => found[1] ?? found[2]) : filter.split(/\s+/))
     .filter(Boolean).map(word => word.toLowerCase())
 
+/** @type {(record: object, part: 'key' | 'value') => ?Shown} As its schema decodes it, or else as it is stored. */
+export const readable = (record, part) => record[`${part}_decoded`]?.json ?? record[part]
+
 /** @param {?Shown} shown */
 export function inLine(shown, words = []) {
   if (!shown) return h('span.soft', 'null')
@@ -40,7 +43,7 @@ export function inLine(shown, words = []) {
     [isName(token) ? h('b', marked(bare(token), words)) : /^-?\d/.test(token) ? h('strong', marked(token, words)) : marked(bare(token) || token, words), ' ']))
 }
 
-function indented(text) {
+export function indented(text) {
   const tokens = /^\s*[[{]/.test(text) && text.length < 1e6 && text.match(TOKEN)
   if (!tokens || tokens.length > TOKENS_MAX) return null
   try { JSON.parse(text) } catch { return null }

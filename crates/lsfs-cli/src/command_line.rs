@@ -23,6 +23,7 @@ A running node:
   consume   Print the records of a topic
   topics    Show, make and change topics
   groups    Show and move consumer groups
+  schemas   Show, register and check schemas
   cluster   Show and change which node has what
   publish   Make a directory the next version of a namespace
   mount     Show published files and old records as a file system
@@ -88,6 +89,8 @@ Examples:
     Groups(proglog::cli::GroupArgs),
     #[command(alias = "transaction")]
     Transactions(proglog::cli::TransactionArgs),
+    #[command(alias = "schema")]
+    Schemas(proglog::cli::SchemaArgs),
     Cluster(proglog::cli::ClusterArgs),
     Recover(proglog::cli::RecoverArgs),
     /// Print all settings, and where each comes from
@@ -133,11 +136,12 @@ pub(crate) fn command() -> clap::Command {
 
 /// Products write their own name into their examples.
 fn with_own_examples(command: clap::Command) -> clap::Command {
-    const NAMES: [(&str, &str); 6] = [
+    const NAMES: [(&str, &str); 7] = [
         ("/var/lib/proglog", "/var/lib/lsfs"),
         ("proglog topic", "lsfs topics"),
         ("proglog group", "lsfs groups"),
         ("proglog transaction", "lsfs transactions"),
+        ("proglog schema", "lsfs schemas"),
         ("proglog ", "lsfs "),
         ("seekfs ", "lsfs "),
     ];

@@ -17,3 +17,10 @@ pub fn bar(what: &'static str, total_bytes: u64) -> ProgressBar {
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(total_bytes).with_style(style.progress_chars("━╸ ")).with_message(what)
 }
+
+/// The same over a number of things.
+pub fn counter(what: &'static str, total: usize) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {wide_bar} {pos} of {len}, {eta} left");
+    bar(what, total as u64)
+        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("━╸ "))
+}

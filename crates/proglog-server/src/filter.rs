@@ -53,6 +53,15 @@ pub struct Candidate<'a> {
     pub headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
+impl<'a> Candidate<'a> {
+    /// With the JSON that a schema has made of its key or value. A plain string loses its quotes, as text without a schema has none.
+    #[doc(hidden)]
+    pub fn with_json(self, key: Option<&'a str>, value: Option<&'a str>) -> Candidate<'a> {
+        let bare = |json: &'a str| serde_json::from_str::<&str>(json).unwrap_or(json).as_bytes();
+        Candidate { key: key.map(bare).or(self.key), value: value.map(bare).or(self.value), ..self }
+    }
+}
+
 /// Why a filter says neither yes nor no.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FilterFault {

@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::system::{Result, run, show};
 
 /// Debian's packages, each with a command that succeeds if it is not needed.
-const DEBIAN: [(&str, &str); 18] = [
+const DEBIAN: [(&str, &str); 19] = [
     ("attr", "command -v getfattr"),
     ("bsdutils", "command -v script"),
     (
@@ -24,6 +24,7 @@ const DEBIAN: [(&str, &str); 18] = [
     ("kcat", "command -v kcat"),
     ("maven", "command -v mvn"),
     ("mmdebstrap", "command -v mmdebstrap"),
+    ("npm", "command -v npm"),
     ("procps", "command -v pgrep"),
     ("python3-venv", "python3 -c 'import ensurepip'"),
     ("rsync", "command -v rsync"),
@@ -33,17 +34,19 @@ const DEBIAN: [(&str, &str); 18] = [
 
 const S3FS: &str = "s3fs>=2025.5";
 /// All but [`S3FS`] and boto3.
-const PYTHON: &str = "confluent-kafka==2.* duckdb flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
+const PYTHON: &str = "confluent-kafka[avro,json,protobuf]==2.* duckdb flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
                       prometheus-client==0.* py-partiql-parser pyarrow pyyaml";
 /// It wants another botocore than [`S3FS`].
 const AWS: &str = "awscli==1.*";
 /// Debian has no MinIO.
 const CONDA_FORGE: &str = "minio-server rclone";
-const POMS: [(&str, &str); 3] = [
+const POMS: [(&str, &str); 4] = [
+    ("avro", "crates/proglog-schema/tests/schemas/pom.xml"),
     ("java", "crates/proglog/tests/foreign/pom.xml"),
     ("kafka", "bench/kafka/pom.xml"),
     ("mirror-maker", "crates/lsfs-cli/tests/cli/mirror-maker.pom.xml"),
 ];
+const NPM: &str = "@kafkajs/confluent-schema-registry@3";
 const GO_MODULE: &str = "crates/proglog/tests/kafka/programs/go";
 
 pub(crate) fn install(dir: &Path) -> Result<()> {
@@ -71,6 +74,13 @@ pub(crate) fn install(dir: &Path) -> Result<()> {
             show(Command::new("mvn").args(["-q", "-B", "-f", pom, "dependency:copy-dependencies", &into]))
         })?;
     }
+    fill_once(&dir.join("node"), NPM, |prefix| {
+        show(
+            Command::new("npm")
+                .args(["install", "--loglevel=error", "--no-audit", "--ignore-scripts", NPM, "--prefix"])
+                .arg(prefix),
+        )
+    })?;
     // Go knows itself what has changed.
     show(
         Command::new("go")

@@ -619,3 +619,29 @@ async fn the_overview_shows_the_largest_topic_and_offsets_are_plain_numbers() {
     tab.sees("td.place", "0 / 1999").await;
     assert_eq!(tab.take_errors(), Vec::<String>::new());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
+async fn a_record_is_decoded_and_leads_to_the_changes_of_its_schema() {
+    let Some(tab) = Tab::new().await else { return };
+    let node = Node::up(&Arc::new(tempfile::tempdir().unwrap()), "node-1", "0", "");
+    for of in ["int", "long"] {
+        let schema = json!({"type": "record", "name": "Order", "doc": HOSTILE, "fields": [{"name": "amount", "type": of}]});
+        node.ask("POST /v1/registry/subjects/shop%2Forder/versions", json!({"schema": schema.to_string()}));
+    }
+    node.produce("orders --schema shop/order", (0..3).map(|amount| json!({"amount": amount}).to_string()));
+    assert_eq!(node.get("/v1/topics/orders/records?where=amount==2")["records"][0]["offset"], 2);
+    tab.open(&node.address).await;
+    tab.click(".strip a", "orders").await;
+    tab.click(ROWS, "amount 2").await;
+    tab.sees(".opened pre", "\"amount\": 2").await;
+    tab.click("dd a", "id 2").await;
+    tab.click("td a", "shop/order, version 2").await;
+    tab.sees("del", "\"int\"").await;
+    tab.sees("ins", "\"long\"").await;
+    assert_eq!(tab.ask("document.querySelectorAll('del, ins, main img').length").await, 2);
+    tab.picture("schema").await;
+    tab.click("nav a", "Schemas").await;
+    tab.sees("h1", "1 subject").await;
+    assert_eq!(tab.take_errors(), Vec::<String>::new());
+}

@@ -56,6 +56,8 @@ pub struct InputArgs {
     /// Leave out the first N records, to go on after a failure
     #[arg(long, value_name = "N", default_value_t, hide_default_value = true, help_heading = INPUT)]
     pub skip: u64,
+    #[arg(skip)]
+    pub(super) has_no_exports: bool,
 }
 
 fn unescape(text: &str) -> Result<String, String> {
@@ -91,6 +93,16 @@ impl InputArgs {
             return Ok(format);
         };
         Err(WrongUsage(reason.to_string()))
+    }
+
+    /// Whether each value is a row of a table: a JSON object of strings.
+    pub fn gives_rows(&self) -> bool {
+        matches!(self.input_format, Some(Format::Csv | Format::Tsv)) && self.value_field.is_none()
+    }
+
+    /// The same for a reader that takes each JSON document as a value, also if it has a field `key` or `value`.
+    pub fn without_exports(&self) -> InputArgs {
+        InputArgs { has_no_exports: true, ..self.clone() }
     }
 
     pub(super) fn guesses_header(&self) -> bool {

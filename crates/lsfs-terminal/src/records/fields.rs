@@ -14,6 +14,8 @@ const CONTENT: [&str; 4] = ["key", "key_base64", "value", "value_base64"];
 /// The last three say where a record was, and are ignored.
 const BESIDE: [&str; 7] =
     ["timestamp", "headers", "base64_headers", "partition", "topic", "offset", "position"];
+/// What a schema has made of the content. They are ignored, too.
+const DECODED: [&str; 4] = ["key_json", "key_schema_id", "value_json", "value_schema_id"];
 const OTHER_JSON: &str = "for other JSON, give --key-field, or --input-format jsonl or json-array";
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
@@ -29,7 +31,7 @@ impl Meaning {
     pub(super) fn of(first: &str, args: &InputArgs, format: Format) -> Meaning {
         let has_content =
             fields_of(first).is_some_and(|fields| CONTENT.iter().any(|name| fields.contains_key(*name)));
-        if format == Format::Json && has_content && !args.names_fields() {
+        if format == Format::Json && has_content && !args.names_fields() && !args.has_no_exports {
             Meaning::Export
         } else {
             Meaning::Value
@@ -131,8 +133,11 @@ fn headers(fields: &Fields<'_>) -> anyhow::Result<Vec<Header>> {
 
 fn give_export(document: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
     let fields = fields_of(document).ok_or_else(|| bad("it is not a JSON object, as the first record is"))?;
-    let unknown =
-        listed(fields.keys().filter(|name| !CONTENT.iter().chain(&BESIDE).any(|known| known == name)));
+    let unknown = listed(
+        fields
+            .keys()
+            .filter(|name| !CONTENT.iter().chain(&BESIDE).chain(&DECODED).any(|known| known == name)),
+    );
     ensure!(
         unknown.is_empty(),
         bad(format!("a record with key and value cannot have {unknown}; {OTHER_JSON}"))

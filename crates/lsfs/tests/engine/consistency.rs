@@ -161,7 +161,7 @@ fn no_file_has_a_meaningless_name() {
 }
 
 /// The crates of the workspace that each crate may depend on. Add new crates here.
-const EDGES: [(&str, &[&str]); 24] = [
+const EDGES: [(&str, &[&str]); 25] = [
     ("base2histogram", &[]),
     ("console", &[]),
     ("console-tests", &[]),
@@ -213,6 +213,7 @@ const EDGES: [(&str, &[&str]); 24] = [
             "proglog-node",
             "proglog-partition",
             "proglog-replication",
+            "proglog-schema",
             "proglog-server",
             "proglog-wire",
             "seekfs",
@@ -221,10 +222,19 @@ const EDGES: [(&str, &[&str]); 24] = [
     ("proglog-kafka", &["proglog-wire"]),
     (
         "proglog-node",
-        &["lsfs", "lsfs-raft", "proglog-partition", "proglog-replication", "proglog-wire", "seekfs"],
+        &[
+            "lsfs",
+            "lsfs-raft",
+            "proglog-partition",
+            "proglog-replication",
+            "proglog-schema",
+            "proglog-wire",
+            "seekfs",
+        ],
     ),
     ("proglog-partition", &["lsfs", "lsfs-raft", "proglog-replication", "proglog-wire", "seekfs"]),
     ("proglog-replication", &["lsfs", "lsfs-raft", "proglog-wire", "seekfs"]),
+    ("proglog-schema", &[]),
     (
         "proglog-server",
         &[
@@ -235,6 +245,7 @@ const EDGES: [(&str, &[&str]); 24] = [
             "proglog-node",
             "proglog-partition",
             "proglog-replication",
+            "proglog-schema",
             "proglog-wire",
             "seekfs",
         ],

@@ -14,6 +14,7 @@ pub const RULES_MAX: usize = 10_000;
 const NAME_BYTES_MAX: usize = 255;
 /// What stands before a transactional id in the name of its resource.
 pub const TRANSACTION_LABEL: &str = "transaction:";
+const SUBJECT_LABEL: &str = "subject:";
 
 /// A kind of resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +25,7 @@ pub enum ResourceKind {
     Group,
     /// A namespace of files.
     Namespace,
-    /// The cluster, whose name is empty, or one of its transactional ids, as `transaction:ID`.
+    /// The cluster, whose name is empty, or a part of it: `transaction:ID`, or `subject:NAME` of the schema registry.
     Cluster,
 }
 
@@ -83,12 +84,37 @@ impl<'a> Resource<'a> {
         act(Resource(ResourceKind::Cluster, &format!("{TRANSACTION_LABEL}{id}")))
     }
 
+    /// Does something with the resource of a subject.
+    #[doc(hidden)]
+    pub fn with_subject<T>(name: &str, act: impl FnOnce(Resource<'_>) -> T) -> T {
+        act(Resource(ResourceKind::Cluster, &format!("{SUBJECT_LABEL}{name}")))
+    }
+
+    fn is_subject(&self) -> bool {
+        self.0 == ResourceKind::Cluster && self.1.starts_with(SUBJECT_LABEL)
+    }
+
+    fn is_part_of_cluster(&self) -> bool {
+        self.is_transaction() || self.is_subject()
+    }
+
     /// All that rules can say of it.
     #[doc(hidden)]
     pub fn operations(&self) -> impl Iterator<Item = Operation> + use<> {
         use Operation::{AlterConfigs, ClusterAction, CreateTopics, DescribeConfigs, IdempotentWrite};
         let (actions, others): (&[Action], &[Operation]) = match self.0 {
             _ if self.is_transaction() => (&[Action::Produce, Action::Describe, Action::Admin], &[]),
+            _ if self.is_subject() => (
+                &[
+                    Action::Produce,
+                    Action::Consume,
+                    Action::Alter,
+                    Action::Delete,
+                    Action::Describe,
+                    Action::Admin,
+                ],
+                &[],
+            ),
             ResourceKind::Topic | ResourceKind::Group => (self.0.actions(), &[DescribeConfigs, AlterConfigs]),
             ResourceKind::Namespace => (self.0.actions(), &[]),
             ResourceKind::Cluster => (
@@ -103,7 +129,12 @@ impl<'a> Resource<'a> {
 impl fmt::Display for Resource<'_> {
     /// A caller chooses the name, so it is cut.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{:.NAME_BYTES_MAX$}", if self.is_transaction() { "" } else { self.0.label() }, self.1)
+        write!(
+            f,
+            "{}{:.NAME_BYTES_MAX$}",
+            if self.is_part_of_cluster() { "" } else { self.0.label() },
+            self.1
+        )
     }
 }
 
@@ -156,10 +187,11 @@ impl Rule {
         let labelled = ResourceKind::ALL[..3]
             .iter()
             .find_map(|kind| Some((*kind, resource.strip_prefix(kind.label())?)));
+        let part = [TRANSACTION_LABEL, SUBJECT_LABEL].iter().find_map(|label| resource.strip_prefix(label));
         let (kinds, pattern) = match (resource, labelled) {
             ("*", _) => (ResourceKind::ALL.to_vec(), "*"),
             ("cluster", _) => (vec![ResourceKind::Cluster], "*"),
-            _ if resource.strip_prefix(TRANSACTION_LABEL).is_some_and(|id| !id.is_empty() && is_name(id)) => {
+            _ if part.is_some_and(|name| !name.is_empty() && is_name(name)) => {
                 (vec![ResourceKind::Cluster], resource)
             }
             (_, Some((kind, pattern))) => (vec![kind], pattern),
@@ -173,7 +205,7 @@ impl Rule {
             || kinds[0] == ResourceKind::Topic && !is_of_topics
         {
             return Err(RuleFault(format!(
-                "{resource:?} is no resource: expected *, cluster, topic:NAME, group:NAME, transaction:NAME or namespace:NAME; a name may end with *"
+                "{resource:?} is no resource: expected *, cluster, topic:NAME, group:NAME, transaction:NAME, subject:NAME or namespace:NAME; a name may end with *"
             )));
         }
         let (action, host) =
@@ -232,6 +264,11 @@ impl Rule {
     #[doc(hidden)]
     pub fn is_of_transactions(&self) -> bool {
         Resource(self.kind, &self.pattern).is_transaction()
+    }
+
+    #[doc(hidden)]
+    pub fn is_of_subjects(&self) -> bool {
+        Resource(self.kind, &self.pattern).is_subject()
     }
 
     /// Its name or prefix.
@@ -306,9 +343,9 @@ impl Rules {
 
     /// Whether a principal may do something. Without any rule, everybody may do all.
     pub(crate) fn allow(&self, asking: Asking<'_>, action: Operation, resource: Resource<'_>) -> bool {
-        // The rules that `*` stands for are stored one by one, and none of them names transactional ids.
+        // The rules that `*` stands for are stored one by one, and none of them names a part of the cluster.
         let of_admins = resource
-            .is_transaction()
+            .is_part_of_cluster()
             .then(|| self.verdict(asking, Action::Admin.into(), Resource::CLUSTER))
             .flatten();
         self.verdict(asking, action, resource)

@@ -10,6 +10,7 @@ use super::access::ForgetPassword;
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
 use super::partitions::PartitionChange;
+use super::schemas::{SchemaChange, SchemaEdit};
 use super::state::MetaState;
 use super::stored::Stored;
 use super::transactions::{Step, TransactionChange};
@@ -18,6 +19,7 @@ const TRANSACTION: u32 = 23;
 const ASSIGNED: u32 = 24;
 const PARTITION: u32 = 25;
 const FORGET_PASSWORD: u32 = 26;
+const SCHEMA: u32 = 27;
 
 /// A command of any table.
 pub(crate) trait Change {
@@ -42,6 +44,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         ASSIGNED => decode::<AssignedChange>(bytes),
         PARTITION => decode::<PartitionChange>(bytes),
         FORGET_PASSWORD => decode::<ForgetPassword>(bytes),
+        SCHEMA => decode::<SchemaChange>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
 }
@@ -136,5 +139,19 @@ impl Change for ForgetPassword {
 
     fn encode(&self) -> Vec<u8> {
         encode(FORGET_PASSWORD, self)
+    }
+}
+
+impl Change for SchemaChange {
+    fn adds_to_state(&self) -> bool {
+        self.edits.iter().map(SchemaEdit::bytes).any(|bytes| bytes > 0)
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        serde_json::to_vec(&state.change_schemas(*self))
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(SCHEMA, self)
     }
 }

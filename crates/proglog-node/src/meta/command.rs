@@ -4,7 +4,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::AccessChange;
 use super::groups::{CommittedOffset, Generation};
-use super::limits::{PLACEMENT_LEVEL, TRANSACTION_LEVEL};
+use super::limits::{PLACEMENT_LEVEL, SCHEMA_LEVEL, TRANSACTION_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::nodes::ClusterNode;
 use super::settings::{Origin, is_of_store};
@@ -199,6 +199,7 @@ impl MetaCommand {
     /// The level that its rules and secrets need, if that is a later one than all others do.
     pub(super) fn access_level(&self) -> u32 {
         let of_rule = |rule: &Rule| match rule.is_plain() {
+            _ if rule.is_of_subjects() => SCHEMA_LEVEL,
             false => PLACEMENT_LEVEL,
             true if rule.is_of_transactions() => TRANSACTION_LEVEL,
             true => 0,

@@ -1,7 +1,9 @@
 //! The levels of formats, and the limits on which all nodes must agree.
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 7;
+pub const LEVEL: u32 = 8;
+/// From this level on there are schemas, and ACLs on their subjects.
+pub(super) const SCHEMA_LEVEL: u32 = 8;
 /// From this level on partitions can be dormant or placed by users, and there are Kafka's other ACLs, its passwords and its topic of offsets.
 pub const PLACEMENT_LEVEL: u32 = 7;
 /// From this level on there are transactions, and groups whose partitions the server assigns.
@@ -14,7 +16,7 @@ pub(super) const STORE_LEVEL: u32 = 3;
 pub(super) const ACCESS_LEVEL: u32 = 2;
 /// Producer ids are given out in blocks, so that a new producer seldom costs an entry.
 pub(crate) const PRODUCER_IDS_IN_BLOCK: i64 = 1000;
-/// So many nodes and topics, and blocks of producer ids, are left out when the end of the log may be lost.
+/// So many nodes, topics and schemas, and blocks of producer ids, are left out when the end of the log may be lost.
 pub(super) const SKIPPED: u64 = 10_000;
 /// The most partitions that a topic can have.
 pub const PARTITIONS_MAX: u32 = 10_000;

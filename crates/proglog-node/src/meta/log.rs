@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -18,8 +19,9 @@ use super::answer::{MetaAnswer, Refused};
 use super::audit::{event_of, sign};
 use super::change::{Change, decode_change};
 use super::command::MetaCommand;
-use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, STORE_LEVEL};
+use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, SCHEMA_LEVEL, STORE_LEVEL};
 use super::partitions::PartitionChange;
+use super::schemas::{SchemaChange, SchemaEdit, Schemas};
 use super::state::MetaState;
 
 /// The log begins anew after this many bytes, or as many as the state has if that is more.
@@ -255,6 +257,21 @@ impl MetaLog {
         Ok(self.change::<Result<_, Refused>>(change).await??)
     }
 
+    /// Makes the edits with their event. Returns `false` if the registry is no longer the one that they were planned for.
+    #[doc(hidden)]
+    pub async fn change_schemas(
+        &self,
+        planned_for: Arc<Schemas>,
+        edits: Vec<SchemaEdit>,
+        event: serde_json::Value,
+    ) -> Result<bool, MetaError> {
+        self.check_level(SCHEMA_LEVEL)?;
+        let event = self.has_events().then(|| self.signed(event)).transpose()?;
+        // Dropped here, or the edits would need a copy of the table.
+        let revision = { planned_for }.revision();
+        self.change(&SchemaChange { revision, edits, event }).await
+    }
+
     pub(crate) fn check_level(&self, needed: u32) -> Result<(), Refused> {
         match self.read(MetaState::level) {
             level if level < needed => Err(Refused::Setting(format!(
@@ -297,11 +314,14 @@ impl MetaLog {
         event: serde_json::Value,
         command: Option<&MetaCommand>,
     ) -> Result<MetaCommand, MetaError> {
+        Ok(MetaCommand::Audited { event: self.signed(event)?, command: command.cloned().map(Box::new) })
+    }
+
+    fn signed(&self, event: serde_json::Value) -> Result<String, MetaError> {
         if !self.read(|state| state.events().have_room(state.access())) {
             return Err(MetaError::EventsWait);
         }
-        let event = sign(event, self.node_id, self.env.runtime.wall_clock_ms());
-        Ok(MetaCommand::Audited { event, command: command.cloned().map(Box::new) })
+        Ok(sign(event, self.node_id, self.env.runtime.wall_clock_ms()))
     }
 
     /// Checks that all nodes understand a command. Returns it with its event, if it needs one.

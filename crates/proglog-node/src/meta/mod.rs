@@ -1,7 +1,7 @@
 //! What all nodes know of a cluster: its nodes, its topics and who has them, its users and rules, and what consumer groups have read.
 //!
 //! The meta log is a replicated log like that of a partition. Each entry is a [`MetaCommand`], and [`MetaState`] is what
-//! they lead to. Each of its tables has one file: `nodes`, `topics`, `partitions`, `groups`, `transactions`, `access` and `audit`. `change` says how another is added.
+//! they lead to. Each of its tables has one file: `nodes`, `topics`, `partitions`, `groups`, `transactions`, `schemas`, `access` and `audit`. `change` says how another is added.
 //!
 //! **Invariants.** [`MetaState::apply`] depends on nothing but the state and the command. Ids are never used again.
 
@@ -20,6 +20,7 @@ mod log;
 mod nodes;
 mod partitions;
 mod placement;
+mod schemas;
 mod setting;
 mod settings;
 mod state;
@@ -50,6 +51,7 @@ pub use nodes::ClusterNode;
 pub(crate) use nodes::FIRST_NODE;
 pub(crate) use partitions::PartitionChange;
 pub use partitions::{Deferred, OFFSETS_TOPIC, Reassignment};
+pub use schemas::{RegisteredSchema, RegistryMode, SchemaEdit, Schemas, SubjectVersion};
 pub use setting::{Setting, SettingFault};
 pub use setting::{Values, words_of};
 pub use settings::TopicSettings;

@@ -1,6 +1,7 @@
 //! What the meta log leads to: its tables, and the rules that span several of them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use proglog_replication::raft::Bug;
@@ -14,12 +15,13 @@ use super::command::MetaCommand;
 use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Terms};
 use super::limits::{
     ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK,
-    SKIPPED, STORE_LEVEL, TRANSACTION_LEVEL,
+    SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TRANSACTION_LEVEL,
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
 use super::partitions::{Deferred, OFFSETS_TOPIC, PartitionChange, Reassignment};
 use super::placement::{place, rebalance};
+use super::schemas::{SchemaChange, Schemas};
 use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
 use super::topic::{Place, Topic};
@@ -27,7 +29,9 @@ use super::topics::{Topics, is_topic_name};
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
+/// It is written until the log needs [`SCHEMA_LEVEL`].
+const VERSION_WITHOUT_SCHEMAS: u32 = 6;
 /// It is written until the log needs [`PLACEMENT_LEVEL`].
 const VERSION_WITHOUT_NOTES: u32 = 5;
 /// It is written until the log needs [`TRANSACTION_LEVEL`].
@@ -50,6 +54,7 @@ pub struct MetaState {
     access: Access,
     events: Events,
     transactions: Transactions,
+    schemas: Arc<Schemas>,
     /// The log has had a command that a node of a lower level would not apply in the same way.
     needed_level: u32,
 }
@@ -154,6 +159,11 @@ impl MetaState {
         &self.transactions
     }
 
+    #[doc(hidden)]
+    pub fn schemas(&self) -> &Arc<Schemas> {
+        &self.schemas
+    }
+
     /// The id that the next topic gets. All smaller ones were given out.
     pub fn next_topic_id(&self) -> u32 {
         self.topics.next_id
@@ -195,7 +205,7 @@ impl MetaState {
         (FIRST_NODE..self.nodes.next_id).contains(&node) && !self.nodes.by_id.contains_key(&node)
     }
 
-    /// How often a topic, a node, a user or a rule was added, changed or removed.
+    /// How often a topic, a node, a user, a rule or a schema was added, changed or removed.
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -250,6 +260,7 @@ impl MetaState {
             MetaCommand::SkipNumbers => {
                 self.nodes.next_id += SKIPPED;
                 self.topics.skip_ids();
+                Arc::make_mut(&mut self.schemas).skip_ids(SKIPPED as i32);
                 self.next_producer_id += SKIPPED as i64 * PRODUCER_IDS_IN_BLOCK;
                 self.transactions.renew(&mut self.groups, &mut self.next_producer_id);
             }
@@ -365,6 +376,18 @@ impl MetaState {
         Ok(())
     }
 
+    /// Returns `false` if the registry has changed since the edits were planned.
+    pub(super) fn change_schemas(&mut self, SchemaChange { revision, edits, event }: SchemaChange) -> bool {
+        self.need(SCHEMA_LEVEL, true);
+        if revision != self.schemas.revision() {
+            return false;
+        }
+        Arc::make_mut(&mut self.schemas).apply(edits);
+        self.changes += 1;
+        let _never_refused = event.map(|event| self.apply(MetaCommand::Audited { event, command: None }));
+        true
+    }
+
     pub(super) fn forget_password(&mut self, change: &ForgetPassword) {
         self.need(PLACEMENT_LEVEL, true);
         self.access.forget_password(change);
@@ -467,7 +490,8 @@ impl MetaState {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == PLACEMENT_LEVEL => VERSION,
+            _ if self.needed_level == SCHEMA_LEVEL => VERSION,
+            _ if self.needed_level == PLACEMENT_LEVEL => VERSION_WITHOUT_SCHEMAS,
             _ if self.needed_level == TRANSACTION_LEVEL => VERSION_WITHOUT_NOTES,
             _ if self.needed_level == KAFKA_LEVEL => VERSION_WITHOUT_TRANSACTIONS,
             true => VERSION_WITHOUT_MARKS,
@@ -494,8 +518,11 @@ impl MetaState {
             self.groups.pending.put(&mut out);
             self.groups.assigned.put(&mut out);
         }
-        if version == VERSION {
+        if version >= VERSION_WITHOUT_SCHEMAS {
             self.topics.notes.put(&mut out);
+        }
+        if version == VERSION {
+            self.schemas.put(&mut out);
         }
         out.into_bytes()
     }
@@ -533,8 +560,14 @@ impl MetaState {
             groups.pending = Stored::take(fields, "offsets of transactions")?;
             groups.assigned = Stored::take(fields, "members of groups")?;
         }
-        if version == VERSION {
+        if version >= VERSION_WITHOUT_SCHEMAS {
             topics.notes = Stored::take(fields, "notes on partitions")?;
+        }
+        let mut schemas = Schemas::default();
+        match version {
+            VERSION => schemas = Stored::take(fields, "schemas")?,
+            // The first schemas may have been among the lost entries.
+            _ => topics.skipped.iter().for_each(|_| schemas.skip_ids(SKIPPED as i32)),
         }
         fields.end()?;
         let mut state = MetaState {
@@ -546,8 +579,10 @@ impl MetaState {
             access,
             events,
             transactions,
+            schemas: Arc::new(schemas),
             needed_level: match version {
-                VERSION => PLACEMENT_LEVEL,
+                VERSION => SCHEMA_LEVEL,
+                VERSION_WITHOUT_SCHEMAS => PLACEMENT_LEVEL,
                 VERSION_WITHOUT_NOTES => TRANSACTION_LEVEL,
                 VERSION_WITHOUT_TRANSACTIONS => KAFKA_LEVEL,
                 _ => 0,

@@ -1,6 +1,7 @@
 //! Values that are stored field by field, so that one list of the fields both writes and reads them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
@@ -101,6 +102,16 @@ impl<T: Stored> Stored for Option<T> {
 
     fn take(fields: &mut FieldReader<'_>, field: &'static str) -> Result<Self, StateFault> {
         fields.truth(field)?.then(|| T::take(fields, field)).transpose()
+    }
+}
+
+impl<T: Stored> Stored for Arc<T> {
+    fn put(&self, out: &mut FieldWriter) {
+        T::put(self, out);
+    }
+
+    fn take(fields: &mut FieldReader<'_>, field: &'static str) -> Result<Self, StateFault> {
+        T::take(fields, field).map(Arc::new)
     }
 }
 

@@ -241,3 +241,23 @@ fn reassignments_in_any_order_keep_the_old_nodes_until_they_arrive() {
     state.change_partitions(PartitionChange::Arrive { targets: [(dormant, vec![4])].into() }).unwrap();
     assert_eq!(state.nodes_of(dormant), [4]);
 }
+
+#[test]
+fn a_change_of_schemas_counts_once_and_any_bytes_panic_nowhere() {
+    let schema = RegisteredSchema { source: Default::default(), digest: "d".to_string() }.into();
+    let version = Some(SubjectVersion { id: 7, is_deleted: false });
+    let edits = vec![
+        SchemaEdit::AddSchema { id: 7, schema },
+        SchemaEdit::SetVersion { subject: "s".to_string(), number: 1, version },
+    ];
+    let (mut state, bytes) =
+        (MetaState::default(), schemas::SchemaChange { revision: 0, edits, event: None }.encode());
+    for expected in ["true", "false"] {
+        assert_eq!(decode_change(&bytes).unwrap().apply(&mut state).unwrap(), expected.as_bytes());
+    }
+    assert_eq!(state.schemas().next_id(), Some(8));
+    lsfs_proof::fuzz(&state.encode(), |input| drop(MetaState::decode(input)));
+    lsfs_proof::fuzz(&bytes, |input| {
+        drop(decode_change(input).map(|change| change.apply(&mut MetaState::default())))
+    });
+}

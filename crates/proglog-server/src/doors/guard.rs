@@ -38,6 +38,8 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         (_, [service, _]) if service.starts_with("grpc.") => Ok(()),
         // Lists leave out what the caller may not see, and the name of a new topic is in the body.
         (_, ["v1", "topics" | "groups" | "transactions"]) => Ok(()),
+        // An id has its subjects in the state, and a reference in the body.
+        (_, ["v1", "registry", ..]) => Ok(()),
         ("GET", ["v1", "parts" | "status" | "live" | "lags" | "storage" | "files"]) => Ok(()),
         (
             "GET",

@@ -32,7 +32,7 @@ use super::guard::{guard, unknown};
 use super::kafka::connection;
 use super::lobby::{Lobby, Seat};
 use super::signers::{Stopping, guard_buckets};
-use super::{Budget, grpc, http, metrics};
+use super::{Budget, grpc, http, metrics, registry};
 use crate::observers::LogEventPublisher;
 
 /// The head of an HTTP request must arrive within this time.
@@ -157,6 +157,9 @@ impl Server {
         let guarding = (Arc::clone(&context.node), Arc::new(sites));
         let watching = super::console::routes(Arc::clone(&shared), options.program, options.others.parts)?;
         let others = options.others.routes.layer(Extension(Stopping(stopping.clone())));
+        let registry = registry::routes(Arc::clone(&shared))
+            .route_layer(middleware::from_fn_with_state(guarding.clone(), guard))
+            .route_layer(middleware::map_response(registry::reword));
         let mut threads = Vec::new();
         for thread in context.node.threads().all() {
             let grpc = grpc::routes(Arc::clone(&shared), thread).await;
@@ -169,7 +172,8 @@ impl Server {
                 }
                 None => Router::new().fallback(unknown).layer(guard.clone()),
             };
-            let routes = own.merge(watching.clone()).merge(others.clone()).layer(guard);
+            let routes =
+                own.merge(watching.clone()).merge(others.clone()).layer(guard).merge(registry.clone());
             let routes = routes.merge(console::router(rest.clone())).fallback_service(rest);
             let doors = Doors { context: context.clone(), routes, tells_own_address, tls: tls.clone() };
             threads.push((thread.clone(), Arc::new(doors)));

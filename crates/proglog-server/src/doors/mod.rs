@@ -19,6 +19,7 @@ mod lobby;
 mod metrics;
 mod pace;
 mod receive;
+mod registry;
 mod session;
 mod signers;
 

@@ -16,9 +16,10 @@ use super::topic::{Out, table};
 /// topic:NAME      produce, consume, create, alter, delete, describe, admin
 /// group:NAME      consume, delete, describe, admin
 /// transaction:ID  produce, describe, admin
+/// subject:NAME    produce, consume, alter, delete, describe, admin
 /// namespace:NAME  consume (read its files), admin
 /// cluster         describe (status, metrics, top), alter (nodes), admin (users, ACLs)
-/// `*`             everything that has the action, but no transactional id
+/// `*`             everything that has the action, but no transactional id or subject
 ///
 /// A name may end with *, and a name alone is a topic. `admin` stands for all actions, and each action
 /// allows `describe`. A policy file has the same words: `p, shop, orders, produce`, with `, deny` or not.
@@ -66,7 +67,7 @@ Examples:
 struct Named {
     /// A user, the name in a certificate, * for all of them, or anonymous for callers without a name
     principal: String,
-    /// TOPIC, topic:NAME, group:NAME, transaction:ID, namespace:NAME, cluster or *; a name may end with *
+    /// TOPIC, topic:NAME, group:NAME, transaction:ID, subject:NAME, namespace:NAME, cluster or *; a name may end with *
     resource: String,
     /// produce, consume, create, alter, delete, describe or admin
     #[arg(required = true, value_delimiter = ',')]

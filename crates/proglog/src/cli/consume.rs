@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -10,10 +11,12 @@ use lsfs_terminal::output::{self, CANNOT_WRITE, Output};
 use lsfs_terminal::stop::StopRequest;
 use proglog_kafka::client::{Client, ClientError, Consumer, FetchedRecord, Start};
 use proglog_node::node::DEFAULT_TOPIC;
+use proglog_partition::tier::Tier;
 use proglog_server::filter::{Candidate, Filter, FilterFault};
 
 use super::exit::WrongUsage;
 use super::printed::{CSV_HEADER, Template, write_csv, write_json};
+use super::schema::{Decoding, Origin};
 use super::start::{StartArg, offsets};
 use super::store::read_store;
 use super::stored::StoreConsumer;
@@ -24,7 +27,7 @@ use super::{ServerArg, runtime, stopped, unless_stopped};
 /// Ends at the last record that is there, unless --follow asks for those that come. Records of one partition come in their
 /// order, those of several are mixed. With --group, the members of the group share the partitions, and go on where the group
 /// has stopped: it notes records that were printed. One that is killed is replaced after 10 seconds, and its last records may
-/// come twice.
+/// come twice. Keys and values that begin with the id of a registered schema are printed as JSON.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -66,12 +69,16 @@ pub struct ConsumeArgs {
     /// What to print of each record: {value}, {key}, {offset}, {partition}, {timestamp}, {headers}; \n, \t and \0
     #[arg(long, value_name = "TEMPLATE", default_value = "{value}\\n")]
     format: Template,
-    /// One JSON object a line. Keys and values that are not UTF-8 are key_base64 and value_base64; headers are pairs
+    /// One JSON object a line. Keys and values that are not UTF-8 are key_base64 and value_base64; headers are pairs. What a
+    /// schema decodes is also in key_json and value_json
     #[arg(long, conflicts_with = "format")]
     json: bool,
     /// A table for spreadsheets. Text that would be a formula there gets an apostrophe before it
     #[arg(long, conflicts_with_all = ["format", "json"])]
     csv: bool,
+    /// Decode nothing by its schema
+    #[arg(long)]
+    raw: bool,
     /// Read what was uploaded to this store, without any server: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory
     #[arg(long, value_name = "URL", conflicts_with = "group")]
     from_store: Option<String>,
@@ -92,6 +99,7 @@ const STORE_LOOK_EVERY: Duration = Duration::from_secs(2);
 struct Printer<'a> {
     args: &'a ConsumeArgs,
     left: u64,
+    decoding: Decoding,
     /// The offsets of --until, by partition.
     until: BTreeMap<i32, i64>,
     /// Whether it need not be said that the filter does not fit: it was, or it has fitted a record.
@@ -102,12 +110,19 @@ impl Printer<'_> {
     fn begin<'a>(
         args: &'a ConsumeArgs,
         until: BTreeMap<i32, i64>,
+        schemas: Origin,
         out: &mut Output,
     ) -> anyhow::Result<Printer<'a>> {
         if args.csv {
             out.write_all(CSV_HEADER).and_then(|()| out.flush()).context(CANNOT_WRITE)?;
         }
-        Ok(Printer { args, left: args.count.unwrap_or(u64::MAX), until, is_told: false })
+        Ok(Printer {
+            args,
+            left: args.count.unwrap_or(u64::MAX),
+            decoding: Decoding::new(schemas),
+            until,
+            is_told: false,
+        })
     }
 
     fn end_of(&self, partition: i32) -> i64 {
@@ -118,13 +133,16 @@ impl Printer<'_> {
         self.left > 0 && record.offset < self.end_of(record.partition)
     }
 
-    fn print(&mut self, record: &FetchedRecord, out: &mut impl Write) -> anyhow::Result<()> {
+    fn print(&mut self, mut record: FetchedRecord, out: &mut impl Write) -> anyhow::Result<()> {
+        let decoded = if self.args.raw { [None, None] } else { self.decoding.key_and_value(&record) };
         if let Some(filter) = &self.args.filter {
-            let FetchedRecord { partition, offset, timestamp, .. } = *record;
+            let FetchedRecord { partition, offset, timestamp, .. } = record;
             let headers =
                 record.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_deref())).collect();
             let (key, value) = (record.key.as_deref(), record.value.as_deref());
-            match filter.matches(&Candidate { partition, offset, timestamp, key, value, headers }) {
+            let stored = Candidate { partition, offset, timestamp, key, value, headers };
+            let [key, value] = decoded.each_ref().map(|part| part.as_ref().map(|(_, json)| json.as_str()));
+            match filter.matches(&stored.with_json(key, value)) {
                 Ok(matches) => {
                     self.is_told = true;
                     if !matches {
@@ -143,10 +161,15 @@ impl Printer<'_> {
             }
         }
         self.left -= 1;
-        let written = match self.args {
-            ConsumeArgs { json: true, topic, .. } => write_json(topic, record, &mut shown(out)),
-            ConsumeArgs { csv: true, .. } => write_csv(record, &mut shown(out)),
-            ConsumeArgs { format, .. } => format.write(record, out),
+        if self.args.json {
+            return write_json(&self.args.topic, &record, &decoded, &mut shown(out)).context(CANNOT_WRITE);
+        }
+        let [key, value] = decoded.map(|part| part.map(|(_, json)| json.into_bytes()));
+        (record.key, record.value) = (key.or(record.key), value.or(record.value));
+        let written = if self.args.csv {
+            write_csv(&record, &mut shown(out))
+        } else {
+            self.args.format.write(&record, out)
         };
         written.context(CANNOT_WRITE)
     }
@@ -172,12 +195,8 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
     let runtime = runtime()?;
     let mut output = output::open()?;
     if let Some(url) = &args.from_store {
-        let consumer = StoreConsumer::new(
-            read_store(url, args.store_namespace.as_deref(), None)?,
-            &args.topic,
-            args.partition,
-        );
-        return runtime.block_on(unless_stopped(&stop, print_stored(args, consumer, &mut output, &stop)));
+        let tier = read_store(url, args.store_namespace.as_deref(), None)?;
+        return runtime.block_on(unless_stopped(&stop, print_stored(args, tier, &mut output, &stop)));
     }
     runtime.block_on(unless_stopped(&stop, async {
         let mut client = args.server.client().await?;
@@ -195,7 +214,7 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
         if args.follow {
             consumer.set_patience(Duration::MAX);
         }
-        let mut printer = Printer::begin(args, until, &mut output)?;
+        let mut printer = Printer::begin(args, until, Origin::Server(args.server.clone()), &mut output)?;
         let printed = loop {
             let printed = print_records(args, &mut consumer, &mut output, &stop, &mut printer).await;
             let is_gone = |error: &anyhow::Error| {
@@ -222,28 +241,30 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
 
 async fn print_stored(
     args: &ConsumeArgs,
-    mut consumer: StoreConsumer,
+    tier: Arc<Tier>,
     output: &mut Output,
     stop: &StopRequest,
 ) -> anyhow::Result<()> {
+    let mut consumer = StoreConsumer::new(Arc::clone(&tier), &args.topic, args.partition);
     let until = consumer.begin(args.from, args.until).await?;
     if !args.follow {
         consumer.expect_topic()?;
     }
-    let mut printer = Printer::begin(args, until, output)?;
+    let mut printer = Printer::begin(args, until, Origin::Store(tier, Arc::default()), output)?;
     while printer.left > 0 && !stop.is_made() {
         match consumer.fetch().await {
             Ok(Some(fetched)) => {
                 let mut written = Ok(());
                 fetched.each(|record| {
                     if printer.wants(&record) && written.is_ok() {
-                        written = printer.print(&record, output);
+                        written = printer.print(record, output);
                     }
                 })?;
                 written?;
                 output.flush().context(CANNOT_WRITE)?;
             }
             Ok(None) if args.follow && output::sleep_while_read(output, stop, STORE_LOOK_EVERY)? => {
+                printer.decoding.note_fetch();
                 if let Err(error) = consumer.look(Start::Beginning).await {
                     tracing::warn!("{error}");
                 }
@@ -312,6 +333,7 @@ async fn print_records(
             stopped = stopped(stop) => return Ok(stopped?),
         };
         has_partitions = true;
+        printer.decoding.note_fetch();
         let (mut written, mut not_printed) = (Ok(()), BTreeMap::new());
         fetched.each(|record| {
             let is_later = ends.get(&record.partition).is_some_and(|end| record.offset >= *end);
@@ -319,7 +341,7 @@ async fn print_records(
                 not_printed.entry(record.partition).or_insert(record.offset);
                 return;
             }
-            written = printer.print(&record, output);
+            written = printer.print(record, output);
         })?;
         written?;
         // A group goes on with them.

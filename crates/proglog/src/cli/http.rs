@@ -11,7 +11,6 @@ use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proglog_kafka::client::Credentials;
-use proglog_node::api::ApiError;
 use proglog_wire::socket::BoxStream;
 use proglog_wire::tls::explain;
 use serde::Serialize;
@@ -116,6 +115,18 @@ async fn send(
 #[error("{0}")]
 pub(super) struct Unavailable(String);
 
+/// A request that a server does not allow.
+#[derive(Debug, thiserror::Error)]
+#[error("{1}")]
+pub(super) struct Refusal(pub(super) StatusCode, pub(super) String);
+
+/// An error of the server, or of its schema registry.
+#[derive(serde::Deserialize)]
+struct Said {
+    #[serde(alias = "message")]
+    error: String,
+}
+
 /// The same error in other words, if it is one of TLS.
 fn insecure(server: &str, error: &anyhow::Error) -> Option<anyhow::Error> {
     let reason = error.chain().find_map(|cause| explain(cause.downcast_ref()?))?;
@@ -147,13 +158,14 @@ async fn send_to(
     if status.is_success() {
         return Ok(Answer(body));
     }
-    let said = serde_json::from_slice(&body).map(|ApiError { error }| error);
+    let said = serde_json::from_slice(&body).map(|Said { error }| error);
     let said = said.unwrap_or_else(|_| format!("{server} has answered {status}"));
     match status {
         StatusCode::NOT_FOUND => Err(No(said).into()),
         StatusCode::SERVICE_UNAVAILABLE => Err(Unavailable(said).into()),
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => Err(WrongUsage(said).into()),
         StatusCode::UNAUTHORIZED => bail!("{said}: see --tls-cert-file, --token-file and --user"),
+        _ if status.is_client_error() => Err(Refusal(status, said).into()),
         _ => bail!(said),
     }
 }

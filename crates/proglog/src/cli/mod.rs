@@ -26,6 +26,7 @@ mod port_owner;
 mod printed;
 mod produce;
 mod recover;
+mod schema;
 mod security;
 mod serve;
 mod server_arg;
@@ -62,6 +63,7 @@ pub use group::GroupArgs;
 pub use names::{group_names, topic_names};
 pub use produce::ProduceArgs;
 pub use recover::RecoverArgs;
+pub use schema::SchemaArgs;
 pub use serve::ServeArgs;
 pub use status::StatusArgs;
 pub use store::read_store;
@@ -138,6 +140,8 @@ enum AnyCommand {
     Released(Command),
     #[command(alias = "transactions")]
     Transaction(TransactionArgs),
+    #[command(alias = "schemas")]
+    Schema(SchemaArgs),
 }
 
 /// What the command can do.
@@ -185,6 +189,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         lsfs_terminal::log::install(cli.log_format, cli.log.as_deref(), is_server.then_some(SERVER_LOG));
     match cli.command {
         AnyCommand::Released(command) => run_as(PROGLOG, command),
+        AnyCommand::Schema(args) => report(PROGLOG, args.run()),
         AnyCommand::Transaction(args) => report(PROGLOG, args.run()),
     }
 }

@@ -7,6 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use lsfs_terminal::escape::shown;
 use proglog_kafka::client::FetchedRecord;
 use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::schema::Decoded;
 
 /// A part of what is printed of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +119,15 @@ struct Line<'a> {
     value: Omitted<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    /// The bytes stay beside these, so that `produce` can store the same record again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_schema_id: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_json: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_schema_id: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_json: Option<&'a RawValue>,
     /// Names and values: a name can come more than once.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     headers: Vec<(&'a str, Option<String>)>,
@@ -153,11 +165,23 @@ fn headers_of(record: &FetchedRecord) -> (Vec<(&str, Option<String>)>, Vec<usize
     (headers, encoded)
 }
 
-pub(super) fn write_json(topic: &str, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
+pub(super) fn write_json(
+    topic: &str,
+    record: &FetchedRecord,
+    decoded: &[Decoded; 2],
+    out: &mut impl Write,
+) -> io::Result<()> {
     let key = record.key.as_deref().map(text_or_base64);
     let value = record.value.as_deref().map(text_or_base64);
     let (headers, base64_headers) = headers_of(record);
+    let [(key_schema_id, key_json), (value_schema_id, value_json)] = decoded.each_ref().map(|part| {
+        part.as_ref().and_then(|(id, json)| Some((*id, serde_json::from_str(json).ok()?))).unzip()
+    });
     let line = Line {
+        key_schema_id,
+        key_json,
+        value_schema_id,
+        value_json,
         topic,
         partition: record.partition,
         offset: record.offset,
@@ -258,12 +282,12 @@ mod tests {
     #[test]
     fn json_has_text_or_base64_or_null() {
         let mut out = Vec::new();
-        write_json("t", &record(), &mut out).unwrap();
+        write_json("t", &record(), &[None, None], &mut out).unwrap();
         let expected = "{\"topic\":\"t\",\"partition\":1,\"offset\":7,\"timestamp\":1000,\"key\":\"k\",\"value_base64\":\"/w==\",\
                         \"headers\":[[\"a\",\"1\"],[\"b\",null]]}\n";
         assert_eq!(String::from_utf8(out).unwrap(), expected);
         let mut out = Vec::new();
-        write_json("t", &FetchedRecord::default(), &mut out).unwrap();
+        write_json("t", &FetchedRecord::default(), &[None, None], &mut out).unwrap();
         let expected = "{\"topic\":\"t\",\"partition\":0,\"offset\":0,\"timestamp\":0,\"value\":null}\n";
         assert_eq!(String::from_utf8(out).unwrap(), expected);
     }

@@ -14,11 +14,13 @@ use lsfs_terminal::stop::StopRequest;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs, transferred};
 use proglog_kafka::client::{Producer, ProducerOptions};
 use proglog_node::node::DEFAULT_TOPIC;
+use proglog_schema::Encoder;
 use proglog_wire::batch::{Compression, NewRecord, RecordHeader};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
 use super::exit::No;
+use super::schema::encoder;
 use super::topic_limits::{TopicLimits, is_about_record};
 use super::{ServerArg, runtime, unless_stopped};
 
@@ -38,6 +40,7 @@ Examples:
   tail -n 0 -F app.log | proglog produce app
   proglog produce orders orders.csv --input-format csv --key-field id
   proglog produce orders export.json --input-format json
+  proglog produce orders orders.csv --input-format csv --schema orders-value
   echo 'user7:signed in' | proglog produce --key-delimiter : events")]
 pub struct ProduceArgs {
     /// The topic
@@ -63,6 +66,15 @@ pub struct ProduceArgs {
     /// How batches are compressed
     #[arg(long, short = 'z', value_enum, ignore_case = true, default_value_t)]
     compression: Compression,
+    /// Encode each value by the latest schema of this subject. The input is JSON, unless --input-format says otherwise
+    #[arg(long, value_name = "SUBJECT")]
+    schema: Option<String>,
+    /// Take this version of the subject instead
+    #[arg(long, value_name = "N", requires = "schema")]
+    schema_version: Option<u32>,
+    /// The message of a Protobuf schema [default: its first]
+    #[arg(long, value_name = "NAME", requires = "schema")]
+    message: Option<String>,
     #[command(flatten)]
     input: InputArgs,
     #[command(flatten)]
@@ -101,16 +113,23 @@ pub(super) fn run(args: &ProduceArgs) -> anyhow::Result<()> {
             "{topic} is the topic here, and standard input is read; --file {topic} reads the file"
         );
     }
+    let (input, usual) = match args.schema {
+        Some(_) => (&args.input.without_exports(), Format::Json),
+        None => (&args.input, Format::Lines),
+    };
     // Before a topic is made in vain.
-    let sources = Sources::new(&args.input, Format::Lines, files)?;
+    let sources = Sources::new(input, usual, files)?;
     let mut options = ProducerOptions { compression: args.compression, ..ProducerOptions::default() };
     if sources.is_endless() {
         // Who writes into a pipe does not do so again.
         options.patience = Duration::MAX;
     }
-    let (producer, limits) = runtime.block_on(unless_stopped(&stop, async {
+    let (encoder, producer, limits) = runtime.block_on(unless_stopped(&stop, async {
         let client = args.server.client().await?.with_patience(options.patience);
-        Ok((client.producer(topic, options).await?, TopicLimits::of(&client, topic).await))
+        let of_subject =
+            |subject| encoder(&args.server, subject, args.schema_version, args.message.as_deref());
+        let encoder = args.schema.as_deref().map(of_subject).transpose()?;
+        Ok((encoder, client.producer(topic, options).await?, TopicLimits::of(&client, topic).await))
     }))?;
     if let Some(number) = args.partition {
         ensure!(number < producer.partitions(), No(format!("topic {topic} has no partition {number}")));
@@ -121,6 +140,7 @@ pub(super) fn run(args: &ProduceArgs) -> anyhow::Result<()> {
         args,
         stop: &stop,
         runtime: &runtime,
+        encoder,
         producer,
         limits,
         sent: 0,
@@ -138,6 +158,7 @@ struct Appending<'a> {
     args: &'a ProduceArgs,
     stop: &'a StopRequest,
     runtime: &'a Runtime,
+    encoder: Option<Encoder>,
     producer: Producer,
     limits: TopicLimits,
     /// Records that may have reached the log.
@@ -159,11 +180,17 @@ impl Target for Appending<'_> {
             }
             None => return Err(bad("it names no partition for --keep-partitions")),
         };
+        let encoded = self
+            .encoder
+            .as_ref()
+            .zip(record.value)
+            .map(|(it, json)| it.encode(json, args.input.gives_rows()));
+        let encoded = encoded.transpose().map_err(bad)?;
         let headers = record.headers.iter().chain(&args.headers);
         let record = NewRecord {
             timestamp: record.timestamp.unwrap_or(now_ms),
             key: record.key.or(args.key.as_deref().map(str::as_bytes)),
-            value: record.value,
+            value: encoded.as_deref().or(record.value),
             headers: &Vec::from_iter(
                 headers.map(|(name, value)| RecordHeader { key: name.as_bytes(), value: value.as_deref() }),
             ),

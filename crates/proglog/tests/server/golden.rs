@@ -15,10 +15,11 @@ use super::clients::read_all;
 use super::kafka::operators::{SALTED, logs_in, set_password};
 use super::kafka::transactions::{Transactional, joining};
 use super::kafka::wire::call;
+use super::registry::{IMPORT, ask, converse};
 use super::running::{Running, record_of};
 
 /// The folder of the version that is written now.
-const VERSION: &str = "v4";
+const VERSION: &str = "v5";
 /// The folder that is no version.
 const ACCESS: &str = "access";
 /// Without the process that held them they mean nothing.
@@ -86,6 +87,11 @@ async fn list(running: &Running) -> String {
             .unwrap();
         });
     }
+    if ask(running, "GET /subjects").await.get(0).is_some() {
+        for path in ["schemas", "schemas?deleted=true", "config/a", "mode/a"] {
+            writeln!(text, "{path}: {}", ask(running, &format!("GET /{path}")).await).unwrap();
+        }
+    }
     let client = running.client().await;
     for (name, about) in topics {
         writeln!(text, "topic {name}: {about}").unwrap();
@@ -145,6 +151,7 @@ async fn write(dir: &Path) -> Running {
     running.node.admin().want_offsets_topic().await;
     running.node.create_topic("wide", 100, Vec::new(), false).await.unwrap();
     crate::cluster::append_when_led(&running.node, "wide", b"awake").await.unwrap();
+    converse(&running, IMPORT).await;
     running
 }
 

@@ -61,7 +61,7 @@ impl Membership {
     }
 
     /// The same for many callers at once. Those that come during one question share the next.
-    pub(crate) async fn hear_all_together(&self) -> bool {
+    pub async fn hear_all_together(&self) -> bool {
         let (rounds, last) = &self.hearing;
         let (before, mut last) = (rounds.load(Ordering::SeqCst), last.lock().await);
         if last.0 <= before {

@@ -19,7 +19,7 @@ pub(super) async fn watch_writes(replicas: Arc<Replicas>, dir: PathBuf, local_gr
     let mut looks = BTreeMap::new();
     loop {
         let waiting = local_groups.ledger.waiting_writes().into_iter();
-        looks = waiting.map(|write| (write, looks.get(&write).map_or(1, |looks| looks + 1))).collect();
+        looks = waiting.map(|write| (write, looks.get(&write).map_or(1, |looks| *looks + 1))).collect();
         let (was_slow, stalls) = {
             let mut stalls = lock(&replicas.stalls);
             let was_slow = stalls.are_many();

@@ -6,6 +6,7 @@
 //! **Invariants.** Nothing here is counted a second time, or as a consumer's read. Work ends when its client has gone. A stream checks
 //! its caller's rights before each event.
 
+mod decoded;
 mod guest;
 mod history;
 mod lags;

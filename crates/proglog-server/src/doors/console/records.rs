@@ -21,11 +21,11 @@ use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep};
 
+use super::decoded::Decoded;
 use super::guest::{GLANCE_BYTES, SEARCH_BYTES};
 use super::scan::{Record, Scan, Sieve};
 use super::{Shared, Watcher, chosen};
 use crate::doors::http::{Answer, Asked, Called, Failed};
-use crate::filter::Candidate;
 
 /// Records of one answer, and of a tail in a second.
 const RECORDS_MAX: usize = 100;
@@ -125,10 +125,11 @@ pub(super) struct Records {
 
 pub(super) async fn records(
     State(watcher): Shared,
+    caller: Called,
     Path(name): Path<String>,
     Asked(query): Asked<RecordsQuery>,
 ) -> Answer<Records> {
-    let (topic, mut sieve) = (watcher.topic(&name)?, Sieve::new(query.filter.as_deref())?);
+    let (topic, mut sieve) = (watcher.topic(&name)?, Sieve::new(&caller, query.filter.as_deref())?);
     let limit = query.limit.unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
     let pair = |pair: &str| {
         pair.split_once(':').and_then(|(number, offset)| Some((number.parse().ok()?, offset.parse().ok()?)))
@@ -136,7 +137,7 @@ pub(super) async fn records(
     let known: Option<BTreeMap<u32, i64>> =
         query.next.iter().flat_map(|next| next.split(',')).map(pair).collect();
     let known = known.ok_or_else(|| wrong("next is what an earlier answer has said: PARTITION:OFFSET,…"))?;
-    let take = |found: &mut VecDeque<Record>, record: &Candidate<'_>| {
+    let take = |found: &mut VecDeque<Record>, record: &Decoded<'_>| {
         found.push_back(Record::listed(record));
         found.len() < limit
     };
@@ -227,7 +228,7 @@ pub(super) async fn tail(
     Path(name): Path<String>,
     Asked(query): Asked<RecordsQuery>,
 ) -> Result<Response, Failed> {
-    let (topic, sieve) = (watcher.topic(&name)?, Sieve::new(query.filter.as_deref())?);
+    let (topic, sieve) = (watcher.topic(&name)?, Sieve::new(&caller, query.filter.as_deref())?);
     let partitions =
         chosen(&name, &topic, query.partition.as_deref())?.map(|number| (number, None)).collect();
     let tail = Tail { watcher: Arc::clone(&watcher), caller: caller.0, name, topic, sieve, partitions };
@@ -307,7 +308,7 @@ impl Tail {
                 watcher.guest.charge(SEARCH_BYTES, Duration::ZERO);
                 news.passed += (end - most - std::mem::replace(&mut scan.next, end - most)) as u64;
             }
-            let take = |found: &mut VecDeque<Record>, record: &Candidate<'_>| {
+            let take = |found: &mut VecDeque<Record>, record: &Decoded<'_>| {
                 news.passed += u64::from(found.len() == room && found.pop_front().is_some());
                 found.push_back(Record::listed(record));
                 is_filtered || found.len() < room
@@ -349,16 +350,17 @@ type RecordPath = Path<(String, u32, i64)>;
 impl Watcher {
     async fn one<T>(
         &self,
+        caller: &Arc<Caller>,
         (name, partition, offset): &(String, u32, i64),
-        look: impl Fn(&Candidate<'_>) -> T,
+        look: impl Fn(&Decoded<'_>) -> T,
     ) -> Result<T, Failed> {
         let (mut scan, mut seen) = (Scan::new(name, *partition, *offset), None);
         self.guest.charge(SEARCH_BYTES, Duration::ZERO);
-        let take = |_: &mut VecDeque<Record>, record: &Candidate<'_>| {
-            seen = (record.offset == *offset).then(|| look(record));
+        let take = |_: &mut VecDeque<Record>, record: &Decoded<'_>| {
+            seen = (record.stored.offset == *offset).then(|| look(record));
             false
         };
-        let mut sieve = Sieve::default();
+        let mut sieve = Sieve::new(caller, None)?;
         scan.step(self, &mut sieve, 1, take).await?;
         sieve.damage.map_or(Ok(()), |damage| Err(Failed::unavailable(damage)))?;
         seen.ok_or_else(|| {
@@ -370,7 +372,11 @@ impl Watcher {
     }
 }
 
-pub(super) async fn record(State(watcher): Shared, Path(place): RecordPath) -> Answer<Opened> {
+pub(super) async fn record(
+    State(watcher): Shared,
+    caller: Called,
+    Path(place): RecordPath,
+) -> Answer<Opened> {
     // Before it is read, and so cached.
     let home: Option<(Home, String)> = watcher
         .glance(&watcher.topic(&place.0)?, place.1, Glance::Home { offset: place.2 })
@@ -378,14 +384,19 @@ pub(super) async fn record(State(watcher): Shared, Path(place): RecordPath) -> A
         .unwrap_or_default();
     let (home, segment) = home.unzip();
     Ok(Json(Opened {
-        record: watcher.one(&place, |record| Record::opened(record, OPENED_BYTES)).await?,
+        record: watcher.one(&caller, &place, |record| Record::opened(record, OPENED_BYTES)).await?,
         home,
         segment,
     }))
 }
 
-pub(super) async fn value(State(watcher): Shared, Path(place): RecordPath) -> Result<Response, Failed> {
-    let value = watcher.one(&place, |record| record.value.unwrap_or_default().to_vec()).await?;
+pub(super) async fn value(
+    State(watcher): Shared,
+    caller: Called,
+    Path(place): RecordPath,
+) -> Result<Response, Failed> {
+    let value =
+        watcher.one(&caller, &place, |record| record.stored.value.unwrap_or_default().to_vec()).await?;
     let taken = watcher.guest.hold(value.len())?;
     let (name, partition, offset) = place;
     Ok(console::download(

@@ -1,16 +1,19 @@
 //! Looks through the records of a partition, one part at a time, within the budget of guests.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Instant;
 
 use axum::http::StatusCode;
 use console::Shown;
+use proglog_node::access::Caller;
 use proglog_node::node::TopicFault;
 use proglog_partition::partition::{DECOMPRESSED_BYTES_MAX, FetchError};
 use proglog_wire::batch::Batches;
 use serde::Serialize;
 
 use super::Watcher;
+use super::decoded::{BySchema, Decoded, Decoding};
 use super::guest::GLANCE_BYTES;
 use crate::doors::http::Failed;
 use crate::filter::{Candidate, Filter, FilterFault};
@@ -29,6 +32,10 @@ pub(super) struct Record {
     pub(super) time_ms: i64,
     key: Option<Shown>,
     value: Option<Shown>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_decoded: Option<BySchema>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_decoded: Option<BySchema>,
     /// Lists have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     headers: Option<Vec<(Shown, Option<Shown>)>>,
@@ -36,8 +43,12 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn listed(record: &Candidate<'_>) -> Record {
+    pub(super) fn listed(decoded: &Decoded<'_>) -> Record {
+        let (record, [key_decoded, value_decoded]) =
+            (&decoded.stored, decoded.shown([LISTED_BYTES / 4, LISTED_BYTES]));
         Record {
+            key_decoded,
+            value_decoded,
             partition: record.partition,
             offset: record.offset,
             time_ms: record.timestamp,
@@ -49,7 +60,9 @@ impl Record {
     }
 
     /// With up to `most_bytes` of its value, and less of its key and headers.
-    pub(super) fn opened(record: &Candidate<'_>, most_bytes: usize) -> Record {
+    pub(super) fn opened(decoded: &Decoded<'_>, most_bytes: usize) -> Record {
+        let (record, [key_decoded, value_decoded]) =
+            (&decoded.stored, decoded.shown([most_bytes / 64, most_bytes]));
         let small = |bytes| Shown::of(bytes, most_bytes / 64);
         let headers =
             record.headers.iter().take(HEADERS_MAX).map(|(name, value)| (small(name), value.map(small)));
@@ -58,14 +71,16 @@ impl Record {
             key: record.key.map(small),
             value,
             headers: Some(headers.collect()),
-            ..Record::listed(record)
+            key_decoded,
+            value_decoded,
+            ..Record::listed(decoded)
         }
     }
 }
 
 /// The filter of a request, and how it has fared.
-#[derive(Default)]
 pub(super) struct Sieve {
+    decoding: Decoding,
     pub(super) filter: Option<Filter>,
     /// Records that were looked at, and their batches' bytes.
     pub(super) records: u64,
@@ -77,11 +92,16 @@ pub(super) struct Sieve {
 }
 
 impl Sieve {
-    pub(super) fn new(text: Option<&str>) -> Result<Sieve, Failed> {
+    pub(super) fn new(caller: &Arc<Caller>, text: Option<&str>) -> Result<Sieve, Failed> {
         let filter = text.filter(|text| !text.trim().is_empty()).map(str::parse).transpose();
         Ok(Sieve {
             filter: filter.map_err(|reason| Failed(StatusCode::BAD_REQUEST, reason))?,
-            ..Sieve::default()
+            decoding: Decoding::new(caller),
+            records: 0,
+            bytes: 0,
+            damage: None,
+            fitted: false,
+            unfit: None,
         })
     }
 
@@ -90,9 +110,9 @@ impl Sieve {
         self.unfit.clone().filter(|_| !self.fitted)
     }
 
-    fn passes(&mut self, record: &Candidate<'_>) -> Result<bool, Failed> {
+    fn passes(&mut self, record: &Decoded<'_>) -> Result<bool, Failed> {
         self.records += 1;
-        match self.filter.as_ref().map_or(Ok(true), |filter| filter.matches(record)) {
+        match self.filter.as_ref().map_or(Ok(true), |filter| filter.matches(&record.readable())) {
             Ok(matches) => {
                 self.fitted = true;
                 Ok(matches)
@@ -136,7 +156,7 @@ impl Scan {
         watcher: &Watcher,
         sieve: &mut Sieve,
         bytes: usize,
-        mut take: impl FnMut(&mut VecDeque<Record>, &Candidate<'_>) -> bool,
+        mut take: impl FnMut(&mut VecDeque<Record>, &Decoded<'_>) -> bool,
     ) -> Result<(), Failed> {
         let partition = self.partition;
         let unreadable = |reason: String| Failed::unavailable(format!("partition {partition}: {reason}"));
@@ -202,6 +222,7 @@ impl Scan {
                         value: record.value,
                         headers,
                     };
+                    let record = sieve.decoding.of(&watcher.context.node, record);
                     (self.next, self.reached_ms) = (offset + 1, self.reached_ms.max(timestamp));
                     if sieve.passes(&record)? && !take(&mut self.found, &record)
                         || begun.elapsed().as_millis() > STEP_MS

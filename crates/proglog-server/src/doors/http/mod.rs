@@ -176,13 +176,18 @@ pub(super) async fn check_change(State(context): Shared, request: Request, next:
         let reason = format!("a change needs Content-Type: application/json{hint}");
         return Failed(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason).into_response();
     }
-    with_body(&context.budget, request, next).await.into_response()
+    with_body(&context.budget, BODY_BYTES_MAX, request, next).await.into_response()
 }
 
 /// Passes a change on when all of it is there. A caller must not keep one half sent until it has lost its right.
-async fn with_body(budget: &Budget, request: Request, next: Next) -> Result<Response, Failed> {
+pub(super) async fn with_body(
+    budget: &Budget,
+    bytes_max: usize,
+    request: Request,
+    next: Next,
+) -> Result<Response, Failed> {
     let (head, body) = request.into_parts();
-    let body = tokio::time::timeout(BODY_TIME, read_body(budget, body)).await;
+    let body = tokio::time::timeout(BODY_TIME, read_body(budget, bytes_max, body)).await;
     let (body, _taken) = body.map_err(|_| {
         Failed(StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come".to_string())
     })??;
@@ -190,15 +195,15 @@ async fn with_body(budget: &Budget, request: Request, next: Next) -> Result<Resp
 }
 
 /// A large body takes memory as large requests of other doors do, and so holds up no small ones.
-async fn read_body(budget: &Budget, body: Body) -> Result<(Vec<u8>, Taken), Failed> {
+async fn read_body(budget: &Budget, bytes_max: usize, body: Body) -> Result<(Vec<u8>, Taken), Failed> {
     let (mut parts, mut whole, mut taken) =
         (body.into_data_stream(), Vec::new(), budget.take_request(0).await);
     while let Some(part) = parts.next().await {
         let part = part.map_err(|error| Failed(StatusCode::BAD_REQUEST, error.to_string()))?;
-        if whole.len() + part.len() > BODY_BYTES_MAX {
+        if whole.len() + part.len() > bytes_max {
             return Err(Failed(
                 StatusCode::PAYLOAD_TOO_LARGE,
-                format!("a change has at most {BODY_BYTES_MAX} bytes"),
+                format!("a change has at most {bytes_max} bytes"),
             ));
         }
         if whole.len() + part.len() > FREE_BYTES {

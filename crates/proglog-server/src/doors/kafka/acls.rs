@@ -63,6 +63,7 @@ impl Context {
 fn to_kafka(rule: &Rule) -> Option<AclCreation> {
     let (resource_type, stem) = match rule.is_of_transactions() {
         true => (TRANSACTIONAL_ID, rule.stem().strip_prefix(TRANSACTION_LABEL)?),
+        false if rule.is_of_subjects() => return None,
         false => (KINDS.iter().find(|(kind, _)| *kind == rule.kind)?.1, rule.stem()),
     };
     let (name, pattern_type) = match stem {

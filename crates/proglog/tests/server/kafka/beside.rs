@@ -17,6 +17,7 @@ fn run_with_tools(script: &str, arguments: &[&str]) {
         .args(arguments);
     python
         .env("LSFS", Path::new(env!("CARGO_BIN_EXE_proglog")).with_file_name("lsfs"))
+        .env("NODE_PATH", jars.with_file_name("node").join("node_modules"))
         .env("KAFKA_LIBS", jars);
     eprintln!(
         "{}",
@@ -42,6 +43,14 @@ fn each_input_counts_once_through_kills_of_nodes_and_programs() {
 #[ignore = "interop, alone"]
 fn kafkas_tools_do_the_same_job_and_a_reassignment_loses_nothing_through_kills() {
     run_with_tools("programs/tools.py", &[]);
+}
+
+#[test]
+#[ignore = "interop"]
+fn serializers_use_the_registry_through_a_kill_and_after_an_import() {
+    if installed("node").is_some() {
+        run_with_tools("programs/schemas.py", &[]);
+    }
 }
 
 #[test]

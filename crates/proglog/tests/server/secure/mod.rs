@@ -3,6 +3,7 @@
 mod cluster;
 mod identities;
 mod requests;
+mod schemas;
 mod users;
 
 use std::fs::{self, File};

@@ -1,0 +1,11 @@
+//! JSON Schema, from draft 4 to 2020-12.
+
+mod compatible;
+mod nodes;
+mod parse;
+mod validate;
+
+pub(crate) use compatible::reads;
+pub(crate) use nodes::JsonSchema;
+pub(crate) use parse::parse;
+pub(crate) use validate::encode;

@@ -1,0 +1,22 @@
+//! Avro, Protobuf and JSON schemas: whether one reads what another has written, and their records as JSON.
+//!
+//! **Invariants.** Nothing here opens a file or a socket. Any schema and any record takes bounded time, memory and stack.
+//!
+//! This is a part of `lsfs-proglog`. Only what that crate re-exports and documents is a promise.
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+
+mod avro;
+mod decoder;
+mod document;
+mod json;
+mod protobuf;
+mod schema;
+mod source;
+mod varint;
+mod walk;
+
+pub use decoder::{Decoder, id_of};
+pub use schema::{Encoder, Schema};
+pub use source::{Compatibility, Format, Reference, SCHEMA_BYTES_MAX, Source};

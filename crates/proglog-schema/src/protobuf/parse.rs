@@ -1,0 +1,157 @@
+//! Compiles a `.proto` text, or the descriptor in base64 that most clients outside Java send.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use prost::Message;
+use prost_reflect::prost_types::FileDescriptorProto;
+use prost_reflect::{Cardinality, DynamicMessage, FileDescriptor, Kind, ReflectMessage, Value};
+use protox::file::{File, FileResolver, GoogleFileResolver};
+use protox::{Compiler, Error};
+
+use super::built_in::built_in;
+use super::print::print;
+use crate::source::SCHEMA_BYTES_MAX;
+use crate::walk::{Outcome, require};
+
+/// The name of the schema's own file, as Confluent's clients call it.
+const OWN_NAME: &str = "default";
+/// The compiler keeps a full name for each declaration, and reads the value of an option by recursion.
+const DECLARATIONS_MAX: usize = 40_000;
+const NAME_BYTES_MAX: usize = 512;
+const OPTION_PARTS_MAX: usize = 40;
+/// It follows each path through public imports.
+const PUBLIC_IMPORTS_MAX: usize = 24;
+/// In a longer text, only errors of syntax name their line: each other one would search all positions.
+const LOCATED_BYTES_MAX: usize = 32 << 10;
+
+/// Returns the file and its text.
+pub(crate) fn parse(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescriptor, String)> {
+    // The library trusts a descriptor to be one that protoc would make.
+    std::panic::catch_unwind(|| parse_trusted(text, imports)).map_err(|_| "the schema contradicts itself")?
+}
+
+fn parse_trusted(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescriptor, String)> {
+    let text = match BASE64_STANDARD.decode(text.trim()) {
+        Ok(mut descriptor) => {
+            // The last name counts.
+            prost::encoding::string::encode(1, &OWN_NAME.to_string(), &mut descriptor);
+            let file = File::decode_file_descriptor_proto(&descriptor[..]);
+            let file =
+                file.map_err(|error| format!("it is neither a .proto text nor a descriptor: {error}"))?;
+            print(&compile(file, imports)?)
+        }
+        Err(_) => text.to_string(),
+    };
+    require!(text.len() <= SCHEMA_BYTES_MAX, "as text, it has more than {SCHEMA_BYTES_MAX} bytes");
+    Ok((compile(of_text(OWN_NAME, &text).map_err(in_words)?, imports)?, text))
+}
+
+pub(crate) fn serialized(file: &FileDescriptor) -> Outcome<String> {
+    // The typed descriptor would drop custom options.
+    let descriptor =
+        DynamicMessage::decode(FileDescriptorProto::default().descriptor(), &file.encode_to_vec()[..]);
+    let mut descriptor = descriptor.map_err(|error| error.to_string())?;
+    descriptor.clear_field_by_name("source_code_info");
+    Ok(BASE64_STANDARD.encode(descriptor.encode_to_vec()))
+}
+
+fn in_words(error: Error) -> String {
+    let hint = if error.is_file_not_found() { "; an import must be among the references" } else { "" };
+    // The library has the same words for both.
+    let located = format!("{error:?}").replace("invalid group name", "invalid import path or group name");
+    format!("{:.400}{hint}", located.strip_prefix("default:").unwrap_or(&located).trim_matches(['"', ' ']))
+}
+
+fn of_text(name: &str, text: &str) -> Result<File, Error> {
+    let file = File::from_source(name, text)?;
+    Ok(if text.len() <= LOCATED_BYTES_MAX { file } else { without_positions(file).into() })
+}
+
+fn without_positions(file: File) -> FileDescriptorProto {
+    FileDescriptorProto { source_code_info: None, ..file.into() }
+}
+
+fn compile(own: File, imports: &[(String, String)]) -> Outcome<FileDescriptor> {
+    let files = Files {
+        own,
+        imports: imports.iter().cloned().collect(),
+        declarations: Cell::new(0),
+        public_imports: Cell::new(0),
+    };
+    let mut compiler = Compiler::with_file_resolver(files);
+    compiler.open_file(OWN_NAME).map_err(in_words)?;
+    for entry in compiler.descriptor_pool().all_messages().filter(|it| it.is_map_entry()) {
+        let is_pair = entry
+            .fields()
+            .map(|it| (it.number(), it.cardinality()))
+            .eq([1, 2].map(|it| (it, Cardinality::Optional)));
+        let is_key = |kind| {
+            !matches!(kind, Kind::Float | Kind::Double | Kind::Bytes | Kind::Enum(_) | Kind::Message(_))
+        };
+        require!(
+            is_pair && is_key(entry.map_entry_key_field().kind()),
+            "{} is not the entry of a map",
+            entry.name()
+        );
+    }
+    Ok(compiler.descriptor_pool().get_file_by_name(OWN_NAME).expect("it was opened"))
+}
+
+struct Files {
+    own: File,
+    imports: BTreeMap<String, String>,
+    declarations: Cell<usize>,
+    public_imports: Cell<usize>,
+}
+
+impl FileResolver for Files {
+    fn open_file(&self, name: &str) -> Result<File, Error> {
+        let file = match (GoogleFileResolver::new().open_file(name), self.imports.get(name)) {
+            (Ok(well_known), _) => return Ok(well_known),
+            _ if name == OWN_NAME => self.own.clone(),
+            (_, Some(text)) => of_text(name, text)?,
+            (Err(missing), None) => of_text(name, &built_in(name).ok_or(missing)?)?,
+        };
+        self.check_limits(&without_positions(file.clone()).transcode_to_dynamic(), 0).map_err(Error::new)?;
+        Ok(file)
+    }
+}
+
+impl Files {
+    fn check_limits(&self, declaration: &DynamicMessage, mut name_bytes: usize) -> Outcome {
+        self.declarations.update(|count| count + 1);
+        require!(
+            self.declarations.get() <= DECLARATIONS_MAX,
+            "it has more than {DECLARATIONS_MAX} declarations"
+        );
+        // Names have the lowest numbers, so they come before what they contain.
+        for (field, value) in declaration.fields() {
+            let mut parts = 0;
+            match (field.name(), value) {
+                ("name" | "package", Value::String(name)) => name_bytes += name.len() + 1,
+                ("name", Value::List(path)) => parts = path.len(),
+                ("aggregate_value", Value::String(text)) => parts = text.matches(['{', '<']).count(),
+                ("public_dependency", Value::List(imports)) => {
+                    self.public_imports.update(|count| count + imports.len());
+                    require!(
+                        self.public_imports.get() <= PUBLIC_IMPORTS_MAX,
+                        "it has more than {PUBLIC_IMPORTS_MAX} public imports"
+                    );
+                }
+                (_, Value::Message(inner)) => self.check_limits(inner, name_bytes)?,
+                (_, Value::List(items)) => {
+                    items
+                        .iter()
+                        .filter_map(Value::as_message)
+                        .try_for_each(|inner| self.check_limits(inner, name_bytes))?;
+                }
+                _ => {}
+            }
+            require!(name_bytes <= NAME_BYTES_MAX, "a full name has more than {NAME_BYTES_MAX} bytes");
+            require!(parts <= OPTION_PARTS_MAX, "an option has more than {OPTION_PARTS_MAX} messages");
+        }
+        Ok(())
+    }
+}

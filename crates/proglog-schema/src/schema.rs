@@ -1,0 +1,131 @@
+//! A parsed schema of any format.
+
+use prost_reflect::MessageDescriptor;
+use sha2::{Digest, Sha256};
+
+use crate::avro::{self, Avro};
+use crate::document::{compact, read};
+use crate::json::{self, JsonSchema};
+use crate::protobuf;
+use crate::source::{Format, Imports, Reference, Source};
+use crate::walk::{Outcome, require};
+
+pub struct Schema {
+    /// What a registry keeps: JSON without white space, or the text of a `.proto` file.
+    pub source: Source,
+    /// Equal for texts that differ only in their layout, and in how they spell names.
+    pub digest: String,
+    /// Of its text and those that it refers to.
+    pub(crate) bytes: usize,
+    parsed: Parsed,
+}
+
+enum Parsed {
+    Avro(Avro),
+    Protobuf(prost_reflect::FileDescriptor),
+    Json(JsonSchema),
+}
+
+impl Schema {
+    /// Parses a schema with those that it refers to, which come from `find`.
+    pub fn parse(source: &Source, find: &dyn Fn(&Reference) -> Outcome<Source>) -> Outcome<Schema> {
+        let (mut imports, text) = (Imports::default(), source.text.trim_start_matches('\u{FEFF}'));
+        imports.gather(source, find, 0)?;
+        require!(!text.trim().is_empty(), "the schema is empty");
+        let (parsed, normal, text) = match source.format {
+            Format::Avro => {
+                let (schema, normal) = avro::parse(text, &imports.texts)?;
+                (Parsed::Avro(schema), normal, compact(text))
+            }
+            Format::Protobuf => {
+                let (file, text) = protobuf::parse(text, &imports.texts)?;
+                (Parsed::Protobuf(file.clone()), protobuf::print(&file), text)
+            }
+            Format::Json => {
+                let (schema, normal) = json::parse(text, &imports.texts)?;
+                (Parsed::Json(schema), normal, compact(text))
+            }
+        };
+        Ok(Schema {
+            digest: format!("{:x}", Sha256::digest(normal)),
+            bytes: text.len() + imports.bytes,
+            source: Source { format: source.format, references: source.references.clone(), text },
+            parsed,
+        })
+    }
+
+    /// Whether the defaults of Avro fields fit their types. Old registries hold schemas in which they do not.
+    pub fn check_defaults(&self) -> Outcome {
+        if let Parsed::Avro(schema) = &self.parsed { avro::check_defaults(schema) } else { Ok(()) }
+    }
+
+    /// Whether a program with this schema reads all records of another one. The error is the first reason against it.
+    pub fn reads(&self, writer: &Schema) -> Outcome {
+        match (&self.parsed, &writer.parsed) {
+            (Parsed::Avro(reader), Parsed::Avro(writer)) => avro::reads(reader, writer),
+            (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => protobuf::reads(reader, writer),
+            (Parsed::Json(reader), Parsed::Json(writer)) => json::reads(reader, writer),
+            _ => Err(format!("{} cannot be read as {}", writer.source.format, self.source.format)),
+        }
+    }
+
+    /// A Protobuf schema as a descriptor in base64, and any other one as it is.
+    pub fn serialized(&self) -> Outcome<String> {
+        match &self.parsed {
+            Parsed::Protobuf(file) => protobuf::serialized(file),
+            _ => Ok(self.source.text.clone()),
+        }
+    }
+
+    /// What follows the id in a record, as one line of JSON.
+    pub fn decode(&self, payload: &[u8]) -> Outcome<String> {
+        match &self.parsed {
+            Parsed::Avro(schema) => avro::decode(schema, payload),
+            Parsed::Protobuf(file) => protobuf::decode(file, payload),
+            Parsed::Json(_) => {
+                read::<&serde_json::value::RawValue>(text_of(payload)?).map(|json| compact(json.get()))
+            }
+        }
+    }
+
+    /// Writes records with this id. `message` chooses one of a Protobuf schema instead of its first.
+    pub fn into_encoder(self, id: i32, message: Option<&str>) -> Outcome<Encoder> {
+        let mut head = [&[0][..], &id.to_be_bytes()].concat();
+        let target = match self.parsed {
+            Parsed::Protobuf(file) => Target::Protobuf(protobuf::choose(&file, message, &mut head)?),
+            _ if message.is_some() => return Err("only a Protobuf schema has messages".to_string()),
+            Parsed::Avro(schema) => Target::Avro(schema),
+            Parsed::Json(schema) => Target::Json(schema),
+        };
+        Ok(Encoder { head, target })
+    }
+}
+
+/// Turns JSON into records.
+pub struct Encoder {
+    head: Vec<u8>,
+    target: Target,
+}
+
+enum Target {
+    Avro(Avro),
+    Protobuf(MessageDescriptor),
+    Json(JsonSchema),
+}
+
+impl Encoder {
+    /// A row is an object of strings, which get the types of their fields.
+    pub fn encode(&self, json: &[u8], is_row: bool) -> Outcome<Vec<u8>> {
+        let (text, mut out) = (text_of(json)?, self.head.clone());
+        match &self.target {
+            Target::Avro(schema) => avro::encode(schema, text, is_row, &mut out)?,
+            Target::Protobuf(message) => out.extend(protobuf::encode(message, text, is_row)?),
+            Target::Json(schema) => out.extend(json::encode(schema, text, is_row)?.as_bytes()),
+        }
+        Ok(out)
+    }
+}
+
+fn text_of(json: &[u8]) -> Outcome<&str> {
+    std::str::from_utf8(json).map_err(|error| format!("invalid JSON: {error}"))
+}

@@ -1,0 +1,77 @@
+//! A soft deletion hides versions and keeps their ids readable. A permanent one can follow it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proglog_node::access::Action;
+use proglog_node::meta::{SchemaEdit, SubjectVersion};
+use serde_json::json;
+
+use super::asking::{Asking, Named, Plan, json};
+use super::fault::{Outcome, refuse};
+use super::view::{LATEST, View};
+
+pub(super) async fn subject(asking: Asking) -> Outcome<String> {
+    let plan = |view: &View, named: &Named| {
+        let Named { subject, permanent, .. } = named;
+        view.authorize(Action::Delete, subject)?;
+        view.check_writable(subject)?;
+        view.version(subject, LATEST, true)?;
+        match (permanent, view.versions(subject, false).next()) {
+            (true, Some(_)) => {
+                refuse!(SubjectNotDeleted, "{subject} needs a soft deletion before a permanent one")
+            }
+            (false, None) => {
+                refuse!(SubjectDeleted, "{subject} is deleted already; only a permanent deletion is left")
+            }
+            _ => plan(view, named, view.versions(subject, *permanent).collect()),
+        }
+    };
+    asking.change(Arc::new(plan)).await
+}
+
+pub(super) async fn version(asking: Asking) -> Outcome<String> {
+    let plan = |view: &View, named: &Named| {
+        let (Named { subject, permanent, .. }, number) = (named, named.version.unwrap_or(LATEST));
+        view.authorize(Action::Delete, subject)?;
+        view.check_writable(subject)?;
+        let (number, version) = view.version(subject, number, *permanent || number != LATEST)?;
+        match (permanent, version.is_deleted) {
+            (true, false) => refuse!(
+                VersionNotDeleted,
+                "version {number} of {subject} needs a soft deletion before a permanent one"
+            ),
+            (false, true) => refuse!(
+                VersionDeleted,
+                "version {number} of {subject} is deleted already; only a permanent deletion is left"
+            ),
+            _ => Ok(Plan { answer: json(&number), ..plan(view, named, [(number, version)].into())? }),
+        }
+    };
+    asking.change(Arc::new(plan)).await
+}
+
+fn plan(
+    view: &View,
+    Named { subject, permanent, .. }: &Named,
+    versions: BTreeMap<i32, SubjectVersion>,
+) -> Outcome<Plan> {
+    let goes = |name: &str, number| name == subject && versions.contains_key(&number);
+    let stays = |id: &i32| view.uses_of(*id, *permanent).any(|(name, number)| !goes(name, number));
+    if let Some(id) = view.referrers(|it| goes(&it.subject, it.version)).find(stays) {
+        refuse!(Referenced, "schema {id} refers to {subject}: delete that one first");
+    }
+    let mut edits = Vec::from_iter(versions.iter().map(|(number, version)| SchemaEdit::SetVersion {
+        subject: subject.clone(),
+        number: *number,
+        version: (!permanent).then_some(SubjectVersion { is_deleted: true, ..*version }),
+    }));
+    if *permanent && view.versions(subject, true).count() == versions.len() {
+        edits.push(SchemaEdit::SetCompatibility { subject: subject.clone(), level: None });
+        edits.push(SchemaEdit::SetMode { subject: subject.clone(), mode: None });
+    }
+    let numbers = Vec::from_iter(versions.keys());
+    let event =
+        json!({"event": "schema.delete", "subject": subject, "versions": numbers, "permanent": permanent});
+    Ok(Plan { edits, event, answer: json(&numbers) })
+}

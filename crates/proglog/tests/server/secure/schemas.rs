@@ -1,0 +1,128 @@
+//! The commands for schemas, with ACLs, and after the loss of a cluster.
+
+use serde_json::{Value, json};
+
+use super::{Site, wait};
+use crate::command::text;
+
+const ORDER: &str = r#"{"type": "record", "name": "Order", "fields": [{"name": "id", "type": "long"}, {"name": "value", "type": "string"}]}"#;
+const SECOND: &str = "{\"id\":2,\"value\":\"b\"}\n";
+
+fn site() -> Site {
+    let site = Site(tempfile::tempdir().unwrap());
+    site.write("order.json", ORDER);
+    site.write("input", SECOND);
+    site
+}
+
+#[test]
+fn records_are_encoded_decoded_and_exported_as_they_are() {
+    let site = site();
+    let serving = site.serve("one", "");
+    let at = format!("--server {}", serving.server);
+    site.fails(&format!("produce orders --schema s {at}"), "Subject 's' not found");
+    assert_eq!(site.ok(&format!("schema register s order.json {at}")), "s: version 1, id 1, AVRO\n");
+    site.write("other.avsc", &ORDER.replace("long", "int"));
+    for command in ["check", "register"] {
+        let output = site.run(&format!("schema {command} s other.avsc {at}"));
+        let said = text(&[output.stdout, output.stderr].concat());
+        assert!(output.status.code() == Some(1) && said.contains("id: long cannot be read as int"), "{said}");
+    }
+    site.write("orders.csv", "id,value\n1,a\nx,b\n");
+    site.fails(&format!("produce orders orders.csv --input-format csv --schema s {at}"), "line 3");
+    site.ok(&format!("produce orders --schema s {at}"));
+    site.ok(&format!("schema delete s {at}"));
+    assert_eq!(site.ok(&format!("consume orders --where id>1 {at}")), SECOND);
+
+    let (raw, broken) =
+        ("\0\0\0\0\x01\x02\x02a\n\0\0\0\0\x01\x04\x02b\n", "\0\0\0\0\x01\x02\n\0\0\0\0\x07\n");
+    site.write("input", broken);
+    site.ok(&format!("produce orders {at}"));
+    let output = site.run(&format!("consume orders --from 1 {at}"));
+    assert_eq!(text(&output.stdout), [SECOND, broken].concat());
+    assert!(["cut short", "no schema 7"].iter().all(|reason| text(&output.stderr).contains(reason)));
+    let export = site.ok(&format!("consume orders --json {at}"));
+    assert_eq!(
+        export.lines().next().unwrap().parse::<Value>().unwrap()["value_json"],
+        json!({"id": 1, "value": "a"})
+    );
+    site.write("input", &export);
+    site.ok(&format!("produce again --input-format json {at}"));
+    assert_eq!(site.ok(&format!("consume again --raw {at}")), [raw, broken].concat());
+}
+
+#[test]
+fn subjects_have_acls_and_their_changes_events() {
+    let site = site();
+    let serving = site.serve("one", "");
+    let [root, shop] = ["root", "shop"].map(|user| {
+        site.write(user, &site.ok(&format!("user add {user} --server {}", serving.server)));
+        format!("--server {} --token-file {user}", serving.server)
+    });
+    for line in [
+        "acl add root * admin",
+        "acl add shop orders consume",
+        "schema register secret order.json",
+        "produce orders --schema secret",
+    ] {
+        site.ok(&format!("{line} {root}"));
+    }
+    site.fails(&format!("schema list --server {}", serving.server), "needs a client certificate");
+    site.ok(&format!("acl add shop subject:shop-* produce {root}"));
+    for denied in [
+        "get secret",
+        "get --id 1",
+        "check secret order.json",
+        "register secret order.json",
+        "register shop-a order.json -r Order=secret",
+        "delete shop-a",
+        "compatibility shop-a --set none",
+        "compatibility --set backward",
+    ] {
+        site.fails(&format!("schema {denied} {shop}"), "shop is not allowed");
+    }
+    assert!(!site.ok(&format!("schema list {shop}")).contains("secret"));
+    assert!(site.ok(&format!("consume orders {shop}")).starts_with('\0'));
+    site.ok(&format!("schema register shop-a order.json {shop}"));
+    assert_eq!(site.ok(&format!("consume orders {shop}")), SECOND);
+    site.wait_for_event(
+        &root,
+        &json!({"event": "schema.register", "subject": "shop-a", "id": 1, "principal": "shop"}),
+    );
+}
+
+#[test]
+fn schemas_come_back_from_the_object_store_and_are_copied_with_their_ids() {
+    let site = site();
+    std::fs::create_dir(site.path("bucket")).unwrap();
+    let lost = site.serve("lost", "--store bucket");
+    let tiered = "topic create orders -c remote.storage.enable=true -c remote.storage.delay.ms=1";
+    for line in [tiered, "schema register s order.json", "produce orders --schema s"] {
+        site.ok(&format!("{line} --server {}", lost.server));
+    }
+    wait("the store has the record and its schema", || {
+        text(&site.run("consume --from-store bucket orders").stdout) == SECOND
+    });
+    drop(lost);
+    site.ok("recover --from bucket --data-dir back --node-name back");
+    let (back, copy) = (site.serve("back", "--store bucket"), site.serve("copy", ""));
+    assert_eq!(back.call("consume orders", ""), SECOND);
+    assert!(back.call("schema register a - -r Order=s", r#"["Order"]"#).contains("id 10002"));
+    back.call("schema register gone -", r#""long""#);
+    for deleted in ["a", "gone", "gone --permanent"] {
+        back.call(&format!("schema delete {deleted}"), "");
+    }
+    back.call("schema compatibility s --set full-transitive", "");
+
+    let import = format!("schema import http://{}/v1/registry --server {}", back.server, copy.server);
+    copy.call("schema register taken -", r#""int""#);
+    site.fails(&import, "the id 1 belongs to another schema");
+    for line in ["schema delete taken", "schema delete taken --permanent"] {
+        copy.call(line, "");
+    }
+    for line in ["schema list --json", "schema list --json --deleted", "schema compatibility s"] {
+        site.ok(&import);
+        assert_eq!(copy.call(line, ""), back.call(line, ""));
+    }
+    assert!(copy.call("schema register new -", r#""int""#).contains("id 10004"));
+}
