@@ -4,7 +4,7 @@ use prost_reflect::MessageDescriptor;
 use sha2::{Digest, Sha256};
 
 use crate::avro::{self, Avro};
-use crate::document::{compact, read};
+use crate::document::{compact, of_cell, read};
 use crate::json::{self, JsonSchema};
 use crate::protobuf;
 use crate::source::{Format, Imports, Reference, Source};
@@ -114,6 +114,13 @@ enum Target {
 }
 
 impl Encoder {
+    /// A key is a string without quotes where that fits, and else JSON.
+    pub fn encode_key(&self, key: &[u8]) -> Outcome<Vec<u8>> {
+        let quoted = serde_json::Value::from(text_of(key)?).to_string();
+        self.encode(quoted.as_bytes(), false)
+            .or_else(|_| self.encode(of_cell(text_of(key)?).as_bytes(), false))
+    }
+
     /// A row is an object of strings, which get the types of their fields.
     pub fn encode(&self, json: &[u8], is_row: bool) -> Outcome<Vec<u8>> {
         let (text, mut out) = (text_of(json)?, self.head.clone());

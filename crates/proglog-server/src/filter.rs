@@ -32,8 +32,9 @@ const MATCH_WORK_MAX: usize = 1 << 31;
 /// The loops and matches of an expression end after this time with one record.
 const TIME_MAX: Duration = Duration::from_millis(250);
 
-/// Names that no expression can have: the value as JSON, and whether there is time left.
+/// Names that no expression can have: the value and the key as JSON, and whether there is time left.
 const JSON: &str = "@json";
+const KEY_JSON: &str = "@key";
 const IN_TIME: &str = "@in_time";
 
 /// A record, as a filter sees it.
@@ -170,6 +171,8 @@ impl Filter {
 #[derive(Default)]
 struct Checked {
     sums: usize,
+    /// The variable of a loop has the name `key`, which then does not mean the record's.
+    hides_key: bool,
     names: Vec<String>,
     patterns: HashMap<String, Pattern>,
 }
@@ -184,6 +187,9 @@ impl Checked {
         let inner: Vec<&mut IdedExpr> = match &mut node.expr {
             Expr::Literal(_) => Vec::new(),
             Expr::Ident(name) => {
+                if self.hides_key && name == KEY_JSON {
+                    *name = "key".to_string();
+                }
                 self.names.push(name.clone());
                 Vec::new()
             }
@@ -208,6 +214,7 @@ impl Checked {
                 inner
             }
             Expr::Comprehension(each) if !matches!(each.accu_init.expr, Expr::List(_)) => {
+                self.hides_key |= each.iter_var == "key";
                 let args = vec![name(IN_TIME), std::mem::take(&mut each.loop_cond)];
                 each.loop_cond.expr =
                     Expr::Call(CallExpr { func_name: operators::LOGICAL_AND.into(), target: None, args });
@@ -245,10 +252,12 @@ fn name(name: &str) -> IdedExpr {
     IdedExpr { id: 0, expr: Expr::Ident(name.to_string()) }
 }
 
-/// `value` is text, except where something is looked for inside of it.
+/// `key` and `value` are text, except where something is looked for inside of them.
 fn as_json(node: &mut IdedExpr) -> &mut IdedExpr {
-    if matches!(&node.expr, Expr::Ident(name) if name == "value") {
-        *node = name(JSON);
+    match &node.expr {
+        Expr::Ident(part) if part == "value" => *node = name(JSON),
+        Expr::Ident(part) if part == "key" => *node = name(KEY_JSON),
+        _ => {}
     }
     node
 }
@@ -285,7 +294,7 @@ impl Expression {
         checked.walk(&mut tree, 0)?;
         checked.names.sort();
         checked.names.dedup();
-        checked.names.retain(|name| name == JSON || !name.starts_with('@'));
+        checked.names.retain(|name| name == JSON || name == KEY_JSON || !name.starts_with('@'));
         Ok(Expression { tree, names: checked.names, patterns: Arc::new(checked.patterns) })
     }
 
@@ -293,12 +302,13 @@ impl Expression {
         static FUNCTIONS: LazyLock<Arc<cel::Env>> = LazyLock::new(|| Arc::new(cel::Env::stdlib()));
 
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let json = std::cell::LazyCell::new(|| {
-            let bytes = record.value.filter(|value| {
+        let parse = |part: Option<&[u8]>| {
+            let bytes = part.filter(|value| {
                 value.iter().filter(|byte| b",[{".contains(byte)).count() <= JSON_PARTS_MAX
             })?;
             serde_json::from_slice::<serde_json::Value>(bytes).ok()
-        });
+        };
+        let json = std::cell::LazyCell::new(|| parse(record.value));
         let clock = Arc::new(Clock { begun: Instant::now(), is_over: AtomicBool::new(false) });
         let mut context = Context::with_env(Arc::clone(&FUNCTIONS));
         context.set_variable_resolver(&*clock);
@@ -331,6 +341,7 @@ impl Expression {
                     let pairs = record.headers.iter().map(|(name, value)| (text(name), value.map(text)));
                     Some(pairs.collect::<HashMap<_, _>>().into())
                 }
+                KEY_JSON => parse(record.key).as_ref().map(value_of),
                 JSON => json.as_ref().map(value_of),
                 field => json.as_ref().and_then(|json| json.get(field)).map(value_of),
             };
@@ -345,6 +356,9 @@ impl Expression {
             Ok(other) => unfit(format!("the filter gives {}, not true or false", other.type_of())),
             Err(ExecutionError::UndeclaredReference(name)) if name.starts_with(JSON) => {
                 unfit("the value is no JSON".to_string())
+            }
+            Err(ExecutionError::UndeclaredReference(name)) if name.starts_with(KEY_JSON) => {
+                unfit("the key is no JSON".to_string())
             }
             Err(ExecutionError::UndeclaredReference(name) | ExecutionError::NoSuchKey(name)) => {
                 unfit(format!("there is no field or function {name}; text needs quotes"))

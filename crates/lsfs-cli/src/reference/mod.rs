@@ -99,6 +99,8 @@ fn commands_and_flags_are_those_of_the_definitions() {
 #[test]
 fn variables_without_a_flag_are_listed() {
     let in_code = &find(r#""([A-Z]+_[A-Z0-9_]+)""#, &CODE) | &find(r#"env::var(?:_os)?\("(\w+)""#, &CODE);
+    // These are words in JSON.
+    let in_code = &in_code - &find(r#"serde\(rename(?:_all)? = "(\w+)""#, &CODE);
     let of_build = find(r#"env!\("(\w+)""#, &CODE);
     let of_flags = find(r"(?m) \| `([A-Z0-9_]+)` \| ", &generated());
     let documented = find(r"`(\w+)`", &first_cells(&section("reference.md", "Variables without a flag")));

@@ -94,6 +94,7 @@ impl Json<'_> {
                 format!("at its byte {}", error.column())
             };
             let advice = match (self.meaning, self.format) {
+                (None, Format::Json) if self.args.has_no_exports => "; a table needs --input-format csv",
                 (None, Format::Json) => {
                     r#"; expected a line like {"key":"k","value":"v"}, or another --input-format, such as csv or text"#
                 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::graph::{Avro, Field, Kind, Type, split};
 use super::logical::Logical;
-use super::types::{Avro, Field, Kind, Type, split};
 use crate::walk::{Outcome, Walk, require, within};
 
 struct Resolution<'a> {

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
+use super::graph::{Avro, Kind, Type};
 use super::logical::Logical;
-use super::types::{Avro, Kind, Type};
 use crate::document::DECODED_BYTES_MAX;
 use crate::varint::{self, CUT_SHORT};
 use crate::walk::{Outcome, Walk, require, within};

@@ -5,8 +5,8 @@ use std::str::FromStr;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::graph::{Avro, Field, Kind, Type, split};
 use super::logical::Logical;
-use super::types::{Avro, Field, Kind, Type, split};
 use crate::document::{Fields, of_cell, read};
 use crate::varint;
 use crate::walk::{Outcome, Walk, require, within};
@@ -209,12 +209,13 @@ impl Encoding<'_> {
         let is_null = json == if origin == Origin::Cell { r#""""# } else { "null" };
         let mut ways = Vec::from_iter(branches.iter().enumerate().map(|(index, of)| (index, *of, json)));
         ways.retain(|(_, of, _)| is_null || !matches!(types[*of].kind, Kind::Null));
-        // Branches that may round come last.
+        // Branches that may change the value come last.
         ways.sort_by_key(|(_, of, _)| match types[*of].kind {
             Kind::Null => 0,
-            Kind::Double => 2,
-            Kind::Float => 3,
-            _ => 1,
+            Kind::String if origin == Origin::Cell => 1,
+            Kind::Double => 3,
+            Kind::Float => 4,
+            _ => 2,
         });
         if origin == Origin::Document
             && json.starts_with('{')

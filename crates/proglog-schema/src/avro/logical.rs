@@ -64,9 +64,11 @@ impl Clock {
                 let on_first_day = |time: Time| since_1970(Date::constant(1970, 1, 1).to_datetime(time));
                 (text.parse().and_then(on_first_day), unit.into(), "11:40:00")
             }
-            Clock::Timestamp(unit) => {
-                (text.parse().map(jiff::Timestamp::as_nanosecond), unit.into(), "2026-01-31T11:40:00Z")
-            }
+            Clock::Timestamp(unit) => (
+                text.parse().map(jiff::Timestamp::as_nanosecond),
+                unit.into(),
+                "2026-01-31T11:40:00Z, with its zone",
+            ),
             Clock::LocalTimestamp(unit) => {
                 (text.parse().and_then(since_1970), unit.into(), "2026-01-31T11:40:00")
             }

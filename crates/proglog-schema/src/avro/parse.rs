@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use super::graph::{Avro, Field, Kind, Type, split};
 use super::logical::Logical;
-use super::types::{Avro, Field, Kind, Type, split};
 use crate::document::read_exactly;
 use crate::walk::{Outcome, require, within};
 

@@ -15,8 +15,8 @@ use super::print::print;
 use crate::source::SCHEMA_BYTES_MAX;
 use crate::walk::{Outcome, require};
 
-/// The name of the schema's own file, as Confluent's clients call it.
-const OWN_NAME: &str = "default";
+/// The import path of the schema itself, as Confluent's clients call it.
+const OWN_PATH: &str = "default";
 /// The compiler keeps a full name for each declaration, and reads the value of an option by recursion.
 const DECLARATIONS_MAX: usize = 40_000;
 const NAME_BYTES_MAX: usize = 512;
@@ -36,7 +36,7 @@ fn parse_trusted(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescr
     let text = match BASE64_STANDARD.decode(text.trim()) {
         Ok(mut descriptor) => {
             // The last name counts.
-            prost::encoding::string::encode(1, &OWN_NAME.to_string(), &mut descriptor);
+            prost::encoding::string::encode(1, &OWN_PATH.to_string(), &mut descriptor);
             let file = File::decode_file_descriptor_proto(&descriptor[..]);
             let file =
                 file.map_err(|error| format!("it is neither a .proto text nor a descriptor: {error}"))?;
@@ -45,7 +45,7 @@ fn parse_trusted(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescr
         Err(_) => text.to_string(),
     };
     require!(text.len() <= SCHEMA_BYTES_MAX, "as text, it has more than {SCHEMA_BYTES_MAX} bytes");
-    Ok((compile(of_text(OWN_NAME, &text).map_err(in_words)?, imports)?, text))
+    Ok((compile(of_text(OWN_PATH, &text).map_err(in_words)?, imports)?, text))
 }
 
 pub(crate) fn serialized(file: &FileDescriptor) -> Outcome<String> {
@@ -81,7 +81,7 @@ fn compile(own: File, imports: &[(String, String)]) -> Outcome<FileDescriptor> {
         public_imports: Cell::new(0),
     };
     let mut compiler = Compiler::with_file_resolver(files);
-    compiler.open_file(OWN_NAME).map_err(in_words)?;
+    compiler.open_file(OWN_PATH).map_err(in_words)?;
     for entry in compiler.descriptor_pool().all_messages().filter(|it| it.is_map_entry()) {
         let is_pair = entry
             .fields()
@@ -96,7 +96,7 @@ fn compile(own: File, imports: &[(String, String)]) -> Outcome<FileDescriptor> {
             entry.name()
         );
     }
-    Ok(compiler.descriptor_pool().get_file_by_name(OWN_NAME).expect("it was opened"))
+    Ok(compiler.descriptor_pool().get_file_by_name(OWN_PATH).expect("it was opened"))
 }
 
 struct Files {
@@ -110,7 +110,7 @@ impl FileResolver for Files {
     fn open_file(&self, name: &str) -> Result<File, Error> {
         let file = match (GoogleFileResolver::new().open_file(name), self.imports.get(name)) {
             (Ok(well_known), _) => return Ok(well_known),
-            _ if name == OWN_NAME => self.own.clone(),
+            _ if name == OWN_PATH => self.own.clone(),
             (_, Some(text)) => of_text(name, text)?,
             (Err(missing), None) => of_text(name, &built_in(name).ok_or(missing)?)?,
         };

@@ -83,7 +83,12 @@ pub(crate) fn encode(descriptor: &MessageDescriptor, json: &str, is_row: bool) -
         let (mut quoted, convert) =
             (value.clone(), |value| DynamicMessage::deserialize(descriptor.clone(), value));
         let checked = if quote_inexact(&mut quoted) { convert(&quoted).map(drop) } else { Ok(()) };
-        checked.and_then(|()| convert(value)).map_err(|error| format!("{:.200}", error.to_string()))
+        checked.and_then(|()| convert(value)).map_err(|error| {
+            format!(
+                "{:.200}",
+                error.to_string().replace("invalid digit found in string", "expected a whole number")
+            )
+        })
     };
     let message = convert(&value).map_err(|reason| {
         // The library does not say which field is wrong.

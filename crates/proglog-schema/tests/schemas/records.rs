@@ -76,7 +76,7 @@ fn the_bytes_are_those_of_the_specifications_and_of_confluents_framing() {
 
 #[test]
 fn cells_get_the_types_of_their_fields() {
-    let avro = r#"fields {"name":"a","type":"int"},{"name":"b","type":"string"},{"name":"c","type":"boolean"},{"name":"d","type":["null","int"]}"#;
+    let avro = r#"fields {"name":"a","type":"int"},{"name":"b","type":["long","string"]},{"name":"c","type":"boolean"},{"name":"d","type":["null","int"]}"#;
     let json = r#"closed {"a":{"type":"integer"},"b":{"type":"string"},"c":{"type":"boolean"},"d":{"type":"integer"}}"#;
     for (format, text, empty) in [
         (Avro, avro, r#","d":null"#),

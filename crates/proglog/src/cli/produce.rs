@@ -75,6 +75,9 @@ pub struct ProduceArgs {
     /// The message of a Protobuf schema [default: its first]
     #[arg(long, value_name = "NAME", requires = "schema")]
     message: Option<String>,
+    /// Encode each key by the latest schema of this subject
+    #[arg(long, value_name = "SUBJECT")]
+    key_schema: Option<String>,
     #[command(flatten)]
     input: InputArgs,
     #[command(flatten)]
@@ -124,12 +127,18 @@ pub(super) fn run(args: &ProduceArgs) -> anyhow::Result<()> {
         // Who writes into a pipe does not do so again.
         options.patience = Duration::MAX;
     }
-    let (encoder, producer, limits) = runtime.block_on(unless_stopped(&stop, async {
+    let ([key_encoder, encoder], producer, limits) = runtime.block_on(unless_stopped(&stop, async {
         let client = args.server.client().await?.with_patience(options.patience);
         let of_subject =
             |subject| encoder(&args.server, subject, args.schema_version, args.message.as_deref());
+        let key_encoder =
+            args.key_schema.as_deref().map(|it| encoder(&args.server, it, None, None)).transpose()?;
         let encoder = args.schema.as_deref().map(of_subject).transpose()?;
-        Ok((encoder, client.producer(topic, options).await?, TopicLimits::of(&client, topic).await))
+        Ok((
+            [key_encoder, encoder],
+            client.producer(topic, options).await?,
+            TopicLimits::of(&client, topic).await,
+        ))
     }))?;
     if let Some(number) = args.partition {
         ensure!(number < producer.partitions(), No(format!("topic {topic} has no partition {number}")));
@@ -140,6 +149,7 @@ pub(super) fn run(args: &ProduceArgs) -> anyhow::Result<()> {
         args,
         stop: &stop,
         runtime: &runtime,
+        key_encoder,
         encoder,
         producer,
         limits,
@@ -158,6 +168,7 @@ struct Appending<'a> {
     args: &'a ProduceArgs,
     stop: &'a StopRequest,
     runtime: &'a Runtime,
+    key_encoder: Option<Encoder>,
     encoder: Option<Encoder>,
     producer: Producer,
     limits: TopicLimits,
@@ -186,10 +197,13 @@ impl Target for Appending<'_> {
             .zip(record.value)
             .map(|(it, json)| it.encode(json, args.input.gives_rows()));
         let encoded = encoded.transpose().map_err(bad)?;
+        let key = record.key.or(args.key.as_deref().map(str::as_bytes));
+        let encoded_key = self.key_encoder.as_ref().zip(key).map(|(it, key)| it.encode_key(key));
+        let encoded_key = encoded_key.transpose().map_err(|reason| bad(format!("its key: {reason}")))?;
         let headers = record.headers.iter().chain(&args.headers);
         let record = NewRecord {
             timestamp: record.timestamp.unwrap_or(now_ms),
-            key: record.key.or(args.key.as_deref().map(str::as_bytes)),
+            key: encoded_key.as_deref().or(key),
             value: encoded.as_deref().or(record.value),
             headers: &Vec::from_iter(
                 headers.map(|(name, value)| RecordHeader { key: name.as_bytes(), value: value.as_deref() }),

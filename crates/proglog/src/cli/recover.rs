@@ -112,7 +112,7 @@ fn report(recovery: &Recovery) -> String {
     let _written = match state_ms {
         Some(ms) => writeln!(
             text,
-            "topics, users, rules and {groups} as they were at {}; up to a minute may be missing",
+            "schemas, topics, users, rules and {groups} as they were at {}; up to a minute may be missing",
             time(*ms)
         ),
         None => writeln!(

@@ -106,6 +106,9 @@ impl Named {
                         "a subject has 1 to {SUBJECT_BYTES_MAX} bytes, and no control character"
                     );
                 }
+                if matches!(name, "." | "..") {
+                    refuse!(InvalidSubject, "{name} cannot be a subject, since clients remove it from a URL");
+                }
                 self.subject = name.to_string();
             }
         }
@@ -215,13 +218,7 @@ impl Asking {
         while begun.elapsed() < CHANGE_TIME {
             let (Plan { edits, event, answer }, view) =
                 self.aside(Arc::clone(&turn), Arc::clone(&plan)).await?;
-            let more: usize = edits.iter().map(SchemaEdit::bytes).sum();
-            if more > 0 && view.schemas.bytes() + more > REGISTRY_BYTES_MAX {
-                refuse!(
-                    TooLarge,
-                    "the registry holds at most {REGISTRY_BYTES_MAX} bytes: delete unused subjects permanently"
-                );
-            }
+            check_room(node, &view, edits.iter().map(SchemaEdit::bytes).sum())?;
             if edits.is_empty() || node.meta().change_schemas(view.schemas, edits, event).await? {
                 return Ok(answer);
             }
@@ -229,4 +226,23 @@ impl Asking {
         }
         refuse!(Timeout, "too many changes of the registry wait: try again")
     }
+}
+
+/// The last room on a disk is for what frees some: a node stops when its meta log cannot be written.
+fn check_room(node: &Node, view: &View, more_bytes: usize) -> Outcome<()> {
+    if more_bytes == 0 {
+        return Ok(());
+    }
+    if view.schemas.bytes() + more_bytes > REGISTRY_BYTES_MAX {
+        refuse!(
+            TooLarge,
+            "the registry holds at most {REGISTRY_BYTES_MAX} bytes: delete unused subjects permanently"
+        );
+    }
+    let nodes = node.nodes("");
+    let is_needed = nodes.iter().filter(|it| it.is_alive && !it.is_full).count() <= nodes.len() / 2;
+    if let Some(full) = nodes.iter().find(|it| it.is_full && is_needed) {
+        refuse!(Store, "the disk of {} is nearly full: free some space", full.name);
+    }
+    Ok(())
 }

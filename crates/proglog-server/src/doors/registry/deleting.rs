@@ -59,7 +59,12 @@ fn plan(
     let goes = |name: &str, number| name == subject && versions.contains_key(&number);
     let stays = |id: &i32| view.uses_of(*id, *permanent).any(|(name, number)| !goes(name, number));
     if let Some(id) = view.referrers(|it| goes(&it.subject, it.version)).find(stays) {
-        refuse!(Referenced, "schema {id} refers to {subject}: delete that one first");
+        let seen = view
+            .uses_of(id, *permanent)
+            .find(|(name, number)| !goes(name, *number) && view.permits(Action::Describe, name));
+        let referrer =
+            seen.map_or(format!("schema {id}"), |(name, number)| format!("version {number} of {name}"));
+        refuse!(Referenced, "{referrer} refers to {subject}: delete that one first");
     }
     let mut edits = Vec::from_iter(versions.iter().map(|(number, version)| SchemaEdit::SetVersion {
         subject: subject.clone(),

@@ -88,6 +88,10 @@ impl Other {
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
         }
+        ensure!(
+            response.status() != StatusCode::UNAUTHORIZED,
+            "it wants a valid login: see --from-credentials-file"
+        );
         response.error_for_status_ref()?;
         while let Some(part) = response.chunk().await? {
             body.extend(part);
@@ -101,7 +105,9 @@ impl Other {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        self.find(path).await?.with_context(|| format!("it has no {path}"))
+        self.find(path)
+            .await?
+            .with_context(|| format!("it has no {path}; the URL of an lsfs ends with {REGISTRY}"))
     }
 
     async fn read(&self) -> anyhow::Result<Contents> {
@@ -155,7 +161,10 @@ impl ImportArgs {
         let (copied, all) = (copied?, contents.versions.len());
         let summary = Answer::of(&json!({"versions": copied, "refused": all - copied}))?;
         self.out.print(&summary, || {
-            Ok(format!("{} copied with the same ids\n", counted(copied as u64, "version")))
+            Ok(format!(
+                "this registry has {} of the other, with the same ids\n",
+                counted(copied as u64, "version")
+            ))
         })?;
         ensure!(
             copied == all,

@@ -205,8 +205,15 @@ impl Offered {
     }
 
     async fn check(&self) -> anyhow::Result<()> {
-        let path = format!("{REGISTRY}/compatibility{}/versions?verbose=true", subject_path(&self.subject));
-        let answer = call(&self.out.server, Method::POST, &path, Some(&self.read()?)).await?;
+        let (server, source, versions) =
+            (&self.out.server, self.read()?, subject_path(&self.subject) + "/versions");
+        let path = format!("{REGISTRY}/compatibility{versions}");
+        // Only without reasons is an invalid schema an error.
+        call(server, Method::POST, &path, Some(&source)).await?;
+        let answer = call(server, Method::POST, &format!("{path}?verbose=true"), Some(&source)).await?;
+        if get::<Value>(server, &format!("{REGISTRY}{versions}")).await.is_err_and(|error| error.is::<No>()) {
+            tracing::warn!("there is no subject {}, so any schema is compatible", self.subject);
+        }
         let reasons: Vec<String> = serde_json::from_value(answer.read::<Value>()?["messages"].take())?;
         self.out.print(&answer, || {
             Ok(if reasons.is_empty() { "compatible\n".to_string() } else { reasons.join("\n") + "\n" })

@@ -52,6 +52,37 @@ fn records_are_encoded_decoded_and_exported_as_they_are() {
 }
 
 #[test]
+fn keys_have_schemas_and_a_filter_sees_their_fields() {
+    let site = site();
+    let serving = site.serve("one", "");
+    for (name, schema, key, filter) in [
+        ("record", ORDER, SECOND.trim(), "key.id==2&&[[1]].all(key,key[0]==1)"),
+        ("string", r#""string""#, "007", "key=='007'"),
+        ("long", r#""long""#, "007", "key=='7'"),
+    ] {
+        serving.call(&format!("schema register {name} -"), schema);
+        serving.call(&format!("produce {name} --key {key} --key-schema {name}"), "v\n");
+        assert!(
+            serving.call(&format!("consume {name} --json --where {filter}"), "").contains("key_schema_id"),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn a_nearly_full_disk_takes_no_new_schema() {
+    let Some(disk) = lsfs_proof::SmallDisk::mount("200m") else { return };
+    let (site, serving) = (site(), crate::command::Serving::start(&disk.path("data"), 0));
+    let register = |subject| format!("schema register {subject} order.json --server {}", serving.server);
+    site.ok(&register("known"));
+    disk.fill("other");
+    site.fails(&register("new"), "is nearly full");
+    site.ok(&register("known"));
+    std::fs::remove_file(disk.path("other")).unwrap();
+    site.ok(&register("new"));
+}
+
+#[test]
 fn subjects_have_acls_and_their_changes_events() {
     let site = site();
     let serving = site.serve("one", "");
