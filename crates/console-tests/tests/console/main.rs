@@ -633,9 +633,14 @@ async fn a_record_is_decoded_and_leads_to_the_changes_of_its_schema() {
     assert_eq!(node.get("/v1/topics/orders/records?where=amount==2")["records"][0]["offset"], 2);
     tab.open(&node.address).await;
     tab.click(".strip a", "orders").await;
-    tab.click(ROWS, "amount 2").await;
+    // Not by the mouse: the list moves when the timeline above it has loaded.
+    let follow = async |selector: &str, text: &str| {
+        tab.sees(selector, text).await;
+        tab.ask(&format!("document.querySelector('{selector}').click()")).await;
+    };
+    follow(ROWS, "amount 2").await;
     tab.sees(".opened pre", "\"amount\": 2").await;
-    tab.click("dd a", "id 2").await;
+    follow("dd a", "id 2").await;
     tab.click("td a", "shop/order, version 2").await;
     tab.sees("del", "\"int\"").await;
     tab.sees("ins", "\"long\"").await;

@@ -84,7 +84,12 @@ impl Resolution<'_> {
         let written = BTreeMap::from_iter(written.iter().map(|field| (&field.name, field.of)));
         for Field { name, aliases, of, default } in read {
             walk.spend(1 + aliases.len())?;
-            match [name].into_iter().chain(aliases).find_map(|name| written.get(name)) {
+            let names = BTreeSet::from_iter(aliases.iter().chain([name]));
+            let mut matching = names.into_iter().filter_map(|name| written.get(name));
+            match matching.next() {
+                Some(_) if matching.next().is_some() => {
+                    return Err(format!("{name}: its name and aliases fit several fields of the writer"));
+                }
                 Some(written) => self.check(*of, *written, walk).map_err(within(name))?,
                 None => require!(
                     default.is_some(),
