@@ -398,7 +398,11 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
     tab.picture("sign-in").await;
     tab.write("[name=token]", token.as_str().unwrap()).await;
     tab.press("Enter").await;
-    tab.sees("nav", "^lsfs Overview Topics 1 Consumers 0 Storage Files seekfs node-1.* Sign out ana$").await;
+    tab.sees(
+        "nav",
+        "^lsfs Overview Topics 1 Consumers 0 Schemas Storage Files seekfs node-1.* Sign out ana$",
+    )
+    .await;
     assert_eq!(tab.ask("document.cookie").await, "");
     let cookie = tab.page.get_cookies().await.unwrap().pop().unwrap();
     assert_eq!(format!("{:?}", cookie.same_site), "Some(Strict)");
