@@ -98,9 +98,11 @@ fn commands_and_flags_are_those_of_the_definitions() {
 
 #[test]
 fn variables_without_a_flag_are_listed() {
-    let in_code = &find(r#""([A-Z]+_[A-Z0-9_]+)""#, &CODE) | &find(r#"env::var(?:_os)?\("(\w+)""#, &CODE);
-    // These are words in JSON.
-    let in_code = &in_code - &find(r#"serde\(rename(?:_all)? = "(\w+)""#, &CODE);
+    // These attributes name words in JSON. The same word counts in any other place.
+    let code = CODE
+        .replace(r#"#[serde(rename_all = "SCREAMING_SNAKE_CASE")]"#, "")
+        .replace(r#"#[serde(rename = "READONLY_OVERRIDE")]"#, "");
+    let in_code = &find(r#""([A-Z]+_[A-Z0-9_]+)""#, &code) | &find(r#"env::var(?:_os)?\("(\w+)""#, &code);
     let of_build = find(r#"env!\("(\w+)""#, &CODE);
     let of_flags = find(r"(?m) \| `([A-Z0-9_]+)` \| ", &generated());
     let documented = find(r"`(\w+)`", &first_cells(&section("reference.md", "Variables without a flag")));
