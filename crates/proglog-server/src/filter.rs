@@ -54,15 +54,6 @@ pub struct Candidate<'a> {
     pub headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
-impl<'a> Candidate<'a> {
-    /// With the JSON that a schema has made of its key or value. A plain string loses its quotes, as text without a schema has none.
-    #[doc(hidden)]
-    pub fn with_json(self, key: Option<&'a str>, value: Option<&'a str>) -> Candidate<'a> {
-        let bare = |json: &'a str| serde_json::from_str::<&str>(json).unwrap_or(json).as_bytes();
-        Candidate { key: key.map(bare).or(self.key), value: value.map(bare).or(self.value), ..self }
-    }
-}
-
 /// Why a filter says neither yes nor no.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FilterFault {
@@ -165,6 +156,22 @@ impl Filter {
             Kind::Expression(expression) => expression.matches(record),
         }
     }
+
+    /// The same with the JSON that a schema has made of key and value. A plain string loses its quotes, as text without a schema has none.
+    #[doc(hidden)]
+    pub fn matches_decoded(
+        &self,
+        stored: &Candidate<'_>,
+        json: [Option<&str>; 2],
+    ) -> Result<bool, FilterFault> {
+        if json == [None, None] {
+            return self.matches(stored);
+        }
+        let bare =
+            json.map(|json| serde_json::from_str::<String>(json.filter(|it| it.starts_with('"'))?).ok());
+        let [key, value] = [0, 1].map(|at| bare[at].as_deref().or(json[at]).map(str::as_bytes));
+        self.matches(&Candidate { key: key.or(stored.key), value: value.or(stored.value), ..stored.clone() })
+    }
 }
 
 /// What is learned of an expression on the way through it.
@@ -183,6 +190,7 @@ impl Checked {
         if depth > DEPTH_MAX {
             return Err(format!("the filter has more than {DEPTH_MAX} levels"));
         }
+        let was_hidden = self.hides_key;
         let is_constant = |node: &IdedExpr| node.references().variables().is_empty();
         let inner: Vec<&mut IdedExpr> = match &mut node.expr {
             Expr::Literal(_) => Vec::new(),
@@ -214,11 +222,12 @@ impl Checked {
                 inner
             }
             Expr::Comprehension(each) if !matches!(each.accu_init.expr, Expr::List(_)) => {
+                self.walk(as_json(&mut each.iter_range), depth + 1)?;
                 self.hides_key |= each.iter_var == "key";
                 let args = vec![name(IN_TIME), std::mem::take(&mut each.loop_cond)];
                 each.loop_cond.expr =
                     Expr::Call(CallExpr { func_name: operators::LOGICAL_AND.into(), target: None, args });
-                vec![as_json(&mut each.iter_range), &mut each.loop_step]
+                vec![&mut each.loop_step]
             }
             Expr::List(_) => return Err("a list in a filter can have only constants".to_string()),
             Expr::Comprehension(_) => {
@@ -228,7 +237,9 @@ impl Checked {
             }
             Expr::Struct(_) | Expr::Unspecified => return Err("a filter has no messages".to_string()),
         };
-        inner.into_iter().try_for_each(|node| self.walk(node, depth + 1))
+        inner.into_iter().try_for_each(|node| self.walk(node, depth + 1))?;
+        self.hides_key = was_hidden;
+        Ok(())
     }
 
     fn note(&mut self, call: &mut CallExpr) -> Result<(), String> {
@@ -465,5 +476,17 @@ mod tests {
         let numbers = format!("{{\"n\": {:?}}}", (0..1000).collect::<Vec<_>>());
         let said = apply("n.all(a, n.all(b, n.all(c, n.all(d, d >= 0))))", &numbers).unwrap_err();
         assert_eq!(said, FilterFault::TooSlow.to_string());
+    }
+
+    #[test]
+    fn decoded_strings_are_text_and_a_loop_hides_the_key_only_inside() {
+        let json = [Some(r#"{"id":7,"all":[{"id":1}]}"#), Some(r#""a\tb""#)];
+        for text in [r#"value == "a\tb""#, "key.all.exists(key, key.id == 1) && key.id == 7"] {
+            assert_eq!(
+                text.parse::<Filter>().unwrap().matches_decoded(&Candidate::default(), json),
+                Ok(true),
+                "{text}"
+            );
+        }
     }
 }

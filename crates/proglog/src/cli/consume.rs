@@ -142,7 +142,7 @@ impl Printer<'_> {
             let (key, value) = (record.key.as_deref(), record.value.as_deref());
             let stored = Candidate { partition, offset, timestamp, key, value, headers };
             let [key, value] = decoded.each_ref().map(|part| part.as_ref().map(|(_, json)| json.as_str()));
-            match filter.matches(&stored.with_json(key, value)) {
+            match filter.matches_decoded(&stored, [key, value]) {
                 Ok(matches) => {
                     self.is_told = true;
                     if !matches {

@@ -31,11 +31,13 @@ impl Membership {
     pub(crate) async fn note_contacts(&self) {
         let Some(peers) = &self.peers else { return };
         let mut noted = Arc::clone(&self.noted_contacts).lock_owned().await;
-        if std::mem::replace(&mut *noted, peers.contacts()) == *noted {
+        let (env, dir, contacts) = (self.env.clone(), self.dir.clone(), peers.contacts());
+        if *noted == contacts {
             return;
         }
-        let (env, dir) = (self.env.clone(), self.dir.clone());
-        if let Err(error) = blocking(move || save_contacts(&env, &dir, &noted)).await {
+        if let Err(error) =
+            blocking(move || save_contacts(&env, &dir, &contacts).map(|()| *noted = contacts)).await
+        {
             tracing::warn!(%error, "the addresses of the other nodes were not written down");
         }
     }

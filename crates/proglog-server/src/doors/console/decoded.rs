@@ -50,10 +50,9 @@ impl Decoding {
 }
 
 impl Decoded<'_> {
-    /// What a filter sees.
-    pub(super) fn readable(&self) -> Candidate<'_> {
-        let [key, value] = self.parts.each_ref().map(|part| Some(part.as_ref()?.1.as_ref().ok()?.as_str()));
-        self.stored.clone().with_json(key, value)
+    /// Key and value, as far as they were decoded.
+    pub(super) fn json(&self) -> [Option<&str>; 2] {
+        self.parts.each_ref().map(|part| part.as_ref()?.1.as_deref().ok())
     }
 
     /// Key and value, each with at most so many bytes.

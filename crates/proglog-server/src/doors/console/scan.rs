@@ -112,7 +112,11 @@ impl Sieve {
 
     fn passes(&mut self, record: &Decoded<'_>) -> Result<bool, Failed> {
         self.records += 1;
-        match self.filter.as_ref().map_or(Ok(true), |filter| filter.matches(&record.readable())) {
+        match self
+            .filter
+            .as_ref()
+            .map_or(Ok(true), |filter| filter.matches_decoded(&record.stored, record.json()))
+        {
             Ok(matches) => {
                 self.fitted = true;
                 Ok(matches)
