@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::schema::Schema;
+use crate::shape::Shape;
 use crate::walk::Outcome;
 
 const HEAD_BYTES: usize = 5;
@@ -39,10 +40,23 @@ impl Decoder {
 
     /// A key or value as JSON.
     pub fn decode(&self, bytes: &[u8]) -> Outcome<String> {
+        self.with_schema(bytes, Schema::decode)
+    }
+
+    /// The fields of that JSON.
+    pub fn shape(&self, bytes: &[u8]) -> Outcome<Shape> {
+        self.with_schema(bytes, Schema::shape)
+    }
+
+    /// The first bytes, which decide the shape.
+    pub fn head<'a>(&self, bytes: &'a [u8]) -> Outcome<&'a [u8]> {
+        Ok(&bytes[..HEAD_BYTES + self.with_schema(bytes, Schema::index_bytes)?])
+    }
+
+    fn with_schema<T>(&self, bytes: &[u8], look: fn(&Schema, &[u8]) -> Outcome<T>) -> Outcome<T> {
         let id = id_of(bytes).ok_or("it does not begin with the id of a schema")?;
         match self.schemas.get(&id) {
-            Some(Ok(schema)) => schema
-                .decode(&bytes[HEAD_BYTES..])
+            Some(Ok(schema)) => look(schema, &bytes[HEAD_BYTES..])
                 .map_err(|reason| format!("it does not fit schema {id}: {reason}")),
             Some(Err(reason)) => Err(format!("schema {id} cannot be used: {reason}")),
             None => Err(format!("the registry has no schema {id}")),

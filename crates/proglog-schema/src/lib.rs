@@ -13,10 +13,12 @@ mod document;
 mod json;
 mod protobuf;
 mod schema;
+mod shape;
 mod source;
 mod varint;
 mod walk;
 
 pub use decoder::{Decoder, id_of};
 pub use schema::{Encoder, Schema};
+pub use shape::{ColumnType, PRECISION_MAX, Shape, Spelling};
 pub use source::{Compatibility, Format, Reference, SCHEMA_BYTES_MAX, Source};

@@ -7,6 +7,7 @@ use crate::avro::{self, Avro};
 use crate::document::{compact, of_cell, read};
 use crate::json::{self, JsonSchema};
 use crate::protobuf;
+use crate::shape::Shape;
 use crate::source::{Format, Imports, Reference, Source};
 use crate::walk::{Outcome, require};
 
@@ -88,6 +89,20 @@ impl Schema {
         }
     }
 
+    /// How many bytes at the start of a payload name its message.
+    pub(crate) fn index_bytes(&self, payload: &[u8]) -> Outcome<usize> {
+        let Parsed::Protobuf(file) = &self.parsed else { return Ok(0) };
+        Ok(payload.len() - protobuf::message_of(file, payload)?.1.len())
+    }
+
+    pub(crate) fn shape(&self, payload: &[u8]) -> Outcome<Shape> {
+        Ok(match &self.parsed {
+            Parsed::Avro(schema) => avro::shape(schema),
+            Parsed::Protobuf(file) => protobuf::shape(&protobuf::message_of(file, payload)?.0),
+            Parsed::Json(schema) => json::shape(schema),
+        })
+    }
+
     /// Writes records with this id. `message` chooses one of a Protobuf schema instead of its first.
     pub fn into_encoder(self, id: i32, message: Option<&str>) -> Outcome<Encoder> {
         let mut head = [&[0][..], &id.to_be_bytes()].concat();
@@ -114,6 +129,11 @@ enum Target {
 }
 
 impl Encoder {
+    /// For files that have their schema in them.
+    pub fn without_id(self) -> Encoder {
+        Encoder { head: Vec::new(), ..self }
+    }
+
     /// A key is a string without quotes where that fits, and else JSON.
     pub fn encode_key(&self, key: &[u8]) -> Outcome<Vec<u8>> {
         let quoted = serde_json::Value::from(text_of(key)?).to_string();

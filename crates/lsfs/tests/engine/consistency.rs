@@ -161,7 +161,7 @@ fn no_file_has_a_meaningless_name() {
 }
 
 /// The crates of the workspace that each crate may depend on. Add new crates here.
-const EDGES: [(&str, &[&str]); 25] = [
+const EDGES: [(&str, &[&str]); 26] = [
     ("base2histogram", &[]),
     ("console", &[]),
     ("console-tests", &[]),
@@ -228,6 +228,7 @@ const EDGES: [(&str, &[&str]); 25] = [
             "proglog-partition",
             "proglog-replication",
             "proglog-schema",
+            "proglog-table",
             "proglog-wire",
             "seekfs",
         ],
@@ -250,6 +251,7 @@ const EDGES: [(&str, &[&str]); 25] = [
             "seekfs",
         ],
     ),
+    ("proglog-table", &["proglog-schema", "proglog-wire"]),
     ("proglog-wire", &[]),
     ("seekfs", &["lsfs"]),
     ("seekfs-server", &["console", "lsfs", "lsfs-terminal", "seekfs"]),

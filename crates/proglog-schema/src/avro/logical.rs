@@ -18,7 +18,7 @@ pub(super) enum Logical {
 
 #[derive(Clone, Copy)]
 pub(super) struct Decimal {
-    precision: usize,
+    pub(super) precision: usize,
     pub(super) scale: usize,
 }
 

@@ -6,9 +6,11 @@ mod encode;
 mod graph;
 mod logical;
 mod parse;
+mod shape;
 
 pub(crate) use compatible::reads;
 pub(crate) use decode::decode;
 pub(crate) use encode::{check_defaults, encode};
 pub(crate) use graph::Avro;
 pub(crate) use parse::parse;
+pub(crate) use shape::shape;

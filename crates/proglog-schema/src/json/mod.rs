@@ -3,9 +3,11 @@
 mod compatible;
 mod nodes;
 mod parse;
+mod shape;
 mod validate;
 
 pub(crate) use compatible::reads;
 pub(crate) use nodes::JsonSchema;
 pub(crate) use parse::parse;
+pub(crate) use shape::shape;
 pub(crate) use validate::encode;

@@ -5,8 +5,10 @@ mod compatible;
 mod parse;
 mod print;
 mod records;
+mod shape;
 
 pub(crate) use compatible::reads;
 pub(crate) use parse::{parse, serialized};
 pub(crate) use print::print;
-pub(crate) use records::{choose, decode, encode};
+pub(crate) use records::{choose, decode, encode, message_of};
+pub(crate) use shape::shape;

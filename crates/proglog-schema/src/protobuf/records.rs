@@ -62,14 +62,22 @@ fn take_indexes<'a>(
     (!message.is_map_entry()).then_some((message, rest))
 }
 
-pub(crate) fn decode(file: &FileDescriptor, payload: &[u8]) -> Outcome<String> {
+/// The message that a payload names, and the rest of it.
+pub(crate) fn message_of<'a>(
+    file: &FileDescriptor,
+    payload: &'a [u8],
+) -> Outcome<(MessageDescriptor, &'a [u8])> {
     require!(!payload.is_empty(), "{CUT_SHORT}");
     require!(payload.len() <= RECORD_BYTES_MAX, "Protobuf is decoded up to {RECORD_BYTES_MAX} bytes");
     // KafkaJS writes no indexes. The tag of a field is at least 8, which would be a path of four.
     let without_indexes = || file.messages().next().filter(|_| payload[0] >= 8).zip(Some(payload));
     let [one, other] = [true, false].map(|counts_maps| take_indexes(file, payload, counts_maps));
     require!(one.iter().zip(&other).all(|(one, other)| one.0 == other.0), "{AMBIGUOUS}");
-    let (descriptor, bytes) = one.or(other).or_else(without_indexes).ok_or("its indexes name no message")?;
+    Ok(one.or(other).or_else(without_indexes).ok_or("its indexes name no message")?)
+}
+
+pub(crate) fn decode(file: &FileDescriptor, payload: &[u8]) -> Outcome<String> {
+    let (descriptor, bytes) = message_of(file, payload)?;
     let message = DynamicMessage::decode(descriptor, bytes).map_err(|error| error.to_string())?;
     let mut json = Serializer::with_formatter(Bounded(Vec::new()), Nesting(0));
     message.serialize_with_options(&mut json, &AS_DECLARED).map_err(|error| error.to_string())?;

@@ -1,0 +1,202 @@
+//! Which columns and cells come of a record.
+
+use lsfs_proof::fuzz;
+use proglog_schema::{Format, Source};
+use proglog_table::{COLUMNS_MAX, Columns, Stretch, ValueFormat};
+use proglog_wire::batch::{NewRecord, RecordHeader};
+
+use super::{ALL, Table, in_words, parse};
+
+#[test]
+fn the_first_values_decide_a_type_and_later_ones_never_change_it() {
+    let mut table = Table::default();
+    table.expect(
+        r#"{"n": "n/a", "x": 1, "s": "007", "none": null} -> x=1.0 s=007 error=n: expected long, found "n/a"
+        {"x": 0.1, "n": 9007199254740993, "\u0073": "é\"\u00e9"} -> n=9007199254740993 x=0.1 s=é"é
+        {"big": 18446744073709551615, "b": true, "j": {"a": [1.50]}} -> big=18446744073709551615 b=true j={"a": [1.50]}"#,
+    );
+    table.expect(
+        r#"{"n": 2.0, "j": "text", "none": 1} -> n=2 j="text" none=1
+        {"n": 1.2e3, "big": -1, "s": ""} -> n=1200 s= big=-1
+        {"n": 2.5, "x": 2.5} -> x=2.5 error=n: expected long, found 2.5
+        {"n": "2"} -> error=n: expected long, found "2"
+        {"n": ""} -> error=n: expected long, found ""
+        {"n": 9223372036854775808} -> error=n: expected long, found 9223372036854775808
+        {"x": 9007199254740993} -> error=x: expected double, found 9007199254740993
+        {"x": 1e999} -> error=x: expected double, found 1e999
+        {"s": 7} -> error=s: expected string, found 7
+        {"s": "\ud800"} -> error=s: expected string, found "\ud800"
+        {"n": 1, "n": 2} -> n=1 error=n: the value has this field twice
+        {"n": 1} {} -> error=the value is invalid JSON: trailing characters at line 1 column 10
+        {"new": 1, -> error=the value is invalid JSON: EOF while parsing a value at line 1 column 10
+        [1] -> error=the value is not a JSON object
+        -> error=the value is not a JSON object
+        {} ->"#,
+    );
+    assert_eq!(
+        table.add(&[&b"\xff"[..], b"\xef\xbb\xbf{\"n\":1}\r\n"]),
+        ["error=the value is not UTF-8", "n=1"]
+    );
+    assert_eq!(table.types(), "n:long x:double s:string big:decimal(38, 0) b:boolean j:json none:long");
+}
+
+#[test]
+fn names_differ_from_each_other_and_from_those_of_the_record() {
+    Table::default().expect(
+        r#"{"id": 1, "ID": 2, "Key": 3, "value_key": 4, "": 5, "a\nb": 6, "value": 7} -> id=1 ID_2=2 value_Key=3 value_key_2=4 value_=5 a_b=6 value=7"#,
+    );
+}
+
+fn with_chosen_types() -> Table {
+    let types = "n=long x=double m=decimal(5,2) l=decimal(18,0) b=boolean s=string d=date t=time ts=timestamp tz=timestamptz y=binary";
+    let chosen = types
+        .split(' ')
+        .map(|it| it.split_once('=').unwrap())
+        .map(|(field, of)| (field.to_string(), of.parse().unwrap()));
+    Table { columns: Columns::new(ValueFormat::Auto, chosen.collect()), ..Table::default() }
+}
+
+#[test]
+fn chosen_types_take_strings_and_never_round() {
+    with_chosen_types().expect(
+        r#"{"n": " 007", "x": "1e3", "m": "-12.5", "l": 5, "b": "TRUE", "s": 1.50} -> n=7 x=1000.0 m=-12.50 l=5 b=true s=1.50
+        {"d": "1969-12-31", "t": "00:00:01", "ts": "1970-01-01 00:01", "tz": "1970-01-01T01:00:00.5+01:00"} -> d=-1 t=1000000 ts=60000000 tz=500000
+        {"n": "", "d": " ", "s": "", "y": "a"} -> s= y=[97]
+        {"m": 0.001} -> error=m: expected decimal(5, 2), found 0.001
+        {"m": 1000} -> error=m: expected decimal(5, 2), found 1000
+        {"x": "1,5"} -> error=x: expected double, found "1,5"
+        {"n": "-"} -> error=n: expected long, found "-"
+        {"d": "1970-01-01T01:00"} -> error=d: expected date, found "1970-01-01T01:00"
+        {"ts": "1970-01-01T01:00+01"} -> error=ts: expected timestamp, found "1970-01-01T01:00+01"
+        {"tz": "1970-01-01T01:00"} -> error=tz: expected timestamptz, found "1970-01-01T01:00"
+        {"tz": 1798430000} -> error=tz: expected timestamptz, found 1798430000"#,
+    );
+}
+
+#[test]
+fn text_and_bytes_stay_as_they_are() {
+    let add = |format| {
+        Table { columns: Columns::new(format, [].into()), ..Table::default() }.add(&[
+            &b"\"a\""[..],
+            b"",
+            b"\xff",
+        ])
+    };
+    assert_eq!(add(ValueFormat::Text), ["value=\"a\"", "value=", "error=the value is not UTF-8"]);
+    assert_eq!(add(ValueFormat::Bytes), ["value=[34, 97, 34]", "value=[]", "value=[255]"]);
+}
+
+#[test]
+fn a_row_has_all_of_its_record_and_only_wanted_offsets_get_one() {
+    let headers = [RecordHeader { key: b"h", value: Some(b"\xff") }, RecordHeader { key: b"h", value: None }];
+    let full = NewRecord { timestamp: 7, key: Some(b"\0"), value: None, headers: &headers };
+    let rows = Table::default().file(
+        Stretch { from: 1, until: 3, ..ALL },
+        &[full, full, NewRecord { timestamp: -1, ..NewRecord::default() }, full],
+    );
+    assert_eq!(
+        Vec::from_iter(rows.iter().map(|row| in_words(row))),
+        [
+            r#"partition=3 offset=1 timestamp=7000 key=[0] headers=[{key: "h", value: [255]}, {key: "h", value: null}]"#,
+            "partition=3 offset=2 headers=[]"
+        ]
+    );
+}
+
+#[test]
+fn a_schema_gives_its_columns_and_a_changed_type_a_new_one() {
+    let avro = r#"{"type": "record", "name": "R", "fields": [{"name": "n", "type": "int"}, {"name": "y", "type": "bytes"},
+        {"name": "at", "type": {"type": "long", "logicalType": "timestamp-millis"}}, {"name": "unset", "type": ["null", "float"], "default": null},
+        {"name": "m", "type": {"type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 2}}]}"#;
+    let protobuf = r#"syntax = "proto3"; import "google/protobuf/timestamp.proto"; message First { bool b = 1; }
+        message M { string n = 1; bytes y = 2; google.protobuf.Timestamp at = 3; uint64 u = 4; repeated int32 r = 5; double x = 6; }"#;
+    let json = r#"{"properties": {"price": {"oneOf": [{"type": "null"}, {"type": "number"}]}}}"#;
+    let schemas = [
+        (Format::Avro, avro),
+        (Format::Protobuf, protobuf),
+        (Format::Json, json),
+        (Format::Avro, r#""string""#),
+    ];
+    let schemas =
+        schemas.map(|(format, text)| Source { format, references: Vec::new(), text: text.to_string() });
+    let record = |id: i32, message, json: &str| {
+        parse(&schemas[id as usize - 1])
+            .unwrap()
+            .into_encoder(id, message)
+            .unwrap()
+            .encode(json.as_bytes(), false)
+            .unwrap()
+    };
+    let (values, expected): (Vec<_>, Vec<_>) = [
+        (record(1, None, r#"{"n": 1, "y": "ÿ", "at": 2, "m": -1.5}"#), "n=1 y=[255] at=2000 m=-1.50"),
+        (
+            record(2, Some("M"), r#"{"n": "a", "y": "/w==", "at": "1970-01-01T00:00:01Z", "u": "18446744073709551615", "r": [1], "x": "NaN"}"#),
+            "y=[255] at=1000000 n_2=a u=18446744073709551615 r=[1] x=NaN",
+        ),
+        (record(2, None, "{}"), "b=false"),
+        (record(3, None, r#"{"price": 1, "more": 2}"#), "price=1.0 more=2"),
+        (record(4, None, r#""bare""#), "value=bare"),
+        (b"\0\0\0\0\x01".to_vec(), "error=it does not fit schema 1: n: the record is cut short"),
+        (b"\0\0\0\0\x09".to_vec(), "error=the registry has no schema 9"),
+    ]
+    .into_iter()
+    .unzip();
+    let mut table = Table { schemas: schemas.to_vec(), ..Table::default() };
+    assert_eq!([table.add(&values), table.add(&values)], [expected.clone(), expected]);
+    assert!(
+        table.types().starts_with("n:long y:binary at:timestamptz unset:double m:decimal(20, 2) n_2:string"),
+        "{}",
+        table.types()
+    );
+}
+
+#[test]
+fn many_fields_and_deep_nesting_stop_nothing() {
+    let with_fields = |numbers: std::ops::Range<usize>| {
+        format!("{{{}}}", Vec::from_iter(numbers.map(|it| format!("\"f{it}\":1"))).join(","))
+    };
+    let (mut table, deep) = (with_chosen_types(), "[".repeat(100_000) + &"]".repeat(100_000));
+    assert_eq!(
+        table.add(&[with_fields(0..10_000), format!("{{\"deep\":{deep}}}")]),
+        ["error=the value has more than 1000 fields".to_string(), format!("deep={deep}")]
+    );
+    let rows = table.add(&Vec::from_iter((0..100).map(|at| with_fields(100 * at..100 * at + 100))));
+    assert_eq!(
+        (&*rows[99], table.types().split(' ').count()),
+        ("error=f9900: the table has its 1000 columns already", COLUMNS_MAX)
+    );
+    table.expect(
+        r#"{"other": 1, "f0": 2, "n": 3} -> f0=2 n=3 error=other: the table has its 1000 columns already"#,
+    );
+}
+
+#[test]
+fn a_column_that_comes_in_a_later_row_group_is_null_in_the_earlier_one() {
+    let large = vec![0xff; 25 << 20];
+    let rows = Table::default().add(&[
+        &br#"{"a": 1}"#[..],
+        &large,
+        br#"{"b": true, "c": 0.5, "d": "", "e": 10000000000000000000, "a": 2}"#,
+    ]);
+    assert_eq!(rows, ["a=1", "error=the value is not UTF-8", "a=2 b=true c=0.5 d= e=10000000000000000000"]);
+}
+
+#[test]
+fn each_fuzzed_value_becomes_a_row() {
+    let sample = br#"{"n":-1.20e+3,"x":"12345678901234567","m":"1.5","d":"2026-01-31","t":"11:40","tz":"9999-12-31T23:59:60-23:00","s":"\u00e9","j":[{}]}"#;
+    let mut values = Vec::new();
+    fuzz(sample, |input| values.push(input.to_vec()));
+    for some in values.chunks(100) {
+        for (value, row) in some
+            .iter()
+            .cycle()
+            .zip([Table::default(), with_chosen_types()].iter_mut().flat_map(|table| table.add(some)))
+        {
+            assert!(
+                row.contains("error=") || serde_json::from_slice::<serde::de::IgnoredAny>(value).is_ok(),
+                "{}",
+                value.escape_ascii()
+            );
+        }
+    }
+}
