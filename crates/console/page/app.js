@@ -11,6 +11,7 @@ import { overview } from './overview.js'
 import { schemas } from './schemas.js'
 import { drawing, follow, heartbeat, now, polled, repeat, server, stopAll, url, within } from './sources.js'
 import { storage } from './storage.js'
+import { tables } from './tables.js'
 import { topic } from './topic.js'
 import { topics } from './topics.js'
 
@@ -20,6 +21,7 @@ const PAGES = [
   { path: 'topics', name: 'Topics', part: 'topics', beside: live => live?.topics, draw: view => (view.path[1] ? topic : topics)(view) },
   { path: 'groups', name: 'Consumers', part: 'groups', beside: live => live?.groups, draw: consumers },
   { path: 'schemas', name: 'Schemas', part: 'topics', draw: schemas },
+  { path: 'tables', name: 'Tables', part: 'topics', draw: tables },
   { path: 'cluster', name: 'Cluster', part: 'cluster', beside: live => live?.nodes, draw: cluster },
   { path: 'storage', name: 'Storage', part: 'topics', draw: storage },
   { path: 'files', name: 'Files', part: 'files', beside: () => 'seekfs', draw: files },

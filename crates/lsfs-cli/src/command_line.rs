@@ -29,7 +29,7 @@ A running node:
   mount     Show published files and old records as a file system
   backup    Copy its directory
   config    Print all settings, and where each comes from
-  And: transactions
+  And: tables, transactions
 
 Directories, without a node:
   inspect   Say what a directory is
@@ -91,6 +91,8 @@ Examples:
     Transactions(proglog::cli::TransactionArgs),
     #[command(alias = "schema")]
     Schemas(proglog::cli::SchemaArgs),
+    #[command(alias = "table")]
+    Tables(proglog::cli::TableArgs),
     Cluster(proglog::cli::ClusterArgs),
     Recover(proglog::cli::RecoverArgs),
     /// Print all settings, and where each comes from
@@ -136,12 +138,13 @@ pub(crate) fn command() -> clap::Command {
 
 /// Products write their own name into their examples.
 fn with_own_examples(command: clap::Command) -> clap::Command {
-    const NAMES: [(&str, &str); 7] = [
+    const NAMES: [(&str, &str); 8] = [
         ("/var/lib/proglog", "/var/lib/lsfs"),
         ("proglog topic", "lsfs topics"),
         ("proglog group", "lsfs groups"),
         ("proglog transaction", "lsfs transactions"),
         ("proglog schema", "lsfs schemas"),
+        ("proglog table", "lsfs tables"),
         ("proglog ", "lsfs "),
         ("seekfs ", "lsfs "),
     ];

@@ -79,6 +79,7 @@ fn main() -> ExitCode {
         Command::Consume(args) => return run_as(LSFS, OfNode::Consume(args)),
         Command::Topics(args) => return run_as(LSFS, OfNode::Topic(args)),
         Command::Groups(args) => return run_as(LSFS, OfNode::Group(args)),
+        Command::Tables(args) => return proglog::cli::report(LSFS, args.run()),
         Command::Schemas(args) => return proglog::cli::report(LSFS, args.run()),
         Command::Transactions(args) => return proglog::cli::report(LSFS, args.run()),
         Command::Cluster(args) => return run_as(LSFS, OfNode::Cluster(args)),

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 mod health;
+mod tables;
 mod transactions;
 
 pub use health::{Health, LostRecords, PartitionRecovery, RecoverPartition};
 pub use proglog_partition::reports::{Finding, RecordPlace, StoreTrouble, StoredPlace};
 pub use proglog_replication::metrics::Histogram;
+pub use tables::{TableInfo, TableList};
 pub use transactions::{TransactionInfo, Transactions};
 
 /// `GET /v1/cluster`

@@ -35,11 +35,11 @@ const DEBIAN: [(&str, &str); 19] = [
 const S3FS: &str = "s3fs>=2025.5";
 /// All but [`S3FS`] and boto3.
 const PYTHON: &str = "confluent-kafka[avro,json,protobuf]==2.* duckdb flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
-                      prometheus-client==0.* py-partiql-parser pyarrow pyyaml";
+                      pandas polars prometheus-client==0.* py-partiql-parser pyarrow pyiceberg pyyaml";
 /// It wants another botocore than [`S3FS`].
 const AWS: &str = "awscli==1.*";
-/// Debian has no MinIO.
-const CONDA_FORGE: &str = "minio-server rclone";
+/// Debian has no MinIO and no DuckDB, which would download its extension for S3.
+const CONDA_FORGE: &str = "duckdb-cli=1.5.1 duckdb-extension-httpfs=1.5.1 minio-server rclone";
 const POMS: [(&str, &str); 4] = [
     ("avro", "crates/proglog-schema/tests/schemas/pom.xml"),
     ("java", "crates/proglog/tests/foreign/pom.xml"),

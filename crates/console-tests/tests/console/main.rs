@@ -400,7 +400,7 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
     tab.press("Enter").await;
     tab.sees(
         "nav",
-        "^lsfs Overview Topics 1 Consumers 0 Schemas Storage Files seekfs node-1.* Sign out ana$",
+        "^lsfs Overview Topics 1 Consumers 0 Schemas Tables Storage Files seekfs node-1.* Sign out ana$",
     )
     .await;
     assert_eq!(tab.ask("document.cookie").await, "");
@@ -652,5 +652,31 @@ async fn a_record_is_decoded_and_leads_to_the_changes_of_its_schema() {
     tab.picture("schema").await;
     tab.click("nav a", "Schemas").await;
     tab.sees("h1", "1 subject").await;
+    assert_eq!(tab.take_errors(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "interop"]
+async fn a_table_shows_its_lag_its_misfits_and_its_columns() {
+    let Some(tab) = Tab::new().await else { return };
+    let node = Node::up(&Arc::new(tempfile::tempdir().unwrap()), "node-1", "0", "");
+    node.produce(
+        "orders",
+        [json!({HOSTILE: 1, "amount": 0.5}).to_string(), "misfit".to_string()].into_iter(),
+    );
+    node.ask(
+        "PATCH /v1/topics/orders",
+        json!({"settings": {"table.enable": "true", "table.delay.ms": "3600000"}}),
+    );
+    node.ask("POST /v1/tables/orders/sync", json!({}));
+    node.produce("orders", (0..7).map(order));
+    tab.open(&node.address).await;
+    tab.click("nav a", "Tables").await;
+    tab.sees("td .alarm", "^1$").await;
+    tab.sees("td", "^7$").await;
+    tab.click("td a", "orders").await;
+    tab.sees("td", "^double$").await;
+    assert_eq!(tab.ask("document.querySelectorAll('main img').length").await, 0);
+    tab.picture("table").await;
     assert_eq!(tab.take_errors(), Vec::<String>::new());
 }

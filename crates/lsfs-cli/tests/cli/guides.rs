@@ -30,7 +30,7 @@ static STAYS: LazyLock<Regex> =
 /// Commands that only look. They are repeated until a node has done what it does by itself.
 static LOOKS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        r"^(ls |bash same.sh |lsfs (status|topics( describe.*)?$|groups$|consume users|consume --from-store))",
+        r"^(ls |duckdb -list |bash same.sh |lsfs (status|topics( describe.*)?$|groups$|consume users|consume --from-store))",
     )
 });
 static VARIES: LazyLock<Regex> =
@@ -293,6 +293,22 @@ fn kafka() {
     let mut set_up = lsfs_proof::command(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/guide-kafka.sh"));
     assert!(set_up.args([kafka, mirror]).current_dir(&terminal.dir).status().unwrap().success());
     terminal.follow("docs/guides/kafka.md");
+}
+
+#[test]
+#[ignore = "interop"]
+fn tables() {
+    if std::env::var_os("LSFS_TEST_ROOT").is_some() {
+        return skip("a package's root has no DuckDB");
+    }
+    let Some(duckdb) = installed("conda/bin/duckdb") else { return };
+    let Some(mut terminal) = terminal() else { return };
+    symlink(duckdb, terminal.dir.join("bin/duckdb")).unwrap();
+    let shown = include_str!("../../../../docs/guides/tables.md")
+        .split("```")
+        .find_map(|block| block.strip_prefix("csv\n"));
+    fs::write(terminal.dir.join("home/orders.csv"), shown.unwrap()).unwrap();
+    terminal.follow("docs/guides/tables.md");
 }
 
 macro_rules! guides {

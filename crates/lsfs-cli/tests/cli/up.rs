@@ -183,6 +183,39 @@ fn the_rules_of_the_node_hold_for_its_files() {
 }
 
 #[test]
+fn a_table_is_for_those_who_may_consume_its_topic() {
+    let scratch = Scratch::new();
+    let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));
+    let rules = ["namespace:tables, consume", "topic:*, create", "topic:open, consume"];
+    fs::write(&policy, rules.map(|rule| format!("p, anonymous, {rule}\n")).concat()).unwrap();
+    let (running, address) = wait_until_up(
+        lsfs!("up", "--rpc-port", "0", "--data-dir", &data, "--acl-policy-file", &policy).spawn(),
+    );
+    for (topic, code) in [("closed", 403), ("open", 200)] {
+        lsfs!("topics", "create", topic, "-c", "table.enable=true", "--server", &address).run().expect(0);
+        for request in [
+            "GET /tables/T/table.json",
+            "GET /blob?ns=tables&path=T/table.json",
+            "GET /v1/tables/T",
+            "POST /v1/tables/T/sync",
+        ] {
+            let request = request.replace("/T", &format!("/{topic}")).replace("=T", &format!("={topic}"));
+            let answer = ask(&address, &request, "Content-Type: application/json\r\n", "");
+            assert!(answer.starts_with(&format!("HTTP/1.1 {code}")), "{request}: {answer}");
+        }
+    }
+    assert!(
+        ask(&address, "POST /v1/tables/open/rebuild", "Content-Type: application/json\r\n", "{}")
+            .starts_with("HTTP/1.1 403")
+    );
+    for listed in ["/list?ns=tables", "/tables?list-type=2", "/v1/tables"].map(|path| get(&address, path)) {
+        assert!(listed.contains("open") && !listed.contains("closed"), "{listed}");
+    }
+    stop(running);
+    lsfs!("verify", &data).run().expect(0);
+}
+
+#[test]
 fn old_records_become_files_for_those_who_may_consume_them() {
     let scratch = Scratch::new();
     let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));

@@ -1,4 +1,4 @@
-//! All settings of topics: those of Kafka 4.4, and two of our own.
+//! All settings of topics: those of Kafka 4.4, and five of our own.
 
 use super::setting::Values::{Int, Long, OneOf, Replicas, Share, SomeOf, Truth};
 use super::setting::{Setting, SettingFault, Values};
@@ -28,6 +28,9 @@ pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const SEGMENT_BYTES: &str = "segment.bytes";
 pub(super) const SEGMENT_MS: &str = "segment.ms";
+pub(super) const TABLE_DELAY_MS: &str = "table.delay.ms";
+pub const TABLE_ENABLE: &str = "table.enable";
+pub(super) const TABLE_FORMAT: &str = "table.format";
 
 const INT_MAX: i64 = i32::MAX as i64;
 const UNLIMITED: &str = "9223372036854775807";
@@ -109,6 +112,12 @@ pub const SETTINGS: &[Setting] = &[
     setting("segment.jitter.ms", "0", Long(0), "log.roll.jitter.ms", NO_EFFECT),
     setting(SEGMENT_MS, "604800000", Long(1), "log.roll.ms",
         "How long compaction and retention wait for a segment to fill."),
+    setting(TABLE_DELAY_MS, "60000", Long(0), "",
+        "The time between two updates of the table."),
+    setting(TABLE_ENABLE, "false", Truth, "",
+        "Keeps the records as a Parquet and Iceberg table, too."),
+    setting(TABLE_FORMAT, "auto", OneOf(&["auto", "text", "bytes"]), "",
+        "Whether the table has a column for each field of the values, or one for their text or bytes."),
     setting("unclean.leader.election.enable", "false", Truth, "unclean.leader.election.enable",
         "It has no effect: only a replica with all acknowledged records is elected."),
 ];

@@ -4,10 +4,10 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::AccessChange;
 use super::groups::{CommittedOffset, Generation};
-use super::limits::{PLACEMENT_LEVEL, SCHEMA_LEVEL, TRANSACTION_LEVEL};
+use super::limits::{PLACEMENT_LEVEL, SCHEMA_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::nodes::ClusterNode;
-use super::settings::{Origin, is_of_store};
+use super::settings::{Origin, is_of_store, is_of_table};
 use super::stored::Stored;
 use crate::access::Rule;
 
@@ -196,8 +196,8 @@ impl MetaCommand {
         self.names_setting(|(_, name)| is_of_store(name))
     }
 
-    /// The level that its rules and secrets need, if that is a later one than all others do.
-    pub(super) fn access_level(&self) -> u32 {
+    /// The level that its rules, secrets and settings need, if that is a later one than all others do.
+    pub(super) fn needed_level(&self) -> u32 {
         let of_rule = |rule: &Rule| match rule.is_plain() {
             _ if rule.is_of_subjects() => SCHEMA_LEVEL,
             false => PLACEMENT_LEVEL,
@@ -214,7 +214,10 @@ impl MetaCommand {
             MetaCommand::Access(AccessChange::AddSecret { secret, .. }) => {
                 secret.only_mechanism().map(|_| PLACEMENT_LEVEL)
             }
-            _ => None,
+            // An unmarked one is from a log of level 3, which has refused it.
+            _ => self
+                .names_setting(|(origin, name)| origin != Origin::Unmarked && is_of_table(name))
+                .then_some(TABLE_LEVEL),
         };
         level.unwrap_or(0)
     }

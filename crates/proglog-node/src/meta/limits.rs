@@ -1,7 +1,9 @@
 //! The levels of formats, and the limits on which all nodes must agree.
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
+/// From this level on topics can have tables.
+pub(super) const TABLE_LEVEL: u32 = 9;
 /// From this level on there are schemas, and ACLs on their subjects.
 pub(super) const SCHEMA_LEVEL: u32 = 8;
 /// From this level on partitions can be dormant or placed by users, and there are Kafka's other ACLs, its passwords and its topic of offsets.

@@ -333,7 +333,7 @@ impl MetaLog {
         if command.is_of_store() && level < STORE_LEVEL {
             return Err(Refused::StoreLevel(level).into());
         }
-        self.check_level(command.access_level())?;
+        self.check_level(command.needed_level())?;
         let event = self.read(|state| event_of(command, state.access(), state.nodes()));
         event
             .filter(|_| is_access || self.has_events())

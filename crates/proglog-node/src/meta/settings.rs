@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proglog_table::ValueFormat;
 use proglog_wire::batch::{Compression, Intake};
 use proglog_wire::codec::BATCH_BYTES_MAX;
 
@@ -47,6 +48,10 @@ impl Origin {
 pub(super) fn is_of_store(name: &str) -> bool {
     [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_DELAY_MS, REMOTE_ENABLE]
         .contains(&name)
+}
+
+pub(super) fn is_of_table(name: &str) -> bool {
+    [TABLE_DELAY_MS, TABLE_ENABLE, TABLE_FORMAT].contains(&name)
 }
 
 /// The settings that tier a new topic, unless it has decided that itself. A compacted one would gain nothing: nodes keep all of it.
@@ -103,6 +108,13 @@ impl TopicSettings {
                 name: MIN_LAG_MS,
                 value: least.to_string(),
                 expected: format!("at most {MAX_LAG_MS}, which is {most}"),
+            }),
+            _ if changed.has_table() && changed.compacts() => Err(SettingFault::Value {
+                name: TABLE_ENABLE,
+                value: "true".to_string(),
+                expected: format!(
+                    "false with {CLEANUP_POLICY}=compact, since a table would keep the records that compaction removes"
+                ),
             }),
             _ => Ok(changed),
         }
@@ -220,6 +232,22 @@ impl TopicSettings {
     #[doc(hidden)]
     pub fn compacts(&self) -> bool {
         self.text(CLEANUP_POLICY).split(',').any(|word| word.trim() == "compact")
+    }
+
+    pub(crate) fn has_table(&self) -> bool {
+        self.0.get(TABLE_ENABLE).is_some_and(|(value, _)| value == "true")
+    }
+
+    pub(crate) fn table_delay(&self) -> Duration {
+        Duration::from_millis(self.number(TABLE_DELAY_MS) as u64)
+    }
+
+    pub(crate) fn table_format(&self) -> ValueFormat {
+        match self.text(TABLE_FORMAT) {
+            "text" => ValueFormat::Text,
+            "bytes" => ValueFormat::Bytes,
+            _ => ValueFormat::Auto,
+        }
     }
 
     /// The share of new bytes at which a compaction begins.

@@ -15,7 +15,7 @@ use super::command::MetaCommand;
 use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Terms};
 use super::limits::{
     ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK,
-    SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TRANSACTION_LEVEL,
+    SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
@@ -29,7 +29,9 @@ use super::topics::{Topics, is_topic_name};
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 7;
+const VERSION: u32 = 8;
+/// It is written until the log needs [`TABLE_LEVEL`].
+const VERSION_WITHOUT_TABLES: u32 = 7;
 /// It is written until the log needs [`SCHEMA_LEVEL`].
 const VERSION_WITHOUT_SCHEMAS: u32 = 6;
 /// It is written until the log needs [`PLACEMENT_LEVEL`].
@@ -179,6 +181,11 @@ impl MetaState {
         self.topics.skipped.iter().any(|(first, next)| (*first..*next).contains(&topic))
     }
 
+    /// Whether a setting of tables was ever used.
+    pub(crate) fn has_had_tables(&self) -> bool {
+        self.needed_level >= TABLE_LEVEL
+    }
+
     /// Users and rules.
     pub fn access(&self) -> &Access {
         &self.access
@@ -223,7 +230,7 @@ impl MetaState {
     /// See [`Refused`].
     pub fn apply(&mut self, command: MetaCommand) -> Result<MetaAnswer, Refused> {
         self.need(KAFKA_LEVEL, command.has_marks());
-        self.need(command.access_level(), true);
+        self.need(command.needed_level(), true);
         match command {
             MetaCommand::CreateTopic { name, partitions, settings } => {
                 return self.create_topic(name, partitions, &settings).map(MetaAnswer::Topic);
@@ -490,7 +497,8 @@ impl MetaState {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == SCHEMA_LEVEL => VERSION,
+            _ if self.needed_level == TABLE_LEVEL => VERSION,
+            _ if self.needed_level == SCHEMA_LEVEL => VERSION_WITHOUT_TABLES,
             _ if self.needed_level == PLACEMENT_LEVEL => VERSION_WITHOUT_SCHEMAS,
             _ if self.needed_level == TRANSACTION_LEVEL => VERSION_WITHOUT_NOTES,
             _ if self.needed_level == KAFKA_LEVEL => VERSION_WITHOUT_TRANSACTIONS,
@@ -521,7 +529,7 @@ impl MetaState {
         if version >= VERSION_WITHOUT_SCHEMAS {
             self.topics.notes.put(&mut out);
         }
-        if version == VERSION {
+        if version >= VERSION_WITHOUT_TABLES {
             self.schemas.put(&mut out);
         }
         out.into_bytes()
@@ -565,7 +573,7 @@ impl MetaState {
         }
         let mut schemas = Schemas::default();
         match version {
-            VERSION => schemas = Stored::take(fields, "schemas")?,
+            VERSION_WITHOUT_TABLES.. => schemas = Stored::take(fields, "schemas")?,
             // The first schemas may have been among the lost entries.
             _ => topics.skipped.iter().for_each(|_| schemas.skip_ids(SKIPPED as i32)),
         }
@@ -581,7 +589,8 @@ impl MetaState {
             transactions,
             schemas: Arc::new(schemas),
             needed_level: match version {
-                VERSION => SCHEMA_LEVEL,
+                VERSION => TABLE_LEVEL,
+                VERSION_WITHOUT_TABLES => SCHEMA_LEVEL,
                 VERSION_WITHOUT_SCHEMAS => PLACEMENT_LEVEL,
                 VERSION_WITHOUT_NOTES => TRANSACTION_LEVEL,
                 VERSION_WITHOUT_TRANSACTIONS => KAFKA_LEVEL,

@@ -1,7 +1,7 @@
 //! A node: what one process holds open, and everything that doors ask of it.
 //!
-//! [`Node`] opens and stops the meta log ([`crate::meta`]), the consumer groups and six parts: `membership`, `replicas`, `routing`,
-//! `transactions`, `security` and `admin`. A part holds only those before it, and never the node. `tasks` has the loops that run by themselves, and
+//! [`Node`] opens and stops the meta log ([`crate::meta`]), the consumer groups and seven parts: `membership`, `replicas`, `routing`,
+//! `transactions`, `security`, `admin` and `tables`. A part holds only those before it, and never the node. `tasks` has the loops that run by themselves, and
 //! `offline` all that is done to a stopped node. None of them knows a protocol of clients.
 //!
 //! **Invariants.** What a topic is, the meta log says; its partitions are opened and removed to match. Only a deletion that
@@ -18,6 +18,7 @@ mod options;
 mod replicas;
 mod routing;
 mod security;
+mod tables;
 mod tasks;
 mod transactions;
 
@@ -65,6 +66,7 @@ pub use replicas::fault::PartitionFault;
 pub use routing::reader::Reader;
 pub use routing::{ENDS_AT_ONCE, Router, info};
 pub use security::Authorizer;
+pub use tables::{Rebuild, Tables};
 pub use tasks::leading::META_VOTERS;
 pub use transactions::{TRANSACTION_MS_MAX, Transactions};
 
@@ -82,6 +84,7 @@ pub struct Node {
     transactions: Arc<Transactions>,
     authorizer: Arc<Authorizer>,
     admin: Arc<Admin>,
+    tables: Arc<Tables>,
     /// What it does by itself. It ends with the node.
     tasks: Mutex<JoinSet<()>>,
     /// The right to use the directory. No task holds it, so it ends with the node.
@@ -102,12 +105,13 @@ impl Node {
         let transactions = Arc::new(Transactions::new(&replicas, &router));
         let authorizer = Arc::new(Authorizer::new(&replicas, &router));
         let admin = Arc::new(Admin::new(&replicas, &router, Arc::clone(&groups)));
+        let tables = Arc::new(Tables::new(&replicas, &router, &admin));
         let tasks = tasks::start(
             &replicas,
             &router,
             &authorizer,
             &admin,
-            (&groups, &transactions),
+            (&groups, &transactions, &tables),
             scrub_days,
             cluster,
         );
@@ -124,6 +128,7 @@ impl Node {
             transactions,
             authorizer,
             admin,
+            tables,
             identity_file: Mutex::new(Some(identity_file)),
             tasks: Mutex::new(tasks),
         }))
@@ -247,6 +252,11 @@ impl Node {
     #[doc(hidden)]
     pub fn admin(&self) -> &Arc<Admin> {
         &self.admin
+    }
+
+    #[doc(hidden)]
+    pub fn tables(&self) -> &Tables {
+        &self.tables
     }
 
     /// Serves nobody until [`Node::set_policy`] has succeeded.

@@ -17,6 +17,7 @@ mod machine;
 mod net;
 mod storage;
 mod store;
+mod tables;
 mod tiered;
 mod transactions;
 

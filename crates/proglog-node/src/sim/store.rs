@@ -13,7 +13,7 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
-use proglog_partition::tier::{StoreOptions, Tier};
+use proglog_partition::tier::{NAMESPACE, StoreOptions, Tier};
 use proglog_wire::threads::Threads;
 use tokio::time::sleep;
 
@@ -55,9 +55,17 @@ impl SimStore {
 
     /// A way to look at it that nothing disturbs, and that has no cache yet.
     pub(super) fn observer(&self) -> Arc<Tier> {
+        self.observer_of(NAMESPACE)
+    }
+
+    pub(super) fn observer_of(&self, namespace: &str) -> Arc<Tier> {
         let options = StoreOptions::new("sim://store", Arc::clone(&self.objects) as _, Threads::here());
-        Tier::new(StoreOptions { cache_bytes: 16 << 20, ..options }, None, sim_env(&SimDisk::new(0), 0))
-            .unwrap()
+        Tier::new(
+            StoreOptions { cache_bytes: 16 << 20, namespace: namespace.to_string(), ..options },
+            None,
+            sim_env(&SimDisk::new(0), 0),
+        )
+        .unwrap()
     }
 
     /// The way to the store, or back.

@@ -168,18 +168,13 @@ impl Witness {
     }
 }
 
-async fn live(world: Shared, seed: u64) -> u64 {
-    let (is_tiered, is_compacted) = (seed % 2 == 1, seed % 4 >= 2);
-    world.borrow_mut().store = is_tiered.then(|| SimStore::new(seed));
-    world.borrow_mut().replica_wait = Duration::from_millis(seed % 5 * 400);
-    let tiered = TIERED.into_iter().chain([("local.retention.bytes", "0")]).filter(|_| is_tiered);
-    begin(&world, &Vec::from_iter(tiered.chain(EAGER.into_iter().filter(|_| is_compacted)))).await;
+pub(super) async fn write_inputs(world: &Shared) {
     for first in (0..1000).step_by(100) {
         let batch = batch_of(
             (first..first + 100).map(|input| input.to_string()),
             Producer { id: 1, epoch: 0, base_sequence: first },
         );
-        while ask(&world, None, |node| {
+        while ask(world, None, |node| {
             let batch = batch.clone();
             async move { node.append_at_leader(DEFAULT_TOPIC, 0, batch).await.is_ok() }
         })
@@ -187,6 +182,15 @@ async fn live(world: Shared, seed: u64) -> u64 {
             != Some(true)
         {}
     }
+}
+
+async fn live(world: Shared, seed: u64) -> u64 {
+    let (is_tiered, is_compacted) = (seed % 2 == 1, seed % 4 >= 2);
+    world.borrow_mut().store = is_tiered.then(|| SimStore::new(seed));
+    world.borrow_mut().replica_wait = Duration::from_millis(seed % 5 * 400);
+    let tiered = TIERED.into_iter().chain([("local.retention.bytes", "0")]).filter(|_| is_tiered);
+    begin(&world, &Vec::from_iter(tiered.chain(EAGER.into_iter().filter(|_| is_compacted)))).await;
+    write_inputs(&world).await;
     let witness = Witness { world: Rc::clone(&world), outcomes: Rc::default(), seen: Rc::default() };
     let (quiet, instance) =
         (TROUBLE / 6, |lane, number| Instance::new(&world, &witness.outcomes, lane, number));

@@ -401,7 +401,8 @@ impl Tier {
     }
 
     /// What a small file says. `None` if the version has none.
-    async fn whole<T, E: ToString>(
+    #[doc(hidden)]
+    pub async fn whole<T, E: ToString>(
         &self,
         view: &View,
         path: &str,

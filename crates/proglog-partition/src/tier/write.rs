@@ -190,7 +190,8 @@ impl Tier {
     }
 
     /// Uploads a file. If it `replaces` a damaged one, no object is trusted that is there already.
-    async fn upload(&self, path: &str, bytes: Bytes, replaces: bool) -> Result<File, TierError> {
+    #[doc(hidden)]
+    pub async fn upload(&self, path: &str, bytes: Bytes, replaces: bool) -> Result<File, TierError> {
         let mut options = UploadOptions::default();
         // Garbage collection must not be about to remove it.
         options.resume_within =
@@ -202,7 +203,8 @@ impl Tier {
     }
 
     /// Waits until the budget has room for an upload.
-    async fn wait_for_budget(&self, bytes: usize) {
+    #[doc(hidden)]
+    pub async fn wait_for_budget(&self, bytes: usize) {
         let from = {
             let mut taken_until = self.uploads.taken_until.lock().unwrap_or_else(PoisonError::into_inner);
             let from = Instant::now().max(*taken_until);
@@ -261,9 +263,16 @@ impl Publication {
 
     /// Removes all files of a partition.
     pub fn remove_all(&mut self, folder: &Folder) {
-        let prefix = format!("{}/", folder.name);
+        self.retain(&folder.name, |_| false);
+    }
+
+    /// Removes all files below a folder but some, which are named by the rest of their paths.
+    pub fn retain(&mut self, folder: &str, stays: impl Fn(&str) -> bool) {
+        let prefix = format!("{folder}/");
         let files = self.view.tree().files_from(&prefix).take_while(|file| file.path.starts_with(&prefix));
-        files.for_each(|file| self.changes.remove(&file.path));
+        files
+            .filter(|file| !stays(&file.path[prefix.len()..]))
+            .for_each(|file| self.changes.remove(&file.path));
     }
 
     /// Removes the files that begin among these offsets.
@@ -311,8 +320,16 @@ impl Publication {
     pub async fn pin(&self, folder: &Folder, term: u64) -> Result<String, TierError> {
         let number = folder.name.rsplit('/').next().unwrap_or_default();
         let name = format!("lost-{}-{number}-{term}", folder.topic_id);
-        let pinned = self.tier.uploads.namespace.pin(&name, Some(self.view.version())).await;
-        pinned.map(|()| name).map_err(|error| self.tier.failed(&error))
+        self.pin_as(&name).await.map(|()| name)
+    }
+
+    pub async fn pin_as(&self, name: &str) -> Result<(), TierError> {
+        self.tier
+            .uploads
+            .namespace
+            .pin(name, Some(self.view.version()))
+            .await
+            .map_err(|error| self.tier.failed(&error))
     }
 
     /// Returns the first version that has the changes.

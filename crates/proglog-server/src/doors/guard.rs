@@ -37,7 +37,7 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         // Health and reflection.
         (_, [service, _]) if service.starts_with("grpc.") => Ok(()),
         // Lists leave out what the caller may not see, and the name of a new topic is in the body.
-        (_, ["v1", "topics" | "groups" | "transactions"]) => Ok(()),
+        (_, ["v1", "topics" | "groups" | "tables" | "transactions"]) => Ok(()),
         // An id has its subjects in the state, and a reference in the body.
         (_, ["v1", "registry", ..]) => Ok(()),
         ("GET", ["v1", "parts" | "status" | "live" | "lags" | "storage" | "files"]) => Ok(()),
@@ -47,7 +47,8 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ) => may(Describe, topic),
         ("GET", ["v1", "topics", _, "records" | "tail", ..]) => may(Consume, topic),
         ("POST", ["v1", "topics", _, "records"]) => may(Produce, topic),
-        ("PATCH", ["v1", "topics", _]) => may(Alter, topic)
+        ("GET", ["v1", "tables", _]) | ("POST", ["v1", "tables", _, "sync"]) => may(Consume, topic),
+        ("PATCH", ["v1", "topics", _]) | ("POST", ["v1", "tables", _, "rebuild"]) => may(Alter, topic)
             .and_then(|()| node.authorizer().authorize(caller, Operation::AlterConfigs, topic)),
         ("DELETE", ["v1", "topics", _]) | ("POST", ["v1", "topics", _, "trim"]) => may(Delete, topic),
         ("GET", ["v1", "groups", _]) => may(Describe, group),

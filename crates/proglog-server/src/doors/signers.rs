@@ -86,7 +86,11 @@ impl Signers {
 
     /// Whether a version has the records and secrets of another cluster, for which the rules of this one do not count.
     pub fn is_of_other_cluster(&self, namespace: &str, version: &Tree) -> bool {
-        self.0.replicas().tier().is_none_or(|tier| tier.is_of_other_cluster(namespace, version))
+        let of_tables = self.0.tables().are_in(namespace).then(|| self.0.tables().tier().ok()).flatten();
+        of_tables
+            .map(Arc::as_ref)
+            .or(self.0.replicas().tier())
+            .is_none_or(|tier| tier.is_of_other_cluster(namespace, version))
     }
 
     /// Which files a request may read.
@@ -118,7 +122,9 @@ pub struct FileRights {
 impl FileRights {
     /// What a path needs. `None` if it has no records.
     fn needed<'a>(&self, namespace: &str, path: &'a str) -> Option<(Action, Resource<'a>)> {
-        self.node.store().filter(|store| store.namespace == namespace)?;
+        self.node
+            .store()
+            .filter(|store| store.namespace == namespace || self.node.tables().are_in(namespace))?;
         // The state of the cluster has the secrets of its users.
         Some(
             topic_of(path).map_or((Action::Admin, Resource::CLUSTER), |topic| {

@@ -35,6 +35,7 @@ mod start;
 mod status;
 mod store;
 mod stored;
+mod tables;
 mod top;
 mod topic;
 mod topic_limits;
@@ -67,6 +68,7 @@ pub use schema::SchemaArgs;
 pub use serve::ServeArgs;
 pub use status::StatusArgs;
 pub use store::read_store;
+pub use tables::TableArgs;
 pub use topic::TopicArgs;
 pub use transaction::TransactionArgs;
 pub use verified::tell_node;
@@ -142,6 +144,8 @@ enum AnyCommand {
     Transaction(TransactionArgs),
     #[command(alias = "schemas")]
     Schema(SchemaArgs),
+    #[command(alias = "tables")]
+    Table(TableArgs),
 }
 
 /// What the command can do.
@@ -190,6 +194,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match cli.command {
         AnyCommand::Released(command) => run_as(PROGLOG, command),
         AnyCommand::Schema(args) => report(PROGLOG, args.run()),
+        AnyCommand::Table(args) => report(PROGLOG, args.run()),
         AnyCommand::Transaction(args) => report(PROGLOG, args.run()),
     }
 }

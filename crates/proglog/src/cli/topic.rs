@@ -10,9 +10,9 @@ use lsfs_terminal::summary::spaced;
 use lsfs_terminal::time::milliseconds;
 use proglog_kafka::client::Start;
 use proglog_node::api::{
-    NewTopic, TopicChange, TopicInfo, TopicSummary, Topics, Trim, Trimmed, in_largest_unit,
+    NewTopic, TableInfo, TopicChange, TopicInfo, TopicSummary, Topics, Trim, Trimmed, in_largest_unit,
 };
-use proglog_node::meta::{REPLICATION_FACTOR, Setting, Values, words_of};
+use proglog_node::meta::{REPLICATION_FACTOR, Setting, TABLE_ENABLE, Values, words_of};
 use proglog_node::node::DEFAULT_TOPIC;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -225,17 +225,21 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
             TopicCommand::Create { name, partitions, replication_factor, settings, out } => {
                 let factor =
                     replication_factor.map(|factor| (REPLICATION_FACTOR.to_string(), factor.to_string()));
-                let settings = settings.iter().cloned().chain(factor).collect();
-                let new = NewTopic { name: name.clone(), partitions: *partitions, settings };
-                out.call(Method::POST, "/v1/topics", Some(&new), |topic| describe(&topic)).await
+                let all = settings.iter().cloned().chain(factor).collect();
+                let new = NewTopic { name: name.clone(), partitions: *partitions, settings: all };
+                out.call(Method::POST, "/v1/topics", Some(&new), |topic| describe(&topic)).await?;
+                wait_for_table(&out.server, name, settings).await;
+                Ok(())
             }
             TopicCommand::List { out } => list(out).await,
             TopicCommand::Describe { name, out } => out.get(&path(name), |topic| describe(&topic)).await,
             TopicCommand::Alter { name, partitions, settings, unset, out } => {
                 let set = settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
-                let settings = set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
-                let change = TopicChange { partitions: *partitions, settings };
-                out.call(Method::PATCH, &path(name), Some(&change), |topic| describe(&topic)).await
+                let all = set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
+                let change = TopicChange { partitions: *partitions, settings: all };
+                out.call(Method::PATCH, &path(name), Some(&change), |topic| describe(&topic)).await?;
+                wait_for_table(&out.server, name, settings).await;
+                Ok(())
             }
             TopicCommand::Delete { name, server } => {
                 call(server, Method::DELETE, &path(name), None::<&()>).await.map(drop)
@@ -271,6 +275,21 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
             }
         }
     })
+}
+
+/// If these settings turn a table on, waits for its first version, so that the next command can read it.
+async fn wait_for_table(server: &ServerArg, name: &str, settings: &[(String, String)]) {
+    if settings.iter().any(|(key, value)| key == TABLE_ENABLE && value.eq_ignore_ascii_case("true")) {
+        let answer =
+            call(server, Method::POST, &format!("/v1/tables/{}/sync", in_path(name)), None::<&()>).await;
+        match answer.and_then(|answer| answer.read::<TableInfo>()) {
+            Ok(table) if table.is_current => {}
+            Ok(_) => tracing::warn!(
+                "the table does not have all records yet: `lsfs tables sync {name}` waits for them"
+            ),
+            Err(error) => tracing::warn!("the setting is saved, but {error}"),
+        }
+    }
 }
 
 /// A name that a client has chosen, without what would look like another line, move the cursor, or turn the direction of text.
@@ -321,7 +340,7 @@ async fn list(out: &Out) -> anyhow::Result<()> {
     })
 }
 
-fn age(ms: i64) -> String {
+pub(super) fn age(ms: i64) -> String {
     let (count, unit) = in_largest_unit(ms, ["d", "h", "min", "s"]);
     format!("{count} {unit}")
 }

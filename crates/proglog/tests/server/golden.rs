@@ -20,8 +20,9 @@ use super::running::{Running, record_of};
 
 /// The folder of the version that is written now.
 const VERSION: &str = "v5";
-/// The folder that is no version.
+/// The folders that are no version.
 const ACCESS: &str = "access";
+const TABLES: &str = "tables";
 /// Without the process that held them they mean nothing.
 const LEFT_OUT: [&str; 4] = ["reserve", "lock", "live", "address"];
 
@@ -171,7 +172,7 @@ async fn golden_directories_are_read_and_written() {
     }
     let mut checked = 0;
     let folders = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().path());
-    for version in folders.filter(|path| !path.ends_with(ACCESS)) {
+    for version in folders.filter(|path| !path.ends_with(ACCESS) && !path.ends_with(TABLES)) {
         for golden in
             fs::read_dir(&version).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir())
         {

@@ -20,4 +20,5 @@ mod observers;
 mod registry;
 mod running;
 mod secure;
+mod tables;
 mod tiering;

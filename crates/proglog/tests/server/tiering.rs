@@ -30,16 +30,16 @@ const COPIED: &str = "remote.storage.enable=true remote.storage.delay.ms=0";
 const RECORD_BYTES: usize = 10_000;
 
 /// The directories of some nodes, and their store.
-struct Site(TempDir);
+pub(crate) struct Site(TempDir);
 
 impl Site {
-    fn new() -> Site {
+    pub(crate) fn new() -> Site {
         let site = Site(tempfile::tempdir().unwrap());
         fs::create_dir(site.path("store")).unwrap();
         site
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
@@ -55,7 +55,7 @@ impl Site {
         self.options_in("store")
     }
 
-    async fn start(&self, name: &str, join: &[&str]) -> Running {
+    pub(crate) async fn start(&self, name: &str, join: &[&str]) -> Running {
         Running::with_store(&self.path(name), name, join, Some(self.options())).await.unwrap()
     }
 

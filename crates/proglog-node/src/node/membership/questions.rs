@@ -32,6 +32,9 @@ pub(crate) const CLEAR_LOSSES: u8 = 48;
 pub(crate) const TRANSACTION: u8 = 49;
 pub(crate) const MARK: u8 = 50;
 pub(crate) const QUORUM: u8 = 51;
+pub(crate) const DECIDED: u8 = 52;
+pub(crate) const TABLES: u8 = 53;
+pub(crate) const UPDATE_TABLE: u8 = 54;
 /// A question that is answered from memory.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 

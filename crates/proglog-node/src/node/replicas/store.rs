@@ -74,7 +74,9 @@ impl Replicas {
         if !is_own {
             let reason =
                 format!("the cluster has records in a store: start this node with --store {url}, too");
-            return Some(if has_store || !self.has_tiered_topic() && tier.known(0).is_none() {
+            let has_table =
+                self.meta.read(|state| state.topics().any(|(_, topic)| topic.settings.has_table()));
+            return Some(if has_store || !has_table && !self.has_tiered_topic() && tier.known(0).is_none() {
                 Ok(())
             } else {
                 Err(reason)

@@ -1,5 +1,6 @@
 //! Reads a partition, whichever node has it.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,9 +10,9 @@ use tokio::time::{Instant, timeout};
 
 use super::{LEADER_TIME, Router};
 use crate::api::PartitionInfo;
-use crate::meta::Topic;
+use crate::meta::{Place, Topic};
 use crate::node::layout::group_of;
-use crate::node::membership::questions::{READ, WAIT};
+use crate::node::membership::questions::{DECIDED, READ, WAIT};
 use crate::node::replicas::fault::PartitionFault;
 
 /// Another node waits this long for news before it answers. Less than it may be silent.
@@ -104,6 +105,32 @@ impl Router {
             "this node is far behind the leader"
         };
         followed.map_err(|_| FetchError::Elsewhere(why.to_string()))
+    }
+
+    /// The offsets from a partition's start to its first open transaction, as its leader says at this moment.
+    pub(crate) async fn decided(&self, place: Place) -> Result<Range<i64>, PartitionFault> {
+        let ask = || async {
+            if self.replicas.is_dormant_now(place).await? {
+                return Ok(0..0);
+            }
+            match self.leader_of(place.0, place.1) {
+                Some((leader, _)) if leader != self.membership.identity.id => self
+                    .membership
+                    .ask(leader, DECIDED, group_of(place), Bytes::new())
+                    .await
+                    .ok_or(PartitionFault::NoLeader),
+                _ => self.decided_here(place).await,
+            }
+        };
+        retry_for(LEADER_TIME, ask).await
+    }
+
+    pub(crate) async fn decided_here(&self, (topic, number): Place) -> Result<Range<i64>, PartitionFault> {
+        let partition = self.replicas.partition_here(topic, number).await?;
+        partition.group().confirm_lead().await.map_err(|_| PartitionFault::NoLeader)?;
+        Ok(partition
+            .group()
+            .with_state(|state| state.start_offset()..state.stable_offset().max(state.start_offset())))
     }
 
     /// Batches for another node that does not have the partition.

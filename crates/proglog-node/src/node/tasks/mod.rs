@@ -13,12 +13,14 @@ mod promises;
 mod requests;
 mod retention;
 mod sessions;
+mod tables;
 mod tiering;
 mod transactions;
 mod waking;
 
 use std::sync::Arc;
 
+use proglog_partition::tier::StoreOptions;
 use tokio::task::JoinSet;
 
 use super::admin::Admin;
@@ -26,6 +28,7 @@ use super::options::ClusterOptions;
 use super::replicas::Replicas;
 use super::routing::Router;
 use super::security::Authorizer;
+use super::tables::Tables;
 use super::transactions::Transactions;
 use crate::groups::Coordinator;
 use compacting::Compactor;
@@ -40,7 +43,7 @@ pub(super) fn start(
     router: &Arc<Router>,
     authorizer: &Arc<Authorizer>,
     admin: &Arc<Admin>,
-    (groups, transactions): (&Arc<Coordinator>, &Arc<Transactions>),
+    (groups, transactions, tables): (&Arc<Coordinator>, &Arc<Transactions>, &Arc<Tables>),
     scrub_days: u32,
     cluster: Option<ClusterOptions>,
 ) -> JoinSet<()> {
@@ -76,7 +79,10 @@ pub(super) fn start(
             env: env.clone(),
             meta: meta.clone(),
         });
-        tasks.spawn_on(tiering::keep_tiering(tiering, tier.clone()), tier.options().writing.threads.next());
+        let StoreOptions { writing, pace, grace, .. } = tier.options();
+        tasks.spawn_on(tiering::keep_tiering(tiering, tier.clone()), writing.threads.next());
+        tasks.spawn_on(tables::keep_updating(tables.clone(), *pace), writing.threads.next());
+        tasks.spawn_on(tables::keep_sweeping(tables.clone(), *pace, *grace), writing.threads.next());
     }
     if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
         if let Some(peers) = &membership.peers {
@@ -86,6 +92,7 @@ pub(super) fn start(
         tasks.spawn(disk::watch_writes(replicas.clone(), dir.clone(), local_groups.clone()));
         tasks.spawn(alarms::look_out(membership.clone(), admin.clone(), meta.clone(), remove_after));
         let requests = Arc::new(Requests {
+            tables: tables.clone(),
             transactions: transactions.clone(),
             membership: membership.clone(),
             replicas: replicas.clone(),

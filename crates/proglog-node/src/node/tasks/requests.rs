@@ -23,13 +23,14 @@ use crate::node::membership::Membership;
 use crate::node::membership::joining::missed_by;
 use crate::node::membership::peer_states::ConnectionGuard;
 use crate::node::membership::questions::{
-    CHANGES, CLEAN, CLEAN_EVERYWHERE, CLEAR_LOSSES, DESCRIBE, EXPLAIN, FIGURES, GLANCE, GREET, JOIN, MARK,
-    MEMBERS, PRODUCE, PULSE, QUORUM, READ, RECOVER, REPORT, TRANSACTION, WAIT,
+    CHANGES, CLEAN, CLEAN_EVERYWHERE, CLEAR_LOSSES, DECIDED, DESCRIBE, EXPLAIN, FIGURES, GLANCE, GREET, JOIN,
+    MARK, MEMBERS, PRODUCE, PULSE, QUORUM, READ, RECOVER, REPORT, TABLES, TRANSACTION, UPDATE_TABLE, WAIT,
 };
 use crate::node::replicas::Replicas;
 use crate::node::replicas::fault::PartitionFault;
 use crate::node::routing::Router;
 use crate::node::routing::forwarding::ForwardedAppend;
+use crate::node::tables::Tables;
 use crate::node::transactions::Transactions;
 
 /// The most connections from other nodes.
@@ -38,6 +39,7 @@ const CONNECTIONS_MAX: usize = 512;
 const STRANGERS_MAX: usize = 64;
 
 pub(super) struct Requests {
+    pub(super) tables: Arc<Tables>,
     pub(super) transactions: Arc<Transactions>,
     pub(super) membership: Arc<Membership>,
     pub(super) replicas: Arc<Replicas>,
@@ -187,6 +189,11 @@ impl Requests {
             ),
             CLEAR_LOSSES => json(&self.admin.clear_losses_here().await),
             TRANSACTION => json(&self.transactions.answer(serde_json::from_slice(&body).ok()?).await),
+            DECIDED => json(&self.router.decided_here(partition_of(group)?).await.ok()?),
+            TABLES => json(&self.tables.list_here().await),
+            UPDATE_TABLE => json(
+                &self.tables.sync_here(partition_of(group)?.0, serde_json::from_slice(&body).ok()?).await,
+            ),
             MARK => {
                 let marker = Marker::decode(&BatchHeader::decode(&body).ok()?, &body)?;
                 json(&self.transactions.mark_here(partition_of(group)?, marker).await?)

@@ -4,6 +4,7 @@ mod access;
 mod health;
 mod observers;
 mod query;
+mod tables;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +63,10 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/topics/{name}/explain", get(explain))
         .route("/v1/groups", get(groups))
         .route("/v1/groups/{name}", get(group).patch(change_group).delete(delete_group))
+        .route("/v1/tables", get(tables::list))
+        .route("/v1/tables/{name}", get(tables::describe))
+        .route("/v1/tables/{name}/rebuild", post(tables::rebuild))
+        .route("/v1/tables/{name}/sync", post(tables::sync))
         .route("/v1/transactions", get(transactions::list))
         .route("/v1/transactions/{name}", get(transactions::describe))
         .route("/v1/transactions/{name}/abort", post(transactions::abort))

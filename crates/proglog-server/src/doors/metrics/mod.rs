@@ -39,8 +39,9 @@ enum By {
 
 async fn of_node(State(context): State<Arc<Context>>, Query(wanted): Query<Wanted>) -> impl IntoResponse {
     let (node, observers) = (Arc::clone(&context.node), context.observers.list().await);
+    let tables = node.tables().list_here().await;
     let text = node.admin().with_figures(move |figures, partitions| {
-        Scrape { context, figures, observers, partitions: wanted.by.map(|By::Partition| partitions) }
+        Scrape { context, figures, observers, tables, partitions: wanted.by.map(|By::Partition| partitions) }
             .into_text()
     });
     ([(header::CONTENT_TYPE, OPEN_METRICS)], text.await)

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use proglog_node::api::{Histogram, NodeFigures, ObserverInfo, ObserverState};
+use proglog_node::api::{Histogram, NodeFigures, ObserverInfo, ObserverState, TableInfo};
 use proglog_node::node::PartitionFigures;
 use proglog_replication::metrics::{BOUNDS_US, CompactionMetrics, RefusedConnections};
 use prometheus_client::collector::Collector;
@@ -24,6 +24,7 @@ pub(super) struct Scrape {
     pub(super) context: Arc<Context>,
     pub(super) figures: NodeFigures,
     pub(super) observers: Vec<ObserverInfo>,
+    pub(super) tables: Vec<TableInfo>,
     /// `None` unless they were asked for.
     pub(super) partitions: Option<Vec<PartitionFigures>>,
 }
@@ -47,6 +48,7 @@ impl Collector for Scrape {
         self.compaction(out)?;
         self.observers(out)?;
         self.store(out)?;
+        self.tables(out)?;
         self.access(out)?;
         process(out)?;
         self.partitions.as_ref().map_or(Ok(()), |partitions| by_partition(out, partitions))
@@ -247,6 +249,31 @@ impl Scrape {
             "Since 1970; 0 if nothing fails.",
             ConstGauge::new(since),
         )
+    }
+
+    fn tables(&self, out: &mut Out) -> fmt::Result {
+        type Figure = fn(&TableInfo) -> Option<u64>;
+
+        let gauges: [(&str, &str, Figure); 5] = [
+            ("proglog_table_rows", "Its rows.", |one| one.updated_ms.and(Some(one.rows))),
+            ("proglog_table_misfit_rows", "Rows that do not fit its columns.", |one| {
+                one.updated_ms.and(Some(one.misfits))
+            }),
+            ("proglog_table_bytes", "The size of its Parquet files.", |one| {
+                one.updated_ms.and(Some(one.bytes))
+            }),
+            ("proglog_table_lag_records", "Offsets that it has not reached.", |one| one.lag),
+            ("proglog_table_failing", "1 if its last update has failed.", |one| {
+                Some(one.error.is_some().into())
+            }),
+        ];
+        gauges.into_iter().try_for_each(|(name, help, figure)| {
+            out.many(
+                name,
+                help,
+                self.tables.iter().filter_map(|one| Some(([("topic", &one.name)], gauge(figure(one)?)))),
+            )
+        })
     }
 
     fn access(&self, out: &mut Out) -> fmt::Result {

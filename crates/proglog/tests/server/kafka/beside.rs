@@ -18,6 +18,7 @@ fn run_with_tools(script: &str, arguments: &[&str]) {
     python
         .env("LSFS", Path::new(env!("CARGO_BIN_EXE_proglog")).with_file_name("lsfs"))
         .env("NODE_PATH", jars.with_file_name("node").join("node_modules"))
+        .env("DUCKDB", jars.with_file_name("conda").join("bin/duckdb"))
         .env("KAFKA_LIBS", jars);
     eprintln!(
         "{}",
@@ -50,6 +51,16 @@ fn kafkas_tools_do_the_same_job_and_a_reassignment_loses_nothing_through_kills()
 fn serializers_use_the_registry_through_a_kill_and_after_an_import() {
     if installed("node").is_some() {
         run_with_tools("programs/schemas.py", &[]);
+    }
+}
+
+#[test]
+#[ignore = "interop, alone"]
+fn readers_of_a_table_find_the_committed_records_after_kills_of_its_writer() {
+    if let Err(error) = std::fs::File::options().read(true).write(true).open("/dev/fuse") {
+        lsfs_proof::skip(&format!("/dev/fuse: {error}"));
+    } else if installed("conda/bin/duckdb").is_some() && lsfs_proof::has_programs(&["fusermount3"]) {
+        run_with_tools("programs/tables.py", &[]);
     }
 }
 

@@ -1,0 +1,291 @@
+//! Topics as tables: docs/design/0033-tables.md.
+//!
+//! The leader of a topic's first partition writes its table. `tasks/tables.rs` decides when, `update` makes one publication, and
+//! `writing` its files. This file has what clients and other nodes ask.
+
+mod progress;
+mod update;
+mod writing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use proglog_partition::tier::{NAMESPACE, StoreOptions, Tier};
+use proglog_schema::ColumnType;
+use proglog_table::COLUMNS_MAX;
+use proglog_wire::threads::lock;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::admin::Admin;
+use super::admin::glance::Glance;
+use super::layout::{META_GROUP, group_of};
+use super::membership::questions::{PULSE, TABLES, UPDATE_TABLE};
+use super::replicas::Replicas;
+use super::routing::{ENDS_AT_ONCE, Router};
+use crate::api::TableInfo;
+use crate::meta::{MetaState, Topic};
+use progress::Decided;
+use update::read_state;
+use writing::Workshop;
+
+pub(super) use progress::Progress;
+
+/// The time for the lags of all tables. Other nodes wait twice as long.
+const LAG_TIME: Duration = Duration::from_secs(1);
+/// A request waits so long for its update, which then goes on.
+const UPDATE_TIME: Duration = Duration::from_secs(45);
+/// And so long for a writer, or for the columns.
+const WRITER_TIME: Duration = Duration::from_secs(10);
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// Each update leaves several objects behind, and garbage collection lists them all.
+pub(super) const GRACE_MAX: Duration = Duration::from_secs(15 * 60);
+/// Updates that run together have states of at most this size.
+const STATE_BYTES: usize = 4 << 20;
+const NO_WRITER: &str = "no node writes it now: partition 0 has no leader that answers";
+
+/// Begins a table again. Types that were chosen before stay, unless they are `None` here.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Rebuild {
+    pub types: BTreeMap<String, Option<ColumnType>>,
+}
+
+impl Rebuild {
+    fn choose(&self, chosen: &mut BTreeMap<String, ColumnType>) -> Result<(), String> {
+        chosen.retain(|field, _| !self.types.contains_key(field));
+        chosen.extend(self.types.iter().filter_map(|(field, of)| Some((field.clone(), (*of)?))));
+        if chosen.len() > COLUMNS_MAX {
+            Err(format!("at most {COLUMNS_MAX} fields can have chosen types"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Somebody waits for an update.
+pub(super) struct Wish {
+    pub(super) topic: u32,
+    pub(super) rebuild: Option<Rebuild>,
+    pub(super) answer: oneshot::Sender<TableInfo>,
+}
+
+pub struct Tables {
+    pub(super) replicas: Arc<Replicas>,
+    router: Arc<Router>,
+    admin: Arc<Admin>,
+    namespace: String,
+    tier: OnceLock<Result<Arc<Tier>, String>>,
+    /// Whoever holds it may have a file in memory.
+    workshop: tokio::sync::Mutex<Workshop>,
+    state_bytes: Semaphore,
+    /// Of the tables that this node writes, by the ids of their topics.
+    pub(super) progress: Mutex<BTreeMap<u32, Progress>>,
+    pub(super) wishes: Mutex<Vec<Wish>>,
+    pub(super) wished: Notify,
+}
+
+impl Tables {
+    pub(super) fn new(replicas: &Arc<Replicas>, router: &Arc<Router>, admin: &Arc<Admin>) -> Tables {
+        let namespace = match replicas.tier().map(|tier| tier.options().namespace.as_str()) {
+            None | Some(NAMESPACE) => "tables".to_string(),
+            Some(other) => format!("{other}-tables"),
+        };
+        let (tier, workshop, progress, wishes, wished) = Default::default();
+        let (replicas, router, admin) = (Arc::clone(replicas), Arc::clone(router), Arc::clone(admin));
+        Tables {
+            replicas,
+            router,
+            admin,
+            namespace,
+            tier,
+            workshop,
+            state_bytes: Semaphore::new(STATE_BYTES),
+            progress,
+            wishes,
+            wished,
+        }
+    }
+
+    /// Whether the tables are in this namespace. Until a cluster has had one, its users may have that name for their own files.
+    pub fn are_in(&self, namespace: &str) -> bool {
+        namespace == self.namespace && self.replicas.meta.read(MetaState::has_had_tables)
+    }
+
+    /// The namespace of the tables.
+    pub fn tier(&self) -> Result<&Arc<Tier>, String> {
+        let tier = self.tier.get_or_init(|| {
+            let usual = self.replicas.tier().ok_or("the node has no object store")?.options().clone();
+            let options = StoreOptions {
+                namespace: self.namespace.clone(),
+                cache_bytes: 4 << 20,
+                disk_cache: None,
+                grace: usual.grace.min(GRACE_MAX),
+                ..usual
+            };
+            Tier::new(options, Some(self.replicas.membership.identity.owner()), self.replicas.env.clone())
+                .map_err(|error| error.to_string())
+        });
+        tier.as_ref().map_err(String::clone)
+    }
+
+    /// The names and ids of the topics that have tables.
+    fn all(&self) -> Vec<(String, u32)> {
+        self.replicas.meta.read(|state| {
+            state
+                .topics()
+                .filter(|(_, it)| it.settings.has_table())
+                .map(|(name, it)| (name.to_string(), it.id))
+                .collect()
+        })
+    }
+
+    pub(super) fn written_here(&self) -> Vec<(String, u32)> {
+        self.all()
+            .into_iter()
+            .filter(|(_, id)| self.writer_of(*id) == Some(self.replicas.membership.identity.id))
+            .collect()
+    }
+
+    fn writer_of(&self, topic: u32) -> Option<u64> {
+        self.router.leader_of(topic, 0).map(|(node, _)| node)
+    }
+
+    /// Looks at a topic, if it has a table.
+    pub(super) fn with_topic<T>(&self, id: u32, look: impl FnOnce(&str, &Topic) -> T) -> Option<T> {
+        self.replicas.meta.read(|state| {
+            let name = state.name_of(id)?;
+            state.topic(name).filter(|topic| topic.settings.has_table()).map(|topic| look(name, topic))
+        })
+    }
+
+    /// As the nearest replicas have them.
+    async fn glance(&self, id: u32) -> Option<Decided> {
+        let asked = stream::iter(0..self.with_topic(id, |_, topic| topic.partitions)?)
+            .map(|number| self.admin.glance((id, number), Glance::Ends));
+        asked.buffered(ENDS_AT_ONCE).map_ok(|(start, end)| start..end).try_collect().await.ok()
+    }
+
+    fn unknown(&self, name: &str, error: Option<&str>) -> TableInfo {
+        TableInfo {
+            name: name.to_string(),
+            namespace: self.namespace.clone(),
+            error: error.map(str::to_string),
+            ..TableInfo::default()
+        }
+    }
+
+    fn info(&self, name: &str, id: u32, decided: Option<&Decided>) -> TableInfo {
+        let mut info = self.unknown(name, self.tier().err().as_deref());
+        info.writer = Some(self.replicas.membership.identity.name.clone());
+        let format = self.with_topic(id, |_, topic| topic.settings.table_format());
+        lock(&self.progress).get(&id).inspect(|progress| progress.fill(&mut info, decided, format));
+        info
+    }
+
+    /// The tables that this node writes.
+    pub async fn list_here(&self) -> Vec<TableInfo> {
+        let deadline = Instant::now() + LAG_TIME;
+        let infos = stream::iter(self.written_here()).map(|(name, id)| async move {
+            self.info(&name, id, timeout_at(deadline, self.glance(id)).await.ok().flatten().as_ref())
+        });
+        infos.buffered(ENDS_AT_ONCE).collect().await
+    }
+
+    /// All tables, as their writers see them.
+    pub async fn list(&self) -> Vec<TableInfo> {
+        let (all, membership) = (self.all(), &self.replicas.membership);
+        let mut others = BTreeSet::from_iter(all.iter().filter_map(|(_, id)| self.writer_of(*id)));
+        others.remove(&membership.identity.id);
+        let asked = join_all(
+            others
+                .into_iter()
+                .map(|node| membership.ask::<Vec<TableInfo>>(node, TABLES, META_GROUP, Bytes::new())),
+        );
+        let (theirs, own) = tokio::join!(asked, self.list_here());
+        let mut found = BTreeMap::from_iter(
+            theirs.into_iter().flatten().flatten().chain(own).map(|info| (info.name.clone(), info)),
+        );
+        all.iter()
+            .map(|(name, _)| found.remove(name).unwrap_or_else(|| self.unknown(name, Some(NO_WRITER))))
+            .collect()
+    }
+
+    /// One table, with its columns if the object store answers. `None` if there is none.
+    pub async fn describe(&self, name: &str) -> Option<TableInfo> {
+        let id = self.id_of(name).await?;
+        let state = async {
+            let tier = self.tier().ok()?;
+            read_state(tier, &tier.present().await.ok()??, name, id).await.ok()?
+        };
+        let (all, state) = tokio::join!(self.list(), timeout(WRITER_TIME, state));
+        let columns = state
+            .iter()
+            .flatten()
+            .flat_map(|state| state.columns.listed())
+            .map(|(name, of)| (name.to_string(), of));
+        Some(TableInfo { columns: columns.collect(), ..all.into_iter().find(|info| info.name == name)? })
+    }
+
+    async fn id_of(&self, name: &str) -> Option<u32> {
+        self.replicas.membership.hear_all_together().await;
+        self.replicas
+            .meta
+            .read(|state| state.topic(name).filter(|topic| topic.settings.has_table()).map(|topic| topic.id))
+    }
+
+    /// Has the writer make one update now. `None` if there is no such table.
+    pub async fn sync(&self, name: &str, rebuild: Option<Rebuild>) -> Option<TableInfo> {
+        let (id, membership, begun) = (self.id_of(name).await?, &self.replicas.membership, Instant::now());
+        while begun.elapsed() < WRITER_TIME {
+            let answer = match self.writer_of(id) {
+                Some(node) if node == membership.identity.id => self.sync_here(id, rebuild.clone()).await,
+                Some(node) => self.sync_at(node, id, rebuild.as_ref()).await,
+                None => None,
+            };
+            if answer.is_some() {
+                return answer;
+            }
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        }
+        Some(self.unknown(name, Some(NO_WRITER)))
+    }
+
+    async fn sync_at(&self, node: u64, topic: u32, rebuild: Option<&Rebuild>) -> Option<TableInfo> {
+        let (membership, body) = (&self.replicas.membership, serde_json::to_vec(&rebuild).ok()?);
+        // A connection on which no answer comes for some seconds is given up.
+        let keep_open = async {
+            loop {
+                tokio::time::sleep(LAG_TIME).await;
+                membership.ask_bytes(node, PULSE, META_GROUP, Bytes::new()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = membership.ask_bytes(node, UPDATE_TABLE, group_of((topic, 0)), body.into()) => serde_json::from_slice(&answer?).ok()?,
+            _late = timeout(UPDATE_TIME + LAG_TIME, keep_open) => None,
+        }
+    }
+
+    /// `None` if this node does not write the table.
+    pub(super) async fn sync_here(&self, topic: u32, rebuild: Option<Rebuild>) -> Option<TableInfo> {
+        let (name, rebuilds) = (self.with_topic(topic, |name, _| name.to_string())?, rebuild.is_some());
+        if self.tier().is_ok() {
+            let (answer, answered) = oneshot::channel();
+            lock(&self.wishes).push(Wish { topic, rebuild, answer });
+            self.wished.notify_one();
+            if let Ok(answered) = timeout(UPDATE_TIME, answered).await {
+                return answered.ok();
+            }
+        }
+        let info = self.info(&name, topic, None);
+        let late = rebuilds
+            .then(|| "the rebuild has not published its first file yet, and may still do so".to_string());
+        Some(TableInfo { error: info.error.or(late), ..info })
+    }
+}

@@ -1,0 +1,77 @@
+//! Starts the updates of the tables that this node writes, and keeps their namespace in order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use proglog_wire::threads::lock;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+use crate::meta::MetaState;
+use crate::node::tables::{GRACE_MAX, Tables};
+
+/// They build their files one after the other, but share their versions of the namespace.
+const UPDATES_AT_ONCE: usize = 32;
+/// Turns after a sweep that has failed.
+const SWEEP_AGAIN_AFTER: u32 = 16;
+
+pub(super) async fn keep_updating(tables: Arc<Tables>, turn: Duration) {
+    let (mut updates, mut running) = (JoinSet::new(), BTreeMap::<u32, AbortHandle>::new());
+    loop {
+        tokio::select! {
+            biased;
+            Some(_ended) = updates.join_next() => {}
+            () = tables.wished.notified() => {}
+            () = sleep(turn) => {}
+        }
+        let with_delay =
+            |(name, id)| Some((name, id, tables.with_topic(id, |_, topic| topic.settings.table_delay())?));
+        let mut here = Vec::from_iter(tables.written_here().into_iter().filter_map(with_delay));
+        let ids = BTreeSet::from_iter(here.iter().map(|(_, id, _)| *id));
+        running.iter().filter(|(id, _)| !ids.contains(id)).for_each(|(_, update)| update.abort());
+        running.retain(|_, update| !update.is_finished());
+        let (mut wishes, mut progress) = (lock(&tables.wishes), lock(&tables.progress));
+        wishes
+            .retain(|wish| ids.contains(&wish.topic) && (wish.rebuild.is_some() || !wish.answer.is_closed()));
+        progress.retain(|id, _| ids.contains(id));
+
+        here.retain(|(_, id, _)| !running.contains_key(id));
+        here.sort_by_cached_key(|(_, id, _)| {
+            (wishes.iter().all(|it| it.topic != *id), progress.get(id).and_then(|it| it.looked_at))
+        });
+        for (name, id, delay) in here {
+            let (progress, wish) =
+                (progress.entry(id).or_default(), wishes.iter().position(|it| it.topic == id));
+            if running.len() < UPDATES_AT_ONCE && (wish.is_some() || progress.is_due(delay, turn)) {
+                progress.looked_at = Some(Instant::now());
+                running.insert(
+                    id,
+                    updates.spawn(Arc::clone(&tables).tend(name, id, wish.map(|at| wishes.remove(at)))),
+                );
+            }
+        }
+    }
+}
+
+/// Sweeps once at the start, and while this node leads the metadata log, after each change of topics.
+pub(super) async fn keep_sweeping(tables: Arc<Tables>, turn: Duration, grace: Duration) {
+    let (meta, mut swept, mut collected_at) = (&tables.replicas.meta, None, Instant::now());
+    loop {
+        sleep(turn).await;
+        let leading = meta.leading_term().map(|term| (term, meta.read(MetaState::changes)));
+        let collects = leading.is_some() && collected_at.elapsed() >= grace.min(GRACE_MAX);
+        if !meta.read(MetaState::has_had_tables) || swept == Some(leading) && !collects {
+            continue;
+        }
+        match tables.sweep(collects).await {
+            Ok(()) => {
+                (swept, collected_at) = (Some(leading), if collects { Instant::now() } else { collected_at })
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the old files of tables were not removed");
+                sleep(turn * SWEEP_AGAIN_AFTER).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! `proglog table`: the tables of topics, and how to open them.
+
+use hyper::Method;
+use lsfs_terminal::size::ByteSize;
+use lsfs_terminal::summary::spaced;
+use proglog_node::api::{TableInfo, TableList};
+use proglog_node::node::Rebuild;
+use proglog_schema::ColumnType;
+
+use super::http::{call, in_path};
+use super::topic::{Out, age, in_line, table};
+use super::{ServerArg, runtime};
+
+/// Show and update the Parquet and Iceberg tables of topics
+#[derive(Debug, clap::Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_long_help = "\
+Examples:
+  proglog topic alter orders --config table.enable=true
+  proglog table
+  proglog table describe orders"
+)]
+#[non_exhaustive]
+pub struct TableArgs {
+    #[command(subcommand)]
+    command: Option<TableCommand>,
+    #[command(flatten)]
+    out: Out,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum TableCommand {
+    /// Show all tables
+    ///
+    /// The lag counts offsets. A misfit is a row whose record does not fit the columns; `raw` has its value, and `error` the reason.
+    #[command(
+        visible_alias = "ls",
+        after_long_help = "\
+Examples:
+  proglog table list"
+    )]
+    List {
+        #[command(flatten)]
+        out: Out,
+    },
+    /// Show the columns, and the lines for DuckDB, pandas and pyiceberg
+    #[command(
+        alias = "show",
+        after_long_help = "\
+Examples:
+  proglog table describe orders"
+    )]
+    Describe {
+        /// Its topic
+        name: String,
+        #[command(flatten)]
+        out: Out,
+    },
+    /// Bring a table up to date, and wait for that
+    #[command(after_long_help = "\
+Examples:
+  proglog table sync orders")]
+    Sync {
+        /// Its topic
+        name: String,
+        #[command(flatten)]
+        out: Out,
+    },
+    /// Write a table again from its topic, with new columns
+    ///
+    /// Until the command returns, readers may see only a part of a large table.
+    #[command(after_long_help = "\
+Examples:
+  proglog table rebuild orders --type amount=double --type day=date")]
+    Rebuild {
+        /// Its topic
+        name: String,
+        /// Give a JSON field a type, also if its values are strings: boolean, long, double, decimal(P,S), string, json, binary, date, time,
+        /// timestamp or timestamptz. It stays until it is set to auto
+        #[arg(long = "type", value_name = "FIELD=TYPE", value_parser = typed)]
+        types: Vec<(String, Option<ColumnType>)>,
+        #[command(flatten)]
+        out: Out,
+    },
+}
+
+fn typed(text: &str) -> Result<(String, Option<ColumnType>), String> {
+    let (field, of) = text.rsplit_once('=').ok_or("expected FIELD=TYPE, such as amount=double")?;
+    Ok((field.to_string(), (of != "auto").then(|| of.parse()).transpose()?))
+}
+
+fn path(name: &str) -> String {
+    format!("/v1/tables/{}", in_path(name))
+}
+
+impl TableArgs {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub fn run(&self) -> anyhow::Result<()> {
+        let list = async |out: &Out| out.get("/v1/tables", |all: TableList| listed(&all.tables)).await;
+        runtime()?.block_on(async {
+            match &self.command {
+                None => list(&self.out).await,
+                Some(TableCommand::List { out }) => list(out).await,
+                Some(TableCommand::Describe { name, out }) => {
+                    let endpoint = endpoint(&out.server)?;
+                    out.get(&path(name), |one| describe(&one, &endpoint)).await
+                }
+                Some(TableCommand::Sync { name, out }) => sync(name, out).await,
+                Some(TableCommand::Rebuild { name, types, out }) => {
+                    let how = Rebuild { types: types.iter().cloned().collect() };
+                    call(&out.server, Method::POST, &(path(name) + "/rebuild"), Some(&how)).await?;
+                    sync(name, out).await
+                }
+            }
+        })
+    }
+}
+
+async fn sync(name: &str, out: &Out) -> anyhow::Result<()> {
+    loop {
+        let answer = call(&out.server, Method::POST, &(path(name) + "/sync"), None::<&()>).await?;
+        let table: TableInfo = answer.read()?;
+        if table.is_current {
+            return out.print(&answer, || Ok(listed(&[table])));
+        }
+    }
+}
+
+fn listed(tables: &[TableInfo]) -> String {
+    let now_ms = jiff::Timestamp::now().as_millisecond();
+    let row = |one: &TableInfo| {
+        let known = |text: String| one.updated_ms.map(|_| text);
+        let cells = [
+            Some(one.name.clone()),
+            known(spaced(one.rows)),
+            known(spaced(one.misfits)),
+            known(spaced(one.files)),
+            known(ByteSize(one.bytes).to_string()),
+            one.lag.map(spaced),
+            one.updated_ms.map(|ms| age((now_ms - ms).max(0)) + " ago"),
+        ];
+        cells.map(|cell| cell.unwrap_or("-".to_string())).to_vec()
+    };
+    let errors =
+        tables.iter().filter_map(|one| Some(format!("\n{}: {}\n", one.name, in_line(one.error.as_ref()?))));
+    table(&["table", "rows", "misfits", "files", "size", "lag", "changed"], tables.iter().map(row))
+        + &String::from_iter(errors)
+}
+
+fn endpoint(servers: &ServerArg) -> anyhow::Result<String> {
+    let scheme = if servers.security()?.tls.is_some() { "https" } else { "http" };
+    Ok(format!("{scheme}://{}", servers.server.split(',').next().unwrap_or_default()))
+}
+
+fn describe(one: &TableInfo, endpoint: &str) -> String {
+    let (TableInfo { name, namespace, .. }, summary) = (one, listed(std::slice::from_ref(one)));
+    let columns =
+        table(&["column", "type"], one.columns.iter().map(|(name, of)| vec![name.clone(), of.clone()]));
+    let (has_tls, address) = (endpoint.starts_with("https"), endpoint.rsplit('/').next().unwrap_or_default());
+    format!(
+        r#"{summary}
+{columns}
+As files, in mnt/{name}/data:
+  lsfs mount {namespace} mnt --follow --detach
+DuckDB:
+  create secret (type s3, endpoint '{address}', url_style 'path', use_ssl {has_tls}, key_id 'any', secret 'any');
+  from read_parquet('s3://{namespace}/{name}/data/*.parquet', union_by_name = true);
+pandas:
+  import pandas
+  table = pandas.read_parquet("s3://{namespace}/{name}/data", storage_options={{"endpoint_url": "{endpoint}", "key": "any", "secret": "any"}})
+pyiceberg:
+  from pyiceberg.table import StaticTable
+  s3 = {{"s3.endpoint": "{endpoint}", "s3.region": "us-east-1", "s3.access-key-id": "any", "s3.secret-access-key": "any"}}
+  table = StaticTable.from_metadata("s3://{namespace}/{name}", s3).scan().to_arrow()
+
+If the cluster has users, `lsfs proglog user s3-key NAME` prints the keys.
+"#
+    )
+}

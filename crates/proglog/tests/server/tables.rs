@@ -1,0 +1,167 @@
+//! The life of a table on a real node, with a directory as its object store.
+
+use std::fs;
+use std::path::Path;
+
+use proglog::api::TableInfo;
+use proglog::meta::MetaState;
+use serde_json::Value;
+
+use super::cluster::append_when_led;
+use super::golden::copy;
+use super::kafka::transactions::Transactional;
+use super::running::{Running, until};
+use super::tiering::Site;
+
+async fn set(running: &Running, name: &str, value: &str) -> Result<(), String> {
+    running
+        .node
+        .set_topic("t", vec![(name.to_string(), Some(value.to_string()))], false)
+        .await
+        .map_err(|fault| fault.to_string())
+}
+
+async fn create(running: &Running) {
+    let settings = [("table.enable", "true"), ("table.delay.ms", "3600000")]
+        .map(|(name, value)| (name.to_string(), value.to_string()));
+    running.node.create_topic("t", 1, settings.into(), false).await.unwrap();
+}
+
+/// Appends values, and updates the table.
+async fn add(running: &Running, values: &[&str]) -> TableInfo {
+    for value in values {
+        append_when_led(&running.node, "t", value.as_bytes()).await.unwrap();
+    }
+    running.node.tables().sync("t", None).await.unwrap()
+}
+
+async fn state(running: &Running) -> Option<Value> {
+    let tier = running.node.tables().tier().unwrap();
+    tier.whole(&tier.present().await.unwrap()?, "t/table.json", |bytes| serde_json::from_slice(bytes))
+        .await
+        .unwrap()
+}
+
+async fn metrics(running: &Running) -> [u64; 4] {
+    let page = running.http("GET /metrics HTTP/1.0\r\n\r\n").await;
+    let value = |name| {
+        page.lines().find_map(|line| {
+            line.strip_prefix(&format!("proglog_table_{name}{{topic=\"t\"}} "))?.parse().ok()
+        })
+    };
+    assert!(value("bytes") > Some(0));
+    ["rows", "misfit_rows", "lag_records", "failing"].map(|name| value(name).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_follows_its_topic_and_ends_with_it() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    create(&running).await;
+    assert!(matches!(add(&running, &[]).await, TableInfo { rows: 0, files: 1, is_current: true, .. }));
+    for (rows, files) in (1..).zip([1, 2, 3, 4, 5, 6, 7, 1]) {
+        let table = add(&running, &[r#"{"n": 1}"#]).await;
+        assert_eq!((table.rows, table.files), (rows, files));
+    }
+    let mut aborted = Transactional::new(&running, "aborted", 600_000).await;
+    aborted.write("{}").await.unwrap();
+    assert!(matches!(
+        add(&running, &[r#"{"n": "x", "new": 1}"#]).await,
+        TableInfo { rows: 8, is_current: true, .. }
+    ));
+    aborted.end(false).await;
+    until("the marker counts", async || metrics(&running).await == [8, 0, 3, 0]).await;
+    set(&running, "table.delay.ms", "0").await.unwrap();
+    until("it is updated by itself", async || metrics(&running).await == [9, 1, 0, 0]).await;
+    assert_eq!(state(&running).await.unwrap()["files"][0]["columns"], 2, "the older file has the new column");
+    for (before, rows) in [(3, 6), (-1, 0)] {
+        running.node.trim("t", 0, before).await.unwrap();
+        until("the rows are gone", async || metrics(&running).await[0] == rows).await;
+    }
+    set(&running, "table.format", "text").await.unwrap();
+    assert!(matches!(add(&running, &["a line"]).await, TableInfo { rows: 1, misfits: 0, .. }));
+    assert!(set(&running, "cleanup.policy", "compact").await.unwrap_err().contains("a table would keep"));
+    running.node.delete_topic("t").await.unwrap();
+    create(&running).await;
+    assert_eq!(add(&running, &[]).await.rows, 0);
+    set(&running, "table.enable", "false").await.unwrap();
+    until("its folder is gone", async || state(&running).await.is_none()).await;
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_says_why_it_waits_and_begins_again_after_damage_or_a_restore() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    create(&running).await;
+    add(&running, &["{}"]).await;
+    running.stop().await;
+    copy(&site.path("a"), &site.path("backup"));
+
+    fs::remove_dir_all(site.path("store/namespaces/tables/files/t/table.json")).unwrap();
+    let running = site.start("a", &[]).await;
+    assert_eq!(add(&running, &[]).await.rows, 1);
+    fs::rename(site.path("store"), site.path("away")).unwrap();
+    fs::write(site.path("store"), "").unwrap();
+    assert!(add(&running, &["{}"]).await.error.unwrap().contains("cannot be used now"));
+    assert_eq!(metrics(&running).await, [1, 0, 1, 1]);
+    rustix::fs::renameat_with(
+        rustix::fs::CWD,
+        site.path("away"),
+        rustix::fs::CWD,
+        site.path("store"),
+        rustix::fs::RenameFlags::EXCHANGE,
+    )
+    .unwrap();
+    until("it catches up", async || metrics(&running).await == [2, 0, 0, 0]).await;
+    running.stop().await;
+
+    // Offset 1 gets another record before the table notices.
+    fs::remove_dir_all(site.path("a")).unwrap();
+    fs::rename(site.path("backup"), site.path("a")).unwrap();
+    let running = Running::join(&site.path("a"), "a", &[]).await;
+    assert!(add(&running, &["other"]).await.error.unwrap().contains("no object store"));
+    running.stop().await;
+    let running = site.start("a", &[]).await;
+    assert!(matches!(add(&running, &[]).await, TableInfo { rows: 2, misfits: 1, .. }));
+    assert_eq!(fs::read_dir(site.path("store/namespaces/tables/pins")).unwrap().count(), 1);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tables_wait_for_the_upgrade_of_all_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = Running::join_with_level(8, "127.0.0.1:0", dir.path(), "n1", &[]).await.unwrap();
+    old.node.create_topic("t", 1, Vec::new(), false).await.unwrap();
+    assert!(set(&old, "table.enable", "true").await.unwrap_err().contains("level 9"));
+    assert!(!old.node.tables().are_in("tables"));
+    old.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_golden_table_goes_on_with_its_files() {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/tables");
+    if std::env::var_os("PROGLOG_WRITE_GOLDEN").is_some() && !golden.exists() {
+        let site = Site::new();
+        let running = site.start("a", &[]).await;
+        create(&running).await;
+        add(&running, &[r#"{"n": 1, "key": [2]}"#, "misfit"]).await;
+        running.stop().await;
+        copy(&site.path(""), &golden);
+    }
+    let site = Site::new();
+    copy(&golden, &site.path(""));
+    let running = site.start("a", &[]).await;
+    assert!(matches!(add(&running, &[]).await, TableInfo { rows: 2, misfits: 1, files: 1, .. }));
+    let list = state(&running).await.unwrap()["snapshots"].as_array().unwrap().last().unwrap()[0].clone();
+    assert!(
+        golden.join("store/namespaces/tables/files/t").join(list.as_str().unwrap()).exists(),
+        "it has begun again"
+    );
+    assert!(matches!(
+        add(&running, &[r#"{"n": 0.5}"#]).await,
+        TableInfo { rows: 3, misfits: 2, files: 2, .. }
+    ));
+    running.node.meta().read(|state| assert_eq!(MetaState::decode(&state.encode()).as_ref(), Ok(state)));
+    running.stop().await;
+}
