@@ -25,7 +25,7 @@ function one(name) {
     find: false,
     sheets: [
       sheet(12, ['Table', 'a misfit has its value in raw, and the reason in error'], from(found, it => listed([it]))),
-      sheet(12, 'Columns', from(found, ({ columns }) => table(['column', 'type'], columns.map(([column, type]) => [column, visible(column), type])))),
+      sheet(12, 'Columns', from(found, ({ columns }) => table(['column', 'type', 'field'], columns.map(it => [it.name, visible(it.name), it.type, visible(it.field ?? '')])))),
     ],
     command: command('proglog', 'table', 'describe', named(name)),
   }

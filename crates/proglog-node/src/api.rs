@@ -11,7 +11,7 @@ mod transactions;
 pub use health::{Health, LostRecords, PartitionRecovery, RecoverPartition};
 pub use proglog_partition::reports::{Finding, RecordPlace, StoreTrouble, StoredPlace};
 pub use proglog_replication::metrics::Histogram;
-pub use tables::{TableInfo, TableList};
+pub use tables::{TableColumn, TableInfo, TableList};
 pub use transactions::{TransactionInfo, Transactions};
 
 /// `GET /v1/cluster`

@@ -1,7 +1,7 @@
 //! Parquet's schema and column chunks. Chunks are encoded apart from their file, since its columns are known only at its end.
 
 use std::iter::repeat_n;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parquet::basic::{Compression, LogicalType, Repetition, TimeUnit, Type as Physical, ZstdLevel};
@@ -21,16 +21,19 @@ const VALUES_AT_ONCE: usize = 1024;
 /// The memory for the description of a chunk.
 pub(crate) const CHUNK_BYTES: usize = 1 << 10;
 
-static PROPERTIES: LazyLock<Arc<WriterProperties>> = LazyLock::new(|| {
+/// Text is most of a file, and gets the better compression. A sum spends its time in decompressing numbers, so they get the faster one.
+fn properties(physical: Physical) -> Arc<WriterProperties> {
+    let zstd = Compression::ZSTD(ZstdLevel::default());
     let properties = WriterProperties::builder()
-        .set_compression(Compression::ZSTD(ZstdLevel::default()))
+        .set_compression(if physical == Physical::BYTE_ARRAY { zstd } else { Compression::SNAPPY })
         .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_offset_index_disabled(true)
         // A column of distinct values gives its dictionary up soon.
         .set_dictionary_page_size_limit(64 << 10)
-        .set_column_dictionary_enabled(OFFSET.name.into(), false);
+        .set_column_dictionary_enabled(OFFSET.name.into(), false)
+        .set_column_compression(OFFSET.name.into(), zstd);
     Arc::new(properties.build())
-});
+}
 
 pub(crate) fn schema_of(columns: &Columns) -> Result<SchemaDescriptor> {
     let fields = columns
@@ -114,7 +117,7 @@ impl Chunk {
         let mut pages = TrackedWrite::new(Vec::new());
         let mut writer = ColumnWriterImpl::<T>::new(
             Arc::clone(leaf),
-            Arc::clone(&PROPERTIES),
+            properties(leaf.physical_type()),
             Box::new(SerializedPageWriter::new(&mut pages)),
         );
         let (mut values, mut definitions, mut repetitions) = (Vec::new(), Vec::new(), Vec::new());
@@ -153,7 +156,7 @@ pub(crate) fn join(columns: &Columns, groups: Vec<Vec<Chunk>>) -> Result<Vec<u8>
     let mut file = SerializedFileWriter::new(
         Vec::with_capacity(bytes),
         schema.root_schema_ptr(),
-        Arc::clone(&PROPERTIES),
+        properties(Physical::BYTE_ARRAY),
     )?;
     for mut chunks in groups {
         let last = chunks.split_off(chunks.len() - LAST.len());

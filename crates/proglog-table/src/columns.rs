@@ -11,6 +11,8 @@ pub const COLUMNS_MAX: usize = 1000;
 pub(crate) const VALUE: &str = "value";
 /// The field ids of a header, of its key and of its value.
 pub(crate) const HEADER_IDS: [i32; 3] = [8, 9, 10];
+/// pyarrow adds columns with these names to each scan.
+const UNUSABLE: [&str; 5] = ["", "__batch_index", "__filename", "__fragment_index", "__last_in_fragment"];
 const FIRST_FIELD_ID: i32 = 11;
 
 /// A column as files and metadata describe it.
@@ -80,7 +82,7 @@ impl Columns {
         let mut taken = BTreeSet::from_iter(self.all().map(|column| column.name.to_lowercase()));
         for (field, of) in fields {
             // Iceberg names the parts of a header in that way.
-            let is_reserved = field.is_empty()
+            let is_reserved = UNUSABLE.contains(&field)
                 || field.to_lowercase().starts_with("headers.")
                 || FIRST.iter().chain(&LAST).any(|own| own.name.eq_ignore_ascii_case(field));
             let wanted = if is_reserved { format!("{VALUE}_{field}") } else { field.to_string() }
@@ -105,8 +107,11 @@ impl Columns {
         FIRST_FIELD_ID + self.of_fields.len() as i32 - 1
     }
 
-    /// The name and the type of each column.
-    pub fn listed(&self) -> impl Iterator<Item = (&str, String)> {
-        self.all().map(|column| (column.name, column.of.map_or("list".to_string(), String::from)))
+    /// The name, the type and the field of each column.
+    pub fn listed(&self) -> impl Iterator<Item = (&str, String, Option<&str>)> {
+        let field = |id: i32| Some(self.of_fields[usize::try_from(id - FIRST_FIELD_ID).ok()?].field.as_str());
+        self.all().map(move |column| {
+            (column.name, column.of.map_or("list".to_string(), String::from), field(column.id))
+        })
     }
 }

@@ -133,6 +133,11 @@ impl<'a> Conversion<'a> {
     fn fill<T: DataType>(self, convert: impl Fn(Cell<'a>) -> Option<T::T>) -> Result<Chunk> {
         let Conversion { slot: Slot { field, found, .. }, leaf, of, columns, bytes, rows } = self;
         let (is_chosen, mut found) = (columns.chosen.get(&field) == Some(&of), found.iter().peekable());
+        let hint = match of {
+            ColumnType::Timestamp => " without a zone",
+            ColumnType::Timestamptz => " with a zone",
+            _ => "",
+        };
         let values = (0..).zip(rows).map(|(number, row)| {
             let it = found.next_if(|it| it.row == number)?;
             let cell = Cell {
@@ -143,8 +148,11 @@ impl<'a> Conversion<'a> {
             let value = convert(cell);
             if value.is_none() && row.error.is_none() && !cell.is_blank() {
                 row.error = Some(
-                    format!("{field:.80}: expected {of}, found {:.40}", String::from_utf8_lossy(cell.json))
-                        .into(),
+                    format!(
+                        "{field:.80}: expected {of}{hint}, found {:.40}",
+                        String::from_utf8_lossy(cell.json)
+                    )
+                    .into(),
                 );
             }
             value

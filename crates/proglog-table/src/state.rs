@@ -146,14 +146,12 @@ impl TableState {
         serde_json::to_vec(self).expect("it has only text and numbers")
     }
 
-    /// Begins another table in the same folder.
-    pub fn restart(&mut self, columns: Columns, random: [u64; 2], now_ms: i64) {
+    /// Begins another table in the same folder. The old files go at once, since one may be damaged.
+    pub fn restart(&mut self, columns: Columns, random: [u64; 2]) {
         let hex = format!("{:016x}{:016x}", random[0], random[1]);
-        self.uuid =
+        let uuid =
             format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..]);
-        self.columns = columns;
-        self.cursors.fill(Cursor::default());
-        self.replace(0..self.files.len(), Vec::new(), now_ms);
+        *self = TableState { uuid, columns, ..TableState::new(self.topic_id) };
     }
 
     pub fn replace(&mut self, old: Range<usize>, new: Vec<DataFile>, now_ms: i64) {

@@ -42,9 +42,9 @@ pub mod api {
         Health, Histogram, LogFigures, LostRecords, MemberInfo, NewSecret, NewTopic, NodeFigures, NodeInfo,
         ObserverInfo, ObserverState, Observers, PartitionInfo, PartitionNodes, PartitionRecovery, Rebalanced,
         RecordPlace, RecoverPartition, RemoveNode, Replay, Replica, RuleInfo, S3Key, SecretInfo, Status,
-        StatusFinding, StoreFigures, StoreTrouble, StoredPlace, TableInfo, TableList, TopicChange, TopicInfo,
-        TopicSummary, TopicUsage, Topics, TransactionInfo, Transactions, Transfer, Trim, Trimmed, UserInfo,
-        Users,
+        StatusFinding, StoreFigures, StoreTrouble, StoredPlace, TableColumn, TableInfo, TableList,
+        TopicChange, TopicInfo, TopicSummary, TopicUsage, Topics, TransactionInfo, Transactions, Transfer,
+        Trim, Trimmed, UserInfo, Users,
     };
 }
 

@@ -35,7 +35,8 @@ static LOOKS: LazyLock<Regex> = LazyLock::new(|| {
 });
 static VARIES: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"\b[\d.]+ (B|[KMG]iB|ms|s|min)\b|\S+ \(process \d+\)"));
-static CONTROLS: LazyLock<Regex> = LazyLock::new(|| pattern(r".*\x1B\[2K|\x1B\[[\d;]*[a-zA-Z]|\r"));
+static CONTROLS: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r".*\x1B\[2K|\x1B\[[\d;]*[a-zA-Z]|\x1B\]11;\?\x07|\r"));
 
 /// Whether pages can be run here. If not, the test says so.
 fn can_run_pages() -> bool {

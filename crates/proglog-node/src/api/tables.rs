@@ -38,6 +38,19 @@ pub struct TableInfo {
     pub is_current: bool,
     /// Why it does not go on.
     pub error: Option<String>,
-    /// Names and types. Only the description of one table has them.
-    pub columns: Vec<(String, String)>,
+    /// Only the description of one table has them.
+    pub columns: Vec<TableColumn>,
+}
+
+/// A column of a table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TableColumn {
+    /// Its name in queries.
+    pub name: String,
+    /// Such as `long` or `decimal(9, 2)`.
+    #[serde(rename = "type")]
+    pub type_name: String,
+    /// The field of the values that it holds, if any.
+    pub field: Option<String>,
 }

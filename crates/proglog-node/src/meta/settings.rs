@@ -113,7 +113,7 @@ impl TopicSettings {
                 name: TABLE_ENABLE,
                 value: "true".to_string(),
                 expected: format!(
-                    "false with {CLEANUP_POLICY}=compact, since a table would keep the records that compaction removes"
+                    "not possible together with {CLEANUP_POLICY}=compact, since a table would keep the records that compaction removes"
                 ),
             }),
             _ => Ok(changed),

@@ -2,7 +2,7 @@
 
 use super::graph::{Avro, Kind, Type};
 use super::logical::{Clock, Logical};
-use crate::shape::{ColumnType, Shape, Spelling};
+use crate::shape::{ColumnType, PRECISION_MAX, Shape, Spelling};
 
 pub(crate) fn shape(schema: &Avro) -> Shape {
     match without_null(schema, schema.root) {
@@ -33,8 +33,9 @@ fn column(Type { kind, logical, .. }: &Type) -> (ColumnType, Spelling) {
             return counted(ColumnType::Timestamp, unit);
         }
         (Some(Logical::Clock(Clock::Date)), _) => ColumnType::Date,
+        // So a later schema with more digits keeps the column.
         (Some(Logical::Decimal(it)), _) => {
-            ColumnType::decimal(it.precision, it.scale).unwrap_or(ColumnType::Json)
+            ColumnType::decimal(it.precision.max(PRECISION_MAX.into()), it.scale).unwrap_or(ColumnType::Json)
         }
         (None, Kind::Boolean) => ColumnType::Boolean,
         (None, Kind::Int | Kind::Long) => ColumnType::Long,

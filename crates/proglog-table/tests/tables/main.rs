@@ -81,7 +81,7 @@ impl Table {
     }
 
     fn types(&self) -> String {
-        let all = Vec::from_iter(self.columns.listed().map(|(name, of)| format!("{name}:{of}")));
+        let all = Vec::from_iter(self.columns.listed().map(|(name, of, _)| format!("{name}:{of}")));
         all[5..all.len() - 2].join(" ")
     }
 }

@@ -43,7 +43,7 @@ fn the_first_values_decide_a_type_and_later_ones_never_change_it() {
 #[test]
 fn names_differ_from_each_other_and_from_those_of_the_record() {
     Table::default().expect(
-        r#"{"id": 1, "ID": 2, "Key": 3, "value_key": 4, "": 5, "a\nb": 6, "value": 7} -> id=1 ID_2=2 value_Key=3 value_key_2=4 value_=5 a_b=6 value=7"#,
+        r#"{"id": 1, "ID": 2, "Key": 3, "value_key": 4, "": 5, "a\nb": 6, "value": 7, "__filename": 8} -> id=1 ID_2=2 value_Key=3 value_key_2=4 value_=5 a_b=6 value=7 value___filename=8"#,
     );
 }
 
@@ -67,9 +67,9 @@ fn chosen_types_take_strings_and_never_round() {
         {"x": "1,5"} -> error=x: expected double, found "1,5"
         {"n": "-"} -> error=n: expected long, found "-"
         {"d": "1970-01-01T01:00"} -> error=d: expected date, found "1970-01-01T01:00"
-        {"ts": "1970-01-01T01:00+01"} -> error=ts: expected timestamp, found "1970-01-01T01:00+01"
-        {"tz": "1970-01-01T01:00"} -> error=tz: expected timestamptz, found "1970-01-01T01:00"
-        {"tz": 1798430000} -> error=tz: expected timestamptz, found 1798430000"#,
+        {"ts": "1970-01-01T01:00+01"} -> error=ts: expected timestamp without a zone, found "1970-01-01T01:00+01"
+        {"tz": "1970-01-01T01:00"} -> error=tz: expected timestamptz with a zone, found "1970-01-01T01:00"
+        {"tz": 1798430000} -> error=tz: expected timestamptz with a zone, found 1798430000"#,
     );
 }
 
@@ -144,7 +144,7 @@ fn a_schema_gives_its_columns_and_a_changed_type_a_new_one() {
     let mut table = Table { schemas: schemas.to_vec(), ..Table::default() };
     assert_eq!([table.add(&values), table.add(&values)], [expected.clone(), expected]);
     assert!(
-        table.types().starts_with("n:long y:binary at:timestamptz unset:double m:decimal(20, 2) n_2:string"),
+        table.types().starts_with("n:long y:binary at:timestamptz unset:double m:decimal(38, 2) n_2:string"),
         "{}",
         table.types()
     );

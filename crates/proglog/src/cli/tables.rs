@@ -1,5 +1,7 @@
 //! `proglog table`: the tables of topics, and how to open them.
 
+use std::time::Duration;
+
 use hyper::Method;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::spaced;
@@ -7,9 +9,12 @@ use proglog_node::api::{TableInfo, TableList};
 use proglog_node::node::Rebuild;
 use proglog_schema::ColumnType;
 
-use super::http::{call, in_path};
+use super::http::{call, get, in_path};
 use super::topic::{Out, age, in_line, table};
 use super::{ServerArg, runtime};
+
+/// The S3 endpoint and the mount of a directory look for a new version once a second. A query that follows `sync` should see it.
+const VISIBLE_AFTER: Duration = Duration::from_millis(1250);
 
 /// Show and update the Parquet and Iceberg tables of topics
 #[derive(Debug, clap::Args)]
@@ -111,13 +116,25 @@ impl TableArgs {
                 }
                 Some(TableCommand::Sync { name, out }) => sync(name, out).await,
                 Some(TableCommand::Rebuild { name, types, out }) => {
-                    let how = Rebuild { types: types.iter().cloned().collect() };
-                    call(&out.server, Method::POST, &(path(name) + "/rebuild"), Some(&how)).await?;
-                    sync(name, out).await
+                    rebuild(name, Rebuild { types: types.iter().cloned().collect() }, out).await
                 }
             }
         })
     }
+}
+
+async fn rebuild(name: &str, how: Rebuild, out: &Out) -> anyhow::Result<()> {
+    call(&out.server, Method::POST, &(path(name) + "/rebuild"), Some(&how)).await?;
+    sync(name, out).await?;
+    let TableInfo { columns, .. } = get(&out.server, &path(name)).await?;
+    for (field, of) in how.types.iter().filter_map(|(field, of)| Some((field, (*of)?.to_string()))) {
+        if !columns.iter().any(|column| column.field.as_ref() == Some(field) && column.type_name == of) {
+            tracing::warn!(
+                "no record without a schema has the field {field:?} yet; `lsfs tables describe {name}` shows the fields"
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn sync(name: &str, out: &Out) -> anyhow::Result<()> {
@@ -125,6 +142,7 @@ async fn sync(name: &str, out: &Out) -> anyhow::Result<()> {
         let answer = call(&out.server, Method::POST, &(path(name) + "/sync"), None::<&()>).await?;
         let table: TableInfo = answer.read()?;
         if table.is_current {
+            tokio::time::sleep(VISIBLE_AFTER).await;
             return out.print(&answer, || Ok(listed(&[table])));
         }
     }
@@ -158,20 +176,26 @@ fn endpoint(servers: &ServerArg) -> anyhow::Result<String> {
 
 fn describe(one: &TableInfo, endpoint: &str) -> String {
     let (TableInfo { name, namespace, .. }, summary) = (one, listed(std::slice::from_ref(one)));
-    let columns =
-        table(&["column", "type"], one.columns.iter().map(|(name, of)| vec![name.clone(), of.clone()]));
+    let columns = table(
+        &["column", "type", "field"],
+        one.columns
+            .iter()
+            .map(|it| vec![it.name.clone(), it.type_name.clone(), it.field.clone().unwrap_or_default()]),
+    );
     let (has_tls, address) = (endpoint.starts_with("https"), endpoint.rsplit('/').next().unwrap_or_default());
     format!(
         r#"{summary}
 {columns}
 As files, in mnt/{name}/data:
-  lsfs mount {namespace} mnt --follow --detach
+  lsfs mount {namespace} mnt --follow --detach --server {address}
 DuckDB:
+  install httpfs; load httpfs;
   create secret (type s3, endpoint '{address}', url_style 'path', use_ssl {has_tls}, key_id 'any', secret 'any');
   from read_parquet('s3://{namespace}/{name}/data/*.parquet', union_by_name = true);
 pandas:
   import pandas
-  table = pandas.read_parquet("s3://{namespace}/{name}/data", storage_options={{"endpoint_url": "{endpoint}", "key": "any", "secret": "any"}})
+  s3 = {{"endpoint_url": "{endpoint}", "key": "any", "secret": "any", "use_listings_cache": False}}
+  table = pandas.read_parquet("s3://{namespace}/{name}/data", storage_options=s3)
 pyiceberg:
   from pyiceberg.table import StaticTable
   s3 = {{"s3.endpoint": "{endpoint}", "s3.region": "us-east-1", "s3.access-key-id": "any", "s3.secret-access-key": "any"}}

@@ -105,6 +105,10 @@ async fn a_table_says_why_it_waits_and_begins_again_after_damage_or_a_restore() 
     fs::write(site.path("store"), "").unwrap();
     assert!(add(&running, &["{}"]).await.error.unwrap().contains("cannot be used now"));
     assert_eq!(metrics(&running).await, [1, 0, 1, 1]);
+    until("the status says so", async || {
+        running.http("GET /v1/status HTTP/1.0\r\n\r\n").await.contains("The table t is not updated")
+    })
+    .await;
     rustix::fs::renameat_with(
         rustix::fs::CWD,
         site.path("away"),

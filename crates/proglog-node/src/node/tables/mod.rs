@@ -28,7 +28,7 @@ use super::layout::{META_GROUP, group_of};
 use super::membership::questions::{PULSE, TABLES, UPDATE_TABLE};
 use super::replicas::Replicas;
 use super::routing::{ENDS_AT_ONCE, Router};
-use crate::api::TableInfo;
+use crate::api::{TableColumn, TableInfo};
 use crate::meta::{MetaState, Topic};
 use progress::Decided;
 use update::read_state;
@@ -197,6 +197,12 @@ impl Tables {
         infos.buffered(ENDS_AT_ONCE).collect().await
     }
 
+    /// One of those whose last update has failed.
+    pub fn failing_here(&self) -> Option<String> {
+        let id = *lock(&self.progress).iter().find(|(_, progress)| progress.error.is_some())?.0;
+        self.with_topic(id, |name, _| name.to_string())
+    }
+
     /// All tables, as their writers see them.
     pub async fn list(&self) -> Vec<TableInfo> {
         let (all, membership) = (self.all(), &self.replicas.membership);
@@ -224,11 +230,13 @@ impl Tables {
             read_state(tier, &tier.present().await.ok()??, name, id).await.ok()?
         };
         let (all, state) = tokio::join!(self.list(), timeout(WRITER_TIME, state));
-        let columns = state
-            .iter()
-            .flatten()
-            .flat_map(|state| state.columns.listed())
-            .map(|(name, of)| (name.to_string(), of));
+        let columns = state.iter().flatten().flat_map(|state| state.columns.listed()).map(
+            |(name, type_name, field)| TableColumn {
+                name: name.to_string(),
+                type_name,
+                field: field.map(str::to_string),
+            },
+        );
         Some(TableInfo { columns: columns.collect(), ..all.into_iter().find(|info| info.name == name)? })
     }
 

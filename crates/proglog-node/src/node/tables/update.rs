@@ -35,7 +35,11 @@ pub(super) async fn read_state(
     let decode = |bytes: &[u8]| TableState::decode(bytes).transpose().ok_or("it is not the state of a table");
     match tier.whole(view, &format!("{name}/{STATE_FILE}"), decode).await {
         Err(TierError::Damaged { path, reason, .. }) => {
-            tracing::warn!(path, reason, "the file is damaged, so its table begins again");
+            tracing::warn!(
+                path,
+                reason,
+                "the file is damaged, so its table begins again, without chosen types"
+            );
             Ok(None)
         }
         read => Ok(read?.transpose()?.filter(|state| state.topic_id == id)),
@@ -204,11 +208,7 @@ impl Update<'_> {
                 None
             };
         if let Some(columns) = columns {
-            self.state.restart(
-                columns,
-                [(); 2].map(|()| self.writing.tables.replicas.env.runtime.random()),
-                self.now_ms,
-            );
+            self.state.restart(columns, [(); 2].map(|()| self.writing.tables.replicas.env.runtime.random()));
         }
         self.state.cursors.resize(self.topic.len(), Cursor::default());
         Ok(())

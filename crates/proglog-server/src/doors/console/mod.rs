@@ -217,6 +217,7 @@ impl Watcher {
         survey.topics = self.count_topics().await;
         survey.damaged_places = node.replicas().count_findings();
         survey.failing_observers = self.context.observers.failing();
+        survey.failing_table = node.tables().failing_here();
         Arc::clone(last.insert(Arc::new(survey)))
     }
 

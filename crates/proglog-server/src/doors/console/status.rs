@@ -30,6 +30,8 @@ pub(super) struct Survey {
     pub(super) damaged_places: u64,
     /// Observers of the node that is asked.
     pub(super) failing_observers: Vec<String>,
+    /// A table that this node cannot update.
+    pub(super) failing_table: Option<String>,
     pub(super) health: Health,
     /// The entries that each node lacks, and when it will have them.
     lacks: BTreeMap<String, (u64, Option<Duration>)>,
@@ -79,6 +81,7 @@ impl Survey {
             topics: 0,
             damaged_places: 0,
             failing_observers: Vec::new(),
+            failing_table: None,
             health: Health::default(),
             lacks,
         }
@@ -178,6 +181,9 @@ impl Survey {
         }
         if let Some(name) = self.failing_observers.first() {
             say(true, format!("The observer {name} fails"), "proglog observer list");
+        }
+        if let Some(name) = &self.failing_table {
+            say(true, format!("The table {name} is not updated"), "proglog table list");
         }
         let stores = || self.figures.nodes.iter().filter_map(|node| node.store.as_ref());
         let trouble =

@@ -100,9 +100,10 @@ def readers(name):
     """Pairs of a name and an Arrow table. The first three are by the lines that lsfs prints."""
     described = lsfs("tables", "describe", name)
     printed = {title: textwrap.dedent(lines) for title, lines in re.findall(r"^(\w+):\n((?:  .*\n)+)", described, re.M)}
-    secret, query = printed["DuckDB"].splitlines()
+    _download, secret, query = printed["DuckDB"].splitlines()
     copy = cluster.folder / "copy.parquet"
-    run(given("DUCKDB"), "-c", f"set autoinstall_known_extensions = false; {secret} copy ({query[:-1]}) to '{copy}'")
+    # conda-forge builds the extension itself, so it lacks the signature of DuckDB.
+    run(given("DUCKDB"), "-unsigned", "-c", f"load httpfs; {secret} copy ({query[:-1]}) to '{copy}'")
     yield "DuckDB, S3", pyarrow.parquet.read_table(copy)
     exec(printed["pandas"], found := {})
     yield "pandas, S3", pyarrow.Table.from_pandas(found["table"])
@@ -144,6 +145,7 @@ def place(row):
 
 os.environ |= {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any", "AWS_EC2_METADATA_DISABLED": "true"}
 with three_nodes("--store", "store") as cluster:
+    (cluster.folder / "store").mkdir()
     cluster.create("orders", "table.enable=true", "table.delay.ms=1h")
     mount = cluster.folder / "mnt"
     mount.mkdir()
