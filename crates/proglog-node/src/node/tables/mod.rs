@@ -5,6 +5,7 @@
 
 mod progress;
 mod update;
+mod workshop;
 mod writing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +33,7 @@ use crate::api::{TableColumn, TableInfo};
 use crate::meta::{MetaState, Topic};
 use progress::Decided;
 use update::read_state;
-use writing::Workshop;
+use workshop::Workshop;
 
 pub(super) use progress::Progress;
 

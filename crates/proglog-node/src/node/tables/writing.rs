@@ -10,7 +10,6 @@ use proglog_partition::tier::Publication;
 use proglog_schema::Schema;
 use proglog_table::{Columns, Cursor, DataFile, FileBuilder, Stretch, fingerprint};
 use proglog_wire::batch::BatchHeader;
-use proglog_wire::threads::{Threads, is_simulated};
 use seekfs::manifest::File;
 use tokio::time::timeout;
 
@@ -21,31 +20,8 @@ const READ_BYTES: usize = 2 << 20;
 const FOLLOW_TIME: Duration = Duration::from_secs(5);
 /// A read may wait for the object store.
 const READ_TIME: Duration = Duration::from_secs(60);
-const NICENESS: i32 = 10;
 
 pub(super) type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
-
-/// The one thread that converts records. It starts with the first table, and gives way to those that serve clients.
-#[derive(Default)]
-pub(super) struct Workshop(Option<Threads>);
-
-impl Workshop {
-    async fn run<T: Send + 'static>(
-        &mut self,
-        work: impl FnOnce() -> Result<T, String> + Send + 'static,
-    ) -> Fallible<T> {
-        let thread = match &mut self.0 {
-            _ if is_simulated() => return Ok(work()?),
-            Some(thread) => thread,
-            none => {
-                let thread = none.insert(Threads::start_named("tables", 1)?);
-                thread.next().spawn(async { rustix::process::nice(NICENESS) });
-                thread
-            }
-        };
-        Ok(thread.next().spawn(async { work() }).await??)
-    }
-}
 
 enum Read {
     Batches(Bytes),

@@ -1,0 +1,50 @@
+//! The one thread that converts records. It starts with the first table, and gives way to those that serve clients.
+
+use std::time::Duration;
+
+use proglog_wire::threads::{Threads, is_simulated};
+
+const NICENESS: i32 = 10;
+/// Reads and uploads run on other threads, which a low priority does not hold back. So after each piece of work, the table rests
+/// so many times as long as this thread has waited for a processor.
+const REST_FACTOR: u32 = 8;
+const REST_MAX: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct Workshop {
+    thread: Option<Threads>,
+    waited: Duration,
+}
+
+/// How long the calling thread has waited for a processor since its start.
+fn waited() -> Option<Duration> {
+    let counts = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    counts.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+}
+
+impl Workshop {
+    pub(super) async fn run<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let thread = match &mut self.thread {
+            _ if is_simulated() => return work(),
+            Some(thread) => thread,
+            none => {
+                let thread =
+                    none.insert(Threads::start_named("tables", 1).map_err(|error| error.to_string())?);
+                thread.next().spawn(async { rustix::process::nice(NICENESS) });
+                thread
+            }
+        };
+        let (done, waited) =
+            thread.next().spawn(async { (work(), waited()) }).await.map_err(|panic| panic.to_string())?;
+        let lately = waited.map_or(Duration::ZERO, |waited| waited.saturating_sub(self.waited));
+        // A timer takes a millisecond, so shorter waits add up first.
+        if lately >= Duration::from_millis(1) {
+            self.waited += lately;
+            tokio::time::sleep(REST_MAX.min(lately * REST_FACTOR)).await;
+        }
+        done
+    }
+}
