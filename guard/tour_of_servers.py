@@ -89,7 +89,7 @@ def observers(tour: Tour, node: Server) -> None:
     tour.run("proglog observer list", "--json")
 
 
-def tables(tour: Tour, node: Server) -> None:
+def topic_tables(tour: Tour, node: Server) -> None:
     node.ask("PATCH /v1/topics/<orders>", {"settings": {"table.enable": "true"}})
     for action in "sync", "rebuild":
         node.ask(f"POST /v1/tables/<orders>/{action}", {})
@@ -229,7 +229,7 @@ def cluster(tour: Tour, paths: set[str]) -> None:
         node.ask("POST /v1/cluster/transfer", {"topic": "orders", "partition": 0, "node": "first"})
         watching(tour, node)
         transactions(tour, node)
-        tables(tour, node)
+        topic_tables(tour, node)
         node.note_metrics("/metrics?by=partition")
         recover = "--from ./objects --data-dir recovered --dry-run --force --json"
         wait_for("the state in the store", lambda: '"orders"' in tour.quietly(f"proglog recover {recover}")[1])

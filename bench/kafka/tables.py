@@ -5,7 +5,6 @@ import json
 import os
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -13,12 +12,10 @@ from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
+import brokers
 import duckdb
 import pyarrow.compute
 import pyarrow.json
-
-sys.path.insert(0, str(Path(__file__).parent / "kafka"))
-import brokers
 
 ORDERS = """select i as id, 'customer-' || hash(i, 1) % 100000 as customer,
     ['DE', 'FR', 'US', 'JP', 'BR'][(1 + hash(i, 2) % 5)::int] as country, hash(i, 3) % 100000 / 100 as amount,
@@ -67,6 +64,8 @@ class Node:
         self.brokers.start(0)
         self.brokers.wait(0)
         self.run("cluster status --wait 60")
+        # What the start has needed is given back meanwhile.
+        time.sleep(15)
         before = self.memory_mib("VmRSS")
         for topic in topics:
             self.ask("PATCH", f"topics/{topic}", {"settings": {"table.enable": "true"}})
