@@ -104,8 +104,12 @@ async fn replication_gets_nothing_of_a_range_whose_start_is_purged() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(&dir, StreamOptions::default());
     let mut reader = store.get_log_reader().await;
-    append(&mut store, 0..10).await;
-    store.purge(LogId::new(LeaderIdOf::<Types>::new(1, 1).to_committed(), 4)).await.unwrap();
+    let id = |index| LogId::new(LeaderIdOf::<Types>::new(1, 1).to_committed(), index);
+    store
+        .append((0..10).map(|index| EntryOf::<Types>::new_blank(id(index))), IOFlushed::noop())
+        .await
+        .unwrap();
+    store.purge(id(4)).await.unwrap();
     for (start, count) in [(3, 0), (5, 5)] {
         assert_eq!(reader.limited_get_log_entries(start, 10).await.unwrap().len(), count, "from {start}");
     }

@@ -17,12 +17,13 @@ use super::{ServerArg, runtime};
 const VISIBLE_AFTER: Duration = Duration::from_millis(1250);
 
 /// Show and update the Parquet and Iceberg tables of topics
+///
+/// A topic gets its table with the setting table.enable=true.
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
     after_long_help = "\
 Examples:
-  proglog topic alter orders --config table.enable=true
   proglog table
   proglog table describe orders"
 )]
