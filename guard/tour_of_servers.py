@@ -225,11 +225,11 @@ def cluster(tour: Tour, paths: set[str]) -> None:
         observers(tour, node)
         publish(tour)
         files(node)
+        topic_tables(tour, node)
         tour.run("proglog cluster transfer", "orders/0 first --json")
         node.ask("POST /v1/cluster/transfer", {"topic": "orders", "partition": 0, "node": "first"})
         watching(tour, node)
         transactions(tour, node)
-        topic_tables(tour, node)
         node.note_metrics("/metrics?by=partition")
         recover = "--from ./objects --data-dir recovered --dry-run --force --json"
         wait_for("the state in the store", lambda: '"orders"' in tour.quietly(f"proglog recover {recover}")[1])
