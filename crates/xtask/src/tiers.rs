@@ -130,27 +130,27 @@ impl<'a> Request<'a> {
 
     /// Runs the tests of the tier that cargo finds with these arguments, and returns their number.
     fn run_tests(&self, of: &[&str], target: &Path) -> Result<usize> {
-        let cargo = |arguments: &[&str]| {
-            let mut cargo = Command::new(env!("CARGO"));
-            cargo.args(["test", "--tests", "--no-fail-fast"]).args(of).args(arguments);
-            cargo
-        };
-        let list = |more: &[&str]| run(cargo(&["--quiet", "--", "--list", self.filter]).args(more));
-        show(&mut cargo(&["--no-run"]))?;
-        let (all, ignored) = (list(&[])?, list(&["--ignored"])?);
-        // A test program says why it ignores a test only when it is asked to run it. The empty name is no test's, and
-        // keeps a list without names from meaning all tests.
-        let said = run(cargo(&["--quiet", "--", "--format=pretty", "--exact", ""]).args(names(&ignored)))?;
-        let reasons = reasons(&said);
-        let chosen: Vec<&str> =
-            names(&all).filter(|name| self.tier.has(reasons.get(name).copied())).collect();
-        let is_alone = |name: &&str| reasons.get(name).is_some_and(|reason| reason.ends_with(ALONE));
-        let (alone, together): (Vec<&str>, Vec<&str>) = chosen.iter().copied().partition(is_alone);
-        for names in [&together[..]].into_iter().chain(alone.chunks(1)).filter(|names| !names.is_empty()) {
-            let mut tests = cargo(&["--", "--include-ignored", "--exact"]);
-            show(self.set_variables(tests.args(self.options).args(names), target)?)?;
+        let (mut count, mut failed) = (0, Vec::new());
+        for program in TestProgram::build(of)? {
+            let list = |more: &[&str]| run(program.command().args(["--list", self.filter]).args(more));
+            let (all, ignored) = (list(&[])?, list(&["--ignored"])?);
+            // A test program says why it ignores a test only when it is asked to run it. The empty name is no test's, and
+            // keeps a list without names from meaning all tests.
+            let said = run(program.command().args(["--exact", ""]).args(names(&ignored)))?;
+            let reasons = reasons(&said);
+            let chosen = names(&all).filter(|name| self.tier.has(reasons.get(name).copied()));
+            let is_alone = |name: &&str| reasons.get(name).is_some_and(|reason| reason.ends_with(ALONE));
+            let (alone, together): (Vec<&str>, Vec<&str>) = chosen.partition(is_alone);
+            for names in [&together[..]].into_iter().chain(alone.chunks(1)).filter(|names| !names.is_empty())
+            {
+                eprintln!("Running {} in {}", program.path, program.folder);
+                let mut tests = program.command();
+                tests.args(["--include-ignored", "--exact"]).args(self.options).args(names);
+                failed.extend(show(self.set_variables(&mut tests, target)?).err().map(|it| it.to_string()));
+                count += names.len();
+            }
         }
-        Ok(chosen.len())
+        if failed.is_empty() { Ok(count) } else { Err(failed.join("\n").into()) }
     }
 
     fn set_variables<'c>(&self, command: &'c mut Command, target: &Path) -> Result<&'c mut Command> {
@@ -180,6 +180,28 @@ impl<'a> Request<'a> {
         let mut shell = Command::new("sh");
         shell.args(["-c", r#".ci/try-package "$0"/trial-packages/*.deb"#]).arg(target);
         show(self.set_variables(&mut shell, target)?)
+    }
+}
+
+/// It runs without cargo, which would wait for each other build in the same directory.
+struct TestProgram {
+    folder: String,
+    path: String,
+}
+
+impl TestProgram {
+    fn build(of: &[&str]) -> Result<Vec<TestProgram>> {
+        let only_name_it = r#"target."cfg(all())".runner = ["sh", "-c", 'printf "%s\t%s\n" "$PWD" "$0"']"#;
+        let mut cargo = Command::new(env!("CARGO"));
+        let named = run(cargo.args(["test", "--tests", "--config", only_name_it]).args(of))?;
+        let pairs = named.lines().filter_map(|line| line.split_once('\t'));
+        Ok(pairs.map(|(folder, path)| TestProgram { folder: folder.into(), path: path.into() }).collect())
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command.current_dir(&self.folder);
+        command
     }
 }
 
