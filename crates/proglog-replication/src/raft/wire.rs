@@ -346,10 +346,13 @@ pub(super) fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest<Typ
         let command = take_counted(bytes)?;
         entries.push(<Entry as StoredEntry>::decode(log_id, kind, &command).map_err(|_| Malformed)?);
     }
-    match bytes.is_empty() {
-        true => Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }),
-        false => Err(Malformed),
+    let request = AppendEntriesRequest::<Types> { vote, prev_log_id, entries, leader_commit };
+    // openraft relies on entries without a gap.
+    let mut next = request.prev_log_id.map_or(Some(0), |id| id.index.checked_add(1));
+    for entry in &request.entries {
+        next = next.filter(|next| *next == entry.index()).ok_or(Malformed)?.checked_add(1);
     }
+    if bytes.is_empty() { Ok(request) } else { Err(Malformed) }
 }
 
 #[cfg(test)]
@@ -410,6 +413,16 @@ mod tests {
         assert_eq!(encode_append(&read).into_bytes(), bytes);
         for length in 0..bytes.len() {
             assert!(decode_append(bytes.slice(..length)).is_err(), "{length} bytes");
+        }
+        for (before, indexes) in
+            [(None, [1, 2]), (Some(4), [6, 7]), (Some(4), [5, 7]), (Some(u64::MAX), [0, 1])]
+        {
+            let with_gap = AppendEntriesRequest {
+                prev_log_id: before.map(|index| log_id(2, index)),
+                entries: indexes.map(|index| entry(index, EntryPayload::Blank)).into(),
+                ..request
+            };
+            assert!(decode_append(encode_append(&with_gap).into_bytes()).is_err(), "{before:?} {indexes:?}");
         }
     }
 }
