@@ -17,6 +17,8 @@ const PARTS_AT_ONCE: usize = 16;
 /// Who reads a header, a footer and an index does not want the whole file. A large file takes one more miss for each so many bytes.
 const MISSES_MIN: u64 = 3;
 const BYTES_FOR_MISS: u64 = 64 << 20;
+/// A miss costs little there, and a query for a few columns would pay for all the others.
+const BYTES_FOR_MISS_IN_DIRECTORY: u64 = 512 << 10;
 
 /// Fetches the rest of files that fit into the cache, for as long as reads at random places keep missing it.
 #[derive(Debug)]
@@ -43,7 +45,9 @@ impl ScatteredReads {
             return;
         }
         let misses = file.source.scattered_misses.fetch_add(1, Ordering::Relaxed);
-        let Some(beyond) = misses.checked_sub(MISSES_MIN + size / BYTES_FOR_MISS) else { return };
+        let bytes_for_miss =
+            if file.source.is_in_directory() { BYTES_FOR_MISS_IN_DIRECTORY } else { BYTES_FOR_MISS };
+        let Some(beyond) = misses.checked_sub(MISSES_MIN + size / bytes_for_miss) else { return };
         // The reader's own bytes come first, by a short request.
         let own = file.fetch_ahead([range.clone()]);
         let (here, count) = (range.start / PART_BYTES, size.div_ceil(PART_BYTES));

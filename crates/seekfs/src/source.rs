@@ -14,7 +14,7 @@ use crate::manifest::File;
 use crate::namespace::Namespace;
 use crate::plan;
 use crate::runs::Runs;
-use crate::store::{Bucket, Exactly, Pieces};
+use crate::store::{Bucket, Directory, Exactly, Pieces};
 
 /// Where the bytes of a file are.
 #[derive(Clone, Debug)]
@@ -93,6 +93,11 @@ impl Source {
             Origin::Published { key, .. } => key,
             Origin::Object(_) => &self.file.path,
         }
+    }
+
+    pub(crate) fn is_in_directory(&self) -> bool {
+        let Origin::Published { namespace, .. } = &self.origin else { return false };
+        self.file.adopted().is_none() && Directory::is_type_of(namespace.store().as_ref())
     }
 
     /// Asks the store for a range.

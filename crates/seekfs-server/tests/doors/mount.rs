@@ -504,3 +504,22 @@ fn a_server_mounts_by_itself_and_other_mounts_read_through_it() {
     place.ok("cmp in/b other/b");
     assert!(mount.log().contains("left out for a minute"));
 }
+
+#[test]
+#[ignore = "interop"]
+fn a_query_for_one_column_leaves_the_others_in_their_directory() {
+    if !can_mount() {
+        return;
+    }
+    let (place, bytes) = (Place::new(), body(1, 16 << 20));
+    place.write("in/table", &bytes);
+    place.ok("seekfs publish in --ns data");
+    let mount = place.start("mount data mnt");
+    let (file, before, mut piece) =
+        (File::open(place.path("mnt/table")).unwrap(), mount.bytes_read(), [0; 8]);
+    for at in (1..16).map(|row_group| row_group << 20) {
+        file.read_exact_at(&mut piece, at as u64).unwrap();
+        assert_eq!(piece, bytes[at..at + 8]);
+    }
+    assert!(mount.bytes_read() - before < 4 << 20);
+}

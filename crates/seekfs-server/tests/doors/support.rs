@@ -213,8 +213,16 @@ impl Running {
 
     /// Bytes that it has written so far.
     pub(crate) fn written(&self) -> u64 {
+        self.io_count("wchar: ")
+    }
+
+    pub(crate) fn bytes_read(&self) -> u64 {
+        self.io_count("rchar: ")
+    }
+
+    fn io_count(&self, label: &str) -> u64 {
         let counts = fs::read_to_string(format!("/proc/{}/io", self.child.id())).unwrap();
-        counts.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+        counts.lines().find_map(|line| line.strip_prefix(label)).unwrap().parse().unwrap()
     }
 
     /// Its exit code.

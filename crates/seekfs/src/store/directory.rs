@@ -33,6 +33,7 @@ const SMALL_BYTES: u64 = 4 << 10;
 const PIECE_BYTES: u64 = 512 << 10;
 
 const STORE: &str = "directory";
+const DESCRIPTION: &str = "the directory ";
 
 /// A store in a directory of this machine. The directory is never created: one that is missing is a store that is away.
 pub struct Directory {
@@ -48,7 +49,7 @@ impl fmt::Debug for Directory {
 
 impl fmt::Display for Directory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the directory {}", self.root.display())
+        write!(f, "{DESCRIPTION}{}", self.root.display())
     }
 }
 
@@ -60,6 +61,11 @@ impl Directory {
     /// A store in this directory, which may appear later.
     pub fn new(root: impl Into<PathBuf>) -> Directory {
         Directory { root: root.into(), files: OnceLock::new() }
+    }
+
+    /// The trait has no way to ask for a store's type.
+    pub(crate) fn is_type_of(store: &dyn ObjectStore) -> bool {
+        store.to_string().starts_with(DESCRIPTION)
     }
 
     fn away(&self) -> Error {
