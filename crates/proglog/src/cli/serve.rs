@@ -442,8 +442,7 @@ fn watch(
 
 /// Tells everybody that the node does not serve yet, until nobody listens to that any more.
 async fn put_off(listener: &TcpListener, has_tls: bool) {
-    const NOT_YET: &str =
-        "{\"error\":\"the node is not ready: it opens its logs, or waits for a cluster to join\"}";
+    const NOT_YET: &str = "the node is not ready: it opens its logs, or waits for a cluster to join";
     loop {
         let Ok((mut stream, _)) = listener.accept().await else { continue };
         if has_tls {
@@ -460,7 +459,9 @@ async fn put_off(listener: &TcpListener, has_tls: bool) {
             }
             let head =
                 "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nConnection: close";
-            let answer = format!("{head}\r\nContent-Length: {}\r\n\r\n{NOT_YET}", NOT_YET.len());
+            // Clients of the schema registry read the last two fields.
+            let body = format!(r#"{{"error":"{NOT_YET}","error_code":503,"message":"{NOT_YET}"}}"#);
+            let answer = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
             let _heard = stream.write_all(answer.as_bytes()).await;
         }));
     }
