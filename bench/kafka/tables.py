@@ -7,10 +7,12 @@ import statistics
 import subprocess
 import tempfile
 import time
+from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
+from random import Random
 
 import brokers
 import duckdb
@@ -116,6 +118,29 @@ def consume_and_sum(node: Node) -> None:
         pyarrow.compute.sum(pyarrow.json.read_json(consumer.stdout, parse_options=only)["amount"])
 
 
+def extreme_values(random: Random) -> dict[str, Callable[[], object]]:
+    """The records that take the most memory: each function makes one."""
+    return {
+        "wide": lambda: {f"f{at}": random.getrandbits(20) for at in range(1000)},
+        "sparse": lambda: {f"f{random.randrange(10_000)}": random.random() for _ in range(10)},
+        "large": lambda: {"text": b64encode(random.randbytes(700_000)).decode()},
+        "large-misfits": lambda: {"text": b64encode(random.randbytes(700_000)).decode(), "x" * 300: 1},
+        "no-objects": lambda: random.getrandbits(100),
+    }
+
+
+def measure_extremes(node: Node) -> None:
+    kinds = extreme_values(Random(1))
+    for topic, make in kinds.items():
+        with Path("extreme.jsonl").open("wb") as file:
+            while file.tell() < 200e6:
+                file.write(json.dumps(make()).encode() + b"\n")
+        node.run(f"produce {topic} extreme.jsonl -q")
+    print(f"tables of extreme records take {node.growth_mib(list(kinds))} MiB more")
+    for topic in kinds:
+        node.run(f"topics delete {topic}")
+
+
 def measure(node: Node, records: int, rounds: int, tables: int) -> None:
     for name, count in ("orders", records), ("some", records // 1000):
         duckdb.sql(f"copy ({ORDERS.format(count)}) to '{name}.jsonl' (format json)")
@@ -151,6 +176,7 @@ def main() -> None:
         os.chdir(folder)
         node = Node(Path(folder))
         try:
+            measure_extremes(node)
             measure(node, args.records, args.rounds, args.tables)
         finally:
             node.brokers.stop()

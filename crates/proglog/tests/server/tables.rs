@@ -74,6 +74,11 @@ async fn a_table_follows_its_topic_and_ends_with_it() {
     set(&running, "table.delay.ms", "0").await.unwrap();
     until("it is updated by itself", async || metrics(&running).await == [9, 1, 0, 0]).await;
     assert_eq!(state(&running).await.unwrap()["files"][0]["columns"], 2, "the older file has the new column");
+    let mut late_sweep = running.node.tables().tier().unwrap().begin().await.unwrap();
+    late_sweep.retain("t", |_| false);
+    late_sweep.publish().await.unwrap();
+    until("it comes back without a new record", async || state(&running).await.is_some()).await;
+    assert_eq!(add(&running, &[]).await.rows, 9);
     for (before, rows) in [(3, 6), (-1, 0)] {
         running.node.trim("t", 0, before).await.unwrap();
         until("the rows are gone", async || metrics(&running).await[0] == rows).await;

@@ -225,7 +225,8 @@ impl Tables {
 
     /// One table, with its columns if the object store answers. `None` if there is none.
     pub async fn describe(&self, name: &str) -> Option<TableInfo> {
-        let id = self.id_of(name).await?;
+        self.replicas.membership.hear_all_together().await;
+        let id = self.id_of(name)?;
         let state = async {
             let tier = self.tier().ok()?;
             read_state(tier, &tier.present().await.ok()??, name, id).await.ok()?
@@ -241,8 +242,8 @@ impl Tables {
         Some(TableInfo { columns: columns.collect(), ..all.into_iter().find(|info| info.name == name)? })
     }
 
-    async fn id_of(&self, name: &str) -> Option<u32> {
-        self.replicas.membership.hear_all_together().await;
+    /// The id of a topic, if it has a table.
+    fn id_of(&self, name: &str) -> Option<u32> {
         self.replicas
             .meta
             .read(|state| state.topic(name).filter(|topic| topic.settings.has_table()).map(|topic| topic.id))
@@ -250,7 +251,9 @@ impl Tables {
 
     /// Has the writer make one update now. `None` if there is no such table.
     pub async fn sync(&self, name: &str, rebuild: Option<Rebuild>) -> Option<TableInfo> {
-        let (id, membership, begun) = (self.id_of(name).await?, &self.replicas.membership, Instant::now());
+        let membership = &self.replicas.membership;
+        membership.hear_all_together().await;
+        let (id, begun) = (self.id_of(name)?, Instant::now());
         while begun.elapsed() < WRITER_TIME {
             let answer = match self.writer_of(id) {
                 Some(node) if node == membership.identity.id => self.sync_here(id, rebuild.clone()).await,
@@ -274,9 +277,10 @@ impl Tables {
                 membership.ask_bytes(node, PULSE, META_GROUP, Bytes::new()).await;
             }
         };
+        let asked = membership.ask_bytes(node, UPDATE_TABLE, group_of((topic, 0)), body.into());
         tokio::select! {
             biased;
-            answer = membership.ask_bytes(node, UPDATE_TABLE, group_of((topic, 0)), body.into()) => serde_json::from_slice(&answer?).ok()?,
+            answer = asked => serde_json::from_slice(&answer?).ok()?,
             _late = timeout(UPDATE_TIME + LAG_TIME, keep_open) => None,
         }
     }

@@ -16,8 +16,10 @@ pub(super) type Decided = Vec<Range<i64>>;
 
 pub(super) struct Summary {
     updated_ms: i64,
-    /// Rows, misfits, files and bytes.
-    counts: [u64; 4],
+    rows: u64,
+    misfits: u64,
+    files: u64,
+    bytes: u64,
     held: Vec<Range<i64>>,
     format: ValueFormat,
     pub(super) expiry_ms: Option<i64>,
@@ -25,11 +27,12 @@ pub(super) struct Summary {
 
 impl Summary {
     pub(super) fn of(state: &TableState) -> Summary {
-        let counts = [0, 1, 2, 3]
-            .map(|at| state.files.iter().map(|file| [file.rows, file.misfits, 1, file.bytes][at]).sum());
         Summary {
             updated_ms: state.updated_ms,
-            counts,
+            rows: state.files.iter().map(|file| file.rows).sum(),
+            misfits: state.files.iter().map(|file| file.misfits).sum(),
+            files: state.files.len() as u64,
+            bytes: state.files.iter().map(|file| file.bytes).sum(),
             held: state.held(),
             format: state.columns.format,
             expiry_ms: state.expiry_ms(),
@@ -67,7 +70,8 @@ impl Progress {
         info.error.clone_from(&self.error);
         let Some(summary) = &self.summary else { return };
         info.updated_ms = Some(summary.updated_ms);
-        [info.rows, info.misfits, info.files, info.bytes] = summary.counts;
+        (info.rows, info.misfits) = (summary.rows, summary.misfits);
+        (info.files, info.bytes) = (summary.files, summary.bytes);
         let Some(decided) = decided else { return };
         let pairs = || decided.iter().zip(summary.held.iter().chain(std::iter::repeat(&(0..0))));
         info.lag =

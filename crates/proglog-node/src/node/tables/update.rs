@@ -25,6 +25,10 @@ const TRIM_REST: u32 = 20;
 const CHECKS_AT_ONCE: usize = 4;
 const NO_SPACE: &str = "the disk of the object store has less than 512 MiB free";
 
+fn state_path(name: &str) -> String {
+    format!("{name}/{STATE_FILE}")
+}
+
 /// `None` if this topic has no state there that can be used.
 pub(super) async fn read_state(
     tier: &Tier,
@@ -33,7 +37,7 @@ pub(super) async fn read_state(
     id: u32,
 ) -> Fallible<Option<TableState>> {
     let decode = |bytes: &[u8]| TableState::decode(bytes).transpose().ok_or("it is not the state of a table");
-    match tier.whole(view, &format!("{name}/{STATE_FILE}"), decode).await {
+    match tier.whole(view, &state_path(name), decode).await {
         Err(TierError::Damaged { path, reason, .. }) => {
             tracing::warn!(
                 path,
@@ -61,6 +65,7 @@ impl Tables {
         if wish.is_none()
             && self.note(id, rests)
             && self.info(&name, id, self.glance(id).await.as_ref()).is_current
+            && !self.is_missing(&name).await
         {
             return;
         }
@@ -79,27 +84,31 @@ impl Tables {
         }
     }
 
+    /// A user may have deleted the namespace, or a sweep may have seen the table turned off for a moment.
+    async fn is_missing(&self, name: &str) -> bool {
+        let Ok(tier) = self.tier() else { return false };
+        let lacks_it = |view: View| view.tree().file(&state_path(name)).is_none();
+        tier.present().await.is_ok_and(|view| view.is_none_or(lacks_it))
+    }
+
     async fn update(&self, name: &str, id: u32, wish: Option<&Wish>) -> Fallible<Decided> {
         let publication = self.begin().await?;
-        let bytes = publication.view.tree().file(&format!("{name}/{STATE_FILE}")).map_or(0, |file| file.size);
+        let bytes = publication.view.tree().file(&state_path(name)).map_or(0, |file| file.size);
         let _memory = self.state_bytes.acquire_many(bytes.min(STATE_BYTES as u64) as u32).await?;
         let before = read_state(self.tier()?, &publication.view, name, id).await?;
         self.note(id, |progress| progress.summary = before.as_ref().map(Summary::of));
         // Only after the state was read: so no older view of the topic replaces what a newer one has led to.
         let (topic, format) = self.ask_leaders(id).await?;
-        let (writing, state) = (
-            Writing::new(self, name, id, publication),
-            before.clone().unwrap_or_else(|| TableState::new(id)),
-        );
+        let writing = Writing::new(self, name, id, publication);
+        let state = before.clone().unwrap_or_else(|| TableState::new(id));
         let mut update = Update { writing, state, topic, now_ms: now_ms(&self.replicas.env) };
         update.restart_if_needed(format, wish.and_then(|wish| wish.rebuild.as_ref())).await?;
 
         // An old record that cannot be read holds up no new ones, and a full disk does not stop retention.
         let outcome = if self.replicas.room_in_store() > 0 {
             update.append().await?;
-            update
-                .tidy(wish.is_some() || self.note(id, |progress| progress.trims_from <= Some(Instant::now())))
-                .await
+            let has_rested = self.note(id, |progress| progress.trims_from <= Some(Instant::now()));
+            update.tidy(wish.is_some() || has_rested).await
         } else if update.state.files.is_empty() {
             return Err(NO_SPACE.into());
         } else {
@@ -161,11 +170,7 @@ impl Tables {
         self.catch_up().await?;
         let view = publication.view.clone();
         for name in view.tree().list("", "/", "").filter_map(|entry| topic_of(entry.name)) {
-            if !self
-                .replicas
-                .meta
-                .read(|state| state.topic(name).is_some_and(|topic| topic.settings.has_table()))
-            {
+            if self.id_of(name).is_none() {
                 publication.retain(name, |_| false);
             }
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use proglog_partition::partition::FetchError;
 use proglog_partition::tier::Publication;
 use proglog_schema::Schema;
-use proglog_table::{Columns, Cursor, DataFile, FileBuilder, Stretch, fingerprint};
+use proglog_table::{Columns, Cursor, DataFile, FULL_WEIGHT, FileBuilder, Stretch, fingerprint};
 use proglog_wire::batch::BatchHeader;
 use seekfs::manifest::File;
 use tokio::time::timeout;
@@ -59,9 +59,8 @@ impl<'a> Writing<'a> {
                 .map_err(|_| "no replica that is in reach has it")?;
             match timeout(READ_TIME, reader.peek(offset, bytes)).await? {
                 Err(FetchError::OutOfRange { start, .. }) if start > offset => Ok(Read::BeginsAt(start)),
-                read => Fallible::Ok(Read::Batches(
-                    Some(read??).filter(|it| !it.is_empty()).ok_or("the replica has no batch there")?,
-                )),
+                Ok(Ok(batches)) if batches.is_empty() => Err("the replica has no batch there".into()),
+                read => Fallible::Ok(Read::Batches(read??)),
             }
         };
         read.await
@@ -114,7 +113,18 @@ impl<'a> Writing<'a> {
         }
         let (file, bytes);
         (file, bytes, *columns) = workshop.run(move || builder.finish()).await?;
-        Ok((if file.rows > 0 { Some(self.upload_data(file, bytes).await?) } else { None }, cursors))
+        let is_large = file.weight >= FULL_WEIGHT / 2;
+        let file = if file.rows > 0 { Some(self.upload_data(file, bytes).await?) } else { None };
+        if is_large {
+            // The next file has buffers of other sizes, which would lie beside the freed ones.
+            workshop
+                .run(|| {
+                    lsfs::io::return_freed_memory();
+                    Ok(())
+                })
+                .await?;
+        }
+        Ok((file, cursors))
     }
 
     pub(super) async fn empty_file(&mut self, columns: &Columns) -> Fallible<DataFile> {
