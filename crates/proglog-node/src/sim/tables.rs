@@ -164,6 +164,14 @@ async fn produce(world: Shared, until: Instant) {
     }
 }
 
+/// A change of leader seldom leaves two writers at work, so here any node may be a second one.
+async fn rival(world: Shared, until: Instant) {
+    while Instant::now() < until {
+        let _maybe = ask(&world, None, async |node| node.tables().update_as_rival(TOPIC).await).await;
+        sleep(Duration::from_millis(170)).await;
+    }
+}
+
 async fn live(world: Shared, seed: u64) -> u64 {
     let store = SimStore::new(seed);
     world.borrow_mut().store = Some(Arc::clone(&store));
@@ -180,6 +188,7 @@ async fn live(world: Shared, seed: u64) -> u64 {
     clients.extend(
         (world.borrow().machines.len() as u64 > NODES).then(|| spawn_local(replace(Rc::clone(&world)))),
     );
+    clients.extend(seed.is_multiple_of(5).then(|| spawn_local(rival(Rc::clone(&world), end))));
     spawn_local(supervise(Rc::clone(&world)));
     let mut auditor = Auditor::default();
     let audit = async {

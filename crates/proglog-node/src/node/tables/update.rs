@@ -84,6 +84,12 @@ impl Tables {
         }
     }
 
+    /// As a node does that takes itself for the writer, while another one is.
+    #[cfg(test)]
+    pub(crate) async fn update_as_rival(&self, name: &str) -> Option<Decided> {
+        self.update(name, self.id_of(name)?, None).await.ok()
+    }
+
     /// A user may have deleted the namespace, or a sweep may have seen the table turned off for a moment.
     async fn is_missing(&self, name: &str) -> bool {
         let Ok(tier) = self.tier() else { return false };
