@@ -52,24 +52,29 @@ impl<'a> Cell<'a> {
         self.json.strip_prefix(b"\"")?.strip_suffix(b"\"")
     }
 
+    fn bare_bytes(self) -> &'a [u8] {
+        self.quoted().filter(|_| self.is_loose).map_or(self.json, <[u8]>::trim_ascii)
+    }
+
     fn bare(self) -> Option<&'a str> {
-        str::from_utf8(self.quoted().filter(|_| self.is_loose).map_or(self.json, <[u8]>::trim_ascii)).ok()
+        str::from_utf8(self.bare_bytes()).ok()
     }
 
     /// An empty cell of a CSV file.
     pub(crate) fn is_blank(self) -> bool {
-        self.bare() == Some("")
+        self.bare_bytes().is_empty()
     }
 
     pub(crate) fn boolean(self) -> Option<bool> {
-        let word = self.bare()?;
-        [("false", false), ("true", true)]
-            .into_iter()
-            .find(|(known, _)| known.eq_ignore_ascii_case(word))
-            .map(|(_, truth)| truth)
+        let word = self.bare_bytes();
+        let is_true = word.eq_ignore_ascii_case(b"true");
+        (is_true || word.eq_ignore_ascii_case(b"false")).then_some(is_true)
     }
 
     pub(crate) fn long(self) -> Option<i64> {
+        if self.json.len() <= EXACT_DIGITS && self.json.iter().all(u8::is_ascii_digit) {
+            return Some(self.json.iter().fold(0, |number, digit| 10 * number + i64::from(digit - b'0')));
+        }
         self.bare()?.parse().ok().or_else(|| self.decimal(PRECISION_MAX, 0)?.try_into().ok())
     }
 
