@@ -7,8 +7,8 @@ use proglog_wire::threads::{Threads, is_simulated};
 const NICENESS: i32 = 10;
 /// Reads and uploads run on other threads, which a low priority does not hold back. So after each piece of work, the table rests
 /// so many times as long as this thread has waited for a processor.
-const REST_FACTOR: u32 = 8;
-const REST_MAX: Duration = Duration::from_millis(250);
+const REST_FACTOR: u32 = 16;
+const REST_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Workshop {
