@@ -733,8 +733,14 @@ mod tests {
             let (mut stream, mut answer) =
                 (tokio::net::TcpStream::connect(address).await.unwrap(), String::new());
             stream.write_all(question.as_bytes()).await.unwrap();
-            stream.take(4).read_to_string(&mut answer).await.unwrap();
-            assert_eq!(answer, expected);
+            stream.read_to_string(&mut answer).await.unwrap();
+            assert_eq!(answer.get(..4).unwrap_or(&answer), expected);
+            if expected == "HTTP" {
+                let body = answer.split_once("\r\n\r\n").unwrap().1;
+                let body: serde_json::Value = serde_json::from_str(body).unwrap();
+                assert!(body["error"].as_str().unwrap().contains("not ready"));
+                assert_eq!((body["error_code"].as_u64(), &body["message"]), (Some(503), &body["error"]));
+            }
         }
     }
 }

@@ -521,5 +521,6 @@ fn a_query_for_one_column_leaves_the_others_in_their_directory() {
         file.read_exact_at(&mut piece, at as u64).unwrap();
         assert_eq!(piece, bytes[at..at + 8]);
     }
-    assert!(mount.bytes_read() - before < 4 << 20);
+    let read_kib = (mount.bytes_read() - before) >> 10;
+    assert!((15 * 64..4096).contains(&read_kib), "{read_kib} KiB for 15 extents");
 }
