@@ -94,7 +94,8 @@ impl Running {
             ..Contact::default()
         };
         let cluster = ClusterOptions {
-            may_be_missed: true,
+            // Whoever calls at a port that the system has chosen belongs to another test.
+            may_be_missed: !address.ends_with(":0"),
             net: Arc::new(Tcp(None)),
             accepted: accept(nodes, None),
             contact,
