@@ -26,6 +26,8 @@ const NO_ANSWER: u8 = 1;
 const HELLO: u8 = 2;
 /// As an answer to hello: the node is of another cluster.
 const OTHER_CLUSTER: u8 = 3;
+/// Part of the refusal by a member that was not meant. All releases use these words.
+const OTHER_MEMBER: &str = ", and this is node ";
 /// An answer is given up, and its connection with it, when nothing has come for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A new connection says hello within this time.
@@ -74,6 +76,17 @@ pub enum LinkError {
     NoAnswer { node: u64 },
     #[error("{address} is of another cluster: {reason}")]
     OtherCluster { address: String, reason: String },
+}
+
+impl LinkError {
+    /// The address, if another member of the cluster has answered there than the one that was meant.
+    #[doc(hidden)]
+    pub fn address_of_other_member(&self) -> Option<&String> {
+        match self {
+            LinkError::Unreachable { address, reason, .. } if reason.contains(OTHER_MEMBER) => Some(address),
+            _ => None,
+        }
+    }
 }
 
 /// Why a node is refused: the kind of the answer, and the reason in words.
@@ -411,7 +424,7 @@ impl Hello {
             return Err((OTHER_CLUSTER, reason));
         }
         let refused = if self.to != 0 && self.to != node {
-            format!("node {from} wants node {}, and this is node {node}", self.to)
+            format!("node {from} wants node {}{OTHER_MEMBER}{node}", self.to)
         } else if from == node {
             format!(
                 "two nodes have the number {node}: one has a copy of the other's directory, or it calls itself"

@@ -168,6 +168,43 @@ async fn all_nodes_may_come_back_elsewhere_if_one_can_be_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_address_to_join_may_have_been_another_members() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = start(dir.path(), 3).await;
+    append(&nodes[0].client().await, "orders", ["kept".to_string()]).await;
+    let at = nodes[2].nodes_address.clone();
+    stop_all(nodes).await;
+    let nodes = [
+        Running::join_at(&at, &dir.path().join("1"), "n1", &[]).await.unwrap(),
+        Running::join(&dir.path().join("2"), "n2", &[&at]).await,
+    ];
+    until("they have met", async || nodes[1].node.membership().is_alive(1)).await;
+    assert_eq!(texts(&nodes[1].client().await, "orders").await, ["kept"]);
+    stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_may_come_back_at_each_others_addresses() {
+    for count in [2, 3] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut nodes = start(dir.path(), count).await;
+        append(&nodes[0].client().await, "orders", ["kept".to_string()]).await;
+        let mut addresses: Vec<_> = nodes.iter().map(|running| running.nodes_address.clone()).collect();
+        stop_all(nodes.drain(..)).await;
+        addresses.rotate_left(1);
+        for (number, at) in (1..).zip(&addresses) {
+            let own = dir.path().join(format!("{number}"));
+            // Each of two remembers only what is its own address now, so they need the list.
+            let join: Vec<_> = addresses.iter().filter(|_| count == 2).map(String::as_str).collect();
+            nodes.push(Running::join_at(at, &own, &format!("n{number}"), &join).await.unwrap());
+        }
+        ready(&nodes).await;
+        assert_eq!(texts(&nodes[1].client().await, "orders").await, ["kept"]);
+        stop_all(nodes).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow, alone"]
 async fn a_fourth_node_serves_what_the_others_have_and_takes_the_place_of_one_that_leaves() {
     let dir = tempfile::tempdir().unwrap();

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use proglog_replication::cluster::{Lane, Link, LinkError};
+use proglog_replication::cluster::{Lane, Link, LinkError, Peers};
 use proglog_wire::threads::blocking;
 use tokio::time::timeout;
 
@@ -51,6 +51,16 @@ impl Membership {
         Ok(())
     }
 
+    /// Greets a node, or the member that has taken over its address, unless that one is known to be there.
+    async fn greet_any_member(&self, peers: &Peers, link: &Link, greeting: &[u8]) -> Result<(), LinkError> {
+        let Err(error) = self.greet(link, greeting).await else { return Ok(()) };
+        let Some(address) = error.address_of_other_member() else { return Err(error) };
+        if peers.contacts().iter().any(|(id, known)| known.nodes == *address && self.is_alive(*id)) {
+            return Err(error);
+        }
+        self.greet(&peers.link_at(address.clone(), 0, Lane::Votes), greeting).await
+    }
+
     /// Says this to the other nodes, and hears their answers.
     pub(crate) async fn greet_with(
         &self,
@@ -70,7 +80,8 @@ impl Membership {
         // It looks at every partition, and requests should not wait for that.
         let greeting =
             blocking(move || serde_json::to_vec(&greeting())).await.expect("it has only text and numbers");
-        let greetings = links.iter().map(|link| timeout(GREET_EVERY, self.greet(link, &greeting)));
+        let greetings =
+            links.iter().map(|link| timeout(GREET_EVERY, self.greet_any_member(peers, link, &greeting)));
         // Those that do not answer are greeted again.
         for greeted in join_all(greetings).await {
             if let Ok(Err(LinkError::OtherCluster { address, .. })) = greeted
