@@ -73,6 +73,20 @@ async fn a_node_of_another_cluster_is_refused_in_words() {
     assert!(refused.contains("node 1 is of cluster other, and node 2 of cluster c"), "{refused}");
 }
 
+/// Nodes of different releases recognise this refusal by its words.
+#[tokio::test]
+async fn another_member_at_an_address_is_told_from_other_failures() {
+    let failure = async |cluster, address: &str| {
+        let link = two_nodes(cluster).1.link_at(address.to_string(), 3, Lane::Votes);
+        link.ask(20, 7, Parts::default()).await.err().unwrap()
+    };
+    let refused = failure("c", "two").await;
+    assert!(refused.to_string().ends_with("node 1 wants node 3, and this is node 2"), "{refused}");
+    assert_eq!(refused.address_of_other_member().unwrap(), "two");
+    assert_eq!(failure("other", "two").await.address_of_other_member(), None);
+    assert_eq!(failure("c", "nowhere").await.address_of_other_member(), None);
+}
+
 #[tokio::test]
 async fn who_cannot_be_reached_is_tried_again_a_little_later() {
     let (net, peers) = two_nodes("c");
