@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::StatusFinding;
+
 /// `GET /v1/cluster/health`. Partitions are named as `TOPIC/NUMBER`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -20,6 +22,9 @@ pub struct Health {
     pub differing: Vec<String>,
     /// What the nodes have lost since the list was cleared.
     pub losses: Vec<LostRecords>,
+    /// Other problems that the live nodes report.
+    #[serde(default)]
+    pub findings: Vec<StatusFinding>,
 }
 
 impl Health {

@@ -56,6 +56,7 @@ impl Admin {
             is_slow: stalls.are_many(),
             differing: lock(&self.health.differing).clone(),
             losses: self.local_groups.losses.all(),
+            findings: self.local_findings(),
         }
     }
 
@@ -80,9 +81,12 @@ impl Admin {
                 leaders.extend(condition.works.into_iter().map(|group| (group, node)));
                 health.slow_disks.extend(condition.is_slow.then(|| self.membership.name_of(node)));
                 health.differing.extend(condition.differing);
+                health.findings.extend(condition.findings);
             }
         }
         merge(&mut health.losses);
+        health.findings.sort_by(|one, other| one.text.cmp(&other.text));
+        health.findings.dedup();
 
         let (topics, is_current) =
             (self.replicas.topics(), self.meta.read(|state| self.membership.has_caught_up(state)));

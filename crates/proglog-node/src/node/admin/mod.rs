@@ -3,6 +3,7 @@
 mod admitting;
 pub(super) mod defaults;
 pub(super) mod figures;
+mod findings;
 pub(super) mod glance;
 pub(super) mod health;
 mod nodes;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::in_sync::InSync;
+use crate::api::StatusFinding;
 use crate::node::layout::META_GROUP;
 
 /// A node that was not heard of for this long is away.
@@ -31,6 +32,7 @@ pub(crate) struct Condition {
     pub(crate) is_slow: bool,
     pub(crate) differing: Vec<String>,
     pub(crate) losses: Vec<Loss>,
+    pub(crate) findings: Vec<StatusFinding>,
 }
 
 impl Condition {

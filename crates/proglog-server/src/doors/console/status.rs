@@ -172,12 +172,8 @@ impl Survey {
                 );
             }
         }
-        if self.damaged_places > 0 {
-            say(
-                true,
-                format!("lsfs verify has found damage in {}", counted(self.damaged_places, "place")),
-                "lsfs verify DIR",
-            );
+        for StatusFinding { text, is_alarm, command } in &self.health.findings {
+            say(*is_alarm, text.clone(), command);
         }
         if let Some(name) = self.failing_observers.first() {
             say(true, format!("The observer {name} fails"), "proglog observer list");
