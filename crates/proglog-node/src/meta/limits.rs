@@ -1,7 +1,7 @@
 //! The levels of formats, and the limits on which all nodes must agree.
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 9;
+pub const LEVEL: u32 = 10;
 /// From this level on topics can have tables.
 pub(super) const TABLE_LEVEL: u32 = 9;
 /// From this level on there are schemas, and ACLs on their subjects.
