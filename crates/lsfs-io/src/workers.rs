@@ -23,8 +23,11 @@ const IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// Starts a background task that sleeps until woken.
 pub(super) fn spawn(name: &str, task: Task) -> io::Result<Box<dyn Background>> {
+    spawn_on(Workers::of_this_process(), name, task)
+}
+
+fn spawn_on(workers: &'static Workers, name: &str, task: Task) -> io::Result<Box<dyn Background>> {
     // A failure to start threads should show here, where the caller can handle it.
-    let workers = Workers::of_this_process();
     workers.ensure_one()?;
     let job = Arc::new(Job {
         name: name.to_string(),
@@ -41,8 +44,6 @@ struct Workers {
     /// Set in a forked child, which has its parent's counts and locks, but none of its threads.
     of_child: OnceLock<Box<Workers>>,
     queue: Mutex<Queue>,
-    /// Signals that a job is queued.
-    due: Condvar,
     /// Signals that a job is queued while all workers are busy.
     overdue: Condvar,
     pauses: Mutex<Pauses>,
@@ -62,6 +63,9 @@ struct Queue {
     due: VecDeque<Arc<Job>>,
     threads: usize,
     idle: usize,
+    /// The idle workers that nobody has woken. The last is woken first, so that those which only a burst needed reach
+    /// [`IDLE_TIME`]. One condition variable for all would wake them in turn, and a trickle of jobs would keep them all.
+    parked: Vec<Arc<Condvar>>,
     /// Number of steps begun.
     begun: u64,
     has_watcher: bool,
@@ -131,8 +135,11 @@ impl Workers {
         let mut queue = self.lock();
         queue.due.push_back(job);
         if queue.due.len() <= queue.idle {
+            let parked = queue.parked.pop();
             drop(queue);
-            self.due.notify_one();
+            if let Some(wakeup) = parked {
+                wakeup.notify_one();
+            }
         } else if queue.threads < WORKERS_MAX {
             self.add_worker_or_log(&mut queue);
         } else if !queue.has_watcher {
@@ -152,6 +159,7 @@ impl Workers {
     }
 
     fn work(&'static self) {
+        let wakeup = Arc::new(Condvar::new());
         let mut queue = self.lock();
         loop {
             if let Some(job) = queue.due.pop_front() {
@@ -169,10 +177,12 @@ impl Workers {
                 continue;
             }
             queue.idle += 1;
+            queue.parked.push(Arc::clone(&wakeup));
             let (guard, waited) =
-                self.due.wait_timeout(queue, IDLE_TIME).unwrap_or_else(PoisonError::into_inner);
+                wakeup.wait_timeout(queue, IDLE_TIME).unwrap_or_else(PoisonError::into_inner);
             queue = guard;
             queue.idle -= 1;
+            queue.parked.retain(|other| !Arc::ptr_eq(other, &wakeup));
             // The last worker stays, because a new thread might not be available later.
             if waited.timed_out() && queue.due.is_empty() && queue.threads > 1 {
                 queue.threads -= 1;
@@ -457,6 +467,31 @@ mod tests {
         assert_eq!(steps.load(Ordering::Relaxed), 1000);
         // Parallel tests may have caused stuck workers, and so more threads.
         assert!(threads.len() < 200, "{} threads", threads.len());
+    }
+
+    #[test]
+    fn a_trickle_of_jobs_does_not_keep_the_workers_of_a_burst() {
+        let workers: &Workers = Box::leak(Box::new(Workers::new()));
+        (0..8).for_each(|_| workers.add_worker(&mut workers.lock()).unwrap());
+        let (sender, receiver) = mpsc::channel();
+        let step = move || {
+            sender.send(thread::current().id()).unwrap();
+            Step::Idle
+        };
+        let task = spawn_on(workers, "trickle", Box::new(step)).unwrap();
+        let all_are_parked = || {
+            let queue = workers.lock();
+            queue.parked.len() == queue.threads
+        };
+        let mut used = std::collections::HashSet::new();
+        for _ in 0..16 {
+            while !all_are_parked() {
+                thread::yield_now();
+            }
+            task.wake();
+            used.insert(receiver.recv().unwrap());
+        }
+        assert_eq!(used.len(), 1, "the other workers must stay idle, so that they can end");
     }
 
     #[test]

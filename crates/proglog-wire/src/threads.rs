@@ -8,9 +8,14 @@ use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+
+/// A thread for blocking calls ends after this idle time. Tokio wakes idle threads in turn, so after a burst it keeps as many
+/// as it gets calls in this time. With its default of ten seconds, a lightly loaded node never ends any.
+const BLOCKING_KEEP_ALIVE: Duration = Duration::from_millis(200);
 
 thread_local! {
     /// Whether work that waits is done at once: this thread is the only one.
@@ -68,7 +73,8 @@ impl Threads {
     pub fn start_named(name: &str, count: usize) -> io::Result<Threads> {
         let (mut runtimes, mut ends) = (Vec::new(), Vec::new());
         for _ in 0..count {
-            let runtime = Builder::new_current_thread().enable_all().build()?;
+            let runtime =
+                Builder::new_current_thread().thread_keep_alive(BLOCKING_KEEP_ALIVE).enable_all().build()?;
             let (end, ended) = oneshot::channel::<()>();
             runtimes.push(runtime.handle().clone());
             ends.push(end);
