@@ -140,7 +140,7 @@ struct InUse {
 impl Coordinator {
     /// Coordinates the groups of the meta log as long as this node leads it.
     pub(crate) fn new(meta: Arc<MetaLog>, runtime: Arc<dyn Runtime>) -> Arc<Coordinator> {
-        let coordinator = Arc::new(Coordinator {
+        Arc::new(Coordinator {
             meta,
             runtime,
             in_use: Mutex::default(),
@@ -148,9 +148,7 @@ impl Coordinator {
             is_sooner: Notify::new(),
             is_saved: Notify::new(),
             is_crowded: AtomicBool::new(false),
-        });
-        tokio::spawn(keep_time(Arc::downgrade(&coordinator)));
-        coordinator
+        })
     }
 
     /// The groups in use, if this node coordinates them. A new leader of the meta log takes them over as they are written there.
@@ -456,7 +454,7 @@ impl Caller<'_> {
 }
 
 /// Calls each group when something is due, until nobody needs the groups any more.
-async fn keep_time(coordinator: Weak<Coordinator>) {
+pub(crate) async fn keep_time(coordinator: Weak<Coordinator>) {
     /// Looks whether the coordinator is still there.
     const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 

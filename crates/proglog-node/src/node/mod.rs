@@ -33,6 +33,7 @@ use proglog_partition::partition::{Partition, Producing};
 use proglog_partition::tier::StoreOptions;
 use proglog_replication::metrics::Metrics;
 use proglog_replication::raft::GAVE_WAY;
+use proglog_replication::supervisor::Supervisor;
 use proglog_wire::threads::Threads;
 use tokio::task::JoinSet;
 
@@ -87,6 +88,7 @@ pub struct Node {
     tables: Arc<Tables>,
     /// What it does by itself. It ends with the node.
     tasks: Mutex<JoinSet<()>>,
+    supervisor: Supervisor,
     /// The right to use the directory. No task holds it, so it ends with the node.
     identity_file: Mutex<Option<IdentityFile>>,
 }
@@ -130,7 +132,8 @@ impl Node {
             admin,
             tables,
             identity_file: Mutex::new(Some(identity_file)),
-            tasks: Mutex::new(tasks),
+            tasks: Mutex::new(tasks.running),
+            supervisor: tasks.supervisor,
         }))
     }
 
@@ -144,12 +147,20 @@ impl Node {
         self.membership.has_left.load(Ordering::Relaxed)
     }
 
-    /// Why the node should not go on, if its logs or its place in the cluster are wrong.
+    /// Why the node should not go on, if its logs or its place in the cluster are wrong, or a background task has panicked.
     pub fn fault(&self) -> Option<String> {
         let of_log = self.meta.fault().map(|fault| {
             format!("the log of the topics has stopped, and the server with it: {fault}; start it again")
         });
-        of_log.or_else(|| self.membership.wrong_cluster.get().cloned())
+        of_log.or_else(|| self.membership.wrong_cluster.get().cloned()).or_else(|| {
+            let failure = self.supervisor.failure()?;
+            Some(format!("{failure}; the node stops. Start it again, and report this bug"))
+        })
+    }
+
+    #[doc(hidden)]
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     /// What this node counts.

@@ -39,6 +39,7 @@ use super::timer::Timer;
 use super::upkeep::Upkeep;
 use super::writer::{Writer, Writing};
 use super::written::{WriteError, Written};
+use crate::supervisor::Supervisor;
 
 /// openraft waits this long for the answer to a heartbeat, and twice as long for a vote.
 const ANSWER_MS: u64 = 1000;
@@ -60,6 +61,7 @@ pub struct Group<S: State> {
     shared: Arc<Shared<S>>,
     replication: Option<Replication>,
     restores: AtomicU64,
+    supervisor: Supervisor,
     pub(super) gate: Arc<Gate>,
     /// It ends with the group, and so does the timer.
     steward: Mutex<JoinSet<()>>,
@@ -168,6 +170,7 @@ impl<S: State + Default> Group<S> {
         let consensus = Consensus::new(raft, parts, options.metrics).await;
         let writer = Writer::new(Arc::clone(&consensus), Arc::clone(&gate));
         let changing = Arc::<tokio::sync::Mutex<()>>::default();
+        let supervisor = Supervisor::default();
         let mut steward = JoinSet::new();
         if let Some(replication) = replication.clone() {
             let (consensus, log, changing) = (Arc::clone(&consensus), log.clone(), Arc::clone(&changing));
@@ -184,7 +187,8 @@ impl<S: State + Default> Group<S> {
             });
             replication.local_groups.add(group, service.clone());
             replication.local_groups.end_waiting(group);
-            steward.spawn(Steward { service, replication, env: options.env.clone() }.run());
+            let recovery = Steward { service, replication, env: options.env.clone() };
+            steward.spawn(supervisor.watch("replica recovery", recovery.run()));
         }
 
         let (stop_upkeep, stop) = oneshot::channel();
@@ -194,7 +198,8 @@ impl<S: State + Default> Group<S> {
             shared: Arc::clone(&shared),
             checkpoint,
         };
-        let upkeep = Mutex::new(Some((stop_upkeep, tokio::spawn(upkeep.run(stop)))));
+        let upkeep = tokio::spawn(supervisor.watch("checkpoints", upkeep.run(stop)));
+        let upkeep = Mutex::new(Some((stop_upkeep, upkeep)));
         let group = Group {
             consensus,
             writer,
@@ -205,6 +210,7 @@ impl<S: State + Default> Group<S> {
             shared,
             replication,
             restores: AtomicU64::new(0),
+            supervisor,
             gate,
             steward: Mutex::new(steward),
             upkeep,
@@ -219,7 +225,7 @@ impl<S: State + Default> Group<S> {
         if let Some(replication) = &group.replication {
             let is_first = is_new && replication.begins_with.first() == Some(&node_id);
             let timer = Timer::new(Arc::clone(&group.consensus), Arc::clone(&group.gate), is_first);
-            lock(&group.steward).spawn(timer.run());
+            lock(&group.steward).spawn(group.supervisor.watch("election timer", timer.run()));
         }
         Ok(group)
     }
@@ -328,6 +334,7 @@ impl<S: State> Group<S> {
         let has_ended = matches!(metrics.changed().now_or_never(), Some(Err(_)));
         // Raft hears of a failed compaction or rotation only with the next entry, which may never come.
         let fatal = fatal.or_else(|| self.log.failure().map(|failure| failure.to_string()));
+        let fatal = fatal.or_else(|| self.supervisor.failure());
         fatal.or_else(|| has_ended.then(|| "its task has ended".to_string()))
     }
 

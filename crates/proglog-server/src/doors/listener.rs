@@ -123,6 +123,7 @@ impl Server {
     pub async fn start(node: Arc<Node>, listener: TcpListener, options: ServerOptions) -> io::Result<Server> {
         let address = listener.local_addr()?;
         let (stop, stopping) = watch::channel(false);
+        let supervisor = node.supervisor().clone();
         let mut tls = None;
         if let Some(certificates) = options.tls {
             node.authorizer().want_audit();
@@ -179,7 +180,8 @@ impl Server {
             threads.push((thread.clone(), Arc::new(doors)));
         }
         let lobby = Lobby::new((options.memory_bytes / BYTES_FOR_A_SEAT).max(SEATS_MIN));
-        let accepting = tokio::spawn(accept(listener, lobby, threads, stopping));
+        let accepting =
+            tokio::spawn(supervisor.watch("client listener", accept(listener, lobby, threads, stopping)));
         Ok(Server { address, stop, accepting })
     }
 

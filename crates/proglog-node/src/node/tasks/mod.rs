@@ -21,6 +21,8 @@ mod waking;
 use std::sync::Arc;
 
 use proglog_partition::tier::StoreOptions;
+use proglog_replication::supervisor::Supervisor;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::admin::Admin;
@@ -30,12 +32,34 @@ use super::routing::Router;
 use super::security::Authorizer;
 use super::tables::Tables;
 use super::transactions::Transactions;
-use crate::groups::Coordinator;
+use crate::groups::{Coordinator, keep_time};
 use compacting::Compactor;
 use leading::Leader;
 use requests::Requests;
 use retention::Retention;
 use tiering::Tiering;
+
+/// The running loops. A panic in any of them is a fault of the node.
+#[derive(Default)]
+pub(super) struct Tasks {
+    pub(super) running: JoinSet<()>,
+    pub(super) supervisor: Supervisor,
+}
+
+impl Tasks {
+    fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_on(name, task, &Handle::current());
+    }
+
+    fn spawn_on(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+        thread: &Handle,
+    ) {
+        self.running.spawn_on(self.supervisor.watch(name, task), thread);
+    }
+}
 
 /// Starts all loops. They end when the set is dropped.
 pub(super) fn start(
@@ -46,30 +70,31 @@ pub(super) fn start(
     (groups, transactions, tables): (&Arc<Coordinator>, &Arc<Transactions>, &Arc<Tables>),
     scrub_days: u32,
     cluster: Option<ClusterOptions>,
-) -> JoinSet<()> {
+) -> Tasks {
     let Replicas { membership, env, dir, meta, metrics, local_groups, .. } = &**replicas;
-    let mut tasks = JoinSet::new();
+    let mut tasks = Tasks::default();
+    tasks.spawn("group timeouts", keep_time(Arc::downgrade(groups)));
     let retention = Retention {
         replicas: replicas.clone(),
         router: router.clone(),
         meta: meta.clone(),
         groups: groups.clone(),
     };
-    tasks.spawn(retention.run(scrub_days));
-    tasks.spawn(transactions::keep_ending(transactions.clone()));
-    tasks.spawn(transactions::keep_sweeping(transactions.clone()));
-    tasks.spawn(sessions::keep_ending(groups.clone(), admin.clone()));
-    tasks.spawn(waking::keep_waking(replicas.clone()));
-    tasks.spawn(offsets_topic::keep_showing(replicas.clone()));
-    tasks.spawn(health::keep_watching(admin.clone()));
-    tasks.spawn(audit::keep_audit(authorizer.clone(), meta.clone()));
+    tasks.spawn("retention", retention.run(scrub_days));
+    tasks.spawn("transaction timeouts", transactions::keep_ending(transactions.clone()));
+    tasks.spawn("transaction sweep", transactions::keep_sweeping(transactions.clone()));
+    tasks.spawn("group sessions", sessions::keep_ending(groups.clone(), admin.clone()));
+    tasks.spawn("dormant partitions", waking::keep_waking(replicas.clone()));
+    tasks.spawn("offsets topic", offsets_topic::keep_showing(replicas.clone()));
+    tasks.spawn("health", health::keep_watching(admin.clone()));
+    tasks.spawn("audit", audit::keep_audit(authorizer.clone(), meta.clone()));
     let compactor = Compactor {
         replicas: replicas.clone(),
         router: router.clone(),
         meta: meta.clone(),
         metrics: metrics.clone(),
     };
-    tasks.spawn(compactor.run());
+    tasks.spawn("compaction", compactor.run());
     if let Some(tier) = &replicas.tier {
         let tiering = Arc::new(Tiering {
             membership: membership.clone(),
@@ -80,17 +105,22 @@ pub(super) fn start(
             meta: meta.clone(),
         });
         let StoreOptions { writing, pace, grace, .. } = tier.options();
-        tasks.spawn_on(tiering::keep_tiering(tiering, tier.clone()), writing.threads.next());
-        tasks.spawn_on(tables::keep_updating(tables.clone(), *pace), writing.threads.next());
-        tasks.spawn_on(tables::keep_sweeping(tables.clone(), *pace, *grace), writing.threads.next());
+        tasks.spawn_on("tiering", tiering::keep_tiering(tiering, tier.clone()), writing.threads.next());
+        tasks.spawn_on("table updates", tables::keep_updating(tables.clone(), *pace), writing.threads.next());
+        tasks.spawn_on(
+            "table sweep",
+            tables::keep_sweeping(tables.clone(), *pace, *grace),
+            writing.threads.next(),
+        );
     }
     if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
         if let Some(peers) = &membership.peers {
-            tasks.spawn(local_groups.pings.clone().keep_sending(peers.clone()));
+            tasks.spawn("pings", local_groups.pings.clone().keep_sending(peers.clone()));
         }
-        tasks.spawn(promises::keep_saving(meta.clone(), local_groups.clone()));
-        tasks.spawn(disk::watch_writes(replicas.clone(), dir.clone(), local_groups.clone()));
-        tasks.spawn(alarms::look_out(membership.clone(), admin.clone(), meta.clone(), remove_after));
+        tasks.spawn("acknowledged ends", promises::keep_saving(meta.clone(), local_groups.clone()));
+        tasks.spawn("disk watch", disk::watch_writes(replicas.clone(), dir.clone(), local_groups.clone()));
+        tasks
+            .spawn("alarms", alarms::look_out(membership.clone(), admin.clone(), meta.clone(), remove_after));
         let requests = Arc::new(Requests {
             tables: tables.clone(),
             transactions: transactions.clone(),
@@ -101,8 +131,8 @@ pub(super) fn start(
             meta: meta.clone(),
             local_groups: local_groups.clone(),
         });
-        tasks.spawn(requests::take_connections(requests, accepted));
-        tasks.spawn(greeting::keep_greeting(membership.clone(), admin.clone(), join));
+        tasks.spawn("peer requests", requests::take_connections(requests, accepted));
+        tasks.spawn("greetings", greeting::keep_greeting(membership.clone(), admin.clone(), join));
         let leader = Leader {
             membership: membership.clone(),
             replicas: replicas.clone(),
@@ -110,9 +140,12 @@ pub(super) fn start(
             admin: admin.clone(),
             meta: meta.clone(),
         };
-        tasks.spawn(leader.run());
+        tasks.spawn("leadership", leader.run());
         if !meta.read(|state| membership.has_caught_up(state)) {
-            tasks.spawn(catching_up::hear_of_changes(membership.clone(), replicas.clone()));
+            tasks.spawn(
+                "metadata catch-up",
+                catching_up::hear_of_changes(membership.clone(), replicas.clone()),
+            );
         }
     }
     tasks

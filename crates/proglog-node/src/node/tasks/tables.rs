@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proglog_wire::threads::lock;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use crate::meta::MetaState;
@@ -21,7 +21,11 @@ pub(super) async fn keep_updating(tables: Arc<Tables>, turn: Duration) {
     loop {
         tokio::select! {
             biased;
-            Some(_ended) = updates.join_next() => {}
+            Some(ended) = updates.join_next() => {
+                if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
+                    std::panic::resume_unwind(panic);
+                }
+            }
             () = tables.wished.notified() => {}
             () = sleep(turn) => {}
         }

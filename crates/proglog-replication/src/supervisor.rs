@@ -1,0 +1,53 @@
+//! Reports the panics of background tasks, which nobody joins.
+
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::{Arc, OnceLock};
+
+use futures_util::FutureExt;
+
+/// Remembers the first panic among the tasks of a node or of a Raft group. Its owner reports that as its fault, and is stopped.
+#[derive(Clone, Debug, Default)]
+pub struct Supervisor {
+    first_panic: Arc<OnceLock<String>>,
+}
+
+impl Supervisor {
+    /// Wraps a task before it is spawned. A task that returns or is aborted has not failed.
+    pub fn watch<F: Future>(&self, name: &'static str, task: F) -> impl Future<Output = F::Output> + use<F> {
+        let first_panic = Arc::clone(&self.first_panic);
+        AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
+            outcome.unwrap_or_else(|panic| {
+                let formatted = panic.downcast_ref::<String>().map(String::as_str);
+                let message = formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+                first_panic.get_or_init(|| format!("the background task \"{name}\" panicked: {message}"));
+                resume_unwind(panic)
+            })
+        })
+    }
+
+    /// The first task that panicked, with its message.
+    pub fn failure(&self) -> Option<String> {
+        self.first_panic.get().cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_panic_is_a_failure_and_the_first_is_kept() {
+        let supervisor = Supervisor::default();
+        assert_eq!(tokio::spawn(supervisor.watch("returns", async { 7 })).await.unwrap(), 7);
+        let aborted = tokio::spawn(supervisor.watch("aborted", std::future::pending::<()>()));
+        aborted.abort();
+        assert!(aborted.await.unwrap_err().is_cancelled());
+        assert_eq!(supervisor.failure(), None);
+
+        for name in ["first", "second"] {
+            let task = supervisor.watch(name, async move { assert!(name.is_empty(), "in {name}") });
+            assert!(tokio::spawn(task).await.unwrap_err().is_panic());
+        }
+        assert_eq!(supervisor.failure().unwrap(), "the background task \"first\" panicked: in first");
+    }
+}
