@@ -1,95 +1,26 @@
 """Three machines and an object store. Each machine has a network, a disk and a clock of its own."""
 
-import contextlib
 import glob
+import http.client
+import json
 import os
-import signal
-import socket
-import subprocess
-import time
+import ssl
+import uuid
+from contextlib import closing
+from functools import cached_property, partial
 from pathlib import Path
+
+from disk import Disk
+from processes import Failed, Process, listens, run, until
 
 CLIENTS, STORE = "10.77.0.254", "10.77.0.253"
 STORE_URL = f"http://{STORE}:9000/soak"
-DISK_BYTES = 4 << 30
-
-
-class Failed(Exception):
-    """The system has broken a promise."""
-
-
-def run(*words, **options) -> str:
-    done = subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=600, **options)
-    if done.returncode:
-        raise RuntimeError(f"{' '.join(done.args)}: exit code {done.returncode}: {done.stdout}{done.stderr}".strip())
-    return done.stdout
-
-
-def until(what: str, is_so, seconds: float = 120) -> float:
-    """Waits for a condition, and returns how long that took."""
-    begun = time.monotonic()
-    while not is_so():
-        if time.monotonic() - begun > seconds:
-            raise Failed(f"{what} did not happen within {seconds} s")
-        time.sleep(0.2)
-    return time.monotonic() - begun
-
-
-def listens(host: str, port: int) -> bool:
-    with socket.socket() as probe:
-        probe.settimeout(1)
-        return probe.connect_ex((host, port)) == 0
-
-
-class Process:
-    """A program that may end only when it is told to. Its output goes to NAME.log."""
-
-    def __init__(self, name: str):
-        self.name, self.child = name, None
-
-    def start(self, *words, **environment):
-        with open(f"{self.name}.log", "ab") as log:
-            self.child = subprocess.Popen(words, stdout=log, stderr=log, env=os.environ | environment)
-
-    def kill(self):
-        self.child.kill()
-        self.child.wait()
-        self.child = None
-
-    def stop(self):
-        self.child.send_signal(signal.SIGTERM)
-        until(f"the end of {self.name}", lambda: self.child.poll() is not None)
-        if self.child.returncode:
-            raise Failed(f"{self.name} has ended with {self.child.returncode} when it was told to stop")
-        self.child = None
-
-    def check(self):
-        if self.child and self.child.poll() is not None:
-            raise Failed(f"{self.name} has ended by itself, with {self.child.returncode}")
-
-    def usage(self) -> dict[str, int]:
-        """Mapped files do not count as memory: the kernel takes them back."""
-        proc = Path(f"/proc/{self.child.pid}")
-        status = dict(line.split(":", 1) for line in (proc / "status").read_text().splitlines())
-        memory = int(status["RssAnon"].split()[0]) >> 10
-        files = []
-        for link in (proc / "fd").iterdir():
-            with contextlib.suppress(FileNotFoundError):
-                files.append(os.readlink(link))
-        mappings = (proc / "maps").read_text().splitlines()
-        return {
-            "MiB": memory,
-            "descriptors": len(files),
-            "mappings": len(mappings),
-            "threads": int(status["Threads"]),
-            "removed segments": sum(name.endswith(".seg (deleted)") for name in files + mappings),
-        }
 
 
 class Node(Process):
     """A machine with `lsfs up` on it."""
 
-    def __init__(self, name: str, number: int, binary: str):
+    def __init__(self, name: str, number: int, binary: str) -> None:
         super().__init__(name)
         self.host, self.binary = f"10.77.0.{number}", binary
         self.address, self.data = f"{self.host}:8400", f"{name}/data"
@@ -98,52 +29,64 @@ class Node(Process):
         self.ip("address", "add", f"{self.host}/24", "dev", "eth0")
         self.ip("link", "set", "eth0", "up")
         self.ip("link", "set", "lo", "up")
-        run("truncate", "--size", DISK_BYTES, f"{name}.disk")
-        run("mkfs.ext4", "-q", "-m", "0", f"{name}.disk")
-        os.mkdir(name)
-        run("mount", "-o", "loop", f"{name}.disk", name)
+        self.disk = Disk(name)
+        self.unreachable: set[str] = set()
+        self.join = [] if number == 1 else ["10.77.0.1:8401"]
+        # Whether the current fault has damaged its files, so that it may log a repair.
+        self.is_damaged = False
         self.set_clock(0)
+        self.change_boot_id()
 
-    def ip(self, *words):
+    def change_boot_id(self) -> None:
+        Path(f"{self.name}.boot").write_text(f"{uuid.uuid4()}\n")
+
+    @cached_property
+    def tls(self) -> ssl.SSLContext:
+        return ssl.create_default_context(cafile="certs/ca.pem")
+
+    def http(self, path: str, body: object = None, timeout: float = 15) -> bytes:
+        """A GET, or a POST of JSON."""
+        with closing(http.client.HTTPSConnection(self.address, timeout=timeout, context=self.tls)) as connection:
+            if body is None:
+                connection.request("GET", path)
+            else:
+                connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
+            answer = connection.getresponse()
+            if answer.status != 200:
+                raise OSError(f"{self.name} answers {path} with {answer.status}: {answer.read()!r}")
+            return answer.read()
+
+    def ip(self, *words: object) -> None:
         run("ip", "-n", self.name, *words)
 
-    def up(self):
+    def up(self) -> None:
         certificate, key = f"certs/{self.name}.pem", f"certs/{self.name}-key.pem"
         flags = f"""--config {Path(__file__).with_name("node.toml")} --log info --store {STORE_URL}
             --node-name {self.name} --data-dir {self.data} --bind-addr {self.host}
             --server-tls-cert-file {certificate} --server-tls-key-file {key}
             --peer-tls-cert-file {certificate} --peer-tls-key-file {key} --peer-tls-ca-file certs/ca.pem""".split()
-        if self.name != "one":
-            flags += ["--start-join-addrs", "10.77.0.1:8401"]
+        if self.join:
+            flags += ["--start-join-addrs", ",".join(self.join)]
         clock = [
             f"LD_PRELOAD={glob.glob('/usr/lib/*/faketime/libfaketimeMT.so.1')[0]}",
             f"FAKETIME_TIMESTAMP_FILE={self.name}.clock",
             "FAKETIME_CACHE_DURATION=1",
             "FAKETIME_DONT_FAKE_MONOTONIC=1",
         ]
-        self.start("nsenter", f"--net=/run/netns/{self.name}", "env", *clock, self.binary, "up", *flags)
+        bind = f'mount --bind {self.name}.boot /proc/sys/kernel/random/boot_id && exec "$@"'
+        boot = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", bind, "sh"]
+        self.start("nsenter", f"--net=/run/netns/{self.name}", *boot, "env", *clock, self.binary, "up", *flags)
 
-    def cut(self, host: str):
+    def cut(self, host: str) -> None:
         """Packets to the host go to a card that does not exist: they vanish, and nobody is told."""
         self.ip("neighbour", "replace", host, "lladdr", "02:00:00:00:00:00", "dev", "eth0", "nud", "permanent")
+        self.unreachable.add(host)
 
-    def mend(self, host: str):
+    def mend(self, host: str) -> None:
         self.ip("neighbour", "delete", host, "dev", "eth0")
+        self.unreachable.remove(host)
 
-    def fill(self):
-        with open(f"{self.name}/filler", "wb") as filler:
-            size, step = 0, DISK_BYTES
-            while step >= 4096:
-                try:
-                    os.posix_fallocate(filler.fileno(), size, step)
-                    size += step
-                except OSError:
-                    step //= 2
-
-    def make_room(self):
-        os.remove(f"{self.name}/filler")
-
-    def set_clock(self, seconds: int):
+    def set_clock(self, seconds: int) -> None:
         Path(f"{self.name}.clock.new").write_text(f"{seconds:+}\n")
         os.replace(f"{self.name}.clock.new", f"{self.name}.clock")
 
@@ -151,8 +94,11 @@ class Node(Process):
 class Cluster:
     """Made in the working directory, and in a network namespace that is empty."""
 
-    def __init__(self, binary: str, earlier: str, s3_server: str):
+    def __init__(self, binary: str, earlier: str, s3_server: str) -> None:
         self.binary = binary
+        self.topics: list[str] = []
+        # An unmount must reach the nodes' mount namespaces. These mounts are already cut off from the system's.
+        run("mount", "--make-rshared", "/")
         os.makedirs("/run/netns", exist_ok=True)
         run("mount", "-t", "tmpfs", "none", "/run/netns")
         # faketime names semaphores by process ids, which each run has again, and a killed process leaves them.
@@ -174,17 +120,20 @@ class Cluster:
         self.cert("ca")
         for node in self.nodes:
             self.certify(node)
+            node.disk.mount()
             node.up()
-            until(f"the start of {node.name}", lambda node=node: listens(node.host, 8400))
+            until(f"the start of {node.name}", partial(listens, node.host, 8400))
         until("a whole cluster", self.is_well)
+        for node in self.nodes:
+            node.join = [f"{other.host}:8401" for other in self.nodes if other is not node]
 
-    def lsfs(self, *words, **options) -> str:
-        return run(self.binary, *words, **options)
+    def lsfs(self, *words: object) -> str:
+        return run(self.binary, *words)
 
-    def certify(self, node: Node):
+    def certify(self, node: Node) -> None:
         self.cert("server", "--name", node.name, "--san", node.host, "--replace")
 
-    def cert(self, *words):
+    def cert(self, *words: object) -> None:
         """A node does not start with a certificate that is not valid yet, and its clock may be a month late."""
         run("faketime", "-f", "-40d", self.binary, "proglog", "cert", *words, "--out", "certs")
 
@@ -197,7 +146,9 @@ class Cluster:
                 raise Failed(status)
             for node in self.nodes:
                 self.lsfs("status", "--server", node.address)
-        except RuntimeError as error:
+                node.http("/readyz")
+                node.http("/readyz?scope=cluster")
+        except (RuntimeError, OSError, http.client.HTTPException) as error:
             Path("not-well.txt").write_text(str(error))
             if "DIFFERS" in str(error):
                 raise Failed(error) from None
