@@ -1,5 +1,5 @@
-//! The backup of a node's own object store. Objects are written once, before anything names them, and stay for a grace after that.
-//! So a copy is whole if it has the heads and pins from before it began.
+//! The backup of a node's own object store. Objects are written once, before anything names them, and the node collects none while
+//! the directory is locked. So a copy is whole if it has the heads and pins from before it began.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,11 +19,17 @@ use crate::exit::DamageFound;
 pub(super) struct Heads {
     store: PathBuf,
     objects: BTreeMap<PathBuf, Vec<u8>>,
+    /// The directory with its shared lock, if the node has one.
+    _lock: Option<fs::File>,
 }
 
 impl Heads {
     /// Reads them, but for namespaces that are being deleted.
     pub(super) fn of(store: &Path) -> anyhow::Result<Heads> {
+        let lock = plain::if_there(store, fs::File::open(store))?;
+        if let Some(Err(error)) = lock.as_ref().map(fs::File::lock_shared) {
+            tracing::warn!(%error, "{} cannot be locked, so the backup may fail if records are deleted meanwhile", store.display());
+        }
         let mut objects = BTreeMap::new();
         for folder in folders(store)?.iter().filter(|folder| !store.join(folder).join("deleting").exists()) {
             for key in keys(store, folder)? {
@@ -31,7 +37,7 @@ impl Heads {
                 objects.extend(plain::if_there(&path, fs::read(&path))?.map(|bytes| (key, bytes)));
             }
         }
-        Ok(Heads { store: store.to_path_buf(), objects })
+        Ok(Heads { store: store.to_path_buf(), objects, _lock: lock })
     }
 
     /// Copies the store with these heads. Those that are deleted meanwhile are left out, since their objects may be.
