@@ -152,3 +152,34 @@ fn a_recovered_node_of_0_1_is_read_and_written() {
     stop(running);
     run(lsfs!("verify", "lsfs-data"));
 }
+
+/// `lsfs-data` is a node of 189bf7f after a power failure: the last record of `journaled` is only in the journal. `backup` was
+/// taken just before. `orders` has a schema and a table. `payments` has a committed, an aborted and an open transaction, of
+/// which the first commits offset 1 of `orders`, and the others offset 2.
+#[test]
+fn a_node_of_level_9_and_its_backup_are_read_and_written() {
+    let (_scratch, dir) = copy_of("level-9");
+    for name in ["lsfs-data", "backup"] {
+        let up = lsfs!("up", "--data-dir", name, "--rpc-port", "0", "--bind-addr", "127.0.0.1:0");
+        let (running, address) = wait_until_up(up.with("PROGLOG_NODE_NAME", "golden").in_dir(&dir).spawn());
+        let at_node = |command: Lsfs| -> Lsfs { command.in_dir(&dir).with("PROGLOG_SERVER", &address) };
+        let run = |command: Lsfs| -> Finished { at_node(command).run().expect(0) };
+        assert_eq!(run(lsfs!("consume", "journaled")).text(), "synced\nwritten back\nonly in the journal\n");
+
+        // This fails if the transaction has timed out already.
+        at_node(lsfs!("transactions", "abort", "billing")).run();
+        at_node(lsfs!("produce", "-q", "payments")).input(b"new\n").expect(0);
+        wait_until("the abort marker", || run(lsfs!("consume", "payments")).text().ends_with("new\n"));
+        assert_eq!(run(lsfs!("consume", "payments")).text(), "committed\nnew\n");
+
+        let produce = lsfs!("produce", "-q", "orders", "--schema", "orders-value");
+        at_node(produce).input(b"{\"amount\":3}\n").expect(0);
+        let unread = run(lsfs!("consume", "orders", "--group", "billing", "-n", "2"));
+        assert_eq!(unread.text(), "{\"amount\":2}\n{\"amount\":3}\n");
+        run(lsfs!("tables", "sync", "orders"));
+        let table = &run(lsfs!("tables", "--json")).json()["tables"][0];
+        assert_eq!((&table["rows"], &table["misfits"]), (&json!(3), &json!(0)));
+        stop(running);
+    }
+    verify(&dir);
+}
