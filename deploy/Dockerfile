@@ -3,6 +3,8 @@
 FROM rust:1-slim-bookworm AS build
 WORKDIR /src
 COPY . .
+# For `lsfs --version`: --build-arg LSFS_COMMIT=$(git rev-parse --short=8 HEAD)
+ARG LSFS_COMMIT
 RUN cargo xtask dist && mkdir /opt/lsfs /opt/data && tar -xzf target/packages/*.tar.gz --strip-components=1 -C /opt/lsfs
 
 FROM debian:bookworm-slim AS with-shell

@@ -102,6 +102,6 @@ def test_one_wheel_works_in_each_python(version, capsys):
         subprocess.run([os.path.abspath("venv/bin/python"), "-c", program], check=True, cwd=directory)
     for _ in range(5):
         subprocess.run(["venv/bin/python", "-c", EXIT_BESIDE_A_THREAD], check=True)
-    assert subprocess.check_output(["venv/bin/lsfs", "--version"], text=True) == f"lsfs {lsfs.__version__}\n"
+    assert subprocess.check_output(["venv/bin/lsfs", "-V"], text=True) == f"lsfs {lsfs.__version__}\n"
     with capsys.disabled():
         print(f" Python {version} ", end="")

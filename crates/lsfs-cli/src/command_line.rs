@@ -52,6 +52,7 @@ Exit codes: 0 done, 1 the answer is no, 2 wrong usage, 3 error, 4 corruption,
 /// Durable records, keys and files, in one program. Begin with: lsfs up
 #[derive(Debug, Parser)]
 #[command(name = "lsfs", version, propagate_version = true, max_term_width = 100)]
+#[command(long_version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("LSFS_BUILT_COMMIT"), ")"))]
 pub(crate) struct Cli {
     /// What to log on standard error, as in RUST_LOG: `info`, `lsfs=debug`. Without it and RUST_LOG: warnings.
     #[arg(long, global = true, value_name = "FILTER", value_parser = log::parse_filter)]

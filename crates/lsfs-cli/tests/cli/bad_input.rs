@@ -43,7 +43,9 @@ fn wrong_usage_exits_with_2() {
 #[test]
 fn help_version_and_completions_exit_with_0() {
     let version = lsfs!("--version").run().expect(0);
-    assert_eq!(version.text(), format!("lsfs {}\n", env!("CARGO_PKG_VERSION")));
+    let short = format!("lsfs {}", env!("CARGO_PKG_VERSION"));
+    assert_eq!(version.text(), format!("{short} ({})\n", env!("LSFS_BUILT_COMMIT")));
+    assert_eq!(lsfs!("-V").run().expect(0).text(), format!("{short}\n"));
     for command in [
         "record",
         "cat",
