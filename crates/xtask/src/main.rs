@@ -15,13 +15,15 @@ use std::process::ExitCode;
 use dist::dist;
 
 const USAGE: &str = "\
-usage: cargo xtask test slow|interop|full|long [--install] [FILTER] [-- OPTIONS OF THE TEST PROGRAMS]
+usage: cargo xtask test slow|interop|full|long [--core|--heavy] [--install] [FILTER] [-- OPTIONS OF THE TEST PROGRAMS]
        cargo xtask dist [--binary FILE]
 
   slow           the tests that are too slow for `cargo test`: mutants, exhaustive faults, long timeouts
   interop        the tests with other programs: foreign clients, mounts, strace, a browser, the guides
   full           the tests of `cargo test` and the slow ones, optimised and with large counts
   long           all tests, optimised and with counts that take hours
+  --heavy        run only the tests that need the machine alone, those in a browser, and the packages
+  --core         run all but those
   --install      install those programs first, and fail if one is missing; `interop` without a filter
                  then also tests the Python package and the Debian package
   FILTER         run only the tests whose name contains this

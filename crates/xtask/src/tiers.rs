@@ -75,10 +75,26 @@ impl Tier {
     }
 }
 
+/// A part of a tier. `.ci/run` has the core of the interop tier, and `.ci/full` the rest.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Part {
+    All,
+    Core,
+    /// The tests that run alone, those in a browser, and the packages.
+    Heavy,
+}
+
+impl Part {
+    fn has(self, runs_alone: bool) -> bool {
+        self == Part::All || runs_alone == (self == Part::Heavy)
+    }
+}
+
 /// What the command line asks for.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Request<'a> {
     tier: Tier,
+    part: Part,
     installs: bool,
     filter: &'a str,
     /// For the test programs.
@@ -98,10 +114,12 @@ impl<'a> Request<'a> {
             "long" => Tier::Long,
             _ => return None,
         };
-        let mut request = Request { tier, installs: false, filter: "", options };
+        let mut request = Request { tier, part: Part::All, installs: false, filter: "", options };
         for &argument in &own[1..] {
             match argument {
                 "--install" => request.installs = true,
+                "--core" if request.part == Part::All => request.part = Part::Core,
+                "--heavy" if request.part == Part::All => request.part = Part::Heavy,
                 filter if !filter.starts_with('-') && request.filter.is_empty() => request.filter = filter,
                 _ => return None,
             }
@@ -115,21 +133,21 @@ impl<'a> Request<'a> {
             tools::install(&target.join("tools"))?;
         }
         let mut count =
-            self.run_tests(&[PRODUCT, &["--profile", self.tier.profile().0]].concat(), &target)?;
-        if self.tier.has(Some("interop")) {
-            count += self.run_tests(BROWSER, &target)?;
+            self.run_tests(&[PRODUCT, &["--profile", self.tier.profile().0]].concat(), self.part, &target)?;
+        if self.tier.has(Some("interop")) && self.part != Part::Core {
+            count += self.run_tests(BROWSER, Part::All, &target)?;
         }
         if count == 0 {
             return Err(format!("no test of this tier has `{}` in its name", self.filter).into());
         }
-        if self.tier == Tier::Interop && self.filter.is_empty() {
+        if self.tier == Tier::Interop && self.part != Part::Core && self.filter.is_empty() {
             self.test_packages(&target)?;
         }
         Ok(())
     }
 
     /// Runs the tests of the tier that cargo finds with these arguments, and returns their number.
-    fn run_tests(&self, of: &[&str], target: &Path) -> Result<usize> {
+    fn run_tests(&self, of: &[&str], part: Part, target: &Path) -> Result<usize> {
         let (mut count, mut failed) = (0, Vec::new());
         for program in TestProgram::build(of)? {
             let list = |more: &[&str]| run(program.command().args(["--list", self.filter]).args(more));
@@ -140,6 +158,7 @@ impl<'a> Request<'a> {
             let reasons = reasons(&said);
             let chosen = names(&all).filter(|name| self.tier.has(reasons.get(name).copied()));
             let is_alone = |name: &&str| reasons.get(name).is_some_and(|reason| reason.ends_with(ALONE));
+            let chosen = chosen.filter(|name| part.has(is_alone(name)));
             let (alone, together): (Vec<&str>, Vec<&str>) = chosen.partition(is_alone);
             for names in [&together[..]].into_iter().chain(alone.chunks(1)).filter(|names| !names.is_empty())
             {
@@ -238,9 +257,24 @@ mod tests {
     }
 
     #[test]
+    fn each_test_is_in_exactly_one_part() {
+        let of = |flag: &str| {
+            let part = Request::parse(&["interop", flag]).unwrap().part;
+            [false, true].map(|runs_alone| part.has(runs_alone))
+        };
+        assert_eq!(["--core", "--heavy", "--install"].map(of), [[true, false], [false, true], [true, true]]);
+        assert_eq!(Request::parse(&["interop", "--core", "--heavy"]), None);
+    }
+
+    #[test]
     fn a_command_line_is_understood_whole_or_refused() {
-        let request =
-            Request { tier: Tier::Interop, installs: true, filter: "kcat", options: &["--nocapture"] };
+        let request = Request {
+            tier: Tier::Interop,
+            part: Part::All,
+            installs: true,
+            filter: "kcat",
+            options: &["--nocapture"],
+        };
         assert_eq!(Request::parse(&["interop", "kcat", "--install", "--", "--nocapture"]), Some(request));
         for wrong in [&[][..], &["all"], &["full", "--instal"], &["full", "one", "two"]] {
             assert_eq!(Request::parse(wrong), None, "{wrong:?}");
