@@ -24,8 +24,8 @@ fn checked_out_commit() -> Option<String> {
 }
 
 fn main() {
-    println!("cargo::rerun-if-env-changed=LSFS_COMMIT");
-    let given = std::env::var("LSFS_COMMIT").ok().filter(|commit| !commit.is_empty());
+    println!("cargo::rerun-if-changed=build.rs");
+    let given = option_env!("LSFS_COMMIT").filter(|commit| !commit.is_empty()).map(String::from);
     let commit = given.or_else(checked_out_commit);
     println!("cargo::rustc-env=LSFS_BUILT_COMMIT={}", commit.as_deref().unwrap_or("unknown commit"));
 }
