@@ -115,6 +115,15 @@ def transactions(tour: Tour, node: Server) -> None:
     tour.run("proglog transaction describe", "x --json")
 
 
+def schemas(tour: Tour) -> None:
+    (tour.folder / "name.avsc").write_text('"string"')
+    tour.run("proglog schema register", "names name.avsc --json")
+    tour.run("proglog schema check", "names name.avsc --json")
+    tour.run("proglog schema", "--json")
+    for action in "list", "get", "compatibility", "delete":
+        tour.run(f"proglog schema {action}", "names --json")
+
+
 def watching(tour: Tour, node: Server) -> None:
     with ExitStack() as member:
         tour.start("proglog consume orders --group live --follow", until=member)("503")
@@ -143,6 +152,8 @@ def watching(tour: Tour, node: Server) -> None:
     tour.run("proglog group describe", "billing --json")
     tour.run("proglog explain", "orders/0 1 --json")
     tour.run("proglog top", "--once --json")
+    tour.run("proglog cluster losses", "--json")
+    node.ask("GET /v1/cluster/health")
 
 
 def access(tour: Tour, node: Server) -> None:
@@ -230,6 +241,7 @@ def cluster(tour: Tour, paths: set[str]) -> None:
         node.ask("POST /v1/cluster/transfer", {"topic": "orders", "partition": 0, "node": "first"})
         watching(tour, node)
         transactions(tour, node)
+        schemas(tour)
         node.note_metrics("/metrics?by=partition")
         recover = "--from ./objects --data-dir recovered --dry-run --force --json"
         wait_for("the state in the store", lambda: '"orders"' in tour.quietly(f"proglog recover {recover}")[1])
