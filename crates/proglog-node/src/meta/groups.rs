@@ -183,6 +183,10 @@ impl Groups {
                 let mut members = self.assigned.remove(&id).unwrap_or_default().members;
                 members.retain(|member, _| !gone.contains(member));
                 members.append(&mut group.members);
+                if members.is_empty() {
+                    // An emptied map keeps a node of 3 KiB, and an empty group stays for a week.
+                    members = BTreeMap::new();
+                }
                 self.assigned.insert(id, AssignedGroup { changes: group.changes + 1, members, ..group });
             }
             AssignedChange::Commit { id, now_ms, claim, offsets } => {

@@ -81,7 +81,8 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
         metrics: Arc::clone(&metrics),
         env: env.clone(),
         node_id: identity.id,
-        stream: StreamOptions { segment_bytes: 16 << 20, ..StreamOptions::default() },
+        // Entries are small and read once. The default caches would add 8 MiB to a node over its first hours.
+        stream: StreamOptions { segment_bytes: 16 << 20, cache_bytes: 256 << 10, ..StreamOptions::default() },
     };
     let peers = cluster.as_ref().map(|cluster| {
         let peers =
