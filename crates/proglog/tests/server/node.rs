@@ -320,3 +320,15 @@ async fn check(disk: &SimDisk, before: &Known, after: &Known, context: &str) {
     }
     node.stop().await.unwrap_or_else(|error| panic!("{context}: {error}"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_panic_of_a_background_task_is_a_fault_of_its_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::open(options(dir.path(), None)).await.unwrap();
+    assert_eq!(node.fault(), None);
+    let task = node.supervisor().watch("retention", async { assert_eq!(1 + 1, 3, "planted") });
+    assert!(tokio::spawn(task).await.unwrap_err().is_panic());
+    let fault = node.fault().unwrap();
+    assert!(fault.contains("\"retention\" panicked") && fault.contains("planted"), "{fault}");
+    node.stop().await.unwrap();
+}
