@@ -37,7 +37,7 @@ BUILT = Path(sys.prefix).parent
 TOPICS = {
     "orders": f"{TIERED} local.retention.bytes=1MiB",
     "invoices": f"{TIERED} local.retention.bytes=1MiB table.enable=true table.delay.ms=20s",
-    "ledger": f"{TIERED} cleanup.policy=compact segment.ms=20s",
+    "ledger": f"{TIERED} cleanup.policy=compact segment.ms=1m",
 }
 instances = itertools.count(1)
 

@@ -63,10 +63,12 @@ def fill(cluster: Cluster, random: Random) -> Fault:
         node.disk.make_room()
 
 
-def move_clock(cluster: Cluster, random: Random) -> Fault:
+def move_clock(cluster: Cluster, random: Random, is_alone: bool = True) -> Fault:
     node, hours = random.choice(cluster.nodes), random.choice([-30 * 24, -2, -0.1, 0.1, 2, 30 * 24])
     node.set_clock(int(hours * 3600))
     yield f"move the clock of {node.name} by {hours:+} h"
+    if is_alone:
+        until("a report of the wrong clock", lambda: f"clock of {node.name}" in node.http("/v1/status").decode())
     node.set_clock(0)
 
 
@@ -100,7 +102,8 @@ def kill_all(cluster: Cluster) -> Fault:
 
 def kill_beside_another(cluster: Cluster, random: Random) -> Fault:
     """The node starts again while the other fault lasts."""
-    first, second = random.choice([cut, fill, move_clock])(cluster, random), kill(cluster, random)
+    first = random.choice([cut(cluster, random), fill(cluster, random), move_clock(cluster, random, is_alone=False)])
+    second = kill(cluster, random)
     yield f"{next(first)}; {next(second)}"
     next(second, None)
     time.sleep(3)

@@ -150,7 +150,8 @@ def suffer_all(arguments: argparse.Namespace, cluster: Cluster, clients: list[Cl
     sampler = threading.Thread(target=take_samples, args=(usage, done), daemon=True)
     sampler.start()
     for fault in faults.draw(cluster, seed, arguments.faults, deadline):
-        suffer(fault, seed.choice([2, 10, 25, 70 if arguments.minutes > 30 else 25]), cluster, clients)
+        seconds = seed.choice([2, 10, 25, 70 if arguments.minutes > 30 else 25])
+        suffer(fault, arguments.seconds or seconds, cluster, clients)
         for process in lasting:
             process.check()
         expect(sampler.is_alive(), "the samples have ended")
@@ -197,10 +198,11 @@ def soak(arguments: argparse.Namespace, kinds: list[type[Client]]) -> None:
         if arguments.earlier or "upgrade" in arguments.faults:
             for number in [2, 0, 1]:
                 suffer(faults.upgrade(cluster, number), 1, cluster, clients)
-        clients += all_clients.start(cluster, late)
+        if late:
+            clients += all_clients.start(cluster, late)
+            wait_for_calm(cluster, clients)
         if Publisher in kinds:
             all_clients.fill_caches(cluster)
-        wait_for_calm(cluster, clients)
         grown = suffer_all(arguments, cluster, clients)
         compare(clients)
         named = {client.name: client for client in clients}
@@ -243,6 +245,7 @@ def chosen_clients(arguments: argparse.Namespace) -> list[type[Client]]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="soak/run", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10, help="how long faults come (default: 10)")
+    parser.add_argument("--seconds", type=float, help="how long each fault lasts (default: 2 to 70)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="chooses the faults")
     parser.add_argument("--earlier", type=os.path.abspath, help="the binary that the nodes are upgraded from")
     parser.add_argument("--binary", type=os.path.abspath, required=True, help="the command lsfs, not a static one")

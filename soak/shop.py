@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
 
@@ -32,8 +33,8 @@ def repeat(job: Callable[[str], None]) -> None:
         try:
             job(f"{PREFIX}-{job.__name__}-{next(names)}")
         # The binding raises SystemError for a fatal error that arrives among callbacks.
-        except (kafka.KafkaException, SystemError) as error:
-            report("error", error.__cause__ or error)
+        except (kafka.KafkaException, SystemError, TimeoutError) as error:
+            report("error", repr(error.__cause__ or error))
 
 
 def produce(producer: kafka.Producer, topic: str, partition: int, key: str, **options: object) -> None:
@@ -50,7 +51,7 @@ def delivered(error: kafka.KafkaError | None, record: kafka.Message) -> None:
 
 def send(producer: kafka.Producer, topic: str, name: str, number: int) -> None:
     produce(producer, topic, number % PARTITIONS, f"{name}.{number}", on_delivery=delivered)
-    time.sleep(0.2)
+    time.sleep(0.3)
     producer.poll(0)
 
 
@@ -65,7 +66,7 @@ def brief(name: str) -> None:
     for number in range(PARTITIONS):
         send(producer, "ledger", name, number)
     time.sleep(3.3)
-    for number in range(PARTITIONS, 39):
+    for number in range(PARTITIONS, 30):
         send(producer, "orders", name, number)
     producer.flush()
 
@@ -73,6 +74,7 @@ def brief(name: str) -> None:
 def billing(name: str) -> None:
     producer = kafka.Producer(SETTINGS | {"transactional.id": GROUP, "transaction.timeout.ms": 30_000})
     producer.init_transactions(30)
+    caller = ThreadPoolExecutor(1)
     reading = {"group.id": GROUP, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
     with contextlib.closing(kafka.Consumer(SETTINGS | reading)) as consumer:
         # No subscription: at a rebalance, librdkafka can reset an offset that is pending (docs/transactions.md).
@@ -92,7 +94,8 @@ def billing(name: str) -> None:
                 produce(producer, "invoices", order.partition(), f"{transaction}/{order.key().decode()}")
                 offsets.setdefault(order.partition(), []).append(order.offset())
             ends = [kafka.TopicPartition("orders", partition, read[-1] + 1) for partition, read in offsets.items()]
-            producer.send_offsets_to_transaction(ends, consumer.consumer_group_metadata(), 30)
+            # This call can hang beyond its timeout: https://github.com/confluentinc/librdkafka/issues/5456
+            caller.submit(producer.send_offsets_to_transaction, ends, consumer.consumer_group_metadata(), 20).result(25)
             if number % 5 == 0:
                 producer.flush(30)
                 producer.abort_transaction(30)
@@ -107,3 +110,5 @@ def billing(name: str) -> None:
 for job in [steady, billing, brief, brief, brief]:
     threading.Thread(target=repeat, args=(job,)).start()
     time.sleep(4 if job is brief else 0)
+# An executor takes no work once the main thread has ended.
+threading.Event().wait()

@@ -63,7 +63,7 @@ func send(producer *kgo.Client, topic, name string, number int32) {
 			fmt.Println("acked", key, topic, stored.Partition, stored.Offset)
 		}
 	})
-	time.Sleep(200 * time.Millisecond)
+	time.Sleep(300 * time.Millisecond)
 }
 
 func steady(name string) error {
@@ -86,7 +86,7 @@ func brief(name string) error {
 		send(producer, "ledger", name, number)
 	}
 	time.Sleep(3300 * time.Millisecond)
-	for number := int32(partitions); number < 39; number++ {
+	for number := int32(partitions); number < 30; number++ {
 		send(producer, "orders", name, number)
 	}
 	return producer.Flush(ctx)

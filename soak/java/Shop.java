@@ -71,7 +71,7 @@ class Shop {
         try (var producer = producer(Map.of())) {
             for (int number = 0; ; number++) {
                 send(producer, "orders", name, number);
-                Thread.sleep(200);
+                Thread.sleep(300);
             }
         }
     }
@@ -79,9 +79,9 @@ class Shop {
     static void brief(String name) throws Exception {
         try (var producer = producer(Map.of("metadata.max.age.ms", 5000))) {
             producer.partitionsFor("orders");
-            for (int number = 0; number < 39; number++) {
+            for (int number = 0; number < 30; number++) {
                 send(producer, number < PARTITIONS ? "ledger" : "orders", name, number);
-                Thread.sleep(number == PARTITIONS - 1 ? 3500 : 200);
+                Thread.sleep(number == PARTITIONS - 1 ? 3500 : 300);
             }
         }
     }
