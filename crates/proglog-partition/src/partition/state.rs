@@ -98,7 +98,12 @@ impl PartitionState {
     /// Lets this node's log begin at the last place before an offset that the store has. Each node decides that alone.
     #[doc(hidden)]
     pub fn begin_locally_at(&mut self, offset: i64) {
+        let latest = self.places.first().offset.max(self.tiered.offset);
         self.places.begin_at(offset.min(self.tiered.offset));
+        assert!(
+            self.places.first().offset <= latest,
+            "a replica drops records from {latest} on, which are not tiered"
+        );
         self.aborted.forget_before(self.places.first().offset);
     }
 
@@ -170,6 +175,10 @@ impl PartitionState {
     /// If the entry is not what a leader writes next. Nothing has changed then.
     pub fn apply(&mut self, index: u64, command: &[u8]) -> Result<Command, ApplyFault> {
         let decoded = Command::decode(command).map_err(|fault| ApplyFault::Command { index, fault })?;
+        // It looks at every open transaction, so optimised builds leave out batches of records.
+        let is_checked =
+            cfg!(debug_assertions) || !matches!(&decoded, Command::Batch(header) if !header.control);
+        let before = is_checked.then(|| self.ordered_offsets()).flatten();
         match &decoded {
             Command::Batch(header) => {
                 // Compaction leaves gaps, and so do records that were lost and that no other node had.
@@ -204,7 +213,22 @@ impl PartitionState {
             self.producers.forget_old(self.end.log_time, |id| self.transactions.open.contains_key(id));
             self.transactions.forget_old();
         }
+        if let Some(before) = before {
+            let after = self.ordered_offsets();
+            assert!(
+                after.is_some_and(|after| before.iter().zip(&after).all(|(before, after)| before <= after)),
+                "entry {index}: start offset, last stable offset and high watermark must grow in order: {before:?} became {after:?}"
+            );
+        }
         Ok(decoded)
+    }
+
+    /// The start offset, the last stable offset and the high watermark, if they are in this order. No entry can break the order, but a
+    /// decoded state may lack it, and must not cause a panic.
+    fn ordered_offsets(&self) -> Option<[i64; 3]> {
+        let offsets = [self.start_offset, self.stable_offset(), self.end.offset];
+        let are_in_log = self.transactions.open.values().all(|open| open.first.offset <= self.end.offset);
+        (are_in_log && offsets.is_sorted()).then_some(offsets)
     }
 
     /// Notes the end as a place after a command, if it is one.
@@ -386,6 +410,14 @@ pub(super) mod tests {
         assert_eq!(state.start_offset(), 4, "it never goes back");
         state.apply(5, &Control::Trim { start_offset: 100 }.encode()).unwrap();
         assert_eq!((state.start_offset(), state.next_offset()), (5, 5));
+    }
+
+    #[test]
+    fn a_decoded_state_with_offsets_out_of_order_causes_no_panic() {
+        let stored = PartitionState { start_offset: 9, ..PartitionState::default() }.encode();
+        let mut state = PartitionState::decode(&stored).unwrap();
+        produce(&mut state, batch(Producer::NONE, 3, 10, b"a"));
+        state.apply(1, &Control::Trim { start_offset: 2 }.encode()).unwrap();
     }
 
     #[test]
