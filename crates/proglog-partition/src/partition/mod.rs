@@ -23,6 +23,7 @@ mod digests;
 mod fetch;
 mod keys;
 mod marking;
+mod next_record;
 mod oldest;
 mod outline;
 mod places;

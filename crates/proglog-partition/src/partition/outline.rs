@@ -21,6 +21,8 @@ const BLOCKS_MAX: usize = 128;
 const MOMENTS: i64 = 512;
 /// An outline does not wait longer for the store.
 const STORE_TIME: Duration = Duration::from_millis(500);
+/// An offset that seems older than this is read, since it may hold no record.
+const ESTIMATE_MS_MAX: i64 = 10_000;
 
 /// Where records lie, from cold to hot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -74,9 +76,9 @@ pub struct Moment {
 /// How old the record at an offset is.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Age {
-    /// That offset, or the nearest that there is.
+    /// That offset, or the nearest that there is. A read advances it past offsets without a committed record.
     pub offset: i64,
-    /// Records from there on.
+    /// Offsets from there on. 0 if a consumer of committed records has nothing to read.
     pub records: u64,
     /// It is not younger than this. `None` if there is no such record, or nothing is known of it.
     pub time_ms: Option<i64>,
@@ -249,31 +251,40 @@ impl Partition {
     /// How old a record is. It is read only if that is allowed, and the places leave much doubt.
     #[doc(hidden)]
     pub async fn age_of(&self, offset: i64, now_ms: i64, may_read: bool) -> Age {
-        let (offset, next, around) = self.group.with_state(|state| {
+        let (mut offset, stable, next, around) = self.group.with_state(|state| {
             let (offset, places) = (offset.clamp(state.start_offset(), state.next_offset()), state.places());
             let after = places.after_offset(offset + 1).unwrap_or_else(|| state.end());
             let around = (places.before_offset(offset).log_time, after.log_time);
-            (offset, state.next_offset(), (offset >= state.local_start_offset()).then_some(around))
+            (
+                offset,
+                state.stable_offset(),
+                state.next_offset(),
+                (offset >= state.local_start_offset()).then_some(around),
+            )
         });
-        let records = (next - offset) as u64;
-        if records == 0 {
-            return Age { offset, records, time_ms: None, is_read: false, is_exact: false };
+        if offset >= stable {
+            return Age { offset, records: 0, time_ms: None, is_read: false, is_exact: false };
         }
         let is_clear = |(earliest, latest): (i64, i64)| {
             // After one record from the future, the time of the log stands still.
-            latest <= now_ms + 1000
-                && latest.saturating_sub(earliest) <= (now_ms.saturating_sub(latest) / 10).max(1000)
+            (now_ms - ESTIMATE_MS_MAX..=now_ms + 1000).contains(&latest)
+                && latest.saturating_sub(earliest) <= 1000
         };
         let known_ms = around
             .map(|(_, latest)| latest)
             .or_else(|| self.folder.as_ref()?.files(offset..offset + 1).first()?.newest_ms);
-        let is_read = may_read && !around.is_some_and(is_clear);
-        let read_ms = if is_read {
-            timeout(STORE_TIME, self.time_of(offset)).await.ok().and_then(Result::ok)
-        } else {
-            None
+        let (is_read, from) = (may_read && !around.is_some_and(is_clear), offset);
+        let found = match is_read {
+            true => timeout(STORE_TIME, self.seek_record(&mut offset)).await.ok().and_then(Result::ok),
+            false => None,
         };
-        Age { offset, records, time_ms: read_ms.flatten().or(known_ms), is_read, is_exact: read_ms.is_some() }
+        let records = (next - offset).max(1) as u64;
+        let (records, time_ms) = match found {
+            Some(Some(header)) => (records, Some(time_in(&header, offset))),
+            Some(None) => (0, None),
+            None => (records, known_ms.filter(|_| offset == from)),
+        };
+        Age { offset, records, time_ms, is_read, is_exact: found.is_some() }
     }
 
     /// When its records came, and the bytes that were read for that. Places lie 4 MiB apart, which is long in a quiet log: so the longest

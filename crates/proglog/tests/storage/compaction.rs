@@ -373,3 +373,24 @@ async fn what_was_stored_under_a_wrong_clock_is_compacted_when_that_is_put_right
     assert!(partition.begin_pass(&patient).unwrap().is_none(), "these records may be young");
     assert!(partition.begin_pass(&hourly).unwrap().is_some());
 }
+
+#[tokio::test]
+async fn consumer_lag_begins_at_the_next_record_that_compaction_has_left() {
+    let (partition, mut model, mut choices) =
+        (open(&SimDisk::new(1)).await, Model::default(), Choices::new(1));
+    for _ in 0..30 {
+        model.produce(&partition, &mut choices).await;
+    }
+    compact(&partition, &ROOMY).unwrap();
+    let kept = read_all(&partition).await;
+    for from in 0..partition.next_offset() {
+        let mut age = partition.age_of(from, 0, true).await;
+        // A search that has run out of time is resumed.
+        while age.is_read && !age.is_exact {
+            age = partition.age_of(age.offset, 0, true).await;
+        }
+        let expected = kept.iter().map(|(offset, _)| *offset).find(|offset| *offset >= from);
+        assert_eq!((age.records > 0).then_some(age.offset), expected, "seed 1, from offset {from}");
+    }
+    partition.stop().await.unwrap();
+}
