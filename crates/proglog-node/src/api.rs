@@ -8,7 +8,7 @@ mod health;
 mod tables;
 mod transactions;
 
-pub use health::{Health, LostRecords, PartitionRecovery, RecoverPartition};
+pub use health::{Health, LostRecords, PartitionRecovery, RecoverPartition, ReplicaReport};
 pub use proglog_partition::reports::{Finding, RecordPlace, StoreTrouble, StoredPlace};
 pub use proglog_replication::metrics::Histogram;
 pub use tables::{TableColumn, TableInfo, TableList};
@@ -399,7 +399,7 @@ pub struct LogFigures {
     pub led: u64,
     /// Those of which it knows no leader.
     pub leaderless: u64,
-    /// Those that it leads, and of which a copy is away or lags far.
+    /// Those that it leads, and of which a replica is not in sync.
     pub under_replicated: u64,
     /// Those of which it knows that entries are lost.
     pub damaged: u64,

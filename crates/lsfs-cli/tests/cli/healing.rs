@@ -22,7 +22,7 @@ fn kill(mut running: Running) {
 }
 
 fn until_ready(address: &str) {
-    wait_until("every partition works", || get(address, "/readyz").ends_with("ok\n"));
+    wait_until("every partition works", || get(address, "/readyz?scope=cluster").ends_with("ok\n"));
 }
 
 /// Returns the directory of the partition.
@@ -165,7 +165,8 @@ fn one_node_names_a_zeroed_end_and_is_told_to_go_on_without_a_folder() {
     fs::remove_dir_all(partition.join("state")).unwrap();
     let (running, address) = start(&data);
     at(&address, "status").run().expect(1).prints(&[&lost, "lsfs cluster recover orders/0"]);
-    assert!(get(&address, "/readyz").starts_with("HTTP/1.1 503"));
+    assert!(get(&address, "/readyz?scope=cluster").starts_with("HTTP/1.1 503"));
+    wait_until("the node serves its other topics", || at(&address, "status --ready").run().code == Some(0));
     at(&address, "cluster recover orders/0").run().expect(0).prints(&["LOST: the records 0 to 60", "--yes"]);
     at(&address, "cluster recover --all --yes").run().expect(0);
     produce(&address, 61..62);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::StatusFinding;
+use super::{ClusterPartitions, StatusFinding};
 
 /// `GET /v1/cluster/health`. Partitions are named as `TOPIC/NUMBER`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,17 @@ impl Health {
     pub fn works(&self) -> bool {
         !self.is_metadata_down && self.down.is_empty() && self.below_min_insync.is_empty()
     }
+}
+
+/// `GET /v1/cluster/partitions`
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReplicaReport {
+    /// The nodes of each partition.
+    #[serde(flatten)]
+    pub partitions: ClusterPartitions,
+    /// The logs that have a leader, and a voter outside the ISR. `None` from a node below level 10.
+    pub under_replicated: Option<Vec<String>>,
 }
 
 /// Offsets that a partition has gone on without.

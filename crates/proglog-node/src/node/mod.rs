@@ -53,6 +53,7 @@ pub use admin::quorum::Quorum;
 pub use admin::reviving::NotRecovered;
 pub use admin::topics::TopicFault;
 pub use layout::{COPIED_FILE, DEFAULT_TOPIC, HISTORY_DIR, JOURNAL_DIR, OBSERVERS_DIR, partition_of};
+pub use membership::META_VOTERS;
 pub use membership::Membership;
 pub use membership::identity::Identity;
 pub use offline::files::{
@@ -68,7 +69,6 @@ pub use routing::reader::Reader;
 pub use routing::{ENDS_AT_ONCE, Router, info};
 pub use security::Authorizer;
 pub use tables::{Rebuild, Tables};
-pub use tasks::leading::META_VOTERS;
 pub use transactions::{TRANSACTION_MS_MAX, Transactions};
 
 /// A node that is open.
@@ -108,6 +108,10 @@ impl Node {
         let authorizer = Arc::new(Authorizer::new(&replicas, &router));
         let admin = Arc::new(Admin::new(&replicas, &router, Arc::clone(&groups)));
         let tables = Arc::new(Tables::new(&replicas, &router, &admin));
+        let watched = Arc::downgrade(&tables);
+        admin.watch_part("proglog table list", move || {
+            Some(format!("The table {} is not updated", watched.upgrade()?.failing_here()?))
+        });
         let tasks = tasks::start(
             &replicas,
             &router,

@@ -15,6 +15,7 @@ mod healing;
 mod liveness;
 mod machine;
 mod net;
+mod readiness;
 mod storage;
 mod store;
 mod tables;

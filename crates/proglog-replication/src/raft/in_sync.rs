@@ -1,4 +1,4 @@
-//! Which voters have the entries of a log, as its leader sees it.
+//! Which members have the entries of a log, as its leader sees it. Kafka's ISR, health reports and changes of voters all go by this.
 //!
 //! Under load a follower always lacks the newest entries. So it gets a goal, what is committed at some moment, and has caught up with
 //! that moment when it has reached it.
@@ -25,9 +25,16 @@ pub(crate) struct Follower {
     goal: Option<(u64, Instant)>,
     /// While it is in sync: it has all that was committed at this time.
     caught_up: Option<Instant>,
+    /// The process of its node, once that is known.
+    incarnation: Option<u64>,
 }
 
 impl Follower {
+    /// Returns whether its node is up, and has not restarted. Otherwise it has to come into sync again.
+    pub(super) fn note_incarnation(&mut self, incarnation: Option<u64>) -> bool {
+        incarnation.is_some_and(|now| *self.incarnation.get_or_insert(now) == now)
+    }
+
     /// Notes the last index that it has, if it answers, and returns whether it is in sync.
     pub(super) fn note(&mut self, matched: Option<u64>, committed: u64, now: Instant) -> bool {
         let time_max = if self.caught_up.is_some() { LAG_TIME_MAX } else { JOIN_TIME_MAX };
@@ -43,6 +50,15 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restart_between_two_looks_is_noticed() {
+        let mut follower = Follower::default();
+        assert_eq!(
+            [Some(7), Some(7), Some(8), None].map(|it| follower.note_incarnation(it)),
+            [true, true, false, false]
+        );
+    }
 
     #[test]
     fn a_follower_is_in_sync_when_it_has_the_entries() {

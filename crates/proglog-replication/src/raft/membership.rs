@@ -18,7 +18,7 @@ use super::liveness::HEARD_WITHIN;
 use super::machine::State;
 use super::written::WriteError;
 
-/// A member that lacks no more entries than these can vote, or lead: the others wait for it then.
+/// A successor must be in sync, and lack no more entries than these: writes wait until it has them.
 pub const LAG_MAX: u64 = 256;
 /// A hand-over is given up after this time. It takes some milliseconds.
 const HAND_OVER_TIME: Duration = Duration::from_millis(300);
@@ -129,8 +129,8 @@ impl<S: State> Group<S> {
             && self.gate.may_stand()
     }
 
-    /// Takes a step towards these members, if this node leads the log. A new one gets the log first, and votes when it has nearly all
-    /// of it; who is to go, goes when all others are there. Returns whether nothing is left to do.
+    /// Takes a step towards these members, if this node leads the log. A new one gets the log first, and votes when it is in
+    /// sync; who is to go, goes when all others are there. Returns whether nothing is left to do.
     ///
     /// # Errors
     /// If the change was not written. It can be tried again.
@@ -158,6 +158,7 @@ impl<S: State> Group<S> {
             return Ok(false);
         }
         let heard = self.heard();
+        let in_sync = &self.members_in_sync().unwrap_or_default() & &heard;
         // A member that lacks the entry which made it one may lack others that it must have to vote.
         let (next, members_at) = {
             let metrics = self.consensus.metrics();
@@ -168,11 +169,11 @@ impl<S: State> Group<S> {
         let has_log = |node: &u64| {
             let lag = now.lag(node);
             let has_news = next.saturating_sub(lag) > members_at;
-            now.voters.contains(node) || heard.contains(node) && lag <= LAG_MAX && has_news
+            now.voters.contains(node) || in_sync.contains(node) && has_news
         };
         let ready: BTreeSet<u64> = voters.iter().copied().filter(has_log).collect();
         let next = if ready == *voters { ready } else { &now.voters | &ready };
-        let is_there = |node: &&u64| **node == here || heard.contains(node) && now.lag(node) <= LAG_MAX;
+        let is_there = |node: &&u64| **node == here || in_sync.contains(node);
         if !now.is_changing && next.iter().filter(is_there).count() <= next.len() / 2 {
             // Without those that go, nothing could be written, nor the change undone.
             return Ok(false);
@@ -235,11 +236,12 @@ impl<S: State> Group<S> {
         if now.leader != Some(here) {
             return true;
         }
-        let heard = self.heard();
+        let (heard, in_sync) = (self.heard(), self.members_in_sync());
         // Nothing is written until the successor has the whole log.
         let can_lead = |node: &u64| {
             *node != here
                 && heard.contains(node)
+                && in_sync.as_ref().is_none_or(|in_sync| in_sync.contains(node))
                 && now.lag(node) <= LAG_MAX
                 && of.is_none_or(|of| of.contains(node))
         };
@@ -284,30 +286,45 @@ impl<S: State> Group<S> {
 
 impl<S: State> Group<S> {
     /// The voters that are in sync, if this node leads and knows what is committed. It must be asked about once a second.
+    /// `incarnation` identifies the process of a node, and is `None` while the node is down.
     #[doc(hidden)]
-    pub fn in_sync(&self, is_alive: impl Fn(u64) -> bool) -> Option<Vec<u64>> {
+    pub fn isr(&self, incarnation: impl Fn(u64) -> Option<u64>) -> Option<Vec<u64>> {
+        self.leading_term().ok()?;
+        let forget_restarted =
+            || lock(&self.followers).known.retain(|node, it| it.note_incarnation(incarnation(*node)));
+        forget_restarted();
+        let in_sync = self.members_in_sync()?;
+        // For those that it has just added.
+        forget_restarted();
+        let mut voters: Vec<u64> =
+            self.consensus.metrics().borrow_watched().membership_config.voter_ids().collect();
+        voters.retain(|node| in_sync.contains(node) && incarnation(*node).is_some());
+        Some(voters)
+    }
+
+    /// The voters and learners that are in sync.
+    fn members_in_sync(&self) -> Option<BTreeSet<u64>> {
         let (term, heard) = (self.leading_term().ok()?, self.heard());
-        let (committed, mut voters, matched) = {
+        let (committed, mut members, matched) = {
             let metrics = self.consensus.metrics();
             let metrics = metrics.borrow_watched();
             let committed = metrics.last_applied.filter(|last| *last.leader_id == term)?.index;
-            (
-                committed,
-                metrics.membership_config.voter_ids().collect::<Vec<u64>>(),
-                metrics.replication.clone()?,
-            )
+            let members: BTreeSet<u64> = metrics.membership_config.nodes().map(|(node, _)| *node).collect();
+            (committed, members, metrics.replication.clone()?)
         };
-        voters.retain(|node| is_alive(*node));
         let mut followers = lock(&self.followers);
         let is_same_term = std::mem::replace(&mut followers.term, term) == term;
-        followers.known.retain(|node, _| is_same_term && voters.contains(node));
-        voters.retain(|node| {
+        followers.known.retain(|node, _| is_same_term && members.contains(node));
+        members.retain(|node| {
             let matched = matched.get(node).copied().flatten().filter(|_| heard.contains(node));
-            let follower = followers.known.entry(*node).or_default();
             *node == self.consensus.node
-                || follower.note(matched.map(|id| id.index), committed, tokio::time::Instant::now())
+                || followers.known.entry(*node).or_default().note(
+                    matched.map(|id| id.index),
+                    committed,
+                    tokio::time::Instant::now(),
+                )
         });
-        Some(voters)
+        Some(members)
     }
 
     /// How many members have an entry when it is committed.

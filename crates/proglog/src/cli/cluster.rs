@@ -14,7 +14,7 @@ use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
 use proglog_node::api::{
     Cluster, ClusterFigures, ClusterPartitions, Explained, Health, NodeInfo, PartitionNodes, Rebalanced,
-    RecordPlace, RemoveNode, Replica, StoreFigures, StoredPlace, Transfer,
+    RecordPlace, RemoveNode, Replica, ReplicaReport, StoreFigures, StoredPlace, Transfer,
 };
 use proglog_node::meta::MetaCommand;
 use proglog_node::node::{
@@ -172,15 +172,23 @@ pub(super) fn run(program: Program, args: &ClusterArgs) -> anyhow::Result<()> {
     })
 }
 
-async fn look(server: &ServerArg) -> anyhow::Result<(Cluster, ClusterPartitions)> {
+async fn look(server: &ServerArg) -> anyhow::Result<(Cluster, ReplicaReport)> {
     Ok((get(server, "/v1/cluster").await?, get(server, "/v1/cluster/partitions").await?))
 }
 
-/// Whether all nodes have their copies, but for what is on its way.
+/// Whether all voters are in the ISR. An older node does not say, and its own rule holds.
+fn are_in_sync(report: &ReplicaReport) -> bool {
+    let mut replicas = report.partitions.partitions.iter().flat_map(|partition| &partition.replicas);
+    report
+        .under_replicated
+        .as_ref()
+        .map_or_else(|| replicas.all(|replica| replica.lag <= Some(LAG_MAX)), Vec::is_empty)
+}
+
+/// Whether all replicas follow their leader, and vote if they should.
 fn is_complete(partition: &PartitionNodes) -> bool {
     let replicas = &partition.replicas;
-    let has_all =
-        |replica: &Replica| replica.lag.is_some_and(|lag| lag <= LAG_MAX) && replica.fault.is_none();
+    let has_all = |replica: &Replica| replica.lag.is_some() && replica.fault.is_none();
     let voters = replicas.iter().filter(|replica| matches!(replica.role.as_str(), "leader" | "voter"));
     let wanted = if partition.topic.is_empty() { replicas.len().min(META_VOTERS) } else { replicas.len() };
     replicas.iter().all(has_all) && voters.count() >= wanted
@@ -195,11 +203,13 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
             // The server may be starting.
             Err(error) if wait.is_none() || is_late() => return Err(error),
             Err(_) => {}
-            Ok((cluster, seen)) => {
+            Ok((cluster, report)) => {
+                let (is_in_sync, seen) = (are_in_sync(&report), report.partitions);
                 // Older nodes do not say it.
                 let health: Health = get(&out.server, HEALTH_PATH).await.unwrap_or_default();
                 let is_ready = cluster.nodes.len() >= nodes
                     && cluster.nodes.iter().all(|node| node.is_alive && node.is_ready)
+                    && is_in_sync
                     && seen.partitions.iter().all(is_complete);
                 let missing = if seen.partitions.iter().any(|partition| partition.leader.is_none()) {
                     Some(match cluster.nodes.iter().all(|node| node.is_alive) {
@@ -234,7 +244,7 @@ async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
     let mut is_told = false;
     let seen = loop {
         let (nodes, seen) = match look(server).await {
-            Ok((Cluster { nodes, .. }, seen)) => (nodes, seen),
+            Ok((Cluster { nodes, .. }, seen)) => (nodes, seen.partitions),
             // It was asked to remove itself.
             Err(error) if error.is::<Unavailable>() => break None,
             Err(error) => return Err(error),
@@ -362,7 +372,9 @@ fn may_fail(seen: &ClusterPartitions) -> String {
                 let (name, copies) = (name_of(partition), partition.replicas.len());
                 match copies {
                     0..3 => format!(": {name} is on {}", counted(copies as u64, "node")),
-                    _ => format!(": a copy of {name} is away or incomplete"),
+                    _ => {
+                        format!(": a copy of {name} is away or incomplete, or min.insync.replicas needs all")
+                    }
                 }
             });
             format!("no node may fail now{}", why.unwrap_or_default())
@@ -597,6 +609,18 @@ fn rescue_log(env: &Env, dir: &Path, node: Option<u64>, next: Option<Vec<u8>>) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_isr_decides_whether_to_wait_and_not_the_number_of_entries() {
+        for (lag, under_replicated, expected) in
+            [(1, Some(vec!["t/0"]), false), (999, Some(vec![]), true), (999, None, false)]
+        {
+            let replicas = vec![Replica { lag: Some(lag), ..Replica::default() }];
+            let partitions = [PartitionNodes { replicas, ..PartitionNodes::default() }];
+            let report = serde_json::json!({"may_fail": 0, "partitions": partitions, "under_replicated": under_replicated});
+            assert_eq!(are_in_sync(&serde_json::from_value(report).unwrap()), expected);
+        }
+    }
 
     #[test]
     fn the_sixth_node_only_follows_the_log_of_the_cluster() {

@@ -139,5 +139,6 @@ pub(super) fn troubles(health: &Health) -> String {
         .losses
         .first()
         .map(|_| with_own_commands("RECORDS WERE LOST: see `proglog cluster losses`".to_string()));
-    slow.chain(few).chain(lost).map(|line| in_line(&line) + "\n").collect()
+    let alarms = health.findings.iter().filter(|it| it.is_alarm).map(|it| it.text.clone());
+    slow.chain(few).chain(lost).chain(alarms).map(|line| in_line(&line) + "\n").collect()
 }

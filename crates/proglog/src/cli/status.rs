@@ -8,7 +8,8 @@ use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
 use proglog_node::api::{ClusterSize, Status, StatusFinding};
 
-use super::http::call;
+use super::exit::No;
+use super::http::{Answer, Unavailable, call};
 use super::topic::{Out, in_line};
 use super::{Program, report, runtime};
 
@@ -22,11 +23,17 @@ Examples:
   proglog status
   proglog status --server 10.0.0.7:8400 --json")]
 pub struct StatusArgs {
+    /// Check only that this node has a quorum and has caught up, as /readyz does; needs no login
+    #[arg(long)]
+    ready: bool,
     #[command(flatten)]
     out: Out,
 }
 
-pub(super) fn run(program: Program, StatusArgs { out }: &StatusArgs) -> ExitCode {
+pub(super) fn run(program: Program, StatusArgs { ready, out }: &StatusArgs) -> ExitCode {
+    if *ready {
+        return report(program, check_ready(out));
+    }
     let ask = || {
         let answer = runtime()?.block_on(call(&out.server, Method::GET, "/v1/status", None::<&()>))?;
         let status: Status = answer.read()?;
@@ -36,6 +43,16 @@ pub(super) fn run(program: Program, StatusArgs { out }: &StatusArgs) -> ExitCode
     match ask() {
         Ok(false) => NO.into(),
         asked => report(program, asked.map(drop)),
+    }
+}
+
+fn check_ready(out: &Out) -> anyhow::Result<()> {
+    match runtime()?.block_on(call(&out.server, Method::GET, "/readyz", None::<&()>)) {
+        Ok(_) => {
+            out.print(&Answer::of(&serde_json::json!({"is_ready": true}))?, || Ok("ready\n".to_string()))
+        }
+        Err(error) if error.is::<Unavailable>() => Err(No(format!("the node is not ready: {error}")).into()),
+        Err(error) => Err(error),
     }
 }
 

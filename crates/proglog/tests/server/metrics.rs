@@ -220,7 +220,7 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     ];
     // Those of the store, of tables, of compaction, of observers and of bad disks need tests of their own.
     let is_elsewhere = |name: &str| {
-        ["store_", "table_", "compaction_", "observer_", "cluster_loss", "disk_slow"]
+        ["store_", "table_", "compaction_", "observer_", "cluster_loss", "cluster_alarms", "disk_slow"]
             .iter()
             .any(|part| name.starts_with(&format!("proglog_{part}")))
             || OF_SECURITY.iter().any(|(other, _)| *other == name)

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use proglog_partition::partition::Partition;
 use proglog_replication::metrics::{BOUNDS_US, Door, Kind};
-use proglog_replication::raft::LAG_MAX;
 use proglog_wire::threads::blocking;
 use tokio::sync::Semaphore;
 
@@ -141,10 +140,8 @@ impl Admin {
         let leader = self.router.leader_of(id, number).map(|(leader, _)| leader);
         let led = (leader == Some(here)).then(|| group.status());
         let is_short = led.as_ref().is_some_and(|led| {
-            let follows = |node| {
-                self.membership.is_alive(node) && led.lags.get(&node).is_some_and(|lag| *lag <= LAG_MAX)
-            };
-            led.voters.union(&led.learners).any(|node| *node != here && !follows(*node))
+            let members = led.voters.len() + led.learners.len();
+            self.replicas.in_sync_here(partition).map_or(1, |isr| isr.len()) < members
         });
         let others = led.iter().flat_map(|led| &led.lags).filter(|(node, _)| **node != here);
         let (stored_bytes, segments) =

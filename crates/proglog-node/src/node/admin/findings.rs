@@ -1,20 +1,49 @@
 //! Problems that only the affected node can see. Its greetings carry them, so that every node's status has them.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use proglog_partition::partition::ABORTED_MAX;
+use proglog_wire::threads::lock;
+
 use super::Admin;
 use crate::api::StatusFinding;
+use crate::node::layout::group_of;
 
 fn alarm(text: String, command: &str) -> StatusFinding {
     StatusFinding { text, is_alarm: true, command: command.to_string() }
 }
 
+/// The checks of parts that `Admin` does not hold, by the command that tells more.
+pub(super) type PartChecks = Mutex<BTreeMap<&'static str, Box<dyn Fn() -> Option<String> + Send>>>;
+
 impl Admin {
+    /// Raises an alarm while `check` returns a problem. It must be quick, and hold its part weakly.
+    pub fn watch_part(&self, command: &'static str, check: impl Fn() -> Option<String> + Send + 'static) {
+        lock(&self.part_checks).insert(command, Box::new(check));
+    }
+
     /// The findings of this node. Each greeting calls this, so it reads only memory, and gives few findings of each kind.
     pub(super) fn local_findings(&self) -> Vec<StatusFinding> {
         let node = &self.membership.identity.name;
+        let on_node = if self.membership.is_only_one() { String::new() } else { format!(" on {node}") };
         let mut findings = Vec::new();
+        for (command, check) in lock(&self.part_checks).iter() {
+            findings.extend(check().map(|problem| alarm(problem + &on_node, command)));
+        }
+        let mut partitions = self.replicas.partitions.all().into_iter();
+        if let Some((full, _)) =
+            partitions.find(|(_, it)| it.aborted_transactions() >= ABORTED_MAX && it.leader_epoch().is_ok())
+        {
+            let name = self.log_name(group_of(full));
+            let text = format!(
+                "{name} refuses transactions until some of its {ABORTED_MAX} aborted ones are deleted"
+            );
+            findings.push(alarm(text, "proglog topic trim --help"));
+        }
         if let count @ 1.. = self.replicas.count_findings() {
             let places = if count == 1 { "place" } else { "places" };
-            let text = format!("lsfs verify has found damage in {count} {places} on {node}");
+            let text = format!("lsfs verify has found damage in {count} {places}{on_node}");
             findings.push(alarm(text, "lsfs verify DIR"));
         }
         findings

@@ -9,6 +9,7 @@ pub(super) mod health;
 mod nodes;
 mod offsets_topic;
 pub(super) mod quorum;
+mod readiness;
 pub(super) mod reassigning;
 mod report;
 pub(super) mod reviving;
@@ -40,6 +41,8 @@ pub struct Admin {
     local_groups: Arc<LocalGroups>,
     groups: Arc<Coordinator>,
     pub(super) health: HealthWatch,
+    readiness: readiness::Readiness,
+    part_checks: findings::PartChecks,
     last_greeting: Mutex<Option<(Instant, Greeting)>>,
     defaults: OnceLock<Defaults>,
 }
@@ -56,6 +59,8 @@ impl Admin {
             local_groups: Arc::clone(&replicas.local_groups),
             groups,
             health: HealthWatch::new(),
+            readiness: readiness::Readiness::default(),
+            part_checks: Mutex::default(),
             last_greeting: Mutex::default(),
             defaults: OnceLock::new(),
         }

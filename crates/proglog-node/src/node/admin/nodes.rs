@@ -41,7 +41,7 @@ impl Admin {
                 is_leader: leader == Some(id) && self.membership.is_alive(id),
                 is_alive: self.membership.is_alive(id),
                 is_ready: if id == here {
-                    self.replicas.is_ready()
+                    self.replicas.is_ready() && (self.membership.is_only_one() || !self.is_catching_up())
                 } else {
                     self.membership.peer_states.is_ready(id)
                 },

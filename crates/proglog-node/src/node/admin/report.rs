@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proglog_partition::partition::Digests;
-use proglog_replication::raft::{GroupStatus, LAG_MAX};
+use proglog_replication::raft::{Group, GroupStatus, LAG_MAX, State};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Admin;
 use super::topics::TopicFault;
-use crate::api::{ClusterPartitions, Explained, PartitionNodes, RecordPlace, Replica};
+use crate::api::{ClusterPartitions, Explained, PartitionNodes, RecordPlace, Replica, ReplicaReport};
 use crate::meta::{MetaAnswer, MetaCommand, MetaError, Place, Refused, Topic};
 use crate::node::layout::{META_GROUP, group_of, partition_of};
 use crate::node::membership::questions::{EXPLAIN, REPORT};
@@ -26,7 +26,7 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     group: u64,
-    status: GroupStatus,
+    pub(super) status: GroupStatus,
     stored_bytes: u64,
     #[serde(flatten)]
     digests: Digests,
@@ -34,6 +34,45 @@ pub(crate) struct Report {
     /// It may lack what it has acknowledged.
     #[serde(default)]
     waits: bool,
+    /// The ISR, if the node leads and knows it, and otherwise empty. Nodes below level 10 do not send it.
+    isr: Option<Vec<u64>>,
+    /// The index of the next entry to be applied.
+    #[serde(default)]
+    pub(super) applied: u64,
+}
+
+/// Reports by log and node.
+pub(super) type Reports = BTreeMap<(u64, u64), Report>;
+
+impl Report {
+    pub(super) fn is_usable(&self) -> bool {
+        self.fault.is_none() && !self.waits
+    }
+
+    /// Whether this leader has a node in its ISR.
+    pub(super) fn finds_in_sync(&self, node: u64) -> bool {
+        self.status.leader == Some(node) || self.isr.as_ref().is_some_and(|isr| isr.contains(&node))
+    }
+}
+
+fn applied<S: State>(group: &Group<S>) -> u64 {
+    *group.progress().borrow()
+}
+
+fn of_group(reports: &Reports, group: u64) -> BTreeMap<u64, &Report> {
+    reports.range((group, 0)..=(group, u64::MAX)).map(|((_, node), report)| (*node, report)).collect()
+}
+
+/// The report of a log's leader, if it has one with a majority.
+pub(super) fn leader_report(reports: &Reports, group: u64) -> Option<&Report> {
+    reports.get(&(group, assess(&BTreeSet::new(), &of_group(reports, group), 1).leader?))
+}
+
+/// The voters that their leader finds in sync, and that know of no fault themselves.
+fn count_in_sync(leader: &Report, reports: &BTreeMap<u64, &Report>) -> usize {
+    let is_in_sync =
+        |node: u64| leader.finds_in_sync(node) && reports.get(&node).is_some_and(|it| it.is_usable());
+    leader.status.voters.iter().filter(|node| is_in_sync(**node)).count()
 }
 
 impl Admin {
@@ -41,6 +80,8 @@ impl Admin {
     pub(crate) fn reports(&self) -> Vec<Report> {
         let meta = Report {
             group: META_GROUP,
+            isr: Some(self.metadata_isr().unwrap_or_default()),
+            applied: applied(self.meta.group()),
             status: self.meta.group().status(),
             stored_bytes: self.meta.group().log().stream_stats().map_or(0, |stats| stats.live_bytes),
             fault: self.meta.fault(),
@@ -49,6 +90,8 @@ impl Admin {
         };
         let partitions = self.replicas.partitions.all().into_iter().map(|(place, partition)| Report {
             group: group_of(place),
+            isr: Some(self.replicas.in_sync_here(&partition).unwrap_or_default()),
+            applied: applied(partition.group()),
             status: partition.group().status(),
             stored_bytes: partition.stored_bytes().unwrap_or_default(),
             digests: partition.digests(),
@@ -58,12 +101,20 @@ impl Admin {
         std::iter::once(meta).chain(partitions).collect()
     }
 
-    /// What all nodes say of their logs, by node and log. Nodes that do not answer are missing.
-    async fn all_reports(&self) -> BTreeMap<(u64, u64), Report> {
-        let others = self.membership.peers.iter().flat_map(|peers| peers.others());
-        let asked = others.map(async |node| {
+    /// The ISR of the metadata log, if this node leads it.
+    pub(super) fn metadata_isr(&self) -> Option<Vec<u64>> {
+        self.meta.group().isr(|node| self.membership.incarnation(node))
+    }
+
+    /// What this node and these others say of their logs. Nodes that do not answer are missing.
+    pub(super) async fn reports_with(&self, others: &[u64]) -> Reports {
+        let asked = others.iter().copied().map(async |node| {
             let reports = self.membership.ask::<Vec<Report>>(node, REPORT, META_GROUP, Bytes::new()).await;
-            (node, reports.unwrap_or_default())
+            let mut reports = reports.unwrap_or_default();
+            for report in reports.iter_mut().filter(|report| report.isr.is_none()) {
+                report.isr = Some(self.isr_of_older_node(report));
+            }
+            (node, reports)
         });
         let mut all = join_all(asked).await;
         all.push((self.membership.identity.id, self.reports()));
@@ -73,48 +124,70 @@ impl Admin {
         all.into_iter().flat_map(by_log).collect()
     }
 
+    /// Older nodes send the ISR only in their greetings, and not that of the metadata log. Their own rule is all that is known there.
+    fn isr_of_older_node(&self, report: &Report) -> Vec<u64> {
+        let (GroupStatus { voters, lags, .. }, greeted) =
+            (&report.status, self.membership.last_in_sync(report.group));
+        let is_in_sync = |node: &u64| {
+            greeted.as_ref().is_none_or(|isr| isr.contains(node))
+                && lags.get(node).is_some_and(|lag| *lag <= LAG_MAX)
+        };
+        voters.iter().copied().filter(is_in_sync).collect()
+    }
+
     /// Which nodes have which partition, and how many may fail.
     pub(crate) async fn cluster_partitions(&self) -> ClusterPartitions {
+        self.replica_report().await.partitions
+    }
+
+    /// The same, with the partitions that are under-replicated.
+    pub async fn replica_report(&self) -> ReplicaReport {
         self.partitions_without(None).await
     }
 
     /// The same, as if a node were away.
-    async fn partitions_without(&self, gone: Option<u64>) -> ClusterPartitions {
-        let mut reports = self.all_reports().await;
+    async fn partitions_without(&self, gone: Option<u64>) -> ReplicaReport {
+        let others: Vec<u64> = self.membership.peers.iter().flat_map(|peers| peers.others()).collect();
+        let mut reports = self.reports_with(&others).await;
         reports.retain(|(_, node), _| Some(*node) != gone);
-        let mut wanted: BTreeMap<u64, (String, BTreeSet<u64>)> = BTreeMap::new();
+        let mut wanted: BTreeMap<u64, (String, BTreeSet<u64>, usize)> = BTreeMap::new();
         let nodes = self.meta.read(|state| state.nodes().keys().copied().collect::<BTreeSet<u64>>());
-        wanted.insert(META_GROUP, (String::new(), nodes));
+        wanted.insert(META_GROUP, (String::new(), nodes, 1));
         for (name, topic) in self.replicas.topics() {
             for (number, replicas) in (0u32..).zip(topic.replicas) {
+                let min_isr = topic.settings.min_insync_replicas().min(replicas.len());
                 let nodes = replicas.into_iter().collect();
-                wanted.insert(group_of((topic.id, number)), (name.clone(), nodes));
+                wanted.insert(group_of((topic.id, number)), (name.clone(), nodes, min_isr));
             }
         }
-        let mut may_fail = u32::MAX;
+        let (mut may_fail, mut under_replicated) = (u32::MAX, Vec::new());
         let mut partitions = Vec::with_capacity(wanted.len());
-        for (group, (topic, nodes)) in wanted {
-            let of_group: BTreeMap<u64, &Report> = reports
-                .range((group, 0)..=(group, u64::MAX))
-                .map(|((_, node), report)| (*node, report))
-                .collect();
+        for (group, (topic, nodes, min_isr)) in wanted {
+            let of_group = of_group(&reports, group);
             let partition = partition_of(group).map_or(0, |(_, number)| number);
             let seen = match partition_of(group).filter(|place| self.replicas.is_dormant(*place)) {
                 // Any other node will do for it.
                 Some(_) if gone.is_some() => continue,
-                Some(place) => self.assess_dormant(place, &nodes),
-                None => assess(&nodes, &of_group),
+                Some(place) => self.assess_dormant(place, &nodes, min_isr),
+                None => assess(&nodes, &of_group, min_isr),
             };
+            let leader = seen.leader.and_then(|leader| of_group.get(&leader));
+            if leader.is_some_and(|leader| count_in_sync(leader, &of_group) < leader.status.voters.len()) {
+                under_replicated.push(self.log_name(group));
+            }
             may_fail = may_fail.min(seen.may_fail);
             partitions.push(PartitionNodes { topic, partition, ..seen });
         }
-        ClusterPartitions { may_fail, partitions }
+        ReplicaReport {
+            partitions: ClusterPartitions { may_fail, partitions },
+            under_replicated: Some(under_replicated),
+        }
     }
 
-    fn assess_dormant(&self, place: Place, nodes: &BTreeSet<u64>) -> PartitionNodes {
+    fn assess_dormant(&self, place: Place, nodes: &BTreeSet<u64>, min_isr: usize) -> PartitionNodes {
         let (leader, lags) = (self.router.first_leader(place), nodes.iter().map(|node| (*node, 0)).collect());
         let status = GroupStatus { leader, lags, voters: nodes.clone(), ..GroupStatus::default() };
-        let report = Report { status, ..Report::default() };
+        let report = Report { status, isr: Some(nodes.iter().copied().collect()), ..Report::default() };
         assess(
             nodes,
             &nodes
@@ -122,6 +195,7 @@ impl Admin {
                 .filter(|node| self.membership.is_alive(**node))
                 .map(|node| (*node, &report))
                 .collect(),
+            min_isr,
         )
     }
 
@@ -153,6 +227,7 @@ impl Admin {
     pub(super) async fn needing(&self, node: u64) -> Option<PartitionNodes> {
         self.partitions_without(Some(node))
             .await
+            .partitions
             .partitions
             .into_iter()
             .find(|partition| needs(partition, node))
@@ -263,7 +338,7 @@ fn needs(partition: &PartitionNodes, node: u64) -> bool {
 }
 
 /// What the nodes of a log say comes to.
-fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> PartitionNodes {
+fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>, min_isr: usize) -> PartitionNodes {
     // The leader of the latest term knows most.
     let leading = reports.iter().filter(|(node, report)| report.status.leader == Some(**node));
     let leader = leading.max_by_key(|(_, report)| report.status.term);
@@ -314,11 +389,11 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> Partition
             && replica.fault.is_none()
     };
     let there = replicas.iter().filter(is_there);
-    let sound = there.clone().filter(|replica| replica.lag.is_some_and(|lag| lag <= LAG_MAX)).count();
+    let sound = count_in_sync(led, reports);
     let needed = voters.len() / 2 + 1;
     // Without most of them it can write nothing, whatever it thinks.
     let leader = (there.count() >= needed).then_some(*leader);
-    let may_fail = if led.status.is_changing { 0 } else { sound.saturating_sub(needed) as u32 };
+    let may_fail = if led.status.is_changing { 0 } else { sound.saturating_sub(needed.max(min_isr)) as u32 };
     PartitionNodes {
         leader,
         term: *term,
@@ -343,7 +418,20 @@ mod tests {
         };
         let mut digests = Digests::default();
         digests.sums = vec![(90, digest), (50, 1)];
-        Report { status, digests, ..Report::default() }
+        Report { status, digests, isr: Some(vec![1, 2, 3]), ..Report::default() }
+    }
+
+    fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> PartitionNodes {
+        super::assess(wanted, reports, 1)
+    }
+
+    #[test]
+    fn only_the_isr_beyond_min_insync_replicas_may_fail() {
+        for (isr, min_isr, may_fail) in [(vec![1, 2, 3], 2, 1), (vec![1, 2], 1, 0), (vec![1, 2, 3], 3, 0)] {
+            let report = Report { isr: Some(isr), ..report(1, 5) };
+            let reports = (1..=3).map(|node| (node, &report)).collect();
+            assert_eq!(super::assess(&BTreeSet::new(), &reports, min_isr).may_fail, may_fail);
+        }
     }
 
     #[test]

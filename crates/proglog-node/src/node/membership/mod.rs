@@ -23,6 +23,9 @@ use identity::Identity;
 use in_sync::HeardInSync;
 use peer_states::PeerStates;
 
+/// So many nodes vote in the meta log. The others follow it.
+pub const META_VOTERS: usize = 5;
+
 pub struct Membership {
     pub(super) env: Env,
     pub(super) dir: PathBuf,
@@ -111,6 +114,11 @@ impl Membership {
     /// Whether a node can be reached, as far as this one knows.
     pub fn is_alive(&self, node: u64) -> bool {
         node == self.identity.id || self.peer_states.is_alive(node)
+    }
+
+    /// Identifies the process of a live node. It changes when another node restarts.
+    pub(super) fn incarnation(&self, node: u64) -> Option<u64> {
+        if node == self.identity.id { Some(0) } else { self.peer_states.incarnation(node) }
     }
 
     /// The other nodes, but for those that are dead.

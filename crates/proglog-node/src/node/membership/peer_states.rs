@@ -33,6 +33,10 @@ pub(crate) struct Condition {
     pub(crate) differing: Vec<String>,
     pub(crate) losses: Vec<Loss>,
     pub(crate) findings: Vec<StatusFinding>,
+    /// It has not caught up since it started, or was cut off.
+    pub(crate) is_catching_up: bool,
+    /// The voters outside the ISR of the logs that it leads, as node and log.
+    pub(crate) out_of_sync: Vec<(u64, u64)>,
 }
 
 impl Condition {
@@ -123,6 +127,12 @@ impl PeerStates {
                 "two processes are node {node}: one has a copy of the other's directory. Stop it, and let it join with an empty one"
             ));
         }
+        if heard.incarnation != incarnation
+            && let Some(condition) = &mut heard.said.condition
+        {
+            // Its earlier process may have said otherwise.
+            condition.is_catching_up = true;
+        }
         let now = Some(Instant::now());
         (heard.incarnation, heard.connections, heard.at, heard.called_at) =
             (incarnation, heard.connections + 1, now, now);
@@ -162,10 +172,17 @@ impl PeerStates {
 
     /// Whether a node is alive and can take another one's place.
     pub(crate) fn is_ready(&self, node: u64) -> bool {
-        self.is(node, |heard| heard.said.is_ready)
+        self.is(node, |heard| {
+            heard.said.is_ready && !heard.said.condition.as_ref().is_some_and(|it| it.is_catching_up)
+        })
     }
 
-    /// The same, and its disk keeps up.
+    /// The number that the process of a live node has chosen.
+    pub(crate) fn incarnation(&self, node: u64) -> Option<u64> {
+        self.heard().get(&node).filter(|heard| heard.is_alive()).map(|heard| heard.incarnation)
+    }
+
+    /// Whether a node can lead the logs with which it is in sync, and its disk keeps up.
     pub(crate) fn should_lead(&self, node: u64) -> bool {
         self.is(node, |heard| {
             heard.said.is_ready && !heard.said.condition.as_ref().is_some_and(|it| it.has_stalled)

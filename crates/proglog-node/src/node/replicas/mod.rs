@@ -79,7 +79,7 @@ impl Replicas {
 
     /// The nodes that are in sync with a partition, if this node leads it.
     pub(super) fn in_sync_here(&self, partition: &Partition) -> Option<Vec<u64>> {
-        let in_sync = partition.group().in_sync(|node| self.membership.is_alive(node))?;
+        let in_sync = partition.group().isr(|node| self.membership.incarnation(node))?;
         Some(match partition.next_offset() {
             // Nobody lacks a record.
             0 => partition

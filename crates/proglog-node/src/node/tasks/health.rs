@@ -31,3 +31,10 @@ pub(super) async fn keep_watching(admin: Arc<Admin>) {
         sleep(LOOK_EVERY).await;
     }
 }
+
+/// Makes the node ready whenever it has caught up.
+pub(super) async fn keep_readiness(admin: Arc<Admin>) {
+    loop {
+        admin.follow_catch_up().await;
+    }
+}

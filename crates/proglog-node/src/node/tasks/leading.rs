@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::meta::{ClusterNode, MetaCommand, MetaLog, MetaState, Topic};
 use crate::node::admin::Admin;
 use crate::node::admin::reassigning::Arrivals;
-use crate::node::membership::Membership;
+use crate::node::membership::{META_VOTERS, Membership};
 use crate::node::replicas::Replicas;
 use crate::node::routing::Router;
 
@@ -18,8 +18,6 @@ use crate::node::routing::Router;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// While they change, the next step follows after this time.
 pub(super) const STEP_EVERY: Duration = Duration::from_millis(50);
-/// So many nodes vote in the meta log. The others follow it.
-pub const META_VOTERS: usize = 5;
 /// Logs that are handed over in one turn to nodes that should lead them.
 const HAND_OVERS: usize = 16;
 

@@ -7,7 +7,7 @@ mod compacting;
 mod disk;
 mod greeting;
 mod health;
-pub(super) mod leading;
+mod leading;
 mod offsets_topic;
 mod promises;
 mod requests;
@@ -87,6 +87,7 @@ pub(super) fn start(
     tasks.spawn("dormant partitions", waking::keep_waking(replicas.clone()));
     tasks.spawn("offsets topic", offsets_topic::keep_showing(replicas.clone()));
     tasks.spawn("health", health::keep_watching(admin.clone()));
+    tasks.spawn("readiness", health::keep_readiness(admin.clone()));
     tasks.spawn("audit", audit::keep_audit(authorizer.clone(), meta.clone()));
     let compactor = Compactor {
         replicas: replicas.clone(),

@@ -1,10 +1,12 @@
 //! How far consumer groups lag: the age of the oldest record that each has not committed, and where that goes.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use proglog_node::groups::subscribed_topics;
+use proglog_node::meta::{ConsumerGroup, MetaState};
 use proglog_node::node::{Glance, Node};
 use proglog_partition::partition::Age;
 use serde::Serialize;
@@ -13,6 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::guest::{GLANCE_BYTES, Guest, SEARCH_BYTES};
 
+/// The status reports a lag from here on.
+pub(super) const LAG_MS: i64 = 30_000;
 /// Lags are looked up this often while somebody watches, and this often for their history.
 const WATCHED_EVERY: Duration = Duration::from_millis(700);
 const STEP: Duration = Duration::from_secs(10);
@@ -30,6 +34,9 @@ pub(super) struct Lag {
     pub(super) group: String,
     pub(super) topic: String,
     pub(super) members: usize,
+    /// The group has members, but none subscribes to this topic any more.
+    #[serde(skip)]
+    pub(super) is_unsubscribed: bool,
     /// That of its worst partition.
     pub(super) lag_ms: i64,
     pub(super) records: u64,
@@ -61,12 +68,26 @@ pub(super) enum Trend {
 
 /// Compares a lag with that of a minute ago. Commits come every few seconds, so small changes mean nothing.
 fn trend(hour: &VecDeque<(i64, i64)>, now_ms: i64, lag_ms: i64) -> Trend {
-    let earlier = hour.iter().find(|(time_ms, _)| now_ms - time_ms <= 70_000);
+    // A lag cannot outgrow the clock. If it has, old records have just become readable, and the consumer is not to blame.
+    let is_comparable = |(time_ms, was_ms): &&(i64, i64)| lag_ms - was_ms <= now_ms - time_ms + LAG_MS / 3;
+    let earlier =
+        hour.iter().rev().take_while(|sample| now_ms - sample.0 <= 70_000 && is_comparable(sample)).last();
     match earlier.map(|(time_ms, was_ms)| (lag_ms - was_ms, ((now_ms - time_ms) / 10).max(6000))) {
         Some((change, least)) if change > least => Trend::Growing,
         Some((change, least)) if change < -least && lag_ms > 0 => Trend::Shrinking,
         _ => Trend::Steady,
     }
+}
+
+/// The topics that the members of a group subscribe to. `None` if it has no members, or one of them does not say.
+fn subscriptions(state: &MetaState, name: &str, group: &ConsumerGroup) -> Option<BTreeSet<String>> {
+    let assigned = state.assigned_groups().get(name).into_iter().flat_map(|group| group.members.values());
+    let mut topics: BTreeSet<String> =
+        assigned.flat_map(|member| member.subscription.names().cloned()).collect();
+    for member in &group.generation.members {
+        topics.extend(subscribed_topics(&group.generation.protocol_type, &member.metadata)?);
+    }
+    (state.members_of(name) > 0).then_some(topics)
 }
 
 /// The last survey, the worst first.
@@ -79,8 +100,9 @@ pub(super) struct Lags {
 /// What a survey keeps for the next.
 #[derive(Default)]
 struct Surveyor {
-    /// The offsets that were read with their timestamps, by topic, partition and committed offset. A group that stands still costs one read.
-    times: HashMap<(u32, u32, i64), (i64, i64)>,
+    /// How far the search for the next record has come, and that record's timestamp if it was found, by topic, partition and committed
+    /// offset. A group that stands still costs one read.
+    times: HashMap<(u32, u32, i64), (i64, Option<i64>)>,
     hours: HashMap<(String, String), VecDeque<(i64, i64)>>,
     /// Reading begins with this one of all offsets, so that each gets its turn.
     first_read: usize,
@@ -114,10 +136,16 @@ impl Surveyor {
         let mut lags: Vec<(u32, Lag)> = Vec::new();
         node.meta().read(|state| {
             for (name, group) in state.groups() {
+                let subscribed = subscriptions(state, name, group);
                 for (&(id, partition), committed) in &group.offsets {
                     let Some(topic) = state.name_of(id) else { continue };
                     if lags.last().is_none_or(|(last_id, last)| *last_id != id || last.group != *name) {
-                        lags.push((id, Lag::new(name, topic, state.members_of(name))));
+                        let is_unsubscribed =
+                            subscribed.as_ref().is_some_and(|topics| !topics.contains(topic));
+                        lags.push((
+                            id,
+                            Lag { is_unsubscribed, ..Lag::new(name, topic, state.members_of(name)) },
+                        ));
                     }
                     let last = lags.len() - 1;
                     lags[last].1.partitions.push(PartitionLag {
@@ -134,17 +162,28 @@ impl Surveyor {
         for (id, lag) in &mut lags {
             for one in &mut lag.partitions {
                 let key = (*id, one.partition, one.offset);
-                let read = known.get(&key).or(self.times.get(&key)).copied();
-                let may_read = read.is_none() && number >= first_read && reads < READS_MAX;
+                let (from, read_ms) =
+                    known.get(&key).or(self.times.get(&key)).copied().unwrap_or((one.offset, None));
+                let may_read = read_ms.is_none() && number >= first_read && reads < READS_MAX;
                 number += 1;
                 // Searches must not make lags old, so it waits for them only now and then.
                 if number % 256 == 0 {
                     guest.wait().await;
                 }
-                let age = node
-                    .admin()
-                    .glance::<Age>((*id, one.partition), Glance::Age { offset: one.offset, may_read })
-                    .await;
+                let partition = (*id, one.partition);
+                let ask =
+                    |may_read| node.admin().glance::<Age>(partition, Glance::Age { offset: from, may_read });
+                let mut age = ask(may_read).await;
+                // Retention may have deleted the record that was read.
+                let read_ms = read_ms.filter(|_| age.as_ref().is_ok_and(|age| age.offset == from));
+                // No group is reported on an estimate alone, which may be that of a transaction marker.
+                let seems_late = |age: &Age| {
+                    !age.is_read && age.time_ms.is_some_and(|ms| ms <= node.now_ms() - LAG_MS / 2)
+                };
+                if lag.lag_ms < LAG_MS && read_ms.is_none() && age.as_ref().is_ok_and(seems_late) {
+                    guest.wait().await;
+                    age = ask(true).await;
+                }
                 let Ok(Age { offset, records, time_ms, is_read, is_exact }) = age else {
                     lag.unknown += 1;
                     continue;
@@ -154,13 +193,11 @@ impl Surveyor {
                 if is_read && reads == READS_MAX {
                     self.first_read = number;
                 }
-                // Retention may have deleted the record that was read.
-                let read = read
-                    .filter(|(read_offset, _)| *read_offset == offset)
-                    .or(time_ms.filter(|_| is_exact).map(|time_ms| (offset, time_ms)));
-                self.times.extend(read.map(|read| (key, read)));
+                let read_ms = read_ms.or(time_ms.filter(|_| is_exact));
+                // A replica that is behind answers with an earlier offset.
+                self.times.extend((offset >= one.offset).then_some((key, (offset, read_ms))));
                 // A record without a time has -1.
-                let time_ms = read.map(|(_, time_ms)| time_ms).or(time_ms).filter(|time_ms| *time_ms >= 0);
+                let time_ms = read_ms.or(time_ms).filter(|time_ms| *time_ms >= 0);
                 let lag_ms = match records {
                     0 => Some(0),
                     _ => time_ms.map(|time_ms| node.now_ms().saturating_sub(time_ms).max(0)),
@@ -202,7 +239,12 @@ impl Surveyor {
 impl Lag {
     /// Without its history and its partitions.
     pub(super) fn in_short(&self) -> Lag {
-        Lag { lag_ms: self.lag_ms, trend: self.trend, ..Lag::new(&self.group, &self.topic, self.members) }
+        Lag {
+            lag_ms: self.lag_ms,
+            trend: self.trend,
+            is_unsubscribed: self.is_unsubscribed,
+            ..Lag::new(&self.group, &self.topic, self.members)
+        }
     }
 
     pub(super) fn new(group: &str, topic: &str, members: usize) -> Lag {
@@ -211,6 +253,7 @@ impl Lag {
             group,
             topic,
             members,
+            is_unsubscribed: false,
             lag_ms: 0,
             records: 0,
             trend: Trend::Steady,
@@ -224,6 +267,14 @@ impl Lag {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_transaction_that_commits_late_does_not_make_its_consumer_lose_ground() {
+        let mut hour: VecDeque<_> = (0..8).map(|step| (step * 10_000, 0)).collect();
+        assert_eq!(trend(&hour, 75_000, 60_000), Trend::Steady);
+        hour.push_back((80_000, 65_000));
+        assert_eq!(trend(&hour, 89_000, 74_000), Trend::Growing, "it does not read the records");
+    }
 
     #[test]
     fn a_lag_has_a_direction_and_an_hour() {

@@ -41,7 +41,7 @@ use super::http::{Asked, Called, Failed, Page, check_change};
 use guest::Guest;
 use history::{History, Sample, Samples};
 use lags::{Lag, Lags, PartitionLag};
-use status::{Survey, status_of};
+use status::{Survey, add_outages, status_of};
 
 /// Partitions that one request reads together.
 const PARTITIONS_MAX: u32 = 128;
@@ -73,6 +73,10 @@ pub(super) fn routes(
     other_parts: Vec<&'static str>,
 ) -> io::Result<Router> {
     let changes = from_fn_with_state(Arc::clone(&context), check_change);
+    let observers = Arc::downgrade(&context.observers);
+    context.node.admin().watch_part("proglog observer list", move || {
+        Some(format!("The observer {} fails", observers.upgrade()?.failing().first()?))
+    });
     let watcher = Arc::new(Watcher {
         guest: Guest::start(context.stop.clone())?,
         program,
@@ -216,8 +220,7 @@ impl Watcher {
         survey.health = health;
         survey.topics = self.count_topics().await;
         survey.damaged_places = node.replicas().count_findings();
-        survey.failing_observers = self.context.observers.failing();
-        survey.failing_table = node.tables().failing_here();
+        survey.health.findings.extend(super::registry::capacity_finding(node));
         Arc::clone(last.insert(Arc::new(survey)))
     }
 
@@ -233,20 +236,20 @@ impl Watcher {
         let node = &self.context.node;
         let mut lags = self.lags.now().await.iter().map(Lag::in_short).collect::<Vec<_>>();
         lags.retain(|lag| self.sees_lag(caller, lag));
-        let survey = if self.sees(caller, Resource::CLUSTER) { Some(self.survey().await) } else { None };
+        let whole = self.survey().await;
+        let survey = self.sees(caller, Resource::CLUSTER).then_some(&*whole);
         let (time_ms, sample) = (node.now_ms(), self.history().newest().filter(|_| survey.is_some()));
         let (topics, nodes) = node.meta().read(|state| {
             (state.topics().map(|(name, _)| name.to_string()).collect::<Vec<_>>(), state.nodes().len())
         });
+        let mut status = status_of(survey, lags.iter(), sample.unwrap_or_default().produced_records, time_ms);
+        if survey.is_none() {
+            add_outages(&mut status, &whole.health, |topic| self.sees(caller, Resource::topic(topic)));
+        }
         Live {
             time_ms,
             sample,
-            status: status_of(
-                survey.as_deref(),
-                lags.iter(),
-                sample.unwrap_or_default().produced_records,
-                time_ms,
-            ),
+            status,
             topics: topics.iter().filter(|name| self.sees(caller, Resource::topic(name))).count(),
             groups: lags.iter().map(|lag| &lag.group).collect::<std::collections::BTreeSet<_>>().len(),
             nodes: survey.map(|_| nodes.max(1)),

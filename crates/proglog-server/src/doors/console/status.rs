@@ -9,10 +9,8 @@ use proglog_node::api::{
 use proglog_partition::reports::quoted;
 use tokio::time::Instant;
 
-use super::lags::{Lag, Trend};
+use super::lags::{LAG_MS, Lag, Trend};
 
-/// A lag is worth a word from here on.
-const LAG_MS: i64 = 30_000;
 /// The beginning of 2025. A clock before it was never set.
 const SET_CLOCK_MS: i64 = 1_735_689_600_000;
 /// Groups, partitions and losses that are named.
@@ -28,10 +26,6 @@ pub(super) struct Survey {
     pub(super) topics: u64,
     /// Places that `lsfs verify` has found damaged on the node that is asked.
     pub(super) damaged_places: u64,
-    /// Observers of the node that is asked.
-    pub(super) failing_observers: Vec<String>,
-    /// A table that this node cannot update.
-    pub(super) failing_table: Option<String>,
     pub(super) health: Health,
     /// The entries that each node lacks, and when it will have them.
     lacks: BTreeMap<String, (u64, Option<Duration>)>,
@@ -80,8 +74,6 @@ impl Survey {
             copies,
             topics: 0,
             damaged_places: 0,
-            failing_observers: Vec::new(),
-            failing_table: None,
             health: Health::default(),
             lacks,
         }
@@ -175,11 +167,12 @@ impl Survey {
         for StatusFinding { text, is_alarm, command } in &self.health.findings {
             say(*is_alarm, text.clone(), command);
         }
-        if let Some(name) = self.failing_observers.first() {
-            say(true, format!("The observer {name} fails"), "proglog observer list");
-        }
-        if let Some(name) = &self.failing_table {
-            say(true, format!("The table {name} is not updated"), "proglog table list");
+        for name in self.figures.silent.iter().filter(|name| !away.contains(&name.as_str())) {
+            say(
+                false,
+                format!("{name} has not sent its metrics in time, so this status may be incomplete"),
+                cluster,
+            );
         }
         let stores = || self.figures.nodes.iter().filter_map(|node| node.store.as_ref());
         let trouble =
@@ -251,6 +244,23 @@ impl Survey {
     }
 }
 
+/// Tells a caller who may not see the cluster that its own partitions refuse records, or its groups cannot commit.
+pub(super) fn add_outages(status: &mut Status, health: &Health, sees_topic: impl Fn(&str) -> bool) {
+    let mut refusing = [&health.down[..], &health.below_min_insync[..]].concat();
+    refusing.retain(|name| name.rsplit_once('/').is_some_and(|(topic, _)| sees_topic(topic)));
+    let text = if !refusing.is_empty() {
+        format!("No records can be written to {}", some_of(&refusing))
+    } else if health.is_metadata_down {
+        "The metadata log has no leader, so topics and groups cannot change".to_string()
+    } else {
+        return;
+    };
+    (status.is_well, status.headline) = (false, text.clone());
+    status
+        .findings
+        .insert(0, StatusFinding { text, is_alarm: true, command: "proglog topic list".to_string() });
+}
+
 /// `cluster` is `None` for who may not see it. `lags` have the worst first.
 pub(super) fn status_of<'a>(
     cluster: Option<&Survey>,
@@ -261,11 +271,13 @@ pub(super) fn status_of<'a>(
     let mut findings = cluster.map(|cluster| cluster.findings(now_ms)).unwrap_or_default();
     // A group that was left long ago must not hide one that runs.
     let mut lags: Vec<_> = lags.take_while(|lag| lag.lag_ms >= LAG_MS).collect();
-    lags.sort_by_key(|lag| lag.members == 0);
-    for Lag { group, topic, members, lag_ms, trend, .. } in lags.into_iter().take(NAMED_MAX) {
+    lags.sort_by_key(|lag| (lag.members == 0 || lag.is_unsubscribed, lag.trend != Trend::Growing));
+    for Lag { group, topic, members, lag_ms, trend, is_unsubscribed, .. } in lags.into_iter().take(NAMED_MAX)
+    {
         let (is_alarm, outlook) = match (members, trend) {
             (_, Trend::Shrinking) => (false, ", and catching up"),
             (0, _) => (false, ", and has no members"),
+            _ if *is_unsubscribed => (false, ", which it no longer subscribes to"),
             (_, Trend::Growing) => (true, ", and losing ground"),
             (_, Trend::Steady) => (false, ""),
         };
@@ -321,6 +333,27 @@ mod tests {
     fn said(survey: &Survey, lags: &[Lag]) -> (bool, String) {
         let status = status_of(Some(survey), lags.iter(), 12.0, SET_CLOCK_MS + 600_000);
         (status.is_well, status.headline)
+    }
+
+    #[test]
+    fn only_a_subscribed_group_raises_an_alarm_and_no_other_hides_it() {
+        let lag =
+            |trend, is_unsubscribed| Lag { lag_ms: 60_000, trend, is_unsubscribed, ..Lag::new("g", "t", 1) };
+        let mut lags = vec![lag(Trend::Growing, true)];
+        assert!(status_of(None, lags.iter(), 0.0, 0).is_well);
+        lags.extend(vec![lag(Trend::Shrinking, false); NAMED_MAX]);
+        lags.push(lag(Trend::Growing, false));
+        assert!(!status_of(None, lags.iter(), 0.0, 0).is_well);
+    }
+
+    #[test]
+    fn a_caller_without_rights_on_the_cluster_hears_of_its_own_partitions() {
+        let (mut status, mut health) = (status_of(None, [].iter(), 0.0, 0), Health::default());
+        health.down = vec!["secret/0".into(), "own/1".into()];
+        add_outages(&mut status, &health, |_| false);
+        assert!(status.is_well);
+        add_outages(&mut status, &health, |topic| topic == "own");
+        assert_eq!((status.is_well, &*status.headline), (false, "No records can be written to own/1"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -24,9 +24,9 @@ use futures_util::{StreamExt, stream};
 use proglog_kafka::protocol::groups::{ConsumerProtocolAssignment, decode_said};
 use proglog_node::access::{Action, Caller, Denied, Resource};
 use proglog_node::api::{
-    ApiError, Cluster, ClusterPartitions, Explained, Findings, GroupChange, GroupInfo, GroupOffset,
-    GroupSummary, Groups, MemberInfo, NewTopic, PartitionInfo, Rebalanced, RemoveNode, TopicChange,
-    TopicInfo, TopicSummary, Topics, Transfer, Trim, Trimmed,
+    ApiError, Cluster, Explained, Findings, GroupChange, GroupInfo, GroupOffset, GroupSummary, Groups,
+    MemberInfo, NewTopic, PartitionInfo, Rebalanced, RemoveNode, ReplicaReport, TopicChange, TopicInfo,
+    TopicSummary, Topics, Transfer, Trim, Trimmed,
 };
 use proglog_node::meta::{
     AccessRefused, CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaState, Refused, Topic,
@@ -233,8 +233,8 @@ async fn cluster(State(context): Shared, Extension(address): Extension<ToldAddre
     }))
 }
 
-async fn cluster_partitions(State(context): Shared) -> Json<ClusterPartitions> {
-    Json(context.node.cluster_partitions().await)
+async fn cluster_partitions(State(context): Shared) -> Json<ReplicaReport> {
+    Json(context.node.admin().replica_report().await)
 }
 
 /// Answers 200 if the node has left, and 202 if it gives up what it has.

@@ -187,6 +187,11 @@ impl Scrape {
                 health.down.len() + health.below_min_insync.len(),
             ),
             ("proglog_cluster_losses", "Losses of records that nobody has cleared.", health.losses.len()),
+            (
+                "proglog_cluster_alarms",
+                "Alarms among the findings that the nodes report.",
+                health.findings.iter().filter(|it| it.is_alarm).count(),
+            ),
             ("proglog_disk_slow", "1 if writes to this disk take over a second.", is_slow.into()),
         ] {
             out.one(name, help, gauge(value as u64))?;

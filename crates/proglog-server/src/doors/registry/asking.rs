@@ -7,6 +7,7 @@ use axum::extract::{FromRequestParts, Query, RawPathParams};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use proglog_node::access::Caller;
+use proglog_node::api::StatusFinding;
 use proglog_node::meta::{MetaError, SchemaEdit};
 use proglog_node::node::Node;
 use proglog_wire::threads::blocking;
@@ -226,6 +227,16 @@ impl Asking {
         }
         refuse!(Timeout, "too many changes of the registry wait: try again")
     }
+}
+
+/// A warning when the registry is 80 % full, and an alarm from 95 % on, where it begins to refuse large schemas.
+pub(in crate::doors) fn capacity_finding(node: &Node) -> Option<StatusFinding> {
+    let percent = node.meta().read(|state| Arc::clone(state.schemas())).bytes() / (REGISTRY_BYTES_MAX / 100);
+    (percent >= 80).then(|| StatusFinding {
+        text: format!("The schema registry is {percent} % full: delete unused subjects permanently"),
+        is_alarm: percent >= 95,
+        command: "proglog schema list".to_string(),
+    })
 }
 
 /// The last room on a disk is for what frees some: a node stops when its meta log cannot be written.

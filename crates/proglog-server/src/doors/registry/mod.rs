@@ -26,6 +26,7 @@ use super::guard::unknown;
 use super::http::{Failed, with_body};
 use asking::Registry;
 
+pub(super) use asking::capacity_finding;
 pub(super) use fault::reword;
 pub(super) use view::View;
 

@@ -1,0 +1,82 @@
+//! When a node is ready, and what the other nodes say of its replicas.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::machine::{ask, stop_by};
+use super::storage::Trial;
+use super::{NODES, PATIENCE, TOPIC, run_with};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The end of the first partition on a machine, if that is ready.
+async fn end_if_ready(trial: &Trial, machine: u64) -> Option<i64> {
+    let asking = ask(&trial.world, Some(machine), async |node| {
+        node.admin().readiness().await.ok()?;
+        Some(node.replicas().partition_now(TOPIC, 0).unwrap().next_offset())
+    });
+    asking.await.flatten()
+}
+
+async fn end_when_ready(trial: &Trial, machine: u64) -> i64 {
+    let waiting = async {
+        loop {
+            match end_if_ready(trial, machine).await {
+                Some(end) => return end,
+                None => sleep(Duration::from_millis(1)).await,
+            }
+        }
+    };
+    timeout(PATIENCE, waiting).await.expect("the node becomes ready")
+}
+
+#[test]
+fn a_node_that_returns_is_ready_only_with_the_records_that_it_has_missed() {
+    run_with(1, NODES, async |world| {
+        let trial = Trial::begin(world).await;
+        end_when_ready(&trial, 3).await;
+        for absence in ["restart", "pause", "cut"] {
+            match absence {
+                "restart" => stop_by(&trial.world, 3, None),
+                "pause" => trial.world.borrow_mut().machine(3).stand_still(8 * SECOND),
+                _ => [1, 2].into_iter().for_each(|other| trial.world.borrow().net.cut(other, 3)),
+            }
+            assert!(trial.write_for(2 * SECOND).await > 0);
+            sleep(if absence == "restart" { SECOND } else { 5 * SECOND }).await;
+            let end = end_if_ready(&trial, 1).await.expect("the others stay ready");
+            trial.world.borrow().net.heal();
+            trial.world.borrow_mut().machine(3).hold_disk(2 * SECOND);
+            if absence == "restart" {
+                trial.start(3);
+            }
+            assert!(end_when_ready(&trial, 3).await >= end, "after a {absence}");
+        }
+    });
+}
+
+#[test]
+fn a_replica_that_lacks_a_few_entries_for_long_is_out_of_sync_in_every_report() {
+    run_with(1, NODES, async |world| {
+        let trial = Trial::begin(world).await;
+        trial.world.borrow_mut().machine(3).hold_disk(32 * SECOND);
+        assert!(trial.write_for(SECOND).await > 0);
+        sleep(29 * SECOND).await;
+        let asking = ask(&trial.world, Some(2), async |node| {
+            let figures = node.cluster_figures().await;
+            let counted: u64 = figures.nodes.iter().map(|node| node.logs().under_replicated).sum();
+            (node.admin().replica_report().await, counted, node.admin().health_now())
+        });
+        let (report, counted, health) = asking.await.unwrap();
+        assert_eq!(report.partitions.may_fail, 0);
+        assert!(report.under_replicated.unwrap().contains(&"t/0".to_string()) && counted >= 2, "{counted}");
+        assert!(
+            health.findings.iter().any(|it| it.is_alarm && it.text.contains("out of sync")),
+            "{health:?}"
+        );
+        assert_eq!(end_if_ready(&trial, 3).await, None);
+        trial.until_well(false).await;
+        sleep(2 * SECOND).await;
+        assert_eq!(trial.health(2).await.unwrap().findings, []);
+    });
+}
