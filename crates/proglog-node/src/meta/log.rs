@@ -341,10 +341,14 @@ impl MetaLog {
             .transpose()
     }
 
+    /// Whether changes that add to the state are refused.
+    pub(crate) fn is_full(&self) -> bool {
+        self.group.with_state(|replayed| replayed.base.len()) > STATE_BYTES_MAX
+    }
+
     fn encode(&self, change: &impl Change) -> Result<Bytes, MetaError> {
         let bytes = change.encode();
-        let state_bytes = self.group.with_state(|replayed| replayed.base.len());
-        match bytes.len() > COMMAND_BYTES_MAX || state_bytes > STATE_BYTES_MAX && change.adds_to_state() {
+        match bytes.len() > COMMAND_BYTES_MAX || self.is_full() && change.adds_to_state() {
             true => Err(MetaError::Full),
             false => Ok(bytes.into()),
         }

@@ -31,6 +31,10 @@ impl Admin {
         for (command, check) in lock(&self.part_checks).iter() {
             findings.extend(check().map(|problem| alarm(problem + &on_node, command)));
         }
+        if self.meta.is_full() {
+            let text = "The metadata log is full: delete consumer groups or topics";
+            findings.push(alarm(text.to_string(), "proglog group list"));
+        }
         let mut partitions = self.replicas.partitions.all().into_iter();
         if let Some((full, _)) =
             partitions.find(|(_, it)| it.aborted_transactions() >= ABORTED_MAX && it.leader_epoch().is_ok())
