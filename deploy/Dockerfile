@@ -21,7 +21,7 @@ COPY --from=build --chown=65532:65532 /opt/data /data
 USER 65532:65532
 VOLUME /data
 EXPOSE 8400 8401
-HEALTHCHECK CMD ["/lsfs", "status"]
+HEALTHCHECK CMD ["/lsfs", "status", "--ready"]
 ENTRYPOINT ["/lsfs"]
 # Everybody who reaches the ports may do all: publish them only to a network that you trust.
 CMD ["up", "--data-dir", "/data", "--bind-addr", "0.0.0.0:8401", "--insecure"]

@@ -45,7 +45,7 @@ def settings(tour: Tour) -> None:
 def start_node(tour: Tour, name: str, rest: str, until: ExitStack) -> Server:
     line = f"lsfs up --node-name {name} --data-dir {name} --bind-addr 127.0.0.1:0 --rpc-port 0 --store ./objects"
     node = Server(tour, "node", tour.start(f"{line} {PEER_TLS} {rest}", until=until)(ADDRESS))
-    node.wait("/readyz", "^ok|^ready")
+    node.wait("/readyz?scope=cluster", "^ok|^ready")
     return node
 
 
@@ -148,6 +148,7 @@ def watching(tour: Tour, node: Server) -> None:
     node.ask("GET /v1/keys/<store>/changes", until='"key"', then=lambda: tour.quietly("kvs --dir store set e 5"))
     for name in ("status", "servers", "topic", "topic list", "group", "group list", "cluster status", "cluster add"):
         tour.run(f"proglog {name}", "--json")
+    tour.run("proglog status --ready", "--json")
     tour.run("proglog topic describe", "orders --json")
     tour.run("proglog group describe", "billing --json")
     tour.run("proglog explain", "orders/0 1 --json")

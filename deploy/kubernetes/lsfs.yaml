@@ -8,7 +8,7 @@ metadata:
   name: lsfs
 spec:
   clusterIP: None
-  # Nodes must find each other before they are ready. And no pod is ready while any partition is down.
+  # Nodes must find each other before they are ready.
   publishNotReadyAddresses: true
   selector: {app: lsfs}
   ports:
@@ -23,7 +23,7 @@ spec:
   serviceName: lsfs
   replicas: 3
   podManagementPolicy: Parallel
-  # Time for a restarted node to catch up before the next one goes.
+  # A ready node has caught up. This is time for leaders and clients to return to it before the next one goes.
   minReadySeconds: 30
   selector:
     matchLabels: {app: lsfs}
@@ -58,6 +58,7 @@ spec:
           ports:
             - {name: clients, containerPort: 8400}
             - {name: nodes, containerPort: 8401}
+          # This node has a quorum and has caught up. A partition that is down makes no pod unready.
           readinessProbe:
             httpGet: {path: /readyz, port: clients}
             timeoutSeconds: 5
