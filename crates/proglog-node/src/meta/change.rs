@@ -7,6 +7,7 @@
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::ForgetPassword;
+use super::activation::Activation;
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
 use super::partitions::PartitionChange;
@@ -20,6 +21,7 @@ const ASSIGNED: u32 = 24;
 const PARTITION: u32 = 25;
 const FORGET_PASSWORD: u32 = 26;
 const SCHEMA: u32 = 27;
+const ACTIVATION: u32 = 30;
 
 /// A command of any table.
 pub(crate) trait Change {
@@ -29,6 +31,11 @@ pub(crate) trait Change {
     /// Whether a full state is measured again afterwards, which takes long.
     fn may_make_room(&self) -> bool {
         !self.adds_to_state()
+    }
+
+    /// Whether level 10 may give it another outcome. An [`Activation`] is written first then.
+    fn wants_activation(&self, _state: &MetaState) -> bool {
+        false
     }
 
     /// Returns the answer as JSON: it never reaches a disk, and the writer of the command reads it.
@@ -45,6 +52,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         PARTITION => decode::<PartitionChange>(bytes),
         FORGET_PASSWORD => decode::<ForgetPassword>(bytes),
         SCHEMA => decode::<SchemaChange>(bytes),
+        ACTIVATION => decode::<Activation>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
 }
@@ -63,7 +71,40 @@ fn encode(number: u32, change: &impl Stored) -> Vec<u8> {
     out.into_bytes()
 }
 
+impl Change for Activation {
+    fn adds_to_state(&self) -> bool {
+        false
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        state.activate();
+        serde_json::to_vec(&())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(ACTIVATION, self)
+    }
+}
+
 impl Change for MetaCommand {
+    fn wants_activation(&self, state: &MetaState) -> bool {
+        use MetaCommand::{AddPartitions, Audited, CreateTopic, DeleteTopic, Rebalance, SetLeader, SetTopic};
+        match self {
+            Audited { command, .. } if state.events().have_begun() => {
+                command.as_ref().is_some_and(|command| command.wants_activation(state))
+            }
+            // The first event creates the audit topic.
+            Audited { .. }
+            | CreateTopic { .. }
+            | DeleteTopic { .. }
+            | AddPartitions { .. }
+            | SetTopic { .. }
+            | SetLeader { .. }
+            | Rebalance => state.nodes().len() > 1,
+            _ => false,
+        }
+    }
+
     fn adds_to_state(&self) -> bool {
         MetaCommand::adds_to_state(self)
     }
@@ -78,6 +119,14 @@ impl Change for MetaCommand {
 }
 
 impl Change for TransactionChange {
+    fn wants_activation(&self, state: &MetaState) -> bool {
+        match self.step {
+            Step::Init { .. } => !state.transactions().has_room_for(&self.id),
+            Step::Offsets { .. } | Step::Expire => true,
+            _ => false,
+        }
+    }
+
     fn may_make_room(&self) -> bool {
         self.step == Step::Expire
     }
@@ -110,6 +159,10 @@ impl Change for AssignedChange {
 }
 
 impl Change for PartitionChange {
+    fn wants_activation(&self, state: &MetaState) -> bool {
+        state.nodes().len() > 1
+    }
+
     fn adds_to_state(&self) -> bool {
         matches!(self, PartitionChange::Assign { .. })
     }

@@ -8,6 +8,7 @@ use super::answer::Refused;
 use super::assigned::{AssignedGroup, Claim, Unclaimed};
 use super::limits::{GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition};
+use super::send_order::SendOrder;
 use super::stored::{Stored, stored};
 use super::topic::Place;
 
@@ -156,6 +157,8 @@ pub(super) struct Groups {
     pub(super) assigned: BTreeMap<String, AssignedGroup>,
     /// The offsets of open transactions, by group and by the number of the transaction.
     pub(super) pending: BTreeMap<String, BTreeMap<u64, Offsets>>,
+    /// For groups with pending offsets, from level 10 on.
+    pub(super) send_orders: BTreeMap<String, SendOrder>,
 }
 
 impl Groups {
@@ -230,6 +233,13 @@ impl Groups {
             .sum()
     }
 
+    /// Notes that these offsets are newer than all that are pending.
+    pub(super) fn note_sent(&mut self, id: &str, transaction: u64, offsets: &Offsets) {
+        if let Some(pending) = self.pending.get(id) {
+            self.send_orders.entry(id.to_string()).or_default().note(transaction, offsets, pending);
+        }
+    }
+
     /// Keeps offsets until their transaction is decided.
     pub(super) fn hold(&mut self, id: &str, transaction: u64, offsets: Offsets, now_ms: i64) {
         self.touch(id, now_ms);
@@ -239,12 +249,18 @@ impl Groups {
     pub(super) fn release(&mut self, id: &str, transaction: u64, commits: bool) {
         let Some(pending) = self.pending.get_mut(id) else { return };
         let offsets = pending.remove(&transaction).filter(|_| commits).unwrap_or_default();
-        // An older transaction that commits later must not take the group back.
-        pending
-            .range_mut(..transaction)
-            .for_each(|(_, older)| older.retain(|place, _| !offsets.contains_key(place)));
+        let mut by_number = SendOrder::default();
+        let order = self.send_orders.get_mut(id).unwrap_or(&mut by_number);
+        // An offset that was sent earlier and commits later must not take the group back.
+        for (other, theirs) in pending.iter_mut() {
+            theirs.retain(|place, _| {
+                !offsets.contains_key(place) || order.rank(*other, place) > order.rank(transaction, place)
+            });
+        }
+        order.remove(transaction);
         if pending.is_empty() {
             self.pending.remove(id);
+            self.send_orders.remove(id);
         }
         self.touch(id, 0).offsets.extend(offsets);
     }
@@ -291,7 +307,7 @@ impl Groups {
 
     /// Forgets all members, and takes offsets back that lie after the end of their partition.
     pub(super) fn begin_again(&mut self, end_of: impl Fn((u32, u32)) -> i64) {
-        (self.assigned, self.pending) = Default::default();
+        (self.assigned, self.pending, self.send_orders) = Default::default();
         for group in self.by_id.values_mut() {
             group.generation = Generation { number: group.generation.number, ..Generation::default() };
             for (place, committed) in

@@ -15,6 +15,7 @@ use proglog_replication::raft::{
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use super::activation::Activation;
 use super::answer::{MetaAnswer, Refused};
 use super::audit::{event_of, sign};
 use super::change::{Change, decode_change};
@@ -217,18 +218,28 @@ impl MetaLog {
 
     /// The same for a command of any table, whose answer has this type.
     pub(crate) async fn change<A: DeserializeOwned>(&self, change: &impl Change) -> Result<A, MetaError> {
-        let bytes = self.encode(change)?;
-        let deadline = deadline_after(LEADER_TIME);
-        let answer = loop {
+        let (bytes, deadline) = (self.encode(change)?, deadline_after(LEADER_TIME));
+        if let Some(activation) = self.activation_before(change) {
+            self.write_at_leader(activation, deadline).await?;
+        }
+        Ok(read_answer(&self.write_at_leader(bytes, deadline).await?))
+    }
+
+    fn activation_before(&self, change: &impl Change) -> Option<Bytes> {
+        self.read(|state| state.can_activate() && change.wants_activation(state))
+            .then(|| Activation::Level10.encode().into())
+    }
+
+    async fn write_at_leader(&self, bytes: Bytes, deadline: Instant) -> Result<Bytes, MetaError> {
+        loop {
             match self.group.write(bytes.clone()).await {
                 Err(WriteError::NotLeader { .. }) if Instant::now() < deadline => {
                     tokio::time::sleep(TRY_AGAIN_AFTER).await;
                 }
                 Err(WriteError::NotLeader { .. }) => return Err(MetaError::NoLeader),
-                written => break written?,
+                written => return Ok(written?),
             }
-        };
-        Ok(read_answer(&answer))
+        }
     }
 
     /// Writes a command only if this node leads, at once: it depends on what this node knows, and a later leader may know more.
@@ -245,10 +256,14 @@ impl MetaLog {
         &self,
         change: &impl Change,
     ) -> Result<A, MetaError> {
-        let answer = self.group.write_here(self.encode(change)?).await.map_err(|error| match error {
+        let failed = |error: WriteError| match error {
             WriteError::NotLeader { .. } => MetaError::NoLeader,
             error => error.into(),
-        })?;
+        };
+        if let Some(activation) = self.activation_before(change) {
+            self.group.write_here(activation).await.map_err(failed)?;
+        }
+        let answer = self.group.write_here(self.encode(change)?).await.map_err(failed)?;
         Ok(read_answer(&answer))
     }
 

@@ -6,6 +6,7 @@
 //! **Invariants.** [`MetaState::apply`] depends on nothing but the state and the command. Ids are never used again.
 
 mod access;
+mod activation;
 mod answer;
 mod assigned;
 mod assigning;
@@ -14,6 +15,10 @@ mod catalog;
 mod change;
 mod command;
 mod groups;
+mod idle_ids;
+#[cfg(test)]
+mod isolation_tests;
+mod leaders;
 mod limits;
 mod lists;
 mod log;
@@ -21,6 +26,7 @@ mod nodes;
 mod partitions;
 mod placement;
 mod schemas;
+mod send_order;
 mod setting;
 mod settings;
 mod state;

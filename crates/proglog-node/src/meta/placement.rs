@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::leaders::{Eligible, choose_all_leaders};
 use super::nodes::{ClusterNode, FIRST_NODE};
 use super::partitions::PartitionNotes;
 use super::topic::Topic;
@@ -9,16 +10,26 @@ use super::topic::Topic;
 /// What a node has to do.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
-    leads: usize,
     replicas: usize,
 }
 
-/// Gives each partition as many nodes as its topic asks for, as far as there are any, and spreads the leaders.
+/// [`place_replicas`], with the leaders that levels below 10 choose.
 pub(super) fn place(
     nodes: &BTreeMap<u64, ClusterNode>,
     topics: &mut BTreeMap<String, Topic>,
     notes: &PartitionNotes,
 ) {
+    place_replicas(nodes, topics, notes);
+    choose_all_leaders(nodes, topics, notes);
+}
+
+/// Gives each partition as many nodes as its topic asks for, as far as there are any. Returns the partitions whose nodes have changed.
+pub(super) fn place_replicas(
+    nodes: &BTreeMap<u64, ClusterNode>,
+    topics: &mut BTreeMap<String, Topic>,
+    notes: &PartitionNotes,
+) -> Eligible {
+    let mut changed = Eligible::default();
     let staying = nodes.iter().filter(|(_, node)| !node.is_leaving).map(|(id, _)| (*id, Load::default()));
     let mut loads: BTreeMap<u64, Load> = staying.collect();
     if loads.is_empty() {
@@ -31,6 +42,9 @@ pub(super) fn place(
         for number in 0..topic.partitions {
             let (can_move, replicas) = (notes.can_move(topic, number), &mut topic.replicas[number as usize]);
             if can_move || !replicas.iter().any(|node| nodes.contains_key(node)) {
+                if !replicas.iter().all(|node| loads.contains_key(node)) {
+                    changed.existing.insert((topic.id, number));
+                }
                 replicas.retain(|node| loads.contains_key(node));
                 replicas.truncate(notes.fixed_count((topic.id, number)).unwrap_or(count));
             }
@@ -50,16 +64,12 @@ pub(super) fn place(
             {
                 loads.entry(node).and_modify(|load| load.replicas += 1);
                 replicas.push(node);
+                let set = if is_new { &mut changed.new } else { &mut changed.existing };
+                set.insert((topic.id, number));
             }
-            // The node that leads fewest comes first, unless that changes next to nothing.
-            let leads = |node: &u64| loads.get(node).map_or(usize::MAX, |load| load.leads);
-            let fewest = (0..replicas.len()).min_by_key(|at| leads(&replicas[*at])).unwrap_or_default();
-            if fixed.is_none() && leads(&replicas[fewest]) < leads(&replicas[0]) {
-                replicas.swap(0, fewest);
-            }
-            loads.entry(replicas[0]).and_modify(|load| load.leads += 1);
         }
     }
+    changed
 }
 
 /// Moves copies from nodes that have many to nodes that have few, and returns how many. A partition gives up one copy at most, and

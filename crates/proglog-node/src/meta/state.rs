@@ -7,12 +7,14 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use proglog_replication::raft::Bug;
 
 use super::access::{Access, ForgetPassword};
+use super::activation::{ISOLATION_LEVEL, Semantics};
 use super::answer::{MetaAnswer, Refused};
 use super::assigned::{AssignedGroup, Unclaimed};
 use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
 use super::catalog::{CLEANUP_POLICY, REMOTE_ENABLE, SEGMENT_BYTES};
 use super::command::MetaCommand;
 use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Terms};
+use super::leaders::{Eligible, choose_leaders};
 use super::limits::{
     ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK,
     SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
@@ -20,16 +22,19 @@ use super::limits::{
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
 use super::partitions::{Deferred, OFFSETS_TOPIC, PartitionChange, Reassignment};
-use super::placement::{place, rebalance};
+use super::placement::{place, place_replicas, rebalance};
 use super::schemas::{SchemaChange, Schemas};
 use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
 use super::topic::{Place, Topic};
 use super::topics::{Topics, is_topic_name};
+use super::transaction::TransactionFault;
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 8;
+const VERSION: u32 = 9;
+/// It is written until the log needs [`ISOLATION_LEVEL`].
+const VERSION_OF_LEVEL_9: u32 = 8;
 /// It is written until the log needs [`TABLE_LEVEL`].
 const VERSION_WITHOUT_TABLES: u32 = 7;
 /// It is written until the log needs [`SCHEMA_LEVEL`].
@@ -59,6 +64,7 @@ pub struct MetaState {
     schemas: Arc<Schemas>,
     /// The log has had a command that a node of a lower level would not apply in the same way.
     needed_level: u32,
+    has_had_tables: bool,
 }
 
 impl MetaState {
@@ -183,7 +189,7 @@ impl MetaState {
 
     /// Whether a setting of tables was ever used.
     pub(crate) fn has_had_tables(&self) -> bool {
-        self.needed_level >= TABLE_LEVEL
+        self.has_had_tables
     }
 
     /// Users and rules.
@@ -221,7 +227,48 @@ impl MetaState {
     fn note_change(&mut self) {
         self.changes += 1;
         self.topics.follow_reassignments(&self.nodes);
-        place(&self.nodes.by_id, &mut self.topics.by_name, &self.topics.notes);
+        let semantics = self.semantics();
+        let (nodes, Topics { by_name, notes, .. }) = (&self.nodes.by_id, &mut self.topics);
+        match semantics {
+            Semantics::Legacy => place(nodes, by_name, notes),
+            Semantics::Level10 => {
+                let changed = place_replicas(nodes, by_name, notes);
+                choose_leaders(nodes, by_name, notes, &changed);
+            }
+        }
+    }
+
+    fn rebalance_leaders(&mut self) {
+        let Topics { by_name, notes, .. } = &mut self.topics;
+        let all = by_name.values().flat_map(|topic| (0..topic.partitions).map(|number| (topic.id, number)));
+        let eligible = Eligible { existing: all.collect(), ..Eligible::default() };
+        choose_leaders(&self.nodes.by_id, by_name, notes, &eligible);
+    }
+
+    /// How the next entry is applied. Any command of level 10 switches this, since older nodes cannot follow the log after it.
+    fn semantics(&self) -> Semantics {
+        Semantics::of_level(self.needed_level)
+    }
+
+    pub(super) fn can_activate(&self) -> bool {
+        self.needed_level < ISOLATION_LEVEL && self.level() >= ISOLATION_LEVEL
+    }
+
+    pub(super) fn activate(&mut self) {
+        self.need(ISOLATION_LEVEL, true);
+    }
+
+    /// The transactional ids that a new one would evict, each after the time of its last use.
+    pub(crate) fn evictions_for(
+        &self,
+        id: &str,
+        now_ms: i64,
+    ) -> Result<Vec<(i64, String)>, TransactionFault> {
+        self.transactions.evictions_for(id, now_ms, Semantics::of_level(self.level()))
+    }
+
+    pub(crate) fn has_expired_transactional_ids(&self, now_ms: i64) -> bool {
+        self.transactions.expired(now_ms, Semantics::of_level(self.level())).next().is_some()
     }
 
     /// Applies a command. If it is refused, nothing has changed.
@@ -325,6 +372,9 @@ impl MetaState {
             MetaCommand::Rebalance => {
                 let moved = rebalance(&self.nodes.by_id, &mut self.topics.by_name, &self.topics.notes);
                 self.note_change();
+                if self.semantics() == Semantics::Level10 {
+                    self.rebalance_leaders();
+                }
                 return Ok(MetaAnswer::Moved(moved));
             }
             MetaCommand::RemoveNode { id } => {
@@ -340,7 +390,8 @@ impl MetaState {
         if let Step::Offsets { offsets, .. } = &mut change.step {
             offsets.retain(|(topic, _), _| self.topics.names.contains_key(topic));
         }
-        self.transactions.apply(change, &mut self.groups, &mut self.next_producer_id)
+        let semantics = self.semantics();
+        self.transactions.apply(change, &mut self.groups, &mut self.next_producer_id, semantics)
     }
 
     pub(super) fn change_partitions(&mut self, change: PartitionChange) -> Result<(), Refused> {
@@ -490,6 +541,7 @@ impl MetaState {
     fn need(&mut self, level: u32, is_needed: bool) {
         if is_needed {
             self.needed_level = self.needed_level.max(level);
+            self.has_had_tables |= level == TABLE_LEVEL;
         }
     }
 
@@ -497,7 +549,8 @@ impl MetaState {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == TABLE_LEVEL => VERSION,
+            _ if self.needed_level == ISOLATION_LEVEL => VERSION,
+            _ if self.needed_level == TABLE_LEVEL => VERSION_OF_LEVEL_9,
             _ if self.needed_level == SCHEMA_LEVEL => VERSION_WITHOUT_TABLES,
             _ if self.needed_level == PLACEMENT_LEVEL => VERSION_WITHOUT_SCHEMAS,
             _ if self.needed_level == TRANSACTION_LEVEL => VERSION_WITHOUT_NOTES,
@@ -531,6 +584,10 @@ impl MetaState {
         }
         if version >= VERSION_WITHOUT_TABLES {
             self.schemas.put(&mut out);
+        }
+        if version > VERSION_OF_LEVEL_9 {
+            self.has_had_tables.put(&mut out);
+            self.groups.send_orders.put(&mut out);
         }
         out.into_bytes()
     }
@@ -577,6 +634,11 @@ impl MetaState {
             // The first schemas may have been among the lost entries.
             _ => topics.skipped.iter().for_each(|_| schemas.skip_ids(SKIPPED as i32)),
         }
+        let mut has_had_tables = version == VERSION_OF_LEVEL_9;
+        if version > VERSION_OF_LEVEL_9 {
+            has_had_tables = fields.truth("whether there were tables")?;
+            groups.send_orders = Stored::take(fields, "order of pending offsets")?;
+        }
         fields.end()?;
         let mut state = MetaState {
             topics,
@@ -588,8 +650,10 @@ impl MetaState {
             events,
             transactions,
             schemas: Arc::new(schemas),
+            has_had_tables,
             needed_level: match version {
-                VERSION => TABLE_LEVEL,
+                VERSION => ISOLATION_LEVEL,
+                VERSION_OF_LEVEL_9 => TABLE_LEVEL,
                 VERSION_WITHOUT_TABLES => SCHEMA_LEVEL,
                 VERSION_WITHOUT_SCHEMAS => PLACEMENT_LEVEL,
                 VERSION_WITHOUT_NOTES => TRANSACTION_LEVEL,

@@ -2,20 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+
+use super::activation::Semantics;
 use super::assigned::Claim;
 use super::groups::{Groups, Offsets};
-use super::stored::stored;
+use super::idle_ids::{IdleId, IdleIds, IdleKey, PROTECTED_MS, UNUSED_PROTECTED_MS};
+use super::stored::{Stored, stored};
 use super::topic::Place;
 use super::transaction::{Holder, Phase, Transaction, TransactionFault};
 
 /// What all ids can take of the state, and what each takes beside its name: about 120,000 fit.
 const BYTES_MAX: u64 = 16 << 20;
 const ID_BYTES: u64 = 100;
-/// An id is forgotten after a week without use, as in Kafka. When three quarters of the room are taken, that is an hour. When nearly
-/// all is, it is a minute for one that never had a transaction.
-const IDLE_MS: i64 = 7 * 24 * CROWDED_IDLE_MS;
-const CROWDED_IDLE_MS: i64 = 60 * CROWDED_UNUSED_MS;
-const CROWDED_UNUSED_MS: i64 = 60_000;
+/// An id expires after a week without use, as in Kafka.
+const IDLE_MS: i64 = 7 * 24 * 60 * 60_000;
 /// What the contents of one transaction can take, and those of all. The others wait then.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
 const CONTENTS_BYTES_MAX: u64 = 8 << 20;
@@ -78,6 +79,7 @@ pub struct Transactions {
     last_number: u64,
     bytes: u64,
     content_bytes: u64,
+    idle: IdleIds,
 }
 
 stored!(struct TransactionChange { id, now_ms, step });
@@ -90,20 +92,29 @@ stored!(enum Step {
     6 => Close { number },
     7 => Expire {},
 });
-stored!(struct Transactions { by_id, busy, last_number, bytes, content_bytes });
+
+impl Stored for Transactions {
+    fn put(&self, out: &mut FieldWriter) {
+        self.by_id.put(out);
+        self.busy.put(out);
+        [self.last_number, self.bytes, self.content_bytes].iter().for_each(|number| number.put(out));
+    }
+
+    fn take(fields: &mut FieldReader<'_>, _: &'static str) -> Result<Self, StateFault> {
+        let by_id: BTreeMap<String, Transaction> = Stored::take(fields, "by_id")?;
+        Ok(Transactions {
+            idle: IdleIds::of(&by_id),
+            by_id,
+            busy: Stored::take(fields, "busy")?,
+            last_number: fields.u64("last_number")?,
+            bytes: fields.u64("bytes")?,
+            content_bytes: fields.u64("content_bytes")?,
+        })
+    }
+}
 
 fn bytes_of(id: &str) -> u64 {
     ID_BYTES + id.len() as u64
-}
-
-/// Whether an id is forgotten when all take so many bytes.
-fn is_idle(one: &Transaction, bytes: u64, now_ms: i64) -> bool {
-    let idle_ms = match one.number {
-        _ if bytes < BYTES_MAX / 4 * 3 => IDLE_MS,
-        0 if bytes >= BYTES_MAX / 32 * 31 => CROWDED_UNUSED_MS,
-        _ => CROWDED_IDLE_MS,
-    };
-    !one.phase.is_busy() && now_ms.saturating_sub(one.used_ms) >= idle_ms
 }
 
 impl Transactions {
@@ -120,12 +131,44 @@ impl Transactions {
         self.busy.iter().filter_map(|id| self.by_id.get_key_value(id))
     }
 
-    pub(crate) fn has_room_for(&self, id: &str) -> bool {
+    pub(super) fn has_room_for(&self, id: &str) -> bool {
         self.bytes + bytes_of(id) <= BYTES_MAX || self.by_id.contains_key(id)
     }
 
-    pub(crate) fn has_idle(&self, now_ms: i64) -> bool {
-        self.by_id.values().any(|one| is_idle(one, self.bytes, now_ms))
+    /// The least recently used ids that must go for this one to fit.
+    pub(super) fn evictions_for(
+        &self,
+        id: &str,
+        now_ms: i64,
+        semantics: Semantics,
+    ) -> Result<Vec<IdleId>, TransactionFault> {
+        let (mut evicted, mut bytes) = (Vec::new(), self.bytes + bytes_of(id));
+        let mut evictable = self.idle.evictable(now_ms).take_while(|_| semantics == Semantics::Level10);
+        while bytes > BYTES_MAX && !self.by_id.contains_key(id) {
+            let oldest = evictable.next().ok_or(TransactionFault::TooMany)?;
+            bytes -= bytes_of(&oldest.1);
+            evicted.push(oldest.clone());
+        }
+        Ok(evicted)
+    }
+
+    /// The ids that [`Step::Expire`] removes. Below level 10, a crowded table loses all that are not protected.
+    pub(super) fn expired(&self, now_ms: i64, semantics: Semantics) -> impl Iterator<Item = &IdleId> {
+        let idle_ms = match self.bytes {
+            bytes if semantics == Semantics::Level10 || bytes < BYTES_MAX / 4 * 3 => IDLE_MS,
+            bytes if bytes < BYTES_MAX / 32 * 31 => PROTECTED_MS,
+            _ => UNUSED_PROTECTED_MS,
+        };
+        self.idle.evictable(now_ms).take_while(move |(used_ms, _)| now_ms.saturating_sub(*used_ms) >= idle_ms)
+    }
+
+    fn remove(&mut self, ids: Vec<IdleId>) {
+        for (_, id) in ids {
+            let one = self.by_id.remove(&id).expect("the index has only ids of the table");
+            assert!(!one.phase.is_busy(), "the id {id} is removed during its transaction");
+            self.idle.update(&id, IdleKey::of(&one), None);
+            self.bytes = self.bytes.saturating_sub(bytes_of(&id));
+        }
     }
 
     /// Whether a partition is going to get a marker of this producer.
@@ -140,11 +183,13 @@ impl Transactions {
         change: TransactionChange,
         groups: &mut Groups,
         next_id: &mut i64,
+        semantics: Semantics,
     ) -> Changed {
         let TransactionChange { id, now_ms, step } = change;
         let Some(one) = self.by_id.get_mut(&id) else {
-            return self.apply_to_none(id, now_ms, &step, next_id);
+            return self.apply_to_none(id, now_ms, &step, next_id, semantics);
         };
+        let was_idle = IdleKey::of(one);
         let mut open = |one: &mut Transaction, group: Option<&String>, more_bytes: u64| {
             let more_bytes = more_bytes
                 + group
@@ -184,6 +229,9 @@ impl Transactions {
                 claim.map_or(Ok(()), |claim| groups.check_claim(&group, &claim, &offsets))?;
                 let more_bytes = groups.bytes_to_hold(&group, one.number, &offsets);
                 open(one, Some(&group), more_bytes)?;
+                if semantics == Semantics::Level10 {
+                    groups.note_sent(&group, one.number, &offsets);
+                }
                 groups.hold(&group, one.number, offsets, now_ms);
             }
             Step::End { holder, commits, raises } => one.end(holder, commits, raises, next_id)?,
@@ -194,6 +242,7 @@ impl Transactions {
             Step::Abort { .. } | Step::Close { .. } | Step::Expire => return Err(TransactionFault::NotOpen),
         }
         one.used_ms = one.used_ms.max(now_ms);
+        self.idle.update(&id, was_idle, IdleKey::of(one));
         let changed = (one.holder, one.number);
         self.follow(id, groups);
         Ok(changed)
@@ -217,10 +266,18 @@ impl Transactions {
         }
     }
 
-    fn apply_to_none(&mut self, id: String, now_ms: i64, step: &Step, next_id: &mut i64) -> Changed {
+    fn apply_to_none(
+        &mut self,
+        id: String,
+        now_ms: i64,
+        step: &Step,
+        next_id: &mut i64,
+        semantics: Semantics,
+    ) -> Changed {
         match *step {
-            Step::Init { .. } if !self.has_room_for(&id) => Err(TransactionFault::TooMany),
             Step::Init { timeout_ms, expected: previous } => {
+                let evicted = self.evictions_for(&id, now_ms, semantics)?;
+                self.remove(evicted);
                 let holder = Holder::new(next_id);
                 self.bytes += bytes_of(&id);
                 let new = Transaction {
@@ -231,12 +288,13 @@ impl Transactions {
                     used_ms: now_ms,
                     ..Transaction::default()
                 };
+                self.idle.update(&id, None, IdleKey::of(&new));
                 self.by_id.insert(id, new);
                 Ok((holder, 0))
             }
             Step::Expire => {
-                self.by_id.retain(|_, one| !is_idle(one, self.bytes, now_ms));
-                self.bytes = self.by_id.keys().map(|id| bytes_of(id)).sum();
+                let expired = self.expired(now_ms, semantics).cloned().collect();
+                self.remove(expired);
                 Ok(Default::default())
             }
             _ => Err(TransactionFault::Unknown),
@@ -247,5 +305,6 @@ impl Transactions {
     pub(super) fn renew(&mut self, groups: &mut Groups, next_id: &mut i64) {
         self.by_id.values_mut().for_each(|one| one.renew(next_id));
         self.busy.clone().into_iter().for_each(|id| self.follow(id, groups));
+        self.idle = IdleIds::of(&self.by_id);
     }
 }

@@ -64,7 +64,7 @@ pub(super) async fn keep_sweeping(transactions: Arc<Transactions>) {
     loop {
         sleep(SWEEP_EVERY).await;
         if meta.leading_term().is_some()
-            && meta.read(|state| state.transactions().has_idle(now_ms(&replicas.env)))
+            && meta.read(|state| state.has_expired_transactional_ids(now_ms(&replicas.env)))
         {
             let _next_time = transactions.write("", Step::Expire).await;
         }

@@ -29,6 +29,8 @@ use crate::meta::{
 pub const TRANSACTION_MS_MAX: i32 = 60 * 60 * 1000;
 /// A request waits this long for markers.
 const MARK_TIME: Duration = Duration::from_secs(1);
+/// Evictions of ids are logged once in this time.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 pub struct Transactions {
     pub(super) replicas: Arc<Replicas>,
@@ -39,6 +41,7 @@ pub struct Transactions {
     /// How many this node has aborted because their time was over, and because the coordinator did not know them.
     pub timed_out: AtomicU64,
     pub orphaned: AtomicU64,
+    eviction_logged_at: Mutex<Option<Instant>>,
 }
 
 /// What other nodes ask the coordinator.
@@ -63,9 +66,9 @@ pub(super) enum Question {
 
 impl Transactions {
     pub(super) fn new(replicas: &Arc<Replicas>, router: &Arc<Router>) -> Transactions {
-        let (connections, timed_out, orphaned) = Default::default();
+        let (connections, timed_out, orphaned, eviction_logged_at) = Default::default();
         let (replicas, router, meta) = (Arc::clone(replicas), Arc::clone(router), Arc::clone(&replicas.meta));
-        Transactions { replicas, router, meta, connections, timed_out, orphaned }
+        Transactions { replicas, router, meta, connections, timed_out, orphaned, eviction_logged_at }
     }
 
     /// Whether all nodes know transactions.
@@ -123,12 +126,28 @@ impl Transactions {
         timeout_ms: i32,
         expected: Option<Holder>,
     ) -> Result<Holder, TransactionFault> {
-        if !self.meta.read(|state| state.transactions().has_room_for(id)) {
-            return Err(TransactionFault::TooMany);
-        }
+        let now_ms = now_ms(&self.replicas.env);
+        let evicted = self.meta.read(|state| state.evictions_for(id, now_ms))?;
         let (holder, _) = self.write(id, Step::Init { timeout_ms, expected }).await?;
+        if let Some((used_ms, oldest)) = evicted.first() {
+            self.log_eviction(oldest, (now_ms - used_ms) / 1000, id);
+        }
         self.finish(id).await;
         self.wait_until_closed(id).await.map(|()| holder)
+    }
+
+    fn log_eviction(&self, evicted: &str, idle_seconds: i64, new: &str) {
+        let mut logged_at = lock(&self.eviction_logged_at);
+        if logged_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            *logged_at = Some(Instant::now());
+            tracing::warn!(
+                evicted,
+                idle_seconds,
+                new,
+                "the table of transactional ids is full, so new ids evict the least recently used ones, whose producers must \
+                 restart; let applications reuse their ids (logged once a minute)"
+            );
+        }
     }
 
     /// Adds to a transaction for a client whose connection began at a time.
