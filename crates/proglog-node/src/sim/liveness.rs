@@ -28,9 +28,8 @@ fn nodes_150_ms_apart_keep_their_leaders_and_replace_one_that_hangs() {
         world.borrow().net.set_distance(Duration::from_millis(75));
         sleep(2 * SECOND).await;
         let before = leaders(&world, 2).await;
-        // Leaders are spread in the order of names, so the last topic moves no other.
         let made =
-            ask(&world, Some(2), async |node| node.create_topic("way", 1, Vec::new(), false).await.map(drop));
+            ask(&world, Some(2), async |node| node.create_topic("a", 1, Vec::new(), false).await.map(drop));
         made.await.unwrap().unwrap();
         sleep(4 * SECOND).await;
         assert_eq!(leaders(&world, 2).await, before);

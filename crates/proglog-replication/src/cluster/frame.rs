@@ -1,12 +1,14 @@
 //! What travels between nodes: frames, each with its checksum. docs/design/0016-cluster.md has their bytes.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use proglog_wire::checksum::{crc32c, crc32c_of_parts};
 use proglog_wire::parts::Parts;
 use proglog_wire::tls::ALERT;
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::Instant;
 
 /// The largest batch has 100 MiB.
 pub(super) const BODY_BYTES_MAX: usize = 101 << 20;
@@ -16,6 +18,7 @@ const HEAD_BYTES: usize = 13;
 pub(super) const FRAME_BYTES: usize = 8 + HEAD_BYTES;
 /// Memory grows in such steps while a frame arrives: a length alone costs its sender nothing.
 const STEP_BYTES: usize = 256 << 10;
+const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 
 /// A question, or the answer to it.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +55,15 @@ impl Frame {
         stream: &mut (impl AsyncRead + Unpin),
         most: usize,
     ) -> io::Result<Option<Frame>> {
+        Frame::read_with_progress(stream, most, |_| {}).await
+    }
+
+    /// The same. While the bytes of a frame keep arriving, `progress` hears every 100 ms how long it has been in transit.
+    pub(super) async fn read_with_progress(
+        stream: &mut (impl AsyncRead + Unpin),
+        most: usize,
+        mut progress: impl FnMut(Duration),
+    ) -> io::Result<Option<Frame>> {
         let length = match stream.read_u32_le().await {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             length => length? as usize,
@@ -66,8 +78,15 @@ impl Frame {
             )));
         }
         let expected = stream.read_u32_le().await?;
-        let mut bytes = BytesMut::new();
+        let (mut bytes, mut begun, mut reported) = (BytesMut::new(), None, Duration::ZERO);
         while bytes.len() < length {
+            if !bytes.is_empty() {
+                let transit = begun.get_or_insert_with(Instant::now).elapsed();
+                if transit >= reported + PROGRESS_EVERY {
+                    reported = transit;
+                    progress(transit);
+                }
+            }
             let step = (length - bytes.len()).min(STEP_BYTES.max(bytes.len()));
             bytes.reserve(step);
             if (&mut *stream).take(step as u64).read_buf(&mut bytes).await? == 0 {

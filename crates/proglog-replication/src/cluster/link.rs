@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,6 +27,9 @@ const NO_ANSWER: u8 = 1;
 const HELLO: u8 = 2;
 /// As an answer to hello: the node is of another cluster.
 const OTHER_CLUSTER: u8 = 3;
+/// No question has this number. A frame with it says that one is still arriving, and in place of a group for how many milliseconds.
+/// Older releases pass it over, and it ends their silence, too.
+const PROGRESS: u32 = 0;
 /// Part of the refusal by a member that was not meant. All releases use these words.
 const OTHER_MEMBER: &str = ", and this is node ";
 /// An answer is given up, and its connection with it, when nothing has come for this long.
@@ -173,6 +177,8 @@ struct Numbered {
     /// When a question was last asked while no other one waited.
     busy_since: Option<Instant>,
     crowded_at: Option<Instant>,
+    /// See [`Link::take_transit`].
+    transit: Duration,
 }
 
 impl Waiting {
@@ -180,7 +186,7 @@ impl Waiting {
     fn add(&self, answer: oneshot::Sender<Option<Bytes>>) -> Option<u32> {
         let mut numbered = lock(&self.0);
         let numbered = numbered.as_mut()?;
-        numbered.next = numbered.next.wrapping_add(1);
+        numbered.next = numbered.next.wrapping_add(1).max(PROGRESS + 1);
         if numbered.answers.is_empty() {
             numbered.busy_since = Some(Instant::now());
         }
@@ -189,6 +195,12 @@ impl Waiting {
         }
         numbered.answers.insert(numbered.next, answer);
         Some(numbered.next)
+    }
+
+    fn note_transit(&self, time: Duration) {
+        if let Some(numbered) = lock(&self.0).as_mut() {
+            numbered.transit = numbered.transit.max(time);
+        }
     }
 
     /// How long answers have been waited for without a break.
@@ -223,6 +235,14 @@ impl Link {
         let crowded_at = |open: &Open| lock(&open.waiting.0).as_ref()?.crowded_at;
         let at = self.dialled.try_lock().ok().and_then(|dialled| crowded_at(dialled.open.as_ref()?));
         at.is_some_and(|at| at.elapsed() < time)
+    }
+
+    /// The longest time that a slow frame was in transit, in either direction, since the last call.
+    pub(crate) fn take_transit(&self) -> Duration {
+        let take = |open: &Open| {
+            lock(&open.waiting.0).as_mut().map(|numbered| std::mem::take(&mut numbered.transit))
+        };
+        self.dialled.try_lock().ok().and_then(|dialled| take(dialled.open.as_ref()?)).unwrap_or_default()
     }
 
     /// That an answer took too long.
@@ -327,20 +347,31 @@ async fn carry(stream: BoxStream, questions: mpsc::UnboundedReceiver<Frame>, wai
 async fn read_answers(mut reader: impl AsyncRead + Unpin, waiting: &Waiting) -> io::Result<()> {
     loop {
         let frame = {
-            let mut reading = pin!(Frame::read(&mut reader, BODY_BYTES_MAX));
+            let has_moved = AtomicBool::new(false);
+            let progress = |transit| {
+                has_moved.store(true, Ordering::Relaxed);
+                waiting.note_transit(transit);
+            };
+            let mut reading = pin!(Frame::read_with_progress(&mut reader, BODY_BYTES_MAX, progress));
             let mut patience = SILENCE_MAX;
             loop {
                 if let Ok(frame) = timeout(patience, reading.as_mut()).await {
                     break frame?;
                 }
                 // Silence counts only while something is asked.
-                patience = SILENCE_MAX.saturating_sub(waiting.busy_time());
+                patience = match has_moved.swap(false, Ordering::Relaxed) {
+                    true => SILENCE_MAX,
+                    false => SILENCE_MAX.saturating_sub(waiting.busy_time()),
+                };
                 if patience.is_zero() {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
             }
         };
         let Some(frame) = frame else { return Ok(()) };
+        if frame.number == PROGRESS {
+            waiting.note_transit(Duration::from_millis(frame.group));
+        }
         let answer = lock(&waiting.0).as_mut().and_then(|numbered| numbered.answers.remove(&frame.number));
         if let Some(answer) = answer {
             let _gave_up = answer.send((frame.kind == ANSWER).then(|| frame.into_body()));
@@ -377,6 +408,9 @@ async fn write_frames(
 pub trait Answers: Send {
     /// Takes a question. The next one is read when this returns.
     fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()>;
+
+    /// Hears that the next question has been in transit for so long, and still arrives.
+    fn note_transit(&mut self, _time: Duration) {}
 }
 
 /// Answers that wait until they are written.
@@ -504,7 +538,16 @@ pub async fn serve(
     let reading = async {
         let mut reader = BufReader::new(reader);
         let mut waiting = queue.waiting.subscribe();
-        while let Some(question) = Frame::read(&mut reader, most).await? {
+        loop {
+            let progress = |transit: Duration| {
+                answers.note_transit(transit);
+                drop(Reply {
+                    queue: Some(queue.clone()),
+                    number: PROGRESS,
+                    group: transit.as_millis() as u64,
+                });
+            };
+            let Some(question) = Frame::read_with_progress(&mut reader, most, progress).await? else { break };
             let reply = Reply { queue: Some(queue.clone()), number: question.number, group: question.group };
             answers.take(question, reply).await;
             // A node that does not read answers gets no more of them.

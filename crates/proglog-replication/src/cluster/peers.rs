@@ -46,6 +46,11 @@ impl Peers {
         Peers { net, cluster: cluster.to_string(), node, incarnation, known: Mutex::default() }
     }
 
+    /// The same node, which knows nobody yet and makes connections of its own.
+    pub(crate) fn without_links(&self) -> Peers {
+        Peers::new(Arc::clone(&self.net), &self.cluster, self.node, self.incarnation)
+    }
+
     /// The number of this node.
     pub fn node(&self) -> u64 {
         self.node

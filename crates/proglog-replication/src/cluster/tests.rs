@@ -168,3 +168,27 @@ async fn silence_counts_from_the_question_on() {
     }
     assert!(ask(&peers, 2, "6").await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn frames_that_take_long_on_a_slow_link_are_no_silence() {
+    async fn trickle(mut from: tokio::io::ReadHalf<BoxStream>, mut to: tokio::io::WriteHalf<BoxStream>) {
+        let mut chunk = [0; 4096];
+        while let Ok(count @ 1..) = from.read(&mut chunk).await
+            && to.write_all(&chunk[..count]).await.is_ok()
+        {
+            sleep(Duration::from_millis(80)).await;
+        }
+    }
+
+    let (net, peers) = two_nodes("c");
+    let mut accepted = net.listen("far");
+    tokio::spawn(async move {
+        let near = tokio::io::split(accepted.recv().await.unwrap());
+        let far = tokio::io::split(net.connect("two").await.unwrap());
+        tokio::join!(trickle(near.0, far.1), trickle(far.0, near.1))
+    });
+    let (link, body) = (peers.link_at("far".to_string(), 2, Lane::Entries), Bytes::from(vec![7; 1 << 20]));
+    assert!(link.ask(20, 7, body.clone().into()).await.unwrap().wait().await.unwrap() == body);
+    assert!(link.take_transit() > Duration::from_secs(10));
+    assert_eq!(link.take_transit(), Duration::ZERO);
+}

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -11,6 +12,7 @@ use proglog_wire::threads::{blocking, lock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::busy::BUSY;
 use super::ledger::Ledger;
 use super::losses::{Loss, Losses};
 use super::network::{APPEND, APPEND_ANEW, STANDING};
@@ -117,6 +119,10 @@ pub struct Session {
 }
 
 impl Answers for Session {
+    fn note_transit(&mut self, time: Duration) {
+        self.groups.pings.busy().note_transit(time);
+    }
+
     fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
         let (kind, number) = (question.kind, question.group);
         let group = lock(&self.groups.groups).get(&number).cloned();
@@ -124,6 +130,8 @@ impl Answers for Session {
         if kind == PING {
             let answer = self.groups.pings.hear(question.into_body());
             warn_if_malformed(kind, number, answer.map(|answer| reply.send(answer)));
+        } else if kind == BUSY {
+            warn_if_malformed(kind, number, self.groups.pings.hear_busy(question.into_body()));
         } else if kind == STANDING {
             let groups = Arc::clone(&self.groups);
             tokio::spawn(async move {

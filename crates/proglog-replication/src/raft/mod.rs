@@ -13,6 +13,7 @@
 //! ([`Sequencer`]). A checkpoint never says more than is durable in the log.
 
 mod broken;
+mod busy;
 mod checkpoint;
 mod conflict;
 mod consensus;

@@ -14,13 +14,13 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::busy::{Busy, NO_GROUP, Watchdog, decode_notice};
 use super::runtime::Random;
 use super::wire::Malformed;
 use crate::cluster::{Lane, Peers};
 
 /// The kind of the question. No log has its number, so an older release passes it over.
 pub(super) const PING: u8 = 27;
-const NO_GROUP: u64 = u64::MAX;
 const PING_EVERY: Duration = Duration::from_millis(50);
 /// A node is down after this much silence. With many logs it takes longer, since a false alarm costs an election for each.
 pub(super) const SILENCE: Duration = Duration::from_millis(300);
@@ -35,7 +35,7 @@ const UNANSWERED_MAX: usize = 40;
 pub(super) type Leader = (u64, u64);
 
 #[derive(Default)]
-pub struct Pings(Mutex<Tables>);
+pub struct Pings(Mutex<Tables>, Arc<Busy>);
 
 #[derive(Default)]
 struct Tables {
@@ -92,6 +92,12 @@ impl Peer {
         }
     }
 
+    fn expect_pause(&mut self, pause: Duration) {
+        if self.up_since.is_some() {
+            self.longest_pause = self.longest_pause.max(pause);
+        }
+    }
+
     /// Counts a round, and returns whether the node has gone or come.
     fn age(&mut self, logs: usize) -> bool {
         let is_up = self.signs.iter().all(|sign| sign.at.is_some() && sign.silence < self.patience(logs));
@@ -119,15 +125,27 @@ impl Tables {
 }
 
 impl Pings {
+    pub fn busy(&self) -> &Busy {
+        &self.1
+    }
+
     /// Pings all other nodes, until the future is dropped.
     pub async fn keep_sending(self: Arc<Self>, peers: Arc<Peers>) {
         // The others may remember a version of an earlier life.
         lock(&self.0).version = Random.next_u64();
         let mut unanswered = BTreeMap::<u64, JoinSet<Option<()>>>::new();
+        let mut watchdog = None;
         for round in 0.. {
             let others: Vec<u64> = peers.others().collect();
             unanswered.retain(|node, _| others.contains(node));
+            if others.is_empty() != watchdog.is_none() {
+                watchdog =
+                    (!others.is_empty()).then(|| Watchdog::start(Arc::clone(&self.1), Arc::clone(&peers)));
+            }
             for node in &others {
+                if let Some(link) = peers.link(*node, Lane::Entries) {
+                    self.busy().note_transit(link.take_transit());
+                }
                 let pings = unanswered.entry(*node).or_default();
                 while pings.try_join_next().is_some() {}
                 if pings.len() < UNANSWERED_MAX {
@@ -153,9 +171,17 @@ impl Pings {
 
     fn end_round(&self, checks: bool) {
         let Tables { own, peers, .. } = &mut *lock(&self.0);
-        let mut wakes = checks;
+        let (mut wakes, pause) = (checks, self.busy().note_round());
+        peers.values_mut().for_each(|peer| peer.expect_pause(pause));
         peers.values_mut().for_each(|peer| wakes |= peer.age(own.len()));
         own.values().take_while(|_| wakes).for_each(|(_, timer)| timer.notify_one());
+    }
+
+    /// Takes the notice of a node whose pings are held up.
+    pub(super) fn hear_busy(&self, notice: Bytes) -> Result<(), Malformed> {
+        let (from, pause) = decode_notice(notice)?;
+        lock(&self.0).peers.entry(from).and_modify(|peer| peer.expect_pause(pause));
+        Ok(())
     }
 
     /// Takes a ping, and returns the answer.
@@ -246,6 +272,20 @@ mod tests {
         }
         one.withdraw(7, &timer);
         assert_eq!(exchange(&one, &lives[1]), (17, None));
+    }
+
+    #[test]
+    fn a_silent_node_that_says_it_is_busy_gets_more_time_but_not_for_ever() {
+        for (pause_ms, expected) in [(0, SILENCE), (u64::MAX, SILENCE_MAX)] {
+            let pings = Pings::default();
+            (0..2).for_each(|sign| lock(&pings.0).peers.entry(2).or_default().note(sign));
+            let rounds = (0..1000u32).find(|_| {
+                pings.hear_busy([2, pause_ms].map(u64::to_le_bytes).concat().into()).unwrap();
+                pings.end_round(false);
+                pings.seen(2, 7).unwrap().steady_since.is_none()
+            });
+            assert_eq!(PING_EVERY * rounds.unwrap(), expected);
+        }
     }
 
     proptest::proptest! {

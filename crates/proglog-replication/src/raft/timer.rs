@@ -118,7 +118,8 @@ impl<S: State> Timer<S> {
         }
         let waiting = gate.promise.writes().next();
         self.write = self.write.filter(|(write, _)| Some(*write) == waiting).or(waiting.zip(Some(now)));
-        let is_sound = gate.is_open() && self.write.is_none_or(|(_, since)| now - since < STUCK_AFTER);
+        let stuck_after = || STUCK_AFTER + liveness.pings.busy().write_allowance();
+        let is_sound = gate.is_open() && self.write.is_none_or(|(_, since)| now - since < stuck_after());
         let leader = if leads { Some((metrics.id, term)) } else { gate.leader_after(term.saturating_sub(1)) };
         let mut notes = lock(&liveness.notes);
         let follows = leader.filter(|leader| is_sound && leader.1 == term && notes.left_term != Some(term));

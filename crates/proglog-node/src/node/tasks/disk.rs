@@ -16,14 +16,15 @@ use crate::node::replicas::Replicas;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) async fn watch_writes(replicas: Arc<Replicas>, dir: PathBuf, local_groups: Arc<LocalGroups>) {
-    let mut looks = BTreeMap::new();
+    let mut looks = BTreeMap::<_, u32>::new();
     loop {
         let waiting = local_groups.ledger.waiting_writes().into_iter();
         looks = waiting.map(|write| (write, looks.get(&write).map_or(1, |looks| *looks + 1))).collect();
+        let allowed = local_groups.pings.busy().write_allowance().div_duration_f32(LOOK_EVERY) as u32;
         let (was_slow, stalls) = {
             let mut stalls = lock(&replicas.stalls);
             let was_slow = stalls.are_many();
-            stalls.note(looks.values().copied().max().unwrap_or(0));
+            stalls.note(looks.values().copied().max().unwrap_or(0).saturating_sub(allowed));
             (was_slow, *stalls)
         };
         if stalls.are_many() && !was_slow {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
@@ -116,6 +117,12 @@ struct PeerConnection {
 }
 
 impl Answers for PeerConnection {
+    fn note_transit(&mut self, time: Duration) {
+        if let Some(logs) = self.logs.as_mut().filter(|_| self.from != 0) {
+            logs.note_transit(time);
+        }
+    }
+
     fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
         if self.from == 0 && question.kind != JOIN {
             return std::future::ready(()).boxed();
