@@ -1,8 +1,18 @@
 //! Memory for what is on its way.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
+use futures_util::future::select_all;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::pool::Pool;
+
+/// How long a client waits for memory before it evicts the stalled clients that hold it.
+const GRACE: Duration = Duration::from_millis(500);
+/// One request can fill the overdraft, and those who wait for it mostly get other memory first.
+const OVERDRAFT_GRACE: Duration = Duration::from_secs(10);
 
 /// Memory for requests, and as much for answers and streams: so a client that does not read stops no producer.
 ///
@@ -10,154 +20,202 @@ use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 /// that send large ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
-    requests: Part,
-    large_requests: Part,
-    answers: Part,
-    /// What was read ahead for streams. Many may stand still on one connection, and they stop no other readers.
-    streams: Part,
-    /// Answers with records from the store, beside the rest. A store that hangs stops no readers of new records.
-    stored: Part,
-    /// Who has this may take more for a large request than there is. So one of several that are half done always gets to its
-    /// end.
-    overdraft: Arc<Mutex<()>>,
+    pools: Arc<[Pool; PARTS]>,
+    account: Arc<Account>,
 }
 
-#[derive(Clone, Debug)]
-struct Part {
-    bytes: usize,
-    free: Arc<Semaphore>,
+/// The index of a pool.
+#[derive(Clone, Copy, Debug)]
+enum Part {
+    Requests,
+    LargeRequests,
+    Answers,
+    /// What was read ahead for streams. Many may stand still on one connection, and they stop no other readers.
+    Streams,
+    /// Answers with records from the store, beside the rest. A store that hangs stops no readers of new records.
+    Stored,
+    /// A large request takes all its rest from here at once. So some of those that are half done always get to their end.
+    Overdraft,
+}
+
+const PARTS: usize = Part::Overdraft as usize + 1;
+
+/// The bytes that a connection holds of each part.
+type Account = [AtomicUsize; PARTS];
+
+#[derive(Debug)]
+struct Permit {
+    inner: OwnedSemaphorePermit,
+    part: Part,
+    account: Arc<Account>,
 }
 
 /// Memory that was taken. It is given back on drop.
 #[derive(Debug)]
 pub(crate) struct Taken {
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
     /// For the rest of a large request.
-    more: Option<OwnedSemaphorePermit>,
-    overdraft: Option<OwnedMutexGuard<()>>,
+    more: Option<Permit>,
+    overdraft: Option<Permit>,
 }
 
-impl Part {
-    fn new(bytes: usize) -> Part {
-        // More than that cannot be asked for at once.
-        let bytes = bytes.min(u32::MAX as usize);
-        Part { bytes, free: Arc::new(Semaphore::new(bytes)) }
+impl Permit {
+    fn bytes(&self) -> usize {
+        self.inner.num_permits()
     }
 
-    fn is_short(&self) -> bool {
-        self.free.available_permits() < self.bytes / 2
+    fn merge(&mut self, more: OwnedSemaphorePermit) {
+        self.account[self.part as usize].fetch_add(more.num_permits(), Ordering::Relaxed);
+        self.inner.merge(more);
     }
+}
 
-    async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
-        // What is larger than all of it waits until it is alone.
-        let count = bytes.min(self.bytes) as u32;
-        let permit = Arc::clone(&self.free).acquire_many_owned(count).await;
-        permit.expect("the semaphore is never closed")
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.account[self.part as usize].fetch_sub(self.bytes(), Ordering::Relaxed);
     }
 }
 
 impl Budget {
-    /// A budget of this many bytes, and a quarter more for readers of the store.
+    /// A budget of this many bytes, a quarter more for readers of the store, and a sixteenth as overdraft.
     pub(crate) fn new(bytes: usize) -> Budget {
-        Budget {
-            requests: Part::new(bytes / 4),
-            large_requests: Part::new(bytes / 4),
-            answers: Part::new(bytes / 8 * 3),
-            streams: Part::new(bytes / 8),
-            stored: Part::new(bytes / 4),
-            overdraft: Arc::default(),
-        }
+        let pools = [
+            Pool::new("requests", bytes / 4, GRACE),
+            Pool::new("large_requests", bytes / 4, GRACE),
+            Pool::new("answers", bytes / 8 * 3, GRACE),
+            Pool::new("streams", bytes / 8, GRACE),
+            Pool::new("stored", bytes / 4, GRACE),
+            Pool::new("overdraft", bytes / 16, OVERDRAFT_GRACE),
+        ];
+        Budget { pools: Arc::new(pools), account: Arc::default() }
     }
 
-    /// The name of each part, the bytes that are taken of it, and all its bytes.
-    pub(crate) fn parts(&self) -> [(&'static str, usize, usize); 5] {
-        let parts = [
-            ("requests", &self.requests),
-            ("large_requests", &self.large_requests),
-            ("answers", &self.answers),
-            ("streams", &self.streams),
-            ("stored", &self.stored),
-        ];
-        parts.map(|(name, part)| (name, part.bytes - part.free.available_permits(), part.bytes))
+    /// The same memory, with an account of its own for [`Budget::connection_evicted`].
+    pub(super) fn for_connection(&self) -> Budget {
+        Budget { pools: Arc::clone(&self.pools), account: Arc::default() }
+    }
+
+    fn pool(&self, part: Part) -> &Pool {
+        &self.pools[part as usize]
+    }
+
+    fn book(&self, part: Part, inner: OwnedSemaphorePermit) -> Permit {
+        self.account[part as usize].fetch_add(inner.num_permits(), Ordering::Relaxed);
+        Permit { inner, part, account: Arc::clone(&self.account) }
+    }
+
+    async fn take(&self, part: Part, bytes: usize) -> Taken {
+        Taken { permit: self.book(part, self.pool(part).take(bytes).await), more: None, overdraft: None }
+    }
+
+    /// The name of each part but the overdraft, the bytes that are taken of it, and all its bytes.
+    pub(crate) fn parts(&self) -> [(&'static str, usize, usize); PARTS - 1] {
+        std::array::from_fn(|at| (self.pools[at].name, self.pools[at].taken_bytes(), self.pools[at].bytes))
     }
 
     /// Waits until there is room for the first bytes of a request.
     pub(crate) async fn take_request(&self, bytes: usize) -> Taken {
-        let permit = self.requests.take(bytes).await;
-        Taken { permit, more: None, overdraft: None }
+        self.take(Part::Requests, bytes).await
     }
 
-    /// Waits until there is room for more of the same request.
-    pub(crate) async fn take_more(&self, taken: &mut Taken, bytes: usize) {
+    /// Waits until there is room for more of the same request, of which at most `rest` bytes are still to come.
+    pub(crate) async fn take_more(&self, taken: &mut Taken, bytes: usize, rest: usize) {
         if taken.overdraft.is_some() {
             return;
         }
         tokio::select! {
             biased;
-            more = self.large_requests.take(bytes) => match &mut taken.more {
+            more = self.pool(Part::LargeRequests).take(bytes) => match &mut taken.more {
                 Some(present) => present.merge(more),
-                None => taken.more = Some(more),
+                None => taken.more = Some(self.book(Part::LargeRequests, more)),
             },
-            overdraft = Arc::clone(&self.overdraft).lock_owned() => taken.overdraft = Some(overdraft),
+            all = self.pool(Part::Overdraft).take(rest) => taken.overdraft = Some(self.book(Part::Overdraft, all)),
         }
     }
 
-    /// Whether somebody has to wait for room for a request.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.requests.free.available_permits() < self.requests.bytes / 8 || self.overdraft.try_lock().is_err()
+    /// See [`Pool::evicted`].
+    async fn evicted(&self, held: [usize; PARTS]) {
+        let mut evictions = Vec::new();
+        for (pool, bytes) in self.pools.iter().zip(held) {
+            if bytes > 0 {
+                evictions.push(Box::pin(pool.evicted(bytes)));
+            }
+        }
+        match evictions.is_empty() {
+            true => std::future::pending().await,
+            false => drop(select_all(evictions).await),
+        }
     }
 
-    /// Whether requests may soon have to wait for room for their first bytes.
-    pub(crate) fn is_short_of_requests(&self) -> bool {
-        self.requests.is_short()
+    /// Counts a request as stalled, and returns when it must give up its memory.
+    pub(super) async fn request_evicted(&self, taken: &Taken) {
+        let mut held = [0; PARTS];
+        for permit in [&taken.permit].into_iter().chain(&taken.more).chain(&taken.overdraft) {
+            held[permit.part as usize] += permit.bytes();
+        }
+        self.evicted(held).await;
+    }
+
+    /// The same for only the first bytes of a request.
+    pub(super) async fn first_bytes_evicted(&self, bytes: usize) {
+        self.pool(Part::Requests).evicted(bytes).await;
+    }
+
+    /// The same for all that this connection holds now.
+    pub(super) async fn connection_evicted(&self) {
+        let held = std::array::from_fn(|at| self.account[at].load(Ordering::Relaxed));
+        self.evicted(held).await;
     }
 
     /// Waits until there is room for an answer.
     pub(crate) async fn take_answer(&self, bytes: usize) -> Taken {
-        Taken { permit: self.answers.take(bytes).await, more: None, overdraft: None }
+        self.take(Part::Answers, bytes).await
     }
 
     /// Waits until there is room for an answer with records from the store.
     pub(crate) async fn take_stored(&self, bytes: usize) -> Taken {
-        Taken { permit: self.stored.take(bytes).await, more: None, overdraft: None }
+        self.take(Part::Stored, bytes).await
     }
 
     /// Takes more for an answer that has become larger than expected, if there is room now.
     pub(crate) fn grow_answer(&self, taken: &mut Taken, bytes: usize) -> bool {
-        let is_stored = Arc::ptr_eq(taken.permit.semaphore(), &self.stored.free);
-        let part = if is_stored { &self.stored } else { &self.answers };
-        let missing = bytes.min(part.bytes).saturating_sub(taken.permit.num_permits());
-        let more = Arc::clone(&part.free).try_acquire_many_owned(missing as u32);
-        more.map(|more| taken.permit.merge(more)).is_ok()
+        let pool = self.pool(taken.permit.part);
+        let missing = bytes.min(pool.bytes).saturating_sub(taken.permit.bytes());
+        pool.try_take(missing).map(|more| taken.permit.merge(more)).is_some()
+    }
+
+    /// Borrows the memory of other readers for an answer that cannot be made again later, while fetches have all that is for answers.
+    pub(super) fn borrow_for_answer(&self, bytes: usize) -> Option<Taken> {
+        let borrow = |part| Some(self.book(part, self.pool(part).try_take(bytes)?));
+        let permit = [Part::Stored, Part::Streams].into_iter().find_map(borrow)?;
+        Some(Taken { permit, more: None, overdraft: None })
     }
 
     /// Waits until there is room for what is read ahead for a stream.
     pub(crate) async fn take_for_stream(&self, bytes: usize) -> Taken {
-        Taken { permit: self.streams.take(bytes).await, more: None, overdraft: None }
+        self.take(Part::Streams, bytes).await
     }
 
     /// Whether a stream may have to wait for that.
     pub(crate) fn is_short_of_streams(&self) -> bool {
-        self.streams.is_short() || self.stored.is_short()
-    }
-
-    /// Whether somebody may have to wait for room for an answer.
-    pub(crate) fn is_short(&self) -> bool {
-        self.answers.is_short() || self.stored.is_short()
+        self.pool(Part::Streams).is_short() || self.pool(Part::Stored).is_short()
     }
 
     /// The largest answer that a reader gets, unless a single batch is larger. Many fit at the same time, and more if there is not
     /// much room: some may never take theirs.
     pub(crate) fn answer_bytes_max(&self) -> usize {
-        self.answers.bytes / if self.answers.is_short() { 128 } else { 16 }
+        let answers = self.pool(Part::Answers);
+        answers.bytes / if answers.is_short() { 128 } else { 16 }
     }
 }
 
 impl Taken {
     /// Gives back what is not needed of the memory for an answer.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
-        let excess = self.permit.num_permits().saturating_sub(bytes);
-        drop(self.permit.split(excess));
+        let Permit { inner, part, account } = &mut self.permit;
+        let excess = inner.num_permits().saturating_sub(bytes);
+        account[*part as usize].fetch_sub(excess, Ordering::Relaxed);
+        drop(inner.split(excess));
     }
 }
 
@@ -173,14 +231,13 @@ mod tests {
     async fn large_requests_that_are_half_done_stop_no_others_and_get_to_their_end() {
         let budget = Budget::new(4 << 20);
         let mut slow = budget.take_request(STEP).await;
-        budget.take_more(&mut slow, 1 << 20).await;
+        budget.take_more(&mut slow, 1 << 20, 2 << 20).await;
         assert!(budget.take_request(STEP).now_or_never().is_some(), "others begin");
-        assert!(!budget.is_crowded());
-        budget.take_more(&mut slow, STEP).await;
-        assert!(budget.is_crowded(), "one of them may take more than there is");
+        budget.take_more(&mut slow, STEP, 1 << 20).await;
+        assert!(slow.overdraft.is_some(), "one of them may take more than there is");
         let mut other = budget.take_request(STEP).await;
-        assert!(budget.take_more(&mut other, STEP).now_or_never().is_none());
+        assert!(budget.take_more(&mut other, STEP, STEP).now_or_never().is_none());
         drop(slow);
-        assert!(budget.take_more(&mut other, STEP).now_or_never().is_some());
+        assert!(budget.take_more(&mut other, STEP, STEP).now_or_never().is_some());
     }
 }

@@ -4,7 +4,7 @@
 //! [`Node`](proglog_node::node::Node) and back, and knows nothing of files or replication.
 //!
 //! **Invariants.** Requests and answers that are on their way take no more memory than the `Budget` has; without room,
-//! nothing more is read from sockets. A client that sends or reads too slowly loses its own connection, and no other.
+//! nothing more is read from sockets. A stalled client loses its connection only if others wait for the memory that such clients hold.
 //! Connections that do no work have a limited number of seats in the `Lobby`.
 
 mod budget;
@@ -18,6 +18,7 @@ mod listener;
 mod lobby;
 mod metrics;
 mod pace;
+mod pool;
 mod receive;
 mod registry;
 mod session;

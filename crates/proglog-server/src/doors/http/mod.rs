@@ -9,9 +9,8 @@ mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::{Method, StatusCode, header};
@@ -36,13 +35,12 @@ use proglog_node::node::{ENDS_AT_ONCE, PartitionFault, TopicFault, info};
 use super::budget::{Budget, Taken};
 use super::context::{Context, ToldAddress};
 use super::guard::codes_of;
-use super::receive::FREE_BYTES;
+use super::receive::{Arrival, NotReceived};
 
 pub(super) use query::{Asked, Page};
 
-/// The largest change that is read, and how long that may take.
+/// The largest change that is read.
 const BODY_BYTES_MAX: usize = 1 << 20;
-const BODY_TIME: Duration = Duration::from_secs(5);
 
 /// The routes. Those of gRPC are added to them.
 pub(super) fn routes(context: Arc<Context>) -> Router {
@@ -192,18 +190,20 @@ pub(super) async fn with_body(
     next: Next,
 ) -> Result<Response, Failed> {
     let (head, body) = request.into_parts();
-    let body = tokio::time::timeout(BODY_TIME, read_body(budget, bytes_max, body)).await;
-    let (body, _taken) = body.map_err(|_| {
-        Failed(StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come".to_string())
-    })??;
+    let (body, _taken) = read_body(budget, bytes_max, body).await?;
     Ok(next.run(Request::from_parts(head, body.into())).await)
 }
 
 /// A large body takes memory as large requests of other doors do, and so holds up no small ones.
 async fn read_body(budget: &Budget, bytes_max: usize, body: Body) -> Result<(Vec<u8>, Taken), Failed> {
-    let (mut parts, mut whole, mut taken) =
-        (body.into_data_stream(), Vec::new(), budget.take_request(0).await);
-    while let Some(part) = parts.next().await {
+    let late = |cause: NotReceived| {
+        Failed(StatusCode::REQUEST_TIMEOUT, format!("the rest of the request did not come: {cause}"))
+    };
+    let length_max =
+        HttpBody::size_hint(&body).upper().map_or(bytes_max, |length| bytes_max.min(length as usize));
+    let (mut parts, mut whole) = (body.into_data_stream(), Vec::new());
+    let mut arrival = Arrival::new(budget, length_max).await;
+    while let Some(part) = arrival.read(parts.next()).await.map_err(late)? {
         let part = part.map_err(|error| Failed(StatusCode::BAD_REQUEST, error.to_string()))?;
         if whole.len() + part.len() > bytes_max {
             return Err(Failed(
@@ -211,12 +211,10 @@ async fn read_body(budget: &Budget, bytes_max: usize, body: Body) -> Result<(Vec
                 format!("a change has at most {bytes_max} bytes"),
             ));
         }
-        if whole.len() + part.len() > FREE_BYTES {
-            budget.take_more(&mut taken, part.len()).await;
-        }
+        arrival.reserve(whole.len() + part.len()).await.map_err(late)?;
         whole.extend_from_slice(&part);
     }
-    Ok((whole, taken))
+    Ok((whole, arrival.taken))
 }
 
 async fn cluster(State(context): Shared, Extension(address): Extension<ToldAddress>) -> Answer<Cluster> {

@@ -33,7 +33,7 @@ const ON_THEIR_WAY_MAX: usize = 64;
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// The longest request of a stranger that is not logging in. Its answer can be many times as long.
 const STRANGER_BYTES_MAX: usize = 2 << 10;
-/// If others need the memory of its answer, a client must take some of it within this time.
+/// A client counts as stalled when it has taken nothing of its answer for this long.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// What was begun is answered within this time after the client has closed its side.
 const LAST_ANSWERS_TIME: Duration = Duration::from_secs(10);
@@ -71,9 +71,14 @@ impl Ended {
 }
 
 /// Serves a connection until the client ends it, or the server stops. What was begun is answered then.
-pub(in crate::doors) async fn serve(context: Context, seat: &Seat, stream: BoxStream) -> Result<(), Ended> {
+pub(in crate::doors) async fn serve(
+    mut context: Context,
+    seat: &Seat,
+    stream: BoxStream,
+) -> Result<(), Ended> {
     let (reader, writer) = tokio::io::split(stream);
     let (begun, answers) = mpsc::channel(ON_THEIR_WAY_MAX);
+    context.budget = context.budget.for_connection();
     let budget = context.budget.clone();
     let requests = Requests { reader, inbox: BytesMut::new(), acting: None };
     let metrics = Arc::clone(context.node.metrics());
@@ -172,22 +177,24 @@ async fn next_answer(answers: &mut mpsc::Receiver<Response>) -> Result<Option<An
 async fn write(writer: &mut WriteHalf<BoxStream>, mut answer: Answer, budget: &Budget) -> Result<(), Ended> {
     let (frame, mut paused) = (&mut answer.frame, Duration::ZERO);
     loop {
-        let written = match frame.has_remaining() {
-            true => timeout(PAUSE_MAX, writer.write_buf(frame)).await,
-            false => match timeout(PAUSE_MAX, writer.flush()).await {
-                Ok(flushed) => return Ok(flushed?),
-                Err(late) => Err(late),
-            },
+        let writing = async {
+            match frame.has_remaining() {
+                true => writer.write_buf(frame).await.map(Some),
+                false => writer.flush().await.map(|()| None),
+            }
+        };
+        let written = tokio::select! {
+            biased;
+            // The next answer and the requests after it hold memory, too.
+            () = budget.connection_evicted(), if !paused.is_zero() => return Err(Ended::Slow),
+            written = timeout(PAUSE_MAX, writing) => written,
         };
         match written.ok().transpose()? {
-            Some(0) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
-            Some(_) => paused = Duration::ZERO,
+            Some(None) => return Ok(()),
+            Some(Some(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
+            Some(Some(_)) => paused = Duration::ZERO,
+            None if paused >= IDLE_MAX => return Err(Ended::Slow),
             None => paused += PAUSE_MAX,
-        }
-        // The requests after this one hold memory, too.
-        let is_needed = || budget.is_short() || budget.is_crowded();
-        if paused >= IDLE_MAX || paused >= PAUSE_MAX && is_needed() {
-            return Err(Ended::Slow);
         }
     }
 }
@@ -249,5 +256,25 @@ impl Requests {
     async fn body(&mut self, length: usize, budget: &Budget) -> Result<(Bytes, Taken), Ended> {
         let first = self.inbox.split_to(length.min(self.inbox.len()));
         Ok(receive(&mut self.reader, &first, length, budget).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_pauses_is_ended_only_if_its_memory_is_what_others_lack() {
+        for (bytes, is_ended) in [(200 << 10, false), (2 << 20, true)] {
+            let budget = Budget::new(8 << 20);
+            let (own, (_client, server)) = (budget.for_connection(), tokio::io::duplex(10));
+            let (_, mut writer) = tokio::io::split(Box::new(server) as BoxStream);
+            let answer =
+                Answer::holding(Bytes::from(vec![7; 100]).into(), Some(own.take_answer(bytes).await));
+            let _bulk = (budget.take_request(2 << 20).await, budget.take_answer((3 << 20) - bytes).await);
+            tokio::spawn(async move { tokio::join!(budget.take_request(1), budget.take_answer(1)) });
+            let written = timeout(IDLE_MAX / 2, write(&mut writer, answer, &own)).await;
+            assert_eq!(matches!(written, Ok(Err(Ended::Slow))), is_ended);
+        }
     }
 }

@@ -111,9 +111,13 @@ macro_rules! handle {
                 if bytes < UNCOUNTED_BYTES || context.budget.grow_answer(&mut taken, bytes) {
                     return Ok(Some(Answer::holding(frame, Some(taken))));
                 }
+                let Some(again) = again else {
+                    let borrowed = context.budget.borrow_for_answer(bytes).ok_or(Refused::Busy)?;
+                    return Ok(Some(Answer::holding(frame, Some(borrowed))));
+                };
                 // It is made again when there is room for it, and takes none until then.
                 drop((frame, taken));
-                request = again.ok_or(Refused::Busy)?;
+                request = again;
                 taken = context.budget.take_answer(bytes).await;
             }
         }))
