@@ -24,6 +24,7 @@ mod mapped;
 mod names;
 mod record;
 mod repair;
+mod salvage;
 mod state;
 mod support;
 mod tiered;

@@ -164,6 +164,18 @@ impl Access {
         self.users.extend((!secrets.is_empty()).then(|| (user.clone(), secrets)));
     }
 
+    /// Redoes a change of ACLs that was once accepted. After that of a policy file, each node reads its file again.
+    pub(super) fn force_rules(&mut self, add: &BTreeSet<Rule>, remove: &BTreeSet<Rule>, is_of_file: bool) {
+        if is_of_file {
+            self.of_file = &(&self.of_file - remove) | add;
+            self.added = &self.added - &self.of_file;
+            self.files.clear();
+        } else {
+            self.added = &(&self.added - remove) | add;
+        }
+        self.rules = self.added.union(&self.of_file).collect();
+    }
+
     /// If a change is refused, nothing has changed.
     pub(super) fn apply(&mut self, change: AccessChange) -> Result<(), AccessRefused> {
         match change {

@@ -130,7 +130,7 @@ pub(super) fn with_member(event: &str, id: u64, name: &str) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Events {
     /// The number of the first one that waits.
-    first: u64,
+    pub(super) first: u64,
     waiting: VecDeque<String>,
     bytes: usize,
 }

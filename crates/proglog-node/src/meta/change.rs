@@ -4,6 +4,8 @@
 //! with their own answers. They implement [`Change`] here, and are written by `MetaLog::change` or `change_here`, which neither
 //! audit them nor check that all nodes can read them. So a new table raises the level of nodes, and the version in `state.rs`.
 
+use std::any::Any;
+
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::ForgetPassword;
@@ -24,7 +26,7 @@ const SCHEMA: u32 = 27;
 const ACTIVATION: u32 = 30;
 
 /// A command of any table.
-pub(crate) trait Change {
+pub(crate) trait Change: Any {
     /// Whether the state may be larger afterwards. A full one refuses it then.
     fn adds_to_state(&self) -> bool;
 

@@ -28,3 +28,5 @@ pub(crate) const GROUPS_MAX: usize = 10_000;
 pub(crate) const GROUP_IDLE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 /// The longest name of a topic, as in Kafka.
 pub(super) const NAME_BYTES_MAX: usize = 249;
+/// While a cluster has no more partitions, new ones get their logs at once, so that a first record waits for nothing.
+pub(crate) const EAGER_MAX: u32 = 100;

@@ -72,8 +72,8 @@ pub enum MetaError {
 
 /// The state after some entry, and an earlier one from which the log is kept.
 #[derive(Clone, Debug)]
-struct Replayed {
-    state: MetaState,
+pub(crate) struct Replayed {
+    pub(crate) state: MetaState,
     next_index: u64,
     log_bytes: u64,
     /// The bytes of the state where the log begins.
@@ -83,7 +83,7 @@ struct Replayed {
 }
 
 impl Replayed {
-    fn new(state: MetaState, next_index: u64, log_bytes: u64) -> Replayed {
+    pub(crate) fn new(state: MetaState, next_index: u64, log_bytes: u64) -> Replayed {
         let base = encode(&state, next_index, log_bytes);
         Replayed { state, next_index, log_bytes, base, base_index: next_index, base_log_bytes: log_bytes }
     }

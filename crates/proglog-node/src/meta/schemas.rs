@@ -71,7 +71,7 @@ pub(crate) struct SchemaChange {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Schemas {
-    revision: u64,
+    pub(super) revision: u64,
     /// The greatest id that was given out or skipped.
     pub last_id: i32,
     pub by_id: BTreeMap<i32, Arc<RegisteredSchema>>,

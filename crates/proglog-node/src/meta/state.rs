@@ -53,15 +53,15 @@ const VERSION_WITHOUT_NODES: u32 = 1;
 /// The state of a cluster after some entry of the meta log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaState {
-    topics: Topics,
-    groups: Groups,
-    nodes: Nodes,
-    next_producer_id: i64,
+    pub(super) topics: Topics,
+    pub(super) groups: Groups,
+    pub(super) nodes: Nodes,
+    pub(super) next_producer_id: i64,
     changes: u64,
-    access: Access,
-    events: Events,
-    transactions: Transactions,
-    schemas: Arc<Schemas>,
+    pub(super) access: Access,
+    pub(super) events: Events,
+    pub(super) transactions: Transactions,
+    pub(super) schemas: Arc<Schemas>,
     /// The log has had a command that a node of a lower level would not apply in the same way.
     needed_level: u32,
     has_had_tables: bool,
@@ -224,7 +224,7 @@ impl MetaState {
     }
 
     /// Notes that topics or nodes are others now.
-    fn note_change(&mut self) {
+    pub(super) fn note_change(&mut self) {
         self.changes += 1;
         self.topics.follow_reassignments(&self.nodes);
         let semantics = self.semantics();
@@ -538,7 +538,7 @@ impl MetaState {
         self.need(KAFKA_LEVEL, self.groups.by_id.len() > GROUPS_MAX && self.level() >= KAFKA_LEVEL);
     }
 
-    fn need(&mut self, level: u32, is_needed: bool) {
+    pub(super) fn need(&mut self, level: u32, is_needed: bool) {
         if is_needed {
             self.needed_level = self.needed_level.max(level);
             self.has_had_tables |= level == TABLE_LEVEL;

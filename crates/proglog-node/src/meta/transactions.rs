@@ -73,10 +73,10 @@ pub(crate) type Changed = Result<(Holder, u64), TransactionFault>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transactions {
-    by_id: BTreeMap<String, Transaction>,
+    pub(super) by_id: BTreeMap<String, Transaction>,
     /// The ids whose transactions are open or ending.
     busy: BTreeSet<String>,
-    last_number: u64,
+    pub(super) last_number: u64,
     bytes: u64,
     content_bytes: u64,
     idle: IdleIds,

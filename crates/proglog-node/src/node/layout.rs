@@ -19,7 +19,7 @@ pub const OBSERVERS_DIR: &str = "observers";
 /// The number of the meta log among all logs. Those of partitions are greater.
 pub(super) const META_GROUP: u64 = 0;
 /// The longest part of a topic's name in that of its directory. With the topic's number, it is no longer than names can be.
-const NAME_BYTES: usize = 240;
+pub(super) const NAME_BYTES: usize = 240;
 
 /// The number of a partition's log. 0 is that of the meta log.
 pub(super) fn group_of((topic, number): (u32, u32)) -> u64 {

@@ -17,6 +17,7 @@ use super::membership::Membership;
 use super::membership::contacts::read_contacts;
 use super::membership::identity::{Identity, IdentityFile};
 use super::membership::joining::{find_callers, join};
+use super::offline::salvage::StoppedNode;
 use super::options::{ClusterOptions, NodeError, NodeOptions};
 use super::replicas::Replicas;
 use super::replicas::limits::files_max;
@@ -95,6 +96,15 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
         let (env, dir) = (env.clone(), dir.clone());
         Arc::new(blocking(move || LocalGroups::open(&env, &dir)).await?)
     };
+    if !is_new {
+        let (env, dir, identity) = (env.clone(), dir.clone(), identity.clone());
+        let (groups, stream) = (Arc::clone(&local_groups), options.stream.clone());
+        blocking(move || {
+            StoppedNode { env: &env, dir: &dir, identity: &identity, groups: &groups }
+                .salvage_if_alone(stream)
+        })
+        .await?;
+    }
     let replication = peers.as_ref().map(|peers| Replication {
         group: META_GROUP,
         begins_with: if is_new { vec![FIRST_NODE] } else { Vec::new() },

@@ -111,16 +111,7 @@ pub(super) fn read_files<S: State + Default>(
     let log = RaftLog::open_in(options.env.clone(), dir, log_options)?;
     let snapshots = SnapshotStore::new(&log)?;
     let (checkpoint, saved) = Checkpoint::open::<S>(&options.env, dir)?;
-    let state_fault = |source| GroupError::State { dir: dir.to_path_buf(), source };
-    let snapshot = match snapshots.current().map_err(state_fault)? {
-        Some(snapshot) => match snapshot.snapshot {
-            SnapshotData::Stored(reader) => {
-                Some(read_snapshot::<S>(&snapshot.meta, reader).map_err(state_fault)?)
-            }
-            SnapshotData::Received(_) => None,
-        },
-        None => None,
-    };
+    let snapshot = current_snapshot::<S>(dir, &snapshots)?;
     let known = log.next_index()?.max(snapshot.as_ref().map_or(0, Applied::next_index));
     let has_lost_end = saved.as_ref().is_some_and(|saved| saved.next_index() > known);
     // With it, openraft would take the entries for purged, and all before them.
@@ -131,6 +122,22 @@ pub(super) fn read_files<S: State + Default>(
     // The newer one. A checkpoint that is older than the log's first entry is of no use.
     let applied = saved.into_iter().chain(snapshot).max_by_key(Applied::next_index).unwrap_or_default();
     Ok(Opened { log, snapshots, checkpoint, applied, has_lost_end })
+}
+
+pub(super) fn current_snapshot<S: State>(
+    dir: &Path,
+    snapshots: &SnapshotStore<Types>,
+) -> Result<Option<Applied<S>>, GroupError> {
+    let state_fault = |source| GroupError::State { dir: dir.to_path_buf(), source };
+    Ok(match snapshots.current().map_err(state_fault)? {
+        Some(snapshot) => match snapshot.snapshot {
+            SnapshotData::Stored(reader) => {
+                Some(read_snapshot::<S>(&snapshot.meta, reader).map_err(state_fault)?)
+            }
+            SnapshotData::Received(_) => None,
+        },
+        None => None,
+    })
 }
 
 /// Whether the checkpoint in `dir` knows of entries that its log does not have.

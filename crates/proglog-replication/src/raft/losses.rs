@@ -54,6 +54,9 @@ pub struct Loss {
     pub time_ms: u64,
     /// The directory that has the records.
     pub kept_in: Option<String>,
+    /// What a salvage of the log has found and done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
 }
 
 impl Loss {
@@ -64,7 +67,21 @@ impl Loss {
         first_offset: u64,
         next_offset: Option<u64>,
     ) -> Loss {
-        Loss { group, cause, first_offset, next_offset, time_ms: env.runtime.wall_clock_ms(), kept_in: None }
+        Loss {
+            group,
+            cause,
+            first_offset,
+            next_offset,
+            time_ms: env.runtime.wall_clock_ms(),
+            kept_in: None,
+            detail: None,
+        }
+    }
+
+    /// The cause in words, with the report of a salvage.
+    pub fn explanation(&self) -> String {
+        let cause = self.cause.in_words();
+        self.detail.as_ref().map_or_else(|| cause.to_string(), |detail| format!("{cause}. {detail}"))
     }
 }
 
@@ -89,6 +106,11 @@ impl Losses {
 
     pub fn all(&self) -> Vec<Loss> {
         lock(&self.all).clone()
+    }
+
+    /// Whether retention and compaction wait for an operator: a salvage may have lost the setting that kept records.
+    pub fn pauses_cleanup(&self) -> bool {
+        lock(&self.all).iter().any(|loss| loss.detail.is_some())
     }
 
     /// Durable on return.

@@ -42,6 +42,7 @@ mod promise;
 mod repair;
 mod rescue;
 mod runtime;
+mod salvage;
 mod service;
 mod solo;
 mod standing;
@@ -86,6 +87,7 @@ pub use rescue::rescue;
 pub use rescue::{drop_promises, go_on_alone};
 #[cfg(feature = "testing")]
 pub use runtime::simulate;
+pub use salvage::{LogFragment, SalvagedLog};
 pub use service::CHANGE_TIME;
 pub use standing::{HEALING_LEVEL, Standings};
 pub use writer::Writing;

@@ -201,8 +201,8 @@ impl Admin {
                 (self.meta.read(|state| state.name_of(id).map_or(format!("#{id}"), str::to_string)), number)
             }
         };
-        let Loss { cause, first_offset, next_offset, time_ms, kept_in, .. } = loss.clone();
-        let (node, cause) = (self.membership.name_of(node), cause.in_words().to_string());
+        let Loss { first_offset, next_offset, time_ms, kept_in, .. } = loss.clone();
+        let (node, cause) = (self.membership.name_of(node), loss.explanation());
         Some(LostRecords { node, topic, partition, first_offset, next_offset, cause, time_ms, kept_in })
     }
 }

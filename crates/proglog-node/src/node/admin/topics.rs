@@ -5,13 +5,11 @@ use proglog_replication::raft::WriteError;
 use super::Admin;
 use crate::api::PartitionInfo;
 use crate::meta::{
-    KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, PLACEMENT_LEVEL, PartitionChange,
-    Place, Refused, Setting, SettingFault, Topic, Values, tiered_by_default,
+    EAGER_MAX, KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, PLACEMENT_LEVEL,
+    PartitionChange, Place, Refused, Setting, SettingFault, Topic, Values, tiered_by_default,
 };
 use crate::node::replicas::fault::PartitionFault;
 
-/// While a cluster has no more partitions, new ones get their logs at once, so that a first record waits for nothing.
-const EAGER_MAX: u32 = 100;
 /// The longest value of a setting. Zeros before a number would fill the meta state and hide the event of a change.
 const VALUE_BYTES_MAX: usize = 64;
 /// The same for a list of replicas, as in Kafka.

@@ -5,7 +5,7 @@ use std::path::Path;
 use lsfs::{Env, Journal, JournalOptions};
 use lsfs_raft::{LogOptions, RaftLog};
 use proglog_partition::partition::PartitionState;
-use proglog_replication::raft::{GroupError, drop_promises};
+use proglog_replication::raft::{GroupError, LocalGroups, drop_promises};
 
 use super::files::{files_of, missing_logs};
 use crate::node::layout::{JOURNAL_DIR, group_of, place_of_dir};
@@ -46,6 +46,9 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
         replay_journal(env, dir)?;
         identity.former_ids.push(std::mem::replace(&mut identity.cluster_id, new_cluster_id(env)));
         file.save(&identity)?;
+        let groups = &LocalGroups::open(env, dir)?;
+        super::salvage::StoppedNode { env, dir, identity: &identity, groups }.salvage_for_rescue()?;
+        groups.close()?;
         let failed = |source| NodeError::Io { dir: dir.to_path_buf(), source };
         let (files, missing) = (files_of(env, dir).map_err(failed)?, missing_logs(env, dir).map_err(failed)?);
         let logs =

@@ -1,5 +1,7 @@
 //! The directory of a node that does not run. No other part of the server opens its logs.
 
+mod evidence;
 pub(super) mod files;
 pub(super) mod logs;
 pub(super) mod recovery;
+pub(super) mod salvage;

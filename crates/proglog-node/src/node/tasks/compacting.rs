@@ -90,7 +90,8 @@ impl Compactor {
     fn compacted_settings(&self, topic: u32) -> Option<TopicSettings> {
         self.meta.read(|state| {
             let settings = &state.topic(state.name_of(topic)?)?.settings;
-            settings.compacts().then(|| settings.clone())
+            (settings.compacts() && !self.replicas.local_groups.losses.pauses_cleanup())
+                .then(|| settings.clone())
         })
     }
 

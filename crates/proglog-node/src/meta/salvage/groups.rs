@@ -1,0 +1,50 @@
+//! Replays consumer groups across gaps. A commit counts although the rebalance before it is lost.
+
+use std::mem::take;
+
+use crate::meta::command::MetaCommand;
+use crate::meta::groups::{AssignedChange, CommittedOffset};
+use crate::meta::state::MetaState;
+
+/// Commits offsets whoever the members are. The coordinator of a classic group checks the member before it writes a commit.
+pub(super) fn commit(
+    state: &mut MetaState,
+    id: String,
+    time_ms: i64,
+    offsets: Vec<(u32, u32, CommittedOffset)>,
+) {
+    let assigned = state.groups.assigned.remove_entry(&id);
+    let members = state.groups.by_id.get_mut(&id).map(|group| take(&mut group.generation.members));
+    let _refused_as_before =
+        state.apply(MetaCommand::CommitOffsets { group: id.clone(), generation: None, time_ms, offsets });
+    state.groups.assigned.extend(assigned);
+    if let Some((group, members)) = state.groups.by_id.get_mut(&id).zip(members) {
+        group.generation.members = members;
+    }
+}
+
+pub(super) fn replay_assigned(state: &mut MetaState, change: AssignedChange) {
+    match &change {
+        AssignedChange::Members { id, group, .. } if group.changes > 0 => {
+            let known = state.groups.assigned.entry(id.clone()).or_default();
+            known.changes = known.changes.max(group.changes);
+        }
+        AssignedChange::Members { .. } => {}
+        AssignedChange::Commit { id, now_ms, claim, offsets } => {
+            let member = state.groups.assigned.get(id).and_then(|group| group.members.get(&claim.member));
+            if member.is_none_or(|member| member.epoch < claim.epoch) {
+                let offsets = offsets.iter().map(|(place, offset)| (place.0, place.1, offset.clone()));
+                return commit(state, id.clone(), *now_ms, offsets.collect());
+            }
+        }
+    }
+    let _refused_as_before = state.change_assigned(change);
+}
+
+/// Makes all consumers join again: after a lost rebalance, two of them could hold one partition.
+pub(super) fn remove_members(state: &mut MetaState) {
+    state.groups.assigned.values_mut().for_each(|group| group.members.clear());
+    for group in state.groups.by_id.values_mut() {
+        (group.generation.members, group.generation.leader, group.generation.protocol) = Default::default();
+    }
+}

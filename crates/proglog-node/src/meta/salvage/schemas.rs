@@ -1,0 +1,77 @@
+//! Replays the schema registry across gaps. Its changes carry their ids, so an id keeps its schema or has none.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::entry::Entry;
+use super::report::{Outcome, Report};
+use crate::meta::schemas::{SchemaChange, SchemaEdit};
+use crate::meta::state::MetaState;
+
+/// The ids and digests of the schemas that a change adds.
+fn added(change: &SchemaChange) -> impl Iterator<Item = (i32, &str)> {
+    change.edits.iter().filter_map(|edit| match edit {
+        SchemaEdit::AddSchema { id, schema } => Some((*id, schema.digest.as_str())),
+        _ => None,
+    })
+}
+
+/// Removes registrations that lost the race for their id to an entry in a gap. Their retry under a later id shows them.
+pub(super) fn drop_refused(entries: &mut Vec<Entry>) {
+    let changes =
+        || entries.iter().filter_map(|entry| if let Entry::Schema(it) = entry { Some(it) } else { None });
+    let is_retried =
+        |(id, digest): (i32, &str)| changes().flat_map(added).any(|it| it.0 > id && it.1 == digest);
+    let (mut follows_gap, mut refused) = (false, BTreeSet::new());
+    for entry in entries.iter() {
+        match entry {
+            Entry::Gap => follows_gap = true,
+            Entry::Schema(change) if follows_gap => {
+                // The winner of a revision is its first entry, and may come before the gap.
+                let first = changes().find(|other| other.revision == change.revision);
+                if first.is_some_and(|first| std::ptr::eq(first, change)) && added(change).any(is_retried) {
+                    refused.insert(change.revision);
+                }
+                follows_gap = false;
+            }
+            _ => {}
+        }
+    }
+    entries.retain(|entry| !matches!(entry, Entry::Schema(change) if refused.contains(&change.revision)));
+}
+
+pub(super) fn replay(state: &mut MetaState, change: SchemaChange, report: &mut Report) {
+    let lost_changes = change.revision.saturating_sub(state.schemas.revision);
+    if lost_changes > 0 {
+        let next_id = added(&change).next().map_or(0, |(id, _)| id);
+        let lost_ids = state.schemas.last_id.saturating_add(1)..next_id;
+        lost_ids.take(lost_changes as usize).for_each(|id| report.add(Outcome::SchemaLost, id));
+        Arc::make_mut(&mut state.schemas).revision = change.revision;
+    }
+    state.change_schemas(change);
+}
+
+/// Removes the versions whose schema is lost or refers to a lost version. Another schema could get that version's number, and
+/// records would be decoded with it.
+pub(super) fn remove_dangling(state: &mut MetaState, report: &mut Report) {
+    loop {
+        let (schemas, mut edits) = (&state.schemas, Vec::new());
+        for (subject, versions) in &schemas.subjects.by_name {
+            for (number, version) in versions {
+                let references = schemas.by_id.get(&version.id).map(|schema| &schema.source.references);
+                if !references.is_some_and(|all| all.iter().all(|it| schemas.referred(it).is_ok())) {
+                    report.add(Outcome::SchemaLost, format!("{} ({subject} version {number})", version.id));
+                    edits.push(SchemaEdit::SetVersion {
+                        subject: subject.clone(),
+                        number: *number,
+                        version: None,
+                    });
+                }
+            }
+        }
+        if edits.is_empty() {
+            return;
+        }
+        Arc::make_mut(&mut state.schemas).apply(edits);
+    }
+}
