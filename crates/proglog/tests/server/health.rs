@@ -94,7 +94,7 @@ async fn markers_and_aborted_records_are_no_consumer_lag() {
         let (path, body) = (format!("/v1/groups/{group}"), json!({"offsets": offsets}));
         assert_eq!(call(&running, "PATCH", &path, JSON, &body).await.0, 200);
         until("the lag is known", async || {
-            let lag = get(&running, &format!("/v1/lags?group={group}")).await["lags"][0].take();
+            let lag = get(&running, &format!("/v1/lags?group={group}")).await["lags"][0].clone();
             if is_behind {
                 lag["lag_ms"].as_i64() >= Some(3_600_000)
             } else {
