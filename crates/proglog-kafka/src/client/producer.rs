@@ -448,8 +448,7 @@ impl Sending {
         let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partition_responses);
         let what = || format!("{} partition {}", self.topic, self.partition);
         match partitions.next() {
-            // The batch is there, and the server no longer knows where.
-            Some(done) if done.error_code == ErrorCode::DUPLICATE_SEQUENCE_NUMBER.0 => Ok(-1),
+            // Only an offset is a success. With one batch in flight, a true duplicate always gets its offset.
             Some(done) if done.error_code == ErrorCode::NONE.0 => Ok(done.base_offset),
             Some(done) => Err(ClientError::refused(what(), done.error_code, done.error_message)),
             None => Err(ClientError::refused(what(), ErrorCode::UNKNOWN_SERVER_ERROR.0, None)),

@@ -265,12 +265,11 @@ impl Instance {
 
     /// The batch is delayed after the coordinator has agreed. Returns the number that it has said, if it was asked.
     async fn produce(&self, place: Place, batch: &[u8], delay: Duration) -> Option<u64> {
-        let (id, holder, adds, sequence) =
-            (self.id, self.holder, self.lane != Lane::Kip98, self.sequence - 1);
+        let (id, holder, adds) = (self.id, self.holder, self.lane != Lane::Kip98);
         let append = |node: Arc<Node>| {
             let batch = batch.into();
             async move {
-                let enlisted = node.transactions().enlist(id, holder, vec![(place, sequence)], adds).await?;
+                let enlisted = node.transactions().enlist(id, holder, vec![place], adds).await?;
                 sleep(delay).await;
                 let mut appender = node.replicas().appender(TOPIC, true);
                 appender.transaction = Some(&enlisted);

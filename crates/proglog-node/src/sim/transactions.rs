@@ -264,8 +264,7 @@ fn a_transaction_that_the_coordinator_has_lost_is_aborted_and_a_long_one_is_not(
         let opening = ask(&world, None, async |node| {
             node.create_topic(TOPIC, 1, Vec::new(), false).await.unwrap();
             let holder = node.transactions().init("long", 60_000, None).await.unwrap();
-            let enlisted =
-                node.transactions().enlist("long", holder, vec![((OUTPUT, 0), 0)], true).await.unwrap();
+            let enlisted = node.transactions().enlist("long", holder, vec![(OUTPUT, 0)], true).await.unwrap();
             let mut appender = node.replicas().appender(TOPIC, true);
             appender.transaction = Some(&enlisted);
             for id in [TRANSACTIONAL_IDS.end - 1, holder.id] {

@@ -62,7 +62,7 @@ pub enum Refusal {
         /// The greatest one that was seen.
         newest: i16,
     },
-    /// A batch before this one is missing.
+    /// The batch is neither its producer's next one, nor a known duplicate.
     #[error("the batch begins with sequence {found}, but the producer's next one is {expected}")]
     Gap {
         /// Sequence of the batch's first record.
@@ -70,7 +70,7 @@ pub enum Refusal {
         /// The sequence after the producer's last record.
         expected: i32,
     },
-    /// The batch is in the log, but too long ago to say at which offset.
+    /// The batch lies before the remembered ones. Only logs of earlier releases have this: it does not prove that the batch was stored.
     #[error("the batch with sequence {found} is in the log already; the producer's next one is {expected}")]
     Old {
         /// Sequence of the batch's first record.

@@ -23,12 +23,10 @@ pub struct ActiveProducer {
 }
 
 impl Partition {
-    /// Whether a batch goes on with an open transaction, and so needs no number. No later batch can pass it while it waits for one.
+    /// Whether a batch goes on with an open transaction, and so needs no number.
     #[doc(hidden)]
     pub async fn continues_transaction(&self, producer: Producer) -> Result<bool, WriteError> {
-        let sequencer = self.sequencer().await?;
-        sequencer.announce(producer);
-        Ok(sequencer.is_open(producer))
+        Ok(self.sequencer().await?.is_open(producer))
     }
 
     #[doc(hidden)]

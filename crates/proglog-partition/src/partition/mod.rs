@@ -17,6 +17,7 @@
 //! and never after what the store has.
 
 mod aborted;
+mod arrivals;
 mod command;
 mod compaction;
 mod digests;
@@ -40,6 +41,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use lsfs_raft::RaftLog;
@@ -59,7 +61,7 @@ use crate::reports::{Finding, RecordPlace};
 use crate::tier::{Folder, Preparation, TierError};
 use fetch::ReadEnds;
 use search::{end_of_epoch, find_newest, find_time, locate};
-use sequencer::{NEW_LEADER_TIME, OffsetSequencer, Opening};
+use sequencer::{Admission, Admitted, OffsetSequencer};
 
 pub use command::{CONTROL_BYTES, Command, CommandFault, Control, Refusal, Tiered};
 pub use compaction::Reupload;
@@ -72,10 +74,14 @@ pub use places::{Place, Places};
 pub use producers::Producers;
 pub use search::find_stored_time;
 pub use search::{FoundRecord, last_batch};
+pub use sequencer::Delivery;
 pub use serving::{Isolation, Served};
 pub use state::{ApplyFault, PartitionState};
 
 pub use proglog_wire::batch::DECOMPRESSED_BYTES_MAX;
+
+/// Batches wait this long for a new leader to know its log.
+const NEW_LEADER_TIME: Duration = Duration::from_millis(500);
 
 /// A partition that is open on this node.
 pub struct Partition {
@@ -221,8 +227,12 @@ pub struct Producing {
     #[doc(hidden)]
     pub bytes: usize,
     append_time: Option<i64>,
-    /// This node has begun to lead a moment ago: batches before this one may have been sent to it too early.
-    is_new_leader: bool,
+    /// Whether the batch has a producer id.
+    #[doc(hidden)]
+    pub is_idempotent: bool,
+    /// Earlier batches may still come, so a gap before this one is a retriable error.
+    #[doc(hidden)]
+    pub retries_gap: bool,
 }
 
 impl Producing {
@@ -245,7 +255,7 @@ impl Producing {
             }
             Ok(Command::Control(Control::Repeated { base_offset })) => Ok(base_offset),
             // The producer sends them all again, in their order. Some begin anew after a gap, and write records twice.
-            Ok(Command::Control(Control::Refused(Refusal::Gap { .. }))) if self.is_new_leader => {
+            Ok(Command::Control(Control::Refused(Refusal::Gap { .. }))) if self.retries_gap => {
                 Err(WriteError::NotLeader { leader: None }.into())
             }
             // Its transaction is not open here. When the batch comes again, the coordinator says why.
@@ -370,7 +380,7 @@ impl Partition {
             Rejected::Batch(fault) => fault,
             Rejected::Records(bad) => BatchFault::Record { index: bad[0].0, fault: RecordFault::NoKey },
         })?;
-        self.put_taken(batch, 0, None).await
+        self.put_taken(batch, 0, None, Delivery::Sequential).await
     }
 
     /// The same for a batch from [`take_in`]. It is acknowledged only when so many replicas have it, too. With the number of a
@@ -381,20 +391,30 @@ impl Partition {
         batch: BytesMut,
         copies: usize,
         transaction: Option<u64>,
+        delivery: Delivery,
     ) -> Result<Producing, ProduceError> {
         let header = BatchHeader::decode(&batch)?;
         let append_time = header.log_append_time.then_some(header.max_timestamp);
         let sequencer = self.sequencer().await?;
-        sequencer.announce(header.producer);
+        let admission = sequencer.admit(header.producer, delivery, transaction);
         let term = sequencer.term();
-        let is_new_leader = sequencer.is_new_leader();
+        let retries_gap = admission.may_overtake && delivery == Delivery::Pipelined;
         let commit = self.metrics.commit(self.dir());
-        let sequencer: Arc<dyn Sequencer> = match transaction {
-            Some(number) => Arc::new(Opening(sequencer, number)),
-            None => sequencer,
+        let sequencer: Arc<dyn Sequencer> = match admission == Admission::default() {
+            true => sequencer,
+            false => Arc::new(Admitted(sequencer, admission)),
         };
         let writing = self.group.put(term, batch, sequencer).await?.with_copies(copies);
-        Ok(Producing { writing, commit, bytes: header.batch_bytes, append_time, is_new_leader })
+        let is_idempotent = header.producer.id >= 0;
+        Ok(Producing { writing, commit, bytes: header.batch_bytes, append_time, is_idempotent, retries_gap })
+    }
+
+    /// Notes a batch that got a retriable error before it was queued, so that the batches behind it do not overtake it.
+    #[doc(hidden)]
+    pub fn note_refused(&self, producer: Producer) {
+        if let Some(sequencer) = &*lock(&self.sequencer) {
+            sequencer.note_refused(producer);
+        }
     }
 
     /// The sequencer of the present term. A new leader has one when the first entry of its term is applied.
@@ -419,10 +439,7 @@ impl Partition {
             Some(present) if present.term() == term => Ok(Arc::clone(present)),
             _ => {
                 // Entries of earlier terms may still be on their way to the state until one of this term is there.
-                let has_others = !self.group.is_alone();
-                let new = self
-                    .group
-                    .with_state_of_term(term, |state| OffsetSequencer::new(term, state, has_others));
+                let new = self.group.with_state_of_term(term, |state| OffsetSequencer::new(term, state));
                 let new = new.ok_or(WriteError::NotLeader { leader: None })?;
                 Ok(Arc::clone(sequencer.insert(Arc::new(new))))
             }

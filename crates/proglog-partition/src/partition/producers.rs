@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+use proglog_replication::raft::Bug;
 use proglog_wire::batch::{BatchHeader, Producer};
 
 use super::command::Refusal;
@@ -10,6 +11,8 @@ use super::marking::ActiveProducer;
 
 /// Batches that are remembered of each producer. Kafka's clients have at most this many on their way.
 const BATCHES_MAX: usize = 5;
+/// The last batches of three former leaders are remembered as well.
+const OF_FORMER_LEADERS_MAX: usize = 3 * BATCHES_MAX;
 /// A producer is forgotten after this much time of the log without a batch: a day.
 const FORGOTTEN_AFTER_MS: i64 = 24 * 60 * 60 * 1000;
 /// If there are more producers, the oldest are forgotten.
@@ -24,12 +27,34 @@ const BATCH_BYTES: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers(HashMap<i64, Known>);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 struct Known {
     epoch: i16,
     /// The log's time when the last batch was appended.
     last_used: i64,
     batches: Vec<Sent>,
+    /// The last batches before each change of leader. Java's producer sends any number of later batches to the new leader while it waits for
+    /// the old one, and then retries these. They are not saved.
+    of_former_leaders: Vec<Sent>,
+}
+
+/// Compares what a checkpoint saves.
+impl PartialEq for Known {
+    fn eq(&self, other: &Known) -> bool {
+        let saved = |sent: &Sent| Sent { origin: None, ..*sent };
+        (self.epoch, self.last_used) == (other.epoch, other.last_used)
+            && self.batches.iter().map(saved).eq(other.batches.iter().map(saved))
+    }
+}
+
+impl Known {
+    fn new(epoch: i16, last_used: i64, batches: Vec<Sent>) -> Known {
+        Known { epoch, last_used, batches, of_former_leaders: Vec::new() }
+    }
+
+    fn last_leader_epoch(&self) -> Option<i32> {
+        Some(self.batches.last()?.origin?.leader_epoch)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,12 +62,21 @@ struct Sent {
     base_sequence: i32,
     records: u32,
     base_offset: i64,
+    /// `None` if the batch is known from a checkpoint.
+    origin: Option<BatchOrigin>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct BatchOrigin {
+    leader_epoch: i32,
+    checksum: u32,
 }
 
 impl Sent {
     fn new(header: &BatchHeader) -> Sent {
         let (base_sequence, records) = (header.producer.base_sequence, header.last_offset_delta + 1);
-        Sent { base_sequence, records, base_offset: header.base_offset }
+        let origin = Some(BatchOrigin { leader_epoch: header.leader_epoch, checksum: header.checksum });
+        Sent { base_sequence, records, base_offset: header.base_offset, origin }
     }
 
     /// The sequence after the batch. 0 comes after `i32::MAX`.
@@ -70,7 +104,7 @@ impl Producers {
         if id < 0 {
             return Ok(None);
         }
-        // It may begin anywhere, as in Kafka: it was forgotten, or has written to an earlier topic of this name.
+        // The producer may have been forgotten. The sequencer decides whether it can begin with this batch.
         let Some(known) = self.0.get(&id) else { return Ok(None) };
         if epoch < known.epoch {
             return Err(Refusal::Fenced { found: epoch, newest: known.epoch });
@@ -84,19 +118,27 @@ impl Producers {
             return Ok(Some(same.base_offset));
         }
         let expected = known.batches.last().map_or(0, Sent::next_sequence);
-        let sequences_ago = (expected as u32).wrapping_sub(found as u32) & i32::MAX as u32;
-        match sequences_ago {
-            0 => Ok(None),
-            // Half of all sequences lie before the next one. As long as fewer batches than clients have on their way are known,
-            // this one may never have come: a client that heard that it is here would give it up.
-            ago if known.batches.len() == BATCHES_MAX
-                && ago >= this.records
-                && ago <= i32::MAX as u32 / 2 =>
+        if found == expected {
+            return Ok(None);
+        }
+        // An old sequence alone proves nothing: the batch may have been skipped, or its client may have begun to count again.
+        let has_checksum =
+            |sent: &&Sent| sent.origin.is_some_and(|origin| origin.checksum == header.checksum);
+        match known.of_former_leaders.iter().filter(is_same).find(has_checksum) {
+            Some(same) => Ok(Some(same.base_offset)),
+            None if Bug::FalseDuplicate.is_planted()
+                && known.batches.len() == BATCHES_MAX
+                && found < expected =>
             {
                 Err(Refusal::Old { found, expected })
             }
-            _ => Err(Refusal::Gap { found, expected }),
+            None => Err(Refusal::Gap { found, expected }),
         }
+    }
+
+    /// The leader epoch of a producer's last batch, unless only a checkpoint tells of that batch.
+    pub(super) fn last_leader_epoch(&self, id: i64) -> Option<i32> {
+        self.0.get(&id)?.last_leader_epoch()
     }
 
     /// The base offsets of the batches that are remembered.
@@ -122,10 +164,16 @@ impl Producers {
         if id < 0 || base_sequence < 0 {
             return;
         }
-        let known = self.0.entry(id).or_insert(Known { epoch, last_used: log_time, batches: Vec::new() });
+        let known = self.0.entry(id).or_insert_with(|| Known::new(epoch, log_time, Vec::new()));
         if known.epoch != epoch {
             known.epoch = epoch;
             known.batches.clear();
+            known.of_former_leaders.clear();
+        }
+        if known.last_leader_epoch().is_some_and(|last| last != header.leader_epoch) {
+            known.of_former_leaders.extend(&known.batches);
+            let excess = known.of_former_leaders.len().saturating_sub(OF_FORMER_LEADERS_MAX);
+            known.of_former_leaders.drain(..excess);
         }
         known.last_used = log_time;
         if known.batches.len() == BATCHES_MAX {
@@ -141,7 +189,7 @@ impl Producers {
     }
 
     pub(super) fn active(&self) -> impl Iterator<Item = (i64, ActiveProducer)> {
-        self.0.iter().map(|(id, Known { epoch, last_used, batches })| {
+        self.0.iter().map(|(id, Known { epoch, last_used, batches, .. })| {
             let last_sequence = batches.last().map_or(-1, |last| (last.next_sequence() - 1) & i32::MAX);
             (
                 *id,
@@ -161,6 +209,7 @@ impl Producers {
         let mut known = self.0.clone();
         known.retain(|_, known| {
             known.batches.retain(|sent| sent.base_offset < offset);
+            known.of_former_leaders.clear();
             !known.batches.is_empty()
         });
         Producers(known)
@@ -170,7 +219,7 @@ impl Producers {
         let mut known: Vec<_> = self.0.iter().collect();
         known.sort_unstable_by_key(|(id, _)| **id);
         out.put_u32(known.len() as u32);
-        for (&id, Known { epoch, last_used, batches }) in known {
+        for (&id, Known { epoch, last_used, batches, .. }) in known {
             out.put_u64(id as u64);
             out.put_u64(*last_used as u64);
             out.put_u32(*epoch as u32);
@@ -195,9 +244,10 @@ impl Producers {
                     base_sequence: fields.u32("sequence")? as i32,
                     records: fields.u32("records of a batch")?,
                     base_offset: fields.u64("offset of a batch")? as i64,
+                    origin: None,
                 });
             }
-            known.insert(id, Known { epoch, last_used, batches });
+            known.insert(id, Known::new(epoch, last_used, batches));
         }
         Ok(Producers(known))
     }
@@ -241,7 +291,7 @@ mod tests {
             (5, 1, 14, 3, Ok(None)),
             (5, 1, 12, 2, Ok(Some(106))),
             (5, 1, 4, 2, Ok(Some(102))),
-            (5, 1, 2, 2, Err(Refusal::Old { found: 2, expected: 14 })),
+            (5, 1, 2, 2, gap(2, 14)),
             (5, 1, 12, 3, gap(12, 14)),
             (5, 1, 15, 1, gap(15, 14)),
             (5, 0, 14, 1, fenced(0)),
@@ -253,6 +303,22 @@ mod tests {
             let found = producers.check(&header(id, epoch, base_sequence, records, 0));
             assert_eq!(found, expected, "{id} {epoch} {base_sequence} {records}");
         }
+    }
+
+    #[test]
+    fn the_last_batches_of_a_former_leader_are_recognised_by_their_checksums() {
+        let (mut producers, at) = (Producers::default(), |n: i32| header(1, 0, n, 1, n.into()));
+        for n in 0..50 {
+            producers.note(&BatchHeader { leader_epoch: n / 10, ..at(n) }, 0);
+        }
+        for n in 0..50 {
+            assert_eq!(
+                producers.check(&at(n)).ok(),
+                (n >= 10 && n % 10 >= 5).then_some(Some(n.into())),
+                "{n}"
+            );
+        }
+        assert!(producers.check(&BatchHeader { checksum: 1, ..at(39) }).is_err());
     }
 
     #[test]

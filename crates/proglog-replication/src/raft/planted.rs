@@ -38,6 +38,8 @@ pub enum Bug {
     IgnoresPendingOffsets,
     /// A transaction is closed although a partition lacks its marker.
     ClosesUnmarked,
+    /// An unknown producer may begin at any sequence, and the batches that it has skipped are then called duplicates.
+    FalseDuplicate,
 }
 
 #[cfg(feature = "testing")]

@@ -152,8 +152,10 @@ async fn batches_that_are_none_get_the_error_that_says_so() {
 async fn an_idempotent_producer_hears_what_is_wrong_with_its_sequence() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;
-    // Epoch, sequence, and the error: 45 is a gap, 46 a batch that is there already, 47 an older self.
+    // Epoch, sequence, and the error: 6 asks for a retry, 45 is out of order, 47 an older self.
     for (epoch, base_sequence, expected) in [
+        (0, 1, 6),
+        (0, 2, 6),
         (0, 0, 0),
         (0, 2, 45),
         (0, 0, 0),
@@ -162,7 +164,7 @@ async fn an_idempotent_producer_hears_what_is_wrong_with_its_sequence() {
         (0, 3, 0),
         (0, 4, 0),
         (0, 5, 0),
-        (0, 0, 46),
+        (0, 0, 45),
         (1, 3, 45),
         (1, 0, 0),
         (0, 6, 47),

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use proglog_partition::partition::{Partition, ProduceError, Producing, take_in};
+use proglog_partition::partition::{Delivery, Partition, ProduceError, Producing, take_in};
 use proglog_replication::raft::{LAG_MAX, WriteError};
-use proglog_wire::batch::{BadRecord, BatchFault, Intake, RecordFault, Rejected};
+use proglog_wire::batch::{BadRecord, BatchFault, BatchHeader, Intake, Producer, RecordFault, Rejected};
 use tokio::time::{Instant, sleep};
 
 use super::Replicas;
@@ -90,6 +90,17 @@ impl<F: Into<AppendFault>> From<F> for NotAppended {
 }
 
 impl NotAppended {
+    /// Whether Kafka's clients send the same batch again.
+    fn is_retriable(&self) -> bool {
+        match self {
+            NotAppended::Rejected(Rejected::Batch(
+                BatchFault::Checksum { .. } | BatchFault::Length { .. },
+            )) => true,
+            NotAppended::Rejected(_) | NotAppended::Fault(AppendFault::TooLarge { .. }) => false,
+            _ => true,
+        }
+    }
+
     fn into_fault(self) -> AppendFault {
         match self {
             NotAppended::Fault(fault) => fault,
@@ -111,6 +122,7 @@ pub struct Appender<'a> {
     replicas: &'a Replicas,
     topic: &'a str,
     wants_min_insync: bool,
+    delivery: Delivery,
     rules: Option<Rules>,
     /// The number of the request's transaction, and the partitions in which it may be opened.
     pub transaction: Option<&'a (u64, BTreeSet<Place>)>,
@@ -128,6 +140,19 @@ struct Rules {
 impl Appender<'_> {
     /// Appends a batch to a partition, after those that came before.
     pub async fn append(
+        &mut self,
+        number: i32,
+        batch: BytesMut,
+    ) -> Result<(Arc<Partition>, Producing), NotAppended> {
+        let producer = BatchHeader::decode(&batch).map_or(Producer::NONE, |header| header.producer);
+        let queued = self.queue(number, batch).await;
+        if self.delivery == Delivery::Pipelined && queued.as_ref().is_err_and(NotAppended::is_retriable) {
+            self.replicas.note_refused(self.topic, number, producer);
+        }
+        queued
+    }
+
+    async fn queue(
         &mut self,
         number: i32,
         batch: BytesMut,
@@ -158,8 +183,9 @@ impl Appender<'_> {
             return Err(AppendFault::DiskFull.into());
         }
         let opens = self.transaction.filter(|(_, places)| places.contains(&(id, number as u32)));
-        let producing =
-            partition.put_taken(batch, needed, opens.map(|(transaction, _)| *transaction)).await?;
+        let producing = partition
+            .put_taken(batch, needed, opens.map(|(transaction, _)| *transaction), self.delivery)
+            .await?;
         Ok((partition, producing))
     }
 
@@ -193,12 +219,27 @@ impl Replicas {
         partition: i32,
         batch: BytesMut,
     ) -> Result<Producing, AppendFault> {
-        Ok(self.appender(topic, true).append(partition, batch).await.map_err(NotAppended::into_fault)?.1)
+        let mut appender = Appender { delivery: Delivery::Sequential, ..self.appender(topic, true) };
+        Ok(appender.append(partition, batch).await.map_err(NotAppended::into_fault)?.1)
     }
 
     /// A producer may do without `min.insync.replicas`. A majority has its batches in any case.
     pub fn appender<'a>(&'a self, topic: &'a str, wants_min_insync: bool) -> Appender<'a> {
-        Appender { replicas: self, topic, wants_min_insync, rules: None, transaction: None }
+        Appender {
+            replicas: self,
+            topic,
+            wants_min_insync,
+            delivery: Delivery::Pipelined,
+            rules: None,
+            transaction: None,
+        }
+    }
+
+    /// Tells a partition of a batch that got a retriable error, so that the batches behind it do not overtake it.
+    pub fn note_refused(&self, topic: &str, number: i32, producer: Producer) {
+        if let Ok(partition) = self.partition_now(topic, number) {
+            partition.note_refused(producer);
+        }
     }
 
     async fn wait_for_replicas(&self, partition: &Partition, needed: usize) -> Result<(), NotAppended> {

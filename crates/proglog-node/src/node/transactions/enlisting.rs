@@ -10,20 +10,20 @@ use super::{Question, Transactions};
 use crate::meta::{Changed, Holder, Phase, Place, Step, Transaction, TransactionFault};
 
 impl Transactions {
-    /// Asks the coordinator once for all batches of a request, each with its partition and first sequence. Returns the number of the
+    /// Asks the coordinator once for the partitions of all batches of a request. Returns the number of the
     /// transaction, and the partitions in which it may be opened. Those that have it open need none.
     pub async fn enlist(
         self: &Arc<Self>,
         id: &str,
         holder: Holder,
-        batches: Vec<(Place, i32)>,
+        batches: Vec<Place>,
         adds: bool,
     ) -> Result<(u64, BTreeSet<Place>), TransactionFault> {
         let mut places = BTreeSet::new();
-        for (place, base_sequence) in batches {
+        for place in batches {
             // A batch for a partition that is not led here gets its own error.
             let Ok(partition) = self.replicas.partition_here(place.0, place.1).await else { continue };
-            let producer = Producer { id: holder.id, epoch: holder.epoch, base_sequence };
+            let producer = Producer { id: holder.id, epoch: holder.epoch, ..Producer::NONE };
             if partition.continues_transaction(producer).await == Ok(false) {
                 if partition.aborted_transactions() >= ABORTED_MAX {
                     return Err(TransactionFault::TooManyAborted);

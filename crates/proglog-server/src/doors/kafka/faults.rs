@@ -38,7 +38,6 @@ impl Coded for PartitionFault {
 impl Coded for WriteError {
     fn code(&self) -> ErrorCode {
         match self {
-            // An idempotent producer repeats the batch, and gets the offset that it has.
             WriteError::NotLeader { .. } | WriteError::Unknown => ErrorCode::NOT_LEADER_OR_FOLLOWER,
             WriteError::Stopped(_) => ErrorCode::KAFKA_STORAGE_ERROR,
         }
@@ -67,14 +66,35 @@ impl Coded for AppendFault {
             AppendFault::TooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
             AppendFault::Timestamp { .. } => ErrorCode::INVALID_TIMESTAMP,
             AppendFault::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
-            AppendFault::Produce(ProduceError::Batch(fault)) => fault.code(),
-            AppendFault::Produce(ProduceError::Write(error)) => error.code(),
-            AppendFault::Produce(ProduceError::Refused(refusal)) => match refusal {
-                Refusal::Fenced { .. } => ErrorCode::INVALID_PRODUCER_EPOCH,
-                Refusal::Gap { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
-                Refusal::Old { .. } => ErrorCode::DUPLICATE_SEQUENCE_NUMBER,
-            },
+            AppendFault::Produce(error) => error.code(),
         }
+    }
+}
+
+impl Coded for ProduceError {
+    fn code(&self) -> ErrorCode {
+        match self {
+            ProduceError::Batch(fault) => fault.code(),
+            ProduceError::Write(error) => error.code(),
+            ProduceError::Refused(Refusal::Fenced { .. }) => ErrorCode::INVALID_PRODUCER_EPOCH,
+            // Never DUPLICATE_SEQUENCE_NUMBER, which clients report as success. A known duplicate gets its offset.
+            ProduceError::Refused(Refusal::Gap { .. } | Refusal::Old { .. }) => {
+                ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+            }
+        }
+    }
+}
+
+/// The code for a batch that has failed after it was queued.
+///
+/// Clients take the usual codes to mean that nothing was stored. franz-go may then cancel the batch and give its sequence to other
+/// records, which would pass for its duplicate.
+pub(super) fn code_of_queued(error: &ProduceError, is_idempotent: bool) -> ErrorCode {
+    match error {
+        ProduceError::Write(WriteError::Unknown | WriteError::Stopped(_)) if is_idempotent => {
+            ErrorCode::REQUEST_TIMED_OUT
+        }
+        error => error.code(),
     }
 }
 
@@ -131,6 +151,16 @@ impl Coded for MetaError {
             | Refused::LastNode(_)
             | Refused::NotThere { .. } => ErrorCode::INVALID_REQUEST,
         }
+    }
+}
+
+/// The code for an idempotent producer that cannot get its id now.
+///
+/// After `COORDINATOR_NOT_AVAILABLE`, Java's producer looks for the coordinator of a transactional id that it does not have, and never recovers.
+pub(super) fn code_without_coordinator(error: &MetaError) -> ErrorCode {
+    match error.code() {
+        ErrorCode::COORDINATOR_NOT_AVAILABLE => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+        code => code,
     }
 }
 
@@ -197,6 +227,14 @@ impl Coded for TransactionFault {
 pub(super) struct Failure(ErrorCode, Option<String>);
 
 impl Failure {
+    /// As [`Failure::fields`], for a request that creates, grows or deletes topics. If that has no timeout, librdkafka reports
+    /// `REQUEST_TIMED_OUT` as success.
+    pub(super) fn fields_of_topic<T>(outcome: &Result<T, Failure>, timeout_ms: i32) -> (i16, Option<String>) {
+        let (code, message) = Failure::fields(outcome);
+        let reads_as_success = code == ErrorCode::REQUEST_TIMED_OUT.0 && timeout_ms <= 0;
+        (if reads_as_success { ErrorCode::NOT_CONTROLLER.0 } else { code }, message)
+    }
+
     /// The two fields of an answer.
     pub(super) fn fields<T>(outcome: &Result<T, Failure>) -> (i16, Option<String>) {
         outcome
@@ -234,5 +272,35 @@ pub(super) fn code_of<T>(outcome: &Result<T, impl Coded>) -> i16 {
     match outcome {
         Ok(_) => ErrorCode::NONE.0,
         Err(error) => error.code().0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idempotent_producer_is_not_sent_to_a_coordinator() {
+        for error in [MetaError::NoLeader, MetaError::Full, MetaError::Write(WriteError::Unknown)] {
+            assert_eq!(code_without_coordinator(&error), ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        }
+    }
+
+    #[test]
+    fn a_topic_request_without_a_timeout_does_not_time_out() {
+        let failed = Err::<(), Failure>(TopicFault::Meta(MetaError::NoLeader).into());
+        assert_eq!(Failure::fields_of_topic(&failed, 0).0, ErrorCode::NOT_CONTROLLER.0);
+        assert_eq!(Failure::fields_of_topic(&failed, 1).0, ErrorCode::REQUEST_TIMED_OUT.0);
+    }
+
+    #[test]
+    fn an_idempotent_batch_that_may_be_stored_is_not_called_refused() {
+        for (error, expected) in [
+            (WriteError::Unknown, ErrorCode::REQUEST_TIMED_OUT),
+            (WriteError::Stopped("a write has failed".to_string()), ErrorCode::REQUEST_TIMED_OUT),
+            (WriteError::NotLeader { leader: None }, ErrorCode::NOT_LEADER_OR_FOLLOWER),
+        ] {
+            assert_eq!(code_of_queued(&error.into(), true), expected);
+        }
     }
 }

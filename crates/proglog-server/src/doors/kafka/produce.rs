@@ -13,12 +13,12 @@ use proglog_node::access::{Action, Resource};
 use proglog_node::meta::OFFSETS_TOPIC;
 use proglog_node::node::NotAppended;
 use proglog_partition::partition::{Partition, Producing};
-use proglog_replication::raft::waiting_until;
+use proglog_replication::raft::{WriteError, waiting_until};
 use proglog_wire::batch::{BatchHeader, Compression, Rejected};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
-use super::faults::{Coded, Failure};
+use super::faults::{Coded, Failure, code_of_queued};
 use super::holding::Hold;
 use super::row::time_of;
 use super::transactions::enlist;
@@ -40,6 +40,7 @@ const ELECTION_TIME: Duration = Duration::from_secs(5);
 const GROWN_BYTES_MAX: usize = 1 << 20;
 /// A producer that sets no time has this much.
 const TIME_MIN: Duration = Duration::from_secs(1);
+const SEND_IN_ORDER: &str = "earlier batches of this producer may still be in flight: retry, oldest first";
 
 /// Batches of one topic on their way, by partition. Those that were refused or finished have their answers.
 type Begun = (String, u128, Vec<(i32, Result<(Arc<Partition>, Producing), PartitionProduceResponse>)>);
@@ -64,7 +65,7 @@ pub(super) async fn begin(
         name_topics(&context, asked.version, &mut request);
         let response = match is_in_time {
             true => append_all(&context, asked, request, frame_bytes, taken, deadline).await,
-            false => refuse_all(asked, request, ErrorCode::REQUEST_TIMED_OUT.into()),
+            false => refuse_all(&context, asked, request, ErrorCode::REQUEST_TIMED_OUT.into()),
         };
         drop(hold);
         response.await
@@ -97,8 +98,29 @@ fn in_background(
     })
 }
 
-fn refuse_all(asked: Asked, request: ProduceRequest, failure: Failure) -> Response {
+/// Keeps later batches from overtaking one that its producer will send again.
+fn note_refused(context: &Context, topic: &str, index: i32, batch: &[u8], code: ErrorCode) {
+    if code.is_passing()
+        && context.node.authorizer().permits(&context.caller, Action::Produce, Resource::topic(topic))
+        && let Ok(header) = BatchHeader::decode(batch)
+    {
+        context.node.replicas().note_refused(topic, index, header.producer);
+    }
+}
+
+fn refuse_all(context: &Context, asked: Asked, request: ProduceRequest, failure: Failure) -> Response {
     let (code, mut message) = Failure::fields(&Err::<(), _>(failure));
+    for topic in &request.topic_data {
+        for PartitionProduceData { index, records } in &topic.partition_data {
+            note_refused(
+                context,
+                &topic.name,
+                *index,
+                records.as_deref().unwrap_or_default(),
+                ErrorCode(code),
+            );
+        }
+    }
     let mut partition = |data: PartitionProduceData| PartitionProduceResponse {
         error_message: message.take(),
         ..refuse(data.index, ErrorCode(code))
@@ -133,7 +155,7 @@ async fn append_all(
     let mut begun: Vec<Begun> = Vec::new();
     let transaction = match transaction {
         Ok(transaction) => transaction,
-        Err(failure) => return refuse_all(asked, request, failure),
+        Err(failure) => return refuse_all(context, asked, request, failure),
     };
     let mut grown_bytes = 0;
     for topic in request.topic_data {
@@ -146,6 +168,7 @@ async fn append_all(
             let is_late = grown_bytes > GROWN_BYTES_MAX && Instant::now() >= deadline;
             let in_time = if is_late { Err(ErrorCode::REQUEST_TIMED_OUT) } else { Ok(()) };
             if let Err(code) = allowed.and(in_time).and_then(|()| check_compression(&batch, asked.version)) {
+                note_refused(context, &topic.name, index, &batch, code);
                 partitions.push((index, Err(refuse(index, code))));
                 continue;
             }
@@ -263,6 +286,7 @@ async fn finish(
     deadline: Instant,
 ) -> PartitionProduceResponse {
     let append_time = producing.append_time().unwrap_or(-1);
+    let Producing { is_idempotent, retries_gap, .. } = producing;
     match timeout_at(deadline, producing.offset()).await {
         Ok(Ok(base_offset)) => PartitionProduceResponse {
             index,
@@ -271,7 +295,14 @@ async fn finish(
             log_start_offset: partition.start_offset(),
             ..PartitionProduceResponse::default()
         },
-        Ok(Err(error)) => explain(context, topic, index, &error.into()),
+        Ok(Err(error)) => {
+            let error_code = code_of_queued(&error, is_idempotent).0;
+            let is_early = retries_gap && error == WriteError::NotLeader { leader: None }.into();
+            let refused = explain(context, topic, index, &error.into());
+            let error_message =
+                if is_early { Some(SEND_IN_ORDER.to_string()) } else { refused.error_message };
+            PartitionProduceResponse { error_code, error_message, ..refused }
+        }
         Err(_) => refuse(index, ErrorCode::REQUEST_TIMED_OUT),
     }
 }

@@ -50,7 +50,7 @@ pub(super) async fn create(context: &Context, request: CreateTopicsRequest) -> C
         } else {
             create_one(context, wanted, request.validate_only).await
         };
-        let (error_code, error_message) = Failure::fields(&made);
+        let (error_code, error_message) = Failure::fields_of_topic(&made, request.timeout_ms);
         let made = made.map(|topic| made_topic(context, &topic, request.validate_only)).unwrap_or_default();
         topics.push(CreatableTopicResult { name, error_code, error_message, ..made });
     }
@@ -143,7 +143,7 @@ pub(super) async fn delete(context: &Context, request: DeleteTopicsRequest) -> D
             Ok(name) => delete_one(context, name, asked.topic_id).await,
             Err(failure) => Err(failure),
         };
-        let (error_code, error_message) = Failure::fields(&deleted);
+        let (error_code, error_message) = Failure::fields_of_topic(&deleted, request.timeout_ms);
         let DeleteTopicState { name, topic_id } = deleted.unwrap_or(asked);
         responses.push(DeletableTopicResult { name, topic_id, error_code, error_message });
     }
@@ -175,7 +175,7 @@ pub(super) async fn add_partitions(
         } else {
             grow(context, &topic, request.validate_only).await
         };
-        let (error_code, error_message) = Failure::fields(&grown);
+        let (error_code, error_message) = Failure::fields_of_topic(&grown, request.timeout_ms);
         results.push(CreatePartitionsTopicResult { name: topic.name, error_code, error_message });
     }
     CreatePartitionsResponse { throttle_time_ms: 0, results }

@@ -21,7 +21,7 @@ use proglog_node::node::{PartitionFault, TRANSACTION_MS_MAX};
 use proglog_wire::batch::{BatchHeader, Producer};
 
 use super::commits::commit_by;
-use super::faults::{Because, Coded, Failure, code_of};
+use super::faults::{Because, Coded, Failure, code_of, code_without_coordinator};
 use super::groups::ID_BYTES_MAX;
 use super::repeats::once;
 use super::{Asked, Context, Refused, Response, Taken};
@@ -77,9 +77,12 @@ pub(super) async fn producer_id(
     let given = match transactional_id.map(|name| check_id(context, &name).map(|()| name)) {
         Some(Err(code)) => Err(code),
         _ if id != -1 && epoch == -1 => Err(ErrorCode::INVALID_REQUEST),
-        None => {
-            context.node.producer_id().await.map(|id| Holder { id, epoch: 0 }).map_err(|error| error.code())
-        }
+        None => context
+            .node
+            .producer_id()
+            .await
+            .map(|id| Holder { id, epoch: 0 })
+            .map_err(|error| code_without_coordinator(&error)),
         Some(_) if !(1..=TRANSACTION_MS_MAX).contains(&timeout_ms) => {
             Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT)
         }
@@ -120,9 +123,7 @@ pub(super) async fn enlist(
                     .because("the batches are of more than one producer"));
             }
             let place = context.node.replicas().find(&topic.name, data.index, |topic| topic.id).ok();
-            batches.extend(
-                place.filter(|_| is_allowed && base_sequence >= 0).map(|place| (place, base_sequence)),
-            );
+            batches.extend(place.filter(|_| is_allowed && base_sequence >= 0));
         }
     }
     let Some(holder) = holder else { return Ok(None) };

@@ -4,6 +4,7 @@ mod beside;
 mod cluster;
 mod dormant;
 mod groups;
+mod idempotence;
 pub(crate) mod operators;
 mod records;
 mod sessions;

@@ -13,7 +13,7 @@ use crate::running::{stop_all, until};
 pub(crate) struct Transactional {
     stream: TcpStream,
     id: &'static str,
-    producer: Producer,
+    pub(super) producer: Producer,
 }
 
 fn initing(id: &str, timeout_ms: i32) -> InitProducerIdRequest {

@@ -1,0 +1,62 @@
+//! No batch of an idempotent producer overtakes an earlier one.
+
+use super::transactions::Transactional;
+use super::*;
+
+const RETRY: &str = "NotLeaderOrFollower";
+
+fn numbered(base_sequence: i32) -> Vec<u8> {
+    batch_of(Compression::None, Producer { id: 1, epoch: 0, base_sequence }, &[(None, 1)])
+}
+
+/// The offset, or the error.
+async fn send(at: &str, batch: Vec<u8>) -> String {
+    let answer = produce(at, "t", batch).await;
+    if answer.error_code == 0 { answer.base_offset.to_string() } else { said(answer.error_code) }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_producer_continues_in_order_in_a_recreated_topic() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    assert_eq!(send(&at, numbered(0)).await, "0");
+    running.node.delete_topic("t").await.unwrap();
+    create(&at, "t", "").await;
+    for (sequence, expected) in [(1, RETRY), (2, RETRY), (1, "0"), (2, "1"), (0, "OutOfOrderSequenceNumber")]
+    {
+        assert_eq!(send(&at, numbered(sequence)).await, expected, "sequence {sequence}");
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_is_refused_before_it_is_queued_is_not_overtaken() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    let mut damaged = numbered(0);
+    *damaged.last_mut().unwrap() ^= 1;
+    for _ in 0..3 {
+        assert_eq!(send(&at, damaged.clone()).await, "CorruptMessage");
+        assert_eq!(send(&at, numbered(1)).await, RETRY);
+    }
+    assert_eq!([send(&at, numbered(0)).await, send(&at, numbered(1)).await], ["0", "1"]);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_transaction_begins_with_its_first_batch() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    let mut writer = Transactional::new(&running, "writer", 600_000).await;
+    for first_offset in [0, 3] {
+        writer.producer.base_sequence = 1;
+        for _ in 0..6 {
+            writer.write("early").await.unwrap_err();
+        }
+        writer.producer.base_sequence = 0;
+        assert_eq!(writer.write("first").await, Ok(first_offset));
+        assert_eq!(writer.write("second").await, Ok(first_offset + 1));
+        assert_eq!(writer.end(true).await, "ok");
+    }
+    running.stop().await;
+}
