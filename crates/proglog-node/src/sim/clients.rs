@@ -23,11 +23,14 @@ use crate::node::AppendFault;
 const PLAIN: usize = 99;
 /// An impatient client tries another node after this time. So records are written while a former leader is cut off.
 const IMPATIENT_AFTER: Duration = Duration::from_millis(100);
+pub(super) const FALSE_DUPLICATE: &str = "was called a duplicate, and is not in the log";
 
 /// Acknowledged records by partition and offset, and all that was ever read.
 #[derive(Default)]
 pub(super) struct Known {
     pub(super) acknowledged: BTreeMap<(i32, i64), String>,
+    /// Records that a producer reports as written, without an offset.
+    pub(super) called_duplicates: Vec<String>,
     pub(super) read: BTreeMap<(i32, i64), String>,
     /// No partition may begin after this offset.
     pub(super) trimmed: [i64; PARTITIONS as usize],
@@ -49,7 +52,7 @@ impl Known {
         of_partition.last().map(|((_, offset), _)| *offset)
     }
 
-    fn acknowledge(&mut self, place: (i32, i64), value: &str) {
+    pub(super) fn acknowledge(&mut self, place: (i32, i64), value: &str) {
         self.see(place, value);
         self.acknowledged.insert(place, value.to_string());
     }
@@ -76,6 +79,9 @@ impl Known {
     pub(super) fn check(&self) {
         for (place, value) in &self.acknowledged {
             assert_eq!(self.read.get(place), Some(value), "an acknowledged record is gone");
+        }
+        for value in &self.called_duplicates {
+            assert!(self.read.values().any(|read| read == value), "{value} {FALSE_DUPLICATE}");
         }
         let mut last: BTreeMap<(i32, &str), i64> = BTreeMap::new();
         let mut values = BTreeSet::new();

@@ -15,6 +15,7 @@ mod healing;
 mod liveness;
 mod machine;
 mod net;
+mod pipelining;
 mod readiness;
 mod storage;
 mod store;
@@ -357,6 +358,13 @@ async fn live(world: Shared, seed: u64) -> u64 {
     // What was deleted proves nothing about the store.
     if !seed.is_multiple_of(4) {
         clients.push(spawn_local(trim(Rc::clone(&world), Rc::clone(&known), end)));
+    } else {
+        clients.push(spawn_local(pipelining::produce_pipelined(
+            Rc::clone(&world),
+            Rc::clone(&known),
+            0,
+            end,
+        )));
     }
     clients.extend(
         store
