@@ -156,7 +156,7 @@ impl Coded for MetaError {
 
 /// The code for an idempotent producer that cannot get its id now.
 ///
-/// After `COORDINATOR_NOT_AVAILABLE`, Java's producer looks for the coordinator of a transactional id that it does not have, and never recovers.
+/// After `COORDINATOR_NOT_AVAILABLE`, Java's producer looks for the coordinator of a transactional id that it does not have, and its I/O thread throws.
 pub(super) fn code_without_coordinator(error: &MetaError) -> ErrorCode {
     match error.code() {
         ErrorCode::COORDINATOR_NOT_AVAILABLE => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,

@@ -51,6 +51,17 @@ def a_topic_made_again(s: Script) -> None:
 
 
 @scenario()
+def an_unknown_producer_retries(s: Script) -> None:
+    producer = {"ProducerId": s.do(init_producer_id())["ProducerId"], "ProducerEpoch": 0}
+    topic = s.filled(batch())
+    s.until(produce(topic, batch(BaseSequence=2**31 - 1, **producer)))
+    for sequence in range(5):
+        s.ask(f"sequence {sequence} after the greatest", produce(topic, batch(BaseSequence=sequence, **producer)))
+    s.ask("a batch from before its first", produce(topic, batch(BaseSequence=2**31 - 2, **producer)))
+    s.ask("the end of the partition", list_offsets(topic))
+
+
+@scenario()
 def pipelined_requests(s: Script) -> None:
     def last_of(what: str, *requests: Request) -> None:
         connection = s.send(*requests)
