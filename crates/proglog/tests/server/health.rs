@@ -79,7 +79,14 @@ async fn markers_and_aborted_records_are_no_consumer_lag() {
             builder.push(&record).unwrap();
             let batch = builder.finish(Producer { id, epoch: 0, base_sequence: 0 }).unwrap();
             let batch = BatchHeader::decode(batch).unwrap().flagged(batch, true);
-            partition.put_taken(batch[..].into(), 0, Some(1)).await.unwrap().offset().await.unwrap();
+            let delivery = proglog_partition::partition::Delivery::Sequential;
+            partition
+                .put_taken(batch[..].into(), 0, Some(1), delivery)
+                .await
+                .unwrap()
+                .offset()
+                .await
+                .unwrap();
             if let Some(commits) = commits {
                 partition
                     .mark(Marker { producer_id: id, epoch: 0, commits, number: 1, first_offset: None })
