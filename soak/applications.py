@@ -1,10 +1,10 @@
 """Runs one application with each of three Kafka clients, and judges the cluster by what the application was told.
 
 The programs are java/Shop.java, go/shop.go and shop.py. They never send a record again: retries are the library's.
-Each has these jobs, and starts a job again, with new clients and a new name, when it ends or fails:
+Each has these jobs, and starts a lasting job again, with new clients and a new name, when it fails:
 
     steady    One idempotent producer writes to `orders`.
-    brief     Three producers at a time live for 12 s each. One connects by writing to `ledger`, idles, and then writes
+    brief     Every 5 s a producer starts, for 17 s. It connects by writing to `ledger`, idles, and then writes
               to `orders`, so that most faults meet some producer's first batch for a partition.
     billing   A transaction copies orders to `invoices`, writes to `ledger` and commits the group's offsets.
               Every fifth is aborted.
@@ -22,6 +22,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -113,11 +114,12 @@ class Application(Client):
 
     def audit(self) -> None:
         orders = {key: position for key, position in self.acked.copy().items() if position.topic == "orders"}
+        wait = partial(until, f"the delivery of all orders of {self.name}", lambda: orders.keys() <= self.read.keys())
         try:
-            until(f"the delivery of all orders of {self.name}", lambda: orders.keys() <= self.read.keys())
+            wait(30)
         except Failed:
             self.expect_stored("acknowledged", orders, read_positions(self.cluster, "orders"))
-            raise
+            wait(90)
 
     def stop(self) -> None:
         """Kills the program, so the cluster has to end its last transaction."""

@@ -29,12 +29,16 @@ def report(*words: object) -> None:
 
 def repeat(job: Callable[[str], None]) -> None:
     while True:
-        time.sleep(0.5)
-        try:
-            job(f"{PREFIX}-{job.__name__}-{next(names)}")
-        # The binding raises SystemError for a fatal error that arrives among callbacks.
-        except (kafka.KafkaException, SystemError, TimeoutError) as error:
-            report("error", repr(error.__cause__ or error))
+        attempt(job)
+
+
+def attempt(job: Callable[[str], None]) -> None:
+    time.sleep(0.5)
+    try:
+        job(f"{PREFIX}-{job.__name__}-{next(names)}")
+    # The binding raises SystemError for a fatal error that arrives among callbacks.
+    except (kafka.KafkaException, SystemError, TimeoutError) as error:
+        report("error", repr(error.__cause__ or error))
 
 
 def produce(producer: kafka.Producer, topic: str, partition: int, key: str, **options: object) -> None:
@@ -62,11 +66,11 @@ def steady(name: str) -> None:
 
 
 def brief(name: str) -> None:
-    producer = kafka.Producer(SETTINGS | {"enable.idempotence": True, "topic.metadata.refresh.interval.ms": 5000})
+    producer = kafka.Producer(SETTINGS | {"enable.idempotence": True, "topic.metadata.refresh.interval.ms": 8000})
     for number in range(PARTITIONS):
         send(producer, "ledger", name, number)
-    time.sleep(3.3)
-    for number in range(PARTITIONS, 30):
+    time.sleep(6)
+    for number in range(PARTITIONS, 36):
         send(producer, "orders", name, number)
     producer.flush()
 
@@ -107,8 +111,8 @@ def billing(name: str) -> None:
                 report("committed", transaction)
 
 
-for job in [steady, billing, brief, brief, brief]:
+for job in [steady, billing]:
     threading.Thread(target=repeat, args=(job,)).start()
-    time.sleep(4 if job is brief else 0)
-# An executor takes no work once the main thread has ended.
-threading.Event().wait()
+while True:
+    threading.Thread(target=attempt, args=(brief,)).start()
+    time.sleep(5)

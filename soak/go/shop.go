@@ -24,19 +24,22 @@ func main() {
 	os.Setenv("SSL_CERT_FILE", "certs/ca.pem")
 	go repeat("steady", steady)
 	go repeat("billing", billing)
-	for range 3 {
-		go repeat("brief", brief)
-		time.Sleep(4 * time.Second)
+	for {
+		go attempt("brief", brief)
+		time.Sleep(5 * time.Second)
 	}
-	select {}
 }
 
 func repeat(role string, job func(name string) error) {
 	for {
-		time.Sleep(500 * time.Millisecond)
-		if err := job(fmt.Sprintf("%s-%s-%d", prefix, role, names.Add(1))); err != nil {
-			report(err)
-		}
+		attempt(role, job)
+	}
+}
+
+func attempt(role string, job func(name string) error) {
+	time.Sleep(500 * time.Millisecond)
+	if err := job(fmt.Sprintf("%s-%s-%d", prefix, role, names.Add(1))); err != nil {
+		report(err)
 	}
 }
 
@@ -77,7 +80,7 @@ func steady(name string) error {
 }
 
 func brief(name string) error {
-	producer, err := kgo.NewClient(settings(kgo.MetadataMaxAge(5 * time.Second))...)
+	producer, err := kgo.NewClient(settings(kgo.MetadataMaxAge(8 * time.Second))...)
 	if err != nil {
 		return err
 	}
@@ -85,8 +88,8 @@ func brief(name string) error {
 	for number := range int32(partitions) {
 		send(producer, "ledger", name, number)
 	}
-	time.Sleep(3300 * time.Millisecond)
-	for number := int32(partitions); number < 30; number++ {
+	time.Sleep(6 * time.Second)
+	for number := int32(partitions); number < 36; number++ {
 		send(producer, "orders", name, number)
 	}
 	return producer.Flush(ctx)

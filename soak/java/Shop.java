@@ -21,23 +21,25 @@ class Shop {
         prefix = args[2];
         repeat("steady", Shop::steady);
         repeat("billing", Shop::billing);
-        for (int count = 0; count < 3; count++) {
-            repeat("brief", Shop::brief);
-            Thread.sleep(4000);
+        while (true) {
+            new Thread(() -> attempt("brief", Shop::brief)).start();
+            Thread.sleep(5000);
         }
     }
 
     static void repeat(String role, Job job) {
         new Thread(() -> {
-            while (true) {
-                try {
-                    Thread.sleep(500);
-                    job.run(prefix + "-" + role + "-" + names.incrementAndGet());
-                } catch (Exception error) {
-                    report(error);
-                }
-            }
+            while (true) attempt(role, job);
         }).start();
+    }
+
+    static void attempt(String role, Job job) {
+        try {
+            Thread.sleep(500);
+            job.run(prefix + "-" + role + "-" + names.incrementAndGet());
+        } catch (Exception error) {
+            report(error);
+        }
     }
 
     static void report(Exception error) {
@@ -77,11 +79,11 @@ class Shop {
     }
 
     static void brief(String name) throws Exception {
-        try (var producer = producer(Map.of("metadata.max.age.ms", 5000))) {
+        try (var producer = producer(Map.of("metadata.max.age.ms", 8000))) {
             producer.partitionsFor("orders");
-            for (int number = 0; number < 30; number++) {
+            for (int number = 0; number < 36; number++) {
                 send(producer, number < PARTITIONS ? "ledger" : "orders", name, number);
-                Thread.sleep(number == PARTITIONS - 1 ? 3500 : 300);
+                Thread.sleep(number == PARTITIONS - 1 ? 6000 : 300);
             }
         }
     }
