@@ -104,7 +104,7 @@ impl Inner {
         let report = match self.replace_index() {
             Ok(report) => report,
             Err(error) => {
-                if error.is_corruption() {
+                if error.is_corruption() && !error.is_unreadable() {
                     // Reading the log again would find the same damage.
                     maintenance.rebuild_failure = Some(error.clone());
                 }

@@ -60,7 +60,7 @@ pub(crate) fn replace_sealed<E: From<Error>>(
 }
 
 /// The record of an entry that stays.
-fn encode(shared: &Shared, entry: &Entry) -> Result<Record> {
+pub(crate) fn encode(shared: &Shared, entry: &Entry) -> Result<Record> {
     let index = entry.index;
     let known = shared.blank(index)?.id();
     if known != entry.id() {

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use lsfs::{Corruption, Env, Journal};
+use lsfs::{Corruption, Env, Journal, JournalOptions};
 pub use proglog_node::node::JOURNAL_DIR;
-use proglog_node::node::{is_node, replay_journal};
+use proglog_node::node::is_node;
 
 use crate::planned::{Planned, RepairReport};
 use crate::report::Damage;
@@ -39,9 +39,20 @@ pub fn lacking(dir: &Path) -> anyhow::Result<Vec<Damage>> {
 
 /// The repair of those partitions, if there are any. Any other would give up what the journal has.
 pub fn plan_replay(dir: &Path) -> anyhow::Result<Option<Planned>> {
-    let damage = lacking(dir)?;
-    let Some(node) = node_of(dir).filter(|_| !damage.is_empty()) else { return Ok(None) };
-    let step = format!("replay {}; other damage needs a second repair", node.join(JOURNAL_DIR).display());
+    let Some(node) = node_of(dir) else { return Ok(None) };
+    // A single node does not pass these by itself, because they may become readable again.
+    let unreadable = Journal::unreadable(&Env::default(), &node.join(JOURNAL_DIR));
+    let mut damage = lacking(dir)?;
+    damage.extend(unreadable.iter().map(Damage::from));
+    if damage.is_empty() {
+        return Ok(None);
+    }
+    let passing = if unreadable.is_empty() { "" } else { " without the unreadable sectors" };
+    let step =
+        format!("replay {}{passing}; other damage needs a second repair", node.join(JOURNAL_DIR).display());
     let report = RepairReport::new(dir, damage, vec![step]);
-    Ok(Some(Planned { report, apply: Box::new(move || Ok(replay_journal(&Env::default(), &node)?)) }))
+    let mut options = JournalOptions::default();
+    options.skips_unreadable = !unreadable.is_empty();
+    let apply = move || Ok(Journal::open(Env::default(), node.join(JOURNAL_DIR), options)?.close()?);
+    Ok(Some(Planned { report, apply: Box::new(apply) }))
 }

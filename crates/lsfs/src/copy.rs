@@ -15,6 +15,7 @@ use crate::final_data::{FinalDataOptions, STATE_STEM, State, StatePair, read_sta
 use crate::stream::probe::StreamProbe;
 use crate::stream::recovery::{Layout, clean_end, end_copy};
 use crate::stream::{Extent, MANIFEST_LIMIT_BLOCKS, MANIFEST_STEM, decode_manifest};
+use crate::unreadable;
 use lsfs_io::{AlignedBuf, OpenMode, WriteSync};
 
 /// What is read at once: a multiple of every block size.
@@ -174,7 +175,7 @@ impl Copier {
         let mut buffer = AlignedBuf::zeroed(end.min(PIECE_BYTES) as usize);
         for position in (0..end).step_by(PIECE_BYTES as usize) {
             let piece = &mut buffer[..(end - position).min(PIECE_BYTES) as usize];
-            let count = open.file.read_full_at(piece, position).map_err(unread)?;
+            let count = unreadable::read_filling(&*open.file, piece, position).map_err(unread)?;
             piece[count..].fill(0);
             file.write_all_at(piece, position, WriteSync::Later).map_err(unwritten)?;
             progress(count as u64).map_err(|error| Error::io("copy", segment.path(), error))?;

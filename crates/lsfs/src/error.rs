@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::codec::FileHeaderFault;
+use crate::codec::{FileHeaderFault, UNREADABLE_REASON};
 
 /// The result of an engine call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -221,6 +221,13 @@ impl Error {
     /// Whether a file holds something that no version of the engine writes.
     pub fn is_foreign(&self) -> bool {
         matches!(self, Error::Format { fault, .. } if !matches!(fault, FileHeaderFault::Version { .. }))
+    }
+
+    /// Whether the error is [corruption](Error::is_corruption) because the disk could not read a sector. Unlike a wrong
+    /// checksum, that may pass.
+    pub fn is_unreadable(&self) -> bool {
+        // `Corruption` is exhaustive, so only its reason can say this.
+        matches!(self, Error::Corrupt(damage) if damage.reason.contains(UNREADABLE_REASON))
     }
 
     /// Whether the error reports damage to durable bytes.

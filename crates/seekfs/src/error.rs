@@ -204,9 +204,19 @@ impl Error {
     pub fn is_damage(&self) -> bool {
         match self {
             Error::Damaged { .. } => true,
-            Error::Store { source, .. } => matches!(**source, object_store::Error::NotFound { .. }),
+            Error::Store { source, .. } => {
+                matches!(**source, object_store::Error::NotFound { .. }) || self.is_unreadable()
+            }
             _ => false,
         }
+    }
+
+    /// Whether the object store is a directory, and its disk could not read a sector.
+    pub fn is_unreadable(&self) -> bool {
+        let Error::Store { source, .. } = self else { return false };
+        let first: &(dyn std::error::Error + 'static) = &**source;
+        std::iter::successors(Some(first), |&cause| cause.source())
+            .any(|cause| cause.downcast_ref().is_some_and(lsfs::io::is_media_error))
     }
 
     /// Whether the store has no bucket of the name that was given.

@@ -12,6 +12,7 @@ mod reading;
 mod rebuilding;
 mod resting;
 mod runs;
+mod unreadable;
 
 use std::collections::BTreeMap;
 

@@ -40,6 +40,15 @@ pub(super) struct Live {
     pub(super) linked: bool,
     /// Whether a sync has failed. Reads then return bytes that will never be durable, until the next open.
     pub(super) stale: bool,
+    /// The sectors that cannot be read until they are written again.
+    pub(super) unreadable: BTreeSet<u64>,
+}
+
+impl Live {
+    pub(super) fn check_readable(&self, start: u64, end: u64) -> io::Result<()> {
+        let sector = crate::SECTOR_BYTES as u64;
+        self.unreadable.range(start / sector..end.div_ceil(sector)).next().map_or(Ok(()), |_| Err(eio()))
+    }
 }
 
 /// The operation under way.

@@ -507,3 +507,58 @@ fn an_end_that_is_cut_without_a_trace_marks_the_node_as_broken() {
     let log = open(&disk, 33).unwrap();
     assert!(log.broken().unwrap().unwrap().contains("end of the log"), "{:?}", log.broken());
 }
+
+fn restore_all(log: &RaftLog, indexes: &[u64]) {
+    for &index in indexes {
+        log.restore(index, &NewEntry::command(term_of(index), 5, &command(index))).unwrap();
+    }
+}
+
+#[test]
+fn unreadable_entries_come_back_when_the_error_passes() {
+    let disk = written();
+    let log = open(&disk, 2).unwrap();
+    disk.make_unreadable(&segments(&disk)[1], 2).unwrap();
+    let missing = examine(&log);
+    assert!(!missing.is_empty());
+    assert_eq!((log.unreadable().unwrap(), log.retry_unreadable().unwrap()), (log.lost().unwrap(), 0));
+    disk.clear_faults();
+    assert_eq!(log.retry_unreadable().unwrap(), missing.len() as u64);
+    assert!(examine(&log).is_empty());
+}
+
+#[test]
+fn a_segment_with_restored_entries_is_rewritten_also_after_a_restart() {
+    // A block and the header of a sealed segment, and a block of the active one.
+    for (from_end, sector) in [(2, 2), (2, 0), (0, 1)] {
+        let disk = written();
+        let mut log = open(&disk, 2).unwrap();
+        disk.make_unreadable(segments(&disk).iter().nth_back(from_end).unwrap(), sector).unwrap();
+        restore_all(&log, &examine(&log));
+        if from_end > 0 {
+            log.stop().unwrap();
+            log = open(&disk, 3).unwrap();
+        }
+        assert!(log.may_need_rewrite());
+        assert_eq!((log.rewrite_damaged().unwrap(), log.may_need_rewrite()), (1, false));
+        log.stop().unwrap();
+        let report = lsfs::verify(&sim_env(&disk, 4), &Path::new(DIR).join("entries"), |_| {}).unwrap();
+        assert_eq!((report.records, report.damage), (ENTRIES, Vec::new()));
+        assert!(examine(&open(&disk, 5).unwrap()).is_empty());
+    }
+}
+
+#[test]
+fn a_restored_entry_that_becomes_unreadable_is_lost_and_restored_again() {
+    let disk = written();
+    let log = open(&disk, 2).unwrap();
+    disk.make_unreadable(&segments(&disk)[1], 0).unwrap();
+    restore_all(&log, &examine(&log));
+    log.stop().unwrap();
+    let log = open(&disk, 3).unwrap();
+    disk.make_unreadable(&Path::new(DIR).join(format!("replaced-0/{:020}.seg", 0)), 1).unwrap();
+    let missing = examine(&log);
+    assert!(!missing.is_empty());
+    restore_all(&log, &missing);
+    assert!(examine(&log).is_empty());
+}

@@ -105,7 +105,7 @@ pub enum FileHeaderFault {
     #[error("the file is cut short: {0} bytes")]
     Short(usize),
     /// Not one of our files.
-    #[error("not an lsfs file: magic {0:02x?}")]
+    #[error("{}", super::wrong_magic(.0, format_args!("not an lsfs file: magic {:02x?}", .0)))]
     Magic([u8; 8]),
     /// Written by a newer program.
     #[error("format version {found}, this program reads up to {FORMAT_VERSION}: use a newer lsfs")]

@@ -55,6 +55,15 @@ pub use slice::{
 };
 pub use sparse_table::{SPARSE_TABLE_HEADER_BYTES, SparseTable, SparseTableFault};
 
+/// Repeated in the place of bytes that the disk cannot read. No header begins with it.
+pub(crate) const UNREADABLE_FILL: [u8; 8] = *b"?UNREAD?";
+pub(crate) const UNREADABLE_REASON: &str = "the disk could not read this sector (Input/output error)";
+
+/// The message for a wrong magic number.
+fn wrong_magic(found: &[u8], message: std::fmt::Arguments<'_>) -> String {
+    if UNREADABLE_FILL.starts_with(found) { UNREADABLE_REASON.to_string() } else { message.to_string() }
+}
+
 pub(crate) use block::{BLOCK_HEADER_LAYOUT, BLOCK_TAILER_LAYOUT};
 pub(crate) use file_header::FILE_HEADER_LAYOUT;
 pub(crate) use footer::FOOTER_LAYOUT;

@@ -22,6 +22,7 @@ use crate::codec::{
 use crate::directory::{LIVE_NAME, LOCK_NAME};
 use crate::env::Env;
 use crate::error::{Error, Result};
+use crate::unreadable;
 use derived::LIVE_PAGE;
 use lsfs_io::{ANY_UNIT_BYTES, AlignedBuf, File, OpenMode};
 
@@ -142,9 +143,7 @@ impl Dump<'_> {
     /// Bytes from an aligned position on; fewer at the end of the file.
     fn read(&self, position: u64, wanted: usize) -> Result<Vec<u8>> {
         let mut buf = AlignedBuf::zeroed(wanted.next_multiple_of(ANY_UNIT_BYTES));
-        let count = self
-            .file
-            .read_full_at(&mut buf, position)
+        let count = unreadable::read_filling(self.file, &mut buf, position)
             .map_err(|error| Error::io("read", self.path, error))?;
         Ok(buf[..count.min(wanted)].to_vec())
     }

@@ -249,7 +249,14 @@ impl Core {
     fn replay(&self, is_wanted: impl Fn(&str) -> bool) -> Result<BTreeMap<String, Result<bool>>> {
         let Core { env, dir, stream, .. } = self;
         let records = stream.first_index()..stream.durable_index();
-        Replay { env, dir, mode: OpenMode::Write }.run(records, |records| Ok(stream.iter(records)), is_wanted)
+        Replay {
+            env,
+            dir,
+            mode: OpenMode::Write,
+            skips_unreadable: self.options.skips_unreadable,
+            given_up: stream.lost_ranges(),
+        }
+        .run(records, |records| Ok(stream.iter(records)), is_wanted)
     }
 }
 

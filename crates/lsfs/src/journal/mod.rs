@@ -10,19 +10,20 @@ mod patch;
 pub(crate) mod planted;
 mod replay;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use self::core::Core;
 use crate::directory;
 use crate::env::Env;
-use crate::error::{Error, Result};
+use crate::error::{Corruption, Error, Result};
 use crate::repair::{self, RepairMode};
 use crate::stream::writer::Committer;
 use crate::stream::{Reader, RecordStream, StreamOptions, StreamStats};
 use lsfs_io::{OpenMode, parent_of};
 pub use options::JournalOptions;
-use replay::Replay;
+use replay::{Replay, is_skipped};
 
 /// Lets the record streams in one directory tree share their syncs. The journal lies at the top of that tree.
 ///
@@ -56,7 +57,7 @@ impl Journal {
     /// Opens the journal in `dir`, or creates it, and gives its streams what they lack. None of them may be open.
     ///
     /// Of a damaged journal, all that verifies is replayed, and the damage is logged. A stream that lacks the rest is then
-    /// like one whose end is damaged.
+    /// like one whose end is damaged. For read errors, see [`JournalOptions::skips_unreadable`].
     ///
     /// # Errors
     /// As for [`RecordStream::open`], and [`Error::NotFound`] if the directory has a stream that is no journal.
@@ -64,7 +65,7 @@ impl Journal {
         let dir = dir.as_ref();
         let of_stream = StreamOptions { segment_bytes: 32 << 20, cache_bytes: 0, ..StreamOptions::default() };
         let open = || RecordStream::open_in(env.clone(), dir, of_stream.clone());
-        let is_damage = |error: &&Error| error.is_corruption() || error.is_foreign();
+        let is_damage = |error: &&Error| is_skipped(error, options.skips_unreadable);
         let mut stream = open();
         if let Some(error) = stream.as_ref().err().filter(is_damage) {
             tracing::error!(%error, "a journal is damaged, and is repaired");
@@ -85,14 +86,20 @@ impl Journal {
     /// # Errors
     /// If the journal cannot be read.
     pub fn streams_behind(env: &Env, dir: &Path) -> Result<Vec<PathBuf>> {
-        if !env.disk.exists(dir) || !RecordStream::is_in(env, dir)? || directory::is_written(env, dir)? {
-            return Ok(Vec::new());
-        }
-        let reader = Reader::open_in(env.clone(), dir)?;
-        let replay = Replay { env, dir, mode: OpenMode::Read };
-        let compared = replay.run(reader.bounds()?, |records| reader.iter(records), |_| true)?;
+        let compared = compare(env, dir, true)?;
         let behind = compared.into_iter().filter(|(_, lacks)| matches!(lacks, Ok(true)));
         Ok(behind.map(|(name, _)| parent_of(dir).join(name)).collect())
+    }
+
+    /// The unreadable sectors that hold up the replay of the journal in `dir` without [`JournalOptions::skips_unreadable`]: the
+    /// first of its own, or else the first of each stream. It changes nothing, and finds none while the journal is open.
+    pub fn unreadable(env: &Env, dir: &Path) -> Vec<Corruption> {
+        let errors: Vec<Error> = match compare(env, dir, false) {
+            Ok(streams) => streams.into_values().filter_map(Result::err).collect(),
+            Err(error) => vec![error],
+        };
+        let damage = |error| if let Error::Corrupt(damage) = error { Some(*damage) } else { None };
+        errors.into_iter().filter(Error::is_unreadable).filter_map(damage).collect()
     }
 
     /// Makes the streams in and below `dir` whole in their own files. Call it before they are opened: one whose sync has
@@ -139,6 +146,21 @@ impl Journal {
     pub fn close(&self) -> Result<()> {
         self.0.empty(true).and(self.0.stream.close())
     }
+}
+
+/// Replays the journal in `dir` without writing, unless it is open.
+fn compare(env: &Env, dir: &Path, skips_unreadable: bool) -> Result<BTreeMap<String, Result<bool>>> {
+    if !env.disk.exists(dir) || !RecordStream::is_in(env, dir)? || directory::is_written(env, dir)? {
+        return Ok(BTreeMap::new());
+    }
+    let info = crate::inspect(env, dir)?;
+    let damage = info.damage.map(|damage| Error::Corrupt(Box::new(damage)));
+    if let Some(error) = damage.filter(|error| !is_skipped(error, skips_unreadable)) {
+        return Err(error);
+    }
+    let reader = Reader::open_in(env.clone(), dir)?;
+    let replay = Replay { env, dir, mode: OpenMode::Read, skips_unreadable, given_up: info.lost };
+    replay.run(reader.bounds()?, |records| reader.iter(records), |_| true)
 }
 
 fn wrong_stream(dir: &Path, expected: String) -> Error {

@@ -17,6 +17,9 @@ pub struct JournalOptions {
     /// Is called by the first append that needs another sync, which begins when the waker is woken. The default wakes it at once.
     /// An event loop can first run its other ready tasks, so that their appends share that sync. It must wake it in any case.
     pub schedule: fn(Waker),
+    /// Whether a replay gives up the writes that an unreadable sector keeps it from, as it does after a wrong checksum. By
+    /// default it fails and keeps them, since the sector may become readable again. Set this if the streams have replicas.
+    pub skips_unreadable: bool,
 }
 
 impl Default for JournalOptions {
@@ -26,6 +29,7 @@ impl Default for JournalOptions {
             write_back_bytes: 256 << 20,
             write_back_after: Duration::from_secs(30),
             schedule: Waker::wake,
+            skips_unreadable: false,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::patch::{PATCH, Patch};
 use super::planted::JournalBug;
+use crate::block::BlockReader;
 use crate::codec::FileHeader;
 use crate::directory::segment_path;
 use crate::env::Env;
@@ -15,6 +16,7 @@ use crate::error::{Error, Result};
 use crate::final_data::read_state;
 use crate::stream::segment::read_file_header;
 use crate::stream::{Cursor, MANIFEST_STEM, decode_manifest};
+use crate::unreadable;
 use lsfs_io::{ANY_UNIT_BYTES, AlignedBuf, File, OpenMode, WriteSync, parent_of};
 
 /// One pass over a journal.
@@ -23,6 +25,14 @@ pub(super) struct Replay<'a> {
     pub(super) dir: &'a Path,
     /// With [`OpenMode::Read`], it only compares.
     pub(super) mode: OpenMode,
+    pub(super) skips_unreadable: bool,
+    /// The journal's records that a repair has named as lost.
+    pub(super) given_up: Vec<Range<u64>>,
+}
+
+/// Whether the error is damage that a replay passes.
+pub(super) fn is_skipped(error: &Error, skips_unreadable: bool) -> bool {
+    (error.is_corruption() || error.is_foreign()) && (skips_unreadable || !error.is_unreadable())
 }
 
 /// The active segment of a stream.
@@ -31,6 +41,47 @@ struct Target {
     header: FileHeader,
     epoch: u32,
     has_lacked: bool,
+    /// The blocks that the disk cannot read, as far as the journal has their bytes.
+    rebuilt: BTreeMap<u32, Vec<u8>>,
+}
+
+impl Target {
+    fn position_of(&self, block: u32) -> u64 {
+        u64::from(block) * u64::from(self.header.block_bytes)
+    }
+
+    /// Reads blocks, with the rebuilt ones in the place of those that are unreadable.
+    fn read(&mut self, first: u32, count: usize) -> Result<AlignedBuf> {
+        let block_bytes = self.header.block_bytes as usize;
+        let mut images = AlignedBuf::zeroed(count * block_bytes);
+        // Many records change the same block, and a failed read can take seconds.
+        if count > 1 || !self.rebuilt.contains_key(&first) {
+            let read = unreadable::read_filling(&*self.file, &mut images, self.position_of(first));
+            read.map_err(|error| Error::io("read", self.file.path(), error))?;
+        }
+        for (image, number) in images.chunks_exact_mut(block_bytes).zip(first..=u32::MAX) {
+            self.rebuilt.get(&number).inspect(|rebuilt| image.copy_from_slice(rebuilt));
+        }
+        Ok(images)
+    }
+
+    /// Whether the first of two blocks has all its slices. A write that bypassed the journal may have added some, so the
+    /// second block must follow from it.
+    fn is_complete(&self, images: &[u8], number: u32) -> bool {
+        let reader = BlockReader::of(&self.header);
+        let (image, next) = images.split_at(reader.block_bytes);
+        let (Ok(header), Ok(next_header)) = (reader.header(image, number), reader.header(next, number + 1))
+        else {
+            return false;
+        };
+        let (Some(Ok(last)), Some(Ok(first))) =
+            (reader.slices(image, header).last(), reader.slices(next, next_header).next())
+        else {
+            return false;
+        };
+        let expected = if last.is_last { (last.index + 1, 0) } else { (last.index, last.number + 1) };
+        next_header.epoch == header.epoch && (first.index, first.number) == expected
+    }
 }
 
 impl Replay<'_> {
@@ -45,9 +96,16 @@ impl Replay<'_> {
         let mut targets = BTreeMap::<String, Result<Option<Target>>>::new();
         let (mut cursor, mut damage) = (read(records.clone())?, None);
         loop {
+            let position = cursor.position();
             let record = match cursor.next_record() {
                 Ok(Some(record)) => record,
                 Ok(None) => break,
+                Err(error)
+                    if !is_skipped(&error, self.skips_unreadable)
+                        && !self.given_up.iter().any(|lost| lost.contains(&position)) =>
+                {
+                    return Err(error);
+                }
                 // Later records are still right, and their watermarks show a stream what it lacks.
                 Err(Error::Corrupt(found)) => {
                     records.start =
@@ -73,8 +131,7 @@ impl Replay<'_> {
         if let Some(error) = damage {
             tracing::error!(%error, "a journal is damaged; after a power failure, its streams may lack their last records");
         }
-        let finish =
-            |target: Result<Option<Target>>| target?.map_or(Ok(false), |target| self.finish(&target));
+        let finish = |target: Result<Option<Target>>| target?.map_or(Ok(false), |target| self.finish(target));
         Ok(targets.into_iter().map(|(name, target)| (name, finish(target))).collect())
     }
 
@@ -97,7 +154,8 @@ impl Replay<'_> {
             let header = read_file_header(&*direct, ANY_UNIT_BYTES)?;
             let file =
                 self.env.disk.open_cached(&path, self.mode, header.block_bytes as usize).map_err(failed)?;
-            let target = Target { file, header, epoch: manifest.epoch, has_lacked: false };
+            let target =
+                Target { file, header, epoch: manifest.epoch, has_lacked: false, rebuilt: BTreeMap::new() };
             Ok(Some(target).filter(|_| header.segment_id == active.segment_id))
         };
         match open() {
@@ -106,40 +164,58 @@ impl Replay<'_> {
             {
                 Ok(None)
             }
-            Err(error) if error.is_corruption() || error.is_foreign() => Ok(None),
+            Err(error) if is_skipped(&error, self.skips_unreadable) => Ok(None),
             opened => opened,
         }
     }
 
     fn apply(&self, target: &mut Target, patch: &Patch<'_>, index: u64) -> Result<()> {
-        let (file, header) = (&target.file, &target.header);
+        let header = target.header;
         let (segment_id, first, epoch) = patch.place().ok_or_else(|| self.foreign(index))?;
         if segment_id != header.segment_id
             || epoch != target.epoch && !JournalBug::ReplaysOldEpochs.is_planted()
         {
             return Ok(());
         }
-        let position = u64::from(first) * u64::from(header.block_bytes);
-        let mut images = AlignedBuf::zeroed(patch.blocks.len() * header.block_bytes as usize);
-        file.read_full_at(&mut images, position).map_err(|error| Error::io("read", file.path(), error))?;
+        let mut images = target.read(first, patch.blocks.len())?;
         let found = images.to_vec();
-        patch.apply(&mut images, header).ok_or_else(|| self.foreign(index))?;
-        if images[..] == found {
-            return Ok(());
-        }
-        target.has_lacked = true;
-        if self.mode == OpenMode::Write {
-            let written = file.write_all_at(&images, position, WriteSync::Later);
-            written.map_err(|error| Error::write("write", file.path(), images.len() as u64, error))?;
+        patch.apply(&mut images, &header).ok_or_else(|| self.foreign(index))?;
+        let block_bytes = header.block_bytes as usize;
+        for ((image, found), number) in images.chunks(block_bytes).zip(found.chunks(block_bytes)).zip(first..)
+        {
+            if unreadable::is_filled(found) || target.rebuilt.contains_key(&number) {
+                target.rebuilt.insert(number, image.to_vec());
+            } else if image != found {
+                self.write(target, number, image)?;
+            }
         }
         Ok(())
     }
 
-    /// Also a file that has lacked nothing: after a kill, the page cache has it all.
-    fn finish(&self, Target { file, has_lacked, .. }: &Target) -> Result<bool> {
-        if self.mode == OpenMode::Write && !JournalBug::ReplaysUnsynced.is_planted() {
-            file.sync().map_err(|error| Error::io("sync", file.path(), error))?;
+    fn write(&self, target: &mut Target, block: u32, image: &[u8]) -> Result<()> {
+        target.has_lacked = true;
+        if self.mode == OpenMode::Write {
+            let written = target.file.write_all_at(image, target.position_of(block), WriteSync::Later);
+            written.map_err(|error| Error::write("write", target.file.path(), image.len() as u64, error))?;
         }
-        Ok(*has_lacked)
+        Ok(())
+    }
+
+    /// Writes the rebuilt blocks that are complete, and syncs the file. Also one that has lacked nothing: after a kill, the page
+    /// cache has it all.
+    fn finish(&self, mut target: Target) -> Result<bool> {
+        let mut damage = None;
+        for number in Vec::from_iter(target.rebuilt.keys().copied()) {
+            let images = target.read(number, 2)?;
+            if target.is_complete(&images, number) {
+                self.write(&mut target, number, &images[..images.len() / 2])?;
+            } else if !self.skips_unreadable {
+                damage.get_or_insert(unreadable::damage(target.file.path(), target.position_of(number)));
+            }
+        }
+        if self.mode == OpenMode::Write && !JournalBug::ReplaysUnsynced.is_planted() {
+            target.file.sync().map_err(|error| Error::io("sync", target.file.path(), error))?;
+        }
+        damage.map_or(Ok(target.has_lacked), Err)
     }
 }

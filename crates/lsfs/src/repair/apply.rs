@@ -18,6 +18,7 @@ use crate::stream::recovery::clean_end;
 use crate::stream::segment::{Segment, read_file_header};
 use crate::stream::writer::new_segment::{NewSegment, create_segment};
 use crate::stream::{MANIFEST_LIMIT_BLOCKS, MANIFEST_STEM};
+use crate::unreadable;
 use crate::write_path::space::{INITIAL_SEGMENT_BYTES, Space};
 use lsfs_io::{ANY_UNIT_BYTES, AlignedBuf, File, OpenMode, WriteSync};
 
@@ -85,7 +86,7 @@ fn copy(env: &Env, from: &Path, start: u64, end: u64, to: &Path) -> Result<()> {
     let mut position = start;
     while position < end {
         let wanted = COPY_PIECE_BYTES.min((end - position).next_multiple_of(ANY_UNIT_BYTES as u64) as usize);
-        let count = source.read_full_at(&mut piece[..wanted], position).map_err(reading)?;
+        let count = unreadable::read_filling(&*source, &mut piece[..wanted], position).map_err(reading)?;
         piece[count..wanted].fill(0);
         write(&*target, &piece[..wanted], position - start)?;
         position += wanted as u64;
@@ -120,12 +121,18 @@ fn finish(env: &Env, file: &dyn File, len: u64) -> Result<()> {
 }
 
 fn rewrite_header(env: &Env, path: &Path, header: &FileHeader) -> Result<()> {
-    let mut block = AlignedBuf::zeroed(header.block_bytes as usize);
-    header.encode(&mut block);
+    let block_bytes = header.block_bytes as usize;
     let file =
-        env.disk.open(path, OpenMode::Write, block.len()).map_err(|error| Error::io("open", path, error))?;
-    file.write_all_at(&block, 0, WriteSync::Durable)
-        .map_err(|error| Error::write("write the header of", path, block.len() as u64, error))
+        env.disk.open(path, OpenMode::Write, block_bytes).map_err(|error| Error::io("open", path, error))?;
+    // An open reads the header with the small blocks after it. If one of those is unreadable, it must be written, too.
+    let (mut head, mut filled) = (AlignedBuf::zeroed(block_bytes.max(ANY_UNIT_BYTES)), Vec::new());
+    unreadable::read_noting(&*file, &mut head, 0, &mut filled)
+        .map_err(|error| Error::io("read", path, error))?;
+    head[..block_bytes].fill(0);
+    header.encode(&mut head[..block_bytes]);
+    let len = filled.last().map_or(block_bytes, |last| last.end);
+    file.write_all_at(&head[..len], 0, WriteSync::Durable)
+        .map_err(|error| Error::write("write the header of", path, len as u64, error))
 }
 
 /// The segment at `path`, whose header must verify.

@@ -219,7 +219,8 @@ fn of_manifest(
             let lost_end = rest.lost_end();
             bad_tailers.extend(&rest.bad_tailers);
             add_findings(plan, &mut found, rest);
-            if let Some(damage) = file.cut_active(manifest, good_end)? {
+            let unreadable = if manifest.closed { None } else { file.unreadable_end(&scan, good_end.1)? };
+            if let Some(damage) = file.cut_active(manifest, good_end)?.or(unreadable) {
                 plan.findings.push(damage);
                 found.is_blocked = true;
             }
@@ -274,6 +275,9 @@ fn of_segments(
         let (surveyed, scan) = file.after_known_end(None)?;
         advance(file.written(&scan).end);
         let good_end = surveyed.end.unwrap_or((file.block_bytes(), base_index));
+        if bases.last().is_some_and(|(last, _)| *last == base_index) {
+            plan.findings.extend(file.unreadable_end(&scan, good_end.1)?);
+        }
         let entry = SegmentEntry {
             segment_id: file.header.segment_id,
             base_index,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::block::BlockReader;
 use crate::codec::{
     BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, BLOCK_HEADER_BYTES, BlockHeader, Checksum, Compression, FileHeader,
-    FileHeaderFault, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId,
+    FileHeaderFault, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId, UNREADABLE_REASON,
 };
 use crate::directory;
 use crate::env::Env;
@@ -16,6 +16,7 @@ use crate::error::{Corruption, Error, Result};
 use crate::stream::options::StreamOptions;
 use crate::stream::recovery::Watermark;
 use crate::stream::segment::read_file_header;
+use crate::unreadable;
 use crate::verify::survey::{SegmentBlocks, Stretch, Surveyed, survey};
 use lsfs_io::{ANY_UNIT_BYTES, AlignedBuf, File, OpenMode};
 
@@ -125,7 +126,8 @@ const INFER_BLOCKS: usize = 16;
 fn infer_header(file: &dyn File, expected: Expected<'_>) -> Result<Option<FileHeader>> {
     let Some(stream_id) = expected.stream_id else { return Ok(None) };
     let mut head = AlignedBuf::zeroed((INFER_BLOCKS + 1) * BLOCK_BYTES_MAX);
-    let count = file.read_full_at(&mut head, 0).map_err(|error| Error::io("read", file.path(), error))?;
+    let count = unreadable::read_filling(file, &mut head, 0)
+        .map_err(|error| Error::io("read", file.path(), error))?;
     let head = &head[..count];
     for checksum in [Checksum::Crc32c, Checksum::None] {
         for shift in BLOCK_BYTES_MIN.ilog2()..=BLOCK_BYTES_MAX.ilog2() {
@@ -231,6 +233,19 @@ impl Readable {
         Ok(Some(Corruption { path: self.path.clone(), position: len, records: None, reason }))
     }
 
+    /// The damage of a segment whose written blocks end in or before an unreadable one. `next` is the record that would follow.
+    pub(super) fn unreadable_end(&self, scan: &HeaderScan, next: u64) -> Result<Option<Corruption>> {
+        let mut image = AlignedBuf::zeroed(self.header.block_bytes as usize);
+        for block in scan.last_block.max(1)..=scan.last_block.saturating_add(1) {
+            if self.blocks().read(block, &mut image)? > 0 && unreadable::is_filled(&image) {
+                let reason = format!("{UNREADABLE_REASON}; records from {next} on may have been in it");
+                let position = self.blocks().position_of(block);
+                return Ok(Some(Corruption { path: self.path.clone(), position, records: None, reason }));
+            }
+        }
+        Ok(None)
+    }
+
     /// Surveys the blocks after the end that a manifest knows; without a manifest, all blocks after the file header.
     pub(super) fn after_known_end(
         &self,
@@ -269,15 +284,29 @@ impl Readable {
         let reader = self.blocks().reader;
         // The index after the last block with a header that counts.
         let mut next_index = known.index;
+        let mut follows_unreadable = false;
         self.blocks().each(first, |number, image| match reader.header(image, number) {
             Ok(header) if header.epoch >= scan.epoch => {
                 scan.epoch = header.epoch;
                 scan.last_block = number;
                 scan.durable = scan.durable.and(Watermark::of(&header));
+                if std::mem::take(&mut follows_unreadable) {
+                    // The blocks before this one are damaged and not torn, so the records from here on are kept.
+                    let continues = reader
+                        .slices(image, header)
+                        .next()
+                        .is_some_and(|slice| slice.is_ok_and(|slice| slice.number > 0));
+                    let (position, index) = (
+                        u64::from(number) * self.block_bytes(),
+                        header.first_index.saturating_add(continues.into()),
+                    );
+                    scan.durable = scan.durable.and(Watermark { position, index });
+                }
                 let last = reader.slices(image, header).map_while(|slice| slice.ok()).last();
                 next_index = last.map_or(next_index, |last| last.index + u64::from(last.is_last));
             }
             Ok(_) => {}
+            Err(_) if unreadable::is_filled(image) => follows_unreadable = true,
             Err(_) => {
                 let hidden = reader.damaged_header(image, number, scan.epoch, next_index);
                 if let Some((_, end, index)) = hidden {

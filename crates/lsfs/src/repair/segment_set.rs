@@ -18,6 +18,7 @@ use crate::segment_set::options::{PAGE_BYTES, SetOptions};
 use crate::segment_set::recovery::{damage_at_end, decode_list, end_past_damage};
 use crate::segment_set::segment::{Segment, SegmentPlace, number_of, read_file_header};
 use crate::segment_set::{LIST_STEM, SegmentSetReader, segment_name};
+use crate::unreadable;
 use lsfs_io::{AlignedBuf, File, OpenMode};
 
 /// A segment that the set keeps.
@@ -265,7 +266,8 @@ const INFER_BYTES: usize = 256 << 10;
 /// The file header that a listed segment must have had, if one of its first frames verifies.
 fn infer_header(file: &dyn File, set_id: StreamId, entry: &ListedSegment) -> Result<Option<FileHeader>> {
     let mut head = AlignedBuf::zeroed(PAGE_BYTES + INFER_BYTES);
-    let count = file.read_full_at(&mut head, 0).map_err(|error| Error::io("read", file.path(), error))?;
+    let count = unreadable::read_filling(file, &mut head, 0)
+        .map_err(|error| Error::io("read", file.path(), error))?;
     let head = &head[..count];
     let has_frames = |layout: &FrameLayout| {
         let identity = FrameIdentity::new(entry.segment_id, FRAME_BODY_BYTES_MAX, *layout);

@@ -105,13 +105,12 @@ pub(super) fn peek(
         read_header(source, segment, Expected { position, len: None, end })?;
     let count = start.len().min(header.body_bytes as usize);
     let from = (body.start - position) as usize;
-    match window.get(from..from + count) {
-        Some(bytes) => start[..count].copy_from_slice(bytes),
-        None => {
-            let bytes = source.window(segment, body.start..body.start + count as u64)?;
-            start[..count].copy_from_slice(&bytes[..count]);
-        }
-    }
+    let bytes = match from + count <= window.len() {
+        true => window.part(from..from + count),
+        false => source.window(segment, body.start..body.start + count as u64)?,
+    };
+    segment.check_readable(&bytes, position)?;
+    start[..count].copy_from_slice(&bytes[..count]);
     Ok((EntryHead::new(segment, pointer, &header)?, count))
 }
 

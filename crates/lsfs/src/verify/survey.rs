@@ -11,6 +11,7 @@ use crate::block::{BlockReader, Fault, Records, Step};
 use crate::codec::{BLOCK_TAILER_BYTES, BlockTailer};
 use crate::error::{Corruption, Error, Result};
 use crate::stream::recovery::Watermark;
+use crate::unreadable;
 use lsfs_io::{AlignedBuf, File};
 
 const RUN_BYTES: usize = 1 << 20;
@@ -89,9 +90,7 @@ impl SegmentBlocks<'_> {
 
     /// Reads blocks from `first` on; returns the number of bytes read, in whole blocks.
     pub(crate) fn read(&self, first: u32, buf: &mut [u8]) -> Result<usize> {
-        let count = self
-            .file
-            .read_full_at(buf, self.position_of(first))
+        let count = unreadable::read_filling(self.file, buf, self.position_of(first))
             .map_err(|error| Error::io("read", self.path, error))?;
         Ok(count / self.reader.block_bytes * self.reader.block_bytes)
     }

@@ -15,3 +15,4 @@ mod mutants;
 mod segment_set_damage;
 mod segment_set_faults;
 mod segment_set_list;
+mod unreadable;

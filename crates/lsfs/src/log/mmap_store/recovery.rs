@@ -125,7 +125,15 @@ pub(super) fn recover(
     files::sync_parent(env, &active.log.path)?;
 
     // 5. Make the index of the last segment agree with its frames.
-    active.mend_index()?;
+    match active.mend_index() {
+        Err(error) if error.is_unreadable() => {
+            let path = files::path_of(dir, last, INDEX_EXTENSION);
+            remove_if_there(env, &path)?;
+            active.index = Some(MappedFile::create(env, &path, INITIAL_INDEX_BYTES)?);
+            active.mend_index()?;
+        }
+        mended => mended?,
+    }
     tracing::info!(dir = %dir.display(), next = active.next(), segments = sealed.len() + 1, "mapped log opened");
     Ok((sealed, active))
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::codec::{MAPPED_FRAME_HEADER_BYTES, MappedFrameLook};
 use crate::{Corruption, Env, Error, Progress, Result, VerifyReport};
 
+use super::files::MappedFile;
 use super::segment::{OpenSegments, Place, damage};
 use super::{MmapOptions, is_written, recovery};
 use crate::log::LogOptions;
@@ -126,7 +127,14 @@ pub fn verify_mmap(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) ->
             Err(Error::Gone { .. }) if !env.disk.exists(&segment.log_path) => continue,
             other => other?,
         };
-        let (table, at_end, end) = open.walk()?;
+        let (table, at_end, end) =
+            match open.walk().and_then(|walked| read_pages(&open.log, walked.2).map(|()| walked)) {
+                Err(Error::Corrupt(damage)) => {
+                    report.damage.push(*damage);
+                    continue;
+                }
+                other => other?,
+            };
         let count = table.len() as u64;
         report.records += count;
         report.stored_bytes += end - count * MAPPED_FRAME_HEADER_BYTES;
@@ -146,11 +154,17 @@ pub fn verify_mmap(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) ->
     }
     report.records += active.positions.len() as u64;
     report.stored_bytes += active.end - active.positions.len() as u64 * MAPPED_FRAME_HEADER_BYTES;
-    if let Err(error) = active.check_end(limit_bytes) {
+    if let Err(error) = active.check_end(limit_bytes).and_then(|()| read_pages(&active.log, active.end)) {
         push_corruption(&mut report, error);
     }
     progress(Progress { done_bytes: total_bytes, total_bytes });
     Ok(report)
+}
+
+/// Reads every page before `end`. A walk over the frames skips those within payloads.
+fn read_pages(file: &MappedFile, end: u64) -> Result<()> {
+    file.map.fetch(0..end);
+    (0..end).step_by(crate::io::ANY_UNIT_BYTES).try_for_each(|position| file.read(position, &mut [0]))
 }
 
 fn push_corruption(report: &mut VerifyReport, error: Error) {

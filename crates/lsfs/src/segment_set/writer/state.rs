@@ -23,7 +23,14 @@ impl WriteState {
         let page = end / PAGE_BYTES as u64 * PAGE_BYTES as u64;
         // The last page is rewritten with the next frames, so its bytes must be in the buffer.
         let buffer = match page < end {
-            true => OpenBuffer::new(end, &active.read_window(page..end)?),
+            true => {
+                let bytes = active.read_window(page..end)?;
+                match active.check_readable(&bytes, page) {
+                    // A cache may lose its entries.
+                    Ok(()) | Err(Error::Gone { .. }) => OpenBuffer::new(end, &bytes),
+                    Err(error) => return Err(error),
+                }
+            }
             false => OpenBuffer::new(end, &[]),
         };
         let open = active.use_page_cache()?;
