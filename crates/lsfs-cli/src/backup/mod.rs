@@ -40,7 +40,8 @@ type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 /// Copy the directory of a node, also while it runs
 ///
 /// The copy has every record that the node had acknowledged when the command began, and has not deleted since. It is synced,
-/// verified and closed to other users, and `lsfs up --data-dir` opens it. Damage ends the command with exit code 4 and no backup.
+/// verified and closed to other users, and `lsfs up --data-dir` opens it. Damage ends the command with exit code 4, and leaves
+/// no backup without --keep-damaged.
 ///
 /// The node's own object store is copied, too. One that `lsfs up --store` names is not.
 #[derive(Debug, clap::Args)]
@@ -53,6 +54,9 @@ pub(crate) struct BackupArgs {
     data_dir: PathBuf,
     /// A new or empty directory outside it
     destination: PathBuf,
+    /// Keep a backup that has damaged records: name them, and exit with 4
+    #[arg(long)]
+    keep_damaged: bool,
     /// Print the summary as one JSON object
     #[arg(long)]
     json: bool,
@@ -91,10 +95,19 @@ pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<()> {
     let copied = copy(from, destination.workplace(), &progress);
     bar.finish_and_clear();
     let partitions = copied.with_context(failed)?;
-    verify(from, destination.workplace()).with_context(failed)?;
+    let verified = match verify(from, destination.workplace()) {
+        Err(error) if args.keep_damaged && error.is::<DamageFound>() => Err(error),
+        verified => Ok(verified.with_context(failed)?),
+    };
     progress(0).with_context(failed)?;
     destination.finish().with_context(|| format!("could not finish the backup in {}", to.display()))?;
 
+    verified.with_context(|| {
+        format!(
+            "the backup in {0} was made, and is damaged; `lsfs verify {0}` lists all damage",
+            to.display()
+        )
+    })?;
     let (path, allocated_bytes, seconds) =
         (to.display().to_string(), plain::allocated_bytes(to), stopwatch.seconds());
     if args.json {

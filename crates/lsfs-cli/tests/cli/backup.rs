@@ -122,6 +122,10 @@ fn wrong_directories_and_damage_leave_no_backup() {
     lsfs!("backup", &data, &copy).run().expect(4).says(&["no backup"]);
     assert_eq!(fs::read_dir(&copy).unwrap().count(), 0);
 
+    let kept = scratch.path("kept");
+    lsfs!("backup", "--keep-damaged", &data, &kept).run().expect(4).says(&["was made, and is damaged"]);
+    lsfs!("verify", &kept).run().expect(4);
+
     // What a killed command leaves.
     fs::create_dir(copy.join("unfinished")).unwrap();
     lsfs!("verify", &copy).run().expect(3).says(&["unfinished"]);
