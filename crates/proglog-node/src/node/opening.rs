@@ -124,7 +124,8 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     let others = peers.clone().map(|peers| (peers, Arc::clone(&local_groups)));
     let storage = {
         let (env, dir) = (env.clone(), dir.clone());
-        blocking(move || Storage::open(env, &dir)).await?
+        let has_other_nodes = peers.as_ref().is_some_and(|peers| peers.contacts().len() > 1);
+        blocking(move || Storage::open(env, &dir, has_other_nodes)).await?
     };
     let partitions = Partitions::new(
         storage,

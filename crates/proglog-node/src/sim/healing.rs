@@ -1,5 +1,6 @@
 //! Each fault of storage by itself, with what an operator may expect of it.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lsfs::io::{CrashStyle, SimDisk};
@@ -317,5 +318,39 @@ fn a_leader_that_restarts_does_not_take_itself_for_one() {
             assert_eq!(leads.await, Some(false), "machine {machine}");
             stop_by(&trial.world, machine, KILL);
         }
+    });
+}
+
+#[test]
+fn unreadable_sectors_heal_while_a_follower_catches_up() {
+    with_records(Duration::MAX, async |trial| {
+        stop_by(&trial.world, 3, KILL);
+        trial.write_for(3 * SECOND).await;
+        let logs = [partition_dir(0), META.to_string()];
+        let segment = |log: &str| PathBuf::from(format!("{log}/entries/{:020}.seg", 0));
+        // After a restart, no cache hides the disk.
+        [1, 2].into_iter().for_each(|machine| stop_by(&trial.world, machine, KILL));
+        [1, 2].into_iter().for_each(|machine| trial.start(machine));
+        while trial.write_for(SECOND / 5).await == 0 {}
+        for machine in [1, 2] {
+            let (disk, path) = (trial.disk(machine), segment(&logs[0]));
+            let used = disk.contents(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap() as u64;
+            disk.make_unreadable(&path, used / 512 - 24 * machine).unwrap();
+        }
+        trial.disk(1).make_unreadable(&segment(META), 8).unwrap();
+        trial.start(3);
+        assert_eq!(trial.check(false, false).await, 0);
+        // The scrub finds what nobody has read.
+        let verifies = |machine, log: &String| {
+            let report =
+                lsfs::verify(&sim_env(&trial.disk(machine), 0), &Path::new(log).join("entries"), |_| {});
+            report.unwrap().damage.is_empty()
+        };
+        let mut seconds = 0..60;
+        while !logs.iter().all(|log| verifies(1, log) && verifies(2, log)) {
+            assert!(seconds.next().is_some(), "a damaged segment was not replaced");
+            sleep(SECOND).await;
+        }
+        assert_eq!(trial.check(false, false).await, 0);
     });
 }

@@ -567,7 +567,7 @@ impl Partition {
         let _turn = TURNS.acquire().await;
         match self.read_log(search.clone()).await {
             // Other nodes may have what is lost here.
-            Err(error) if error.is_corruption() && matches!(self.group.restore_lost().await, Ok(1..)) => {
+            Err(error) if error.is_corruption() && self.group.restore_lost().await.is_ok() => {
                 self.read_log(search).await
             }
             found => found,

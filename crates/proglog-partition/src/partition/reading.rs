@@ -147,7 +147,7 @@ impl Partition {
     ) -> Result<Option<Bytes>, ReadError> {
         match self.read_once(offsets.clone(), enough_bytes, most_bytes, buffer).await {
             // Other nodes may have what is lost here.
-            Err(error) if error.is_corruption() && matches!(self.group.restore_lost().await, Ok(1..)) => {
+            Err(error) if error.is_corruption() && self.group.restore_lost().await.is_ok() => {
                 self.read_once(offsets, enough_bytes, most_bytes, BytesMut::new()).await
             }
             read => read,

@@ -107,6 +107,9 @@ impl TierError {
                 let position = file.pages.get(*page).map_or(file.size, |page| page.start);
                 TierError::damaged(file, namespace, position, "it was cut, or a checksum does not match")
             }
+            _ if error.is_unreadable() => {
+                TierError::damaged(file, namespace, 0, "the disk cannot read it (Input/output error)")
+            }
             _ if error.is_damage() => TierError::damaged(file, namespace, 0, "it is gone"),
             _ => TierError::of_store(url, error),
         }

@@ -81,7 +81,8 @@ impl<S: State> Consensus<S> {
             thread: Handle::current(),
         };
         if has_won && raft.shutdown().await.is_ok() {
-            let (shared, reader) = (Arc::clone(&parts.machine.shared), parts.store.get_log_reader().await);
+            let (shared, reader) =
+                (Arc::clone(&parts.machine.shared), parts.store.log.get_log_reader().await);
             let next_index = shared.applied().next_index();
             let applier = Arc::new(Applier { shared, reader, report: Arc::clone(&this.report) });
             parts.config.enable_leader_restore = Some(true);

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ use super::machine::{Machine, STOPPED, Shared, State};
 use super::network::{Network, write_at};
 use super::opening::{Opening, exchange_lost, open_alone};
 use super::options::{GroupOptions, Replication};
-use super::repair::{RepairError, restore};
+use super::repair::RepairError;
+use super::restorer::Restorer;
 use super::service::GroupService;
 use super::steward::Steward;
 use super::store::Store;
@@ -60,7 +61,7 @@ pub struct Group<S: State> {
     reader: Mutex<Option<LogReader<Types>>>,
     shared: Arc<Shared<S>>,
     replication: Option<Replication>,
-    restores: AtomicU64,
+    restorer: Arc<Restorer>,
     supervisor: Supervisor,
     pub(super) gate: Arc<Gate>,
     /// It ends with the group, and so does the timer.
@@ -134,7 +135,13 @@ impl<S: State + Default> Group<S> {
         let metrics = Arc::clone(&options.metrics);
         let mut store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
         let reader = Mutex::new(Some(store.get_log_reader().await));
-        let store = Store { log: store, gate: Arc::clone(&gate), offsets_of: S::offsets_of };
+        let restorer = Arc::new(Restorer::new(log.clone(), replication.as_ref()));
+        let store = Store {
+            log: store,
+            restorer: Arc::clone(&restorer),
+            gate: Arc::clone(&gate),
+            offsets_of: S::offsets_of,
+        };
         let network = Network {
             peers: replication.as_ref().map(|replication| Arc::clone(&replication.peers)),
             group,
@@ -209,7 +216,7 @@ impl<S: State + Default> Group<S> {
             reader,
             shared,
             replication,
-            restores: AtomicU64::new(0),
+            restorer,
             supervisor,
             gate,
             steward: Mutex::new(steward),
@@ -343,19 +350,13 @@ impl<S: State> Group<S> {
     /// # Errors
     /// If no other node has them now.
     pub async fn restore_lost(&self) -> Result<u64, RepairError> {
-        match &self.replication {
-            Some(Replication { group, peers, .. }) if !self.log.lost()?.is_empty() => {
-                self.restores.fetch_add(1, Ordering::SeqCst);
-                restore(&self.log, *group, peers).await
-            }
-            _ => Ok(0),
-        }
+        self.restorer.restore().await
     }
 
     /// How often other nodes were asked for lost entries since the group was opened.
     #[doc(hidden)]
     pub fn restores(&self) -> u64 {
-        self.restores.load(Ordering::SeqCst)
+        self.restorer.attempts.load(Ordering::SeqCst)
     }
 
     /// Looks at the state.

@@ -41,6 +41,7 @@ mod planted;
 mod promise;
 mod repair;
 mod rescue;
+mod restorer;
 mod runtime;
 mod salvage;
 mod service;

@@ -1,5 +1,6 @@
 //! Brings a log in line with its promise before Raft sees it. What is left is a sound log, which may be shorter than it was.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,9 +33,23 @@ pub(super) async fn open_alone<S: State + Default>(
     if opened.log.next_index()? == 0 {
         put_members(&opened.log, 0, [options.node_id])?;
     }
+    refuse_unreadable(&opened.log)?;
     let log = opened.log.clone();
     blocking(move || do_without_lost(&log)).await?;
     Ok(opened)
+}
+
+/// The only replica gives up unreadable entries only if an operator says so, because a read error may pass.
+fn refuse_unreadable(log: &RaftLog) -> Result<(), GroupError> {
+    let Some(lost) = log.unreadable()?.into_iter().next() else { return Ok(()) };
+    let reason = format!(
+        "the disk cannot read {lost} (Input/output error), and there is no other replica; if the error lasts, stop the node and run: lsfs repair {}",
+        log.dir().display()
+    );
+    Err(GroupError::State {
+        dir: log.dir().to_path_buf(),
+        source: io::Error::new(io::ErrorKind::InvalidData, reason),
+    })
 }
 
 /// Puts back what a log has lost before it runs, and helps others meanwhile that wait for the same.
@@ -73,7 +88,13 @@ impl Opening {
             local_groups.note_waiting(*group, self.unreadable());
         }
         let opened = read?;
-        let (opened, is_only) = self.on_disk(move |this| this.compare(opened, order.is_some())).await?;
+        let compared = self.on_disk(move |this| {
+            if order.is_none() && !this.replication.has_others {
+                this.wait_if_unreadable(&opened)?;
+            }
+            this.compare(opened, order.is_some())
+        });
+        let (opened, is_only) = compared.await?;
         let lacks_end = opened.lost_end()?.is_some();
         let restored = match order {
             Some(_) => Ok(restore_each(&opened.log, *group, peers).await?),
@@ -119,6 +140,13 @@ impl Opening {
         let standing = Standing::of_log::<S>(log, base, &self.promise)?;
         self.replication.local_groups.note_waiting(self.replication.group, standing);
         Ok(())
+    }
+
+    /// Keeps the only replica closed while it has unreadable entries. The node tries again, and an operator can recover it.
+    fn wait_if_unreadable<S: State>(&self, opened: &Opened<S>) -> Result<(), GroupError> {
+        refuse_unreadable(&opened.log).or_else(|error| {
+            self.note_waiting::<S>(&opened.log, opened.applied.state.offsets().start).and(Err(error))
+        })
     }
 
     /// Opens the files, with all that verifies of them. The only copy of a log is not repaired unless an operator says so.
@@ -284,6 +312,9 @@ impl Opening {
         let cause = if order.is_some() { Cause::Recovery } else { Cause::Damage };
         let ends =
             [has_lost_end.then_some((has, Some(next_offset))), may_lose_from.map(|first| (first, None))];
+        if order.is_none() {
+            self.wait_if_unreadable(&opened)?;
+        }
         for (first, next) in holes.chain(ends.into_iter().flatten()) {
             local_groups.losses.note(Loss::new(&options.env, *group, cause, first, next))?;
         }

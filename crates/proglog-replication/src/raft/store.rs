@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use lsfs_raft::openraft::{LogReader, LogStore};
+use lsfs_raft::openraft::LogStore;
 use openraft::OptionalSend;
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
@@ -15,11 +15,13 @@ use super::broken::{GIVEN_UP, meets_damage};
 use super::entry::{Entry, Types};
 use super::gate::Gate;
 use super::promise::{End, Promise, Promised};
+use super::restorer::{Restorer, RestoringReader};
 
 #[derive(Clone)]
 pub(super) struct Store {
     pub(super) log: LogStore<Types>,
     pub(super) gate: Arc<Gate>,
+    pub(super) restorer: Arc<Restorer>,
     /// [`State::offsets_of`](super::State::offsets_of)
     pub(super) offsets_of: fn(&[u8]) -> Option<Range<u64>>,
 }
@@ -48,14 +50,14 @@ impl Store {
 }
 
 impl RaftLogStorage<Types> for Store {
-    type LogReader = LogReader<Types>;
+    type LogReader = RestoringReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         self.log.get_log_state().await
     }
 
-    async fn get_log_reader(&mut self) -> LogReader<Types> {
-        self.log.get_log_reader().await
+    async fn get_log_reader(&mut self) -> RestoringReader {
+        RestoringReader { reader: self.log.get_log_reader().await, restorer: Arc::clone(&self.restorer) }
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {

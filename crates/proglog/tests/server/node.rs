@@ -332,3 +332,33 @@ async fn a_panic_of_a_background_task_is_a_fault_of_its_node() {
     assert!(fault.contains("\"retention\" panicked") && fault.contains("planted"), "{fault}");
     node.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_replica_loses_nothing_to_a_read_error_that_passes() {
+    let written = SimDisk::new(1);
+    let node = open(&written).await;
+    for _ in 0..3 {
+        append(&node, "default", &[7; 6000]).await;
+    }
+    let entries = node.partition("default", 0).await.unwrap().dir().join("entries");
+    node.stop().await.unwrap();
+    for block in 0..6 {
+        let disk = written.power_fail(CrashStyle::EverythingUnsynced, 1);
+        disk.make_unreadable(&entries.join(format!("{:020}.seg", 0)), block * 8).unwrap();
+        let node = open(&disk).await;
+        let has_all = async || {
+            let Ok(partition) = node.partition("default", 0).await else {
+                node.open_again().await;
+                return false;
+            };
+            let reads = join_all((0..3).map(|offset| partition.peek(offset, 1, 1 << 20))).await;
+            let begins_at =
+                |offset: i64, batch: &[u8]| batch.len() > 6000 && batch.starts_with(&offset.to_be_bytes());
+            (0..).zip(reads).all(|(offset, read)| read.is_ok_and(|batch| begins_at(offset, &batch)))
+        };
+        assert!(!has_all().await, "block {block}");
+        disk.clear_faults();
+        until("all records are back", has_all).await;
+        node.stop().await.unwrap();
+    }
+}

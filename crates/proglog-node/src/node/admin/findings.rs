@@ -45,6 +45,12 @@ impl Admin {
             );
             findings.push(alarm(text, "proglog topic trim --help"));
         }
+        if let Some(lost) = self.meta.group().log().lost().unwrap_or_default().first() {
+            findings.push(alarm(
+                format!("the metadata log is damaged on {node}: {lost} cannot be read"),
+                "lsfs verify DIR",
+            ));
+        }
         if let count @ 1.. = self.replicas.count_findings() {
             let places = if count == 1 { "place" } else { "places" };
             let text = format!("lsfs verify has found damage in {count} {places}{on_node}");

@@ -1,5 +1,6 @@
 //! Reads everything once in a while, so that damage is found while other nodes still have what is lost.
 
+use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -53,6 +54,16 @@ impl Replicas {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner).len() as u64
     }
 
+    /// Drops the findings about those segments of a log that were replaced.
+    pub(crate) async fn forget_replaced_findings(&self, log: &Path) {
+        let mut damage = self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        damage.retain(|finding| {
+            let file = self.dir.join(&finding.place);
+            finding.is_stored || !file.starts_with(log.join("entries")) || self.env.disk.exists(&file)
+        });
+        self.take_findings(Findings { damage, has_read_store: true }).await;
+    }
+
     /// Takes what a verification has found. Damaged entries are read, so that they are put back now and not within a week.
     pub async fn take_findings(&self, Findings { mut damage, has_read_store }: Findings) {
         {
@@ -60,6 +71,13 @@ impl Replicas {
             damage.extend(kept.drain(..).filter(|finding| finding.is_stored && !has_read_store));
             damage.truncate(Findings::MAX);
             kept.clone_from(&damage);
+        }
+        let meta = self.meta.group().log();
+        let is_of_meta =
+            |finding: &&Finding| self.dir.join(&finding.place).starts_with(meta.dir().join("entries"));
+        for index in Vec::from_iter(damage.iter().filter(is_of_meta).filter_map(|finding| finding.first)) {
+            let log = meta.clone();
+            blocking(move || read_on(&log, index, 1)).await;
         }
         for (_, partition) in self.partitions.all() {
             let (mut own, entries) = (Vec::new(), partition.dir().join("entries"));
@@ -99,7 +117,7 @@ fn anywhere(replicas: &Replicas, partitions: &[((u32, u32), Arc<Partition>)]) ->
 }
 
 /// Reads entries until they have this many bytes. Returns the next one, if there are more.
-fn read_on(log: &RaftLog, from: u64, most: u64) -> (Option<u64>, u64) {
+pub(crate) fn read_on(log: &RaftLog, from: u64, most: u64) -> (Option<u64>, u64) {
     let first = log.first_index().ok().flatten().unwrap_or_default();
     let Ok(mut entries) = log.entries(from.max(first)..).map(Entries::skip_gaps) else { return (None, 0) };
     // The count below is an estimate, and nothing that this turn reads may come from the cache.

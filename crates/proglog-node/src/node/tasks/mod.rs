@@ -6,6 +6,7 @@ mod catching_up;
 mod compacting;
 mod disk;
 mod greeting;
+mod healing;
 mod health;
 mod leading;
 mod offsets_topic;
@@ -81,6 +82,7 @@ pub(super) fn start(
         groups: groups.clone(),
     };
     tasks.spawn("retention", retention.run(scrub_days));
+    tasks.spawn("healing", healing::keep_healing(replicas.clone(), scrub_days > 0));
     tasks.spawn("transaction timeouts", transactions::keep_ending(transactions.clone()));
     tasks.spawn("transaction sweep", transactions::keep_sweeping(transactions.clone()));
     tasks.spawn("group sessions", sessions::keep_ending(groups.clone(), admin.clone()));
