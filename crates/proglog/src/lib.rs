@@ -111,12 +111,15 @@ pub mod metrics {
 /// A node: what one process holds open, and everything that doors ask of it.
 #[cfg(feature = "server")]
 pub mod node {
-    #[doc(hidden)]
-    pub use proglog_node::node::COPIED_FILE;
     pub use proglog_node::node::{
         AppendFault, ClusterOptions, DEFAULT_TOPIC, Identity, META_VOTERS, Node, NodeError, NodeFiles,
         NodeOptions, PartitionFault, RecoveredPartition, Recovery, TopicFault, files_of, is_in_use, is_node,
         leave_old_cluster, only_stored,
+    };
+    #[doc(hidden)]
+    pub use proglog_node::node::{
+        BACKUP_HOLD_FILE, BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE, BackupCut, BackupMetadata, COPIED_FILE,
+        NotedEnd,
     };
 }
 

@@ -12,6 +12,7 @@ use super::access::ForgetPassword;
 use super::activation::Activation;
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
+use super::id_skip::IdSkip;
 use super::partitions::PartitionChange;
 use super::schemas::{SchemaChange, SchemaEdit};
 use super::state::MetaState;
@@ -23,6 +24,7 @@ const ASSIGNED: u32 = 24;
 const PARTITION: u32 = 25;
 const FORGET_PASSWORD: u32 = 26;
 const SCHEMA: u32 = 27;
+const ID_SKIP: u32 = 28;
 const ACTIVATION: u32 = 30;
 
 /// A command of any table.
@@ -54,6 +56,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         PARTITION => decode::<PartitionChange>(bytes),
         FORGET_PASSWORD => decode::<ForgetPassword>(bytes),
         SCHEMA => decode::<SchemaChange>(bytes),
+        ID_SKIP => decode::<IdSkip>(bytes),
         ACTIVATION => decode::<Activation>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
@@ -194,6 +197,21 @@ impl Change for ForgetPassword {
 
     fn encode(&self) -> Vec<u8> {
         encode(FORGET_PASSWORD, self)
+    }
+}
+
+impl Change for IdSkip {
+    fn adds_to_state(&self) -> bool {
+        false
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        state.skip_ids(*self);
+        serde_json::to_vec(&())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(ID_SKIP, self)
     }
 }
 

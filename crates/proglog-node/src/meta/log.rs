@@ -10,7 +10,7 @@ use bytes::Bytes;
 use lsfs_raft::{FieldReader, FieldWriter};
 use proglog_replication::raft::{
     Group, GroupError, GroupOptions, HEALING_LEVEL, Replication, State, WriteError, deadline_after,
-    unreadable,
+    final_state, unreadable,
 };
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -20,8 +20,10 @@ use super::answer::{MetaAnswer, Refused};
 use super::audit::{event_of, sign};
 use super::change::{Change, decode_change};
 use super::command::MetaCommand;
+use super::id_skip::{IdSkip, Rollback};
 use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, SCHEMA_LEVEL, STORE_LEVEL};
 use super::partitions::PartitionChange;
+use super::rollback::RollbackGate;
 use super::schemas::{SchemaChange, SchemaEdit, Schemas};
 use super::state::MetaState;
 
@@ -30,6 +32,9 @@ const BASE_EVERY_BYTES: u64 = 1 << 20;
 /// The largest command, and the largest state that still grows. Final data takes 256 MiB.
 const COMMAND_BYTES_MAX: usize = 32 << 20;
 const STATE_BYTES_MAX: usize = 64 << 20;
+
+/// Among older nodes, a restore writes up to so many of their fixed skips.
+const FIXED_SKIPS_MAX: u64 = 100;
 
 /// A command waits this long for a leader.
 const LEADER_TIME: Duration = Duration::from_secs(10);
@@ -43,6 +48,7 @@ pub struct MetaLog {
     node_id: u64,
     /// Changes have events, though there are no users or rules yet.
     pub(crate) wants_events: AtomicBool,
+    pub(crate) rollback: RollbackGate,
 }
 
 /// Why a command was not carried out.
@@ -184,7 +190,63 @@ impl MetaLog {
     ) -> Result<MetaLog, GroupError> {
         let (env, node_id) = (options.env.clone(), options.node_id);
         let group = Group::open(dir, options, replication).await?;
-        Ok(MetaLog { group, env, node_id, wants_events: AtomicBool::new(false) })
+        Ok(MetaLog {
+            rollback: RollbackGate::new(&env),
+            group,
+            env,
+            node_id,
+            wants_events: AtomicBool::new(false),
+        })
+    }
+
+    /// The state after all entries of a log that is not open.
+    pub(crate) fn read_stopped(env: &lsfs::Env, dir: &Path) -> Result<MetaState, GroupError> {
+        final_state::<Replayed>(env, dir).map(|replayed| replayed.state)
+    }
+
+    /// Notes that the log may be older than what clients have seen. This node writes nothing to it until that is resolved.
+    pub(crate) fn suspect(&self, rollback: Rollback) {
+        self.rollback.suspect(rollback);
+    }
+
+    /// Returns when no rollback is suspected any more. The only member of the log skips ids for that by itself.
+    pub(crate) async fn wait_for_safe_ids(&self) -> Result<(), MetaError> {
+        match self.rollback.suspected() {
+            None => Ok(()),
+            Some(rollback) if self.group.is_alone() => Box::pin(self.skip_ids(rollback)).await,
+            Some(_) => {
+                let open = Box::pin(tokio::time::timeout(LEADER_TIME, self.rollback.until_open()));
+                open.await.map_err(|_| MetaError::NoLeader)
+            }
+        }
+    }
+
+    pub(crate) async fn skip_ids(&self, rollback: Rollback) -> Result<(), MetaError> {
+        self.group
+            .write_here(IdSkip::After { rollback, random: self.env.runtime.random() }.encode().into())
+            .await?;
+        self.rollback.clear(rollback);
+        let cause = match rollback {
+            Rollback::Downtime { .. } => {
+                "the disk may have been rolled back to a snapshot while the node was down"
+            }
+            Rollback::Unknown => "the data directory may be a copy",
+            Rollback::Restored => "the data directory is a copy, so transactional producers are fenced",
+        };
+        tracing::info!(
+            "{cause}; new producers, topics, schemas and nodes skip the ids that may have been given out since"
+        );
+        Ok(())
+    }
+
+    /// Older nodes know only a fixed skip, which also fences producers. So it is written only for a certain restore.
+    pub(crate) async fn skip_ids_for_older_nodes(&self, rollback: Rollback) -> Result<(), MetaError> {
+        if rollback == Rollback::Restored {
+            for _ in 0..=self.env.runtime.random() % FIXED_SKIPS_MAX {
+                self.group.write_here(MetaCommand::SkipNumbers.encode().into()).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The replicated log.
@@ -218,6 +280,7 @@ impl MetaLog {
 
     /// The same for a command of any table, whose answer has this type.
     pub(crate) async fn change<A: DeserializeOwned>(&self, change: &impl Change) -> Result<A, MetaError> {
+        self.wait_for_safe_ids().await?;
         let (bytes, deadline) = (self.encode(change)?, deadline_after(LEADER_TIME));
         if let Some(activation) = self.activation_before(change) {
             self.write_at_leader(activation, deadline).await?;
@@ -256,6 +319,10 @@ impl MetaLog {
         &self,
         change: &impl Change,
     ) -> Result<A, MetaError> {
+        if self.rollback.suspected().is_some() {
+            self.group.leading_term().map_err(|_| MetaError::NoLeader)?;
+            self.wait_for_safe_ids().await?;
+        }
         let failed = |error: WriteError| match error {
             WriteError::NotLeader { .. } => MetaError::NoLeader,
             error => error.into(),

@@ -14,6 +14,7 @@ use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
 use super::catalog::{CLEANUP_POLICY, REMOTE_ENABLE, SEGMENT_BYTES};
 use super::command::MetaCommand;
 use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Terms};
+use super::id_skip::{IdSkip, RESTORE_LEVEL, Rollback, has_jumped, skipped_producer_ids};
 use super::leaders::{Eligible, choose_leaders};
 use super::limits::{
     ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK,
@@ -444,6 +445,40 @@ impl MetaState {
         self.changes += 1;
         let _never_refused = event.map(|event| self.apply(MetaCommand::Audited { event, command: None }));
         true
+    }
+
+    pub(super) fn skip_ids(&mut self, skip: IdSkip) {
+        self.need(RESTORE_LEVEL, true);
+        self.changes += 1;
+        let next_topic = self.topics.next_id;
+        match skip {
+            IdSkip::Topic { id } if id < next_topic => {}
+            IdSkip::Topic { id } => self.topics.skip_ids_before(id.min(i32::MAX as u32) + SKIPPED as u32),
+            IdSkip::After { rollback, random } => {
+                self.topics
+                    .skip_ids_before(next_topic + rollback.skipped_ids(next_topic.into(), random) as u32);
+                let next_node = self.nodes.next_id.max(FIRST_NODE + 1);
+                self.nodes.next_id = next_node + rollback.skipped_node_ids(next_node, random);
+                let schemas = Arc::make_mut(&mut self.schemas);
+                schemas.skip_ids(rollback.skipped_ids(schemas.last_id as u64, random) as i32);
+                self.next_producer_id += skipped_producer_ids(self.next_producer_id, random);
+                if rollback == Rollback::Restored {
+                    self.transactions.renew(&mut self.groups, &mut self.next_producer_id);
+                }
+            }
+        }
+    }
+
+    /// Whether a producer id was taken before a rollback, so that a lost history may have used it.
+    pub(crate) fn is_stale_producer_id(&self, id: i64) -> bool {
+        has_jumped(id, self.next_producer_id)
+    }
+
+    /// Whether a topic id may be of a lost history that has jumped further than this one.
+    pub(crate) fn may_have_lost(&self, topic: u32) -> bool {
+        (self.topics.next_id..=i32::MAX as u32).contains(&topic)
+            && !self.topics.skipped.is_empty()
+            && self.needed_level >= RESTORE_LEVEL
     }
 
     pub(super) fn forget_password(&mut self, change: &ForgetPassword) {

@@ -124,6 +124,16 @@ impl Topics {
         Ok(())
     }
 
+    /// Skips the ids before `next` that are not given out yet.
+    pub(super) fn skip_ids_before(&mut self, next: u32) {
+        match self.skipped.last_mut() {
+            _ if next <= self.next_id => return,
+            Some((_, end)) if *end == self.next_id => *end = next,
+            _ => self.skipped.push((self.next_id, next)),
+        }
+        self.next_id = next;
+    }
+
     pub(super) fn skip_ids(&mut self) {
         let first = self.next_id;
         self.next_id += SKIPPED as u32;

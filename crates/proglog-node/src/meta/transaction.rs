@@ -7,6 +7,7 @@ use proglog_wire::batch::{Marker, TRANSACTIONAL_IDS};
 use serde::{Deserialize, Serialize};
 
 use super::assigned::Unclaimed;
+use super::id_skip::has_jumped;
 use super::limits::TRANSACTION_LEVEL;
 use super::stored::stored;
 use super::topic::Place;
@@ -157,8 +158,10 @@ impl Transaction {
 
     fn raise_epoch(&mut self, next_id: &mut i64) {
         self.previous = Some(self.holder);
+        // After a rollback, the lost history may have given the next epochs to other producers.
+        let is_stale = has_jumped(self.holder.id.saturating_sub(TRANSACTIONAL_IDS.start), *next_id);
         self.holder = match self.holder.epoch.saturating_add(1) {
-            epoch if epoch < EPOCH_MAX => Holder { epoch, ..self.holder },
+            epoch if epoch < EPOCH_MAX && !is_stale => Holder { epoch, ..self.holder },
             _ => Holder::new(next_id),
         };
     }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
+use proglog_wire::batch::Marker;
+
 use super::activation::Semantics;
 use super::assigned::Claim;
 use super::groups::{Groups, Offsets};
@@ -169,6 +171,13 @@ impl Transactions {
             self.idle.update(&id, IdleKey::of(&one), None);
             self.bytes = self.bytes.saturating_sub(bytes_of(&id));
         }
+    }
+
+    /// Whether the transaction of a marker is decided, and not otherwise than the marker says.
+    pub(crate) fn has_decided(&self, marker: &Marker) -> bool {
+        let agrees = |one: &Transaction| one.phase == Phase::Ending { commits: marker.commits };
+        marker.number <= self.last_number
+            && self.busy().all(|(_, one)| one.number != marker.number || agrees(one))
     }
 
     /// Whether a partition is going to get a marker of this producer.

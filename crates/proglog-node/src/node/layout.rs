@@ -1,6 +1,9 @@
 //! The names in a node's directory, and the numbers of its logs.
 
+use std::io;
 use std::path::{Path, PathBuf};
+
+use lsfs::Env;
 
 /// The topic that is there from the first start. Clients that name none use its partition 0.
 pub const DEFAULT_TOPIC: &str = "default";
@@ -12,8 +15,13 @@ pub(super) const DELETED_FILE: &str = "deleted";
 pub(super) const NODE_DIR: &str = "node";
 pub(super) const CONTACTS_DIR: &str = "contacts";
 pub const JOURNAL_DIR: &str = "journal";
-/// It says that the logs were copied at different moments.
+/// It marks a backup that no node has started from yet.
 pub const COPIED_FILE: &str = "copied";
+/// While a backup has it locked, partitions with transactions keep their logs as they are.
+pub const BACKUP_HOLD_FILE: &str = "backup.hold";
+/// A backup asks the node to catch up with the leaders of its logs; and the node has begun to.
+pub const BACKUP_SYNC_FILE: &str = "backup.sync";
+pub const BACKUP_SYNCING_FILE: &str = "backup.syncing";
 pub const HISTORY_DIR: &str = "history";
 pub const OBSERVERS_DIR: &str = "observers";
 /// The number of the meta log among all logs. Those of partitions are greater.
@@ -41,4 +49,16 @@ pub(super) fn topic_dir(topics: &Path, name: &str, id: u32) -> PathBuf {
 pub(super) fn place_of_dir(log: &Path) -> Option<(&str, (u32, u32))> {
     let (topic, id) = log.parent()?.file_name()?.to_str()?.rsplit_once('-')?;
     Some((topic, (id.parse().ok()?, log.file_name()?.to_str()?.parse().ok()?)))
+}
+
+/// The files with the entries of a log, each after the index of its first entry.
+pub(super) fn segment_files(env: &Env, log: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let dir = log.join("entries");
+    let base_index = |name: &str| name.strip_suffix(".seg")?.get(..20)?.parse().ok();
+    Ok(env
+        .disk
+        .list(&dir)?
+        .iter()
+        .filter_map(|file| Some((base_index(&file.name)?, dir.join(&file.name))))
+        .collect())
 }

@@ -18,6 +18,7 @@ mod options;
 mod replicas;
 mod routing;
 mod security;
+mod stamp;
 mod tables;
 mod tasks;
 mod transactions;
@@ -52,10 +53,14 @@ pub use admin::glance::{Glance, Pulse};
 pub use admin::quorum::Quorum;
 pub use admin::reviving::NotRecovered;
 pub use admin::topics::TopicFault;
-pub use layout::{COPIED_FILE, DEFAULT_TOPIC, HISTORY_DIR, JOURNAL_DIR, OBSERVERS_DIR, partition_of};
+pub use layout::{
+    BACKUP_HOLD_FILE, BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE, COPIED_FILE, DEFAULT_TOPIC, HISTORY_DIR,
+    JOURNAL_DIR, OBSERVERS_DIR, partition_of,
+};
 pub use membership::META_VOTERS;
 pub use membership::Membership;
 pub use membership::identity::Identity;
+pub use offline::backup_cut::{BackupCut, BackupMetadata, NotedEnd};
 pub use offline::files::{
     NodeFiles, create_closed_dir, files_of, is_in_use, is_node, missing_logs, only_stored, short_logs,
 };
@@ -232,6 +237,9 @@ impl Node {
         self.membership.note_contacts().await;
         let promises = self.replicas.local_groups.close();
         let identity = self.identity_file.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if identity.is_some() {
+            stamp::renew(&self.env, &self.dir, self.meta.rollback.suspected());
+        }
         let identity = identity.map_or(Ok(()), IdentityFile::close);
         partitions?;
         meta?;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lsfs::{Env, StreamOptions};
+use lsfs::StreamOptions;
 use proglog_partition::tier::Tier;
 use proglog_replication::cluster::{Contact, Peers};
 use proglog_replication::metrics::Metrics;
@@ -12,7 +12,7 @@ use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replicati
 use proglog_wire::threads::blocking;
 use tokio::time::Instant;
 
-use super::layout::{COPIED_FILE, DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
+use super::layout::{DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
 use super::membership::Membership;
 use super::membership::contacts::read_contacts;
 use super::membership::identity::{Identity, IdentityFile};
@@ -24,6 +24,7 @@ use super::replicas::limits::files_max;
 use super::replicas::partitions::Partitions;
 use super::replicas::room::Room;
 use super::replicas::storage::Storage;
+use super::stamp;
 use crate::meta::{ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaCommand, MetaError, MetaLog, MetaState};
 
 /// A damaged meta log waits this long for the help of other nodes.
@@ -40,6 +41,10 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
         blocking(move || IdentityFile::open(&env, &dir, name.as_deref())).await
     };
     let (identity_file, saved) = opened?;
+    let rollback = {
+        let (env, dir, is_new) = (env.clone(), dir.clone(), saved.as_ref().is_none_or(|saved| saved.id == 0));
+        blocking(move || stamp::check_at_start(&env, &dir, is_new)).await
+    };
     if let Some(ClusterOptions { contact, .. }) = cluster {
         contact.since_ms = env.runtime.wall_clock_ms();
     }
@@ -120,7 +125,14 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     }
     // Only now: without a meta log, a node that has an identity has lost it.
     identity_file.save(&identity)?;
-    fence_if_copied(env, dir, &meta).await?;
+    if let Some(rollback) = rollback {
+        meta.suspect(rollback);
+        if meta.group().is_alone() {
+            meta.wait_for_safe_ids().await?;
+            let (env, dir) = (env.clone(), dir.clone());
+            blocking(move || stamp::renew(&env, &dir, None)).await;
+        }
+    }
     let others = peers.clone().map(|peers| (peers, Arc::clone(&local_groups)));
     let storage = {
         let (env, dir) = (env.clone(), dir.clone());
@@ -190,19 +202,4 @@ async fn begin_cluster(meta: &MetaLog, name: &str, contact: Option<Contact>) -> 
         meta.write(&MetaCommand::SetNode { id: FIRST_NODE, node }).await?;
     }
     Ok(())
-}
-
-/// The partitions of a backup know later transactions than its meta log. Among other nodes, that log catches up or is rescued.
-async fn fence_if_copied(env: &Env, dir: &Path, meta: &MetaLog) -> Result<(), NodeError> {
-    let file = dir.join(COPIED_FILE);
-    if !env.disk.exists(&file) {
-        return Ok(());
-    }
-    if meta.group().is_alone() && meta.read(|state| state.transactions().all().len() > 0) {
-        meta.write(&MetaCommand::SkipNumbers).await?;
-    }
-    env.disk
-        .remove(&file)
-        .and_then(|()| env.disk.sync_dir(dir))
-        .map_err(|source| NodeError::Io { dir: dir.to_path_buf(), source })
 }

@@ -35,7 +35,7 @@ impl Aborted {
         self.older.len() + self.newest.len()
     }
 
-    fn all(&self) -> impl Iterator<Item = [i64; 3]> {
+    pub(super) fn all(&self) -> impl Iterator<Item = [i64; 3]> {
         self.older.iter().chain(&*self.newest).map(|((id, last), first)| [*id, *last, *first])
     }
 

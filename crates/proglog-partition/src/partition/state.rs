@@ -132,7 +132,14 @@ impl PartitionState {
         self.bytes_from(offset).saturating_sub(self.end.bytes - end.bytes)
     }
 
-    pub(super) fn has_transactions(&self) -> bool {
+    /// Whether an aborted transaction has records before an offset, and its marker at or after it.
+    #[doc(hidden)]
+    pub fn has_abort_across(&self, offset: i64) -> bool {
+        self.aborted.all().any(|[_, last, first]| first < offset && offset <= last)
+    }
+
+    #[doc(hidden)]
+    pub fn has_transactions(&self) -> bool {
         self.transactions != Transactions::default()
     }
 

@@ -78,6 +78,13 @@ pub fn promised_ends(env: &Env, node_dir: &Path) -> BTreeMap<u64, u64> {
         .collect()
 }
 
+/// Whether a log's promise was written into this very file since the machine has started. Takes no lock.
+pub fn has_exact_promise(env: &Env, node_dir: &Path, group: u64) -> bool {
+    let path = page_in(&node_dir.join(PROMISES_DIR), group);
+    let page = env.disk.shared_page(&path, false).ok().zip(env.disk.cache_id(&path).ok());
+    page.is_some_and(|(words, cache_id)| Page { words, cache_id }.read().is_some())
+}
+
 fn groups_in(env: &Env, dir: &Path, saved: &Saved) -> std::io::Result<BTreeSet<u64>> {
     let files = env.disk.list(dir)?;
     let pages = files.iter().filter_map(|page| page.name.strip_suffix(".page")?.parse().ok());

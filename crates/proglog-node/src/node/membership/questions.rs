@@ -35,6 +35,7 @@ pub(crate) const QUORUM: u8 = 51;
 pub(crate) const DECIDED: u8 = 52;
 pub(crate) const TABLES: u8 = 53;
 pub(crate) const UPDATE_TABLE: u8 = 54;
+pub(crate) const READ_INDEX: u8 = 57;
 /// A question that is answered from memory.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 

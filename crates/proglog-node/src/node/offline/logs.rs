@@ -8,9 +8,11 @@ use proglog_partition::partition::PartitionState;
 use proglog_replication::raft::{GroupError, LocalGroups, drop_promises};
 
 use super::files::{files_of, missing_logs};
+use crate::meta::Rollback;
 use crate::node::layout::{JOURNAL_DIR, group_of, place_of_dir};
 use crate::node::membership::identity::{IdentityFile, new_cluster_id};
 use crate::node::options::NodeError;
+use crate::node::stamp;
 
 /// Gives the partitions of a stopped node what only its journal has. This comes before any of them is opened or repaired.
 pub fn replay_journal(env: &Env, node_dir: &Path) -> lsfs::Result<()> {
@@ -44,6 +46,8 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
     let (file, saved) = IdentityFile::open(env, dir, None)?;
     if let Some(mut identity) = saved {
         replay_journal(env, dir)?;
+        // Another survivor, or another copy of this one, may be rescued too, and must not skip to the same ids.
+        stamp::renew(env, dir, Some(Rollback::Unknown));
         identity.former_ids.push(std::mem::replace(&mut identity.cluster_id, new_cluster_id(env)));
         file.save(&identity)?;
         let groups = &LocalGroups::open(env, dir)?;

@@ -1,5 +1,6 @@
 //! The directory of a node that does not run. No other part of the server opens its logs.
 
+pub(super) mod backup_cut;
 mod evidence;
 pub(super) mod files;
 pub(super) mod logs;

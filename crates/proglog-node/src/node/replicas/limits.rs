@@ -1,6 +1,9 @@
 //! How much a node can take: files that it may open, and space on its disk.
 
+use proglog_partition::partition::Partition;
+
 use super::Replicas;
+use crate::node::layout::BACKUP_HOLD_FILE;
 
 /// Files for so many partitions. Each keeps one open, and needs more only while it changes its state, is read from an old segment,
 /// or takes large batches. With few partitions, all may do so at once.
@@ -21,6 +24,13 @@ impl Replicas {
     /// Whether others should take what is written, since the disk here has hardly any room.
     pub fn is_nearly_full(&self) -> bool {
         self.room.is_nearly_full(self.partitions.count())
+    }
+
+    /// Whether a running backup needs a partition's log as it is, to cut later transactions off its copy.
+    pub(crate) fn is_held_for_backup(&self, partition: &Partition) -> bool {
+        partition.has_transactions()
+            && self.env.disk.is_locked(&self.dir.join(BACKUP_HOLD_FILE)).unwrap_or(false)
+            && !self.is_nearly_full()
     }
 
     /// Free bytes of the disk; `None` if it does not say.

@@ -15,7 +15,7 @@ use seekfs::View;
 use seekfs::manifest::File;
 use tokio::task::JoinSet;
 
-use crate::meta::{MetaLog, TopicSettings};
+use crate::meta::{IdSkip, MetaLog, TopicSettings};
 
 /// One publication has no more files of a partition, and not many more bytes: until then, no replica can give them up.
 const FILES_MAX: usize = 256;
@@ -115,6 +115,13 @@ impl Moving {
                 publication.remove_all(&self.folder);
                 Ends::default()
             }
+            Some(Ends { topic_id, .. }) if meta.read(|state| state.may_have_lost(topic_id)) => {
+                let skipped = meta.change::<()>(&IdSkip::Topic { id: topic_id }).await;
+                return Err(skipped.map_or_else(
+                    |error| TierError::Refused(error.to_string()).into(),
+                    |()| MoveFault::Changed,
+                ));
+            }
             Some(Ends { topic_id, .. }) if !meta.read(|state| state.has_deleted(topic_id)) => {
                 let name = self.folder.name();
                 let reason = format!(
@@ -181,11 +188,14 @@ impl Moving {
                 (header.next_offset(), header.checksum, header.leader_epoch)
                     == (ends.next_offset, ends.last_checksum, ends.last_epoch)
             };
-            if BatchHeader::decode(&last).is_ok_and(is_last) {
+            if !BatchHeader::decode(&last).is_ok_and(is_last) {
+                self.drop_lost(publication, term, &mut ends).await?;
+            } else if self.state(|state| state.has_abort_across(ends.next_offset)) {
+                // A restored log aborts what the original may have committed and uploaded.
+                self.drop_unknown(publication, &mut ends).await?;
+            } else {
                 let version = publication.view.version().0;
                 self.partition.note_tiered(term, Tiered { offset: ends.next_offset, version }).await?;
-            } else {
-                self.drop_lost(publication, term, &mut ends).await?;
             }
         }
         self.follow_deletion(ends.start_offset).await?;
@@ -209,8 +219,7 @@ impl Moving {
         term: u64,
         ends: &mut Ends,
     ) -> Result<(), TierError> {
-        let (known, local_start) = self.state(|state| (known_end(state), state.local_start_offset()));
-        let first = self.folder.base_before(&publication.view, known).unwrap_or(0);
+        let first = self.folder.base_before(&publication.view, self.state(known_end)).unwrap_or(0);
         let (partition, until, pin) =
             (self.folder.name(), ends.next_offset, publication.pin(&self.folder, term).await?);
         tracing::error!(
@@ -220,6 +229,13 @@ impl Moving {
             pin,
             "the store has records that the log has lost; only the pin keeps them"
         );
+        self.drop_unknown(publication, ends).await
+    }
+
+    /// Removes the files that are not known to be of this log, so that their records are uploaded again.
+    async fn drop_unknown(&self, publication: &mut Publication, ends: &mut Ends) -> Result<(), TierError> {
+        let (known, local_start) = self.state(|state| (known_end(state), state.local_start_offset()));
+        let first = self.folder.base_before(&publication.view, known).unwrap_or(0);
         publication.remove(&self.folder, first..i64::MAX);
         (ends.start_offset, ends.next_offset) = (ends.start_offset.min(first), first);
         if first < local_start && self.partition.only_stored().is_some() {

@@ -91,8 +91,9 @@ impl Router {
 
     /// A new id for an idempotent producer.
     pub(crate) async fn producer_id(&self) -> Result<i64, MetaError> {
+        self.meta.wait_for_safe_ids().await?;
         let mut ids = self.producer_ids.lock().await;
-        if ids.is_empty()
+        if (ids.is_empty() || self.meta.read(|state| state.is_stale_producer_id(ids.start)))
             && let MetaAnswer::ProducerIds(first) = self.meta.write(&MetaCommand::TakeProducerIds).await?
         {
             *ids = first..first + PRODUCER_IDS_IN_BLOCK;

@@ -2,6 +2,7 @@
 
 mod alarms;
 mod audit;
+mod backup;
 mod catching_up;
 mod compacting;
 mod disk;
@@ -13,6 +14,7 @@ mod offsets_topic;
 mod promises;
 mod requests;
 mod retention;
+mod rollback;
 mod sessions;
 mod tables;
 mod tiering;
@@ -83,6 +85,7 @@ pub(super) fn start(
     };
     tasks.spawn("retention", retention.run(scrub_days));
     tasks.spawn("healing", healing::keep_healing(replicas.clone(), scrub_days > 0));
+    tasks.spawn("rollback detection", rollback::keep_resolving(membership.clone()));
     tasks.spawn("transaction timeouts", transactions::keep_ending(transactions.clone()));
     tasks.spawn("transaction sweep", transactions::keep_sweeping(transactions.clone()));
     tasks.spawn("group sessions", sessions::keep_ending(groups.clone(), admin.clone()));
@@ -124,6 +127,7 @@ pub(super) fn start(
         tasks.spawn("disk watch", disk::watch_writes(replicas.clone(), dir.clone(), local_groups.clone()));
         tasks
             .spawn("alarms", alarms::look_out(membership.clone(), admin.clone(), meta.clone(), remove_after));
+        tasks.spawn("backup requests", backup::keep_answering(replicas.clone()));
         let requests = Arc::new(Requests {
             tables: tables.clone(),
             transactions: transactions.clone(),

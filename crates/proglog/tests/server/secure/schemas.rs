@@ -138,7 +138,10 @@ fn schemas_come_back_from_the_object_store_and_are_copied_with_their_ids() {
     site.ok("recover --from bucket --data-dir back --node-name back");
     let (back, copy) = (site.serve("back", "--store bucket"), site.serve("copy", ""));
     assert_eq!(back.call("consume orders", ""), SECOND);
-    assert!(back.call("schema register a - -r Order=s", r#"["Order"]"#).contains("id 10002"));
+    let registered = back.call("schema register a - -r Order=s", r#"["Order"]"#);
+    let digits = registered.split_once("id ").unwrap().1.split(|it: char| !it.is_ascii_digit()).next();
+    let id: i32 = digits.unwrap().parse().unwrap();
+    assert!(id > 1_000_000, "{registered}");
     back.call("schema register gone -", r#""long""#);
     for deleted in ["a", "gone", "gone --permanent"] {
         back.call(&format!("schema delete {deleted}"), "");
@@ -155,5 +158,5 @@ fn schemas_come_back_from_the_object_store_and_are_copied_with_their_ids() {
         site.ok(&import);
         assert_eq!(copy.call(line, ""), back.call(line, ""));
     }
-    assert!(copy.call("schema register new -", r#""int""#).contains("id 10004"));
+    assert!(copy.call("schema register new -", r#""int""#).contains(&format!("id {}", id + 2)));
 }

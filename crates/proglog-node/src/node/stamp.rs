@@ -1,0 +1,140 @@
+//! The stamp: a file by which a starting node tells a restart from a copy of its directory, and from a possible rollback.
+
+use std::io;
+use std::path::Path;
+
+use lsfs::Env;
+use lsfs::io::{AlignedBuf, OpenMode, WriteSync};
+use proglog_replication::raft::has_exact_promise;
+use serde::{Deserialize, Serialize};
+
+use super::layout::{COPIED_FILE, META_DIR, META_GROUP, segment_files};
+use crate::meta::Rollback;
+
+const STAMP_FILE: &str = "stamp";
+const STAMP_BYTES: usize = 4096;
+/// A stamp that was modified later than this after its time was written by another program.
+const WRITE_MS_MAX: u64 = 1000;
+
+/// Stored as JSON, and padded with spaces. The ids are those of the stamp's own file.
+#[derive(Serialize, Deserialize)]
+struct Stamp {
+    file_id: u64,
+    mount_id: Option<u64>,
+    time_ms: u64,
+    /// Opening the node removes the signs of a rollback, so the stamp keeps the verdict until ids are skipped.
+    pending: Option<Rollback>,
+}
+
+/// Judges the directory before any of its logs is opened, and stamps it.
+pub(super) fn check_at_start(env: &Env, dir: &Path, is_new: bool) -> Option<Rollback> {
+    let rollback = if is_new { None } else { detect(env, dir) };
+    renew(env, dir, rollback);
+    rollback
+}
+
+fn detect(env: &Env, dir: &Path) -> Option<Rollback> {
+    if env.disk.exists(&dir.join(COPIED_FILE)) {
+        return Some(Rollback::Restored);
+    }
+    let path = dir.join(STAMP_FILE);
+    let (file, stamp) = match env.disk.provenance(&path).and_then(|file| Ok((file, read(env, &path)?))) {
+        Ok(found) => found,
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => return None,
+        // Older releases write no stamp.
+        Err(_) => return (!has_exact_promise(env, dir, META_GROUP)).then_some(Rollback::Unknown),
+    };
+    if file.file_id != stamp.file_id {
+        return Some(Rollback::Restored);
+    }
+    let is_restart = file.mount_id.is_some()
+        && file.mount_id == stamp.mount_id
+        && !file.is_touched
+        && file.modified_ms.is_none_or(|ms| ms <= stamp.time_ms.saturating_add(WRITE_MS_MAX))
+        && !is_metadata_touched(env, dir);
+    let downtime_ms = env.runtime.wall_clock_ms().checked_sub(stamp.time_ms);
+    let found = downtime_ms.map_or(Rollback::Unknown, |ms| Rollback::Downtime { ms });
+    (!is_restart).then_some(found).max(stamp.pending)
+}
+
+/// `rsync` puts back only the files that differ, and the stamp may not be among them.
+fn is_metadata_touched(env: &Env, dir: &Path) -> bool {
+    let active = segment_files(env, &dir.join(META_DIR)).ok().and_then(|all| all.into_iter().max());
+    active.is_some_and(|(_, path)| env.disk.provenance(&path).is_ok_and(|file| file.is_touched))
+}
+
+fn read(env: &Env, path: &Path) -> io::Result<Stamp> {
+    let mut bytes = AlignedBuf::zeroed(STAMP_BYTES);
+    let count = env.disk.open(path, OpenMode::Read, STAMP_BYTES)?.read_full_at(&mut bytes, 0)?;
+    Ok(serde_json::from_slice(&bytes[..count])?)
+}
+
+/// Notes that the node runs in this directory now. A failure stops nothing: the next start only skips more ids.
+pub(super) fn renew(env: &Env, dir: &Path, pending: Option<Rollback>) {
+    let mut done = write(env, dir, pending);
+    if pending.is_none() && env.disk.exists(&dir.join(COPIED_FILE)) {
+        done = env.disk.remove(&dir.join(COPIED_FILE)).and_then(|()| env.disk.sync_dir(dir)).and(done);
+    }
+    if let Some(error) = done.err().filter(|error| error.kind() != io::ErrorKind::Unsupported) {
+        tracing::warn!(dir = %dir.display(), %error, "could not write the file {STAMP_FILE}, so the next start may skip ids");
+    }
+}
+
+fn write(env: &Env, dir: &Path, pending: Option<Rollback>) -> io::Result<()> {
+    let path = dir.join(STAMP_FILE);
+    let mode = if env.disk.exists(&path) { OpenMode::Write } else { OpenMode::CreateNew };
+    let file = env.disk.open(&path, mode, STAMP_BYTES)?;
+    let (own, time_ms) = (env.disk.provenance(&path)?, env.runtime.wall_clock_ms());
+    let text = serde_json::to_vec(&Stamp { file_id: own.file_id, mount_id: own.mount_id, time_ms, pending })?;
+    let mut bytes = AlignedBuf::zeroed(STAMP_BYTES);
+    bytes.fill(b' ');
+    bytes[..text.len()].copy_from_slice(&text);
+    file.write_all_at(&bytes, 0, WriteSync::Durable)?;
+    if mode == OpenMode::CreateNew { env.disk.sync_dir(dir) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use lsfs::io::{Disk, SimDisk};
+    use lsfs_proof::sim_env;
+
+    use super::*;
+
+    #[test]
+    fn only_a_restart_is_trusted_and_a_verdict_outlasts_a_crash() {
+        type Edit = fn(&mut Stamp);
+        let edits: [(Edit, _); 4] = [
+            (|_| (), None),
+            (|stamp| stamp.file_id ^= 1, Some(Rollback::Restored)),
+            (|stamp| (stamp.mount_id, stamp.time_ms) = (Some(0), u64::MAX), Some(Rollback::Unknown)),
+            (
+                |stamp| (stamp.mount_id, stamp.time_ms) = (Some(0), stamp.time_ms - 60_000),
+                Some(Rollback::Downtime { ms: 60_000 }),
+            ),
+        ];
+        for (edit, expected) in edits {
+            let (disk, dir) = (SimDisk::new(1), Path::new("/node"));
+            let (env, path) = (sim_env(&disk, 1), dir.join(STAMP_FILE));
+            disk.create_dir_all(dir).unwrap();
+            assert_eq!(detect(&env, dir), Some(Rollback::Unknown));
+            assert_eq!(check_at_start(&env, dir, true), None);
+            let mut stamp = read(&env, &path).unwrap();
+            edit(&mut stamp);
+            let mut bytes = AlignedBuf::zeroed(STAMP_BYTES);
+            bytes.copy_from_slice(
+                format!("{:STAMP_BYTES$}", serde_json::to_string(&stamp).unwrap()).as_bytes(),
+            );
+            let file = disk.open(&path, OpenMode::Write, STAMP_BYTES).unwrap();
+            file.write_all_at(&bytes, 0, WriteSync::Durable).unwrap();
+            for _ in 0..2 {
+                let found = check_at_start(&env, dir, false).map(|found| match found {
+                    Rollback::Downtime { ms } => Rollback::Downtime { ms: ms / 1000 * 1000 },
+                    other => other,
+                });
+                assert_eq!(found, expected);
+            }
+            renew(&env, dir, None);
+            assert_eq!(detect(&env, dir), None);
+        }
+    }
+}

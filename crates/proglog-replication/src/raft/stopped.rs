@@ -1,0 +1,51 @@
+//! Reads and shortens a log on which no Raft group runs.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use lsfs::Env;
+use lsfs_raft::{EntryKind, RaftLog};
+
+use super::checkpoint::{covered_by_checkpoint, remove_checkpoint};
+use super::error::GroupError;
+use super::files::read_files;
+use super::leap::LEAP;
+use super::machine::State;
+use super::options::GroupOptions;
+
+/// The state after all entries of the log in `dir`, committed or not.
+pub fn final_state<S: State + Default>(env: &Env, dir: &Path) -> Result<S, GroupError> {
+    let options = GroupOptions {
+        env: env.clone(),
+        node_id: 0,
+        stream: Default::default(),
+        metrics: Default::default(),
+    };
+    let mut opened = read_files::<S>(dir, &options)?;
+    let (first, next) = (opened.applied.next_index(), opened.log.next_index()?);
+    let mut term = opened.applied.last.map(|last| *last.leader_id);
+    let mut state = std::mem::take(&mut opened.applied.state);
+    let mut entries = opened.log.entries(first.min(next)..next)?;
+    while let Some(applied) = entries.lend_next(|entry| {
+        if term.replace(entry.id().term).is_some_and(|last| entry.id().term.saturating_sub(last) >= LEAP) {
+            state.leap();
+        }
+        if entry.kind == EntryKind::Command {
+            return state.apply(entry.index, &Bytes::copy_from_slice(entry.command)).map(drop);
+        }
+        state.skip(entry.index);
+        Ok(())
+    })? {
+        applied.map_err(|source| GroupError::State { dir: dir.to_path_buf(), source })?;
+    }
+    drop(entries);
+    opened.close().map(|()| state)
+}
+
+/// Removes the entries from an index on, also committed ones, and a checkpoint that covers any of them.
+pub fn truncate(env: &Env, log: &RaftLog, index: u64) -> lsfs_raft::Result<()> {
+    if covered_by_checkpoint(env, log.dir())? > index {
+        remove_checkpoint(env, log.dir())?;
+    }
+    log.give_up_from(index)
+}
