@@ -1,7 +1,7 @@
 //! Copies the logs of a node, each as a crash at one moment would leave it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,9 +9,10 @@ use anyhow::{Context, bail};
 use lsfs::copy::{Copier, Moment};
 use lsfs::{Env, FinalData};
 use lsfs_tools::kinds::was_used;
-use proglog::node::files_of;
+use proglog::node::{BackupCut, BackupMetadata, NotedEnd, files_of, is_in_use};
 use proglog::raft::CHECKPOINT_DIR;
 
+use super::requests::{Hold, catch_up};
 use super::{Progress, plain};
 
 /// How often a log is tried that changes under the copy.
@@ -29,12 +30,31 @@ pub(super) struct Logs<'a> {
     copier: Copier,
     /// The parts of Raft logs that have a copy, if only a begun one.
     begun: BTreeSet<PathBuf>,
+    /// What the copies of the last pass must lose.
+    cuts: Vec<(PathBuf, BackupCut)>,
+    /// Taken only once a pass was overtaken. That pass has copied most bytes, so the node is not held for long.
+    hold: Option<Hold>,
+    /// Whether the node is asked to catch up with its cluster, before and after the meta log is copied.
+    catches_up: bool,
+    /// Why transactions may be there in part.
+    warning: Option<String>,
 }
 
 impl<'a> Logs<'a> {
     pub(super) fn new(from: &'a Path, to: &'a Path, progress: Progress<'a>) -> Logs<'a> {
         let env = Env::default();
-        Logs { copier: Copier::new(&env), env, from, to, progress, begun: BTreeSet::new() }
+        Logs {
+            copier: Copier::new(&env),
+            env,
+            from,
+            to,
+            progress,
+            begun: BTreeSet::new(),
+            cuts: Vec::new(),
+            hold: None,
+            catches_up: false,
+            warning: None,
+        }
     }
 
     /// Where the copy of something in the node's directory goes.
@@ -51,9 +71,13 @@ impl<'a> Logs<'a> {
     }
 
     /// Copies the meta log, and then the partitions that the node had at its moment, which it returns. `None` if one was removed
-    /// before its turn: the meta log must be copied again then, so that it says so.
+    /// before its turn: the meta log must be copied again then, so that it says so. Also `None` if this pass cannot give whole transactions.
     pub(super) fn copy_all(&mut self) -> anyhow::Result<Option<Vec<PathBuf>>> {
         let meta = files_of(&self.env, self.from)?.logs.remove(0);
+        let mut ends = self.note_ends()?;
+        if self.catches_up {
+            catch_up(self.from, self.progress)?;
+        }
         let mut partitions = self.repeat(&meta, |logs| {
             let mut listed = files_of(&logs.env, logs.from)?.logs;
             let moments = moments_of(&logs.env, &meta)?;
@@ -63,10 +87,23 @@ impl<'a> Logs<'a> {
             logs.write_log(&meta, &moments)?;
             Ok(listed.split_off(1))
         })?;
+        let has_caught_up = self.catches_up;
+        let metadata = self.read_metadata(&meta)?;
+        if let Some(metadata) = metadata.as_ref().filter(|_| self.catches_up) {
+            if !has_caught_up {
+                return Ok(None);
+            }
+            catch_up(self.from, self.progress)?;
+            let opened =
+                files_of(&self.env, self.from)?.logs.into_iter().filter(|log| metadata.has_partition(log));
+            partitions = Vec::from_iter(BTreeSet::from_iter(opened.chain(partitions)));
+        }
+        self.cuts.clear();
         // New topics first: they are the most likely to be deleted soon.
         partitions.sort_by_key(|log| Reverse(topic_id(log)));
         let mut copied = Vec::new();
         for log in partitions {
+            let noted = ends.remove(&log).unwrap_or_default();
             let is_copied = self.repeat(&log, |logs| {
                 // A log that may not be read must not pass for a new one.
                 log.join(CHECKPOINT_DIR).try_exists()?;
@@ -75,15 +112,63 @@ impl<'a> Logs<'a> {
                     return Ok(false);
                 }
                 let moments = moments_of(&logs.env, &log)?;
-                logs.write_log(&log, &moments).map(|()| true)
+                logs.write_log(&log, &moments)?;
+                if let Some(metadata) = &metadata {
+                    let copy = logs.target(&log);
+                    let cut = metadata.find_cut(&logs.env, &copy, &noted)?;
+                    logs.cuts.push((copy, cut));
+                }
+                Ok(true)
             })?;
             if is_removed(&log) {
                 return Ok(None);
             }
             copied.extend(is_copied.then_some(log));
         }
+        if self.cuts.iter().any(|(_, cut)| *cut == BackupCut::Overtaken) {
+            self.hold = self.hold.take().or_else(|| Hold::take(&self.env, self.from));
+            return Ok(None);
+        }
         self.remove_others(&copied)?;
         Ok(Some(copied))
+    }
+
+    fn note_ends(&mut self) -> anyhow::Result<BTreeMap<PathBuf, NotedEnd>> {
+        let mut ends = BTreeMap::new();
+        for log in files_of(&self.env, self.from)?.logs.split_off(1) {
+            let end = self.repeat(&log, |logs| match is_removed(&log) || !was_used(&log) {
+                true => Ok(NotedEnd::default()),
+                false => Ok(NotedEnd::of(&logs.env, &log)?),
+            })?;
+            ends.insert(log, end);
+        }
+        Ok(ends)
+    }
+
+    /// Reads the copy of the meta log, and decides by it whether the node must catch up. `None` if it is damaged.
+    fn read_metadata(&mut self, meta: &Path) -> anyhow::Result<Option<BackupMetadata>> {
+        let metadata = match BackupMetadata::read(&self.env, &self.target(meta)) {
+            Err(error) if error.is_corruption() => {
+                self.warning = Some(format!("the metadata log is damaged ({error})"));
+                return Ok(None);
+            }
+            read => read?,
+        };
+        let may_lag = metadata.needs_catching_up();
+        self.catches_up = may_lag && metadata.can_catch_up() && is_in_use(&self.env, self.from);
+        let reason =
+            "the node cannot catch up with its cluster, since it is stopped or the cluster is not upgraded";
+        self.warning = (may_lag && !self.catches_up).then(|| reason.to_string());
+        Ok(Some(metadata))
+    }
+
+    /// Ends the last pass. No partition can be copied again after this.
+    pub(super) fn cut_late_transactions(&mut self) -> anyhow::Result<()> {
+        self.hold = None;
+        if let Some(reason) = &self.warning {
+            eprintln!("lsfs: {reason}, so the backup may have its last transactions in part");
+        }
+        Ok(self.cuts.drain(..).try_for_each(|(copy, cut)| cut.apply(&self.env, &copy))?)
     }
 
     /// Removes the copies of partitions that only an earlier pass has had.

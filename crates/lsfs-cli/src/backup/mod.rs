@@ -1,11 +1,13 @@
 //! `lsfs backup`: copies the directory of a node, which may be running.
 //!
 //! What refers to records is copied before them: promises, observers' cursors and the meta log with the groups' offsets, then the partitions,
-//! then the store. Each log is as it was at one moment ([`logs`]). The copy becomes a node once it is verified ([`destination`]).
+//! then the store. Each log is as it was at one moment, and has no transaction that the meta log lacks ([`logs`]).
+//! The copy becomes a node once it is verified ([`destination`]).
 
 mod destination;
 mod logs;
 mod plain;
+mod requests;
 mod store;
 
 use std::io;
@@ -18,7 +20,7 @@ use lsfs_terminal::summary::{Stopwatch, bytes_in_time, counted};
 use lsfs_terminal::{output, progress};
 use lsfs_tools::kinds::NODE;
 use lsfs_tools::place;
-use proglog::node::{COPIED_FILE, files_of, is_in_use, only_stored};
+use proglog::node::{COPIED_FILE, files_of, only_stored};
 use proglog::tier::OWN_STORE_DIR;
 use serde::Serialize;
 
@@ -121,7 +123,6 @@ pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<()> {
 fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
     let (env, mut logs) = (Env::default(), Logs::new(from, to, progress));
     let files = files_of(&env, from)?;
-    let was_running = is_in_use(&env, from) || from.join(COPIED_FILE).exists();
     for part in &files.parts {
         // The copies of the partitions have all that the journal has.
         let is_left_out =
@@ -140,20 +141,21 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
         if !only_stored(&env, &deleted).is_empty() {
             continue;
         }
+        logs.cut_late_transactions()?;
         plain::copy(&from.join(ASIDE), &to.join(ASIDE), progress)?;
         heads.copy_store(&to.join(OWN_STORE_DIR), progress)?;
-        if was_running {
-            let note = to.join(COPIED_FILE);
-            std::fs::write(&note, "").with_context(|| format!("could not write {}", note.display()))?;
-            plain::sync(&note)?;
-        }
+        let note = to.join(COPIED_FILE);
+        std::fs::write(&note, "").with_context(|| format!("could not write {}", note.display()))?;
+        plain::sync(&note)?;
         logs.copy_part(&from.join(IDENTITY))?;
         if files_of(&env, to)?.identity != files.identity {
             bail!("the node has changed its cluster meanwhile; try again");
         }
         return Ok(partitions.len() as u64);
     }
-    bail!("topics were made or deleted during each of {PASSES_MAX} attempts; try again later")
+    bail!(
+        "topics were made or deleted, or new transactions were compacted or deleted, during each of {PASSES_MAX} attempts; try again later"
+    )
 }
 
 fn verify(from: &Path, copy: &Path) -> anyhow::Result<()> {

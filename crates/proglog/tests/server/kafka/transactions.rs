@@ -30,12 +30,22 @@ impl Transactional {
 
     /// The offset, or the error.
     pub(crate) async fn write(&mut self, value: &str) -> Result<i64, String> {
+        self.write_to("t", value).await
+    }
+
+    /// The same for the transaction's first record in any topic.
+    pub(crate) async fn write_first(&mut self, topic: &str, value: &str) -> Result<i64, String> {
+        self.producer.base_sequence = 0;
+        self.write_to(topic, value).await
+    }
+
+    async fn write_to(&mut self, topic: &str, value: &str) -> Result<i64, String> {
         let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
         builder
             .push(&NewRecord { timestamp: 1, value: Some(value.as_bytes()), ..NewRecord::default() })
             .unwrap();
         let batch = builder.finish(self.producer).unwrap();
-        let mut request = producing("t", 0, BatchHeader::decode(batch).unwrap().flagged(batch, true));
+        let mut request = producing(topic, 0, BatchHeader::decode(batch).unwrap().flagged(batch, true));
         request.transactional_id = Some(name(self.id));
         self.producer.base_sequence += 1;
         let answer = produced(ask(&mut self.stream, 12, &request).await.unwrap());

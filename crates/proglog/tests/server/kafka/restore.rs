@@ -1,0 +1,166 @@
+//! Directories that come back: their ids, and the transactions of backups.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use lsfs::Env;
+use proglog::client::Start;
+use proglog::node::{BackupCut, BackupMetadata, NotedEnd};
+
+use super::transactions::Transactional;
+use super::*;
+use crate::clients::read_all;
+use crate::running::{stop_all, until};
+
+/// Runs a shell command in a directory. `$LSFS` is the program.
+fn sh(dir: &Path, line: &str) -> tokio::task::JoinHandle<String> {
+    let mut command = lsfs_proof::command("sh");
+    let program = Path::new(env!("CARGO_BIN_EXE_proglog")).with_file_name("lsfs");
+    command.args(["-ec", line]).current_dir(dir).env("LSFS", program);
+    tokio::task::spawn_blocking(move || crate::foreign::run(&mut command))
+}
+
+/// Takes a producer, a topic and a schema id.
+async fn take_ids(running: &Running, name: &str) -> [i64; 3] {
+    let producer = running.node.producer_id().await.unwrap();
+    let topic = running.node.create_topic(name, 1, Vec::new(), false).await.unwrap().id;
+    let schema = serde_json::json!({"schema": format!(r#"{{"type":"fixed","size":1,"name":"{name}"}}"#)});
+    let answer = crate::registry::ask(running, &format!("POST /subjects/{name}/versions {schema}")).await;
+    [producer, topic.into(), answer["id"].as_i64().unwrap()]
+}
+
+async fn coordinator(nodes: &[Running]) -> usize {
+    let find = || nodes.iter().position(|it| it.node.meta().coordinating_term().is_some());
+    until("a node coordinates", async || find().is_some()).await;
+    find().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_id_is_reused_however_a_directory_comes_back() {
+    let (dir, mut seen) = (tempfile::tempdir().unwrap(), BTreeSet::new());
+    let ways = [
+        "true",
+        "cp -a data copy; $LSFS backup data backup",
+        // In place, as rsync does when the stamp is the same.
+        "rm -r data/meta data/topics data/journal; cp -a copy/meta copy/topics copy/journal data",
+        "rm -r data; cp -a copy data",
+        "rm -r data; cp -r copy data",
+        "rm -r data; cp -a backup data",
+        "$LSFS backup data second; rm -r data; mv second data",
+        // The backup of a stopped node of an older release.
+        "rm -r data; mv backup data; rm data/copied",
+    ];
+    for (round, way) in ways.into_iter().enumerate() {
+        sh(dir.path(), way).await.unwrap();
+        let running = Running::start(&dir.path().join("data")).await;
+        let ids = take_ids(&running, &format!("n{round}")).await;
+        assert!(ids.into_iter().enumerate().all(|id| seen.insert(id)), "{way}: {ids:?}");
+        if round == 1 && Env::default().disk.provenance(dir.path()).unwrap().mount_id.is_some() {
+            assert_eq!(ids, [1000, 2, 2], "a restart skips nothing");
+        }
+        running.stop().await;
+    }
+}
+
+async fn two_nodes(dir: &Path) -> [Running; 2] {
+    let first = Running::join(&dir.join("n1"), "n1", &[]).await;
+    let second = Running::join(&dir.join("n2"), "n2", &[&first.nodes_address]).await;
+    [first, second]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_id_is_reused_when_all_nodes_of_a_cluster_are_restored() {
+    let (dir, mut seen) = (tempfile::tempdir().unwrap(), BTreeSet::new());
+    let restore = "rm -r live; cp -a copy live";
+    for (round, way) in ["mkdir live", "cp -a live copy", restore, restore].into_iter().enumerate() {
+        sh(dir.path(), way).await.unwrap();
+        let nodes = two_nodes(&dir.path().join("live")).await;
+        let follower = &nodes[1 - coordinator(&nodes).await];
+        let ids = take_ids(follower, &format!("n{round}")).await;
+        assert!(ids.into_iter().enumerate().all(|id| seen.insert(id)), "round {round}: {ids:?}");
+        stop_all(nodes).await;
+    }
+}
+
+/// Commits a record in each of `t` and `u`, with its number as an offset.
+async fn commit(producer: &mut Transactional, number: i64) {
+    for topic in ["t", "u"] {
+        producer.write_first(topic, &number.to_string()).await.unwrap();
+    }
+    producer.commit_offset(number).await;
+    assert_eq!(producer.end(true).await, "ok");
+}
+
+async fn begin(running: &Running) -> Transactional {
+    for topic in ["t", "u"] {
+        running.node.create_topic(topic, 1, Vec::new(), false).await.unwrap();
+    }
+    let mut producer = Transactional::new(running, "id", 600_000).await;
+    commit(&mut producer, 1).await;
+    producer
+}
+
+async fn expect_whole(running: Running) {
+    let meta = running.node.meta();
+    until("all have ended", async || meta.read(|state| state.transactions().busy().count()) == 0).await;
+    let offset = meta.read(|state| state.group("readers").unwrap().offsets[&(1, 0)].offset);
+    for topic in ["t", "u"] {
+        let mut consumer = running.client().await.consumer(topic, Start::Beginning).await.unwrap();
+        assert_eq!(read_all(&mut consumer).await.len() as i64, offset, "{topic}");
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_has_each_transaction_whole_with_its_offset() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(&dir.path().join("data")).await;
+    let mut producer = begin(&running).await;
+    let backup = sh(dir.path(), "$LSFS backup data backup");
+    for number in (2..).take_while(|_| !backup.is_finished()) {
+        commit(&mut producer, number).await;
+    }
+    backup.await.unwrap();
+    running.stop().await;
+    expect_whole(Running::start(&dir.path().join("backup")).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_member_catches_up_for_its_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Running::join(&dir.path().join("n1"), "n1", &[]).await;
+    begin(&first).await;
+    let second = Running::join(&dir.path().join("n2"), "n2", &[&first.nodes_address]).await;
+    let replicas = |topic| second.node.meta().read(|state| state.topic(topic).map(|it| it.replicas[0].len()));
+    until("it is given replicas", async || ["t", "u"].map(replicas) == [Some(2); 2]).await;
+    sh(dir.path(), "$LSFS backup n2 backup; $LSFS cluster rescue --yes backup").await.unwrap();
+    stop_all([first, second]).await;
+    expect_whole(Running::join(&dir.path().join("backup"), "n2", &[]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_transaction_is_cut_off_unless_its_records_have_left_the_log() {
+    let (dir, env) = (tempfile::tempdir().unwrap(), Env::default());
+    let log = |node: &str| dir.path().join(node).join("topics/t-1/0");
+    let running = Running::start(&dir.path().join("data")).await;
+    let mut producer = begin(&running).await;
+    let noted = NotedEnd::of(&env, &log("data")).unwrap();
+    sh(dir.path(), "$LSFS backup data early").await.unwrap();
+    commit(&mut producer, 2).await;
+    sh(dir.path(), "$LSFS backup data late").await.unwrap();
+    running.node.trim("t", 0, -1).await.unwrap();
+    until("the log is purged", async || {
+        lsfs_raft::inspect(&env, &log("data")).is_ok_and(|it| it.purged.is_some())
+    })
+    .await;
+    running.stop().await;
+
+    let cut = |meta: &str, node| {
+        let metadata = BackupMetadata::read(&env, &dir.path().join(meta).join("meta")).unwrap();
+        metadata.find_cut(&env, &log(node), &noted).unwrap()
+    };
+    assert_eq!([cut("late", "late"), cut("early", "data")], [BackupCut::Nothing, BackupCut::Overtaken]);
+    assert!(matches!(cut("early", "late"), BackupCut::From(_)));
+    cut("early", "late").apply(&env, &log("late")).unwrap();
+    assert_eq!(cut("early", "late"), BackupCut::Nothing);
+}
