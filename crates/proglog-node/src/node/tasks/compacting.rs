@@ -60,7 +60,7 @@ impl Compactor {
             for place in places {
                 let pauses = pauses.entry(place).or_default();
                 let Ok(partition) = self.replicas.partition_of(place.0, place.1) else { continue };
-                if !pauses.passing.is_over() {
+                if !pauses.passing.is_over() || self.replicas.is_held_for_backup(&partition) {
                     continue;
                 }
                 match self.compact(place, &partition, &mut pauses.asking).await {
@@ -131,7 +131,7 @@ impl Compactor {
         let Some(mut pass) = blocking(move || beginning.begin_pass(&options)).await? else { return Ok(()) };
         *asking = Pause::default();
         // Who turns compaction off wants the records that are left.
-        while self.compacted_settings(place.0).is_some() {
+        while self.compacted_settings(place.0).is_some() && !self.replicas.is_held_for_backup(partition) {
             let (begun, written) = (Instant::now(), self.written_bytes());
             let stepped;
             (stepped, pass) = blocking(move || (pass.step(), pass)).await;

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::api::NodeFigures;
-use crate::meta::{MetaLog, MetaState};
+use crate::meta::{IdSkip, MetaLog, MetaState};
 use crate::node::admin::Admin;
 use crate::node::clock::now_ms;
 use crate::node::membership::Membership;
@@ -143,7 +143,7 @@ impl Followed {
                 (settings.is_tiered() && !settings.compacts() && wanted > state.local_start_offset())
                     .then_some(wanted)
             });
-            match wanted {
+            match wanted.filter(|_| !tiering.replicas.is_held_for_backup(&moving.partition)) {
                 Some(wanted) => {
                     self.releasing.start(release(Arc::clone(tiering), Arc::clone(&moving), wanted))
                 }
@@ -378,6 +378,10 @@ async fn copy_state(tiering: &Tiering, tier: &Arc<Tier>, looks_for_deleted: bool
             match ends {
                 Ok(Some(ends)) if tiering.meta.read(|state| state.has_deleted(ends.topic_id)) => {
                     publication.remove_all(&folder)
+                }
+                Ok(Some(ends)) if tiering.meta.read(|state| state.may_have_lost(ends.topic_id)) => {
+                    // Else a recovery would take it for a topic that is newer than the state.
+                    let _next_time = tiering.meta.change::<()>(&IdSkip::Topic { id: ends.topic_id }).await;
                 }
                 Err(error @ TierError::Away { .. }) => return Err(error.into()),
                 _ => {}
