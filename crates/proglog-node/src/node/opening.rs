@@ -12,7 +12,7 @@ use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replicati
 use proglog_wire::threads::blocking;
 use tokio::time::Instant;
 
-use super::layout::{DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
+use super::layout::{COPIED_FILE, DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
 use super::membership::Membership;
 use super::membership::contacts::read_contacts;
 use super::membership::identity::{Identity, IdentityFile};
@@ -25,7 +25,9 @@ use super::replicas::partitions::Partitions;
 use super::replicas::room::Room;
 use super::replicas::storage::Storage;
 use super::stamp;
-use crate::meta::{ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaCommand, MetaError, MetaLog, MetaState};
+use crate::meta::{
+    ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaCommand, MetaError, MetaLog, MetaState, Rollback,
+};
 
 /// A damaged meta log waits this long for the help of other nodes.
 const MEND_TIME: Duration = Duration::from_secs(30);
@@ -125,7 +127,9 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     }
     // Only now: without a meta log, a node that has an identity has lost it.
     identity_file.save(&identity)?;
-    if let Some(rollback) = rollback {
+    // A salvage marks the directory, too.
+    if let Some(rollback) = env.disk.exists(&dir.join(COPIED_FILE)).then_some(Rollback::Restored).or(rollback)
+    {
         meta.suspect(rollback);
         if meta.group().is_alone() {
             meta.wait_for_safe_ids().await?;
