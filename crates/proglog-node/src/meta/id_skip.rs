@@ -83,8 +83,6 @@ pub(super) fn has_jumped(value: i64, next: i64) -> bool {
 mod tests {
     use std::collections::BTreeSet;
 
-    use proptest::prelude::*;
-
     use super::super::change::{Change, decode_change};
     use super::super::{ClusterNode, Holder, MetaAnswer, MetaCommand, MetaState, Step, TransactionChange};
     use super::*;
@@ -167,13 +165,17 @@ mod tests {
         assert_eq!(state.next_topic_id(), 10_070);
     }
 
-    proptest! {
-        #[test]
-        fn no_bytes_of_a_skip_panic(ms: u64, random: u64, id: u32, at: prop::sample::Index, byte: u8) {
-            for skip in [IdSkip::After { rollback: Rollback::Downtime { ms }, random }, IdSkip::Topic { id }] {
-                let mut bytes = skip.encode();
-                *at.get_mut(&mut bytes[4..]) = byte;
-                let _either_is_fine = decode_change(&bytes).map(|change| change.apply(&mut MetaState::default()));
+    #[test]
+    fn no_damaged_skip_panics() {
+        for skip in [after(Rollback::Downtime { ms: u64::MAX }, 1), IdSkip::Topic { id: u32::MAX }] {
+            for at in 4..skip.encode().len() {
+                for byte in 0..=u8::MAX {
+                    let mut bytes = skip.encode();
+                    assert!(decode_change(&bytes[..at]).is_err());
+                    bytes[at] = byte;
+                    let _either_is_fine =
+                        decode_change(&bytes).map(|change| change.apply(&mut MetaState::default()));
+                }
             }
         }
     }
