@@ -24,7 +24,7 @@ const PROBE_WAIT: Duration = Duration::from_millis(500);
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(320);
 /// Nodes report on all their partitions, so they are asked more rarely if they have many.
-const RETRY_PER_PARTITION: Duration = Duration::from_millis(1);
+const RETRY_PER_PARTITION: Duration = Duration::from_micros(200);
 /// The health task notes contact each second. After a gap of this length, the process was paused.
 const PAUSE_MIN: Duration = Duration::from_secs(4);
 

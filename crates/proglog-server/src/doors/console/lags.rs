@@ -178,7 +178,7 @@ impl Surveyor {
                 let read_ms = read_ms.filter(|_| age.as_ref().is_ok_and(|age| age.offset == from));
                 // No group is reported on an estimate alone, which may be that of a transaction marker.
                 let seems_late = |age: &Age| {
-                    !age.is_read && age.time_ms.is_some_and(|ms| ms <= node.now_ms() - LAG_MS / 2)
+                    !age.is_read && age.time_ms.is_some_and(|ms| ms <= node.now_ms() - LAG_MS + 1000)
                 };
                 if lag.lag_ms < LAG_MS && read_ms.is_none() && age.as_ref().is_ok_and(seems_late) {
                     guest.wait().await;
