@@ -64,8 +64,9 @@ pub use offline::backup_cut::{BackupCut, BackupMetadata, NotedEnd};
 pub use offline::files::{
     NodeFiles, create_closed_dir, files_of, is_in_use, is_node, missing_logs, only_stored, short_logs,
 };
-pub use offline::logs::{leave_old_cluster, open_repaired, open_stopped, replay_journal};
+pub use offline::logs::{open_repaired, open_stopped, replay_journal};
 pub use offline::recovery::{RecoveredPartition, Recovery};
+pub use offline::rescue::leave_old_cluster;
 pub use options::{ClusterOptions, NodeError, NodeOptions};
 pub use replicas::Replicas;
 pub use replicas::appending::{AppendFault, NotAppended};

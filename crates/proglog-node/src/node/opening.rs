@@ -12,7 +12,7 @@ use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replicati
 use proglog_wire::threads::blocking;
 use tokio::time::Instant;
 
-use super::layout::{COPIED_FILE, DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
+use super::layout::{DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
 use super::membership::Membership;
 use super::membership::contacts::read_contacts;
 use super::membership::identity::{Identity, IdentityFile};
@@ -25,9 +25,7 @@ use super::replicas::partitions::Partitions;
 use super::replicas::room::Room;
 use super::replicas::storage::Storage;
 use super::stamp;
-use crate::meta::{
-    ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaCommand, MetaError, MetaLog, MetaState, Rollback,
-};
+use crate::meta::{ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaCommand, MetaError, MetaLog, MetaState};
 
 /// A damaged meta log waits this long for the help of other nodes.
 const MEND_TIME: Duration = Duration::from_secs(30);
@@ -43,7 +41,7 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
         blocking(move || IdentityFile::open(&env, &dir, name.as_deref())).await
     };
     let (identity_file, saved) = opened?;
-    let rollback = {
+    let mut rollback = {
         let (env, dir, is_new) = (env.clone(), dir.clone(), saved.as_ref().is_none_or(|saved| saved.id == 0));
         blocking(move || stamp::check_at_start(&env, &dir, is_new)).await
     };
@@ -106,11 +104,11 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     if !is_new {
         let (env, dir, identity) = (env.clone(), dir.clone(), identity.clone());
         let (groups, stream) = (Arc::clone(&local_groups), options.stream.clone());
-        blocking(move || {
+        let salvaged = blocking(move || {
             StoppedNode { env: &env, dir: &dir, identity: &identity, groups: &groups }
                 .salvage_if_alone(stream)
-        })
-        .await?;
+        });
+        rollback = rollback.max(salvaged.await?);
     }
     let replication = peers.as_ref().map(|peers| Replication {
         group: META_GROUP,
@@ -127,9 +125,7 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     }
     // Only now: without a meta log, a node that has an identity has lost it.
     identity_file.save(&identity)?;
-    // A salvage marks the directory, too.
-    if let Some(rollback) = env.disk.exists(&dir.join(COPIED_FILE)).then_some(Rollback::Restored).or(rollback)
-    {
+    if let Some(rollback) = rollback {
         meta.suspect(rollback);
         if meta.group().is_alone() {
             meta.wait_for_safe_ids().await?;

@@ -5,4 +5,5 @@ mod evidence;
 pub(super) mod files;
 pub(super) mod logs;
 pub(super) mod recovery;
+pub(super) mod rescue;
 pub(super) mod salvage;

@@ -9,10 +9,11 @@ use proglog_replication::raft::{GroupError, LocalGroups, LogFragment, SalvagedLo
 
 use super::evidence::{StoppedPartitions, topic_folders};
 use super::logs::{open_repaired, replay_journal};
-use crate::meta::{Evidence, FIRST_NODE, Replayed, salvage};
+use crate::meta::{Evidence, FIRST_NODE, Replayed, Rollback, salvage};
 use crate::node::layout::{COPIED_FILE, META_DIR, META_GROUP, partition_of};
 use crate::node::membership::contacts::read_contacts;
 use crate::node::membership::identity::Identity;
+use crate::node::stamp;
 
 /// A node whose directory is locked, and whose logs are closed.
 pub(crate) struct StoppedNode<'a> {
@@ -24,13 +25,13 @@ pub(crate) struct StoppedNode<'a> {
 
 impl StoppedNode<'_> {
     /// Verifies the metadata log of a single node, and rebuilds it if it is damaged. A member of a larger cluster is left to its peers.
-    pub(crate) fn salvage_if_alone(&self, stream: StreamOptions) -> Result<(), GroupError> {
+    pub(crate) fn salvage_if_alone(&self, stream: StreamOptions) -> Result<Option<Rollback>, GroupError> {
         let StoppedNode { env, dir, identity, groups } = *self;
         let (log_dir, contacts) = (dir.join(META_DIR), read_contacts(env, dir));
         let has_peers = contacts.keys().any(|node| *node != identity.id)
             || contacts.is_empty() && !groups.ledger.ticks().is_empty();
         if has_peers || !lsfs_raft::is_log(env, &log_dir)? {
-            return Ok(());
+            return Ok(None);
         }
         let log = RaftLog::open_in(
             env.clone(),
@@ -42,15 +43,25 @@ impl StoppedNode<'_> {
             Some(members) => *members == BTreeSet::from([identity.id]),
             None => identity.id == FIRST_NODE,
         };
+        let mut rollback = None;
         if is_only_member && !found.awaits_leader {
+            // A read error may pass, so only an operator gives such entries up.
+            if let Some(lost) = log.unreadable()?.first().filter(|_| !found.tail.is_empty()) {
+                let reason = format!(
+                    "the disk cannot read {lost} (Input/output error); if the error lasts, run: lsfs repair {}",
+                    log_dir.display()
+                );
+                return Err(lsfs::Error::corrupt(&log_dir, 0, None, reason).into());
+            }
             if found.is_snapshot_lost {
                 let reason = "the snapshot of the metadata log is lost, and no checkpoint replaces it: restore a backup, or run \
                               `proglog cluster rescue` to keep the records without the older settings, ACLs, schemas and offsets";
                 return Err(lsfs::Error::corrupt(&log_dir, 0, None, reason).into());
             }
-            self.rebuild(&log, found)?;
+            rollback = self.rebuild(&log, found)?;
         }
-        Ok(log.stop()?)
+        log.stop()?;
+        Ok(rollback)
     }
 
     /// Repairs and rebuilds the metadata log if it is damaged, whoever its members were.
@@ -64,7 +75,12 @@ impl StoppedNode<'_> {
         Ok(log.stop()?)
     }
 
-    fn rebuild(&self, log: &RaftLog, mut found: SalvagedLog<Replayed>) -> Result<(), GroupError> {
+    /// Returns a rollback if entries are lost: one of them may have skipped any number of ids.
+    fn rebuild(
+        &self,
+        log: &RaftLog,
+        mut found: SalvagedLog<Replayed>,
+    ) -> Result<Option<Rollback>, GroupError> {
         let StoppedNode { env, dir, identity, groups } = *self;
         let failed = |source| GroupError::State { dir: dir.to_path_buf(), source };
         let (mut state, end) = (std::mem::take(&mut found.state.state), found.unused.index);
@@ -75,7 +91,9 @@ impl StoppedNode<'_> {
         {
             found.tail.push(LogFragment::Gap(end..end));
         }
-        if !found.tail.is_empty() {
+        let rollback = found.tail.first().map(|_| Rollback::Restored);
+        if rollback.is_some() {
+            stamp::renew(env, dir, rollback);
             replay_journal(env, dir)?;
             let folders = &topic_folders(env, dir, 0).map_err(failed)?;
             let logs = &StoppedPartitions { node_dir: dir, folders, env };
@@ -91,8 +109,9 @@ impl StoppedNode<'_> {
         } else if found.is_damaged {
             tracing::warn!(dir = %log.dir().display(), "the metadata log is damaged, and is rewritten; no change is lost");
         } else {
-            return Ok(());
+            return Ok(None);
         }
-        Ok(found.restart(log, identity.id, &Replayed::new(state, end + 1, found.state.log_bytes()))?)
+        found.restart(log, identity.id, &Replayed::new(state, end + 1, found.state.log_bytes()))?;
+        Ok(rollback)
     }
 }
