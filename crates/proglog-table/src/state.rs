@@ -164,6 +164,11 @@ impl TableState {
         }
     }
 
+    /// Keeps none of the files that were replaced so far beyond this time.
+    pub fn limit_expiry(&mut self, latest_ms: i64) {
+        self.retired.iter_mut().for_each(|(until_ms, _)| *until_ms = latest_ms.min(*until_ms));
+    }
+
     /// When the next replaced file goes.
     pub fn expiry_ms(&self) -> Option<i64> {
         self.retired.iter().map(|(until_ms, _)| *until_ms).min()

@@ -8,6 +8,7 @@
 
 mod ahead;
 mod files;
+mod garbage;
 mod layout;
 mod options;
 mod read;

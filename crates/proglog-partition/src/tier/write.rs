@@ -1,11 +1,13 @@
 //! Changes the namespace: uploads files, publishes and removes them, and puts back what was damaged.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use proglog_wire::batch::BatchHeader;
+use proglog_wire::threads::{blocking, lock};
 use seekfs::layout::FileHash;
 use seekfs::manifest::File;
 use seekfs::publish::{Changes, Content, GcOptions, Publisher, UploadOptions};
@@ -14,11 +16,14 @@ use seekfs::{Namespace, View};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
+use super::garbage::{GarbageSchedule, is_being_copied, remove_empty_folders};
 use super::layout::{ENDS, Ends, INDEX, Index, LOG, OWNER, SEGMENT_BYTES_MAX, STATE};
 use super::{Folder, StoreOptions, Tier, TierError, is_of, owner_text};
 
 /// Memory for all files on their way.
 const MEMORY_BYTES: usize = 2 * SEGMENT_BYTES_MAX;
+/// Turns between two collections in an own object store from which nothing is deleted, at least.
+const IDLE_COLLECTION_TURNS: u32 = 600;
 
 /// What all uploads of a node share.
 pub(super) struct Uploads {
@@ -33,6 +38,7 @@ pub(super) struct Uploads {
     /// Up to then, the bytes a second are used up.
     taken_until: Mutex<Instant>,
     bytes: AtomicU64,
+    garbage: Mutex<GarbageSchedule>,
 }
 
 impl Uploads {
@@ -46,6 +52,7 @@ impl Uploads {
             spare: Mutex::default(),
             taken_until: Mutex::new(Instant::now()),
             bytes: AtomicU64::new(0),
+            garbage: Mutex::new(GarbageSchedule::new()),
         }
     }
 }
@@ -86,6 +93,9 @@ pub struct Publication {
     tier: Arc<Tier>,
     pub view: View,
     changes: Changes,
+    deletes: bool,
+    /// Keeps garbage collection from the uploads.
+    begun: Arc<Instant>,
 }
 
 impl Tier {
@@ -162,7 +172,14 @@ impl Tier {
     #[doc(hidden)]
     pub async fn begin(self: &Arc<Self>) -> Result<Publication, TierError> {
         let id = self.owner.as_ref().map_or("", |owner| &owner.id);
-        let on = |view| Publication { tier: Arc::clone(self), view, changes: Changes::default() };
+        let begun = lock(&self.uploads.garbage).begin_publication();
+        let on = |view| Publication {
+            tier: Arc::clone(self),
+            view,
+            changes: Changes::default(),
+            deletes: false,
+            begun: Arc::clone(&begun),
+        };
         if let Some(view) = self.look_for_change().await?.filter(|view| is_of(view.tree(), id)) {
             return Ok(on(view));
         }
@@ -172,6 +189,7 @@ impl Tier {
                 // The claim must be a change of something, so that only one of two succeeds.
                 let first = self.publisher().await?.publish(Changes::default(), None).await;
                 first.map_err(|error| self.failed(&error))?;
+                lock(&self.uploads.garbage).note_no_garbage();
                 continue;
             };
             if is_of(view.tree(), id) {
@@ -229,24 +247,66 @@ impl Tier {
         checked.map_err(|error| TierError::of_file(&self.options.url, self.namespace.name(), file, &error))
     }
 
+    /// Notes that files were deleted, or uploads abandoned.
+    #[doc(hidden)]
+    pub fn expect_garbage(&self) {
+        lock(&self.uploads.garbage).note_deletion();
+    }
+
+    /// Whether deleted files take space on this node's disk, and so a collection should not wait for its interval.
+    #[doc(hidden)]
+    pub fn is_collection_urgent(&self) -> bool {
+        self.options.is_own
+            && self.known(0).is_some()
+            && lock(&self.uploads.garbage).is_due(self.options.grace)
+    }
+
+    /// The time between two collections that are not urgent.
+    #[doc(hidden)]
+    pub fn collection_interval(&self) -> Duration {
+        let StoreOptions { is_own, grace, pace, .. } = self.options;
+        if is_own { grace.max(pace * IDLE_COLLECTION_TURNS) } else { grace }
+    }
+
     /// Removes the objects that no version has named for long: those of deleted records, and what interrupted uploads have left.
     #[doc(hidden)]
     pub async fn collect_garbage(self: &Arc<Self>) -> Result<(), TierError> {
-        let mut publication = self.begin().await?;
-        if !publication.view.tree().manifest().tombstones.is_empty() {
-            publication.changes.make_complete();
-            publication.publish().await?;
+        let (begun, is_own, dir) = (Instant::now(), self.options.is_own, PathBuf::from(&self.options.url));
+        self.drop_parent_manifest().await?;
+        let locked = dir.clone();
+        if is_own && blocking(move || is_being_copied(&locked)).await {
+            // For a backup, the grace period has no end.
+            lock(&self.uploads.garbage).note_run(begun, Duration::MAX);
+            return Ok(());
         }
-        let (grace, url) = (self.options.grace, self.options.url.clone());
+        let grace = self.options.grace.saturating_add(lock(&self.uploads.garbage).publication_age());
         // Readers go on with the newest version, and the grace is for the others.
         let collected = self.uploads.namespace.collect_garbage(GcOptions { grace, versions: 0 }).await;
         collected.map_err(|error| self.failed(&error))?;
         if self.options.is_directory() {
             let folder = seekfs::layout::namespace_prefix(self.namespace.name());
-            let removed = proglog_wire::threads::blocking(move || {
-                Directory::new(url).remove_unfinished(&folder, grace)
+            // These ages count from now, and not from the beginning of the collection.
+            let age = grace.saturating_add(begun.elapsed());
+            let removed = blocking(move || {
+                if is_own {
+                    remove_empty_folders(&dir.join(&folder).join("files"), age);
+                }
+                Directory::new(dir).remove_unfinished(&folder, age)
             });
             removed.await.map_err(|error| self.away(error))?;
+        }
+        lock(&self.uploads.garbage).note_run(begun, grace);
+        Ok(())
+    }
+
+    /// Publishes a complete manifest if the parent of the present one keeps files that were deleted, or replaced after a compaction.
+    async fn drop_parent_manifest(self: &Arc<Self>) -> Result<(), TierError> {
+        let mut publication = self.begin().await?;
+        let (manifest, has_deleted) =
+            (publication.view.tree().manifest(), lock(&self.uploads.garbage).has_new_deletion());
+        if !manifest.tombstones.is_empty() || has_deleted && manifest.parent.is_some() {
+            publication.changes.make_complete();
+            publication.publish().await?;
         }
         Ok(())
     }
@@ -270,9 +330,10 @@ impl Publication {
     pub fn retain(&mut self, folder: &str, stays: impl Fn(&str) -> bool) {
         let prefix = format!("{folder}/");
         let files = self.view.tree().files_from(&prefix).take_while(|file| file.path.starts_with(&prefix));
-        files
-            .filter(|file| !stays(&file.path[prefix.len()..]))
-            .for_each(|file| self.changes.remove(&file.path));
+        for file in files.filter(|file| !stays(&file.path[prefix.len()..])) {
+            self.changes.remove(&file.path);
+            self.deletes = true;
+        }
     }
 
     /// Removes the files that begin among these offsets.
@@ -280,6 +341,7 @@ impl Publication {
         let logs = folder.logs(&self.view, bases.start).take_while(|(base, _)| *base < bases.end);
         for (base, _) in logs.filter(|(base, _)| *base >= bases.start) {
             [LOG, INDEX].into_iter().for_each(|kind| self.changes.remove(&folder.path(base, kind)));
+            self.deletes = true;
         }
     }
 
@@ -334,12 +396,16 @@ impl Publication {
 
     /// Returns the first version that has the changes.
     pub async fn publish(self) -> Result<u64, TierError> {
-        let Publication { tier, view, mut changes } = self;
+        let Publication { tier, view, mut changes, deletes, begun: _until_published } = self;
         // The namespace must still be this cluster's.
         if let Some(owner) = view.tree().file(OWNER).filter(|_| !changes.has(OWNER)) {
             changes.put(owner.clone());
         }
-        match tier.publisher().await?.publish(changes, Some(view.tree().clone())).await {
+        let published = tier.publisher().await?.publish(changes, Some(view.tree().clone())).await;
+        if deletes || published.is_err() {
+            tier.expect_garbage();
+        }
+        match published {
             Ok(version) => Ok(version.0),
             Err(seekfs::Error::Conflict { path, .. }) => Err(TierError::Overtaken(path)),
             Err(error) => Err(tier.failed(&error)),

@@ -19,7 +19,7 @@ pub(super) const YES: &str = "true|false";
 /// The folder in the directory of a node for what it has read from its store.
 const CACHE_DIR: &str = "store-cache";
 /// Its own directory is read on this machine only, and takes space from its logs.
-const OWN_GRACE_MINUTES: u32 = 10;
+const OWN_GRACE: Duration = Duration::from_secs(10);
 /// A smaller cache could not hold one answer.
 const CACHE_BYTES_MIN: u64 = 16 << 20;
 
@@ -47,7 +47,7 @@ pub(super) struct StoreArgs {
     /// Disk cache for reads from the object store [default: none]
     #[arg(long, env = "PROGLOG_STORE_DISK_CACHE", value_name = "SIZE")]
     store_disk_cache: Option<ByteSize>,
-    /// Minimum time that tiered files of deleted records stay, for running reads [default: 1440; 10 without --store]
+    /// Minimum time that tiered files of deleted records stay, for running reads [default: 1440; 10 seconds without --store]
     #[arg(long, env = "PROGLOG_STORE_GRACE_MINUTES", value_name = "MINUTES")]
     store_grace_minutes: Option<u32>,
 }
@@ -80,7 +80,7 @@ impl StoreArgs {
                 WrongUsage("--store-upload-rate and --store-grace-minutes cannot be 0".to_string()).into()
             );
         }
-        let minutes = self.store_grace_minutes.or(self.store.is_none().then_some(OWN_GRACE_MINUTES));
+        let default_grace = if self.store.is_none() { OWN_GRACE } else { usual.grace };
         let disk_bytes = self.store_disk_cache.map(|size| size.0).filter(|bytes| *bytes > 0);
         Ok(StoreOptions {
             is_own: self.store.is_none(),
@@ -89,7 +89,9 @@ impl StoreArgs {
             upload_bytes_per_second: self
                 .store_upload_rate
                 .map_or(usual.upload_bytes_per_second, |rate| rate.0),
-            grace: minutes.map_or(usual.grace, |minutes| Duration::from_secs(60) * minutes),
+            grace: self
+                .store_grace_minutes
+                .map_or(default_grace, |minutes| Duration::from_secs(60) * minutes),
             ..usual
         })
     }

@@ -45,7 +45,7 @@ const UPDATE_TIME: Duration = Duration::from_secs(45);
 const WRITER_TIME: Duration = Duration::from_secs(10);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Each update leaves several objects behind, and garbage collection lists them all.
-pub(super) const GRACE_MAX: Duration = Duration::from_secs(15 * 60);
+const GRACE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Updates that run together have states of at most this size.
 const STATE_BYTES: usize = 4 << 20;
 const NO_WRITER: &str = "no node writes it now: partition 0 has no leader that answers";

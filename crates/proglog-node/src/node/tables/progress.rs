@@ -20,7 +20,7 @@ pub(super) struct Summary {
     misfits: u64,
     files: u64,
     bytes: u64,
-    held: Vec<Range<i64>>,
+    pub(super) held: Vec<Range<i64>>,
     format: ValueFormat,
     pub(super) expiry_ms: Option<i64>,
 }

@@ -55,6 +55,19 @@ impl Tables {
         change(lock(&self.progress).entry(id).or_default())
     }
 
+    /// Whether an update would free space on this node's disk, and so should not wait for `table.delay.ms`.
+    pub(in crate::node) fn can_free_space(&self, id: u32, progress: &Progress) -> bool {
+        let Some(summary) = progress.summary.as_ref().filter(|_| self.replicas.has_own_store()) else {
+            return false;
+        };
+        let is_trimmed = |(number, held): (u32, &Range<i64>)| {
+            !held.is_empty()
+                && self.replicas.partition_of(id, number).is_ok_and(|it| it.start_offset() > held.start)
+        };
+        summary.expiry_ms.is_some_and(|ms| ms <= now_ms(&self.replicas.env))
+            || (0..).zip(&summary.held).any(is_trimmed)
+    }
+
     /// Updates a table if it differs from its topic, or if somebody wishes it.
     pub(in crate::node) async fn tend(self: Arc<Self>, name: String, id: u32, wish: Option<Wish>) {
         let now_ms = now_ms(&self.replicas.env);
@@ -107,8 +120,10 @@ impl Tables {
         let (topic, format) = self.ask_leaders(id).await?;
         let writing = Writing::new(self, name, id, publication);
         let state = before.clone().unwrap_or_else(|| TableState::new(id));
-        let mut update = Update { writing, state, topic, now_ms: now_ms(&self.replicas.env) };
+        let mut update =
+            Update { writing, state, topic, now_ms: now_ms(&self.replicas.env), deletes_rows: false };
         update.restart_if_needed(format, wish.and_then(|wish| wish.rebuild.as_ref())).await?;
+        update.deletes_rows = update.state.trimmed(&update.topic).is_some();
 
         // An old record that cannot be read holds up no new ones, and a full disk does not stop retention.
         let outcome = if self.replicas.room_in_store() > 0 {
@@ -172,6 +187,9 @@ impl Tables {
         if matches!(tier.present().await, Ok(None) | Err(TierError::Foreign(_))) {
             return Ok(());
         }
+        if tier.is_collection_urgent() {
+            self.replicas.room.need();
+        }
         let mut publication = tier.begin().await?;
         self.catch_up().await?;
         let view = publication.view.clone();
@@ -197,6 +215,8 @@ struct Update<'a> {
     state: TableState,
     topic: Decided,
     now_ms: i64,
+    /// Whether the table had records that its topic has deleted.
+    deletes_rows: bool,
 }
 
 impl Update<'_> {
@@ -283,9 +303,14 @@ impl Update<'_> {
 
     async fn publish(mut self, before: Option<TableState>) -> Fallible<(TableState, Decided)> {
         self.drop_obsolete();
-        let Update { mut writing, mut state, topic, now_ms } = self;
+        let Update { mut writing, mut state, topic, now_ms, deletes_rows } = self;
         if state.files.is_empty() {
             state.files.push(writing.empty_file(&state.columns).await?);
+        }
+        let options = writing.tables.tier()?.options();
+        if deletes_rows && options.is_own {
+            // Any replaced file may hold the deleted records, on the disk that retention should bound.
+            state.limit_expiry(now_ms + options.grace.as_millis() as i64);
         }
         state.expire(now_ms);
         if before.as_ref().is_none_or(|before| before.files != state.files) {

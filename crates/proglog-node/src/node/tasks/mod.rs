@@ -19,6 +19,7 @@ mod sessions;
 mod tables;
 mod tiering;
 mod transactions;
+mod unshared_store;
 mod waking;
 
 use std::sync::Arc;
@@ -110,14 +111,10 @@ pub(super) fn start(
             env: env.clone(),
             meta: meta.clone(),
         });
-        let StoreOptions { writing, pace, grace, .. } = tier.options();
+        let StoreOptions { writing, pace, .. } = tier.options();
         tasks.spawn_on("tiering", tiering::keep_tiering(tiering, tier.clone()), writing.threads.next());
         tasks.spawn_on("table updates", tables::keep_updating(tables.clone(), *pace), writing.threads.next());
-        tasks.spawn_on(
-            "table sweep",
-            tables::keep_sweeping(tables.clone(), *pace, *grace),
-            writing.threads.next(),
-        );
+        tasks.spawn_on("table sweep", tables::keep_sweeping(tables.clone(), *pace), writing.threads.next());
     }
     if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {
         if let Some(peers) = &membership.peers {

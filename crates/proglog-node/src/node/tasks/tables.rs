@@ -9,10 +9,12 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use crate::meta::MetaState;
-use crate::node::tables::{GRACE_MAX, Tables};
+use crate::node::tables::Tables;
 
 /// They build their files one after the other, but share their versions of the namespace.
 const UPDATES_AT_ONCE: usize = 32;
+/// Turns between two updates that free disk space.
+const FREE_SPACE_AFTER: u32 = 10;
 /// Turns after a sweep that has failed.
 const SWEEP_AGAIN_AFTER: u32 = 16;
 
@@ -47,7 +49,9 @@ pub(super) async fn keep_updating(tables: Arc<Tables>, turn: Duration) {
         for (name, id, delay) in here {
             let (progress, wish) =
                 (progress.entry(id).or_default(), wishes.iter().position(|it| it.topic == id));
-            if running.len() < UPDATES_AT_ONCE && (wish.is_some() || progress.is_due(delay, turn)) {
+            let is_due = progress.is_due(delay, turn)
+                || progress.is_due(turn * FREE_SPACE_AFTER, turn) && tables.can_free_space(id, progress);
+            if running.len() < UPDATES_AT_ONCE && (wish.is_some() || is_due) {
                 progress.looked_at = Some(Instant::now());
                 running.insert(
                     id,
@@ -59,13 +63,21 @@ pub(super) async fn keep_updating(tables: Arc<Tables>, turn: Duration) {
 }
 
 /// Sweeps once at the start, and while this node leads the metadata log, after each change of topics.
-pub(super) async fn keep_sweeping(tables: Arc<Tables>, turn: Duration, grace: Duration) {
+pub(super) async fn keep_sweeping(tables: Arc<Tables>, turn: Duration) {
     let (meta, mut swept, mut collected_at) = (&tables.replicas.meta, None, Instant::now());
     loop {
         sleep(turn).await;
-        let leading = meta.leading_term().map(|term| (term, meta.read(MetaState::changes)));
-        let collects = leading.is_some() && collected_at.elapsed() >= grace.min(GRACE_MAX);
-        if !meta.read(MetaState::has_had_tables) || swept == Some(leading) && !collects {
+        // No other node can sweep an own object store.
+        let term = if tables.replicas.has_own_store() { Some(0) } else { meta.leading_term() };
+        let leading = term.map(|term| (term, meta.read(MetaState::changes)));
+        if !meta.read(MetaState::has_had_tables) {
+            continue;
+        }
+        let collects = leading.is_some()
+            && tables.tier().is_ok_and(|tier| {
+                collected_at.elapsed() >= tier.collection_interval() || tier.is_collection_urgent()
+            });
+        if swept == Some(leading) && !collects {
             continue;
         }
         match tables.sweep(collects).await {

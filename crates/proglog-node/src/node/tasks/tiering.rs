@@ -12,6 +12,7 @@ use seekfs::View;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::unshared_store::prune;
 use crate::api::NodeFigures;
 use crate::meta::{IdSkip, MetaLog, MetaState};
 use crate::node::admin::Admin;
@@ -27,6 +28,10 @@ const COPY_EVERY: u32 = 60;
 const COLLECT_EVERY: u32 = 3600;
 /// A collection that has failed waits no more turns: the node is not well meanwhile.
 const COLLECT_AGAIN_AFTER: u32 = 30;
+/// Turns that records must survive `retention.bytes` before they are copied to the same disk.
+const SURVIVAL_TURNS: u32 = 60;
+/// Turns between two looks at an own object store that the cluster has outgrown.
+const PRUNE_EVERY: u32 = 6;
 /// What has failed waits no more turns.
 const PAUSE_MAX: u32 = 16;
 /// Files that a node checks at a time, and the turns after which it takes no more.
@@ -36,6 +41,7 @@ const CHECK_TURNS: u32 = 2;
 const CLUSTER: &str = "";
 const GARBAGE: &str = "garbage";
 const GARBAGE_HELD: &str = "garbage held";
+const PRUNING: &str = "pruning";
 
 pub(super) struct Tiering {
     pub(super) membership: Arc<Membership>,
@@ -114,7 +120,11 @@ struct Followed {
 }
 
 impl Followed {
-    async fn turn(&mut self, tiering: &Arc<Tiering>, tier: &Tier, moving: Arc<Moving>) {
+    async fn turn(&mut self, tiering: &Arc<Tiering>, tier: &Tier, mut moving: Moving) {
+        if self.defers_uploads(tier, &moving) {
+            moving.room_bytes = 0;
+        }
+        let moving = Arc::new(moving);
         if let Some(published) = self.publishing.turn(tier, &self.names.0).await {
             self.published = Some(published);
         }
@@ -126,8 +136,13 @@ impl Followed {
             match self.due(&moving) {
                 Some((term, due)) => {
                     let (moving, meta) = (Arc::clone(&moving), Arc::clone(&tiering.meta));
+                    if tier.options().is_own {
+                        tiering.replicas.room.need();
+                    }
                     self.publishing.start(async move {
-                        Ok((term, moving.publish(&meta, term, due).await?, Instant::now()))
+                        let published = moving.publish(&meta, term, due).await;
+                        let start = published.inspect_err(|_| moving.folder.tier().expect_garbage())?;
+                        Ok((term, start, Instant::now()))
                     });
                 }
                 None => self.publishing.forget(tier, &self.names.0),
@@ -152,6 +167,12 @@ impl Followed {
         }
     }
 
+    /// Whether an upload now might only turn into garbage on the node's own disk, as fast as producers write.
+    fn defers_uploads(&self, tier: &Tier, moving: &Moving) -> bool {
+        let is_young = |(_, since): (i64, Instant)| since.elapsed() < tier.options().pace * SURVIVAL_TURNS;
+        tier.options().is_own && moving.settings.fits_local_retention() && self.waiting.is_none_or(is_young)
+    }
+
     /// If this node leads and has something to publish: its term, and the offset before which all records are due.
     fn due(&mut self, Moving { partition, folder, settings, room_bytes }: &Moving) -> Option<(u64, i64)> {
         let (start, moved, next, waiting_bytes) = partition.group().with_state(|state| {
@@ -174,6 +195,9 @@ impl Followed {
     }
 
     fn forget(mut self, tier: &Tier) {
+        if self.publishing.running.is_some() {
+            tier.expect_garbage();
+        }
         self.publishing.forget(tier, &self.names.0);
         self.releasing.forget(tier, &self.names.1);
     }
@@ -186,7 +210,13 @@ fn needed(partition: &Partition) -> Option<Needed> {
 
 /// Gives up this node's records before an offset, as far as the store has them.
 async fn release(tiering: Arc<Tiering>, moving: Arc<Moving>, wanted: i64) -> Result<(), MoveFault> {
-    let Some(end) = moving.find_stored(wanted).await? else { return Ok(()) };
+    let local_start = || moving.partition.group().with_state(|state| state.local_start_offset());
+    let (before, found) = (local_start(), moving.find_stored(wanted).await);
+    if found.is_err() && local_start() != before {
+        // The files may have been deleted and collected during the check.
+        return Err(MoveFault::Changed);
+    }
+    let Some(end) = found? else { return Ok(()) };
     let _nobody_joins = tiering.membership.admitting.lock().await;
     tiering.replicas.check_reach(moving.folder.tier())?;
     tiering.replicas.room.need();
@@ -212,6 +242,10 @@ impl Upkeep {
         self.due_at.is_none_or(|at| at <= Instant::now())
     }
 
+    fn collects_early(&self, tier: &Tier) -> bool {
+        self.collect_pause == 0 && tier.is_collection_urgent()
+    }
+
     /// Soon at first: after an outage, partitions have their leaders a moment later than the meta log.
     fn collect_again(&mut self, pace: Duration) {
         self.collect_pause = (self.collect_pause * 2).clamp(2, COLLECT_AGAIN_AFTER);
@@ -224,6 +258,7 @@ impl Upkeep {
 pub(super) async fn keep_tiering(tiering: Arc<Tiering>, tier: Arc<Tier>) {
     let mut followed = BTreeMap::<(u32, u32), Followed>::new();
     let (mut upkeep, mut upkeeping, mut has_opened) = (Upkeep::default(), Job::default(), false);
+    let mut pruning = Job::<()>::default();
     loop {
         sleep(tier.options().pace).await;
         let open = tiering.replicas.partitions.all();
@@ -234,7 +269,9 @@ pub(super) async fn keep_tiering(tiering: Arc<Tiering>, tier: Arc<Tier>) {
         }
         tier.set_needed(open.iter().filter_map(|(_, partition)| needed(partition)).collect());
         let mut before = std::mem::take(&mut followed);
+        pruning.turn(&tier, PRUNING).await;
         if tiering.replicas.check_reach(&tier).is_ok() {
+            pruning.forget(&tier, PRUNING);
             let room_bytes = tiering.replicas.room_in_store();
             for (place, partition) in open {
                 let Some(moving) = tiering.replicas.moving(place, &partition, room_bytes) else { continue };
@@ -242,8 +279,15 @@ pub(super) async fn keep_tiering(tiering: Arc<Tiering>, tier: Arc<Tier>) {
                 let one = before
                     .remove(&place)
                     .unwrap_or_else(|| Followed { names: names(), ..Followed::default() });
-                followed.entry(place).or_insert(one).turn(&tiering, &tier, Arc::new(moving)).await;
+                followed.entry(place).or_insert(one).turn(&tiering, &tier, moving).await;
             }
+        } else if pruning.is_free() {
+            pruning.start(prune(
+                Arc::clone(&tiering.replicas),
+                Arc::clone(&tiering.admin),
+                Arc::clone(&tier),
+            ));
+            pruning.turns_left = PRUNE_EVERY;
         }
         before.into_values().for_each(|gone| gone.forget(&tier));
         if let Some(done) = upkeeping.turn(&tier, CLUSTER).await {
@@ -251,7 +295,9 @@ pub(super) async fn keep_tiering(tiering: Arc<Tiering>, tier: Arc<Tier>) {
         }
         let leading = tiering.meta.leading_term().map(|term| (tiering.meta.read(MetaState::changes), term));
         if upkeeping.is_free()
-            && (upkeep.is_due() || upkeeping.pause > 0 || leading.is_some() && leading != upkeep.copied)
+            && (upkeep.is_due()
+                || upkeeping.pause > 0
+                || leading.is_some() && (leading != upkeep.copied || upkeep.collects_early(&tier)))
         {
             upkeeping.start(keep_up(Arc::clone(&tiering), Arc::clone(&tier), upkeep.clone(), leading));
         }
@@ -267,8 +313,11 @@ async fn keep_up(
 ) -> Result<Upkeep, MoveFault> {
     let (options, is_wanted) = (tier.options(), tiering.replicas.has_tiered_topic());
     let has_changed = std::mem::replace(&mut upkeep.copied, leading) != leading;
-    upkeep.due_at = Some(Instant::now() + options.pace * COPY_EVERY);
-    tier.drop_spare_memory();
+    let only_collects = !has_changed && !upkeep.is_due() && upkeep.collects_early(&tier);
+    if !only_collects {
+        upkeep.due_at = Some(Instant::now() + options.pace * COPY_EVERY);
+        tier.drop_spare_memory();
+    }
     let seen = match tiering.replicas.check_reach(&tier) {
         Ok(()) => tier.present().await,
         Err(error) => Err(error),
@@ -284,8 +333,12 @@ async fn keep_up(
         tier.begin().await?;
     }
     if leading.is_some() {
-        let after = |turns| Instant::now() + (options.pace * turns).min(options.grace);
-        let collects = *upkeep.collect_at.get_or_insert(after(COLLECT_EVERY)) <= Instant::now();
+        let after = |turns| Instant::now() + (options.pace * turns).min(tier.collection_interval());
+        let collects = *upkeep.collect_at.get_or_insert(after(COLLECT_EVERY)) <= Instant::now()
+            || upkeep.collects_early(&tier);
+        if tier.is_collection_urgent() {
+            tiering.replicas.room.need();
+        }
         copy_state(&tiering, &tier, has_changed || collects).await?;
         if collects {
             let collect = async {
@@ -301,6 +354,8 @@ async fn keep_up(
                     tier.troubles.end(GARBAGE);
                     (upkeep.collect_at, upkeep.collect_pause) = (Some(after(COLLECT_EVERY)), 0);
                 }
+                // A partition that is being created or is electing its leader is no reason for an alarm.
+                Err((GARBAGE_HELD, _)) if upkeep.collect_pause == 0 => upkeep.collect_again(options.pace),
                 Err((what, error)) => {
                     tier.troubles.note(what, &error);
                     upkeep.collect_again(options.pace);
@@ -311,7 +366,7 @@ async fn keep_up(
         tier.troubles.end(GARBAGE_HELD);
         tier.troubles.end(GARBAGE);
     }
-    if let Some(view) = view {
+    if let Some(view) = view.filter(|_| !only_collects) {
         check_files(&tiering, &tier, &view, &mut upkeep.checked).await?;
     }
     Ok(upkeep)
@@ -329,13 +384,17 @@ async fn check_nothing_lacks(tiering: &Arc<Tiering>, tier: &Arc<Tier>) -> Result
             "garbage stays in the store as long as {name} knows a damaged file there"
         )));
     }
+    let is_deleted = |id| tiering.meta.read(|state| state.has_deleted(id));
     let mut said = Vec::new();
     for (name, topic) in tiering.replicas.topics() {
         for number in 0..topic.partitions {
+            if is_deleted(topic.id) {
+                break;
+            }
             let info = match tiering.router.describe(&topic, number).await {
                 Ok(info) if info.tiered_offset > info.start_offset => info,
                 // Also of a topic that is not tiered: it may have been.
-                Err(fault) => {
+                Err(fault) if !is_deleted(topic.id) => {
                     return Err(TierError::Refused(format!(
                         "garbage stays in the store as long as {name}/{number} cannot be asked: {fault}"
                     )));
@@ -352,7 +411,7 @@ async fn check_nothing_lacks(tiering: &Arc<Tiering>, tier: &Arc<Tier>) -> Result
             .await?
             .filter(|ends| ends.topic_id == folder.topic_id())
             .map_or(0, |ends| ends.next_offset);
-        if end < tiered {
+        if end < tiered && !is_deleted(folder.topic_id()) {
             return Err(folder.lacks(end));
         }
     }
