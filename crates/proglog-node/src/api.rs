@@ -135,7 +135,7 @@ pub struct ClusterSize {
     pub nodes: u64,
     /// Its topics. `default` counts once it has records.
     pub topics: u64,
-    /// What their logs take on the disks of all nodes that answer.
+    /// What their logs, the journals and the own object stores take on the disks of all nodes that answer.
     pub stored_bytes: u64,
     /// Each acknowledged record is on at least this many.
     pub disks: u64,

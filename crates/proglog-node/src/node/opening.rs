@@ -13,6 +13,7 @@ use proglog_wire::threads::blocking;
 use tokio::time::Instant;
 
 use super::layout::{DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
+use super::clock::ClusterClock;
 use super::membership::Membership;
 use super::membership::contacts::read_contacts;
 use super::membership::identity::{Identity, IdentityFile};
@@ -34,6 +35,8 @@ const MEND_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// Takes the directory, and opens the meta log. The partitions are opened in the background.
 pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(IdentityFile, Replicas), NodeError> {
     let NodeOptions { env, dir, name, threads, cluster, store, .. } = options;
+    let clock = Arc::new(ClusterClock::new(Arc::clone(&env.runtime)));
+    env.runtime = clock.clone();
     // First, since a full disk needs what it gives up.
     let room = Room::new(env.clone(), dir.clone());
     let opened = {
@@ -151,7 +154,8 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     if !meta.group().promised().is_damaged() {
         partitions.remove_deleted(&meta.read(Clone::clone));
     }
-    let membership = Membership::new(env.clone(), dir.clone(), identity, is_new, meta, peers, local_groups);
+    let membership =
+        Membership::new((env.clone(), clock), dir.clone(), identity, is_new, meta, peers, local_groups);
     membership.learn_nodes();
     let replicas = Replicas::new(Arc::new(membership), metrics, partitions, room, tier);
     replicas.open_partitions();

@@ -217,7 +217,18 @@ impl Partition {
     /// # Errors
     /// If the log has stopped, or is damaged.
     pub fn begin_pass(&self, options: &CompactionOptions) -> Result<Option<Pass>, CompactionError> {
+        self.begin_pass_at(options, i64::MAX)
+    }
+
+    /// As [`Partition::begin_pass`], but it removes nothing that must still be kept at `reached_ms`, whatever the clock says.
+    #[doc(hidden)]
+    pub fn begin_pass_at(
+        &self,
+        options: &CompactionOptions,
+        reached_ms: i64,
+    ) -> Result<Option<Pass>, CompactionError> {
         let (log, now_ms) = (self.group.log(), self.env.runtime.wall_clock_ms() as i64);
+        let reached_ms = reached_ms.min(now_ms);
         if let Some(active) = log.segments()?.pop()
             && self.is_older(active.base_index, options.segment_ms.min(options.max_lag_ms), now_ms)?
             && let Err(error) = log.rotate()
@@ -252,7 +263,7 @@ impl Partition {
                 clean_bytes += used_bytes;
             } else if is_sealed
                 && next_index <= final_index
-                && self.is_surely_older(next_index - 1, options.min_lag_ms, now_ms)?
+                && self.is_surely_older(next_index - 1, options.min_lag_ms, reached_ms)?
             {
                 dirty_bytes += used_bytes;
             } else {
@@ -264,7 +275,7 @@ impl Partition {
         let is_due = dirty_bytes > 0
             && (has_enough || self.is_older(clean.index, options.max_lag_ms, now_ms)?)
             || tombstones.clean_offset.is_some_and(|offset| offset <= clean_everywhere)
-            || tombstones.horizon_ms.is_some_and(|horizon_ms| horizon_ms <= now_ms);
+            || tombstones.horizon_ms.is_some_and(|horizon_ms| horizon_ms <= reached_ms);
         if !is_due {
             return Ok(None);
         }
@@ -276,7 +287,7 @@ impl Partition {
                 state.producers().base_offsets().chain(markers).collect()
             }),
             aborted: if Bug::KeepsAborted.is_planted() { Default::default() } else { aborted },
-            now_ms,
+            now_ms: reached_ms,
             clean_everywhere: clean_everywhere.min(clean.offset),
             horizon_ms: now_ms.saturating_add(options.delete_retention_ms),
         };

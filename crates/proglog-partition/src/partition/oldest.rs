@@ -1,5 +1,6 @@
 //! The oldest records of a partition: whose they are, and which of them retention may take.
 
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use proglog_wire::threads::lock;
 use tokio::time::timeout;
 
 use super::Partition;
+use super::places::Place;
 use super::search::search;
 
 /// The store is not waited for longer: all callers can do without.
@@ -48,5 +50,33 @@ impl Partition {
             })
         });
         Some(kept.await.ok()?.unwrap_or(end.offset)).filter(|end| *end > start)
+    }
+
+    /// The greatest offset from which the batches have at least `keep_bytes`, without passing the entry `until_index`. `None` if no
+    /// batch lies before it. Unlike [`Partition::end_of_old`] it is exact, and reads all records of this replica.
+    #[doc(hidden)]
+    pub async fn end_of_excess(&self, keep_bytes: u64, until_index: u64) -> Option<i64> {
+        let (start, first, end) =
+            self.group.with_state(|state| (state.start_offset(), state.places().first(), state.end()));
+        let until = Place { index: until_index.clamp(first.index, end.index), ..first };
+        let found = self.search(move |log| {
+            let (mut kept, mut kept_bytes, mut excess_end) = (VecDeque::new(), 0, start);
+            search(log, first, end.index, |batch| {
+                let header = batch.header();
+                kept.push_back((header.next_offset(), header.batch_bytes as u64));
+                kept_bytes += header.batch_bytes as u64;
+                while let Some(&(next_offset, bytes)) = kept.front()
+                    && kept_bytes - bytes >= keep_bytes
+                {
+                    kept.pop_front();
+                    (excess_end, kept_bytes) = (next_offset, kept_bytes - bytes);
+                }
+                ControlFlow::<()>::Continue(())
+            })?;
+            let limit =
+                search(log, until, end.index, |batch| ControlFlow::Break(batch.header().base_offset))?;
+            Ok(excess_end.min(limit.unwrap_or(end.offset)))
+        });
+        found.await.ok().filter(|end| *end > start)
     }
 }

@@ -56,6 +56,7 @@ impl Admin {
             let text = format!("lsfs verify has found damage in {count} {places}{on_node}");
             findings.push(alarm(text, "lsfs verify DIR"));
         }
+        findings.extend(self.membership.clock_warning().map(|text| alarm(text, "timedatectl set-ntp true")));
         findings
     }
 }

@@ -104,6 +104,8 @@ impl Admin {
             needs,
             changes,
             has_left: false,
+            system_ms: None,
+            shared_bytes: self.replicas.shared_bytes(),
             ticks: self.local_groups.ledger.ticks(),
             condition: Some(self.condition()),
         };
@@ -122,7 +124,8 @@ impl Admin {
         let time = GREET_EVERY.min(REPEATED_FOR_EACH_PARTITION * self.replicas.partitions.count() as u32);
         let recent = lock(&self.last_greeting).clone().filter(|(at, _)| at.elapsed() < time);
         let own = recent.map_or_else(|| self.greeting(), |(_, own)| own);
-        Greeting { has_left, ticks: self.local_groups.ledger.ticks(), ..own }
+        let system_ms = Some(self.membership.clock.system_ms());
+        Greeting { has_left, system_ms, ticks: self.local_groups.ledger.ticks(), ..own }
     }
 
     /// Greets the other nodes once. `join` are addresses where some of them may be.

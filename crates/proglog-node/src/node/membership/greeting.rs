@@ -43,9 +43,13 @@ impl Membership {
     }
 
     async fn greet(&self, link: &Link, greeting: &[u8]) -> Result<(), LinkError> {
+        let sent_at = self.env.runtime.now();
         let answer = link.ask(GREET, 0, bytes::Bytes::copy_from_slice(greeting).into()).await?.wait().await?;
-        match serde_json::from_slice(&answer) {
-            Ok(greeting) => self.hear(greeting),
+        match serde_json::from_slice::<Greeting>(&answer) {
+            Ok(greeting) => {
+                self.clock.record(greeting.node, greeting.system_ms, sent_at);
+                self.hear(greeting);
+            }
             Err(error) => tracing::warn!(%error, "another node greets in words that nobody understands"),
         }
         Ok(())
@@ -96,5 +100,6 @@ impl Membership {
                     ));
             }
         }
+        self.log_clock_change();
     }
 }

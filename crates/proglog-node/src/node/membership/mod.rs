@@ -1,5 +1,6 @@
 //! Who this node is, which others there are, and how they are asked.
 
+mod clock_skew;
 pub(super) mod contacts;
 pub(super) mod greeting;
 pub(super) mod identity;
@@ -19,6 +20,7 @@ use proglog_replication::raft::LocalGroups;
 use tokio::sync::Notify;
 
 use crate::meta::{MetaLog, MetaState};
+use crate::node::clock::ClusterClock;
 use identity::Identity;
 use in_sync::HeardInSync;
 use peer_states::PeerStates;
@@ -28,6 +30,8 @@ pub const META_VOTERS: usize = 5;
 
 pub struct Membership {
     pub(super) env: Env,
+    /// The runtime of `env`.
+    pub(super) clock: Arc<ClusterClock>,
     pub(super) dir: PathBuf,
     pub(super) meta: Arc<MetaLog>,
     pub(super) local_groups: Arc<LocalGroups>,
@@ -59,7 +63,7 @@ pub struct Membership {
 
 impl Membership {
     pub(super) fn new(
-        env: Env,
+        (env, clock): (Env, Arc<ClusterClock>),
         dir: PathBuf,
         identity: Identity,
         has_begun_cluster: bool,
@@ -72,6 +76,7 @@ impl Membership {
                 || meta.group().promised().is_damaged(),
             changes_at_start: AtomicU64::new(if meta.group().is_alone() { 0 } else { u64::MAX }),
             env,
+            clock,
             dir,
             meta,
             local_groups,
@@ -99,6 +104,7 @@ impl Membership {
             self.peer_states.forget(id);
         }
         nodes.into_iter().for_each(|(id, node)| peers.learn(id, node.contact));
+        self.update_clock_voters();
     }
 
     /// Whether nobody else has what this node has written.

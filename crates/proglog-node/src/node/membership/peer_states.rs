@@ -72,6 +72,11 @@ pub(crate) struct Greeting {
     #[serde(default)]
     pub(crate) ticks: BTreeMap<u64, Ticks>,
     pub(crate) condition: Option<Condition>,
+    /// The node's system clock, in a response. Nodes below level 10 send neither this nor the next field.
+    pub(crate) system_ms: Option<u64>,
+    /// What its journal and its own object store take on its disk.
+    #[serde(default)]
+    pub(crate) shared_bytes: u64,
 }
 
 /// What was heard of the other nodes.
@@ -196,6 +201,15 @@ impl PeerStates {
             (*node, said.condition.clone().unwrap_or_else(|| Condition::of_older_node(leads)))
         };
         self.heard().iter().map(of_node).collect()
+    }
+
+    /// The sum of [`Greeting::shared_bytes`] over the living nodes.
+    pub(crate) fn shared_bytes(&self) -> u64 {
+        self.heard()
+            .values()
+            .filter(|heard| heard.is_alive())
+            .map(|heard| heard.said.shared_bytes)
+            .fold(0, u64::saturating_add)
     }
 
     /// Whether a living node leads a log that needs this one.

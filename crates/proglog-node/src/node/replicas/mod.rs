@@ -1,11 +1,12 @@
 //! The partitions that this node has, with their disk and their store.
 
 pub(super) mod appending;
+mod disk_usage;
 pub(super) mod fault;
 pub(super) mod limits;
 pub(super) mod moving;
 pub(super) mod partitions;
-mod retention;
+pub(super) mod retention;
 pub(super) mod room;
 pub(super) mod scrub;
 mod stalls;
@@ -14,6 +15,7 @@ mod store;
 mod waking;
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use lsfs::Env;
@@ -46,6 +48,8 @@ pub struct Replicas {
     findings: Mutex<Vec<Finding>>,
     pub(super) stalls: Mutex<Stalls>,
     wanted: waking::Wanted,
+    /// What the journal and the own object store take on the disk.
+    shared_bytes: AtomicU64,
 }
 
 impl Replicas {
@@ -69,6 +73,7 @@ impl Replicas {
             findings: Mutex::default(),
             stalls: Mutex::default(),
             wanted: waking::Wanted::default(),
+            shared_bytes: AtomicU64::new(0),
         }
     }
 

@@ -127,8 +127,11 @@ impl Compactor {
             },
             clean_everywhere,
         };
+        let reached_ms = self.replicas.membership.clock.reached_ms().unwrap_or(0);
         let beginning = Arc::clone(partition);
-        let Some(mut pass) = blocking(move || beginning.begin_pass(&options)).await? else { return Ok(()) };
+        let Some(mut pass) = blocking(move || beginning.begin_pass_at(&options, reached_ms)).await? else {
+            return Ok(());
+        };
         *asking = Pause::default();
         // Who turns compaction off wants the records that are left.
         while self.compacted_settings(place.0).is_some() && !self.replicas.is_held_for_backup(partition) {

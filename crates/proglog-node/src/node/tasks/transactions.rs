@@ -65,6 +65,7 @@ pub(super) async fn keep_sweeping(transactions: Arc<Transactions>) {
         sleep(SWEEP_EVERY).await;
         if meta.leading_term().is_some()
             && meta.read(|state| state.has_expired_transactional_ids(now_ms(&replicas.env)))
+            && replicas.membership.clock.is_confirmed()
         {
             let _next_time = transactions.write("", Step::Expire).await;
         }

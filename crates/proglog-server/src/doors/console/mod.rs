@@ -218,6 +218,7 @@ impl Watcher {
         let before = last.as_deref().filter(|before| before.at.elapsed() < 10 * SURVEY_EVERY);
         let mut survey = Survey::new(node.nodes(""), figures, copies.unwrap_or(1), before);
         survey.health = health;
+        survey.shared_bytes = node.replicas().shared_bytes_in_cluster();
         survey.topics = self.count_topics().await;
         survey.damaged_places = node.replicas().count_findings();
         survey.health.findings.extend(super::registry::capacity_finding(node));

@@ -24,6 +24,8 @@ pub(super) struct Survey {
     /// The fewest copies that any partition has.
     copies: usize,
     pub(super) topics: u64,
+    /// What journals and own object stores take on the disks of the nodes.
+    pub(super) shared_bytes: u64,
     /// Places that `lsfs verify` has found damaged on the node that is asked.
     pub(super) damaged_places: u64,
     pub(super) health: Health,
@@ -73,6 +75,7 @@ impl Survey {
             figures,
             copies,
             topics: 0,
+            shared_bytes: 0,
             damaged_places: 0,
             health: Health::default(),
             lacks,
@@ -213,7 +216,12 @@ impl Survey {
         ClusterSize {
             nodes: self.nodes.len() as u64,
             topics: self.topics,
-            stored_bytes: self.figures.nodes.iter().map(|node| node.logs().stored_bytes).sum(),
+            stored_bytes: self
+                .figures
+                .nodes
+                .iter()
+                .map(|node| node.logs().stored_bytes)
+                .fold(self.shared_bytes, u64::saturating_add),
             disks: self.copies as u64 / 2 + 1,
             uses_store: self
                 .figures
