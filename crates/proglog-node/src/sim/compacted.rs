@@ -172,7 +172,7 @@ async fn set(world: &Shared, value: Option<&[u8]>) {
     let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
     builder.push(&NewRecord { timestamp: 1, key: Some(b"key"), value, headers: &[] }).unwrap();
     let batch = BytesMut::from(builder.finish(Producer::NONE).unwrap());
-    ask(world, None, async |node| node.append_at_leader(TOPIC, 0, batch).await.unwrap()).await.unwrap();
+    ask(world, Some(1), async |node| node.append_at_leader(TOPIC, 0, batch).await.unwrap()).await.unwrap();
 }
 
 /// The offsets in each copy of the first partition, after the nodes have had time for several passes.
@@ -191,14 +191,18 @@ async fn offsets_later(world: &Shared) -> Vec<Vec<i64>> {
 fn a_tombstone_stays_while_any_copy_has_the_value() {
     run_with(1, NODES, async |world| {
         begin(&world, &[&EAGER[..], &[("min.compaction.lag.ms", "3600000")]].concat()).await;
+        sleep(Duration::from_secs(3)).await;
+        world.borrow_mut().machine(NODES).stand_still(Duration::from_secs(8));
+        sleep(Duration::from_secs(2)).await;
         set(&world, Some(b"value")).await;
         set(&world, None).await;
         sleep(Duration::from_secs(3)).await;
-        // Records are old enough only for a node whose clock has leapt.
-        let leap = |number| world.borrow_mut().machine(number).leap(Duration::from_secs(7200));
-        (1..NODES).for_each(leap);
+        // The last node stores the records after the leap, so they are too young to be compacted there.
+        let leap =
+            || world.borrow().machines.iter().for_each(|machine| machine.leap(Duration::from_secs(7200)));
+        leap();
         assert_eq!(offsets_later(&world).await, [vec![1], vec![1], vec![0, 1]]);
-        leap(NODES);
+        leap();
         assert!(offsets_later(&world).await.concat().is_empty());
     });
 }
@@ -226,5 +230,17 @@ fn a_tombstone_stays_while_the_store_has_the_value() {
         assert_eq!(offsets_later(&world).await, [[1]; 3]);
         change(&TIERED).await;
         assert!(offsets_later(&world).await.concat().is_empty());
+    });
+}
+
+#[test]
+fn a_clock_that_is_ahead_removes_no_tombstone() {
+    run_with(1, NODES, async |world| {
+        begin(&world, &[&EAGER[..], &[("delete.retention.ms", "3600000")]].concat()).await;
+        set(&world, Some(b"value")).await;
+        set(&world, None).await;
+        sleep(Duration::from_secs(10)).await;
+        world.borrow_mut().machine(1).clock_error_ms.store(7_200_000, std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(offsets_later(&world).await, [[1]; 3]);
     });
 }

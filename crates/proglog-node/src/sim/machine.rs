@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use lsfs::Env;
@@ -18,6 +19,7 @@ use tokio::time::{Instant, advance, sleep, sleep_until, timeout};
 
 use super::net::SimNet;
 use super::store::SimStore;
+use super::wall_clock::WallClockRuntime;
 use crate::meta::LEVEL;
 use crate::node::{ClusterOptions, Node, NodeError, NodeOptions};
 
@@ -33,6 +35,8 @@ pub(super) struct Machine {
     pub(super) disk: SimDisk,
     /// Whether it has left the cluster, and stays off.
     pub(super) is_gone: bool,
+    /// How far its wall clock is ahead.
+    pub(super) clock_error_ms: Arc<AtomicI64>,
     life: u64,
     running: Option<Rc<Running>>,
 }
@@ -72,6 +76,7 @@ pub(super) struct World {
     pub(super) has_one_list: bool,
     /// Where old records go, if anywhere.
     pub(super) store: Option<Arc<SimStore>>,
+    age: Duration,
     /// Lives that are over. Their tasks are dropped between two steps.
     ended: Vec<Rc<Running>>,
 }
@@ -94,7 +99,14 @@ fn address(number: u64) -> String {
 
 impl Machine {
     pub(super) fn new(number: u64, seed: u64) -> Machine {
-        Machine { number, disk: SimDisk::new(seed), is_gone: false, life: 0, running: None }
+        Machine {
+            number,
+            disk: SimDisk::new(seed),
+            is_gone: false,
+            clock_error_ms: Arc::default(),
+            life: 0,
+            running: None,
+        }
     }
 
     /// Its node, once it is open.
@@ -178,6 +190,7 @@ impl World {
             replica_wait: Duration::from_secs(20),
             has_one_list: false,
             store: None,
+            age: Duration::ZERO,
             ended: Vec::new(),
         }
     }
@@ -195,6 +208,7 @@ impl World {
 pub(super) fn step(world: &Shared) {
     let ended = std::mem::take(&mut world.borrow_mut().ended);
     drop(ended);
+    world.borrow_mut().age += STEP;
     let running: Vec<Rc<Running>> =
         world.borrow().machines.iter().filter_map(|machine| machine.running.clone()).collect();
     running.iter().for_each(|running| running.step());
@@ -234,7 +248,12 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
                 join.collect()
             },
         };
-        let env = Env { disk: Arc::new(machine.disk.clone()), runtime: Arc::new(work.clone()) };
+        let clock = WallClockRuntime {
+            inner: work.clone(),
+            booted_at: world.age,
+            error_ms: Arc::clone(&machine.clock_error_ms),
+        };
+        let env = Env { disk: Arc::new(machine.disk.clone()), runtime: Arc::new(clock) };
         let (tasks, store, replica_wait) = (runtime(seed), world.store.clone(), world.replica_wait);
         let opening = tasks.spawn(async move {
             let options = NodeOptions {

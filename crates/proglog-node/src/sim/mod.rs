@@ -17,11 +17,13 @@ mod machine;
 mod net;
 mod pipelining;
 mod readiness;
+mod retention;
 mod storage;
 mod store;
 mod tables;
 mod tiered;
 mod transactions;
+mod wall_clock;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -17,6 +17,7 @@ mod kafka;
 mod metrics;
 mod node;
 mod observers;
+mod own_store;
 mod registry;
 mod running;
 mod secure;
