@@ -12,8 +12,8 @@ use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replicati
 use proglog_wire::threads::blocking;
 use tokio::time::Instant;
 
-use super::layout::{DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
 use super::clock::ClusterClock;
+use super::layout::{DEFAULT_TOPIC, META_DIR, META_GROUP, TOPICS_DIR};
 use super::membership::Membership;
 use super::membership::contacts::read_contacts;
 use super::membership::identity::{Identity, IdentityFile};
