@@ -118,7 +118,8 @@ impl Replicas {
         &self,
         is_meant: fn(&RetentionLimits) -> bool,
     ) -> impl Iterator<Item = (Place, Arc<Partition>, RetentionLimits)> + Send {
-        self.partitions.all().into_iter().filter_map(move |(place, partition)| {
+        let is_paused = self.local_groups.losses.pauses_cleanup();
+        self.partitions.all().into_iter().filter(move |_| !is_paused).filter_map(move |(place, partition)| {
             partition.group().leading_term().ok()?;
             let limits = self
                 .meta
