@@ -122,7 +122,8 @@ def admin_client(cluster: Cluster) -> AdminClient:
 
 def read_all(cluster: Cluster, topic: str, partitions: int = PARTITIONS) -> Iterator[tuple[int, int, bytes, bytes]]:
     """All records of a topic, as (partition, offset, key, value)."""
-    reader = kafka.Consumer(kafka_settings(cluster, {"group.id": "end", "enable.partition.eof": True}))
+    settings = {"group.id": "end", "enable.partition.eof": True, "enable.auto.commit": False}
+    reader = kafka.Consumer(kafka_settings(cluster, settings))
     reader.assign([kafka.TopicPartition(topic, number, kafka.OFFSET_BEGINNING) for number in range(partitions)])
     ended: set[int] = set()
     while len(ended) < partitions:
@@ -318,7 +319,8 @@ class Replay(Client):
         for number in range(self.records):
             producer.produce("archive", content(f"archived-{number}", self.size), partition=0)
         expect(producer.flush(120) == 0, "the archive cannot be written")
-        self.consumer, self.next = kafka.Consumer(kafka_settings(cluster, {"group.id": "replay"})), self.records
+        self.consumer = kafka.Consumer(kafka_settings(cluster, {"group.id": "replay", "enable.auto.commit": False}))
+        self.next = self.records
 
     def step(self) -> None:
         if self.next == self.records:

@@ -225,6 +225,8 @@ def disaster(cluster: Cluster, clients: list[Client]) -> Fault:
     yield f"lose all nodes, and restore a backup of {first.name}, after they have run on"
     for node in cluster.nodes:
         wipe(node)
+    # The folder of the observer is lost with its node.
+    shutil.rmtree("two/backup")
     run("cp", "--archive", f"{first.name}.backup", first.data)
     cluster.lsfs("cluster", "rescue", first.data, "--yes")
     # The applications take the last answers of the lost nodes from their libraries.

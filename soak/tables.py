@@ -8,8 +8,9 @@ import re
 import struct
 from typing import Any
 
+import confluent_kafka as kafka
 import pyarrow.parquet
-from clients import Producer
+from clients import Producer, kafka_settings
 from cluster import Cluster
 from processes import expect
 
@@ -56,6 +57,8 @@ class Schemas(Producer):
 
     def before_restore(self) -> None:
         self.may_be_lost = set(range(self.sent)) - self.backed_up
+        # The gap in its sequence numbers would be fatal for the old producer.
+        self.producer = kafka.Producer(kafka_settings(self.cluster, {"enable.idempotence": True}))
 
     def compare(self) -> str:
         rows = {(row["partition"], row["offset"]): row for row in read_table(self.cluster, "typed")}

@@ -3,12 +3,15 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -18,6 +21,7 @@ var (
 	servers, group, prefix = os.Args[1], os.Args[2], os.Args[3]
 	ctx                    = context.Background()
 	names                  atomic.Int64
+	stale                  sync.Map
 )
 
 func main() {
@@ -62,6 +66,10 @@ func send(producer *kgo.Client, topic, name string, number int32) {
 	producer.Produce(ctx, record(topic, number%partitions, key), func(stored *kgo.Record, err error) {
 		if err != nil {
 			report(err)
+			// A rescued cluster has new topic ids, which franz-go does not adopt.
+			if errors.Is(err, kerr.UnknownTopicID) {
+				stale.Store(producer, true)
+			}
 		} else {
 			fmt.Println("acked", key, topic, stored.Partition, stored.Offset)
 		}
@@ -74,7 +82,11 @@ func steady(name string) error {
 	if err != nil {
 		return err
 	}
+	defer producer.Close()
 	for number := int32(0); ; number++ {
+		if _, found := stale.Load(producer); found {
+			return kerr.UnknownTopicID
+		}
 		send(producer, "orders", name, number)
 	}
 }
