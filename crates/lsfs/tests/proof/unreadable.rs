@@ -64,7 +64,7 @@ fn sweep(written: &SimDisk, lost_max: usize, missing: impl Fn(Env) -> lsfs::Resu
 fn open_stream(env: Env, block_bytes: usize) -> lsfs::Result<RecordStream> {
     let options = StreamOptions {
         block_bytes,
-        segment_bytes: 28 << 10,
+        segment_bytes: 32 << 10,
         in_flight_bytes: 16 << 10,
         ..StreamOptions::default()
     };
@@ -167,7 +167,7 @@ fn a_verification_and_a_copy_name_it_and_continue() {
 #[test]
 fn in_a_mapped_log() {
     let written = SimDisk::new(1);
-    let options = LogOptions { store: StoreKind::Mmap, segment_bytes: 16 << 10, ..LogOptions::default() };
+    let options = LogOptions { store: StoreKind::Mmap, segment_bytes: 32 << 10, ..LogOptions::default() };
     let log = Log::open_in(sim_env(&written, 1), DIR, options.clone()).unwrap();
     (0..RECORDS).for_each(|index| assert_eq!(log.append(0, &payload(index)).unwrap(), index));
     let read_all = |disk: &SimDisk| {
@@ -189,23 +189,25 @@ fn open_journaled(
     disk: &SimDisk,
     seed: u64,
     skips_unreadable: bool,
-) -> lsfs::Result<(RecordStream, Journal)> {
-    let env =
-        Env { disk: Arc::new(disk.clone()), runtime: Arc::new(SimRuntime::with_inline_percent(seed, 0)) };
+) -> lsfs::Result<(RecordStream, Journal, SimRuntime)> {
+    let work = SimRuntime::with_inline_percent(seed, 0);
+    let env = Env { disk: Arc::new(disk.clone()), runtime: Arc::new(work.clone()) };
     let mut options = JournalOptions::default();
     options.skips_unreadable = skips_unreadable;
     let journal = Journal::open(env.clone(), JOURNAL, options)?;
     journal.restore(DIR.as_ref())?;
     let stream = RecordStream::open_in(env, DIR, StreamOptions::default())?;
-    journal.add(&stream).map(|()| (stream, journal))
+    journal.add(&stream).map(|()| (stream, journal, work))
 }
 
 #[test]
 fn in_a_journal_and_its_stream() {
     let written = SimDisk::new(1);
-    let (stream, journal) = open_journaled(&written, 1, false).unwrap();
+    let (stream, journal, work) = open_journaled(&written, 1, false).unwrap();
     for index in 0..RECORDS {
-        stream.append_async(0, &payload(index)).unwrap().wait().unwrap();
+        let pending = stream.append_async(0, &payload(index)).unwrap();
+        work.run_outstanding();
+        pending.wait().unwrap();
     }
     assert!(journal.stats().appended_records > 0);
     for (path, sector) in sectors(&written) {
