@@ -53,7 +53,7 @@ fn sweep(written: &SimDisk, lost_max: usize, missing: impl Fn(Env) -> lsfs::Resu
         );
 
         let planned = plan(&sim_env(&lasting, 4), DIR, RepairMode::Keep).unwrap();
-        assert!(first.is_ok() || !planned.findings.is_empty(), "the repair does not name {first:?}");
+        assert!(first.is_ok() || !planned.steps.is_empty(), "the repair does nothing about {first:?}");
         planned.apply().unwrap();
         let lost = missing(sim_env(&lasting, 5)).unwrap();
         assert!(lost <= lost_max, "{lost} records are lost after {planned}");
