@@ -140,7 +140,7 @@ impl Replicas {
     async fn trim(&self, partition: &Partition, end: Option<i64>) -> bool {
         let Some(end) = end else { return true };
         let stable_end = end.min(partition.stable_offset());
-        if stable_end > partition.start_offset() {
+        if stable_end > partition.start_offset() && !self.is_held_for_backup(partition) {
             self.room.need();
             if let Err(error) = partition.trim(stable_end).await {
                 tracing::warn!(dir = %partition.dir().display(), %error, "old records were not deleted");
