@@ -20,6 +20,8 @@ const ATTEMPTS_MAX: usize = 200;
 /// How often one is tried that fails otherwise. Files that are being written or removed may look damaged for a moment.
 const FAILURES_MAX: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(20);
+/// A larger node is held only once a pass was overtaken. That pass has copied most bytes, so no node is held for long.
+const HELD_AT_ONCE_BYTES_MAX: u64 = 4 << 30;
 
 /// The logs of a node, and their copies.
 pub(super) struct Logs<'a> {
@@ -32,7 +34,6 @@ pub(super) struct Logs<'a> {
     begun: BTreeSet<PathBuf>,
     /// What the copies of the last pass must lose.
     cuts: Vec<(PathBuf, BackupCut)>,
-    /// Taken only once a pass was overtaken. That pass has copied most bytes, so the node is not held for long.
     hold: Option<Hold>,
     /// Whether the node is asked to catch up with its cluster, before and after the meta log is copied.
     catches_up: bool,
@@ -43,6 +44,8 @@ pub(super) struct Logs<'a> {
 impl<'a> Logs<'a> {
     pub(super) fn new(from: &'a Path, to: &'a Path, progress: Progress<'a>) -> Logs<'a> {
         let env = Env::default();
+        let holds_at_once = is_in_use(&env, from) && plain::allocated_bytes(from) <= HELD_AT_ONCE_BYTES_MAX;
+        let hold = if holds_at_once { Hold::take(&env, from) } else { None };
         Logs {
             copier: Copier::new(&env),
             env,
@@ -51,7 +54,7 @@ impl<'a> Logs<'a> {
             progress,
             begun: BTreeSet::new(),
             cuts: Vec::new(),
-            hold: None,
+            hold,
             catches_up: false,
             warning: None,
         }

@@ -8,8 +8,8 @@ use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 
-use lsfs::Env;
-use lsfs_raft::{EntryKind, RaftLog};
+use lsfs::{Env, Reader};
+use lsfs_raft::{EntryHeader, EntryKind};
 use proglog_partition::partition::{Command, PartitionState};
 use proglog_replication::raft::{CHECKPOINT_DIR, GroupError, State, truncate};
 use proglog_wire::batch::Marker;
@@ -106,9 +106,7 @@ impl BackupMetadata {
         if base.end().index > noted.next_index && base.has_transactions() {
             return Ok(BackupCut::Overtaken);
         }
-        let log = open_stopped(env, copy)?;
-        let tail = self.scan(&log, noted.next_index.max(base.end().index))?;
-        log.stop()?;
+        let tail = self.scan(env, copy, noted.next_index.max(base.end().index).max(info.first_index))?;
         let is_compacted = !compacted_files(env, copy)?.is_subset(&noted.compacted_files);
         let has_left_log = tail.first_late_offset.is_some_and(|first| first < base.next_offset());
         // Compaction keeps the last marker of each producer, so it cannot hide all late ones.
@@ -119,22 +117,25 @@ impl BackupMetadata {
         })
     }
 
-    fn scan(&self, log: &RaftLog, from: u64) -> lsfs_raft::Result<Tail> {
-        let (mut tail, next) = (Tail::default(), log.next_index()?);
-        let mut entries = log.entries(from.min(next)..next)?.skip_gaps();
-        while let Some(()) = entries.lend_next(|entry| {
-            let (EntryKind::Command, Ok(Command::Batch(header))) =
-                (entry.kind, Command::decode(entry.command))
-            else {
-                return;
-            };
-            if let Some(late) =
-                Marker::decode(&header, entry.command).filter(|it| !self.0.transactions().has_decided(it))
-            {
-                tail.first_late_index.get_or_insert(entry.index);
-                tail.first_late_offset = tail.first_late_offset.into_iter().chain(late.first_offset).min();
+    /// Reads the stream of entries: opening the log would write to it, and most partitions need no cut.
+    fn scan(&self, env: &Env, log: &Path, from: u64) -> lsfs_raft::Result<Tail> {
+        let (mut tail, reader) = (Tail::default(), Reader::open_in(env.clone(), log.join("entries"))?);
+        let mut records = reader.iter(from.min(reader.bounds()?.end)..)?;
+        while let Some(record) = records.next_record()? {
+            if record.type_code != EntryKind::Command.type_code() {
+                continue;
             }
-        })? {}
+            let index = record.index;
+            let (_, command) = EntryHeader::decode(&record.payload)
+                .map_err(|fault| lsfs_raft::Error::Entry { index, fault })?;
+            if let Ok(Command::Batch(header)) = Command::decode(command)
+                && let Some(marker) = Marker::decode(&header, command)
+                && !self.0.transactions().has_decided(&marker)
+            {
+                tail.first_late_index.get_or_insert(index);
+                tail.first_late_offset = tail.first_late_offset.into_iter().chain(marker.first_offset).min();
+            }
+        }
         Ok(tail)
     }
 }
