@@ -135,7 +135,8 @@ impl<S: State + Default> Group<S> {
         let metrics = Arc::clone(&options.metrics);
         let mut store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
         let reader = Mutex::new(Some(store.get_log_reader().await));
-        let restorer = Arc::new(Restorer::new(log.clone(), replication.as_ref()));
+        let others = replication.as_ref().map(|replication| (group, Arc::clone(&replication.peers)));
+        let restorer = Arc::new(Restorer::new(log.clone(), others));
         let store = Store {
             log: store,
             restorer: Arc::clone(&restorer),

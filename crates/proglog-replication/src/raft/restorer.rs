@@ -16,7 +16,6 @@ use proglog_wire::threads::blocking;
 use tokio::sync::Mutex;
 
 use super::entry::{Entry, Types};
-use super::options::Replication;
 use super::repair::{RepairError, restore};
 use crate::cluster::Peers;
 
@@ -31,12 +30,11 @@ pub(super) struct Restorer {
 }
 
 impl Restorer {
-    pub(super) fn new(log: RaftLog, replication: Option<&Replication>) -> Restorer {
-        let others = replication.map(|replication| (replication.group, Arc::clone(&replication.peers)));
+    pub(super) fn new(log: RaftLog, others: Option<(u64, Arc<Peers>)>) -> Restorer {
         Restorer { log, others, turn: Mutex::default(), attempts: AtomicU64::default() }
     }
 
-    /// See [`Group::restore_lost`](super::Group::restore_lost).
+    /// Returns how many of the lost entries can be read again.
     pub(super) async fn restore(&self) -> Result<u64, RepairError> {
         let _turn = self.turn.lock().await;
         if self.log.lost()?.is_empty() {
