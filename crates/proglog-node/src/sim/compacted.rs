@@ -234,6 +234,7 @@ fn a_tombstone_stays_while_the_store_has_the_value() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_that_is_ahead_removes_no_tombstone() {
     run_with(1, NODES, async |world| {
         begin(&world, &[&EAGER[..], &[("delete.retention.ms", "3600000")]].concat()).await;

@@ -80,6 +80,7 @@ fn one_wrong_clock_of_three_deletes_nothing_and_is_reported() {
 fn a_wrong_clock_deletes_nothing_when_only_two_nodes_have_restarted() {
     run_with(1, NODES, async |world| {
         begin(&world, &ONE_DAY).await;
+        sleep(GREETINGS).await;
         append(&world).await;
         sleep(GREETINGS).await;
         (1..=NODES).for_each(|machine| stop_by(&world, machine, None));
@@ -95,6 +96,7 @@ fn a_wrong_clock_deletes_nothing_when_only_two_nodes_have_restarted() {
 fn a_quiet_partition_keeps_just_the_batches_that_fill_retention_bytes() {
     run_with(1, NODES, async |world| {
         begin(&world, &[("retention.bytes", "3000")]).await;
+        sleep(GREETINGS).await;
         for (batches, start) in [(10, 7), (1, 8)] {
             for _ in 0..batches {
                 append(&world).await;
