@@ -101,6 +101,21 @@ fn a_stopped_node_is_copied_with_what_it_has_noted() {
 }
 
 #[test]
+fn a_damaged_backup_is_kept_on_request() {
+    let (scratch, data) = Scratch::with_path("data");
+    let (running, address) = start(&data);
+    at(&address, "produce -q orders").input(format!("{:<20000}\n", 0).as_bytes()).expect(0);
+    at(&address, "produce -q orders").input(b"1\n").expect(0);
+    stop(running);
+    // This block holds only a part of the first record.
+    flip_bit(&files_with(&data.join("topics/orders-1/0/entries"), "seg")[0], 3 * 4096 + 500);
+    let kept = scratch.path("kept");
+    lsfs!("backup", "--keep-damaged", &data, &kept).run().expect(4).says(&["was made, and is damaged"]);
+    lsfs!("repair", "--yes", &kept.join("topics/orders-1/0")).run().expect(0);
+    lsfs!("verify", &kept).run().expect(0);
+}
+
+#[test]
 fn wrong_directories_and_damage_leave_no_backup() {
     let (scratch, data) = Scratch::with_path("data");
     make_node(&data);
@@ -121,10 +136,6 @@ fn wrong_directories_and_damage_leave_no_backup() {
     flip_bit(&files_with(&data.join("meta/entries"), "seg")[0], 4096 + 70);
     lsfs!("backup", &data, &copy).run().expect(4).says(&["no backup"]);
     assert_eq!(fs::read_dir(&copy).unwrap().count(), 0);
-
-    let kept = scratch.path("kept");
-    lsfs!("backup", "--keep-damaged", &data, &kept).run().expect(4).says(&["was made, and is damaged"]);
-    lsfs!("verify", &kept).run().expect(4);
 
     // What a killed command leaves.
     fs::create_dir(copy.join("unfinished")).unwrap();
