@@ -153,12 +153,11 @@ fn a_recovered_node_of_0_1_is_read_and_written() {
     run(lsfs!("verify", "lsfs-data"));
 }
 
-/// `lsfs-data` is a node of 189bf7f after a power failure: the last record of `journaled` is only in the journal. `backup` was
+/// `lsfs-data` is a node after a power failure: the last record of `journaled` is only in the journal. `backup` was
 /// taken just before. `orders` has a schema and a table. `payments` has a committed, an aborted and an open transaction, of
 /// which the first commits offset 1 of `orders`, and the others offset 2.
-#[test]
-fn a_node_of_level_9_and_its_backup_are_read_and_written() {
-    let (_scratch, dir) = copy_of("level-9");
+fn read_and_write_node_and_backup(golden: &str) {
+    let (_scratch, dir) = copy_of(golden);
     for name in ["lsfs-data", "backup"] {
         let up = lsfs!("up", "--data-dir", name, "--rpc-port", "0", "--bind-addr", "127.0.0.1:0");
         let (running, address) = wait_until_up(up.with("PROGLOG_NODE_NAME", "golden").in_dir(&dir).spawn());
@@ -182,4 +181,16 @@ fn a_node_of_level_9_and_its_backup_are_read_and_written() {
         stop(running);
     }
     verify(&dir);
+}
+
+/// The release 189bf7f wrote them.
+#[test]
+fn a_node_of_level_9_and_its_backup_are_read_and_written() {
+    read_and_write_node_and_backup("level-9");
+}
+
+/// The node was restored once before its open transaction, so it has skipped ids.
+#[test]
+fn a_node_of_level_10_and_its_backup_are_read_and_written() {
+    read_and_write_node_and_backup("level-10");
 }
