@@ -34,7 +34,7 @@ pub(super) struct Readiness {
     rejoined: Notify,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct ReadinessState {
     /// When the node last saw a majority alive. `None` if it has seen none since.
     contact_at: Option<Instant>,
@@ -61,7 +61,7 @@ impl Admin {
                 MetaError::NoLeader.to_string()
             } else if lock(&self.replicas.stalls).is_hanging {
                 "the disk of this node does not answer".to_string()
-            } else if self.is_catching_up() {
+            } else if !self.is_current() {
                 "this node is catching up: see `proglog cluster status`".to_string()
             } else {
                 return Ok(());
@@ -73,8 +73,19 @@ impl Admin {
         }
     }
 
-    /// Notes whether the node has contact to a majority, and returns whether it has yet to catch up since it last gained that.
+    /// Whether the node has yet to catch up since it last gained contact to a majority.
     pub(super) fn is_catching_up(&self) -> bool {
+        let state = self.note_contact();
+        state.caught_up_after != Some(state.joins)
+    }
+
+    /// Whether it has caught up, and has contact. After a pause, a leader may answer before any greeting shows the others alive.
+    fn is_current(&self) -> bool {
+        let state = self.note_contact();
+        state.contact_at.is_some() && state.caught_up_after == Some(state.joins)
+    }
+
+    fn note_contact(&self) -> ReadinessState {
         let voters = self.meta.group().status().voters;
         let has_contact =
             voters.iter().filter(|node| self.membership.is_alive(**node)).count() > voters.len() / 2;
@@ -84,7 +95,7 @@ impl Admin {
             self.readiness.rejoined.notify_one();
         }
         state.contact_at = has_contact.then(Instant::now);
-        state.caught_up_after != Some(state.joins)
+        *state
     }
 
     /// Waits until the node has to catch up, and then until it has, or has to begin again.
