@@ -94,7 +94,7 @@ fn a_partition_without_a_whole_copy_is_down_until_it_is_recovered() {
         for machine in (1..=NODES).cycle().take(9) {
             assert_eq!(trial.health(machine).await.unwrap().down, ["t/0"]);
             assert!(
-                ask(&trial.world, Some(machine), async |node| node.admin().readiness().await)
+                ask(&trial.world, Some(machine), async |node| node.admin().cluster_readiness().await)
                     .await
                     .unwrap()
                     .is_err()
