@@ -145,6 +145,17 @@ mod tests {
     }
 
     #[test]
+    fn a_node_of_a_lost_history_is_told_from_a_member() {
+        let mut state = MetaState::default();
+        (1..3).for_each(|round| skip(&mut state, after(Rollback::Restored, round)));
+        let next = next_ids(state.clone())[2] as u64;
+        assert_eq!(
+            [1, 2, next - 1, next].map(|node| state.has_skipped_node(node)),
+            [false, true, true, false]
+        );
+    }
+
+    #[test]
     fn only_a_restore_aborts_open_transactions() {
         for rollback in [Rollback::Downtime { ms: 1 }, Rollback::Unknown, Rollback::Restored] {
             let mut state = MetaState::default();

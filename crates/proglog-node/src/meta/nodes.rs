@@ -58,9 +58,19 @@ impl ClusterNode {
 pub(super) struct Nodes {
     pub(super) by_id: BTreeMap<u64, ClusterNode>,
     pub(super) next_id: u64,
+    /// Ranges of ids that were skipped after a rollback, each without its end. A lost history may have given them out.
+    pub(super) skipped: Vec<(u64, u64)>,
 }
 
 impl Nodes {
+    pub(super) fn skip_ids(&mut self, first: u64, count: u64) {
+        self.next_id = first + count;
+        match self.skipped.last_mut() {
+            Some((_, end)) if *end == first => *end = self.next_id,
+            _ => self.skipped.push((first, self.next_id)),
+        }
+    }
+
     pub(super) fn add(&mut self, is_named: bool, mut node: ClusterNode) -> Result<u64, Refused> {
         let id = self.next_id.max(FIRST_NODE + 1);
         if let Some((other, _)) = self.by_id.iter().find(|(_, known)| known.name == node.name) {
@@ -120,6 +130,6 @@ impl Nodes {
     pub(super) fn decode(fields: &mut FieldReader<'_>, next_id: u64) -> Result<Nodes, StateFault> {
         let nodes =
             take_list(fields, "nodes", |fields| Ok((fields.u64("node id")?, ClusterNode::decode(fields)?)))?;
-        Ok(Nodes { by_id: nodes.into_iter().collect(), next_id })
+        Ok(Nodes { by_id: nodes.into_iter().collect(), next_id, skipped: Vec::new() })
     }
 }

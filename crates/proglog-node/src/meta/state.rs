@@ -219,6 +219,11 @@ impl MetaState {
         (FIRST_NODE..self.nodes.next_id).contains(&node) && !self.nodes.by_id.contains_key(&node)
     }
 
+    /// Whether a node can only have joined in a history that this log has lost.
+    pub(crate) fn has_skipped_node(&self, node: u64) -> bool {
+        self.nodes.skipped.iter().any(|&(first, end)| (first..end).contains(&node))
+    }
+
     /// How often a topic, a node, a user, a rule or a schema was added, changed or removed.
     pub fn changes(&self) -> u64 {
         self.changes
@@ -458,7 +463,7 @@ impl MetaState {
                 self.topics
                     .skip_ids_before(next_topic + rollback.skipped_ids(next_topic.into(), random) as u32);
                 let next_node = self.nodes.next_id.max(FIRST_NODE + 1);
-                self.nodes.next_id = next_node + rollback.skipped_node_ids(next_node, random);
+                self.nodes.skip_ids(next_node, rollback.skipped_node_ids(next_node, random));
                 let schemas = Arc::make_mut(&mut self.schemas);
                 schemas.skip_ids(rollback.skipped_ids(schemas.last_id as u64, random) as i32);
                 self.next_producer_id += skipped_producer_ids(self.next_producer_id, random);
@@ -623,6 +628,7 @@ impl MetaState {
         if version > VERSION_OF_LEVEL_9 {
             self.has_had_tables.put(&mut out);
             self.groups.send_orders.put(&mut out);
+            self.nodes.skipped.put(&mut out);
         }
         out.into_bytes()
     }
@@ -673,6 +679,7 @@ impl MetaState {
         if version > VERSION_OF_LEVEL_9 {
             has_had_tables = fields.truth("whether there were tables")?;
             groups.send_orders = Stored::take(fields, "order of pending offsets")?;
+            nodes.skipped = Stored::take(fields, "skipped node ids")?;
         }
         fields.end()?;
         let mut state = MetaState {

@@ -115,9 +115,20 @@ impl Admin {
 
     /// Hears what another node says, and answers the same.
     pub(crate) fn greeted(&self, greeting: Greeting) -> Greeting {
-        let has_left = self.meta.read(|state| state.has_removed(greeting.node));
-        if !has_left {
-            let node = greeting.node;
+        let node = greeting.node;
+        let (is_removed, is_newer) =
+            self.meta.read(|state| (state.has_removed(node), state.has_skipped_node(node)));
+        // A node that joined after this directory's backup may have the only current data, so it is never told to leave.
+        let has_left = is_removed && !is_newer;
+        if is_newer && self.membership.is_only_one() {
+            self.membership.wrong_cluster.get_or_init(|| {
+                format!(
+                    "this directory is from before node {node} joined, and that node still runs; join the cluster with an empty \
+                     directory, or stop the other nodes to continue from this one"
+                )
+            });
+        }
+        if !is_removed {
             self.membership.hear(greeting);
             self.membership.peer_states.note_call(node);
         }
