@@ -239,12 +239,10 @@ impl MetaLog {
         Ok(())
     }
 
-    /// Older nodes know only a fixed skip, which also fences producers. So it is written only for a certain restore.
-    pub(crate) async fn skip_ids_for_older_nodes(&self, rollback: Rollback) -> Result<(), MetaError> {
-        if rollback == Rollback::Restored {
-            for _ in 0..=self.env.runtime.random() % FIXED_SKIPS_MAX {
-                self.group.write_here(MetaCommand::SkipNumbers.encode().into()).await?;
-            }
+    /// Older nodes know only a fixed skip, which also fences producers.
+    pub(crate) async fn skip_ids_for_older_nodes(&self) -> Result<(), MetaError> {
+        for _ in 0..=self.env.runtime.random() % FIXED_SKIPS_MAX {
+            self.group.write_here(MetaCommand::SkipNumbers.encode().into()).await?;
         }
         Ok(())
     }
