@@ -52,8 +52,8 @@ impl Partition {
         Some(kept.await.ok()?.unwrap_or(end.offset)).filter(|end| *end > start)
     }
 
-    /// The greatest offset from which the batches have at least `keep_bytes`, without passing the entry `until_index`. `None` if no
-    /// batch lies before it. Unlike [`Partition::end_of_old`] it is exact, and reads all records of this replica.
+    /// The greatest offset from which the batches have at least `keep_bytes`, without passing the entry `until_index`. `None` if a
+    /// read fails. Unlike [`Partition::end_of_old`] it is exact, and reads all records of this replica.
     #[doc(hidden)]
     pub async fn end_of_excess(&self, keep_bytes: u64, until_index: u64) -> Option<i64> {
         let (start, first, end) =
@@ -77,6 +77,6 @@ impl Partition {
                 search(log, until, end.index, |batch| ControlFlow::Break(batch.header().base_offset))?;
             Ok(excess_end.min(limit.unwrap_or(end.offset)))
         });
-        found.await.ok().filter(|end| *end > start)
+        found.await.ok()
     }
 }

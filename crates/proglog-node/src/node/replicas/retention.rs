@@ -94,7 +94,7 @@ impl Replicas {
                 let begun = Instant::now();
                 let end = partition.end_of_excess(scan.keep_bytes, scan.until_index).await;
                 scan_time += begun.elapsed();
-                last = self.trim(&partition, end).await.then_some(scan);
+                last = (end.is_some() && self.trim(&partition, end).await).then_some(scan);
             }
             scans.0.extend(last.map(|last| (place, last)));
         }
