@@ -44,6 +44,8 @@ pub(super) fn catch_up(node: &Path, progress: Progress<'_>) -> anyhow::Result<()
     })?;
     while asked.try_exists()? || begun.try_exists()? {
         if since.elapsed() > CATCH_UP_TIME {
+            // Otherwise the node would keep trying.
+            let _one_is_missing = [&asked, &begun].map(std::fs::remove_file);
             bail!(
                 "the node's replicas have not caught up with their leaders in {} s, so transactions would be there in part; see \
                  `lsfs cluster status`, or stop the node to copy it as it is",
