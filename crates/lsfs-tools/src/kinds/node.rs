@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
-use proglog_node::node::{Identity, files_of, is_in_use, is_node, short_logs};
+use proglog_node::node::{Identity, STAMP_FILE, files_of, is_in_use, is_node, short_logs};
 use proglog_replication::raft::CHECKPOINT_DIR;
 use serde::Serialize;
 
-use super::{Kind, parts, writer_of};
+use super::{Kind, See, parts, writer_of};
 use crate::inspected::Inspected;
 use crate::planned::Planned;
 use crate::report::{Damage, Health, field};
@@ -25,8 +25,19 @@ pub static NODE: Kind = Kind {
     inspect,
     verify,
     plan_repair: |dir, _mode| plan_repair(dir),
-    dump: super::dump_engine_file,
+    dump,
 };
+
+fn dump(env: &Env, path: &Path, block: Option<u32>, see: See<'_>) -> lsfs::Result<()> {
+    // The engine's dump names the error if the stamp cannot be read.
+    let Some(Ok(text)) = path.ends_with(STAMP_FILE).then(|| std::fs::read_to_string(path)) else {
+        return super::dump_engine_file(env, path, block, see);
+    };
+    let (name, notes) = (STAMP_FILE.to_string(), vec![text.trim_end().to_string()]);
+    let _is_the_last =
+        see(lsfs::dump::Part { name, position: 0, bytes: text.len() as u64, fields: Vec::new(), notes });
+    Ok(())
+}
 
 /// What is known of a node.
 #[derive(Debug, Serialize)]

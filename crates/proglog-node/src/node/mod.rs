@@ -74,6 +74,7 @@ pub use replicas::fault::PartitionFault;
 pub use routing::reader::Reader;
 pub use routing::{ENDS_AT_ONCE, Router, info};
 pub use security::Authorizer;
+pub use stamp::STAMP_FILE;
 pub use tables::{Rebuild, Tables};
 pub use transactions::{TRANSACTION_MS_MAX, Transactions};
 

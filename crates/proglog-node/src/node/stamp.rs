@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::layout::{COPIED_FILE, META_DIR, META_GROUP, segment_files};
 use crate::meta::Rollback;
 
-const STAMP_FILE: &str = "stamp";
+/// In the directory of a node.
+#[doc(hidden)]
+pub const STAMP_FILE: &str = "stamp";
 const STAMP_BYTES: usize = 4096;
 /// A stamp that was modified later than this after its time was written by another program.
 const WRITE_MS_MAX: u64 = 1000;
