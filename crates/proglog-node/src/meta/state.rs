@@ -649,7 +649,7 @@ impl MetaState {
         let (next_topic_id, next_producer_id) =
             (fields.u32("next topic id")?, fields.u64("next producer id")? as i64);
         let changes = fields.u64("changes")?;
-        let (mut skipped, mut nodes) = Default::default();
+        let (mut skipped, mut nodes) = (Default::default(), Nodes::default());
         if has_nodes {
             let next_node_id = fields.u64("next node id")?;
             skipped = take_list(fields, "ids of topics that were left out", |fields| {

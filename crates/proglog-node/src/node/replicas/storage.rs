@@ -39,10 +39,10 @@ fn after_ready_tasks(round: Waker) {
 impl Storage {
     /// Replays the journal of the node in this directory, whose lock the caller has.
     ///
-    /// A single node has no replica to heal from, so only `lsfs repair` lets it pass unreadable sectors.
-    pub(crate) fn open(env: Env, dir: &Path, has_other_nodes: bool) -> lsfs::Result<Storage> {
+    /// Unless every partition has another replica to heal from, only `lsfs repair` lets it pass unreadable sectors.
+    pub(crate) fn open(env: Env, dir: &Path, can_heal: bool) -> lsfs::Result<Storage> {
         let (held, mut options) = (env.hold(dir)?, JournalOptions::default());
-        options.skips_unreadable = has_other_nodes;
+        options.skips_unreadable = can_heal;
         if is_simulated() {
             // Little is written there, and all ways should be taken.
             (options.large_bytes, options.write_back_bytes) = (12 << 10, 256 << 10);
