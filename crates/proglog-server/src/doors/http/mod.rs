@@ -9,6 +9,7 @@ mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::extract::rejection::JsonRejection;
@@ -41,6 +42,8 @@ pub(super) use query::{Asked, Page};
 
 /// The largest change that is read.
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// A request is authorized before its body is read, so this bounds how long a revoked right lasts.
+const BODY_TIME: Duration = Duration::from_secs(5);
 
 /// The routes. Those of gRPC are added to them.
 pub(super) fn routes(context: Arc<Context>) -> Router {
@@ -190,7 +193,10 @@ pub(super) async fn with_body(
     next: Next,
 ) -> Result<Response, Failed> {
     let (head, body) = request.into_parts();
-    let (body, _taken) = read_body(budget, bytes_max, body).await?;
+    let body = tokio::time::timeout(BODY_TIME, read_body(budget, bytes_max, body)).await;
+    let (body, _taken) = body.map_err(|_| {
+        Failed(StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come".to_string())
+    })??;
     Ok(next.run(Request::from_parts(head, body.into())).await)
 }
 
