@@ -170,11 +170,18 @@ async fn find(peers: &Peers, group: u64, from: u64, lost: &LostRange) -> Result<
 /// # Errors
 /// If other nodes do not have them now. It can be tried again.
 pub(super) async fn restore(log: &RaftLog, group: u64, peers: &Peers) -> Result<u64, RepairError> {
-    let mut restored = 0;
-    for lost in log.lost()? {
+    let (mut restored, mut first_error) = (0, None);
+    'ranges: for lost in log.lost()? {
         let mut next = lost.indexes.start;
         while next < lost.indexes.end {
-            let entries = find(peers, group, next, &lost).await?;
+            let entries = match find(peers, group, next, &lost).await {
+                Ok(entries) => entries,
+                Err(error) => {
+                    // A range that no node has must not keep later ones from healing.
+                    first_error.get_or_insert(error);
+                    continue 'ranges;
+                }
+            };
             let log = log.clone();
             let put = move || entries.iter().try_fold(next, |_, entry| put_back(&log, entry));
             let after = match blocking(put).await {
@@ -186,7 +193,7 @@ pub(super) async fn restore(log: &RaftLog, group: u64, peers: &Peers) -> Result<
         }
         tracing::warn!(dir = %log.dir().display(), "{lost}: lost, and restored from another node");
     }
-    Ok(restored)
+    first_error.map_or(Ok(restored), Err)
 }
 
 /// Puts back each lost entry that another node has, also after one that nobody has.

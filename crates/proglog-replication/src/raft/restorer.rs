@@ -68,15 +68,14 @@ pub(super) struct RestoringReader {
 impl RaftLogReader<Types> for RestoringReader {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         loop {
-            let error = match self.reader.limited_get_log_entries(start, end).await {
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => error,
+            match self.reader.limited_get_log_entries(start, end).await {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
                 read => return read,
-            };
+            }
             match Box::pin(self.restorer.restore()).await {
-                // Another reader may have restored it.
-                Ok(0) => return self.reader.limited_get_log_entries(start, end).await,
+                // Another reader may have restored it, or the error is about another range.
+                Ok(0) | Err(_) => return self.reader.limited_get_log_entries(start, end).await,
                 Ok(_) => {}
-                Err(_) => return Err(error),
             }
         }
     }
