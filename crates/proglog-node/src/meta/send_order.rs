@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use super::groups::Offsets;
 use super::stored::stored;
 use super::topic::Place;
 
@@ -23,7 +22,12 @@ impl SendOrder {
     }
 
     /// Ranks the offsets that a transaction sends now above the pending ones of all others.
-    pub(super) fn note(&mut self, transaction: u64, sent: &Offsets, pending: &BTreeMap<u64, Offsets>) {
+    pub(super) fn note<T>(
+        &mut self,
+        transaction: u64,
+        sent: &BTreeMap<Place, T>,
+        pending: &BTreeMap<u64, BTreeMap<Place, T>>,
+    ) {
         for (other, theirs) in pending.iter().filter(|(other, _)| **other != transaction) {
             for place in sent.keys().filter(|place| theirs.contains_key(place)) {
                 let rank = self.rank(*other, place);
