@@ -29,6 +29,7 @@ pub(super) async fn watch_writes(replicas: Arc<Replicas>, dir: PathBuf, local_gr
         };
         if stalls.are_many() && !was_slow {
             tracing::warn!(dir = %dir.display(), "the disk is slow: writes take over a second");
+            replicas.membership.greets_early.notify_one();
         }
         let handing_over = async {
             if stalls.are_recent() {
