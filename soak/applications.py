@@ -5,7 +5,7 @@ Each has these jobs, and starts a lasting job again, with new clients and a new 
 
     steady    One idempotent producer writes to `orders`.
     brief     Every 5 s a producer starts, for 17 s. It connects by writing to `ledger`, idles, and then writes
-              to `orders`, so that most faults meet some producer's first batch for a partition.
+              to `orders`, so that most faults meet some producer's first batch for a partition. At most five run.
     billing   A transaction copies orders to `invoices`, writes to `ledger` and commits the group's offsets.
               Every fifth is aborted.
 

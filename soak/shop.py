@@ -113,6 +113,10 @@ def billing(name: str) -> None:
 
 for job in [steady, billing]:
     threading.Thread(target=repeat, args=(job,)).start()
+running: list[threading.Thread] = []
 while True:
-    threading.Thread(target=attempt, args=(brief,)).start()
+    running = [thread for thread in running if thread.is_alive()]
+    if len(running) < 5:
+        running.append(threading.Thread(target=attempt, args=(brief,)))
+        running[-1].start()
     time.sleep(5)

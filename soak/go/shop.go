@@ -28,8 +28,13 @@ func main() {
 	os.Setenv("SSL_CERT_FILE", "certs/ca.pem")
 	go repeat("steady", steady)
 	go repeat("billing", billing)
+	slots := make(chan struct{}, 5)
 	for {
-		go attempt("brief", brief)
+		slots <- struct{}{}
+		go func() {
+			attempt("brief", brief)
+			<-slots
+		}()
 		time.Sleep(5 * time.Second)
 	}
 }

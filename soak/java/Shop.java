@@ -1,5 +1,6 @@
 import java.time.Duration;
 import java.util.*;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.*;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
@@ -21,8 +22,13 @@ class Shop {
         prefix = args[2];
         repeat("steady", Shop::steady);
         repeat("billing", Shop::billing);
+        var slots = new Semaphore(5);
         while (true) {
-            new Thread(() -> attempt("brief", Shop::brief)).start();
+            slots.acquire();
+            new Thread(() -> {
+                attempt("brief", Shop::brief);
+                slots.release();
+            }).start();
             Thread.sleep(5000);
         }
     }
