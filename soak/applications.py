@@ -132,7 +132,9 @@ class Application(Client):
         self.backed_up = self.acked.copy(), self.read.copy(), self.committed.copy()
 
     def before_restore(self) -> None:
-        self.acked, self.read, self.committed = self.backed_up
+        self.acked, read, self.committed = self.backed_up
+        # An order that was acknowledged by then may have been billed just before the backup, and is not read again.
+        self.read = {key: position for key, position in self.read.copy().items() if key in read or key in self.acked}
 
     def expect_stored(self, verb: str, told: dict[str, Position], found: dict[str, Position]) -> None:
         lost = [key for key in told if key not in found]
