@@ -18,7 +18,7 @@ fn it_costs_only_its_values_and_brings_no_old_one_back() {
     for path in written.paths() {
         let used = written.contents(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap_or(0);
         for sector in (0..used.div_ceil(512) as u64).step_by(8) {
-            println!("sector {sector} of {}", path.display());
+            eprintln!("sector {sector} of {}", path.display());
             let [passing, lasting] = [(); 2].map(|()| written.power_fail(CrashStyle::EverythingUnsynced, 1));
             [&passing, &lasting].iter().for_each(|disk| disk.make_unreadable(&path, sector).unwrap());
             let is_derived = !path.starts_with(format!("{DIR}/log"));

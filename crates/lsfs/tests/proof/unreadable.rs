@@ -40,7 +40,7 @@ fn sectors(disk: &SimDisk) -> Vec<(PathBuf, u64)> {
 /// Makes each sector unreadable in turn. `missing` opens the directory, and counts the records that fail as damaged.
 fn sweep(written: &SimDisk, lost_max: usize, missing: impl Fn(Env) -> lsfs::Result<usize>) {
     for (path, sector) in sectors(written) {
-        println!("sector {sector} of {}", path.display());
+        eprintln!("sector {sector} of {}", path.display());
         let [passing, lasting] = [(); 2].map(|()| copy_of(written));
         [&passing, &lasting].iter().for_each(|disk| disk.make_unreadable(&path, sector).unwrap());
         let first = missing(sim_env(&passing, 2));
@@ -211,7 +211,7 @@ fn in_a_journal_and_its_stream() {
     }
     assert!(journal.stats().appended_records > 0);
     for (path, sector) in sectors(&written) {
-        println!("sector {sector} of {}", path.display());
+        eprintln!("sector {sector} of {}", path.display());
         // After a power failure, the journal keeps what it cannot replay.
         let disk = written.power_fail(CrashStyle::NothingUnsynced, 1);
         disk.make_unreadable(&path, sector).unwrap();
