@@ -78,10 +78,10 @@ pub(super) fn choose_leaders(
     while std::mem::take(&mut has_moved) {
         // The first pass makes only moves that also spread their topic.
         for spreads_topic in [true, false] {
-            for topic in topics.values_mut() {
+            for topic in topics.values_mut().rev() {
                 let mut in_topic = LeaderCounts::new(nodes);
                 in_topic.add_topic(topic, &BTreeSet::new());
-                // From the end, so that the low partitions stay where they are.
+                // From the end, so that the first topics and their low partitions stay where they are.
                 for place in eligible.existing.range((topic.id, 0)..(topic.id, topic.partitions)).rev() {
                     let replicas = &mut topic.replicas[place.1 as usize];
                     let best = least_loaded(replicas, |node| (in_cluster.of(node), in_topic.of(node)));
