@@ -411,17 +411,20 @@ impl<S: State> Group<S> {
         // It may have ended with its runtime.
         let _ended = stop_upkeep.send(());
         let raft_fault = |reason: String| GroupError::Raft { dir: self.log.dir().to_path_buf(), reason };
-        let mut checkpoint = upkeep.await.map_err(|error| raft_fault(error.to_string()))?;
+        let checkpoint = upkeep.await.map_err(|error| raft_fault(error.to_string()));
         let ended = self.consensus.stop().await.map_err(|error| raft_fault(error.to_string()));
         // Readers that wait for entries should not wait for ever.
         self.shared.progress.send_replace(STOPPED);
         let (log, shared) = (self.log.clone(), Arc::clone(&self.shared));
         let close = move || {
             // All of it is closed, whatever fails: somebody may open it again.
-            let saved = checkpoint.save(&log, &shared);
-            let closed = checkpoint.close();
+            let closed = checkpoint.and_then(|mut checkpoint| {
+                let saved = checkpoint.save(&log, &shared);
+                let closed = checkpoint.close();
+                saved?;
+                closed
+            });
             log.stop()?;
-            saved?;
             closed
         };
         ended.and(blocking(close).await)
