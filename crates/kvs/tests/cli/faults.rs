@@ -51,6 +51,18 @@ struct Site {
     shown: String,
 }
 
+impl Site {
+    /// Only a read that keeps failing may be reported as damage. Any other failure is an error.
+    fn exit_code(&self, error: &str, forever: &str, message: &str) -> i32 {
+        let is_unreadable = (self.call.as_str(), error, forever) == ("pread64", "EIO", "+");
+        if is_unreadable && message.contains("corruption") && message.contains("could not read this sector") {
+            4
+        } else {
+            3
+        }
+    }
+}
+
 /// A store with something to compact and something to replay; returns what it holds.
 fn prepare(dir: &Path) -> BTreeMap<String, String> {
     let options = Options { segment_bytes: 64 << 10, background: false, ..Options::default() };
@@ -164,7 +176,8 @@ fn fail_everywhere(case: &Case) -> Option<(u32, u32)> {
                 // Without memory the program is ended by the standard library, which says so; and if nothing can be
                 // written any more, the message cannot either.
                 let is_said = message.starts_with("kvs: ") || site.call == "write" && *forever == "+";
-                let is_told = code == Some(3) && is_said || site.call == "mmap" && !message.is_empty();
+                let is_told = code == Some(site.exit_code(error, forever, &message)) && is_said
+                    || site.call == "mmap" && !message.is_empty();
                 assert!(is_told, "{context}: {code:?}, {message}");
                 let is_part = found
                     .iter()
@@ -240,7 +253,8 @@ fn what_cannot_be_read_is_an_error_and_not_a_missing_key() {
             match output.status.code() {
                 Some(0) => assert_eq!(output.stdout, expected.as_encoded_bytes(), "{site:?}"),
                 code => {
-                    assert!(code == Some(3) && message.starts_with("kvs: "), "{site:?}: {code:?}, {message}");
+                    let is_right = code == Some(site.exit_code("EIO", forever, &message));
+                    assert!(is_right && message.starts_with("kvs: "), "{site:?}: {code:?}, {message}");
                     failed += 1;
                 }
             }
