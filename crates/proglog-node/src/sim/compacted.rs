@@ -197,9 +197,11 @@ fn a_tombstone_stays_while_any_copy_has_the_value() {
         set(&world, Some(b"value")).await;
         set(&world, None).await;
         sleep(Duration::from_secs(3)).await;
-        // The last node stores the records after the leap, so they are too young to be compacted there.
+        // The last node stores the records between two leaps, so only there are they too young to be compacted.
         let leap =
-            || world.borrow().machines.iter().for_each(|machine| machine.leap(Duration::from_secs(7200)));
+            || world.borrow().machines.iter().for_each(|machine| machine.leap(Duration::from_secs(2400)));
+        leap();
+        sleep(Duration::from_secs(8)).await;
         leap();
         assert_eq!(offsets_later(&world).await, [vec![1], vec![1], vec![0, 1]]);
         leap();
