@@ -117,7 +117,9 @@ fn a_partition_without_a_whole_copy_is_down_until_it_is_recovered() {
             0,
             "no offset is used again"
         );
-        assert_eq!(trial.health(2).await.unwrap().losses.len(), 1);
+        let losses = trial.health(2).await.unwrap().losses;
+        // If the survivor's last record was not committed, the plan names that doubt, too.
+        assert_eq!(losses.len(), 1 + usize::from(plan.may_lose_from.is_some()), "{losses:?}");
         ask(&trial.world, Some(2), async |node| node.admin().clear_losses().await).await.unwrap().unwrap();
         assert_eq!(trial.health(2).await.unwrap().losses, []);
     });
