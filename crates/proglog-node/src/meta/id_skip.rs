@@ -56,7 +56,7 @@ impl Rollback {
     }
 
     pub(super) fn skipped_node_ids(self, next: u64, random: u64) -> u64 {
-        self.skipped(next, random, |ms| 10 + (ms / 100).isqrt())
+        self.skipped(next, random, |ms| 10 + ms / 60_000 + (ms / 100).isqrt())
     }
 
     fn skipped(self, next: u64, random: u64, taken_within: fn(u64) -> u64) -> u64 {
@@ -139,9 +139,21 @@ mod tests {
     fn a_reboot_keeps_ids_small_and_a_thousand_restores_leave_some() {
         let mut state = MetaState::default();
         skip(&mut state, after(Rollback::Downtime { ms: 60_000 }, 1));
-        assert_eq!(next_ids(state.clone())[2..], [36, 1834, 1835]);
+        assert_eq!(next_ids(state.clone())[2..], [37, 1834, 1835]);
         (0..1000).for_each(|round| skip(&mut state, after(Rollback::Restored, round)));
         assert!(next_ids(state)[2..].iter().all(|id| *id < i64::from(i32::MAX) - 100_000));
+    }
+
+    #[test]
+    fn a_rollback_passes_a_lost_history_that_rebooted_every_hour() {
+        let mut lost = MetaState::default();
+        for hours in 1..100 {
+            skip(&mut lost, after(Rollback::Downtime { ms: 60_000 }, hours));
+            let mut rolled_back = MetaState::default();
+            skip(&mut rolled_back, after(Rollback::Downtime { ms: hours * 3_600_000 }, hours));
+            let (old, new) = (next_ids(lost.clone()), next_ids(rolled_back));
+            assert!((2..5).all(|kind| old[kind] < new[kind]), "after {hours} hours: {old:?}, {new:?}");
+        }
     }
 
     #[test]

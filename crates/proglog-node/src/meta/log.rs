@@ -239,11 +239,14 @@ impl MetaLog {
         Ok(())
     }
 
-    /// Older nodes know only a fixed skip, which also fences producers.
+    /// Older nodes know only a fixed skip, which also fences producers. A follower forwards it to the leader.
     pub(crate) async fn skip_ids_for_older_nodes(&self) -> Result<(), MetaError> {
         for _ in 0..=self.env.runtime.random() % FIXED_SKIPS_MAX {
-            self.group.write_here(MetaCommand::SkipNumbers.encode().into()).await?;
+            self.group.write(MetaCommand::SkipNumbers.encode().into()).await?;
         }
+        tracing::info!(
+            "the data directory may have been restored while a node runs an older release; ids are skipped, and transactional producers are fenced"
+        );
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! Holds this node's writes to the metadata log back while that log may be older than what clients have seen.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use lsfs::Env;
 use tokio::sync::watch;
@@ -14,6 +14,7 @@ pub(crate) struct RollbackGate {
     env: Env,
     suspected: watch::Sender<Option<Rollback>>,
     clock_offset_ms: AtomicI64,
+    ignores_clock_steps: AtomicBool,
 }
 
 /// How far the wall clock is ahead of the monotonic one.
@@ -24,7 +25,17 @@ fn clock_offset_ms(env: &Env) -> i64 {
 impl RollbackGate {
     pub(super) fn new(env: &Env) -> RollbackGate {
         let clock_offset_ms = clock_offset_ms(env).into();
-        RollbackGate { env: env.clone(), suspected: watch::Sender::new(None), clock_offset_ms }
+        RollbackGate {
+            env: env.clone(),
+            suspected: watch::Sender::new(None),
+            clock_offset_ms,
+            ignores_clock_steps: AtomicBool::new(false),
+        }
+    }
+
+    /// For a machine that is never resumed from a snapshot.
+    pub(crate) fn ignore_clock_steps(&self) {
+        self.ignores_clock_steps.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn suspect(&self, rollback: Rollback) {
@@ -34,7 +45,7 @@ impl RollbackGate {
     pub(crate) fn suspected(&self) -> Option<Rollback> {
         let offset_ms = clock_offset_ms(&self.env);
         let step_ms = offset_ms - self.clock_offset_ms.swap(offset_ms, Ordering::Relaxed);
-        if step_ms > CLOCK_STEP_MS_MAX {
+        if step_ms > CLOCK_STEP_MS_MAX && !self.ignores_clock_steps.load(Ordering::Relaxed) {
             self.suspect(Rollback::Downtime { ms: step_ms as u64 });
         }
         *self.suspected.borrow()

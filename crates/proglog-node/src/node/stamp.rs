@@ -14,6 +14,8 @@ use crate::meta::Rollback;
 /// In the directory of a node.
 #[doc(hidden)]
 pub const STAMP_FILE: &str = "stamp";
+/// By this file, the operator promises that neither the disk nor the machine is rolled back to a snapshot.
+const NO_SNAPSHOTS_FILE: &str = "no-snapshots";
 const STAMP_BYTES: usize = 4096;
 /// A stamp that was modified later than this after its time was written by another program.
 const WRITE_MS_MAX: u64 = 1000;
@@ -43,26 +45,43 @@ fn detect(env: &Env, dir: &Path) -> Option<Rollback> {
     let (file, stamp) = match env.disk.provenance(&path).and_then(|file| Ok((file, read(env, &path)?))) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return None,
-        // Older releases write no stamp.
+        // Older releases write no stamp, and operators remove it from a directory that they have moved.
         Err(_) => return (!has_exact_promise(env, dir, META_GROUP)).then_some(Rollback::Unknown),
     };
     if file.file_id != stamp.file_id {
         return Some(Rollback::Restored);
     }
-    let is_restart = file.mount_id.is_some()
-        && file.mount_id == stamp.mount_id
+    let is_same_mount = file.mount_id.is_some() && file.mount_id == stamp.mount_id;
+    let touched_ms = touched_metadata_ms(env, dir);
+    let is_restart = (is_same_mount || !may_have_snapshots(env, dir))
         && !file.is_touched
         && file.modified_ms.is_none_or(|ms| ms <= stamp.time_ms.saturating_add(WRITE_MS_MAX))
-        && !is_metadata_touched(env, dir);
-    let downtime_ms = env.runtime.wall_clock_ms().checked_sub(stamp.time_ms);
-    let found = downtime_ms.map_or(Rollback::Unknown, |ms| Rollback::Downtime { ms });
-    (!is_restart).then_some(found).max(stamp.pending)
+        && touched_ms.is_none();
+    if is_restart {
+        return stamp.pending;
+    }
+    // Metadata that was put back without the stamp is older than the stamp says.
+    let since_ms = touched_ms.filter(|_| !file.is_touched).map_or(stamp.time_ms, |ms| ms.min(stamp.time_ms));
+    match (env.runtime.wall_clock_ms().checked_sub(since_ms), stamp.pending) {
+        // A lost history may have made the pending jump, so this one must go further.
+        (Some(ms), Some(Rollback::Downtime { ms: pending_ms })) => {
+            Some(Rollback::Downtime { ms: ms.saturating_add(pending_ms) })
+        }
+        (Some(ms), pending) => Some(Rollback::Downtime { ms }).max(pending),
+        (None, pending) => Some(Rollback::Unknown).max(pending),
+    }
 }
 
-/// `rsync` puts back only the files that differ, and the stamp may not be among them.
-fn is_metadata_touched(env: &Env, dir: &Path) -> bool {
-    let active = segment_files(env, &dir.join(META_DIR)).ok().and_then(|all| all.into_iter().max());
-    active.is_some_and(|(_, path)| env.disk.provenance(&path).is_ok_and(|file| file.is_touched))
+pub(super) fn may_have_snapshots(env: &Env, dir: &Path) -> bool {
+    !env.disk.exists(&dir.join(NO_SNAPSHOTS_FILE))
+}
+
+/// When the metadata log was last written, if another program has touched it since. `rsync` puts back only the files that differ,
+/// and the stamp may not be among them.
+fn touched_metadata_ms(env: &Env, dir: &Path) -> Option<u64> {
+    let (_, active) = segment_files(env, &dir.join(META_DIR)).ok()?.into_iter().max()?;
+    let file = env.disk.provenance(&active).ok()?;
+    file.is_touched.then_some(file.modified_ms.unwrap_or_default())
 }
 
 fn read(env: &Env, path: &Path) -> io::Result<Stamp> {
@@ -105,13 +124,20 @@ mod tests {
     #[test]
     fn only_a_restart_is_trusted_and_a_verdict_outlasts_a_crash() {
         type Edit = fn(&mut Stamp);
-        let edits: [(Edit, _); 4] = [
+        let edits: [(Edit, _); 5] = [
             (|_| (), None),
             (|stamp| stamp.file_id ^= 1, Some(Rollback::Restored)),
             (|stamp| (stamp.mount_id, stamp.time_ms) = (Some(0), u64::MAX), Some(Rollback::Unknown)),
             (
                 |stamp| (stamp.mount_id, stamp.time_ms) = (Some(0), stamp.time_ms - 60_000),
                 Some(Rollback::Downtime { ms: 60_000 }),
+            ),
+            (
+                |stamp| {
+                    (stamp.mount_id, stamp.time_ms) = (Some(0), stamp.time_ms - 60_000);
+                    stamp.pending = Some(Rollback::Downtime { ms: 90_000 });
+                },
+                Some(Rollback::Downtime { ms: 150_000 }),
             ),
         ];
         for (edit, expected) in edits {
@@ -128,6 +154,10 @@ mod tests {
             );
             let file = disk.open(&path, OpenMode::Write, STAMP_BYTES).unwrap();
             file.write_all_at(&bytes, 0, WriteSync::Durable).unwrap();
+            // Without snapshots, another mount proves nothing, but a copy and a pending verdict still count.
+            drop(disk.open(&dir.join(NO_SNAPSHOTS_FILE), OpenMode::CreateNew, STAMP_BYTES).unwrap());
+            assert_eq!(detect(&env, dir), expected.filter(|it| *it == Rollback::Restored).or(stamp.pending));
+            disk.remove(&dir.join(NO_SNAPSHOTS_FILE)).unwrap();
             for _ in 0..2 {
                 let found = check_at_start(&env, dir, false).map(|found| match found {
                     Rollback::Downtime { ms } => Rollback::Downtime { ms: ms / 1000 * 1000 },

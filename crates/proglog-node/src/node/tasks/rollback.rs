@@ -20,6 +20,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 pub(super) async fn keep_resolving(membership: Arc<Membership>) {
     let gate = &membership.meta.rollback;
+    if !stamp::may_have_snapshots(&membership.env, &membership.dir) {
+        gate.ignore_clock_steps();
+    }
     loop {
         let _is_due = timeout(STAMP_EVERY, gate.until_closed()).await;
         let since = Instant::now();
@@ -39,26 +42,33 @@ async fn resolve(membership: &Membership, rollback: Rollback, since: Instant) ->
     let meta = &membership.meta;
     let Some((leader, _)) = meta.group().leader() else { return false };
     // Greetings have the present levels, while a restored log has those of its backup.
-    let contacts = membership.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default();
-    if leader != membership.identity.id {
-        return contacts.get(&leader).is_some_and(|contact| contact.level < RESTORE_LEVEL)
-            || membership.ask::<u64>(leader, READ_INDEX, META_GROUP, Bytes::new()).await.is_some();
-    }
-    if meta.leading_term().is_none() {
+    let has_leader_greeted = membership.is_alive(leader);
+    let mut older = membership.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default();
+    older.retain(|_, contact| contact.level < RESTORE_LEVEL);
+    let skipped = if leader != membership.identity.id {
+        if !older.contains_key(&leader) {
+            return membership.ask::<u64>(leader, READ_INDEX, META_GROUP, Bytes::new()).await.is_some();
+        }
+        match rollback {
+            _ if !has_leader_greeted => return false,
+            // The older leader may have been restored, too, and would not notice.
+            Rollback::Restored => meta.skip_ids_for_older_nodes().await,
+            Rollback::Downtime { .. } | Rollback::Unknown => return true,
+        }
+    } else if meta.leading_term().is_none() {
         return false;
-    }
-    let skipped = match meta.group().is_alone() || contacts.values().all(|it| it.level >= RESTORE_LEVEL) {
-        true => meta.skip_ids(rollback).await,
-        false => {
-            // A directory without a stamp is usual in a rolling upgrade. If no older node runs, all may have been restored.
-            let is_upgrade =
-                contacts.iter().any(|(node, it)| it.level < RESTORE_LEVEL && membership.is_alive(*node));
-            match rollback {
-                Rollback::Downtime { .. } => return true,
-                Rollback::Unknown if is_upgrade => return true,
-                Rollback::Unknown if since.elapsed() < 3 * GREET_EVERY => return false,
-                Rollback::Unknown | Rollback::Restored => meta.skip_ids_for_older_nodes().await,
-            }
+    } else if meta.group().is_alone() || older.is_empty() {
+        meta.skip_ids(rollback).await
+    } else {
+        // Reboots and missing stamps are usual in a rolling upgrade, and must fence no producer. If no older node runs, all may have
+        // been restored.
+        let is_upgrade = older.keys().any(|node| membership.is_alive(*node));
+        let would_fence = meta.read(|state| state.transactions().all().next().is_some());
+        match rollback {
+            Rollback::Downtime { .. } if would_fence => return true,
+            Rollback::Unknown if is_upgrade && would_fence => return true,
+            Rollback::Unknown if !is_upgrade && since.elapsed() < 3 * GREET_EVERY => return false,
+            _ => meta.skip_ids_for_older_nodes().await,
         }
     };
     skipped.inspect_err(|error| tracing::debug!(%error, "ids are not skipped yet")).is_ok()

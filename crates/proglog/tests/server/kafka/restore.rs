@@ -82,6 +82,50 @@ async fn no_id_is_reused_when_all_nodes_of_a_cluster_are_restored() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_node_skips_ids_beside_an_older_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = Running::join_with_level(9, "127.0.0.1:0", &dir.path().join("n1"), "n1", &[]).await.unwrap();
+    let new = Running::join(&dir.path().join("n2"), "n2", &[&old.nodes_address]).await;
+    let before = take_ids(&new, "before").await;
+    new.stop().await;
+    sh(dir.path(), "touch n2/copied").await.unwrap();
+    let new = Running::join(&dir.path().join("n2"), "n2", &[&old.nodes_address]).await;
+    until("the restore is resolved", async || !dir.path().join("n2/copied").exists()).await;
+    let after = take_ids(&new, "after").await;
+    assert!((0..3).all(|kind| after[kind] > before[kind] + 10_000), "{before:?}, {after:?}");
+    stop_all([old, new]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metadata_that_is_put_back_without_the_stamp_jumps_by_its_own_age() {
+    let dir = tempfile::tempdir().unwrap();
+    Running::start(dir.path()).await.stop().await;
+    sh(dir.path(), "touch -d '2 days ago' meta/entries/*.seg").await.unwrap();
+    let running = Running::start(dir.path()).await;
+    let ids = take_ids(&running, "after").await;
+    assert!(ids.iter().all(|id| *id > 86_400), "{ids:?}");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_that_is_moved_without_its_stamp_keeps_open_transactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(&dir.path().join("data")).await;
+    let mut producer = begin(&running).await;
+    for topic in ["t", "u"] {
+        producer.write_first(topic, "2").await.unwrap();
+    }
+    producer.commit_offset(2).await;
+    running.stop().await;
+    sh(dir.path(), "cp -a data moved; rm -r data moved/stamp").await.unwrap();
+    let running = Running::start(&dir.path().join("moved")).await;
+    let request = with!(EndTxnRequest, transactional_id: name("id"), producer_id: producer.producer.id.into(),
+        producer_epoch: producer.producer.epoch, committed: true);
+    assert_eq!(call(&running.address(), 5, request).await.error_code, 0);
+    expect_whole(running).await;
+}
+
 /// Commits a record in each of `t` and `u`, with its number as an offset.
 async fn commit(producer: &mut Transactional, number: i64) {
     for topic in ["t", "u"] {
