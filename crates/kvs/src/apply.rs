@@ -139,12 +139,28 @@ impl Inner {
         self.apply_opened(writer, hash)
     }
 
-    /// Applies all commands that were appended since the open.
+    /// Applies all commands that were appended since [`Inner::complete_index`], also the deferred ones.
     pub(crate) fn apply_appended(&self, writer: &mut Writer) -> Result<()> {
-        self.apply_appended_but(0, writer)
+        self.apply_appended_but(0, writer)?;
+        while self.has_opened.load(Ordering::Relaxed) && self.apply_some_opened_with(writer)? {}
+        Ok(())
     }
 
-    /// As [`Inner::apply_appended`], but the newest `kept` stay pending.
+    /// Empties the queue after it has failed on an unreadable sector, and returns any other error. Its commands are then
+    /// applied by hash, like those of an open, so the one that needs that sector holds up only its own key.
+    pub(crate) fn defer_appended(&self, writer: &mut Writer, error: Error) -> Result<()> {
+        let mut table = self.table.write();
+        if !error.is_unreadable() || !table.pending.defer_appended() {
+            return Err(error);
+        }
+        self.has_opened.store(table.pending.has_opened(), Ordering::Relaxed);
+        let count = writer.to_apply.commands.len();
+        writer.to_apply.remove_oldest(count);
+        tracing::error!(%error, "checkpoints and compaction fail until this can be read, or the store is repaired");
+        Ok(())
+    }
+
+    /// Applies the queue of appended commands. The newest `kept` stay pending.
     pub(crate) fn apply_appended_but(&self, kept: usize, writer: &mut Writer) -> Result<()> {
         if writer.to_apply.commands.len() <= kept {
             return Ok(());
@@ -168,7 +184,8 @@ impl Inner {
                     queue.push_entry(self.hasher, &entry)?;
                     self.applier().apply(writer, &mut queue)?;
                 }
-                Err(error) if error.is_corruption() => self.lose(command, error)?,
+                // A read error may pass, and a loss is permanent.
+                Err(error) if error.is_corruption() && !error.is_unreadable() => self.lose(command, error)?,
                 Err(error) => return Err(error),
             }
             let mut table = self.table.write();
@@ -202,11 +219,14 @@ impl Inner {
     /// Applies some of the commands that the open found. Returns `false` if none are left.
     fn apply_some_opened(&self) -> Result<bool> {
         let _call = CallGuard::enter();
-        let mut writer = self.writer();
+        self.apply_some_opened_with(&mut self.writer())
+    }
+
+    fn apply_some_opened_with(&self, writer: &mut Writer) -> Result<bool> {
         for _ in 0..HASHES_PER_LOCK {
             let hash = self.table.read().pending.any_hash();
             match hash {
-                Some(hash) => self.apply_opened(&mut writer, hash)?,
+                Some(hash) => self.apply_opened(writer, hash)?,
                 None => return Ok(false),
             }
         }
@@ -217,7 +237,7 @@ impl Inner {
     pub(crate) fn apply_all(&self) -> Result<()> {
         {
             let _call = CallGuard::enter();
-            self.apply_appended(&mut self.writer())?;
+            self.apply_appended_but(0, &mut self.writer())?;
         }
         let mut are_left = self.has_opened.load(Ordering::Relaxed);
         while are_left {

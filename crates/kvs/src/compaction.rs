@@ -183,11 +183,12 @@ impl Inner {
         let mut entries = self.log.iter_from(number, 0);
         let (mut group, mut group_bytes) = (Vec::new(), 0);
         let mut is_moved = true;
+        let is_repaired = self.report.left_out.iter().any(|left_out| left_out.segment == number);
         loop {
             let entry = match entries.next_entry() {
                 Ok(entry) => entry.filter(|entry| entry.pointer.segment == number),
                 // The repair has already reported this frame as left out.
-                Err(error) if error.is_corruption() && self.options.repair => {
+                Err(error) if error.is_corruption() && is_repaired => {
                     entries.skip_damage()?;
                     continue;
                 }

@@ -22,7 +22,7 @@ struct Appended {
 /// The places of the pending commands, for look-ups.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
-    /// Commands that the open found: one table for each stretch of the log, oldest first.
+    /// Commands that the open found, or that were deferred: one table for each stretch of the log, oldest first.
     opened: Vec<HintTable>,
     /// Commands appended since, in the order of the log. [`ApplyQueue`] has the same ones.
     appended: Vec<Appended>,
@@ -32,6 +32,9 @@ pub(crate) struct Pending {
 
 /// 1024 bits for some dozens of commands: few look-ups of other keys find their bit set.
 const APPENDED_BITS_WORDS: usize = 16;
+
+/// With so many tables, no more commands are deferred. Each look-up searches all tables.
+const TABLES_MAX: usize = 256;
 
 /// The word and the bit of a hash.
 fn bit_of(hash: u64) -> (usize, u64) {
@@ -80,6 +83,18 @@ impl Pending {
         if !table.is_empty() {
             self.opened.push(table);
         }
+    }
+
+    /// Treats the appended commands as if an open had found them. Returns `false` if there is no room for that.
+    pub(crate) fn defer_appended(&mut self) -> bool {
+        if self.opened.len() >= TABLES_MAX {
+            return false;
+        }
+        let places: Vec<HashedPlace> =
+            self.appended.iter().map(|command| HashedPlace::new(command.hash, command.place)).collect();
+        self.push_opened(HintTable::new(&places));
+        self.applied_appended(places.len());
+        true
     }
 
     /// The places of commands that may have this hash, newest first.

@@ -44,7 +44,8 @@ impl Inner {
     fn verify_log(&self) -> Result<VerifyReport> {
         let mut report = VerifyReport::default();
         match self.complete_index() {
-            Err(error) if error.index_damage().is_some() => {}
+            // The walk below names unreadable frames.
+            Err(error) if error.index_damage().is_some() || error.is_unreadable() => {}
             other => other?,
         }
         let mut entries = self.log.iter();
