@@ -29,6 +29,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::future::BoxFuture;
 use lsfs::Env;
 use proglog_partition::partition::{Partition, Producing};
 use proglog_partition::tier::StoreOptions;
@@ -105,7 +106,16 @@ impl Node {
     ///
     /// # Errors
     /// See [`NodeError`].
-    pub async fn open(mut options: NodeOptions) -> Result<Arc<Node>, NodeError> {
+    pub async fn open(options: NodeOptions) -> Result<Arc<Node>, NodeError> {
+        // An `async fn` is compiled in each crate that awaits it. Behind the box, the node is compiled once.
+        #[inline(never)]
+        fn boxed(options: NodeOptions) -> BoxFuture<'static, Result<Arc<Node>, NodeError>> {
+            Box::pin(Node::open_inner(options))
+        }
+        boxed(options).await
+    }
+
+    async fn open_inner(mut options: NodeOptions) -> Result<Arc<Node>, NodeError> {
         let (identity_file, replicas) = open_replicas(&mut options).await?;
         let NodeOptions { env, dir, threads, scrub_days, cluster, .. } = options;
         let replicas = Arc::new(replicas);

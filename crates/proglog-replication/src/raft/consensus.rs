@@ -55,6 +55,8 @@ pub(super) struct Consensus<S: State> {
     won_term: AtomicU64,
     counters: Arc<Metrics>,
     thread: Handle,
+    /// A pointer, so that only the crate that opens a log compiles openraft's core, and not each crate that uses the log.
+    spawn_resume: fn(&Arc<Self>, Parts<S>, u64),
 }
 
 impl<S: State> Consensus<S> {
@@ -79,6 +81,7 @@ impl<S: State> Consensus<S> {
             won_term,
             counters,
             thread: Handle::current(),
+            spawn_resume: Self::spawn_resume,
         };
         if has_won && raft.shutdown().await.is_ok() {
             let (shared, reader) =
@@ -122,13 +125,17 @@ impl<S: State> Consensus<S> {
             return Ok(raft);
         }
         if let Some((Solo { next_index, .. }, parts)) = lock(&self.solo).take() {
-            // In a task, since the caller may give up.
-            let this = Arc::clone(self);
-            self.thread.spawn(async move {
-                this.resume(&parts, next_index).await.map_err(|fatal| report_end(&this.report, fatal))
-            });
+            (self.spawn_resume)(self, parts, next_index);
         }
         self.started().await
+    }
+
+    /// Resumes in a task, since the caller may give up.
+    fn spawn_resume(self: &Arc<Self>, parts: Parts<S>, next_index: u64) {
+        let this = Arc::clone(self);
+        self.thread.spawn(async move {
+            this.resume(&parts, next_index).await.map_err(|fatal| report_end(&this.report, fatal))
+        });
     }
 
     async fn resume(&self, parts: &Parts<S>, next_index: u64) -> Result<(), Fatal<Types>> {

@@ -9,6 +9,7 @@ use axum::http::Request;
 use axum::{Extension, Router, middleware};
 use console::Sites;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -121,6 +122,23 @@ impl Server {
     /// # Errors
     /// If the system does not tell the port's number, or gives no thread.
     pub async fn start(node: Arc<Node>, listener: TcpListener, options: ServerOptions) -> io::Result<Server> {
+        // An `async fn` is compiled in each crate that awaits it. Behind the box, the handlers are compiled once.
+        #[inline(never)]
+        fn boxed(
+            node: Arc<Node>,
+            listener: TcpListener,
+            options: ServerOptions,
+        ) -> BoxFuture<'static, io::Result<Server>> {
+            Box::pin(Server::start_inner(node, listener, options))
+        }
+        boxed(node, listener, options).await
+    }
+
+    async fn start_inner(
+        node: Arc<Node>,
+        listener: TcpListener,
+        options: ServerOptions,
+    ) -> io::Result<Server> {
         let address = listener.local_addr()?;
         let (stop, stopping) = watch::channel(false);
         let supervisor = node.supervisor().clone();

@@ -202,9 +202,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Runs a subcommand as part of another program, which has started its log.
 pub fn run_as(program: Program, command: Command) -> ExitCode {
     let result = match command {
-        Command::Serve(args) => {
-            args.with_file().and_then(|(args, _)| serve::run(program, args, |_, _| Ok(OtherDoors::default())))
-        }
+        Command::Serve(args) => args
+            .with_file()
+            .and_then(|(args, _)| serve::run(program, args, Box::new(|_, _| Ok(OtherDoors::default())))),
         Command::Status(args) => return status::run(program, &args),
         Command::Produce(args) => produce::run(&args),
         Command::Consume(args) => consume::run(&args),
@@ -240,7 +240,7 @@ pub fn serve_as(
     args: ServeArgs,
     doors: impl FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
 ) -> ExitCode {
-    report(program, serve::run(program, args, doors))
+    report(program, serve::run(program, args, Box::new(doors)))
 }
 
 /// Who is asked to stop waits so long for a server.

@@ -235,12 +235,11 @@ const TIDY_EVERY: Duration = Duration::from_secs(2);
 /// Requests wait meanwhile, for longer with a large heap. So the pause grows by this many times as long.
 const TIDY_REST: u32 = 300;
 
+/// Creates the other services of the client port. It is boxed so that [`run`] is compiled once.
+type Services<'a> = Box<dyn FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors> + 'a>;
+
 /// Runs a server until somebody stops it. The settings are those of [`ServeArgs::with_file`].
-pub(super) fn run(
-    program: Program,
-    args: ServeArgs,
-    doors: impl FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors>,
-) -> anyhow::Result<()> {
+pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> anyhow::Result<()> {
     let begun = Instant::now();
     if std::env::var_os(ENDS_WITH_PARENT).is_some() {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?;
