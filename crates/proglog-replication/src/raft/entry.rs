@@ -29,9 +29,9 @@ pub(super) enum Command {
 }
 
 impl Command {
-    pub(super) fn bytes(&self) -> Bytes {
+    pub(super) fn bytes(&self) -> &Bytes {
         match self {
-            Command::Placed(bytes) => bytes.clone(),
+            Command::Placed(bytes) => bytes,
             Command::Proposed(..) => unreachable!("a command is placed when its entry is formed"),
         }
     }
@@ -81,6 +81,11 @@ pub(super) struct Entry(PlainEntry);
 impl Entry {
     /// The bytes of its command. `None` for an entry of Raft's own.
     pub(super) fn command(&self) -> Option<Bytes> {
+        self.command_ref().cloned()
+    }
+
+    /// As [`Entry::command`], without the reference count.
+    pub(super) fn command_ref(&self) -> Option<&Bytes> {
         match &self.0.payload {
             EntryPayload::Normal(command) => Some(command.bytes()),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,

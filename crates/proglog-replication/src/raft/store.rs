@@ -88,8 +88,8 @@ impl RaftLogStorage<Types> for Store {
     {
         let (write, entries) = (self.begin(), Vec::from_iter(entries));
         let end = End::after(entries.last().map(Entry::log_id));
-        let offsets = entries.iter().rev().find_map(|entry| (self.offsets_of)(&entry.command()?));
-        let bytes = entries.iter().filter_map(Entry::command).map(|command| command.len()).sum();
+        let offsets = entries.iter().rev().find_map(|entry| (self.offsets_of)(entry.command_ref()?));
+        let bytes = entries.iter().filter_map(Entry::command_ref).map(|command| command.len()).sum();
         self.gate.liveness.pings.busy().note_write(bytes);
         let done = move |outcome: io::Result<()>| {
             if outcome.is_ok() {
