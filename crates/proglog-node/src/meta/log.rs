@@ -199,6 +199,16 @@ impl MetaLog {
         })
     }
 
+    /// Whether this node may have the only replica of a partition. It waits for the disk.
+    ///
+    /// Unapplied entries count, too: after a crash, only the leader can tell which of them were committed.
+    pub(crate) fn may_have_only_replica(&self) -> bool {
+        let has_one = |state: &MetaState| {
+            state.topics().flat_map(|(_, topic)| &topic.replicas).any(|nodes| nodes[..] == [self.node_id])
+        };
+        self.read(has_one) || self.group.final_state().ok().is_none_or(|last| has_one(&last.state))
+    }
+
     /// The state after all entries of a log that is not open.
     pub(crate) fn read_stopped(env: &lsfs::Env, dir: &Path) -> Result<MetaState, GroupError> {
         final_state::<Replayed>(env, dir).map(|replayed| replayed.state)
@@ -464,6 +474,28 @@ fn read_answer<A: DeserializeOwned>(answer: &Bytes) -> A {
 mod tests {
     use super::*;
     use crate::meta::{CommittedOffset, Generation};
+
+    #[tokio::test]
+    async fn an_unapplied_topic_counts_for_the_only_replica() {
+        let disk = std::sync::Arc::new(lsfs::io::SimDisk::new(1));
+        let env = lsfs::Env { disk, ..lsfs::Env::default() };
+        let node_id = crate::meta::FIRST_NODE;
+        let options = GroupOptions { env, node_id, stream: Default::default(), metrics: Default::default() };
+        let meta = MetaLog::open(Path::new("/meta"), options, None).await.unwrap();
+        meta.group.write_here(MetaCommand::SkipNumbers.encode().into()).await.unwrap();
+        assert!(!meta.may_have_only_replica());
+
+        let log = meta.group.log();
+        let last = log.id_of(log.next_index().unwrap() - 1).unwrap().unwrap();
+        let command =
+            MetaCommand::CreateTopic { name: "t".to_string(), partitions: 1, settings: Vec::new() }.encode();
+        let kind = lsfs_raft::EntryKind::Command;
+        log.append(&lsfs_raft::NewEntry { term: last.term, leader: 0, serial: 0, kind, command: &command })
+            .unwrap();
+        assert!(meta.read(|state| state.topic("t").is_none()));
+        assert!(meta.may_have_only_replica());
+        meta.stop().await.unwrap();
+    }
 
     /// What groups say when they commit an offset of topic 0, with this much of their own.
     fn commit(group: usize, metadata_bytes: usize) -> MetaCommand {

@@ -140,10 +140,8 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     let storage = {
         let (env, dir) = (env.clone(), dir.clone());
         let has_other_nodes = peers.as_ref().is_some_and(|peers| peers.contacts().len() > 1);
-        let has_only_replica = meta.read(|state| {
-            state.topics().flat_map(|(_, topic)| &topic.replicas).any(|nodes| nodes[..] == [identity.id])
-        });
-        blocking(move || Storage::open(env, &dir, has_other_nodes && !has_only_replica)).await?
+        let meta = Arc::clone(&meta);
+        blocking(move || Storage::open(env, &dir, has_other_nodes && !meta.may_have_only_replica())).await?
     };
     let partitions = Partitions::new(
         storage,

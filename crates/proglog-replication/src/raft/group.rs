@@ -35,6 +35,7 @@ use super::repair::RepairError;
 use super::restorer::Restorer;
 use super::service::GroupService;
 use super::steward::Steward;
+use super::stopped::apply_rest;
 use super::store::Store;
 use super::timer::Timer;
 use super::upkeep::Upkeep;
@@ -363,6 +364,16 @@ impl<S: State> Group<S> {
     /// Looks at the state.
     pub fn with_state<T>(&self, look: impl FnOnce(&S) -> T) -> T {
         look(&self.shared.applied().state)
+    }
+
+    /// The state after all entries of this replica, committed or not. It waits for the disk.
+    #[doc(hidden)]
+    pub fn final_state(&self) -> Result<S, GroupError>
+    where
+        S: Clone,
+    {
+        let applied = self.shared.applied().clone();
+        apply_rest(&self.log, applied)
     }
 
     /// Looks at the state, if an entry of this term is applied already.

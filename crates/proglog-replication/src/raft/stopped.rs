@@ -10,7 +10,7 @@ use super::checkpoint::{covered_by_checkpoint, remove_checkpoint};
 use super::error::GroupError;
 use super::files::read_files;
 use super::leap::LEAP;
-use super::machine::State;
+use super::machine::{Applied, State};
 use super::options::GroupOptions;
 
 /// The state after all entries of the log in `dir`, committed or not.
@@ -22,10 +22,16 @@ pub fn final_state<S: State + Default>(env: &Env, dir: &Path) -> Result<S, Group
         metrics: Default::default(),
     };
     let mut opened = read_files::<S>(dir, &options)?;
-    let (first, next) = (opened.applied.next_index(), opened.log.next_index()?);
-    let mut term = opened.applied.last.map(|last| *last.leader_id);
-    let mut state = std::mem::take(&mut opened.applied.state);
-    let mut entries = opened.log.entries(first.min(next)..next)?;
+    let state = apply_rest(&opened.log, std::mem::take(&mut opened.applied))?;
+    opened.close().map(|()| state)
+}
+
+/// Applies all entries that follow a state, committed or not.
+pub(super) fn apply_rest<S: State>(log: &RaftLog, start: Applied<S>) -> Result<S, GroupError> {
+    let (first, next) = (start.next_index(), log.next_index()?);
+    let mut term = start.last.map(|last| *last.leader_id);
+    let mut state = start.state;
+    let mut entries = log.entries(first.min(next)..next)?;
     while let Some(applied) = entries.lend_next(|entry| {
         if term.replace(entry.id().term).is_some_and(|last| entry.id().term.saturating_sub(last) >= LEAP) {
             state.leap();
@@ -36,10 +42,9 @@ pub fn final_state<S: State + Default>(env: &Env, dir: &Path) -> Result<S, Group
         state.skip(entry.index);
         Ok(())
     })? {
-        applied.map_err(|source| GroupError::State { dir: dir.to_path_buf(), source })?;
+        applied.map_err(|source| GroupError::State { dir: log.dir().to_path_buf(), source })?;
     }
-    drop(entries);
-    opened.close().map(|()| state)
+    Ok(state)
 }
 
 /// Removes the entries from an index on, also committed ones, and a checkpoint that covers any of them.
