@@ -100,6 +100,9 @@ impl PipeliningProducer {
                     let _closed = previous.await;
                 }
                 let queued = node.replicas().appender(TOPIC, true).append(partition, bytes).await;
+                if queued.is_err() {
+                    node.replicas().note_refused(TOPIC, partition, producer);
+                }
                 drop(beginning);
                 let Ok((_, producing)) = queued else { return Response::Retriable };
                 match producing.offset().await {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use proglog_partition::partition::{Delivery, Partition, ProduceError, Producing, take_in};
 use proglog_replication::raft::{LAG_MAX, WriteError};
-use proglog_wire::batch::{BadRecord, BatchFault, BatchHeader, Intake, Producer, RecordFault, Rejected};
+use proglog_wire::batch::{BadRecord, BatchFault, Intake, Producer, RecordFault, Rejected};
 use tokio::time::{Instant, sleep};
 
 use super::Replicas;
@@ -90,17 +90,6 @@ impl<F: Into<AppendFault>> From<F> for NotAppended {
 }
 
 impl NotAppended {
-    /// Whether Kafka's clients send the same batch again.
-    fn is_retriable(&self) -> bool {
-        match self {
-            NotAppended::Rejected(Rejected::Batch(
-                BatchFault::Checksum { .. } | BatchFault::Length { .. },
-            )) => true,
-            NotAppended::Rejected(_) | NotAppended::Fault(AppendFault::TooLarge { .. }) => false,
-            _ => true,
-        }
-    }
-
     fn into_fault(self) -> AppendFault {
         match self {
             NotAppended::Fault(fault) => fault,
@@ -138,21 +127,9 @@ struct Rules {
 }
 
 impl Appender<'_> {
-    /// Appends a batch to a partition, after those that came before.
+    /// Appends a batch to a partition, after those that came before. If a pipelining producer will retry it after an error, the caller
+    /// must call [`Replicas::note_refused`].
     pub async fn append(
-        &mut self,
-        number: i32,
-        batch: BytesMut,
-    ) -> Result<(Arc<Partition>, Producing), NotAppended> {
-        let producer = BatchHeader::decode(&batch).map_or(Producer::NONE, |header| header.producer);
-        let queued = self.queue(number, batch).await;
-        if self.delivery == Delivery::Pipelined && queued.as_ref().is_err_and(NotAppended::is_retriable) {
-            self.replicas.note_refused(self.topic, number, producer);
-        }
-        queued
-    }
-
-    async fn queue(
         &mut self,
         number: i32,
         batch: BytesMut,

@@ -14,7 +14,7 @@ use proglog_node::meta::OFFSETS_TOPIC;
 use proglog_node::node::NotAppended;
 use proglog_partition::partition::{Partition, Producing};
 use proglog_replication::raft::{WriteError, waiting_until};
-use proglog_wire::batch::{BatchHeader, Compression, Rejected};
+use proglog_wire::batch::{BatchHeader, Compression, Producer, Rejected};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
@@ -98,13 +98,16 @@ fn in_background(
     })
 }
 
+fn producer_of(batch: &[u8]) -> Producer {
+    BatchHeader::decode(batch).map_or(Producer::NONE, |header| header.producer)
+}
+
 /// Keeps later batches from overtaking one that its producer will send again.
-fn note_refused(context: &Context, topic: &str, index: i32, batch: &[u8], code: ErrorCode) {
+fn note_refused(context: &Context, topic: &str, index: i32, producer: Producer, code: ErrorCode) {
     if code.is_passing()
         && context.node.authorizer().permits(&context.caller, Action::Produce, Resource::topic(topic))
-        && let Ok(header) = BatchHeader::decode(batch)
     {
-        context.node.replicas().note_refused(topic, index, header.producer);
+        context.node.replicas().note_refused(topic, index, producer);
     }
 }
 
@@ -112,13 +115,8 @@ fn refuse_all(context: &Context, asked: Asked, request: ProduceRequest, failure:
     let (code, mut message) = Failure::fields(&Err::<(), _>(failure));
     for topic in &request.topic_data {
         for PartitionProduceData { index, records } in &topic.partition_data {
-            note_refused(
-                context,
-                &topic.name,
-                *index,
-                records.as_deref().unwrap_or_default(),
-                ErrorCode(code),
-            );
+            let producer = producer_of(records.as_deref().unwrap_or_default());
+            note_refused(context, &topic.name, *index, producer, ErrorCode(code));
         }
     }
     let mut partition = |data: PartitionProduceData| PartitionProduceResponse {
@@ -165,16 +163,20 @@ async fn append_all(
         appender.transaction = transaction.as_ref();
         for PartitionProduceData { index, records } in topic.partition_data {
             let batch = records.unwrap_or_default();
+            let producer = producer_of(&batch);
             let is_late = grown_bytes > GROWN_BYTES_MAX && Instant::now() >= deadline;
             let in_time = if is_late { Err(ErrorCode::REQUEST_TIMED_OUT) } else { Ok(()) };
             if let Err(code) = allowed.and(in_time).and_then(|()| check_compression(&batch, asked.version)) {
-                note_refused(context, &topic.name, index, &batch, code);
+                note_refused(context, &topic.name, index, producer, code);
                 partitions.push((index, Err(refuse(index, code))));
                 continue;
             }
             let sent_bytes = batch.len();
             let appending = appender.append(index, own(batch, frame_bytes));
             let producing = waiting_until(deadline, appending).await;
+            if let Err(fault) = &producing {
+                note_refused(context, &topic.name, index, producer, fault.code());
+            }
             grown_bytes +=
                 producing.as_ref().map_or(0, |(_, producing)| producing.bytes.saturating_sub(sent_bytes));
             let producing = match producing {
