@@ -72,6 +72,8 @@ pub(super) struct ClusterClock {
     /// A majority of the nodes has at least the first offset, and a majority at most the second. Appends read them without a lock.
     earliest: AtomicI64,
     latest: AtomicI64,
+    /// The latest offset among the earliest known peers that this node needs for a majority. `i64::MIN` if there are none.
+    needed: AtomicI64,
     /// Whether the last log message about the clock was a warning.
     pub(super) has_warned: AtomicBool,
 }
@@ -83,6 +85,7 @@ impl ClusterClock {
             peers: Mutex::default(),
             earliest: AtomicI64::new(i64::MIN),
             latest: AtomicI64::new(i64::MAX),
+            needed: AtomicI64::new(i64::MIN),
             has_warned: AtomicBool::new(false),
         }
     }
@@ -125,6 +128,8 @@ impl ClusterClock {
         assert!(earliest <= latest, "two majorities share a node");
         self.earliest.store(earliest, Ordering::Relaxed);
         self.latest.store(latest, Ordering::Relaxed);
+        let needed = offsets.iter().take(majority - 1).map(|(offset, _)| *offset).max();
+        self.needed.store(needed.unwrap_or(i64::MIN), Ordering::Relaxed);
     }
 
     /// The offset that replaces the system clock's, if that is outvoted.
@@ -142,6 +147,12 @@ impl ClusterClock {
             Vec::from_iter(offsets.iter().map(|(offset, _)| monotonic_ms + offset).chain([own_ms]));
         times.sort_unstable();
         Some(times[times.len().checked_sub(majority)?])
+    }
+
+    /// How far cluster time is behind a peer's clock that no majority outvotes, if it is.
+    pub(super) fn behind_ms(&self) -> Option<i64> {
+        let needed = Some(self.needed.load(Ordering::Relaxed)).filter(|offset| *offset != i64::MIN)?;
+        Some(self.monotonic_ms() + needed - self.wall_clock_ms() as i64).filter(|ms| *ms > TOLERANCE_MS)
     }
 
     /// Whether a majority of the nodes has reached cluster time.
@@ -242,6 +253,23 @@ mod tests {
             assert_eq!(clock.reached_ms().map(seconds), reached, "{peers:?}");
             assert_eq!(clock.is_confirmed(), reached >= Some(time), "{peers:?}");
             assert_eq!(clock.skew().is_some(), is_skewed, "{peers:?}");
+        }
+    }
+
+    #[test]
+    fn cluster_time_is_behind_only_a_clock_that_is_not_outvoted() {
+        for (peers, behind) in [
+            (vec![], None),
+            (vec![Unknown], None),
+            (vec![Offset(3)], None),
+            (vec![Offset(-90)], None),
+            (vec![Offset(90)], Some(90)),
+            (vec![Offset(90), Unknown], Some(90)),
+            (vec![Offset(90), Offset(0)], None),
+            (vec![Offset(90), Offset(91)], None),
+            (vec![Offset(0), Offset(90), Offset(90)], Some(90)),
+        ] {
+            assert_eq!(among(&peers).behind_ms().map(|ms| ms / 1000), behind, "{peers:?}");
         }
     }
 

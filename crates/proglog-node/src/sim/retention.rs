@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::clients::batch_of;
 use super::machine::{Shared, ask, start, stop_by};
 use super::{NODES, TOPIC, begin, run_with};
-use crate::node::Node;
+use crate::node::{Node, NotAppended};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 /// All nodes greet each other in the first time, and apply retention in the second.
@@ -89,6 +89,19 @@ fn a_wrong_clock_deletes_nothing_when_only_two_nodes_have_restarted() {
         set_clock(&world, leader(&world).await, 30);
         sleep(ROUND).await;
         assert_eq!((start_offset(&world).await, clock_alarms(&world, 1).await.len()), (0, 2));
+
+        // A record stamped by the slow clock would expire once that is corrected.
+        set_clock(&world, 1, -30);
+        set_clock(&world, 2, 0);
+        sleep(GREETINGS).await;
+        let batch = batch_of([String::new()].into_iter(), Producer::NONE);
+        let refused = ask(&world, Some(1), async move |node| {
+            node.replicas().appender(TOPIC, true).append(0, batch).await.err()
+        });
+        assert!(matches!(refused.await, Some(Some(NotAppended::ClockBehind { .. }))));
+        node(&world, 2).replicas().check_clock(TOPIC).unwrap();
+        set_clock(&world, 1, 0);
+        append(&world).await;
     });
 }
 
@@ -104,5 +117,10 @@ fn a_quiet_partition_keeps_just_the_batches_that_fill_retention_bytes() {
             sleep(ROUND).await;
             assert_eq!(start_offset(&world).await, start);
         }
+        // Only a failed scan gives `None`, and is repeated.
+        let scan = ask(&world, None, async |node| {
+            node.partition(TOPIC, 0).await.unwrap().end_of_excess(3000, u64::MAX).await
+        });
+        assert_eq!(scan.await, Some(Some(8)));
     });
 }

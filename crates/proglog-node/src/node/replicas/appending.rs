@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use proglog_partition::partition::{Delivery, Partition, ProduceError, Producing, take_in};
 use proglog_replication::raft::{LAG_MAX, WriteError};
-use proglog_wire::batch::{BadRecord, BatchFault, Intake, Producer, RecordFault, Rejected};
+use proglog_wire::batch::{BadRecord, BatchFault, BatchHeader, Intake, Producer, RecordFault, Rejected};
 use tokio::time::{Instant, sleep};
 
 use super::Replicas;
@@ -81,6 +81,11 @@ pub enum NotAppended {
     Rejected(Rejected),
     #[error("{in_sync} replicas are in sync, and min.insync.replicas of the topic asks for {needed}")]
     TooFewReplicas { in_sync: usize, needed: usize },
+    #[error(
+        "this node's clock is {behind_ms} ms behind another node's and no majority decides, so its timestamps could expire early; \
+         synchronise the clocks"
+    )]
+    ClockBehind { behind_ms: i64 },
 }
 
 impl<F: Into<AppendFault>> From<F> for NotAppended {
@@ -101,7 +106,9 @@ impl NotAppended {
                     AppendFault::Refused(self.to_string())
                 }
             },
-            NotAppended::TooFewReplicas { .. } => AppendFault::Refused(self.to_string()),
+            NotAppended::TooFewReplicas { .. } | NotAppended::ClockBehind { .. } => {
+                AppendFault::Refused(self.to_string())
+            }
         }
     }
 }
@@ -142,6 +149,12 @@ impl Appender<'_> {
         };
         // With the topic's compression it may be larger.
         let batch = fitting(take_in(fitting(batch)?, intake).await.map_err(NotAppended::Rejected)?)?;
+        // Records without a timestamp get the node's time as well.
+        if BatchHeader::decode(&batch)
+            .is_ok_and(|header| header.log_append_time || header.base_timestamp == -1)
+        {
+            replicas.check_clock(self.topic)?;
+        }
         let partition = match replicas.partition_here(id, number as u32).await {
             Err(_) if replicas.lacks_room((id, number as u32)) => return Err(AppendFault::DiskFull.into()),
             found => found?,
@@ -209,6 +222,19 @@ impl Replicas {
             delivery: Delivery::Pipelined,
             rules: None,
             transaction: None,
+        }
+    }
+
+    /// Fails if a timestamp of this node could cost a record more than a tenth of its topic's `retention.ms`.
+    pub fn check_clock(&self, topic: &str) -> Result<(), NotAppended> {
+        let Some(behind_ms) = self.membership.clock.behind_ms() else { return Ok(()) };
+        let retention_ms = self.meta.read(|state| {
+            let settings = &state.topic(topic)?.settings;
+            settings.retention_ms().filter(|_| settings.deletes())
+        });
+        match retention_ms {
+            Some(ms) if behind_ms > ms / 10 => Err(NotAppended::ClockBehind { behind_ms }),
+            _ => Ok(()),
         }
     }
 

@@ -442,6 +442,7 @@ pub(super) async fn send(
     let headers: Vec<_> =
         headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect();
     chosen(&name, &watcher.topic(&name)?, Some(&partition.to_string()))?;
+    node.replicas().check_clock(&name).map_err(Failed::unavailable)?;
     let mut builder = BatchBuilder::new(Compression::None, node.replicas().batch_bytes_max(&name));
     let record = NewRecord {
         timestamp: node.now_ms(),

@@ -149,6 +149,11 @@ impl Writer {
     /// Appends records as one batch, and returns the offset of the first. Waits for a leader if there is none.
     async fn append(&mut self, context: &Context, records: &[Waiting]) -> Result<i64, Status> {
         let deadline = Instant::now() + LEADER_TIME;
+        context
+            .node
+            .replicas()
+            .check_clock(DEFAULT_TOPIC)
+            .map_err(|fault| Status::unavailable(fault.to_string()))?;
         let now = context.node.now_ms();
         let producer = self.producer(context).await?;
         // As long as the batch may be in the log, other records with its numbers would be taken for it.

@@ -110,6 +110,8 @@ impl Coded for NotAppended {
             }
             NotAppended::Rejected(Rejected::Records(_)) => ErrorCode::INVALID_RECORD,
             NotAppended::TooFewReplicas { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
+            // Clients retry, and look for another leader.
+            NotAppended::ClockBehind { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         }
     }
 }
