@@ -104,6 +104,14 @@ fn leaders_are_spread_for_new_topics_for_new_nodes_and_on_request() {
 }
 
 #[test]
+fn a_joining_node_takes_the_leaders_of_the_last_topics() {
+    let mut state = activated(cluster(1));
+    ["a", "b"].into_iter().for_each(|name| create(&mut state, name, 1));
+    state.apply(MetaCommand::AddNode { is_named: true, node: node(2) }).unwrap();
+    assert_eq!(["a", "b"].map(|name| leader_counts(&state, name)), [[1, 0, 0], [0, 1, 0]]);
+}
+
+#[test]
 fn entries_before_the_activation_move_leaders_as_older_nodes_do() {
     let mut state = cluster(3);
     ["orders", "audit"].into_iter().for_each(|name| create(&mut state, name, 1));
@@ -182,4 +190,21 @@ fn a_full_table_evicts_only_as_many_of_the_oldest_ids_as_needed() {
 
     step(&mut state, "", (7 * 24 + 1) * HOUR_MS, Step::Expire).unwrap();
     assert_eq!(reloaded(&state).transactions().all().len(), 4, "the open one, and three of the last week");
+}
+
+#[test]
+fn a_clock_that_is_ahead_evicts_no_protected_id() {
+    let mut state = activated(MetaState::default());
+    step(&mut state, "quiet", 0, INIT).unwrap();
+    send(&mut state, "quiet", (0, 0), 1);
+    end(&mut state, "quiet", 0, true);
+    let name = |number: i64| format!("{number:900}");
+    let new = (0..).map(name).find(|id| step(&mut state, id, 1, INIT).is_err()).unwrap();
+    let first = |now_ms: i64, reached_ms: i64| {
+        state.evictions_for(&new, now_ms, reached_ms).map(|ids| ids[0].1.clone())
+    };
+    assert_eq!(first(2 * HOUR_MS, 1), Err(TransactionFault::TooMany));
+    assert_eq!(first(2 * HOUR_MS, HOUR_MS / 2), Err(TransactionFault::Unavailable));
+    assert_eq!(first(HOUR_MS / 2, HOUR_MS / 2), Ok(name(0)));
+    assert_eq!(first(2 * HOUR_MS, 2 * HOUR_MS), Ok("quiet".to_string()));
 }

@@ -264,13 +264,17 @@ impl MetaState {
         self.need(ISOLATION_LEVEL, true);
     }
 
-    /// The transactional ids that a new one would evict, each after the time of its last use.
+    /// The transactional ids that a new one would evict, each after the time of its last use. It fails if the time that a majority
+    /// has reached picks other ids: one clock that is ahead must not end the protection of ids in use.
     pub(crate) fn evictions_for(
         &self,
         id: &str,
         now_ms: i64,
+        reached_ms: i64,
     ) -> Result<Vec<(i64, String)>, TransactionFault> {
-        self.transactions.evictions_for(id, now_ms, Semantics::of_level(self.level()))
+        let at = |ms: i64| self.transactions.evictions_for(id, ms, Semantics::of_level(self.level()));
+        let evicted = at(now_ms)?;
+        if evicted == at(reached_ms.min(now_ms))? { Ok(evicted) } else { Err(TransactionFault::Unavailable) }
     }
 
     pub(crate) fn has_expired_transactional_ids(&self, now_ms: i64) -> bool {

@@ -126,10 +126,9 @@ impl Transactions {
         timeout_ms: i32,
         expected: Option<Holder>,
     ) -> Result<Holder, TransactionFault> {
-        // One clock that is ahead must not end the protection of ids in use.
-        let now_ms =
-            self.replicas.membership.clock.reached_ms().unwrap_or_else(|| now_ms(&self.replicas.env));
-        let evicted = self.meta.read(|state| state.evictions_for(id, now_ms))?;
+        let now_ms = now_ms(&self.replicas.env);
+        let reached_ms = self.replicas.membership.clock.reached_ms().unwrap_or(now_ms);
+        let evicted = self.meta.read(|state| state.evictions_for(id, now_ms, reached_ms))?;
         let (holder, _) = self.write(id, Step::Init { timeout_ms, expected }).await?;
         if let Some((used_ms, oldest)) = evicted.first() {
             self.log_eviction(oldest, (now_ms - used_ms) / 1000, id);
