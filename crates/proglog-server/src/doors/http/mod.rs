@@ -193,11 +193,17 @@ pub(super) async fn with_body(
     next: Next,
 ) -> Result<Response, Failed> {
     let (head, body) = request.into_parts();
-    let body = tokio::time::timeout(BODY_TIME, read_body(budget, bytes_max, body)).await;
-    let (body, _taken) = body.map_err(|_| {
-        Failed(StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come".to_string())
-    })??;
+    let (body, _taken) = read_body_in_time(budget, bytes_max, body).await?;
     Ok(next.run(Request::from_parts(head, body.into())).await)
+}
+
+async fn read_body_in_time(
+    budget: &Budget,
+    bytes_max: usize,
+    body: Body,
+) -> Result<(Vec<u8>, Taken), Failed> {
+    let read = tokio::time::timeout(BODY_TIME, read_body(budget, bytes_max, body)).await;
+    read.map_err(|_| Failed(StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come".to_string()))?
 }
 
 /// A large body takes memory as large requests of other doors do, and so holds up no small ones.
@@ -520,4 +526,22 @@ async fn change_group(
 async fn delete_group(State(context): Shared, Path(name): Path<String>) -> Result<StatusCode, Failed> {
     context.node.admin().delete_group(&name).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_body_is_refused_although_memory_is_free() {
+        for (pause, expected) in [(BODY_TIME / 2, None), (BODY_TIME * 2, Some(StatusCode::REQUEST_TIMEOUT))] {
+            let body = Body::from_stream(stream::once(async move {
+                tokio::time::sleep(pause).await;
+                Ok::<_, std::io::Error>("{}")
+            }));
+            let budget = Budget::new(8 << 20);
+            let read = read_body_in_time(&budget, BODY_BYTES_MAX, body).await;
+            assert_eq!(read.err().map(|failed| failed.0), expected);
+        }
+    }
 }
