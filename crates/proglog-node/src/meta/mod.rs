@@ -62,7 +62,7 @@ pub use nodes::ClusterNode;
 pub(crate) use nodes::FIRST_NODE;
 pub(crate) use partitions::PartitionChange;
 pub use partitions::{Deferred, OFFSETS_TOPIC, Reassignment};
-pub(crate) use salvage::{Evidence, PartitionLogs, TopicFolder, salvage};
+pub(crate) use salvage::{Evidence, PartitionLogs, PartitionProducers, TopicFolder, salvage};
 pub use schemas::{RegisteredSchema, RegistryMode, SchemaEdit, Schemas, SubjectVersion};
 pub use setting::{Setting, SettingFault};
 pub use setting::{Values, words_of};

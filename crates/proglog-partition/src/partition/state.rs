@@ -138,6 +138,18 @@ impl PartitionState {
         self.aborted.all().any(|[_, last, first]| first < offset && offset <= last)
     }
 
+    /// The producer id and epoch of each open transaction.
+    #[doc(hidden)]
+    pub fn open_epochs(&self) -> impl Iterator<Item = (i64, i16)> {
+        self.transactions.open.iter().map(|(id, open)| (*id, open.epoch))
+    }
+
+    /// Each producer id with the transaction number of its last marker.
+    #[doc(hidden)]
+    pub fn last_markers(&self) -> impl Iterator<Item = (i64, u64)> {
+        self.transactions.marked.iter().map(|(id, last)| (*id, last.number))
+    }
+
     #[doc(hidden)]
     pub fn has_transactions(&self) -> bool {
         self.transactions != Transactions::default()

@@ -15,6 +15,8 @@ pub(crate) struct Evidence<'a> {
     pub(crate) contacts: BTreeMap<u64, Contact>,
     /// In the order of their ids.
     pub(crate) folders: &'a [TopicFolder],
+    /// The logs may end at different moments, as those of a follower or a backup do.
+    pub(crate) may_lag: bool,
     pub(crate) logs: &'a dyn PartitionLogs,
 }
 
@@ -37,8 +39,18 @@ impl TopicFolder {
     }
 }
 
+/// The transactional producers of a partition, by producer id.
+pub(crate) struct PartitionProducers {
+    /// The epoch of each open transaction. It is negative if the partition may have lost its marker.
+    pub(crate) open_epochs: BTreeMap<i64, i16>,
+    /// The transaction number of each last marker.
+    pub(crate) last_markers: BTreeMap<i64, u64>,
+}
+
 /// The partitions on the node. What cannot be read is left out.
 pub(crate) trait PartitionLogs {
+    fn producers(&self, partition: Place) -> Option<PartitionProducers>;
+
     /// The marker of a producer's first transaction after the one numbered `after`.
     fn marker_after(&self, partition: Place, producer_id: i64, after: u64) -> Option<Marker>;
 

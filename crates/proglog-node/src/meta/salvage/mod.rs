@@ -9,6 +9,7 @@ mod entry;
 mod evidence;
 mod groups;
 mod nodes;
+mod producers;
 mod report;
 mod schemas;
 #[cfg(test)]
@@ -23,7 +24,7 @@ use super::command::MetaCommand;
 use super::state::MetaState;
 use access::AccessReplay;
 use entry::Entry;
-pub(crate) use evidence::{Evidence, PartitionLogs, TopicFolder};
+pub(crate) use evidence::{Evidence, PartitionLogs, PartitionProducers, TopicFolder};
 use report::Report;
 use topics::TopicReplay;
 use transactions::TransactionReplay;
@@ -44,7 +45,7 @@ pub(crate) fn salvage(
     schemas::drop_refused(&mut entries);
     nodes::add_own(&mut state, evidence);
     let mut access = AccessReplay::new(&state, &entries, evidence);
-    let mut transactions = TransactionReplay::new(&state, evidence);
+    let mut transactions = TransactionReplay::new(&state, &entries, evidence, &mut report);
     let mut topics = TopicReplay::new(&mut state, &entries, evidence);
     for (position, entry) in entries.into_iter().enumerate() {
         let (state, report) = (&mut state, &mut report);

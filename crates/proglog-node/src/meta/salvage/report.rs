@@ -17,6 +17,8 @@ pub(super) enum Outcome {
     FolderUnused,
     SchemaLost,
     TransactionUnknown,
+    TransactionAborted,
+    PartitionUnreadable,
     AccessRedone,
     SecretLost,
     AccessDenied,
@@ -36,6 +38,10 @@ impl Outcome {
             Outcome::FolderUnused => "Folders left unused, because a newer topic has their name",
             Outcome::SchemaLost => "Lost schema ids",
             Outcome::TransactionUnknown => "Transactional ids whose offsets may be behind their records",
+            Outcome::TransactionAborted => {
+                "Partitions that abort an open transaction, although a lost entry may have committed it"
+            }
+            Outcome::PartitionUnreadable => "Partitions that could not be searched for open transactions",
             Outcome::AccessRedone => "Changes restored from the audit topic",
             Outcome::SecretLost => "Users that need a new password or token",
             Outcome::AccessDenied => {

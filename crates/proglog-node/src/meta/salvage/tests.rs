@@ -8,7 +8,7 @@ use proglog_schema::{Reference, Source};
 use proglog_wire::batch::Marker;
 use serde_json::Value;
 
-use super::{Evidence, LogFragment, PartitionLogs, TopicFolder, salvage};
+use super::{Evidence, LogFragment, PartitionLogs, PartitionProducers, TopicFolder, salvage};
 use crate::access::{ClusterKey, Policy, Secret};
 use crate::meta::audit::{event_of, sign};
 use crate::meta::change::{Change, decode_change};
@@ -21,10 +21,21 @@ struct History {
     log: Vec<Vec<u8>>,
     state: MetaState,
     markers: Vec<(Place, Marker)>,
+    /// The producer id and epoch of the transaction that is open in a partition.
+    open: BTreeMap<Place, (i64, i16)>,
+    may_lag: bool,
     audit: BTreeMap<u64, Value>,
 }
 
 impl PartitionLogs for History {
+    fn producers(&self, partition: Place) -> Option<PartitionProducers> {
+        let markers = self.markers.iter().filter(|it| it.0 == partition);
+        Some(PartitionProducers {
+            open_epochs: self.open.get(&partition).copied().into_iter().collect(),
+            last_markers: markers.map(|(_, marker)| (marker.producer_id, marker.number)).collect(),
+        })
+    }
+
     fn marker_after(&self, partition: Place, producer_id: i64, after: u64) -> Option<Marker> {
         let mut markers = self.markers.iter().filter(|it| it.0 == partition).map(|it| it.1);
         markers.find(|marker| marker.producer_id == producer_id && marker.number > after)
@@ -108,6 +119,36 @@ impl History {
         self.step(Step::Offsets { holder, group: "g".to_string(), claim: None, adds: false, offsets })
     }
 
+    fn with_producer() -> History {
+        let mut history = History::default();
+        history.create("orders", 2);
+        history.step(Step::Init { timeout_ms: 1000, expected: None });
+        history
+    }
+
+    /// Adds a partition to the transaction, and writes to it.
+    fn produce(&mut self, place: Place) -> usize {
+        let holder = self.transaction().holder;
+        self.open.insert(place, (holder.id, holder.epoch));
+        self.step(Step::Add { holder, partitions: [place].into(), group: None })
+    }
+
+    fn mark(&mut self, place: Place, marker: Marker) {
+        self.open.remove(&place);
+        self.markers.push((place, marker));
+    }
+
+    /// Whether a salvage without these entries commits what is open in a partition, and whether its report names the partition.
+    fn outcome(&self, lost: &[usize], place: Place) -> (bool, bool) {
+        let ((state, report), (producer_id, _)) = (self.without(lost), self.open[&place]);
+        let owed = state.transactions().get("t").and_then(Transaction::marker);
+        let commits = state.transactions().owe_marker(producer_id, place)
+            && owed.is_some_and(|it| {
+                it.commits && self.marker_after(place, producer_id, it.number - 1).is_none()
+            });
+        (commits, report.contains(&format!("orders/{} (producer {producer_id})", place.1)))
+    }
+
     fn end(&mut self, commits: bool, raises: bool) -> Marker {
         self.step(Step::End { holder: self.transaction().holder, commits, raises });
         self.transaction().marker().unwrap()
@@ -138,7 +179,14 @@ impl History {
         folders.sort_by_key(|folder| folder.id);
         let contacts = self.state.nodes().iter().map(|(id, node)| (*id, node.contact.clone())).collect();
         let node_id = self.state.nodes().keys().copied().max().unwrap_or(1);
-        let evidence = Evidence { node_id, node_name: "own", contacts, folders: &folders, logs: self };
+        let evidence = Evidence {
+            node_id,
+            node_name: "own",
+            contacts,
+            folders: &folders,
+            may_lag: self.may_lag,
+            logs: self,
+        };
         let (state, report) = salvage(state, &tail, &evidence).unwrap();
         (MetaState::decode(&state.encode()).unwrap(), report)
     }
@@ -328,6 +376,55 @@ fn transactions_keep_their_outcomes() {
             assert!(state.transactions().owe_marker(truth.producer_id, (0, 5)), "{lost}");
         }
     }
+}
+
+#[test]
+fn a_crash_between_markers_tears_no_transaction_in_silence() {
+    for (raises, marked) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+        let (mut history, open) = (History::with_producer(), (0, 1 - marked));
+        let added = [history.produce((0, 0)), history.produce((0, 1))];
+        let (ended, marker) = (history.log.len(), history.end(true, raises));
+        history.mark((0, marked), marker);
+        for lost in history.losses().into_iter().filter(|lost| lost[0] >= added[0]) {
+            let (commits, is_named) = history.outcome(&lost, open);
+            // Otherwise the open records could be those of the producer's next transaction.
+            let is_provable = raises || !lost.contains(&ended) || lost[0] > added[open.1 as usize];
+            assert!(commits != is_named && (commits || !is_provable), "{raises} {marked} {lost:?}");
+        }
+        history.may_lag = true;
+        assert_eq!(history.outcome(&added, open), (false, true));
+    }
+}
+
+#[test]
+fn an_undecided_transaction_never_gets_the_commit_of_an_earlier_one() {
+    for raises in [false, true] {
+        let mut history = History::with_producer();
+        let first = history.log.len();
+        for place in [(0, 0), (0, 1)] {
+            history.produce(place);
+            let marker = history.end(true, raises);
+            history.mark(place, marker);
+            history.step(Step::Close { number: marker.number });
+        }
+        let last = history.produce((0, 0));
+        for mask in 1..1u32 << (last - first + 1) {
+            let lost: Vec<_> = (first..=last).filter(|index| (mask >> (index - first)) & 1 == 1).collect();
+            assert!(!history.outcome(&lost, (0, 0)).0, "{raises} {lost:?}");
+        }
+    }
+}
+
+#[test]
+fn a_refused_commit_does_not_override_a_lost_abort() {
+    let mut history = History::with_producer();
+    history.produce((0, 0));
+    history.produce((0, 1));
+    let holder = history.transaction().holder;
+    let aborted = history.step(Step::Abort { number: 1 });
+    history.mark((0, 0), history.transaction().marker().unwrap());
+    history.step(Step::End { holder, commits: true, raises: false });
+    assert!(!history.outcome(&[aborted], (0, 1)).0);
 }
 
 #[test]

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use lsfs::Env;
 use lsfs_raft::EntryKind;
-use proglog_partition::partition::Command;
+use proglog_partition::partition::{Command, PartitionState};
+use proglog_replication::raft::final_state;
 use proglog_wire::batch::{BATCH_HEADER_BYTES, BatchHeader, Marker, Records};
 use serde_json::Value;
 
 use super::logs::open_stopped;
-use crate::meta::{AUDIT_TOPIC, PARTITIONS_MAX, PartitionLogs, Place, TopicFolder, is_topic_name};
+use crate::meta::{
+    AUDIT_TOPIC, PARTITIONS_MAX, PartitionLogs, PartitionProducers, Place, TopicFolder, is_topic_name,
+};
 use crate::node::layout::{DELETED_FILE, NAME_BYTES, TOPICS_DIR, topic_dir};
 
 /// A search reads no more of a partition. Each entry counts as at least one block.
@@ -63,15 +66,19 @@ pub(super) struct StoppedPartitions<'a> {
 }
 
 impl StoppedPartitions<'_> {
+    fn dir_of(&self, (id, number): Place) -> Option<PathBuf> {
+        let has_it = |it: &&TopicFolder| it.id == id && !it.is_deleted && it.partitions.contains(&number);
+        let folder = self.folders.iter().find(has_it)?;
+        Some(topic_dir(&self.node_dir.join(TOPICS_DIR), &folder.name, id).join(number.to_string()))
+    }
+
     /// Visits the batches of a partition that verify, the newest first. Returns whether the search was complete.
     fn search(
         &self,
-        (id, number): Place,
+        partition: Place,
         mut visit: impl FnMut(&BatchHeader, &[u8]) -> ControlFlow<()>,
     ) -> bool {
-        let has_it = |it: &&TopicFolder| it.id == id && !it.is_deleted && it.partitions.contains(&number);
-        let Some(folder) = self.folders.iter().find(has_it) else { return false };
-        let dir = topic_dir(&self.node_dir.join(TOPICS_DIR), &folder.name, id).join(number.to_string());
+        let Some(dir) = self.dir_of(partition) else { return false };
         let searched = open_stopped(self.env, &dir).and_then(|log| {
             let (mut bytes, mut is_complete) = (0, true);
             for index in (log.first_index()?.unwrap_or(u64::MAX)..log.next_index()?).rev() {
@@ -104,6 +111,17 @@ impl StoppedPartitions<'_> {
 }
 
 impl PartitionLogs for StoppedPartitions<'_> {
+    fn producers(&self, partition: Place) -> Option<PartitionProducers> {
+        let dir = self.dir_of(partition)?;
+        let state = final_state::<PartitionState>(self.env, &dir)
+            .inspect_err(|error| tracing::warn!(dir = %dir.display(), %error, "a partition cannot be read"))
+            .ok()?;
+        Some(PartitionProducers {
+            open_epochs: state.open_epochs().collect(),
+            last_markers: state.last_markers().collect(),
+        })
+    }
+
     fn marker_after(&self, partition: Place, producer_id: i64, after: u64) -> Option<Marker> {
         let mut found = None;
         let is_complete = self.search(partition, |header, batch| {

@@ -98,8 +98,15 @@ impl StoppedNode<'_> {
             let folders = &topic_folders(env, dir, 0).map_err(failed)?;
             let logs = &StoppedPartitions { node_dir: dir, folders, env };
             let contacts = read_contacts(env, dir);
-            let evidence =
-                Evidence { node_id: identity.id, node_name: &identity.name, contacts, folders, logs };
+            let may_lag = contacts.len() > 1 || env.disk.exists(&dir.join(COPIED_FILE));
+            let evidence = Evidence {
+                node_id: identity.id,
+                node_name: &identity.name,
+                contacts,
+                folders,
+                may_lag,
+                logs,
+            };
             let report;
             (state, report) =
                 salvage(state, &found.tail, &evidence).map_err(|fault| failed(unreadable(fault)))?;
