@@ -55,7 +55,7 @@ fn a_topic_whose_creation_is_lost_is_adopted() {
         let (running, address) = start(&data);
         expect_topics(&address);
         at(&address, "status").run().expect(1).prints(&["Lost metadata entries"]);
-        at(&address, "cluster losses").run().expect(1).prints(&["adopted", "orders"]);
+        at(&address, "cluster losses").run().expect(1).prints(&["adopted", "orders", "revoked"]);
         at(&address, "cluster losses --clear").run().expect(0);
         at(&address, "topics delete orders").run().expect(0);
         wait_until("its folder is removed", || !data.join("topics/orders-2").exists());

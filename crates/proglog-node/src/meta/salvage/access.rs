@@ -102,6 +102,9 @@ impl AccessReplay {
             state.events.waiting().filter(|(_, event)| !self.copied.contains(&parse(event).to_string()));
         lacking.for_each(|(_, event)| events.push(event.clone()));
         state.events = events;
+        if self.is_event_lost {
+            report.add(Outcome::AuditEventLost, AUDIT_TOPIC);
+        }
         if self.is_event_lost && state.access.listed().next().is_none() {
             // As if of a policy file, so that the next file replaces it.
             state.access.force_rules(&rules_of(&Value::from(vec![DENY_BY_DEFAULT])), &BTreeSet::new(), true);

@@ -21,6 +21,7 @@ pub(super) enum Outcome {
     PartitionUnreadable,
     AccessRedone,
     SecretLost,
+    AuditEventLost,
     AccessDenied,
 }
 
@@ -44,6 +45,9 @@ impl Outcome {
             Outcome::PartitionUnreadable => "Partitions that could not be searched for open transactions",
             Outcome::AccessRedone => "Changes restored from the audit topic",
             Outcome::SecretLost => "Users that need a new password or token",
+            Outcome::AuditEventLost => {
+                "A lost change cannot be restored, because its event is missing or incomplete in the topic"
+            }
             Outcome::AccessDenied => {
                 "All access is denied until --acl-policy-file admits an admin, because ACLs may be lost. Added ACL"
             }
@@ -88,7 +92,8 @@ impl fmt::Display for Report {
             f.write_str(". ")?;
         }
         f.write_str(
-            "Check topic settings, ACLs, users, schemas and committed offsets. Retention and compaction are paused until this loss is cleared",
+            "A lost ACL or user change without an audit event is undone, so revoked access may work again. \
+             Check topic settings, ACLs, users, schemas and committed offsets. Retention and compaction are paused until this loss is cleared",
         )
     }
 }

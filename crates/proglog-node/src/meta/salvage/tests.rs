@@ -318,6 +318,18 @@ fn a_node_that_has_lost_its_only_acl_and_the_event_denies_all() {
 }
 
 #[test]
+fn a_lost_acl_change_without_an_event_is_reported() {
+    let mut history = History::default();
+    history.acls("p, root, *, admin\np, eve, orders, produce", "");
+    let revoked = history.acls("", "p, eve, orders, produce");
+    assert!(!history.without(&[revoked]).1.contains("cannot be restored"));
+    history.audit.remove(&1);
+    assert!(history.without(&[revoked]).1.contains("cannot be restored"));
+    // Nothing shows any more that there was an event.
+    assert!(history.without(&[revoked, revoked + 1]).1.contains("revoked access may work again"));
+}
+
+#[test]
 fn a_schema_id_keeps_its_schema_or_has_none() {
     let mut history = History::default();
     history.register("a", 1, None);
