@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use proglog_wire::batch::Producer;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::machine::{ask, stop_by};
+use super::clients::batch_of;
+use super::machine::{Shared, ask, start, stop_by};
 use super::storage::Trial;
 use super::{NODES, PATIENCE, TOPIC, run_with};
+use crate::node::DEFAULT_TOPIC;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -79,4 +82,40 @@ fn a_replica_that_lacks_a_few_entries_for_long_is_out_of_sync_in_every_report() 
         sleep(2 * SECOND).await;
         assert_eq!(trial.health(2).await.unwrap().findings, []);
     });
+}
+
+#[test]
+fn missing_replicas_raise_an_alarm_at_once_and_a_stuck_learner_later() {
+    run_with(1, NODES, async |world| {
+        start(&world, 1).await;
+        let writing = ask(&world, Some(1), async |node| {
+            let batch = || batch_of(["one".to_string()].into_iter(), Producer::NONE);
+            while node.append_at_leader(DEFAULT_TOPIC, 0, batch()).await.is_err() {
+                sleep(SECOND / 10).await;
+            }
+        });
+        timeout(PATIENCE, writing).await.unwrap().unwrap();
+        start(&world, 2).await;
+        world.borrow_mut().machine(2).hold_disk(10 * PATIENCE);
+        let first = alarms_when(&world, |alarms| alarms.contains("default/0 are on too few nodes")).await;
+        assert!(!first.contains("no progress"), "{first}");
+        alarms_when(&world, |alarms| alarms.contains("2 makes no progress in copying")).await;
+        world.borrow_mut().machine(2).hold_disk(Duration::ZERO);
+        alarms_when(&world, str::is_empty).await;
+    });
+}
+
+/// Waits until the alarms on the first machine meet a condition, and returns them.
+async fn alarms_when(world: &Shared, condition: impl Fn(&str) -> bool) -> String {
+    let begun = Instant::now();
+    loop {
+        let health = ask(world, Some(1), async |node| node.admin().health_now()).await.unwrap();
+        let alarms: String =
+            health.findings.into_iter().filter(|it| it.is_alarm).map(|it| it.text + "\n").collect();
+        if condition(&alarms) {
+            return alarms;
+        }
+        assert!(begun.elapsed() < PATIENCE, "the alarms stay: {alarms}");
+        sleep(SECOND / 10).await;
+    }
 }

@@ -302,6 +302,17 @@ impl<S: State> Group<S> {
         Some(voters)
     }
 
+    /// The learners that are out of sync with this leader, each with its last index if it has answered.
+    #[doc(hidden)]
+    pub fn lagging_learners(&self) -> Vec<(u64, Option<u64>)> {
+        let in_sync = self.members_in_sync().unwrap_or_default();
+        let metrics = self.consensus.metrics();
+        let metrics = metrics.borrow_watched();
+        let last_index = |node: u64| metrics.replication.as_ref()?.get(&node)?.as_ref().map(|id| id.index);
+        let learners = metrics.membership_config.membership().learner_ids();
+        learners.filter(|node| !in_sync.contains(node)).map(|node| (node, last_index(node))).collect()
+    }
+
     /// The voters and learners that are in sync.
     fn members_in_sync(&self) -> Option<BTreeSet<u64>> {
         let (term, heard) = (self.leading_term().ok()?, self.heard());

@@ -12,15 +12,13 @@ use proglog_wire::threads::lock;
 use tokio::time::{Instant, sleep};
 
 use super::Admin;
-use crate::api::{Health, LostRecords, StatusFinding};
+use crate::api::{Health, LostRecords};
 use crate::meta::MetaError;
 use crate::node::layout::{META_GROUP, group_of, partition_of};
 use crate::node::membership::peer_states::Condition;
 
 /// A log is down when it has not worked for this long. An election takes less, with the greeting that tells of it.
 pub(super) const GRACE: Duration = Duration::from_secs(3);
-/// A replica on a live node raises an alarm after so long outside the ISR. Elections and most restarts take less.
-const OUT_OF_SYNC_MAX: Duration = Duration::from_secs(15);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
@@ -28,20 +26,13 @@ pub(crate) struct HealthWatch {
     begun: Instant,
     /// When each log was last seen to work, or first seen.
     worked_at: Mutex<BTreeMap<u64, Instant>>,
-    /// Since when replicas are outside the ISR, by node and log.
-    out_of_sync_since: Mutex<BTreeMap<(u64, u64), Instant>>,
     /// The partitions whose replicas differed when this node last compared them.
     pub(crate) differing: Mutex<Vec<String>>,
 }
 
 impl HealthWatch {
     pub(crate) fn new() -> HealthWatch {
-        HealthWatch {
-            begun: Instant::now(),
-            worked_at: Mutex::default(),
-            out_of_sync_since: Mutex::default(),
-            differing: Mutex::default(),
-        }
+        HealthWatch { begun: Instant::now(), worked_at: Mutex::default(), differing: Mutex::default() }
     }
 
     pub(crate) fn has_just_begun(&self) -> bool {
@@ -65,52 +56,10 @@ impl Admin {
             is_slow: stalls.are_many(),
             differing: lock(&self.health.differing).clone(),
             losses: self.local_groups.losses.all(),
-            findings: self.local_findings(),
+            findings: self.local_findings().into_iter().chain(self.missing_replicas_alarm()).collect(),
             is_catching_up: self.is_catching_up(),
-            out_of_sync: self.out_of_sync_here(),
+            lagging: self.lagging_here(),
         }
-    }
-
-    /// The voters outside the ISR of the logs that this node leads, as node and log.
-    fn out_of_sync_here(&self) -> Vec<(u64, u64)> {
-        if self.membership.is_only_one() {
-            return Vec::new();
-        }
-        let partitions = self.replicas.partitions.all().into_iter().filter_map(|(place, partition)| {
-            Some((group_of(place), self.replicas.in_sync_here(&partition)?, partition.group().status()))
-        });
-        let metadata = self.metadata_isr().map(|isr| (META_GROUP, isr, self.meta.group().status()));
-        let outside = partitions.chain(metadata).flat_map(|(group, isr, status)| {
-            status.voters.into_iter().filter(move |node| !isr.contains(node)).map(move |node| (node, group))
-        });
-        outside.collect()
-    }
-
-    /// One alarm for each node whose replicas stay outside the ISR. A node that is down has its own alarm.
-    fn out_of_sync_alarms(&self, mut replicas: Vec<(u64, u64)>, now: Instant) -> Vec<StatusFinding> {
-        replicas.retain(|(node, _)| {
-            self.membership.is_alive(*node) || self.meta.read(|state| state.has_removed(*node))
-        });
-        let overdue: Vec<(u64, u64)> = {
-            let mut since = lock(&self.health.out_of_sync_since);
-            *since = replicas
-                .iter()
-                .map(|replica| (*replica, since.get(replica).copied().unwrap_or(now)))
-                .collect();
-            since
-                .iter()
-                .filter(|(_, since)| now - **since >= OUT_OF_SYNC_MAX)
-                .map(|(replica, _)| *replica)
-                .collect()
-        };
-        let of_node = |replicas: &[(u64, u64)]| {
-            let (node, log) = (self.membership.name_of(replicas[0].0), self.log_name(replicas[0].1));
-            let more =
-                if replicas.len() > 1 { format!(" and {} more", replicas.len() - 1) } else { String::new() };
-            let text = format!("{node} is out of sync with {log}{more}, so another failure may stop writes");
-            StatusFinding { text, is_alarm: true, command: "proglog cluster status".to_string() }
-        };
-        overdue.chunk_by(|one, other| one.0 == other.0).map(of_node).collect()
     }
 
     pub(super) fn log_name(&self, group: u64) -> String {
@@ -133,7 +82,7 @@ impl Admin {
         let (now, mut health, mut leaders) = (Instant::now(), Health::default(), BTreeMap::new());
         let others =
             self.membership.peer_states.conditions(self.meta.group().leader().map(|(leader, _)| leader));
-        let mut out_of_sync = Vec::new();
+        let mut lagging = Vec::new();
         for (node, condition) in others.into_iter().chain([(self.membership.identity.id, self.condition())]) {
             health.losses.extend(condition.losses.iter().filter_map(|loss| self.name_loss(node, loss)));
             if self.membership.is_alive(node) {
@@ -141,13 +90,13 @@ impl Admin {
                 health.slow_disks.extend(condition.is_slow.then(|| self.membership.name_of(node)));
                 health.differing.extend(condition.differing);
                 health.findings.extend(condition.findings);
-                out_of_sync.extend(condition.out_of_sync);
+                lagging.extend(condition.lagging);
             }
         }
         merge(&mut health.losses);
         health.findings.sort_by(|one, other| one.text.cmp(&other.text));
         health.findings.dedup();
-        health.findings.extend(self.out_of_sync_alarms(out_of_sync, now));
+        health.findings.extend(self.lag_alarms(lagging, &leaders, now));
 
         let (topics, is_current) =
             (self.replicas.topics(), self.meta.read(|state| self.membership.has_caught_up(state)));

@@ -6,6 +6,7 @@ pub(super) mod figures;
 mod findings;
 pub(super) mod glance;
 pub(super) mod health;
+mod lagging;
 mod nodes;
 mod offsets_topic;
 pub(super) mod quorum;
@@ -41,6 +42,7 @@ pub struct Admin {
     local_groups: Arc<LocalGroups>,
     groups: Arc<Coordinator>,
     pub(super) health: HealthWatch,
+    lag_timers: Mutex<lagging::LagTimers>,
     readiness: readiness::Readiness,
     part_checks: findings::PartChecks,
     last_greeting: Mutex<Option<(Instant, Greeting)>>,
@@ -59,6 +61,7 @@ impl Admin {
             local_groups: Arc::clone(&replicas.local_groups),
             groups,
             health: HealthWatch::new(),
+            lag_timers: Mutex::default(),
             readiness: readiness::Readiness::default(),
             part_checks: Mutex::default(),
             last_greeting: Mutex::default(),

@@ -35,8 +35,19 @@ pub(crate) struct Condition {
     pub(crate) findings: Vec<StatusFinding>,
     /// It has not caught up since it started, or was cut off.
     pub(crate) is_catching_up: bool,
-    /// The voters outside the ISR of the logs that it leads, as node and log.
-    pub(crate) out_of_sync: Vec<(u64, u64)>,
+    /// The replicas that are out of sync with the logs that it leads.
+    pub(crate) lagging: Vec<(ReplicaId, Lagging)>,
+}
+
+/// A node and a log.
+pub(crate) type ReplicaId = (u64, u64);
+
+/// The role of a replica that is out of sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Lagging {
+    Voter,
+    /// With its last index, if it has answered this leader.
+    Learner(Option<u64>),
 }
 
 impl Condition {

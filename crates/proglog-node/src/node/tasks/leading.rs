@@ -54,7 +54,7 @@ async fn step<S: State>(
 impl Leader {
     /// Follows the meta log as long as the node is open: opens partitions, and leads logs to their members.
     pub(super) async fn run(self) {
-        let (mut seen, mut arrivals) = (None, Arrivals::new());
+        let (mut seen, mut arrivals, mut was_done) = (None, Arrivals::new(), true);
         let meta = &self.meta;
         let mut progress = meta.group().progress();
         loop {
@@ -66,6 +66,10 @@ impl Leader {
             }
             self.membership.note_contacts().await;
             let is_done = self.lead(&mut arrivals).await;
+            if !std::mem::replace(&mut was_done, is_done) && is_done {
+                // The others would still report the new replicas as missing.
+                self.membership.greets_early.notify_one();
+            }
             let pause = if is_done { LOOK_EVERY } else { STEP_EVERY };
             tokio::select! {
                 biased;
