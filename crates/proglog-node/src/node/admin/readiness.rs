@@ -46,7 +46,7 @@ struct ReadinessState {
 /// How far one local replica has caught up.
 #[derive(Default)]
 struct CatchUp {
-    /// What the leader had applied when it was first asked.
+    /// How far the leader was when it was first asked.
     target: Option<u64>,
     leaderless_since: Option<Instant>,
     is_done: bool,
@@ -161,11 +161,12 @@ impl Admin {
             return have_all_answered && !is_opening && since.elapsed() >= GRACE;
         };
         replica.leaderless_since = None;
-        // A recovery may have shortened the log since.
-        let target = leader.applied.min(*replica.target.get_or_insert(leader.applied));
+        let Some(own) = reports.get(&(group, here)) else { return false };
+        let Some(current) = leader.catch_up_target(here, own) else { return false };
+        // A recovery may have shortened the log since, or the first target was too high.
+        let target = current.min(*replica.target.get_or_insert(current));
         let voters = &leader.status.voters;
         let is_observer = group == META_GROUP && voters.len() >= META_VOTERS && !voters.contains(&here);
-        (is_observer || leader.finds_in_sync(here))
-            && reports.get(&(group, here)).is_some_and(|own| own.is_usable() && own.applied >= target)
+        (is_observer || leader.finds_in_sync(here)) && own.is_usable() && own.applied >= Some(target)
     }
 }

@@ -36,9 +36,11 @@ pub(crate) struct Report {
     waits: bool,
     /// The ISR, if the node leads and knows it, and otherwise empty. Nodes below level 10 do not send it.
     isr: Option<Vec<u64>>,
-    /// The index of the next entry to be applied.
-    #[serde(default)]
-    pub(super) applied: u64,
+    /// The index of the next entry to be applied. Nodes below level 10 do not send it.
+    pub(super) applied: Option<u64>,
+    /// The index after the last entry. It is known only of local replicas.
+    #[serde(skip)]
+    log_end: Option<u64>,
 }
 
 /// Reports by log and node.
@@ -47,6 +49,12 @@ pub(super) type Reports = BTreeMap<(u64, u64), Report>;
 impl Report {
     pub(super) fn is_usable(&self) -> bool {
         self.fault.is_none() && !self.waits
+    }
+
+    /// How far the local replica must apply to have caught up with this leader. An older leader tells only what the replica lacks.
+    /// `own` is the later report, so the sum may be too high, but is never too low.
+    pub(super) fn catch_up_target(&self, here: u64, own: &Report) -> Option<u64> {
+        self.applied.or_else(|| own.log_end?.checked_add(*self.status.lags.get(&here)?))
     }
 
     /// Whether this leader has a node in its ISR.
@@ -81,7 +89,8 @@ impl Admin {
         let meta = Report {
             group: META_GROUP,
             isr: Some(self.metadata_isr().unwrap_or_default()),
-            applied: applied(self.meta.group()),
+            applied: Some(applied(self.meta.group())),
+            log_end: self.meta.group().log().next_index().ok(),
             status: self.meta.group().status(),
             stored_bytes: self.meta.group().log().stream_stats().map_or(0, |stats| stats.live_bytes),
             fault: self.meta.fault(),
@@ -91,7 +100,8 @@ impl Admin {
         let partitions = self.replicas.partitions.all().into_iter().map(|(place, partition)| Report {
             group: group_of(place),
             isr: Some(self.replicas.in_sync_here(&partition).unwrap_or_default()),
-            applied: applied(partition.group()),
+            applied: Some(applied(partition.group())),
+            log_end: partition.group().log().next_index().ok(),
             status: partition.group().status(),
             stored_bytes: partition.stored_bytes().unwrap_or_default(),
             digests: partition.digests(),
@@ -423,6 +433,16 @@ mod tests {
 
     fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>) -> PartitionNodes {
         super::assess(wanted, reports, 1)
+    }
+
+    #[test]
+    fn the_catch_up_target_under_an_older_leader_is_the_end_of_its_log() {
+        let mut sent = serde_json::to_value(report(1, 5)).unwrap();
+        sent.as_object_mut().unwrap().remove("applied");
+        let older: Report = serde_json::from_str(&sent.to_string()).unwrap();
+        let own = Report { applied: Some(80), log_end: Some(100), ..report(1, 5) };
+        assert_eq!([2, 3, 4].map(|node| older.catch_up_target(node, &own)), [Some(100), Some(107), None]);
+        assert_eq!(Report { applied: Some(104), ..older }.catch_up_target(3, &own), Some(104));
     }
 
     #[test]
