@@ -79,7 +79,7 @@ impl Busy {
 
 /// Announces the pauses of this node, until it is dropped.
 pub(super) struct Watchdog {
-    _task: JoinSet<()>,
+    task: JoinSet<()>,
     _thread: Threads,
 }
 
@@ -94,7 +94,16 @@ impl Watchdog {
         };
         let mut task = JoinSet::new();
         task.spawn_on(keep_announcing(busy, peers), thread.next());
-        Watchdog { _task: task, _thread: thread }
+        Watchdog { task, _thread: thread }
+    }
+
+    /// Continues a panic of the watchdog in the calling task, which is supervised.
+    pub(super) fn propagate_panic(&mut self) {
+        if let Some(Err(error)) = self.task.try_join_next()
+            && let Ok(panic) = error.try_into_panic()
+        {
+            std::panic::resume_unwind(panic);
+        }
     }
 }
 
@@ -156,6 +165,17 @@ mod tests {
         let _watchdog = Watchdog::start(Arc::default(), peers);
         let notice = notices.recv_timeout(Duration::from_secs(60)).unwrap().into_body();
         assert!(matches!(decode_notice(notice), Ok((1, pause)) if pause > 2 * TICK));
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "in the watchdog")]
+    async fn a_panic_of_the_watchdog_reaches_its_owner() {
+        let mut watchdog = Watchdog { task: JoinSet::new(), _thread: Threads::here() };
+        watchdog.task.spawn(async { panic!("in the watchdog") });
+        while !watchdog.task.is_empty() {
+            tokio::task::yield_now().await;
+            watchdog.propagate_panic();
+        }
     }
 
     #[tokio::test(start_paused = true)]

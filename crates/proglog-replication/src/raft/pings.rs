@@ -142,6 +142,7 @@ impl Pings {
                 watchdog =
                     (!others.is_empty()).then(|| Watchdog::start(Arc::clone(&self.1), Arc::clone(&peers)));
             }
+            watchdog.iter_mut().for_each(Watchdog::propagate_panic);
             for node in &others {
                 if let Some(link) = peers.link(*node, Lane::Entries) {
                     self.busy().note_transit(link.take_transit());
