@@ -150,8 +150,14 @@ pub(crate) async fn join(
     let may_begin = AtomicBool::new(options.join[0] == options.contact.nodes);
     let refusing = async {
         loop {
-            next_member(&mut options.accepted, &waits).await;
-            may_begin.store(false, Ordering::Relaxed);
+            let Hello { cluster, from, .. } = next_member(&mut options.accepted, &waits).await;
+            if may_begin.swap(false, Ordering::Relaxed) {
+                tracing::warn!(
+                    cluster,
+                    node = from,
+                    "an existing cluster calls this address, so this node will not begin a new one; if that cluster is obsolete, stop it and restart this node"
+                );
+            }
         }
     };
     let asking = async {
