@@ -93,7 +93,7 @@ fn a_wrong_clock_deletes_nothing_when_only_two_nodes_have_restarted() {
         // A record stamped by the slow clock would expire once that is corrected.
         set_clock(&world, 1, -30);
         set_clock(&world, 2, 0);
-        sleep(GREETINGS).await;
+        sleep(ROUND).await;
         let batch = batch_of([String::new()].into_iter(), Producer::NONE);
         let refused = ask(&world, Some(1), async move |node| {
             node.replicas().appender(TOPIC, true).append(0, batch).await.err()
