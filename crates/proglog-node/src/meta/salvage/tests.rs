@@ -440,6 +440,20 @@ fn a_refused_commit_does_not_override_a_lost_abort() {
 }
 
 #[test]
+fn aborted_offsets_are_not_committed_with_the_next_transaction() {
+    let mut history = History::with_producer();
+    history.produce((0, 0));
+    let sent = history.begin((0, 0));
+    let marker = history.end(false, false);
+    history.mark((0, 0), marker);
+    history.step(Step::Close { number: marker.number });
+    history.begin((0, 1));
+    history.end(true, false);
+    let (state, _) = history.without(&[sent - 1, sent + 1]);
+    assert_eq!([0, 1].map(|number| committed(&state, (0, number))), [None, Some(7)]);
+}
+
+#[test]
 fn no_audit_event_panics_a_salvage() {
     let mut history = History::default();
     history.acls("p, root, orders, consume, deny\np, root, cluster, admin", "");

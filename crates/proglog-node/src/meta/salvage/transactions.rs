@@ -152,8 +152,9 @@ impl<'a> TransactionReplay<'a> {
             Step::Abort { number } => *number = state.transactions.get(id).map_or(0, |it| it.number),
             Step::Close { number } => {
                 let is_open = state.transactions.get(id).is_some_and(|it| it.phase == Phase::Open);
+                let is_end_lost = known.follows_gap && known.found_marker.is_some();
                 // A repeated step may arrive after the next transaction has begun.
-                if *number > known.decided || !is_open && !known.is_consecutive {
+                if *number > known.decided || is_end_lost || !is_open && !known.is_consecutive {
                     close(state, id, report);
                 }
                 (known.decided, known.is_consecutive, known.follows_gap) = (*number, true, false);
