@@ -247,3 +247,31 @@ fn a_clock_that_is_ahead_removes_no_tombstone() {
         assert_eq!(offsets_later(&world).await, [[1]; 3]);
     });
 }
+
+/// The number of records in a node's replica of the first partition.
+async fn record_count(world: &Shared, number: u64) -> Option<usize> {
+    let replica = ask(world, Some(number), async |node| read(&*node.partition(TOPIC, 0).await.ok()?).await);
+    replica.await.flatten().map(|(records, _)| records.len())
+}
+
+#[test]
+fn a_salvage_on_any_node_pauses_compaction_until_it_is_cleared() {
+    run_with(1, NODES, async |world| {
+        begin(&world, &EAGER).await;
+        ask(&world, Some(1), async |node| node.replicas().plant_salvage()).await.unwrap();
+        sleep(Duration::from_secs(2)).await;
+        let known = Rc::new(RefCell::new(vec![Records::new()]));
+        produce(Rc::clone(&world), Rc::clone(&known), 0, Instant::now()).await;
+        let written = known.borrow()[0].len();
+        sleep(Duration::from_secs(4)).await;
+        for number in 1..=NODES {
+            assert_eq!(record_count(&world, number).await, Some(written));
+        }
+        ask(&world, Some(1), async |node| node.admin().clear_losses().await).await.unwrap().unwrap();
+        let cleared = Instant::now();
+        while record_count(&world, 2).await.is_none_or(|count| count == written) {
+            assert!(cleared.elapsed() < PATIENCE, "compaction does not resume");
+            sleep(Duration::from_millis(500)).await;
+        }
+    });
+}

@@ -124,3 +124,22 @@ fn a_quiet_partition_keeps_just_the_batches_that_fill_retention_bytes() {
         assert_eq!(scan.await, Some(Some(8)));
     });
 }
+
+#[test]
+fn a_salvage_on_any_node_pauses_retention_until_it_is_cleared() {
+    run_with(1, NODES, async |world| {
+        begin(&world, &[("retention.bytes", "3000")]).await;
+        sleep(GREETINGS).await;
+        let follower = Some(leader(&world).await % NODES + 1);
+        ask(&world, follower, async |node| node.replicas().plant_salvage()).await.unwrap();
+        sleep(GREETINGS).await;
+        for _ in 0..10 {
+            append(&world).await;
+        }
+        sleep(ROUND).await;
+        assert_eq!(start_offset(&world).await, 0);
+        ask(&world, follower, async |node| node.admin().clear_losses().await).await.unwrap().unwrap();
+        sleep(GREETINGS + ROUND).await;
+        assert_eq!(start_offset(&world).await, 7);
+    });
+}

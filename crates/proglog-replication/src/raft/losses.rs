@@ -55,8 +55,8 @@ pub struct Loss {
     /// The directory that has the records.
     pub kept_in: Option<String>,
     /// What a salvage of the log has found and done.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub detail: Option<String>,
+    #[serde(default, rename = "detail", skip_serializing_if = "Option::is_none")]
+    pub salvage_report: Option<String>,
 }
 
 impl Loss {
@@ -74,14 +74,18 @@ impl Loss {
             next_offset,
             time_ms: env.runtime.wall_clock_ms(),
             kept_in: None,
-            detail: None,
+            salvage_report: None,
         }
     }
 
     /// The cause in words, with the report of a salvage.
     pub fn explanation(&self) -> String {
         let cause = self.cause.in_words();
-        self.detail.as_ref().map_or_else(|| cause.to_string(), |detail| format!("{cause}. {detail}"))
+        self.salvage_report.as_ref().map_or_else(|| cause.to_string(), |report| format!("{cause}. {report}"))
+    }
+
+    pub fn is_salvage(&self) -> bool {
+        self.salvage_report.is_some()
     }
 }
 
@@ -108,9 +112,8 @@ impl Losses {
         lock(&self.all).clone()
     }
 
-    /// Whether retention and compaction wait for an operator: a salvage may have lost the setting that kept records.
-    pub fn pauses_cleanup(&self) -> bool {
-        lock(&self.all).iter().any(|loss| loss.detail.is_some())
+    pub fn has_salvage(&self) -> bool {
+        lock(&self.all).iter().any(Loss::is_salvage)
     }
 
     /// Durable on return.
@@ -133,6 +136,7 @@ impl Losses {
             all.retain(|known| Loss { time_ms: loss.time_ms, ..known.clone() } != loss);
             let of_log: Vec<usize> = (0..all.len()).filter(|at| all[*at].group == loss.group).collect();
             if let Some(last) = of_log.get(LOSSES_OF_A_LOG_MAX - 1).map(|at| all.remove(*at)) {
+                loss.salvage_report = loss.salvage_report.take().or(last.salvage_report);
                 loss.first_offset = loss.first_offset.min(last.first_offset);
                 loss.next_offset = loss.next_offset.zip(last.next_offset).map(|(one, other)| one.max(other));
             }
@@ -261,4 +265,21 @@ pub(super) fn holes<S: State>(log: &RaftLog, base: u64) -> lsfs_raft::Result<Vec
     }
     holes.dedup();
     Ok(holes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_list_keeps_a_salvage_report() {
+        let (losses, env) = (Losses::default(), Env::default());
+        for number in 1..=LOSSES_OF_A_LOG_MAX + 1 {
+            let salvage_report = (number == LOSSES_OF_A_LOG_MAX).then(String::new);
+            losses
+                .note(Loss { salvage_report, ..Loss::new(&env, 0, Cause::Damage, number as u64, None) })
+                .unwrap();
+            assert_eq!(losses.has_salvage(), number >= LOSSES_OF_A_LOG_MAX);
+        }
+    }
 }

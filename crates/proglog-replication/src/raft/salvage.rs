@@ -126,10 +126,10 @@ impl<S: State + Default> SalvagedLog<S> {
     }
 
     /// Puts the gaps on the node's list of losses, with a description. This comes before [`Self::restart`], which hides them.
-    pub fn note_loss(&self, env: &Env, groups: &LocalGroups, group: u64, detail: String) -> lsfs::Result<()> {
+    pub fn note_loss(&self, env: &Env, groups: &LocalGroups, group: u64, report: String) -> lsfs::Result<()> {
         let Some(LogFragment::Gap(first)) = self.tail.first() else { return Ok(()) };
         let loss = Loss::new(env, group, Cause::Damage, first.start, None);
-        groups.losses.note(Loss { detail: Some(detail), ..loss })
+        groups.losses.note(Loss { salvage_report: Some(report), ..loss })
     }
 
     /// Atomically replaces all entries by a snapshot of `state` at the unused index, with `node` as the only member.

@@ -214,6 +214,15 @@ impl PeerStates {
         self.heard().iter().map(of_node).collect()
     }
 
+    /// Whether the last greeting of any node listed a salvage of the metadata log.
+    pub(crate) fn has_salvage(&self) -> bool {
+        let heard = self.heard();
+        heard
+            .values()
+            .filter_map(|peer| peer.said.condition.as_ref())
+            .any(|it| it.losses.iter().any(Loss::is_salvage))
+    }
+
     /// The sum of [`Greeting::shared_bytes`] over the living nodes.
     pub(crate) fn shared_bytes(&self) -> u64 {
         self.heard()

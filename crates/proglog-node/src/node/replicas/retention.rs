@@ -79,6 +79,19 @@ impl SizeScan {
 pub(crate) struct SizeScans(BTreeMap<Place, SizeScan>);
 
 impl Replicas {
+    /// Whether retention and compaction wait for an operator: a salvage may have lost the setting that kept records.
+    pub(crate) fn is_cleanup_paused(&self) -> bool {
+        self.local_groups.losses.has_salvage() || self.membership.peer_states.has_salvage()
+    }
+
+    /// Lists the loss that a salvage leaves.
+    #[cfg(test)]
+    pub(crate) fn plant_salvage(&self) {
+        let group = crate::node::layout::META_GROUP;
+        let loss = serde_json::json!({"group": group, "cause": "damage", "first_offset": 1, "time_ms": 0, "detail": ""});
+        self.local_groups.losses.change(|all| all.push(serde_json::from_value(loss).unwrap())).unwrap();
+    }
+
     /// Applies retention to the partitions that this node leads.
     pub(crate) async fn delete_old_records(&self, scans: &mut SizeScans) {
         let (mut earlier, mut scan_time) = (std::mem::take(&mut scans.0), Duration::ZERO);
@@ -118,7 +131,7 @@ impl Replicas {
         &self,
         is_meant: fn(&RetentionLimits) -> bool,
     ) -> impl Iterator<Item = (Place, Arc<Partition>, RetentionLimits)> + Send {
-        let is_paused = self.local_groups.losses.pauses_cleanup();
+        let is_paused = self.is_cleanup_paused();
         self.partitions.all().into_iter().filter(move |_| !is_paused).filter_map(move |(place, partition)| {
             partition.group().leading_term().ok()?;
             let limits = self

@@ -88,10 +88,10 @@ impl Compactor {
 
     /// The settings of a topic, if it is compacted.
     fn compacted_settings(&self, topic: u32) -> Option<TopicSettings> {
+        let is_paused = self.replicas.is_cleanup_paused();
         self.meta.read(|state| {
             let settings = &state.topic(state.name_of(topic)?)?.settings;
-            (settings.compacts() && !self.replicas.local_groups.losses.pauses_cleanup())
-                .then(|| settings.clone())
+            (settings.compacts() && !is_paused).then(|| settings.clone())
         })
     }
 
