@@ -115,3 +115,16 @@ fn compaction_drops_only_what_the_repair_has_reported() {
     disk.clear_faults();
     assert_eq!(store.get_bytes(VICTIM).unwrap().unwrap(), [2; 5000]);
 }
+
+#[test]
+fn a_key_that_ends_in_an_unreadable_sector_counts_as_unknown() {
+    let disk = SimDisk::new(1);
+    let store = open_without_background(&disk, 1, false);
+    store.put("k".repeat(5000) + VICTIM, [2; 5000]).unwrap();
+    (0..KEYS).for_each(|n| store.put(key(n), OLD).unwrap());
+    drop(store);
+    make_victim_unreadable(&disk);
+    let store = open_without_background(&disk, 2, true);
+    let keys: Vec<_> = store.open_report().left_out.iter().map(|lost| lost.key.clone()).collect();
+    assert_eq!(keys, [None]);
+}
