@@ -19,6 +19,8 @@ use super::{Progress, plain};
 const ATTEMPTS_MAX: usize = 200;
 /// How often one is tried that fails otherwise. Files that are being written or removed may look damaged for a moment.
 const FAILURES_MAX: u32 = 6;
+/// Leaders on other nodes ignore the hold, and elections may not end. After so many overtaken passes, a cluster's node is copied as it is.
+const OVERTAKEN_MAX: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(20);
 /// A larger node is held only once a pass was overtaken. That pass has copied most bytes, so no node is held for long.
 const HELD_AT_ONCE_BYTES_MAX: u64 = 4 << 30;
@@ -37,7 +39,8 @@ pub(super) struct Logs<'a> {
     hold: Option<Hold>,
     /// Whether the node is asked to catch up with its cluster, before and after the meta log is copied.
     catches_up: bool,
-    /// Why transactions may be there in part.
+    overtaken_passes: u32,
+    /// Why transactions may be torn. Once this is set, the node is copied as it is.
     warning: Option<String>,
 }
 
@@ -56,6 +59,7 @@ impl<'a> Logs<'a> {
             cuts: Vec::new(),
             hold,
             catches_up: false,
+            overtaken_passes: 0,
             warning: None,
         }
     }
@@ -78,9 +82,7 @@ impl<'a> Logs<'a> {
     pub(super) fn copy_all(&mut self) -> anyhow::Result<Option<Vec<PathBuf>>> {
         let meta = files_of(&self.env, self.from)?.logs.remove(0);
         let mut ends = self.note_ends()?;
-        if self.catches_up {
-            catch_up(self.from, self.progress)?;
-        }
+        self.catch_up()?;
         let mut partitions = self.repeat(&meta, |logs| {
             let mut listed = files_of(&logs.env, logs.from)?.logs;
             let moments = moments_of(&logs.env, &meta)?;
@@ -96,7 +98,7 @@ impl<'a> Logs<'a> {
             if !has_caught_up {
                 return Ok(None);
             }
-            catch_up(self.from, self.progress)?;
+            self.catch_up()?;
             let opened =
                 files_of(&self.env, self.from)?.logs.into_iter().filter(|log| metadata.has_partition(log));
             partitions = Vec::from_iter(BTreeSet::from_iter(opened.chain(partitions)));
@@ -129,11 +131,41 @@ impl<'a> Logs<'a> {
             copied.extend(is_copied.then_some(log));
         }
         if self.cuts.iter().any(|(_, cut)| *cut == BackupCut::Overtaken) {
-            self.hold = self.hold.take().or_else(|| Hold::take(&self.env, self.from));
-            return Ok(None);
+            self.overtaken_passes += 1;
+            if self.catches_up && self.overtaken_passes >= OVERTAKEN_MAX {
+                self.copy_as_it_is(format!(
+                    "elections, compaction or retention have overtaken {OVERTAKEN_MAX} attempts"
+                ));
+            }
+            if self.warning.is_none() {
+                self.hold = self.hold.take().or_else(|| Hold::take(&self.env, self.from));
+                return Ok(None);
+            }
+            self.cuts.retain(|(_, cut)| *cut != BackupCut::Overtaken);
         }
         self.remove_others(&copied)?;
         Ok(Some(copied))
+    }
+
+    /// Fails only after Ctrl-C: a node without a quorum needs its backup most.
+    fn catch_up(&mut self) -> anyhow::Result<()> {
+        if self.catches_up
+            && let Err(error) = catch_up(self.from, self.progress)
+        {
+            (self.progress)(0)?;
+            self.copy_as_it_is(format!("{error:#}"));
+        }
+        Ok(())
+    }
+
+    fn copy_as_it_is(&mut self, reason: String) {
+        self.catches_up = false;
+        self.warning.get_or_insert(reason);
+    }
+
+    /// The text of the file that marks the directory as a backup.
+    pub(super) fn copied_text(&self) -> &'static str {
+        if self.catches_up { BackupMetadata::CAUGHT_UP } else { "" }
     }
 
     fn note_ends(&mut self) -> anyhow::Result<BTreeMap<PathBuf, NotedEnd>> {
@@ -152,16 +184,17 @@ impl<'a> Logs<'a> {
     fn read_metadata(&mut self, meta: &Path) -> anyhow::Result<Option<BackupMetadata>> {
         let metadata = match BackupMetadata::read(&self.env, &self.target(meta)) {
             Err(error) if error.is_corruption() => {
-                self.warning = Some(format!("the metadata log is damaged ({error})"));
+                self.copy_as_it_is(format!("the metadata log is damaged ({error})"));
                 return Ok(None);
             }
             read => read?,
         };
-        let may_lag = metadata.needs_catching_up();
-        self.catches_up = may_lag && metadata.can_catch_up() && is_in_use(&self.env, self.from);
-        let reason =
-            "the node cannot catch up with its cluster, since it is stopped or the cluster is not upgraded";
-        self.warning = (may_lag && !self.catches_up).then(|| reason.to_string());
+        self.catches_up = metadata.needs_catching_up() && self.warning.is_none();
+        let can_catch_up = metadata.can_catch_up() && is_in_use(&self.env, self.from);
+        if self.catches_up && !can_catch_up {
+            let reason = "the node cannot catch up with its cluster, since it is stopped or the cluster is not upgraded";
+            self.copy_as_it_is(reason.to_string());
+        }
         Ok(Some(metadata))
     }
 
@@ -169,7 +202,9 @@ impl<'a> Logs<'a> {
     pub(super) fn cut_late_transactions(&mut self) -> anyhow::Result<()> {
         self.hold = None;
         if let Some(reason) = &self.warning {
-            eprintln!("lsfs: {reason}, so the backup may have its last transactions in part");
+            eprintln!(
+                "lsfs: {reason}, so the backup may have its last transactions in part; `lsfs cluster rescue` lists those as losses"
+            );
         }
         Ok(self.cuts.drain(..).try_for_each(|(copy, cut)| cut.apply(&self.env, &copy))?)
     }

@@ -145,7 +145,8 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
         plain::copy(&from.join(ASIDE), &to.join(ASIDE), progress)?;
         heads.copy_store(&to.join(OWN_STORE_DIR), progress)?;
         let note = to.join(COPIED_FILE);
-        std::fs::write(&note, "").with_context(|| format!("could not write {}", note.display()))?;
+        std::fs::write(&note, logs.copied_text())
+            .with_context(|| format!("could not write {}", note.display()))?;
         plain::sync(&note)?;
         logs.copy_part(&from.join(IDENTITY))?;
         if files_of(&env, to)?.identity != files.identity {

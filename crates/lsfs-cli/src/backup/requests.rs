@@ -10,6 +10,8 @@ use proglog::node::{BACKUP_HOLD_FILE, BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE};
 
 use super::Progress;
 
+/// A node takes the request as soon as it has a quorum.
+const QUORUM_TIME: Duration = Duration::from_secs(15);
 const CATCH_UP_TIME: Duration = Duration::from_secs(60);
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
@@ -43,12 +45,15 @@ pub(super) fn catch_up(node: &Path, progress: Progress<'_>) -> anyhow::Result<()
         )
     })?;
     while asked.try_exists()? || begun.try_exists()? {
+        if since.elapsed() > QUORUM_TIME && asked.try_exists()? {
+            // The request stays: another backup would take its removal for an answer.
+            bail!("the node has not reached a quorum in {} s", QUORUM_TIME.as_secs());
+        }
         if since.elapsed() > CATCH_UP_TIME {
             // Otherwise the node would keep trying.
-            let _one_is_missing = [&asked, &begun].map(std::fs::remove_file);
+            let _may_be_answered = std::fs::remove_file(&begun);
             bail!(
-                "the node's replicas have not caught up with their leaders in {} s, so transactions would be there in part; see \
-                 `lsfs cluster status`, or stop the node to copy it as it is",
+                "the node's replicas have not caught up with their leaders in {} s",
                 CATCH_UP_TIME.as_secs()
             );
         }

@@ -173,6 +173,11 @@ impl Transactions {
         }
     }
 
+    /// The number of the newest transaction.
+    pub(crate) fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
     /// Whether the transaction of a marker is decided, and not otherwise than the marker says.
     pub(crate) fn has_decided(&self, marker: &Marker) -> bool {
         let agrees = |one: &Transaction| one.phase == Phase::Ending { commits: marker.commits };

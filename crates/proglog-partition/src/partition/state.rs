@@ -155,6 +155,18 @@ impl PartitionState {
         self.transactions != Transactions::default()
     }
 
+    /// The producer id and the transaction number of each recent producer's last marker.
+    #[doc(hidden)]
+    pub fn last_markers(&self) -> impl Iterator<Item = (i64, u64)> {
+        self.transactions.marked.iter().map(|(id, last)| (*id, last.number))
+    }
+
+    /// The producer id and the first offset of each open transaction.
+    #[doc(hidden)]
+    pub fn open_offsets(&self) -> impl Iterator<Item = (i64, i64)> {
+        self.transactions.open.iter().map(|(id, open)| (*id, open.first.offset))
+    }
+
     /// The end of the log.
     #[doc(hidden)]
     pub fn end(&self) -> Place {

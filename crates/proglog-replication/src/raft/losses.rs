@@ -57,6 +57,9 @@ pub struct Loss {
     /// What a salvage of the log has found and done.
     #[serde(default, rename = "detail", skip_serializing_if = "Option::is_none")]
     pub salvage_report: Option<String>,
+    /// Describes the transactions that a rescue may have left in part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub torn_transactions: Option<String>,
 }
 
 impl Loss {
@@ -75,13 +78,15 @@ impl Loss {
             time_ms: env.runtime.wall_clock_ms(),
             kept_in: None,
             salvage_report: None,
+            torn_transactions: None,
         }
     }
 
-    /// The cause in words, with the report of a salvage.
+    /// The cause in words, with the report of a salvage or a rescue.
     pub fn explanation(&self) -> String {
         let cause = self.cause.in_words();
-        self.salvage_report.as_ref().map_or_else(|| cause.to_string(), |report| format!("{cause}. {report}"))
+        let report = self.salvage_report.as_ref().or(self.torn_transactions.as_ref());
+        report.map_or_else(|| cause.to_string(), |report| format!("{cause}. {report}"))
     }
 
     pub fn is_salvage(&self) -> bool {

@@ -86,12 +86,12 @@ pub(crate) use promise::Promised;
 pub use promise::Trust;
 pub use repair::RepairError;
 pub use rescue::rescue;
-pub use rescue::{drop_promises, go_on_alone};
+pub use rescue::{drop_promises, go_on_alone, note_rescue_loss};
 #[cfg(feature = "testing")]
 pub use runtime::simulate;
 pub use salvage::{LogFragment, SalvagedLog};
 pub use service::CHANGE_TIME;
 pub use standing::{HEALING_LEVEL, Standings};
-pub use stopped::{final_state, truncate};
+pub use stopped::{final_state, truncate, visit_states};
 pub use writer::Writing;
 pub use written::WriteError;

@@ -92,6 +92,20 @@ pub fn drop_promises<'a, S: State>(
     Ok(env.disk.remove_dir_all(&dir).map_err(|source| lsfs::Error::io("remove", &dir, source))?)
 }
 
+/// Puts a description of torn transactions on the list of losses of a stopped node.
+pub fn note_rescue_loss(
+    env: &Env,
+    node_dir: &Path,
+    group: u64,
+    first: u64,
+    detail: String,
+) -> lsfs::Result<()> {
+    let (losses, loss) = (Losses::open(env, node_dir)?, Loss::new(env, group, Cause::Recovery, first, None));
+    losses.note(Loss { torn_transactions: Some(detail), ..loss.clone() })?;
+    // The status would show the same loss without its description instead.
+    losses.change(|all| all.retain(|known| Loss { time_ms: loss.time_ms, ..known.clone() } != loss))
+}
+
 /// The offsets that a log lacks of its promise, without an end where that is not known. Stops the log.
 fn lacking<S: State>(
     env: &Env,

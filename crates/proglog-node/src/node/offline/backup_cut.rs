@@ -70,6 +70,9 @@ struct Tail {
 pub struct BackupMetadata(MetaState);
 
 impl BackupMetadata {
+    /// The text of the file `copied` if the node has caught up for its backup, which then has no torn transaction.
+    pub const CAUGHT_UP: &'static str = "caught up\n";
+
     pub fn read(env: &Env, log: &Path) -> Result<BackupMetadata, GroupError> {
         MetaLog::read_stopped(env, log).map(BackupMetadata)
     }

@@ -7,3 +7,4 @@ pub(super) mod logs;
 pub(super) mod recovery;
 pub(super) mod rescue;
 pub(super) mod salvage;
+mod torn_transactions;

@@ -9,6 +9,7 @@ use proglog_replication::raft::{GroupError, LocalGroups, drop_promises};
 use super::files::{files_of, missing_logs};
 use super::logs::{open_repaired, replay_journal};
 use super::salvage::StoppedNode;
+use super::torn_transactions::note_torn_transactions;
 use crate::meta::Rollback;
 use crate::node::layout::{group_of, place_of_dir};
 use crate::node::membership::identity::{IdentityFile, new_cluster_id};
@@ -38,6 +39,7 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
         let logs = logs.chain(missing.into_keys().map(|group| (group, None)));
         drop_promises::<PartitionState>(env, dir, logs, |log| open_repaired(env, log))
             .map_err(GroupError::from)?;
+        note_torn_transactions(env, dir, &files.logs)?;
     }
     Ok(file.close()?)
 }

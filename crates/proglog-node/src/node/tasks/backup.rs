@@ -19,14 +19,17 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const APPLY_TIME: Duration = Duration::from_secs(10);
 const CONCURRENT_MAX: usize = 64;
 
-/// A request is a file. The node renames it when it begins, and removes it when it has all that was committed by then.
+/// A request is a file. The node renames it when it has a quorum and begins, and removes it when it has all that was committed by then.
 pub(super) async fn keep_answering(replicas: Arc<Replicas>) {
     let disk = &replicas.env.disk;
     let (asked, begun) = (replicas.dir.join(BACKUP_SYNC_FILE), replicas.dir.join(BACKUP_SYNCING_FILE));
     let mut behind: Option<BTreeSet<Place>> = None;
     loop {
         sleep(POLL_EVERY).await;
-        if disk.exists(&asked) && disk.rename(&asked, &begun).is_ok() {
+        if disk.exists(&asked)
+            && catch_up(&replicas, META_GROUP, replicas.meta.group()).await
+            && disk.rename(&asked, &begun).is_ok()
+        {
             behind = None;
         }
         if !disk.exists(&begun) || !catch_up(&replicas, META_GROUP, replicas.meta.group()).await {

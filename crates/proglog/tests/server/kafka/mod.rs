@@ -7,7 +7,7 @@ mod groups;
 mod idempotence;
 pub(crate) mod operators;
 mod records;
-mod restore;
+pub(crate) mod restore;
 mod sessions;
 mod topics;
 pub(crate) mod transactions;

@@ -6,6 +6,7 @@ use std::path::Path;
 use lsfs::Env;
 use proglog::client::Start;
 use proglog::node::{BackupCut, BackupMetadata, NotedEnd};
+use proglog::raft::LocalGroups;
 
 use super::transactions::Transactional;
 use super::*;
@@ -13,7 +14,7 @@ use crate::clients::read_all;
 use crate::running::{stop_all, until};
 
 /// Runs a shell command in a directory. `$LSFS` is the program.
-fn sh(dir: &Path, line: &str) -> tokio::task::JoinHandle<String> {
+pub(crate) fn sh(dir: &Path, line: &str) -> tokio::task::JoinHandle<String> {
     let mut command = lsfs_proof::command("sh");
     let program = Path::new(env!("CARGO_BIN_EXE_proglog")).with_file_name("lsfs");
     command.args(["-ec", line]).current_dir(dir).env("LSFS", program);
@@ -180,6 +181,65 @@ async fn a_new_member_catches_up_for_its_backup() {
     sh(dir.path(), "$LSFS backup n2 backup; $LSFS cluster rescue --yes backup").await.unwrap();
     stop_all([first, second]).await;
     expect_whole(Running::join(&dir.path().join("backup"), "n2", &[]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_catch_up_is_copied_and_its_rescue_names_torn_transactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Running::join(&dir.path().join("n1"), "n1", &[]).await;
+    let mut producer = begin(&first).await;
+    let is_idle = || first.node.meta().read(|state| state.transactions().busy().count()) == 0;
+    until("the first has ended", async || is_idle()).await;
+    sh(dir.path(), "$LSFS backup n1 early").await.unwrap();
+    commit(&mut producer, 2).await;
+    until("the second has ended", async || is_idle()).await;
+    let second = Running::join(&dir.path().join("n2"), "n2", &[&first.nodes_address]).await;
+    // Not even root can write the request through this link.
+    let line = "ln -s missing/file n1/backup.sync; $LSFS backup n1 whole 2>&1";
+    let said = sh(dir.path(), line).await.unwrap();
+    assert!(said.contains("could not write"), "{said}");
+    stop_all([first, second]).await;
+
+    let line = "cp -a whole torn; rm -r torn/topics/u-2; cp -a early/topics/u-2 torn/topics";
+    sh(dir.path(), line).await.unwrap();
+    let torn = torn_after_rescue(dir.path(), "whole").await;
+    assert!(torn.is_empty(), "{torn:?}");
+    let torn = torn_after_rescue(dir.path(), "torn").await;
+    assert!(
+        matches!(&torn[..], [(2, detail)] if detail.ends_with("partition: id (transaction 2)")),
+        "{torn:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rescue_names_the_commits_that_its_metadata_log_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Running::join(&dir.path().join("n1"), "n1", &[]).await;
+    let mut producer = begin(&first).await;
+    let is_idle = || first.node.meta().read(|state| state.transactions().busy().count()) == 0;
+    until("the first has ended", async || is_idle()).await;
+    sh(dir.path(), "$LSFS backup n1 torn").await.unwrap();
+    commit(&mut producer, 2).await;
+    until("the second has ended", async || is_idle()).await;
+    first.stop().await;
+    let old = Running::join(&dir.path().join("torn"), "n1", &[]).await;
+    let peer = Running::join(&dir.path().join("n2"), "n2", &[&old.nodes_address]).await;
+    stop_all([old, peer]).await;
+
+    let line = "$LSFS backup torn mixed; $LSFS backup n1 late; rm -r mixed/topics/t-1; mv late/topics/t-1 mixed/topics";
+    sh(dir.path(), line).await.unwrap();
+    let torn = torn_after_rescue(dir.path(), "mixed").await;
+    let expected = "(transaction 2) at offsets 2 to 3 of t/0";
+    assert!(matches!(&torn[..], [(_, detail)] if detail.ends_with(expected)), "{torn:?}");
+}
+
+/// The first offset and the description of each loss that names transactions.
+async fn torn_after_rescue(dir: &Path, node: &str) -> Vec<(u64, String)> {
+    sh(dir, &format!("$LSFS cluster rescue --yes {node}")).await.unwrap();
+    let groups = LocalGroups::open(&Env::default(), &dir.join(node)).unwrap();
+    groups.close().unwrap();
+    let losses = groups.losses.all();
+    losses.into_iter().filter_map(|loss| Some((loss.first_offset, loss.torn_transactions?))).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
