@@ -7,9 +7,10 @@ use proglog_wire::batch::{Batches, DECOMPRESSED_BYTES_MAX};
 
 use crate::chunks::{CHUNK_BYTES, Chunk, join};
 use crate::columns::{Columns, ValueFormat};
+use crate::cursor::{Cursor, fingerprint};
 use crate::row_group::convert;
 use crate::rows::Rows;
-use crate::state::{Cursor, DataFile, FULL_WEIGHT, Stretch, fingerprint};
+use crate::state::{DataFile, FULL_WEIGHT, Stretch};
 
 /// A row group ends when its records take so much memory, or are so many.
 const GROUP_BYTES: usize = 24 << 20;

@@ -13,6 +13,7 @@ mod builder;
 mod cells;
 mod chunks;
 mod columns;
+mod cursor;
 mod iceberg;
 mod members;
 mod rewrites;
@@ -22,4 +23,5 @@ mod state;
 
 pub use builder::{FileBuilder, SchemaSource};
 pub use columns::{COLUMNS_MAX, Columns, ValueFormat};
-pub use state::{Cursor, DataFile, Extremes, FULL_WEIGHT, STATE_FILE, Stretch, TableState, fingerprint};
+pub use cursor::{Cursor, Witnesses, fingerprint};
+pub use state::{DataFile, Extremes, FULL_WEIGHT, STATE_FILE, Stretch, TableState};

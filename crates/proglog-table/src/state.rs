@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use proglog_wire::batch::BatchHeader;
 use serde::{Deserialize, Serialize};
 
 use crate::columns::Columns;
+use crate::cursor::{Cursor, Witnesses};
 
 pub const STATE_FILE: &str = "table.json";
 /// A file with this weight takes no more records.
@@ -55,23 +55,6 @@ impl Extremes {
     }
 }
 
-/// How far a partition was read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cursor {
-    pub next: i64,
-    /// The [`fingerprint`] of the batch with the offset before `next`.
-    pub last_batch: Option<[i64; 3]>,
-}
-
-/// Tells a batch from one that got its offsets after a recovery. It stays when the batch moves to the object store.
-pub fn fingerprint(header: &BatchHeader) -> [i64; 3] {
-    [
-        header.leader_epoch.into(),
-        header.next_offset(),
-        if header.record_count > 0 { header.checksum.into() } else { -1 },
-    ]
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataFile {
     /// The snapshot that has added it, and its number in that one.
@@ -103,6 +86,8 @@ pub struct TableState {
     pub updated_ms: i64,
     pub columns: Columns,
     pub cursors: Vec<Cursor>,
+    #[serde(default, skip_serializing_if = "Witnesses::is_empty")]
+    pub witnesses: Witnesses,
     /// The oldest records come first. A table without rows has one empty file, so that readers find its columns.
     pub files: Vec<DataFile>,
     /// The paths of replaced files, with the time at which they go.

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::cluster::append_when_led;
 use super::golden::copy;
+use super::kafka::restore::sh;
 use super::kafka::transactions::Transactional;
 use super::running::{Running, until};
 use super::tiering::Site;
@@ -134,6 +135,32 @@ async fn a_table_says_why_it_waits_and_begins_again_after_damage_or_a_restore() 
     let running = site.start("a", &[]).await;
     assert!(matches!(add(&running, &[]).await, TableInfo { rows: 2, misfits: 1, .. }));
     assert_eq!(fs::read_dir(site.path("store/namespaces/tables/pins")).unwrap().count(), 1);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_drops_the_rows_of_a_transaction_that_a_restore_aborts() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    create(&running).await;
+    let mut committed = Transactional::new(&running, "committed", 600_000).await;
+    committed.write("{}").await.unwrap();
+    add(&running, &["{}"]).await;
+    // It keeps the cursor after the plain record, and before the commit marker.
+    Transactional::new(&running, "open", 600_000).await.write("{}").await.unwrap();
+    sh(&site.path(""), "$LSFS backup a backup").await.unwrap();
+    assert_eq!(committed.end(true).await, "ok");
+    until("the table has both records", async || add(&running, &[]).await.rows == 2).await;
+    running.stop().await;
+
+    // Without the object store, both transactions are aborted before the table is updated.
+    sh(&site.path(""), "rm -r a; mv backup a").await.unwrap();
+    let running = Running::join(&site.path("a"), "a", &[]).await;
+    let busy = || running.node.meta().read(|state| state.transactions().busy().count());
+    until("both are aborted", async || busy() == 0).await;
+    running.stop().await;
+    let running = site.start("a", &[]).await;
+    until("only the plain record is left", async || add(&running, &[]).await.rows == 1).await;
     running.stop().await;
 }
 

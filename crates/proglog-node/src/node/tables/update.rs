@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use proglog_partition::tier::{Publication, Tier, TierError, topic_of};
-use proglog_table::{Columns, Cursor, FULL_WEIGHT, STATE_FILE, TableState, ValueFormat};
+use proglog_table::{Columns, Cursor, FULL_WEIGHT, STATE_FILE, TableState, ValueFormat, Witnesses};
 use proglog_wire::threads::lock;
 use seekfs::View;
 use tokio::time::Instant;
@@ -245,21 +245,30 @@ impl Update<'_> {
         Ok(())
     }
 
-    /// Whether a recovery has taken back offsets that the table has.
+    /// Whether a recovery has taken back offsets that the table has, or has aborted their transaction.
     async fn has_diverged(&self) -> Fallible<bool> {
         let continues = stream::iter(0..self.state.cursors.len()).map(|at| async move {
             let cursor = &self.state.cursors[at];
             let Some(offsets) = self.topic.get(at).filter(|it| it.end >= cursor.next) else {
                 return Ok(false);
             };
-            Ok(cursor.next <= offsets.start || self.writing.continues(at as u32, cursor).await?)
+            let mut checked = self.state.witnesses.cursors(at as u32);
+            checked.push(*cursor);
+            checked.dedup();
+            for cursor in checked {
+                if cursor.next > offsets.start && !self.writing.continues(at as u32, &cursor).await? {
+                    return Ok(false);
+                }
+            }
+            Fallible::Ok(true)
         });
         continues.buffered(CHECKS_AT_ONCE).try_any(|continues| std::future::ready(!continues)).await
     }
 
     async fn append(&mut self) -> Fallible<()> {
         let mut unread = self.state.unread(&self.topic).into();
-        let (file, cursors) = self.writing.file(&mut self.state.columns, &mut unread).await?;
+        let (file, cursors) =
+            self.writing.file(&mut self.state.columns, &mut unread, &mut self.state.witnesses).await?;
         self.state.files.extend(file);
         cursors.into_iter().for_each(|(partition, cursor)| self.state.cursors[partition as usize] = cursor);
         Ok(())
@@ -294,7 +303,9 @@ impl Update<'_> {
         let (mut left, mut new) =
             (VecDeque::from(self.state.contents(files.clone(), &self.topic)), Vec::new());
         while !left.is_empty() {
-            new.extend(self.writing.file(&mut self.state.columns, &mut left).await?.0);
+            new.extend(
+                self.writing.file(&mut self.state.columns, &mut left, &mut Witnesses::default()).await?.0,
+            );
         }
         let weight = new.iter().map(|file| file.weight).sum();
         self.state.replace(files, new, self.now_ms);

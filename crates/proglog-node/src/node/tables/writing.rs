@@ -8,8 +8,8 @@ use bytes::Bytes;
 use proglog_partition::partition::FetchError;
 use proglog_partition::tier::Publication;
 use proglog_schema::Schema;
-use proglog_table::{Columns, Cursor, DataFile, FULL_WEIGHT, FileBuilder, Stretch, fingerprint};
-use proglog_wire::batch::BatchHeader;
+use proglog_table::{Columns, Cursor, DataFile, FULL_WEIGHT, FileBuilder, Stretch, Witnesses, fingerprint};
+use proglog_wire::batch::{BatchHeader, each_verified};
 use seekfs::manifest::File;
 use tokio::time::timeout;
 
@@ -88,6 +88,7 @@ impl<'a> Writing<'a> {
         &mut self,
         columns: &mut Columns,
         left: &mut VecDeque<Stretch>,
+        witnesses: &mut Witnesses,
     ) -> Fallible<(Option<DataFile>, BTreeMap<u32, Cursor>)> {
         if left.is_empty() {
             return Ok(Default::default());
@@ -100,10 +101,16 @@ impl<'a> Writing<'a> {
             let cursor = match self.read(partition, from, READ_BYTES).await? {
                 Read::BeginsAt(start) => Cursor { next: start.min(until), last_batch: None },
                 Read::Batches(batches) => {
+                    let pushed = batches.clone();
                     let cursor;
                     (cursor, builder) =
-                        workshop.run(move || Ok((builder.push(wanted, &batches)?, builder))).await?;
-                    cursor.ok_or_else(|| format!("partition {partition} has no batch at offset {from}"))?
+                        workshop.run(move || Ok((builder.push(wanted, &pushed)?, builder))).await?;
+                    let cursor: Cursor = cursor
+                        .ok_or_else(|| format!("partition {partition} has no batch at offset {from}"))?;
+                    each_verified(&batches)
+                        .take_while(|(header, _)| header.next_offset() <= cursor.next)
+                        .for_each(|(header, _)| witnesses.note(partition, &header));
+                    cursor
                 }
             };
             cursors.insert(partition, cursor);
