@@ -1,6 +1,7 @@
 //! Stands between a replica and the others. Raft assumes that a log has all that it has acknowledged, so the gate keeps from it
 //! every message that it could answer wrongly if that is not so.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use lsfs_raft::RaftLog;
@@ -27,6 +28,8 @@ pub(super) struct Gate {
     pub(super) rival: Mutex<Option<Leader>>,
     /// Why the log must be opened again.
     pub(super) closed_by: OnceLock<&'static str>,
+    /// By node: the last index of the newest snapshot sent to it, and the most bytes of it that the node has confirmed.
+    pub(super) snapshots_sent: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
 
 impl Gate {
@@ -36,8 +39,8 @@ impl Gate {
         ledger: Arc<Ledger>,
         liveness: Liveness,
     ) -> Arc<Gate> {
-        let (latest, rival, closed_by) = Default::default();
-        Arc::new(Gate { log, promise, ledger, liveness, latest, rival, closed_by })
+        let (latest, rival, closed_by, snapshots_sent) = Default::default();
+        Arc::new(Gate { log, promise, ledger, liveness, latest, rival, closed_by, snapshots_sent })
     }
 
     /// Changes the promise; durable on return.

@@ -302,7 +302,7 @@ impl<S: State> Group<S> {
         Some(voters)
     }
 
-    /// The learners that are out of sync with this leader, each with its last index if it has answered.
+    /// The learners that are out of sync with this leader, each with a number that changes when it receives entries or a part of a snapshot.
     #[doc(hidden)]
     pub fn lagging_learners(&self) -> Vec<(u64, Option<u64>)> {
         let in_sync = self.members_in_sync().unwrap_or_default();
@@ -310,7 +310,11 @@ impl<S: State> Group<S> {
         let metrics = metrics.borrow_watched();
         let last_index = |node: u64| metrics.replication.as_ref()?.get(&node)?.as_ref().map(|id| id.index);
         let learners = metrics.membership_config.membership().learner_ids();
-        learners.filter(|node| !in_sync.contains(node)).map(|node| (node, last_index(node))).collect()
+        let progress = |node: u64| {
+            let bytes = lock(&self.gate.snapshots_sent).get(&node).map(|(_, bytes)| *bytes);
+            last_index(node).into_iter().chain(bytes).reduce(u64::wrapping_add)
+        };
+        learners.filter(|node| !in_sync.contains(node)).map(|node| (node, progress(node))).collect()
     }
 
     /// The voters and learners that are in sync.

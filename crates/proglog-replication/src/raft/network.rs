@@ -199,6 +199,14 @@ impl Peer {
                 TakenPart::Installed(vote) => return Ok(SnapshotResponse::new(vote)),
                 TakenPart::Next(offset) => offset,
             };
+            if let Some(gate) = self.network.gate.as_ref().filter(|_| offset > 0) {
+                // A transfer that keeps starting over makes no progress.
+                let sent = (part.about.last.map_or(0, |last| last.index), offset);
+                lock(&gate.snapshots_sent)
+                    .entry(self.target)
+                    .and_modify(|most| *most = sent.max(*most))
+                    .or_insert(sent);
+            }
             let read = move || {
                 let chunk = reader.chunk(offset, PART_BYTES);
                 (reader, chunk)

@@ -287,6 +287,8 @@ async fn who_was_away_for_long_gets_a_snapshot_first() {
     let all = words_with(&nodes[0], &last).await;
     assert_eq!(words_with(&nodes[2], &last).await.words.len(), all.words.len());
     assert!(nodes[2].group.log().first_index().unwrap() > Some(20));
+    let has_noted_progress = |node: &Node| node.group.gate.snapshots_sent.lock().unwrap().contains_key(&3);
+    assert!(nodes.iter().any(has_noted_progress));
     stop_all(nodes).await;
 }
 

@@ -46,7 +46,7 @@ pub(crate) type ReplicaId = (u64, u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Lagging {
     Voter,
-    /// With its last index, if it has answered this leader.
+    /// With a number that changes while it makes progress, if it has answered this leader.
     Learner(Option<u64>),
 }
 
