@@ -42,7 +42,7 @@ async fn resolve(membership: &Membership, rollback: Rollback, since: Instant) ->
     let meta = &membership.meta;
     let Some((leader, _)) = meta.group().leader() else { return false };
     // Greetings have the present levels, while a restored log has those of its backup.
-    let has_leader_greeted = membership.is_alive(leader);
+    let has_leader_greeted = membership.peer_states.has_greeted(leader);
     let mut older = membership.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default();
     older.retain(|_, contact| contact.level < RESTORE_LEVEL);
     let skipped = if leader != membership.identity.id {
