@@ -37,6 +37,11 @@ impl Drop for Hold {
 
 /// Returns when the node's replicas have all that the cluster had committed at the call.
 pub(super) fn catch_up(node: &Path, progress: Progress<'_>) -> anyhow::Result<()> {
+    catch_up_within(node, CATCH_UP_TIME, progress)
+}
+
+/// Only the node removes a request: backups share its files, and take their removal for the answer.
+fn catch_up_within(node: &Path, limit: Duration, progress: Progress<'_>) -> anyhow::Result<()> {
     let (asked, begun, since) = (node.join(BACKUP_SYNC_FILE), node.join(BACKUP_SYNCING_FILE), Instant::now());
     std::fs::write(&asked, "").with_context(|| {
         format!(
@@ -44,21 +49,33 @@ pub(super) fn catch_up(node: &Path, progress: Progress<'_>) -> anyhow::Result<()
             asked.display()
         )
     })?;
+    let mut is_taken = false;
     while asked.try_exists()? || begun.try_exists()? {
-        if since.elapsed() > QUORUM_TIME && asked.try_exists()? {
-            // The request stays: another backup would take its removal for an answer.
+        // A request that appears later is another backup's.
+        is_taken |= !asked.try_exists()?;
+        if since.elapsed() > QUORUM_TIME && !is_taken {
             bail!("the node has not reached a quorum in {} s", QUORUM_TIME.as_secs());
         }
-        if since.elapsed() > CATCH_UP_TIME {
-            // Otherwise the node would keep trying.
-            let _may_be_answered = std::fs::remove_file(&begun);
-            bail!(
-                "the node's replicas have not caught up with their leaders in {} s",
-                CATCH_UP_TIME.as_secs()
-            );
+        if since.elapsed() >= limit {
+            bail!("the node's replicas have not caught up with their leaders in {} s", limit.as_secs());
         }
         progress(0)?;
         std::thread::sleep(POLL_EVERY);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_does_not_answer_another_backup() {
+        let dir = tempfile::tempdir().unwrap();
+        let begun = dir.path().join(BACKUP_SYNCING_FILE);
+        std::fs::write(&begun, "").unwrap();
+        let error = catch_up_within(dir.path(), Duration::ZERO, &|_| Ok(())).unwrap_err();
+        assert!(error.to_string().contains("have not caught up"), "{error}");
+        assert!(begun.exists() && dir.path().join(BACKUP_SYNC_FILE).exists());
+    }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use proglog_replication::raft::{Group, STOPPED, State};
 use proglog_wire::threads::blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::meta::Place;
 use crate::node::layout::{BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE, META_GROUP, group_of, partition_of};
@@ -17,6 +17,8 @@ use crate::node::replicas::Replicas;
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
 const APPLY_TIME: Duration = Duration::from_secs(10);
+/// No backup waits this long. The request then stays unanswered until the next one replaces it.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(120);
 const CONCURRENT_MAX: usize = 64;
 
 /// A request is a file. The node renames it when it has a quorum and begins, and removes it when it has all that was committed by then.
@@ -24,15 +26,19 @@ pub(super) async fn keep_answering(replicas: Arc<Replicas>) {
     let disk = &replicas.env.disk;
     let (asked, begun) = (replicas.dir.join(BACKUP_SYNC_FILE), replicas.dir.join(BACKUP_SYNCING_FILE));
     let mut behind: Option<BTreeSet<Place>> = None;
+    let mut begun_at = Instant::now();
     loop {
         sleep(POLL_EVERY).await;
         if disk.exists(&asked)
             && catch_up(&replicas, META_GROUP, replicas.meta.group()).await
             && disk.rename(&asked, &begun).is_ok()
         {
-            behind = None;
+            (behind, begun_at) = (None, Instant::now());
         }
-        if !disk.exists(&begun) || !catch_up(&replicas, META_GROUP, replicas.meta.group()).await {
+        if begun_at.elapsed() > GIVE_UP_AFTER
+            || !disk.exists(&begun)
+            || !catch_up(&replicas, META_GROUP, replicas.meta.group()).await
+        {
             continue;
         }
         let places = behind.take().unwrap_or_else(|| assigned(&replicas));
