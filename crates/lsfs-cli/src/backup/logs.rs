@@ -40,6 +40,7 @@ pub(super) struct Logs<'a> {
     /// Whether the node is asked to catch up with its cluster, before and after the meta log is copied.
     catches_up: bool,
     overtaken_passes: u32,
+    label: String,
     /// Why transactions may be torn. Once this is set, the node is copied as it is.
     warning: Option<String>,
 }
@@ -60,6 +61,7 @@ impl<'a> Logs<'a> {
             hold,
             catches_up: false,
             overtaken_passes: 0,
+            label: String::new(),
             warning: None,
         }
     }
@@ -143,6 +145,7 @@ impl<'a> Logs<'a> {
             }
             self.cuts.retain(|(_, cut)| *cut != BackupCut::Overtaken);
         }
+        self.label = metadata.map(|it| it.label(self.catches_up)).unwrap_or_default();
         self.remove_others(&copied)?;
         Ok(Some(copied))
     }
@@ -164,8 +167,8 @@ impl<'a> Logs<'a> {
     }
 
     /// The text of the file that marks the directory as a backup.
-    pub(super) fn copied_text(&self) -> &'static str {
-        if self.catches_up { BackupMetadata::CAUGHT_UP } else { "" }
+    pub(super) fn copied_text(&self) -> &str {
+        &self.label
     }
 
     fn note_ends(&mut self) -> anyhow::Result<BTreeMap<PathBuf, NotedEnd>> {
@@ -203,7 +206,7 @@ impl<'a> Logs<'a> {
         self.hold = None;
         if let Some(reason) = &self.warning {
             eprintln!(
-                "lsfs: {reason}, so the backup may have its last transactions in part; `lsfs cluster rescue` lists those as losses"
+                "lsfs: {reason}, so the backup may have its last transactions in part; `lsfs cluster rescue` lists those that it finds as losses"
             );
         }
         Ok(self.cuts.drain(..).try_for_each(|(copy, cut)| cut.apply(&self.env, &copy))?)

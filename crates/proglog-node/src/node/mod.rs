@@ -9,6 +9,7 @@
 //! space back.
 
 mod admin;
+mod backup_label;
 mod clock;
 mod layout;
 mod membership;

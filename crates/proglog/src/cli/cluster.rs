@@ -564,7 +564,9 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
         true => {
             "It is a cluster of its own now, which refuses the other nodes. Start it, and remove them: `proglog cluster remove NODE`\n\
              Partitions that it lacks need `proglog cluster recover --all` before that. `proglog cluster losses` names lost records\n\
-             Transactional producers are fenced, and their last transactions may be there in part\n"
+             Transactional producers are fenced, and their last transactions may be there in part\n\
+             Unless this is a backup that printed no warning, the list of losses can miss older transactions that a lagging replica \
+             lacks entirely: compare the partitions' last records with what was committed\n"
         }
         false => {
             "Nothing was changed. If more nodes are left, look at each, and take the one that has most. With --yes \

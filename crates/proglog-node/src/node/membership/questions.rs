@@ -36,6 +36,7 @@ pub(crate) const DECIDED: u8 = 52;
 pub(crate) const TABLES: u8 = 53;
 pub(crate) const UPDATE_TABLE: u8 = 54;
 pub(crate) const READ_INDEX: u8 = 57;
+pub(crate) const BACKUP_LABEL: u8 = 58;
 /// A question that is answered from memory.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 

@@ -15,7 +15,8 @@ use proglog_replication::raft::{CHECKPOINT_DIR, GroupError, State, truncate};
 use proglog_wire::batch::Marker;
 
 use super::logs::open_stopped;
-use crate::meta::{MetaLog, MetaState, RESTORE_LEVEL};
+use crate::meta::{MetaLog, MetaState, Phase, RESTORE_LEVEL};
+use crate::node::backup_label::BackupLabel;
 use crate::node::layout::{place_of_dir, segment_files};
 
 /// A partition's log before the metadata log was copied. The default is one that did not exist.
@@ -70,8 +71,16 @@ struct Tail {
 pub struct BackupMetadata(MetaState);
 
 impl BackupMetadata {
-    /// The text of the file `copied` if the node has caught up for its backup, which then has no torn transaction.
-    pub const CAUGHT_UP: &'static str = "caught up\n";
+    /// The text of the file `copied`. It is empty unless the node's cluster has transactions.
+    pub fn label(&self, caught_up: bool) -> String {
+        if !self.needs_catching_up() {
+            return String::new();
+        }
+        let open = self.0.transactions().busy().filter(|(_, one)| one.phase == Phase::Open).count();
+        let label =
+            BackupLabel { caught_up, transactions: Some((self.0.transactions().last_number(), open)) };
+        serde_json::json!(label).to_string()
+    }
 
     pub fn read(env: &Env, log: &Path) -> Result<BackupMetadata, GroupError> {
         MetaLog::read_stopped(env, log).map(BackupMetadata)

@@ -11,19 +11,17 @@ use proglog_partition::partition::{Command, PartitionState};
 use proglog_replication::raft::{GroupError, final_state, note_rescue_loss, visit_states};
 use proglog_wire::batch::Marker;
 
-use super::backup_cut::BackupMetadata;
 use super::logs::open_stopped;
 use crate::meta::{MetaState, Phase, Place, Replayed};
-use crate::node::layout::{COPIED_FILE, META_DIR, META_GROUP, group_of, place_of_dir};
+use crate::node::backup_label::BackupLabel;
+use crate::node::layout::{META_DIR, META_GROUP, group_of, place_of_dir};
 
 /// A loss describes so many transactions, and counts the others.
 const DESCRIBED_MAX: usize = 32;
 
 /// Puts them on the node's list of losses. A log that cannot be read does not stop the rescue, which names its damage.
 pub(super) fn note_torn_transactions(env: &Env, dir: &Path, logs: &[PathBuf]) -> lsfs::Result<()> {
-    let files = env.disk.list(dir).unwrap_or_default();
-    if files.iter().any(|file| file.name == COPIED_FILE && file.len == BackupMetadata::CAUGHT_UP.len() as u64)
-    {
+    if BackupLabel::read(env, dir).is_some_and(|label| label.caught_up) {
         return Ok(());
     }
     let history = if_readable(env, &dir.join(META_DIR), |log| CommitHistory::read(env, log));

@@ -10,6 +10,7 @@ mod greeting;
 mod healing;
 mod health;
 mod leading;
+mod mixed_backups;
 mod offsets_topic;
 mod promises;
 mod requests;

@@ -24,9 +24,9 @@ use crate::node::membership::Membership;
 use crate::node::membership::joining::missed_by;
 use crate::node::membership::peer_states::ConnectionGuard;
 use crate::node::membership::questions::{
-    CHANGES, CLEAN, CLEAN_EVERYWHERE, CLEAR_LOSSES, DECIDED, DESCRIBE, EXPLAIN, FIGURES, GLANCE, GREET, JOIN,
-    MARK, MEMBERS, PRODUCE, PULSE, QUORUM, READ, READ_INDEX, RECOVER, REPORT, TABLES, TRANSACTION,
-    UPDATE_TABLE, WAIT,
+    BACKUP_LABEL, CHANGES, CLEAN, CLEAN_EVERYWHERE, CLEAR_LOSSES, DECIDED, DESCRIBE, EXPLAIN, FIGURES,
+    GLANCE, GREET, JOIN, MARK, MEMBERS, PRODUCE, PULSE, QUORUM, READ, READ_INDEX, RECOVER, REPORT, TABLES,
+    TRANSACTION, UPDATE_TABLE, WAIT,
 };
 use crate::node::replicas::Replicas;
 use crate::node::replicas::fault::PartitionFault;
@@ -168,6 +168,7 @@ impl Requests {
             }
             CHANGES => json(&self.membership.changes_here().await?),
             READ_INDEX => json(&super::backup::read_index(&self.replicas, group).await?),
+            BACKUP_LABEL => json(&super::mixed_backups::own_label(&self.membership).await),
             MEMBERS => {
                 let (topic, number) = partition_of(group)?;
                 json(&self.router.members_here(topic, number).await?)

@@ -58,6 +58,12 @@ async fn resolve(membership: &Membership, rollback: Rollback, since: Instant) ->
     } else if meta.leading_term().is_none() {
         return false;
     } else if meta.group().is_alone() || older.is_empty() {
+        if rollback == Rollback::Restored
+            && !meta.group().is_alone()
+            && !super::mixed_backups::check(membership).await
+        {
+            return false;
+        }
         meta.skip_ids(rollback).await
     } else {
         // Reboots and missing stamps are usual in a rolling upgrade, and must fence no producer. If no older node runs, all may have

@@ -235,7 +235,8 @@ async fn a_rescue_names_the_commits_that_its_metadata_log_lacks() {
 
 /// The first offset and the description of each loss that names transactions.
 async fn torn_after_rescue(dir: &Path, node: &str) -> Vec<(u64, String)> {
-    sh(dir, &format!("$LSFS cluster rescue --yes {node}")).await.unwrap();
+    let said = sh(dir, &format!("$LSFS cluster rescue --yes {node}")).await.unwrap();
+    assert!(said.contains("can miss older transactions"), "{said}");
     let groups = LocalGroups::open(&Env::default(), &dir.join(node)).unwrap();
     groups.close().unwrap();
     let losses = groups.losses.all();
@@ -267,4 +268,24 @@ async fn a_late_transaction_is_cut_off_unless_its_records_have_left_the_log() {
     assert!(matches!(cut("early", "late"), BackupCut::From(_)));
     cut("early", "late").apply(&env, &log("late")).unwrap();
     assert_eq!(cut("early", "late"), BackupCut::Nothing);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_is_restored_from_unknown_moments_reports_its_transactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Running::join(&dir.path().join("n1"), "n1", &[]).await;
+    begin(&first).await;
+    let second = Running::join(&dir.path().join("n2"), "n2", &[&first.nodes_address]).await;
+    until("it replicates metadata", async || second.node.meta().read(|state| state.nodes().len()) == 2).await;
+    stop_all([first, second]).await;
+    let label = sh(dir.path(), "$LSFS backup n1 backup; cat backup/copied").await.unwrap();
+    assert!(label.contains(r#""transactions":[1,0]"#), "{label}");
+
+    sh(dir.path(), "touch n1/copied n2/copied").await.unwrap();
+    let nodes = two_nodes(dir.path()).await;
+    until("the restore is reported", async || {
+        nodes[0].node.health().await.losses.iter().any(|loss| loss.cause.contains("separate backups"))
+    })
+    .await;
+    stop_all(nodes).await;
 }
