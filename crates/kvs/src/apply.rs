@@ -142,7 +142,11 @@ impl Inner {
     /// Applies all commands that were appended since [`Inner::complete_index`], also the deferred ones.
     pub(crate) fn apply_appended(&self, writer: &mut Writer) -> Result<()> {
         self.apply_appended_but(0, writer)?;
-        while self.has_opened.load(Ordering::Relaxed) && self.apply_some_opened_with(writer)? {}
+        while self.has_opened.load(Ordering::Relaxed) {
+            if !self.apply_some_opened_with(writer)? {
+                break;
+            }
+        }
         Ok(())
     }
 

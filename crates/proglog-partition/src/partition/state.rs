@@ -144,12 +144,6 @@ impl PartitionState {
         self.transactions.open.iter().map(|(id, open)| (*id, open.epoch))
     }
 
-    /// Each producer id with the transaction number of its last marker.
-    #[doc(hidden)]
-    pub fn last_markers(&self) -> impl Iterator<Item = (i64, u64)> {
-        self.transactions.marked.iter().map(|(id, last)| (*id, last.number))
-    }
-
     #[doc(hidden)]
     pub fn has_transactions(&self) -> bool {
         self.transactions != Transactions::default()
