@@ -98,7 +98,8 @@ impl Survey {
         }
         if !away.is_empty() {
             let who = format!("{} {} away", away.join(" and "), if away.len() == 1 { "is" } else { "are" });
-            let has_majority = 2 * away.len() < self.nodes.len();
+            // Not every member votes: after a rescue, one node is the quorum.
+            let has_majority = !self.health.is_metadata_down || 2 * away.len() < self.nodes.len();
             say(
                 true,
                 if has_majority { who } else { format!("{who}, and the rest is no majority") },
@@ -379,6 +380,7 @@ mod tests {
         own.store.iter_mut().for_each(|store| store.is_own = true);
         let mut health = Health::default();
         health.down = vec!["t/0".into(), "t/1".into()];
+        health.is_metadata_down = true;
         let leaderless =
             |away| Survey { health: health.clone(), ..survey(away, NodeFigures::default(), None) };
         let lacking = |entries| NodeFigures {
@@ -396,6 +398,7 @@ mod tests {
             ),
             (&well, &lags, false, "fraud-check is 9 minutes behind payments, and losing ground"),
             (&well, &lags[..1], true, "old is 2 hours behind payments, and has no members"),
+            (&survey(&[2, 3], NodeFigures::default(), None), &[], false, "n2 and n3 are away"),
             (&leaderless(&[3]), &lags, false, "n3 is away"),
             (&leaderless(&[2, 3]), &[], false, "n2 and n3 are away, and the rest is no majority"),
             (
