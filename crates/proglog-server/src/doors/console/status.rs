@@ -125,6 +125,11 @@ impl Survey {
                 "The cluster's log has no leader, so topics and groups cannot change".to_string(),
                 cluster,
             );
+            if away.is_empty() && self.nodes.len() > 1 {
+                let text = "If most nodes were restored from backups, they may elect no leader: \
+                            stop all nodes, and rescue the one with the newest backup";
+                say(false, text.to_string(), "proglog cluster rescue DIR");
+            }
         }
         for loss in losses.iter().take(NAMED_MAX) {
             say(true, loss.to_string(), "proglog cluster losses");
@@ -363,6 +368,17 @@ mod tests {
         assert!(status.is_well);
         add_outages(&mut status, &health, |topic| topic == "own");
         assert_eq!((status.is_well, &*status.headline), (false, "No records can be written to own/1"));
+    }
+
+    #[test]
+    fn a_rescue_is_suggested_only_if_all_nodes_run_without_a_leader() {
+        let suggests = |away: &[u64], is_metadata_down| {
+            let mut survey = survey(away, NodeFigures::default(), None);
+            survey.health.is_metadata_down = is_metadata_down;
+            survey.findings(SET_CLOCK_MS).iter().any(|finding| finding.command.contains("rescue"))
+        };
+        assert!(suggests(&[], true));
+        assert!(!suggests(&[], false) && !suggests(&[2, 3], true));
     }
 
     #[tokio::test(start_paused = true)]
