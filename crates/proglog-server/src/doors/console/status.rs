@@ -151,7 +151,7 @@ impl Survey {
             say(
                 true,
                 format!(
-                    "The disk of {} is nearly full: with less than 48 MiB free, plus 1 MiB a partition, it takes no records",
+                    "The disk of {} is nearly full: it has less than 96 MiB free, plus 1 MiB a partition, and refuses records from 48 MiB below that",
                     node.name
                 ),
                 "proglog topic list",
