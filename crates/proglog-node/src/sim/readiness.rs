@@ -62,6 +62,8 @@ fn a_node_that_returns_is_ready_only_with_the_records_that_it_has_missed() {
 fn a_replica_that_lacks_a_few_entries_for_long_is_out_of_sync_in_every_report() {
     run_with(1, NODES, async |world| {
         let trial = Trial::begin(world).await;
+        // A partition that the stalled machine leads would stay empty, and then no replica lacks a record.
+        assert!(trial.write_for(SECOND / 2).await > 0);
         trial.world.borrow_mut().machine(3).hold_disk(32 * SECOND);
         assert!(trial.write_for(SECOND).await > 0);
         sleep(29 * SECOND).await;
