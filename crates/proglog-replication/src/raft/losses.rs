@@ -85,8 +85,8 @@ impl Loss {
     /// The cause in words, with the report of a salvage or a rescue.
     pub fn explanation(&self) -> String {
         let cause = self.cause.in_words();
-        let report = self.salvage_report.as_ref().or(self.torn_transactions.as_ref());
-        report.map_or_else(|| cause.to_string(), |report| format!("{cause}. {report}"))
+        let reports = self.salvage_report.iter().chain(&self.torn_transactions);
+        reports.fold(cause.to_string(), |text, report| format!("{text}. {report}"))
     }
 
     pub fn is_salvage(&self) -> bool {
@@ -142,6 +142,7 @@ impl Losses {
             let of_log: Vec<usize> = (0..all.len()).filter(|at| all[*at].group == loss.group).collect();
             if let Some(last) = of_log.get(LOSSES_OF_A_LOG_MAX - 1).map(|at| all.remove(*at)) {
                 loss.salvage_report = loss.salvage_report.take().or(last.salvage_report);
+                loss.torn_transactions = loss.torn_transactions.take().or(last.torn_transactions);
                 loss.first_offset = loss.first_offset.min(last.first_offset);
                 loss.next_offset = loss.next_offset.zip(last.next_offset).map(|(one, other)| one.max(other));
             }
@@ -275,6 +276,18 @@ pub(super) fn holes<S: State>(log: &RaftLog, base: u64) -> lsfs_raft::Result<Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_list_still_names_torn_transactions() {
+        let (losses, env) = (Losses::default(), Env::default());
+        for number in 1..=LOSSES_OF_A_LOG_MAX + 1 {
+            let mut loss = Loss::new(&env, 0, Cause::Damage, number as u64, None);
+            loss.torn_transactions = (number == LOSSES_OF_A_LOG_MAX).then(|| "Torn".to_string());
+            loss.salvage_report = (number > LOSSES_OF_A_LOG_MAX).then(|| "Salvaged".to_string());
+            losses.note(loss).unwrap();
+        }
+        assert!(lock(&losses.all).iter().any(|loss| loss.explanation().ends_with(". Salvaged. Torn")));
+    }
 
     #[test]
     fn a_full_list_keeps_a_salvage_report() {
