@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lsfs::io::{CrashStyle, SimDisk};
+use lsfs::io::{CrashStyle, DiskFault, FaultKind, SimDisk};
 use lsfs_proof::sim_env;
 use proglog_wire::batch::Producer;
 use tokio::time::sleep;
@@ -159,6 +159,35 @@ fn two_of_three_go_on_at_once_after_a_kill_and_after_their_wait_if_the_power_has
         );
         trial.start(3);
         assert_eq!(trial.check(false, false).await, 0);
+    });
+}
+
+#[test]
+fn replicas_that_wait_after_a_power_failure_do_not_read_their_logs() {
+    with_records(60 * SECOND, async |trial| {
+        (1..=NODES).for_each(|machine| stop_by(&trial.world, machine, POWER));
+        [1, 2].into_iter().for_each(|machine| trial.start(machine));
+        sleep(2 * SECOND).await;
+        let (disk, segment) = (trial.disk(1), format!("{}/entries/{:020}.seg", partition_dir(0), 0));
+        disk.inject(DiskFault::nth(0, &segment, FaultKind::ReadEio).forever());
+        sleep(2 * SECOND).await;
+        assert_eq!(disk.faults_fired(), 0);
+        disk.clear_faults();
+        trial.start(3);
+        assert_eq!(trial.check(false, false).await, 0);
+    });
+}
+
+#[test]
+fn a_replica_with_a_slow_disk_does_not_count_as_silent() {
+    with_records(Duration::ZERO, async |trial| {
+        trial.world.borrow_mut().machine(3).hold_disk(2 * SECOND);
+        trial.write_for(SECOND / 5).await;
+        let asking = ask(&trial.world, Some(1), async |node| {
+            let topic = node.meta().read(|state| state.topic(TOPIC).unwrap().id);
+            node.admin().standings((topic, 0)).await.unwrap().silent()
+        });
+        assert_eq!(asking.await.unwrap(), [].into());
     });
 }
 

@@ -18,9 +18,9 @@ use super::losses::{Loss, Losses};
 use super::network::{APPEND, APPEND_ANEW, STANDING};
 use super::pings::{PING, Pings};
 use super::service::{Append, LocalGroup};
-use super::standing::Standing;
+use super::standing::{Detail, Standing, Standings};
 use super::wire::{self, Malformed, Message};
-use crate::cluster::{Answers, Frame, Reply};
+use crate::cluster::{Answers, Frame, Peers, Reply};
 
 /// All logs of a node that take part in a cluster, by their numbers.
 #[derive(Default)]
@@ -83,13 +83,24 @@ impl LocalGroups {
         lock(&self.waiting).remove(&number);
     }
 
+    /// Asks all replicas of a log, including the local one, what they hold.
+    #[doc(hidden)]
+    pub async fn standings(&self, peers: &Peers, number: u64) -> Standings {
+        let own = self.standing(number).await;
+        Standings::ask(peers, &self.pings, number, Detail::Offsets, own).await
+    }
+
     /// How a log stands here, whether it runs or not.
     #[doc(hidden)]
     pub async fn standing(&self, number: u64) -> Option<Standing> {
+        self.standing_with(number, Detail::Offsets).await
+    }
+
+    async fn standing_with(&self, number: u64, detail: Detail) -> Option<Standing> {
         let (waiting, group) =
             (lock(&self.waiting).get(&number).cloned(), lock(&self.groups).get(&number).cloned());
         match waiting {
-            None => group?.standing().await,
+            None => group?.standing(detail).await,
             waiting => waiting,
         }
     }
@@ -133,9 +144,9 @@ impl Answers for Session {
         } else if kind == BUSY {
             warn_if_malformed(kind, number, self.groups.pings.hear_busy(question.into_body()));
         } else if kind == STANDING {
-            let groups = Arc::clone(&self.groups);
+            let (groups, detail) = (Arc::clone(&self.groups), Detail::decode(&question.into_body()));
             tokio::spawn(async move {
-                if let Some(standing) = groups.standing(number).await {
+                if let Some(standing) = groups.standing_with(number, detail).await {
                     reply.send(Bytes::from(serde_json::to_vec(&standing).expect("it has only numbers")));
                 }
             });

@@ -26,7 +26,7 @@ use super::gate::Gate;
 use super::machine::{Shared, State};
 use super::network::{ENTRIES, HEARTBEAT, PRE_VOTE, READMIT, SNAPSHOT, TRANSFER, VOTE, WRITE};
 use super::repair::{LostEntries, copy_entries};
-use super::standing::Standing;
+use super::standing::{Detail, Standing};
 use super::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
 use super::writer::Writer;
 
@@ -40,7 +40,7 @@ pub(super) trait LocalGroup: Send + Sync {
     /// Takes entries. The results come in the order of the requests, and end with the first refusal.
     fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>>;
     /// How it stands, if it runs.
-    fn standing(&self) -> BoxFuture<'_, Option<Standing>> {
+    fn standing(&self, _detail: Detail) -> BoxFuture<'_, Option<Standing>> {
         std::future::ready(None).boxed()
     }
     /// Answers any other question. `None` if there is no answer now.
@@ -64,8 +64,8 @@ pub(super) struct GroupService<S: State> {
 }
 
 impl<S: State> LocalGroup for GroupService<S> {
-    fn standing(&self) -> BoxFuture<'_, Option<Standing>> {
-        self.look_at_itself().boxed()
+    fn standing(&self, detail: Detail) -> BoxFuture<'_, Option<Standing>> {
+        self.look_at_itself(detail).boxed()
     }
 
     fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
@@ -189,7 +189,7 @@ impl<S: State> GroupService<S> {
     }
 
     /// How this replica stands, once its writes of this moment are durable: the one that asks may have acknowledged them already.
-    async fn look_at_itself(&self) -> Option<Standing> {
+    async fn look_at_itself(&self, detail: Detail) -> Option<Standing> {
         // Raft answers after the entries that it has sent are handed to the log.
         let voters = match self.consensus.running() {
             Some(raft) => raft
@@ -199,10 +199,15 @@ impl<S: State> GroupService<S> {
             None => self.consensus.check().ok().map(|()| vec![BTreeSet::from([self.consensus.node])]),
         };
         timeout(CHANGE_TIME, self.gate.promise.written()).await.ok()?;
-        let (log, base) = (self.log.clone(), self.shared.applied().state.offsets().start);
-        let promise = Arc::clone(&self.gate.promise);
-        let of_log = blocking(move || Standing::of_log::<S>(&log, base, &promise)).await.ok()?;
-        let runs = voters.is_some() && self.log.failure().is_none();
+        let of_log = match detail {
+            Detail::Promises => Standing { promised: self.gate.promise.get(), ..Standing::default() },
+            Detail::Offsets => {
+                let (log, base) = (self.log.clone(), self.shared.applied().state.offsets().start);
+                let promise = Arc::clone(&self.gate.promise);
+                blocking(move || Standing::of_log::<S>(&log, base, &promise)).await.ok()?
+            }
+        };
+        let runs = voters.is_some() && self.log.is_running() && self.log.failure().is_none();
         Some(Standing {
             voters: voters.unwrap_or_default(),
             leads: self.consensus.leading_term().is_ok(),

@@ -1,24 +1,51 @@
 //! What the replicas of a log tell each other about their promises, and what follows from that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use lsfs_raft::RaftLog;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::losses::{has_open_hole, holes, offset_before};
 use super::machine::State;
 use super::network::{STANDING, call};
+use super::pings::Pings;
 use super::planted::Bug;
 use super::promise::{End, Promise, Promised, Trust};
 use crate::cluster::Peers;
 
 /// Nodes answer the question from this level on.
 pub const HEALING_LEVEL: u32 = 5;
+/// How long to wait for a node that is down, and for one that is up but slow.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
+const SLOW_ANSWER_TIME: Duration = Duration::from_secs(20);
+
+/// How much of a [`Standing`] is requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Detail {
+    /// No offsets and no holes. Elections wait for this, so it reads nothing from the disk.
+    Promises,
+    /// All fields. This reads the log backwards to its last record.
+    Offsets,
+}
+
+impl Detail {
+    /// Older nodes send an empty body, and always answer with all fields.
+    fn encode(self) -> Bytes {
+        match self {
+            Detail::Promises => Bytes::from_static(&[1]),
+            Detail::Offsets => Bytes::new(),
+        }
+    }
+
+    pub(super) fn decode(body: &[u8]) -> Detail {
+        if Detail::Promises.encode() == body { Detail::Promises } else { Detail::Offsets }
+    }
+}
 
 /// How one replica stands.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -66,11 +93,25 @@ impl Standing {
 pub struct Standings(pub BTreeMap<u64, Standing>);
 
 impl Standings {
-    pub async fn ask(peers: &Peers, group: u64, own: Option<Standing>) -> Standings {
+    pub(super) async fn ask(
+        peers: &Peers,
+        pings: &Pings,
+        group: u64,
+        detail: Detail,
+        own: Option<Standing>,
+    ) -> Standings {
         let asked = peers.others().filter(|node| answers(peers, *node)).map(async |node| {
-            let answer =
-                timeout(ANSWER_TIME, call(peers, node, STANDING, group, Bytes::new())).await.ok()??;
-            Some((node, serde_json::from_slice(&answer).ok()?))
+            let is_up = || pings.seen(node, group).is_some_and(|seen| seen.steady_since.is_some());
+            let mut request = pin!(call(peers, node, STANDING, group, detail.encode()));
+            let sent = Instant::now();
+            loop {
+                match timeout(ANSWER_TIME, &mut request).await {
+                    Ok(answer) => return Some((node, serde_json::from_slice(&answer?).ok()?)),
+                    // A new request would only queue behind this one.
+                    Err(_) if is_up() && sent.elapsed() < SLOW_ANSWER_TIME => {}
+                    Err(_) => return None,
+                }
+            }
         });
         Standings(
             join_all(asked).await.into_iter().flatten().chain(own.map(|own| (peers.node(), own))).collect(),

@@ -22,7 +22,7 @@ use super::options::Replication;
 use super::promise::{End, Promised, Trust};
 use super::repair::readmit;
 use super::service::{GroupService, LocalGroup};
-use super::standing::{Standings, answers};
+use super::standing::{Detail, Standings, answers};
 
 /// The others are asked again after the first time, and then less and less often.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -95,7 +95,8 @@ impl<S: State> Steward<S> {
             return Ok(());
         }
         let here = peers.node();
-        let mut heard = Standings::ask(peers, *group, self.service.standing().await).await;
+        let own = self.service.standing(Detail::Promises).await;
+        let mut heard = Standings::ask(peers, &local_groups.pings, *group, Detail::Promises, own).await;
         heard.0.retain(|node, one| one.runs && gate.ledger.has_met(*node));
         let Some(own) = heard.0.get(&here) else { return Ok(()) };
         let (Promised { trust, floor, borrowed, .. }, silent) = (own.promised, heard.silent());

@@ -26,6 +26,13 @@ pub enum NotRecovered {
 }
 
 impl Admin {
+    /// What the replicas of a partition hold. `None` while the cluster has nodes that are too old to tell.
+    pub(crate) async fn standings(&self, place: (u32, u32)) -> Option<Standings> {
+        let peers =
+            self.membership.peers.as_ref().filter(|_| self.meta.read(MetaState::level) >= HEALING_LEVEL)?;
+        Some(self.local_groups.standings(peers, group_of(place)).await)
+    }
+
     /// Says what a partition loses if it goes on from its newest replica, and has it do so if that is asked for.
     pub async fn recover_partition(
         &self,
@@ -36,13 +43,10 @@ impl Admin {
         let found = self.replicas.find(&name, partition.try_into().unwrap_or(i32::MAX), Topic::clone);
         let (topic, _) = found.map_err(TopicFault::from)?;
         let (place, replicas) = ((topic.id, partition), &topic.replicas[partition as usize]);
-        let peers =
-            self.membership.peers.as_ref().filter(|_| self.meta.read(MetaState::level) >= HEALING_LEVEL);
-        let peers = peers.ok_or_else(|| {
+        let heard = self.standings(place).await.ok_or_else(|| {
             refused("cannot be recovered with nodes of an older release: upgrade all nodes first")
         })?;
         let group = group_of(place);
-        let heard = Standings::ask(peers, group, self.local_groups.standing(group).await).await;
         let (node, best) = if self.health().await.down.contains(&format!("{name}/{partition}")) {
             heard.best().ok_or_else(|| refused("is on no node that answers: start them"))?
         } else {
