@@ -166,6 +166,12 @@ fn redo(state: &mut MetaState, event: &Value, report: &mut Report) {
             }
             return report.add(Outcome::SecretLost, user);
         }
+        // The event names the schema, but does not hold its text.
+        "schema.register" => {
+            let subject = event["subject"].as_str().unwrap_or_default();
+            let name = format!("{} ({subject} version {})", event["id"], event["version"]);
+            return report.add(Outcome::SchemaLost, name);
+        }
         _ => return,
     }
     report.add(Outcome::AccessRedone, format!("{kind} {user}").trim_end());

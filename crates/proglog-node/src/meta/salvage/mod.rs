@@ -47,6 +47,8 @@ pub(crate) fn salvage(
     let mut access = AccessReplay::new(&state, &entries, evidence);
     let mut transactions = TransactionReplay::new(&state, &entries, evidence, &mut report);
     let mut topics = TopicReplay::new(&mut state, &entries, evidence);
+    // Only the revision of a later schema change shows whether a gap had any.
+    let mut schemas_are_unchecked = false;
     for (position, entry) in entries.into_iter().enumerate() {
         let (state, report) = (&mut state, &mut report);
         access.observe(state, &entry);
@@ -55,6 +57,7 @@ pub(crate) fn salvage(
                 topics.adopt_at(state, position, report);
                 access.redo_lost(state, report);
                 transactions.cross_gap(state);
+                schemas_are_unchecked = true;
             }
             entry if entry.created_topic().is_some() => topics.create(state, position, entry, report),
             entry if nodes::replay(state, &entry, evidence) => {}
@@ -64,13 +67,19 @@ pub(crate) fn salvage(
             }
             Entry::Assigned(change) => groups::replay_assigned(state, change),
             Entry::Transaction(change) => transactions.replay(state, change, report),
-            Entry::Schema(change) => schemas::replay(state, change, report),
+            Entry::Schema(change) => {
+                schemas_are_unchecked &= change.revision < state.schemas.revision;
+                schemas::replay(state, change, report);
+            }
             entry => entry.apply(state),
         }
     }
     nodes::finish(&mut state, evidence);
     topics.finish(&mut state, &mut report);
     groups::remove_members(&mut state);
+    if schemas_are_unchecked {
+        schemas::report_unknown(&state, &mut report);
+    }
     schemas::remove_dangling(&mut state, &mut report);
     access.finish(&mut state, &mut report);
     transactions.finish(&mut state, &mut report);

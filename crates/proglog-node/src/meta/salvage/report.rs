@@ -16,6 +16,7 @@ pub(super) enum Outcome {
     TopicRenumbered,
     FolderUnused,
     SchemaLost,
+    SchemaUnknown,
     TransactionUnknown,
     TransactionAborted,
     PartitionUnreadable,
@@ -38,6 +39,7 @@ impl Outcome {
             }
             Outcome::FolderUnused => "Folders left unused, because a newer topic has their name",
             Outcome::SchemaLost => "Lost schema ids",
+            Outcome::SchemaUnknown => "Schemas and other registry changes may be lost",
             Outcome::TransactionUnknown => "Transactional ids whose offsets may be behind their records",
             Outcome::TransactionAborted => {
                 "Partitions that abort an open transaction, although a lost entry may have committed it"
@@ -93,7 +95,9 @@ impl fmt::Display for Report {
         }
         f.write_str(
             "A lost ACL or user change without an audit event is undone, so revoked access may work again. \
-             Check topic settings, ACLs, users, schemas and committed offsets. Retention and compaction are paused until this loss is cleared",
+             Lost entries may also have held topic settings, empty topics or partitions, and offset commits. \
+             Check topic settings, ACLs, users and committed offsets, and that the registry has the schema ids of recent records. \
+             Retention and compaction are paused until this loss is cleared",
         )
     }
 }

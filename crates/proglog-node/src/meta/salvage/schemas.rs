@@ -45,10 +45,21 @@ pub(super) fn replay(state: &mut MetaState, change: SchemaChange, report: &mut R
     if lost_changes > 0 {
         let next_id = added(&change).next().map_or(0, |(id, _)| id);
         let lost_ids = state.schemas.last_id.saturating_add(1)..next_id;
+        if (lost_ids.len() as u64) < lost_changes {
+            report_unknown(state, report);
+        }
         lost_ids.take(lost_changes as usize).for_each(|id| report.add(Outcome::SchemaLost, id));
         Arc::make_mut(&mut state.schemas).revision = change.revision;
     }
     state.change_schemas(change);
+}
+
+/// Reports that changes of unknown content may have followed this state.
+pub(super) fn report_unknown(state: &MetaState, report: &mut Report) {
+    match state.schemas.by_id.keys().max() {
+        Some(id) => report.add(Outcome::SchemaUnknown, format!("since id {id} was registered")),
+        None => report.add(Outcome::SchemaUnknown, "since the registry was empty"),
+    }
 }
 
 /// Removes the versions whose schema is lost or refers to a lost version. Another schema could get that version's number, and

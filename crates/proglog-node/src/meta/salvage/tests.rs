@@ -349,6 +349,21 @@ fn a_schema_id_keeps_its_schema_or_has_none() {
 }
 
 #[test]
+fn a_lost_schema_that_no_later_id_shows_is_reported() {
+    let mut history = History::default();
+    let unrelated = history.write(MetaCommand::TakeProducerIds);
+    let (first, last) = (history.register("a", 1, None), history.register("b", 2, None));
+    assert!(!history.without(&[unrelated]).1.contains("registry changes may be lost"));
+    assert!(history.without(&[first, last]).1.contains("may be lost: since the registry was empty."));
+    assert!(history.without(&[last]).1.contains("may be lost: since id 1 was registered."));
+    history.write(SchemaChange { revision: 2, edits: Vec::new(), event: None });
+    assert!(history.without(&[last]).1.contains("may be lost: since id 1 was registered."));
+    let event = serde_json::json!({"event": "schema.register", "subject": "b", "version": 1, "id": 2});
+    history.audit.insert(0, event);
+    assert!(history.without(&[last]).1.contains("Lost schema ids: 2 (b version 1)."));
+}
+
+#[test]
 fn transactions_keep_their_outcomes() {
     for raises in [false, true] {
         let (mut history, mut sent) = (History::default(), Vec::new());
