@@ -106,6 +106,31 @@ fn a_wrong_clock_deletes_nothing_when_only_two_nodes_have_restarted() {
 }
 
 #[test]
+fn audit_events_wait_while_the_clock_may_be_far_behind() {
+    run_with(1, NODES, async |world| {
+        begin(&world, &ONE_DAY).await;
+        (1..=NODES).for_each(|machine| node(&world, machine).authorizer().want_audit());
+        sleep(2 * GREETINGS).await;
+        (1..=NODES).for_each(|machine| stop_by(&world, machine, None));
+        tokio::join!(start(&world, 1), start(&world, 2));
+        sleep(ROUND).await;
+        let slow = node(&world, 1).meta().group().leader().unwrap().0;
+        let waiting = || node(&world, slow).meta().read(|state| state.events().waiting().count());
+        set_clock(&world, slow, -100);
+        let written = ask(&world, Some(slow), async |node| {
+            let event = serde_json::json!({"event": "test"});
+            node.meta().write_event(event).await.is_ok()
+        });
+        assert_eq!(written.await, Some(true));
+        sleep(GREETINGS).await;
+        assert_eq!(waiting(), 1);
+        set_clock(&world, slow, 0);
+        sleep(GREETINGS).await;
+        assert_eq!(waiting(), 0);
+    });
+}
+
+#[test]
 fn a_quiet_partition_keeps_just_the_batches_that_fill_retention_bytes() {
     run_with(1, NODES, async |world| {
         begin(&world, &[("retention.bytes", "3000")]).await;

@@ -27,6 +27,10 @@ impl Authorizer {
 
     /// Appends as many events as fit into a batch, and returns how many those are.
     async fn append_events(&self, events: impl Iterator<Item = Value>) -> usize {
+        if let Err(error) = self.replicas.check_clock(AUDIT_TOPIC) {
+            tracing::debug!(%error, "audit events wait for the clocks to agree");
+            return 0;
+        }
         let (mut builder, timestamp) = (BatchBuilder::new(Compression::None, BATCH_BYTES), now_ms(&self.env));
         let fits = |event: &Value| {
             let text = event.to_string();
