@@ -23,6 +23,8 @@ const ASIDE_DIR: &str = "aside";
 pub const ASIDE_MARK: &[u8] = b"proglog aside 1";
 /// Further losses of a log widen its last one.
 const LOSSES_OF_A_LOG_MAX: usize = 16;
+/// A widened loss keeps this much of its earlier reports of each kind.
+const EARLIER_CHARS_MAX: usize = 8 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -141,8 +143,10 @@ impl Losses {
             all.retain(|known| Loss { time_ms: loss.time_ms, ..known.clone() } != loss);
             let of_log: Vec<usize> = (0..all.len()).filter(|at| all[*at].group == loss.group).collect();
             if let Some(last) = of_log.get(LOSSES_OF_A_LOG_MAX - 1).map(|at| all.remove(*at)) {
-                loss.salvage_report = loss.salvage_report.take().or(last.salvage_report);
-                loss.torn_transactions = loss.torn_transactions.take().or(last.torn_transactions);
+                tracing::warn!(earlier = ?last, "the list of losses is full, so two losses are merged");
+                loss.kept_in = loss.kept_in.take().or(last.kept_in);
+                loss.salvage_report = join_reports(loss.salvage_report.take(), last.salvage_report);
+                loss.torn_transactions = join_reports(loss.torn_transactions.take(), last.torn_transactions);
                 loss.first_offset = loss.first_offset.min(last.first_offset);
                 loss.next_offset = loss.next_offset.zip(last.next_offset).map(|(one, other)| one.max(other));
             }
@@ -204,6 +208,21 @@ impl Losses {
         if let Err(error) = gone.iter().try_for_each(|dir| env.disk.remove_dir_all(dir)) {
             tracing::warn!(dir = %dir.display(), %error, "files that nobody needs are still there");
         }
+    }
+}
+
+/// The newer report in full, followed by as much of the earlier ones as fits.
+fn join_reports(newer: Option<String>, earlier: Option<String>) -> Option<String> {
+    const SEPARATOR: &str = ". Earlier: ";
+    const CUT: &str = "... (cut short; the node has logged the rest)";
+    match (newer, earlier) {
+        (Some(newer), Some(mut earlier)) if earlier.split(SEPARATOR).all(|known| known != newer) => {
+            if let Some((end, _)) = earlier.char_indices().nth(EARLIER_CHARS_MAX) {
+                earlier.replace_range(end.., CUT);
+            }
+            Some(format!("{newer}{SEPARATOR}{earlier}"))
+        }
+        (newer, earlier) => earlier.or(newer),
     }
 }
 
@@ -276,6 +295,46 @@ pub(super) fn holes<S: State>(log: &RaftLog, base: u64) -> lsfs_raft::Result<Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn golden_losses_decode() {
+        let golden = concat!(
+            r#"[{"group":0,"cause":"damage","first_offset":4,"next_offset":6,"time_ms":1,"kept_in":null},"#,
+            r#"{"group":0,"cause":"recovery","first_offset":7,"next_offset":null,"time_ms":2,"#,
+            r#""kept_in":null,"detail":"Salvaged","torn_transactions":"Torn"}]"#,
+        );
+        let losses: Vec<Loss> = serde_json::from_str(golden).unwrap();
+        assert_eq!(losses[0].explanation(), Cause::Damage.in_words());
+        assert_eq!(losses[1].salvage_report.as_deref(), Some("Salvaged"));
+        assert_eq!(losses[1].torn_transactions.as_deref(), Some("Torn"));
+        assert_eq!(serde_json::to_string(&losses).unwrap(), golden);
+    }
+
+    #[test]
+    fn a_full_list_joins_reports_up_to_a_limit() {
+        let (losses, env) = (Losses::default(), Env::default());
+        let note = |report: &str| {
+            let mut loss = Loss::new(&env, 0, Cause::Damage, 0, None);
+            loss.salvage_report = Some(report.to_string());
+            loss.torn_transactions = Some(report.to_string());
+            losses.note(loss).unwrap();
+            let last = losses.all().pop().unwrap();
+            assert_eq!(last.salvage_report, last.torn_transactions);
+            last.salvage_report.unwrap()
+        };
+        for number in 1..=LOSSES_OF_A_LOG_MAX {
+            note(&number.to_string());
+        }
+        assert_eq!(note("17"), "17. Earlier: 16");
+        assert_eq!(note("17"), "17. Earlier: 16", "noted again after a crash");
+        note(&"é".repeat(2 * EARLIER_CHARS_MAX));
+        for report in ["18", "19"] {
+            let joined = note(report);
+            assert!(joined.starts_with(report) && joined.contains("cut short"));
+            assert!(joined.chars().count() < EARLIER_CHARS_MAX + 100);
+        }
+        assert_eq!(losses.all().len(), LOSSES_OF_A_LOG_MAX);
+    }
 
     #[test]
     fn a_full_list_still_names_torn_transactions() {

@@ -164,6 +164,29 @@ fn merge(losses: &mut Vec<LostRecords>) {
         (start(loss), Reverse(loss.next_offset.unwrap_or(u64::MAX)), loss.kept_in.is_none(), loss.time_ms)
     });
     losses.dedup_by(|loss, wider| {
-        start(loss) == start(wider) && (loss.kept_in.is_none() || loss.next_offset == wider.next_offset)
+        let is_covered =
+            start(loss) == start(wider) && (loss.kept_in.is_none() || loss.next_offset == wider.next_offset);
+        // The report of a salvage or a rescue follows the first sentence.
+        if is_covered
+            && let Some((_, report)) = loss.cause.split_once(". ")
+            && !wider.cause.contains(report)
+        {
+            wider.cause = format!("{}. {report}", wider.cause);
+        }
+        is_covered
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_at_one_offset_keep_all_their_reports() {
+        let loss = |cause: &str| LostRecords { cause: cause.to_string(), ..LostRecords::default() };
+        let mut losses =
+            ["damaged", "damaged. Salvaged", "recovered. Torn", "recovered. Torn"].map(loss).to_vec();
+        merge(&mut losses);
+        assert_eq!(losses, [loss("damaged. Salvaged. Torn")]);
+    }
 }
