@@ -33,3 +33,20 @@ impl BackupLabel {
         env.disk.exists(&path).then(|| read().unwrap_or_default())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_labels_decode() {
+        for (golden, caught_up, transactions) in [
+            (r#"{"caught_up":true,"transactions":[7,2]}"#, true, Some((7, 2))),
+            (r#"{"caught_up":false,"transactions":null}"#, false, None),
+        ] {
+            let label: BackupLabel = serde_json::from_str(golden).unwrap();
+            assert_eq!(label, BackupLabel { caught_up, transactions });
+            assert_eq!(serde_json::to_string(&label).unwrap(), golden);
+        }
+    }
+}

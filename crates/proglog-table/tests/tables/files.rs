@@ -63,3 +63,19 @@ fn a_fuzzed_state_is_refused_or_can_be_used() {
         }
     });
 }
+
+#[test]
+fn a_golden_state_with_witnesses_decodes() {
+    let golden = concat!(
+        r#"{"version":1,"topic_id":3,"uuid":"","updated_ms":0,"#,
+        r#""columns":{"format":"auto","chosen":{},"of_fields":[]},"#,
+        r#""cursors":[{"next":10,"last_batch":[2,10,-1]}],"#,
+        r#""witnesses":{"0":[{"cursor":{"next":5,"last_batch":[2,5,77]},"producer":4503599627371496},"#,
+        r#"{"cursor":{"next":9,"last_batch":[2,9,88]},"producer":null}]},"#,
+        r#""files":[],"retired":[],"snapshots":[]}"#,
+    );
+    let state = TableState::decode(golden.as_bytes()).unwrap().unwrap();
+    let cursor = |next: i64, checksum: i64| Cursor { next, last_batch: Some([2, next, checksum]) };
+    assert_eq!(state.witnesses.cursors(0), [cursor(5, 77), cursor(9, 88)]);
+    assert_eq!(String::from_utf8(state.encode()).unwrap(), golden);
+}
