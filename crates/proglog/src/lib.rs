@@ -27,9 +27,9 @@ pub mod cli;
 /// Who is who, and who may do what: rules, secrets and callers, as plain values.
 #[cfg(feature = "server")]
 pub mod access {
+    pub use proglog_node::access::deprecated::{Resource, ResourceKind};
     pub use proglog_node::access::{
-        ANONYMOUS, Action, ClusterKey, Denied, Policy, PolicyFault, RULES_MAX, Resource, ResourceKind, Rule,
-        RuleFault, Rules, Secret,
+        ANONYMOUS, Action, ClusterKey, Denied, Policy, PolicyFault, RULES_MAX, Rule, RuleFault, Rules, Secret,
     };
 }
 

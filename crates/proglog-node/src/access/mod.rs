@@ -6,7 +6,9 @@
 
 mod action;
 mod caller;
+pub mod deprecated;
 mod policy;
+mod resource;
 mod rule;
 mod secret;
 
@@ -15,6 +17,7 @@ pub use caller::Caller;
 pub use caller::Denied;
 pub use caller::Proof;
 pub use policy::{Policy, PolicyFault};
-pub use rule::{ANONYMOUS, RULES_MAX, Resource, ResourceKind, Rule, RuleFault, Rules, TRANSACTION_LABEL};
+pub use resource::{Resource, ResourceKind};
+pub use rule::{ANONYMOUS, RULES_MAX, Rule, RuleFault, Rules};
 pub(crate) use secret::user_of_token;
 pub use secret::{ClusterKey, Secret};

@@ -78,7 +78,7 @@ fn parse_line(line: &str) -> Result<Vec<Rule>, RuleFault> {
 mod tests {
     use super::super::Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
     use super::super::Operation::{AlterConfigs, DescribeConfigs, Plain};
-    use super::super::rule::{Resource, Rules};
+    use super::super::{Resource, Rules};
     use super::*;
 
     #[test]
@@ -89,7 +89,7 @@ mod tests {
             p, app, transaction:*, admin\np, *, transaction:pay-*, produce, deny\np, *, transaction:any, produce\np, bob, *, admin, deny";
         let rules: Rules = Policy::parse(text).unwrap().rules.iter().collect();
         let (topic, group) = (Resource::topic, Resource::group);
-        let of_cluster = |name| Resource(Resource::CLUSTER.0, name);
+        let transaction = Resource::transactional_id;
         for (principal, action, resource, expected) in [
             ("root", Admin, Resource::CLUSTER, true),
             ("root", Delete, topic("orders"), true),
@@ -115,12 +115,15 @@ mod tests {
             ("Doe, J.", Consume, group("über"), true),
             ("all", Produce, topic("any"), true),
             ("all", Describe, Resource::CLUSTER, false),
-            ("app", Produce, of_cluster("transaction:a"), true),
-            ("bob", Produce, of_cluster("transaction:any"), false),
+            ("app", Produce, transaction("a"), true),
+            ("bob", Produce, transaction("any"), false),
             ("app", Describe, Resource::CLUSTER, false),
-            ("root", Produce, of_cluster("transaction:a"), true),
-            ("root", Produce, of_cluster("transaction:pay-1"), false),
-            ("all", Produce, of_cluster("transaction:a"), false),
+            ("app", Produce, Resource::subject("a"), false),
+            ("app", Produce, topic("a"), false),
+            ("root", Produce, Resource::subject("pay-1"), true),
+            ("root", Produce, transaction("a"), true),
+            ("root", Produce, transaction("pay-1"), false),
+            ("all", Produce, transaction("a"), false),
         ] {
             assert_eq!(
                 rules.allow((principal, None), action.into(), resource),
@@ -154,6 +157,22 @@ mod tests {
         }
         assert!(!rules.allow(("maker", None), Plain(Describe), Resource::CLUSTER));
         assert_eq!(Policy::parse("p, a, *, create").unwrap().rules.len(), 1);
+    }
+
+    #[test]
+    fn acls_keep_their_stored_order_and_name_limits() {
+        let stored =
+            ["topic:z", "group:y", "namespace:x", "cluster", "subject:*", "subject:w", "transaction:*"];
+        let lines = stored.map(|resource| format!("p, a, {resource}, admin"));
+        let policy = Policy::parse(&lines.join("\n")).unwrap();
+        assert_eq!(policy.rules.iter().map(Rule::resource).collect::<Vec<_>>(), stored);
+        assert_eq!(Rule::parse("a", "*", "admin", false).unwrap().len(), 4);
+
+        for (label, limit) in [("group:", 255), ("subject:", 247), ("transaction:", 243)] {
+            let longest = format!("{label}{}", "x".repeat(limit));
+            assert_eq!(Rule::parse("a", &longest, "admin", false).unwrap()[0].resource(), longest);
+            assert!(Rule::parse("a", &format!("{longest}x"), "admin", false).is_err(), "{label}");
+        }
     }
 
     #[test]

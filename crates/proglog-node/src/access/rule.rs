@@ -5,138 +5,12 @@ use std::fmt;
 use std::net::IpAddr;
 
 use super::action::{Action, Operation};
+use super::resource::{NAME_BYTES_MAX, Resource, ResourceKind};
 
 /// The principal of callers that have not said who they are.
 pub const ANONYMOUS: &str = "anonymous";
 /// The most rules of a policy file, and the most others.
 pub const RULES_MAX: usize = 10_000;
-/// The longest principal, and the longest name in a rule.
-const NAME_BYTES_MAX: usize = 255;
-/// What stands before a transactional id in the name of its resource.
-pub const TRANSACTION_LABEL: &str = "transaction:";
-const SUBJECT_LABEL: &str = "subject:";
-
-/// A kind of resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ResourceKind {
-    /// A topic.
-    Topic,
-    /// A consumer group.
-    Group,
-    /// A namespace of files.
-    Namespace,
-    /// The cluster, whose name is empty, or a part of it: `transaction:ID`, or `subject:NAME` of the schema registry.
-    Cluster,
-}
-
-impl ResourceKind {
-    const ALL: [ResourceKind; 4] =
-        [ResourceKind::Topic, ResourceKind::Group, ResourceKind::Namespace, ResourceKind::Cluster];
-
-    /// What stands before the name of such a resource.
-    fn label(self) -> &'static str {
-        match self {
-            ResourceKind::Topic => "topic:",
-            ResourceKind::Group => "group:",
-            ResourceKind::Namespace => "namespace:",
-            ResourceKind::Cluster => "cluster",
-        }
-    }
-
-    fn actions(self) -> &'static [Action] {
-        use Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
-        match self {
-            ResourceKind::Topic => &[Produce, Consume, Create, Alter, Delete, Describe, Admin],
-            ResourceKind::Group => &[Consume, Delete, Describe, Admin],
-            ResourceKind::Namespace => &[Consume, Admin],
-            ResourceKind::Cluster => &[Alter, Describe, Admin],
-        }
-    }
-}
-
-/// What a caller acts on: its kind and its name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Resource<'a>(pub ResourceKind, pub &'a str);
-
-impl<'a> Resource<'a> {
-    /// The cluster.
-    #[doc(hidden)]
-    pub const CLUSTER: Resource<'static> = Resource(ResourceKind::Cluster, "");
-
-    /// A topic.
-    pub fn topic(name: &'a str) -> Resource<'a> {
-        Resource(ResourceKind::Topic, name)
-    }
-
-    /// A consumer group.
-    pub fn group(name: &'a str) -> Resource<'a> {
-        Resource(ResourceKind::Group, name)
-    }
-
-    #[doc(hidden)]
-    pub fn is_transaction(&self) -> bool {
-        self.0 == ResourceKind::Cluster && self.1.starts_with(TRANSACTION_LABEL)
-    }
-
-    /// Does something with the resource of a transactional id.
-    #[doc(hidden)]
-    pub fn with_transaction<T>(id: &str, act: impl FnOnce(Resource<'_>) -> T) -> T {
-        act(Resource(ResourceKind::Cluster, &format!("{TRANSACTION_LABEL}{id}")))
-    }
-
-    /// Does something with the resource of a subject.
-    #[doc(hidden)]
-    pub fn with_subject<T>(name: &str, act: impl FnOnce(Resource<'_>) -> T) -> T {
-        act(Resource(ResourceKind::Cluster, &format!("{SUBJECT_LABEL}{name}")))
-    }
-
-    fn is_subject(&self) -> bool {
-        self.0 == ResourceKind::Cluster && self.1.starts_with(SUBJECT_LABEL)
-    }
-
-    fn is_part_of_cluster(&self) -> bool {
-        self.is_transaction() || self.is_subject()
-    }
-
-    /// All that rules can say of it.
-    #[doc(hidden)]
-    pub fn operations(&self) -> impl Iterator<Item = Operation> + use<> {
-        use Operation::{AlterConfigs, ClusterAction, CreateTopics, DescribeConfigs, IdempotentWrite};
-        let (actions, others): (&[Action], &[Operation]) = match self.0 {
-            _ if self.is_transaction() => (&[Action::Produce, Action::Describe, Action::Admin], &[]),
-            _ if self.is_subject() => (
-                &[
-                    Action::Produce,
-                    Action::Consume,
-                    Action::Alter,
-                    Action::Delete,
-                    Action::Describe,
-                    Action::Admin,
-                ],
-                &[],
-            ),
-            ResourceKind::Topic | ResourceKind::Group => (self.0.actions(), &[DescribeConfigs, AlterConfigs]),
-            ResourceKind::Namespace => (self.0.actions(), &[]),
-            ResourceKind::Cluster => (
-                self.0.actions(),
-                &[CreateTopics, DescribeConfigs, AlterConfigs, ClusterAction, IdempotentWrite],
-            ),
-        };
-        actions.iter().copied().map(Operation::Plain).chain(others.iter().copied())
-    }
-}
-
-impl fmt::Display for Resource<'_> {
-    /// A caller chooses the name, so it is cut.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}{:.NAME_BYTES_MAX$}",
-            if self.is_part_of_cluster() { "" } else { self.0.label() },
-            self.1
-        )
-    }
-}
 
 /// Allows or denies one action to a principal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -184,16 +58,11 @@ impl Rule {
         if principal.is_empty() || !is_name(principal) || principal != "*" && principal.ends_with('*') {
             return Err(RuleFault(format!("{principal:?} is no principal: expected a whole name, or *")));
         }
-        let labelled = ResourceKind::ALL[..3]
-            .iter()
-            .find_map(|kind| Some((*kind, resource.strip_prefix(kind.label())?)));
-        let part = [TRANSACTION_LABEL, SUBJECT_LABEL].iter().find_map(|label| resource.strip_prefix(label));
+        let labelled =
+            ResourceKind::NAMED.iter().find_map(|kind| Some((*kind, resource.strip_prefix(kind.label())?)));
         let (kinds, pattern) = match (resource, labelled) {
-            ("*", _) => (ResourceKind::ALL.to_vec(), "*"),
+            ("*", _) => (ResourceKind::OF_WILDCARD.to_vec(), "*"),
             ("cluster", _) => (vec![ResourceKind::Cluster], "*"),
-            _ if part.is_some_and(|name| !name.is_empty() && is_name(name)) => {
-                (vec![ResourceKind::Cluster], resource)
-            }
             (_, Some((kind, pattern))) => (vec![kind], pattern),
             (_, None) => (vec![ResourceKind::Topic], resource),
         };
@@ -201,6 +70,7 @@ impl Rule {
         let is_of_topics = stem.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
         if pattern.is_empty()
             || !is_name(pattern)
+            || pattern.len() > kinds[0].name_bytes_max()
             || stem.contains('*')
             || kinds[0] == ResourceKind::Topic && !is_of_topics
         {
@@ -259,16 +129,6 @@ impl Rule {
     /// Whether it has an [`Action`], and holds for all hosts.
     pub(crate) fn is_plain(&self) -> bool {
         matches!(self.operation, Operation::Plain(_)) && self.host.is_none()
-    }
-
-    #[doc(hidden)]
-    pub fn is_of_transactions(&self) -> bool {
-        Resource(self.kind, &self.pattern).is_transaction()
-    }
-
-    #[doc(hidden)]
-    pub fn is_of_subjects(&self) -> bool {
-        Resource(self.kind, &self.pattern).is_subject()
     }
 
     /// Its name or prefix.
@@ -345,6 +205,7 @@ impl Rules {
     pub(crate) fn allow(&self, asking: Asking<'_>, action: Operation, resource: Resource<'_>) -> bool {
         // The rules that `*` stands for are stored one by one, and none of them names a part of the cluster.
         let of_admins = resource
+            .0
             .is_part_of_cluster()
             .then(|| self.verdict(asking, Action::Admin.into(), Resource::CLUSTER))
             .flatten();

@@ -54,10 +54,8 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ("GET", ["v1", "groups", _]) => may(Describe, group),
         ("PATCH", ["v1", "groups", _]) => may(Consume, group),
         ("DELETE", ["v1", "groups", _]) => may(Delete, group),
-        ("GET", ["v1", "transactions", _]) => Resource::with_transaction(name, |id| may(Describe, id)),
-        ("POST", ["v1", "transactions", _, "abort"]) => {
-            Resource::with_transaction(name, |id| may(Produce, id))
-        }
+        ("GET", ["v1", "transactions", _]) => may(Describe, Resource::transactional_id(name)),
+        ("POST", ["v1", "transactions", _, "abort"]) => may(Produce, Resource::transactional_id(name)),
         ("GET", ["metrics"] | ["v1", "metrics" | "history"] | ["v1", "cluster" | "observers", ..]) => {
             may(Describe, Resource::CLUSTER)
         }

@@ -49,7 +49,7 @@ pub(super) async fn list(
         false => state.transactions().busy().map(in_order).collect(),
     });
     ids.retain(|(_, id)| {
-        Resource::with_transaction(id, |id| context.node.authorizer().permits(&caller, Action::Describe, id))
+        context.node.authorizer().permits(&caller, Action::Describe, Resource::transactional_id(id))
     });
     ids.sort();
     let mut answer = Transactions::default();

@@ -8,7 +8,7 @@ use proglog_kafka::protocol::access::{
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
     DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
-use proglog_node::access::{ANONYMOUS, Action, Operation, Resource, ResourceKind, Rule, TRANSACTION_LABEL};
+use proglog_node::access::{ANONYMOUS, Action, Operation, Resource, ResourceKind, Rule};
 
 use super::Context;
 use super::faults::{Because, Coded, Failure};
@@ -21,9 +21,12 @@ const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
-const KINDS: [(ResourceKind, i8); 3] =
-    [(ResourceKind::Topic, 2), (ResourceKind::Group, 3), (ResourceKind::Cluster, 4)];
-const TRANSACTIONAL_ID: i8 = 5;
+const KINDS: [(ResourceKind, i8); 4] = [
+    (ResourceKind::Topic, 2),
+    (ResourceKind::Group, 3),
+    (ResourceKind::Cluster, 4),
+    (ResourceKind::TransactionalId, 5),
+];
 const KAFKAS_ANONYMOUS: &str = "ANONYMOUS";
 
 /// Kafka's number for an operation.
@@ -61,12 +64,8 @@ impl Context {
 }
 
 fn to_kafka(rule: &Rule) -> Option<AclCreation> {
-    let (resource_type, stem) = match rule.is_of_transactions() {
-        true => (TRANSACTIONAL_ID, rule.stem().strip_prefix(TRANSACTION_LABEL)?),
-        false if rule.is_of_subjects() => return None,
-        false => (KINDS.iter().find(|(kind, _)| *kind == rule.kind)?.1, rule.stem()),
-    };
-    let (name, pattern_type) = match stem {
+    let resource_type = KINDS.iter().find(|(kind, _)| *kind == rule.kind)?.1;
+    let (name, pattern_type) = match rule.stem() {
         _ if rule.pattern.is_empty() => ("kafka-cluster", LITERAL),
         "" => ("*", LITERAL),
         stem => (stem, if rule.stem() == rule.pattern { LITERAL } else { PREFIXED }),
@@ -96,8 +95,8 @@ fn from_kafka(acl: &AclCreation) -> Result<Rule, String> {
     let action = if acl.host == "*" { operation.to_string() } else { format!("{operation}@{}", acl.host) };
     let name = match KINDS.iter().find(|(_, code)| *code == acl.resource_type) {
         Some((ResourceKind::Cluster, _)) => Resource::CLUSTER.to_string(),
+        Some((kind @ ResourceKind::TransactionalId, _)) => format!("{}{}", kind.label(), acl.resource_name),
         Some((kind, _)) => Resource(*kind, &acl.resource_name).to_string(),
-        None if acl.resource_type == TRANSACTIONAL_ID => format!("{TRANSACTION_LABEL}{}", acl.resource_name),
         None => return Err(POSSIBLE.to_string()),
     };
     let resource = format!("{name}{}", if acl.pattern_type == PREFIXED { "*" } else { "" });
@@ -121,15 +120,8 @@ fn matching(context: &Context, filter: &DescribeAclsRequest) -> Vec<(Rule, AclCr
         |wanted: &Option<String>, found: &str| wanted.as_deref().is_none_or(|wanted| wanted == found);
     let is_wanted = |(rule, acl): &(Rule, AclCreation)| {
         let has_name = is_text(&filter.resource_name, &acl.resource_name);
-        let label = if rule.is_of_transactions() { TRANSACTION_LABEL } else { "" };
         let is_about = match filter.pattern_type {
-            MATCH => {
-                has_name
-                    || filter
-                        .resource_name
-                        .as_deref()
-                        .is_some_and(|name| rule.names(&format!("{label}{name}")))
-            }
+            MATCH => has_name || filter.resource_name.as_deref().is_some_and(|name| rule.names(name)),
             wanted => has_name && is_code(wanted, acl.pattern_type),
         };
         is_about

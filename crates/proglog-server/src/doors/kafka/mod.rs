@@ -57,15 +57,17 @@ impl Context {
     /// Decides whether the client may do something.
     fn may(&self, action: impl Into<Operation>, resource: Resource<'_>) -> Result<(), ErrorCode> {
         self.node.authorizer().authorize(&self.caller, action, resource).map_err(|_| match resource.0 {
-            _ if resource.is_transaction() => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+            ResourceKind::TransactionalId => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
             ResourceKind::Topic => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             ResourceKind::Group => ErrorCode::GROUP_AUTHORIZATION_FAILED,
-            ResourceKind::Cluster | ResourceKind::Namespace => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+            ResourceKind::Cluster | ResourceKind::Namespace | ResourceKind::Subject => {
+                ErrorCode::CLUSTER_AUTHORIZATION_FAILED
+            }
         })
     }
 
     fn may_use_transaction(&self, action: Action, id: &str) -> Result<(), ErrorCode> {
-        Resource::with_transaction(id, |resource| self.may(action, resource))
+        self.may(action, Resource::transactional_id(id))
     }
 
     /// Whether lists show something to the client.

@@ -166,7 +166,7 @@ fn listed(context: &Context, request: ListTransactionsRequest) -> Result<Vec<Lis
     });
     listed.retain(|ListedTransaction { transactional_id: id, .. }| {
         pattern.as_ref().is_none_or(|pattern| pattern.is_match(id.as_bytes()))
-            && Resource::with_transaction(id, |resource| context.sees(resource))
+            && context.sees(Resource::transactional_id(id))
     });
     Ok(listed)
 }

@@ -45,20 +45,13 @@ impl View {
     }
 
     pub(super) fn permits(&self, action: Action, subject: &str) -> bool {
-        Resource::with_subject(subject, |subject| {
-            self.node.authorizer().permits(&self.caller, action, subject)
-        })
+        self.node.authorizer().permits(&self.caller, action, Resource::subject(subject))
     }
 
     /// The empty subject is the whole registry, which needs the right on the cluster.
     pub(super) fn authorize(&self, action: Action, subject: &str) -> Outcome<()> {
-        let authorize =
-            |resource: Resource<'_>| Ok(self.node.authorizer().authorize(&self.caller, action, resource)?);
-        if subject.is_empty() {
-            authorize(Resource::CLUSTER)
-        } else {
-            Resource::with_subject(subject, authorize)
-        }
+        let resource = if subject.is_empty() { Resource::CLUSTER } else { Resource::subject(subject) };
+        Ok(self.node.authorizer().authorize(&self.caller, action, resource)?)
     }
 
     /// Serializers look schemas up, too.
