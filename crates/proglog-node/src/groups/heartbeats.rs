@@ -11,9 +11,7 @@ use tokio::time::Instant;
 
 use super::reconciling::{Heartbeat, JOINS, Topics};
 use super::{Coordinator, GROUP_BYTES_MAX, GroupFault};
-use crate::meta::{
-    AssignedChange, AssignedGroup, AssignedMember, MetaState, Place, TRANSACTION_LEVEL, Unclaimed,
-};
+use crate::meta::{AssignedChange, AssignedGroup, AssignedMember, MetaState, Place, TRANSACTION_LEVEL};
 
 /// What the members of all such groups can take of the meta log's state.
 const BYTES_MAX: usize = 16 << 20;
@@ -204,10 +202,7 @@ impl Coordinator {
         group.members.retain(|id, member| before.members.get(id) != Some(member));
         let change = AssignedChange::Members { id: id.to_string(), now_ms: self.now_ms(), group, gone };
         // If it is refused, an earlier change that was given up has arrived after all.
-        self.meta
-            .change_here::<Result<(), Unclaimed>>(&change)
-            .await?
-            .map_err(|_| GroupFault::Unavailable)?;
+        self.meta.change_here(&change).await?.map_err(|_| GroupFault::Unavailable)?;
         Ok(result)
     }
 

@@ -342,7 +342,7 @@ impl Coordinator {
                 claim: member.claim(),
                 offsets,
             };
-            return self.meta.change_here::<Result<(), _>>(&commit).await?.map_err(|refused| match refused {
+            return self.meta.change_here(&commit).await?.map_err(|refused| match refused {
                 Unclaimed::UnknownMember => GroupFault::UnknownMember,
                 Unclaimed::Stale => GroupFault::StaleEpoch,
             });

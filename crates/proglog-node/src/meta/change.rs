@@ -1,23 +1,31 @@
 //! Which type reads an entry of the meta log, by the number with which the entry begins.
 //!
 //! [`MetaCommand`] and its answers are released, and cannot grow. The commands of a new table are an enum of their own in its file,
-//! with their own answers. They implement [`Change`] here, and are written by `MetaLog::change` or `change_here`, which neither
-//! audit them nor check that all nodes can read them. So a new table raises the level of nodes, and the version in `state.rs`.
+//! with their own answers. All implement [`Change`] here, and are written by `MetaLog::change` or `change_here`, which check the
+//! cluster's level and add the audit event. A new table raises the level of nodes, and the version in `state.rs`.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
+use proglog_wire::scram::Hash;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use super::access::ForgetPassword;
-use super::activation::Activation;
+use super::activation::{Activation, ISOLATION_LEVEL};
+use super::answer::{MetaAnswer, Refused};
+use super::assigned::Unclaimed;
+use super::audit::event_of;
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
-use super::id_skip::IdSkip;
+use super::id_skip::{IdSkip, RESTORE_LEVEL};
+use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, SCHEMA_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL};
 use super::partitions::PartitionChange;
 use super::schemas::{SchemaChange, SchemaEdit};
 use super::state::MetaState;
 use super::stored::Stored;
-use super::transactions::{Step, TransactionChange};
+use super::transactions::{Changed, Step, TransactionChange};
 
 const TRANSACTION: u32 = 23;
 const ASSIGNED: u32 = 24;
@@ -29,6 +37,30 @@ const ACTIVATION: u32 = 30;
 
 /// A command of any table.
 pub(crate) trait Change: Any {
+    /// What [`Change::apply`] returns as JSON.
+    type Answer: DeserializeOwned
+    where
+        Self: Sized;
+
+    /// Refuses the change if a node of this level could not read it.
+    fn check_level(&self, level: u32) -> Result<(), Refused>;
+
+    /// The audit event to add. `None` for the routine work of clients and nodes, and if the change holds its event already.
+    fn audit_event(&self, state: &MetaState) -> Option<Value>;
+
+    /// Whether the event is written even if auditing is off, which turns it on.
+    fn starts_audit(&self) -> bool {
+        false
+    }
+
+    /// The change with its event in the same entry. `None` if its layout has no field for one.
+    fn with_event(&self, _event: &str) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
     /// Whether the state may be larger afterwards. A full one refuses it then.
     fn adds_to_state(&self) -> bool;
 
@@ -76,7 +108,26 @@ fn encode(number: u32, change: &impl Stored) -> Vec<u8> {
     out.into_bytes()
 }
 
+fn require_level(needed: u32, level: u32) -> Result<(), Refused> {
+    if level < needed {
+        return Err(Refused::Setting(format!(
+            "this needs level {needed}, and a node has level {level}: upgrade all nodes first"
+        )));
+    }
+    Ok(())
+}
+
 impl Change for Activation {
+    type Answer = ();
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        require_level(ISOLATION_LEVEL, level)
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        None
+    }
+
     fn adds_to_state(&self) -> bool {
         false
     }
@@ -92,6 +143,28 @@ impl Change for Activation {
 }
 
 impl Change for MetaCommand {
+    type Answer = Result<MetaAnswer, Refused>;
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        match self {
+            MetaCommand::Access(_) if level < ACCESS_LEVEL => Err(Refused::Level(level)),
+            _ if level < STORE_LEVEL && self.is_of_store() => Err(Refused::StoreLevel(level)),
+            _ => require_level(self.needed_level(), level),
+        }
+    }
+
+    fn audit_event(&self, state: &MetaState) -> Option<Value> {
+        event_of(self, state.access(), state.nodes())
+    }
+
+    fn starts_audit(&self) -> bool {
+        matches!(self, MetaCommand::Access(_))
+    }
+
+    fn with_event(&self, event: &str) -> Option<Self> {
+        Some(MetaCommand::Audited { event: event.to_string(), command: Some(Box::new(self.clone())) })
+    }
+
     fn wants_activation(&self, state: &MetaState) -> bool {
         use MetaCommand::{AddPartitions, Audited, CreateTopic, DeleteTopic, Rebalance, SetLeader, SetTopic};
         match self {
@@ -124,6 +197,16 @@ impl Change for MetaCommand {
 }
 
 impl Change for TransactionChange {
+    type Answer = Changed;
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        require_level(TRANSACTION_LEVEL, level)
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        None
+    }
+
     fn wants_activation(&self, state: &MetaState) -> bool {
         match self.step {
             Step::Init { .. } => !state.transactions().has_room_for(&self.id),
@@ -150,6 +233,20 @@ impl Change for TransactionChange {
 }
 
 impl Change for AssignedChange {
+    type Answer = Result<(), Unclaimed>;
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        match self {
+            AssignedChange::Members { .. } => require_level(TRANSACTION_LEVEL, level),
+            // A commit follows the members of its group, so the log needs the level already.
+            AssignedChange::Commit { .. } => Ok(()),
+        }
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        None
+    }
+
     fn adds_to_state(&self) -> bool {
         !matches!(self, AssignedChange::Members { gone, .. } if !gone.is_empty())
     }
@@ -164,6 +261,40 @@ impl Change for AssignedChange {
 }
 
 impl Change for PartitionChange {
+    type Answer = Result<(), Refused>;
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        if let PartitionChange::Assign { command, .. } = self {
+            command.check_level(level)?;
+        }
+        require_level(PLACEMENT_LEVEL, level)
+    }
+
+    fn audit_event(&self, state: &MetaState) -> Option<Value> {
+        match self {
+            PartitionChange::Assign { command, .. } => command.audit_event(state),
+            PartitionChange::Reassign { targets } => {
+                let named: BTreeMap<_, _> = targets
+                    .iter()
+                    .map(|((id, number), to)| {
+                        (format!("{}/{number}", state.name_of(*id).unwrap_or_default()), to)
+                    })
+                    .collect();
+                Some(json!({"event": "partition.reassign", "partitions": named}))
+            }
+            PartitionChange::Defer { .. }
+            | PartitionChange::Wake { .. }
+            | PartitionChange::Arrive { .. }
+            | PartitionChange::MakeOffsetsTopic => None,
+        }
+    }
+
+    fn with_event(&self, event: &str) -> Option<Self> {
+        let PartitionChange::Assign { command, topic, first, nodes } = self else { return None };
+        let command = Box::new(command.with_event(event)?);
+        Some(PartitionChange::Assign { command, topic: topic.clone(), first: *first, nodes: nodes.clone() })
+    }
+
     fn wants_activation(&self, state: &MetaState) -> bool {
         state.nodes().len() > 1
     }
@@ -186,6 +317,17 @@ impl Change for PartitionChange {
 }
 
 impl Change for ForgetPassword {
+    type Answer = ();
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        require_level(PLACEMENT_LEVEL, level)
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        let mechanism = if self.hash == Hash::Sha256 { "SCRAM-SHA-256" } else { "SCRAM-SHA-512" };
+        Some(json!({"event": "user.remove", "user": self.user, "mechanism": mechanism}))
+    }
+
     fn adds_to_state(&self) -> bool {
         false
     }
@@ -201,6 +343,20 @@ impl Change for ForgetPassword {
 }
 
 impl Change for IdSkip {
+    type Answer = ();
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        match self {
+            IdSkip::After { .. } => require_level(RESTORE_LEVEL, level),
+            // `MetaState::may_have_lost` asks for this skip only if the log needs the level already.
+            IdSkip::Topic { .. } => Ok(()),
+        }
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        None
+    }
+
     fn adds_to_state(&self) -> bool {
         false
     }
@@ -216,6 +372,17 @@ impl Change for IdSkip {
 }
 
 impl Change for SchemaChange {
+    type Answer = bool;
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        require_level(SCHEMA_LEVEL, level)
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        // The edits do not show which request caused them, so `MetaLog::change_schemas` takes the event.
+        None
+    }
+
     fn adds_to_state(&self) -> bool {
         self.edits.iter().map(SchemaEdit::bytes).any(|bytes| bytes > 0)
     }

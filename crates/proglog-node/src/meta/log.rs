@@ -17,11 +17,11 @@ use tokio::time::Instant;
 
 use super::activation::Activation;
 use super::answer::{MetaAnswer, Refused};
-use super::audit::{event_of, sign};
+use super::audit::sign;
 use super::change::{Change, decode_change};
 use super::command::MetaCommand;
 use super::id_skip::{IdSkip, Rollback};
-use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, SCHEMA_LEVEL, STORE_LEVEL};
+use super::limits::ACCESS_LEVEL;
 use super::partitions::PartitionChange;
 use super::rollback::RollbackGate;
 use super::schemas::{SchemaChange, SchemaEdit, Schemas};
@@ -74,6 +74,15 @@ pub enum MetaError {
     /// The log did not take it.
     #[error(transparent)]
     Write(#[from] WriteError),
+}
+
+/// Where the audit event of a change is written.
+enum Audit<C> {
+    None,
+    /// In the entry of the change, which this replaces.
+    Inline(C),
+    /// In an entry before the change, so that no crash leaves a change without its event.
+    Before(String),
 }
 
 /// The state after some entry, and an earlier one from which the log is kept.
@@ -285,16 +294,16 @@ impl MetaLog {
     /// # Errors
     /// See [`MetaError`].
     pub async fn write(&self, command: &MetaCommand) -> Result<MetaAnswer, MetaError> {
-        let audited = self.admit(command)?;
-        Ok(self.change::<Result<_, Refused>>(audited.as_ref().unwrap_or(command)).await??)
+        Ok(self.change(command).await??)
     }
 
-    /// The same for a command of any table, whose answer has this type.
-    pub(crate) async fn change<A: DeserializeOwned>(&self, change: &impl Change) -> Result<A, MetaError> {
+    /// The same for a command of any table.
+    pub(crate) async fn change<C: Change>(&self, change: &C) -> Result<C::Answer, MetaError> {
+        let audit = self.admit(change)?;
         self.wait_for_safe_ids().await?;
-        let (bytes, deadline) = (self.encode(change)?, deadline_after(LEADER_TIME));
-        if let Some(activation) = self.activation_before(change) {
-            self.write_at_leader(activation, deadline).await?;
+        let ((before, bytes), deadline) = (self.entries(change, audit)?, deadline_after(LEADER_TIME));
+        for entry in before {
+            self.write_at_leader(entry, deadline).await?;
         }
         Ok(read_answer(&self.write_at_leader(bytes, deadline).await?))
     }
@@ -321,15 +330,12 @@ impl MetaLog {
     /// # Errors
     /// See [`MetaError`].
     pub(crate) async fn write_here(&self, command: &MetaCommand) -> Result<MetaAnswer, MetaError> {
-        let audited = self.admit(command)?;
-        Ok(self.change_here::<Result<_, Refused>>(audited.as_ref().unwrap_or(command)).await??)
+        Ok(self.change_here(command).await??)
     }
 
-    /// The same for a command of any table, whose answer has this type.
-    pub(crate) async fn change_here<A: DeserializeOwned>(
-        &self,
-        change: &impl Change,
-    ) -> Result<A, MetaError> {
+    /// The same for a command of any table.
+    pub(crate) async fn change_here<C: Change>(&self, change: &C) -> Result<C::Answer, MetaError> {
+        let audit = self.admit(change)?;
         if self.rollback.suspected().is_some() {
             self.group.leading_term().map_err(|_| MetaError::NoLeader)?;
             self.wait_for_safe_ids().await?;
@@ -338,16 +344,16 @@ impl MetaLog {
             WriteError::NotLeader { .. } => MetaError::NoLeader,
             error => error.into(),
         };
-        if let Some(activation) = self.activation_before(change) {
-            self.group.write_here(activation).await.map_err(failed)?;
+        let (before, bytes) = self.entries(change, audit)?;
+        for entry in before {
+            self.group.write_here(entry).await.map_err(failed)?;
         }
-        let answer = self.group.write_here(self.encode(change)?).await.map_err(failed)?;
+        let answer = self.group.write_here(bytes).await.map_err(failed)?;
         Ok(read_answer(&answer))
     }
 
     pub(crate) async fn change_partitions(&self, change: &PartitionChange) -> Result<(), MetaError> {
-        self.check_level(PLACEMENT_LEVEL)?;
-        Ok(self.change::<Result<_, Refused>>(change).await??)
+        Ok(self.change(change).await??)
     }
 
     /// Makes the edits with their event. Returns `false` if the registry is no longer the one that they were planned for.
@@ -358,20 +364,10 @@ impl MetaLog {
         edits: Vec<SchemaEdit>,
         event: serde_json::Value,
     ) -> Result<bool, MetaError> {
-        self.check_level(SCHEMA_LEVEL)?;
         let event = self.has_events().then(|| self.signed(event)).transpose()?;
         // Dropped here, or the edits would need a copy of the table.
         let revision = { planned_for }.revision();
         self.change(&SchemaChange { revision, edits, event }).await
-    }
-
-    pub(crate) fn check_level(&self, needed: u32) -> Result<(), Refused> {
-        match self.read(MetaState::level) {
-            level if level < needed => Err(Refused::Setting(format!(
-                "this needs level {needed}, and a node has level {level}: upgrade all nodes first"
-            ))),
-            _ => Ok(()),
-        }
     }
 
     /// Whether changes are written with their events.
@@ -417,21 +413,30 @@ impl MetaLog {
         Ok(sign(event, self.node_id, self.env.runtime.wall_clock_ms()))
     }
 
-    /// Checks that all nodes understand a command. Returns it with its event, if it needs one.
-    pub(crate) fn admit(&self, command: &MetaCommand) -> Result<Option<MetaCommand>, MetaError> {
-        let (is_access, level) = (matches!(command, MetaCommand::Access(_)), self.read(MetaState::level));
-        if is_access && level < ACCESS_LEVEL {
-            return Err(Refused::Level(level).into());
-        }
-        if command.is_of_store() && level < STORE_LEVEL {
-            return Err(Refused::StoreLevel(level).into());
-        }
-        self.check_level(command.needed_level())?;
-        let event = self.read(|state| event_of(command, state.access(), state.nodes()));
-        event
-            .filter(|_| is_access || self.has_events())
-            .map(|event| self.audited(event, Some(command)))
-            .transpose()
+    /// Checks that all nodes can read a change, and signs its audit event.
+    fn admit<C: Change>(&self, change: &C) -> Result<Audit<C>, MetaError> {
+        let event =
+            self.read(|state| change.check_level(state.level()).map(|()| change.audit_event(state)))?;
+        let Some(event) = event.filter(|_| change.starts_audit() || self.has_events()) else {
+            return Ok(Audit::None);
+        };
+        let event = self.signed(event)?;
+        Ok(change.with_event(&event).map_or(Audit::Before(event), Audit::Inline))
+    }
+
+    /// The entries that must precede a change, and its own.
+    fn entries<C: Change>(&self, change: &C, audit: Audit<C>) -> Result<(Vec<Bytes>, Bytes), MetaError> {
+        let before: Vec<Bytes> = match audit {
+            Audit::None => self.activation_before(change).into_iter().collect(),
+            Audit::Inline(audited) => return self.entries(&audited, Audit::None),
+            Audit::Before(event) => {
+                let event = MetaCommand::Audited { event, command: None };
+                let first = self.activation_before(&event);
+                let last = self.activation_before(change).filter(|_| first.is_none());
+                [first, Some(self.encode(&event)?), last].into_iter().flatten().collect()
+            }
+        };
+        Ok((before, self.encode(change)?))
     }
 
     /// Whether changes that add to the state are refused.
@@ -473,15 +478,66 @@ fn read_answer<A: DeserializeOwned>(answer: &Bytes) -> A {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::meta::{CommittedOffset, Generation};
+    use crate::meta::{ClusterNode, CommittedOffset, FIRST_NODE, ForgetPassword, Generation};
+
+    async fn open() -> MetaLog {
+        let env = lsfs::Env { disk: Arc::new(lsfs::io::SimDisk::new(1)), ..lsfs::Env::default() };
+        let options = GroupOptions {
+            env,
+            node_id: FIRST_NODE,
+            stream: Default::default(),
+            metrics: Default::default(),
+        };
+        MetaLog::open(Path::new("/meta"), options, None).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn changes_are_audited_and_checked_for_their_level() {
+        let meta = open().await;
+        let set_level = |level: u32| {
+            let mut node = ClusterNode::default();
+            node.contact.level = level;
+            MetaCommand::SetNode { id: FIRST_NODE, node }
+        };
+        let next_index = || meta.group.log().next_index().unwrap();
+        let assign = PartitionChange::Assign {
+            command: Box::new(create()),
+            topic: "t".to_string(),
+            first: 0,
+            nodes: vec![vec![FIRST_NODE]],
+        };
+        let reassign = PartitionChange::Reassign { targets: [((0, 0), None)].into() };
+        let forget = ForgetPassword { user: "u".to_string(), hash: proglog_wire::scram::Hash::Sha512 };
+        meta.wants_events.store(true, Ordering::Relaxed);
+
+        meta.write(&set_level(6)).await.unwrap();
+        let start = next_index();
+        assert!(matches!(meta.change(&assign).await, Err(MetaError::Refused(_))));
+        assert!(matches!(meta.change(&reassign).await, Err(MetaError::Refused(_))));
+        assert!(matches!(meta.change_here(&forget).await, Err(MetaError::Refused(_))));
+        assert_eq!(next_index(), start);
+
+        meta.write(&set_level(7)).await.unwrap();
+        let start = next_index();
+        meta.change_partitions(&assign).await.unwrap();
+        assert_eq!(next_index(), start + 1, "the event shares the entry");
+        meta.change_partitions(&reassign).await.unwrap();
+        meta.change_here(&forget).await.unwrap();
+        assert_eq!(next_index(), start + 5, "each event has its own entry");
+
+        let events: Vec<serde_json::Value> = meta.read(|state| {
+            state.events().waiting().map(|(_, event)| serde_json::from_str(event).unwrap()).collect()
+        });
+        let names: Vec<&str> = events.iter().map(|event| event["event"].as_str().unwrap()).collect();
+        assert_eq!(names, ["topic.create", "partition.reassign", "user.remove"]);
+        assert_eq!(events[1]["partitions"], serde_json::json!({"t/0": null}));
+        assert_eq!(events[2]["mechanism"], "SCRAM-SHA-512");
+        meta.stop().await.unwrap();
+    }
 
     #[tokio::test]
     async fn an_unapplied_topic_counts_for_the_only_replica() {
-        let disk = std::sync::Arc::new(lsfs::io::SimDisk::new(1));
-        let env = lsfs::Env { disk, ..lsfs::Env::default() };
-        let node_id = crate::meta::FIRST_NODE;
-        let options = GroupOptions { env, node_id, stream: Default::default(), metrics: Default::default() };
-        let meta = MetaLog::open(Path::new("/meta"), options, None).await.unwrap();
+        let meta = open().await;
         meta.group.write_here(MetaCommand::SkipNumbers.encode().into()).await.unwrap();
         assert!(!meta.may_have_only_replica());
 

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
 use tokio::time::Instant;
 
 use super::Admin;
 use super::topics::TopicFault;
-use crate::meta::{MetaError, PLACEMENT_LEVEL, PartitionChange, Place};
+use crate::meta::{PartitionChange, Place};
 use crate::node::membership::greeting::GREET_EVERY;
 
 /// Since when the targets of reassignments are in sync.
@@ -19,16 +18,6 @@ impl Admin {
         if targets.is_empty() || self.membership.is_only_one() {
             return Ok(());
         }
-        self.meta.check_level(PLACEMENT_LEVEL).map_err(MetaError::from)?;
-        let named: BTreeMap<_, _> = self.meta.read(|state| {
-            targets
-                .iter()
-                .map(|((id, number), to)| {
-                    (format!("{}/{number}", state.name_of(*id).unwrap_or_default()), to)
-                })
-                .collect()
-        });
-        self.meta.write_event(json!({"event": "partition.reassign", "partitions": named})).await?;
         Ok(self.meta.change_partitions(&PartitionChange::Reassign { targets }).await?)
     }
 

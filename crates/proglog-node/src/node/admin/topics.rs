@@ -189,8 +189,7 @@ impl Admin {
         if nodes.is_empty() || self.membership.is_only_one() {
             return self.change(name, command, false).await;
         }
-        let (command, first) =
-            (self.meta.admit(&command)?.unwrap_or(command).into(), partitions - nodes.len() as u32);
+        let (command, first) = (Box::new(command), partitions - nodes.len() as u32);
         self.meta
             .change_partitions(&PartitionChange::Assign { command, topic: name.to_string(), first, nodes })
             .await?;

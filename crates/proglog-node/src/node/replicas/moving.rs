@@ -116,7 +116,7 @@ impl Moving {
                 Ends::default()
             }
             Some(Ends { topic_id, .. }) if meta.read(|state| state.may_have_lost(topic_id)) => {
-                let skipped = meta.change::<()>(&IdSkip::Topic { id: topic_id }).await;
+                let skipped = meta.change(&IdSkip::Topic { id: topic_id }).await;
                 return Err(skipped.map_or_else(
                     |error| TierError::Refused(error.to_string()).into(),
                     |()| MoveFault::Changed,

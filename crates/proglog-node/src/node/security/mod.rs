@@ -24,7 +24,6 @@ use crate::access::{
 };
 use crate::meta::{
     AUDIT_TOPIC, Access, AccessChange, AccessRefused, ForgetPassword, MetaCommand, MetaError, MetaLog,
-    PLACEMENT_LEVEL,
 };
 use denials::Denials;
 
@@ -150,17 +149,12 @@ impl Authorizer {
 
     /// Takes a mechanism of SCRAM from a user.
     pub async fn forget_password(&self, caller: &Caller, user: String, hash: Hash) -> Result<(), MetaError> {
-        self.meta.check_level(PLACEMENT_LEVEL)?;
         let is_last = self.meta.read(|state| {
             state.access().secrets(&user).iter().all(|secret| secret.only_mechanism() == Some(hash))
         });
         if is_last && caller.principal == user && matches!(caller.proof, Proof::Secret(_)) {
             return Err(MetaError::Refused(AccessRefused::OwnUser(user).into()));
         }
-        let mechanism = if hash == Hash::Sha256 { "SCRAM-SHA-256" } else { "SCRAM-SHA-512" };
-        self.meta
-            .write_event(serde_json::json!({"event": "user.remove", "user": user, "mechanism": mechanism}))
-            .await?;
         self.meta.change(&ForgetPassword { user, hash }).await
     }
 

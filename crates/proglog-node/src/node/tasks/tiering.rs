@@ -440,7 +440,7 @@ async fn copy_state(tiering: &Tiering, tier: &Arc<Tier>, looks_for_deleted: bool
                 }
                 Ok(Some(ends)) if tiering.meta.read(|state| state.may_have_lost(ends.topic_id)) => {
                     // Else a recovery would take it for a topic that is newer than the state.
-                    let _next_time = tiering.meta.change::<()>(&IdSkip::Topic { id: ends.topic_id }).await;
+                    let _next_time = tiering.meta.change(&IdSkip::Topic { id: ends.topic_id }).await;
                 }
                 Err(error @ TierError::Away { .. }) => return Err(error.into()),
                 _ => {}
