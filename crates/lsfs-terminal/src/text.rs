@@ -175,6 +175,20 @@ pub fn read_secret(path: &Path) -> anyhow::Result<String> {
     Ok(read_file(path, SECRET_MAX)?.trim_end_matches(['\r', '\n']).to_string())
 }
 
+/// Like [`read_secret`], but keeps a UTF-8 byte-order mark, which release `fa46388` took for a part of the password.
+pub fn read_login_password(path: &Path) -> anyhow::Result<String> {
+    let read = || -> anyhow::Result<String> {
+        // The file may be a pipe, so it is read once.
+        let (file, mut start, mut bytes) = (File::open(path)?, Vec::new(), Vec::new());
+        (&file).take(MARK.len() as u64).read_to_end(&mut start)?;
+        TextReader::new(start.as_slice().chain(file), true).take(SECRET_MAX.0 + 1).read_to_end(&mut bytes)?;
+        let text = into_text(within(bytes, SECRET_MAX)?)?;
+        let mark = if start == MARK { "\u{feff}" } else { "" };
+        Ok(format!("{mark}{}", text.trim_end_matches(['\r', '\n'])))
+    };
+    read().with_context(|| format!("could not read {}", path.display()))
+}
+
 /// Reads a line with a password or a token.
 pub fn read_secret_line(input: impl Read) -> anyhow::Result<String> {
     let mut line = Vec::new();

@@ -21,7 +21,7 @@ use crate::protocol::access::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use crate::protocol::cluster::ApiVersionsRequest;
 use crate::protocol::groups::{OffsetCommitRequest, OffsetFetchRequest};
 use crate::protocol::records::ProduceRequest;
-use crate::protocol::{REQUEST_BYTES_MAX, Request, decode_response, encode_request};
+use crate::protocol::{ErrorCode, REQUEST_BYTES_MAX, Request, decode_response, encode_request};
 
 /// In later versions, these requests name topics only by their ids.
 const LAST_BY_NAME: [(i16, i16); 3] =
@@ -59,6 +59,17 @@ impl Drop for Connection {
 impl Connection {
     /// Connects to an address, asks which versions are spoken there, and logs in.
     pub(super) async fn open(address: &str, security: &Security) -> Result<Connection, ClientError> {
+        if let Some(unmarked) = security.without_byte_order_mark() {
+            match Connection::open_once(address, &unmarked).await {
+                Err(ClientError::Refused { code, .. }) if code == ErrorCode::SASL_AUTHENTICATION_FAILED.0 => {
+                }
+                opened => return opened,
+            }
+        }
+        Connection::open_once(address, security).await
+    }
+
+    async fn open_once(address: &str, security: &Security) -> Result<Connection, ClientError> {
         let insecure = |reason| ClientError::Insecure { address: address.to_string(), reason };
         let failed = |source: io::Error| match explain(&source) {
             Some(reason) => insecure(reason),

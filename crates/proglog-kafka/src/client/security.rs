@@ -38,7 +38,7 @@ pub enum Credentials {
     Password {
         /// The user's name.
         user: String,
-        /// Its password.
+        /// Its password. If it begins with a byte-order mark, it is first tried without the mark.
         password: String,
     },
     /// What `proglog user add` has printed. It is sent by OAUTHBEARER.
@@ -46,6 +46,16 @@ pub enum Credentials {
 }
 
 impl Security {
+    /// The same with the password's byte-order mark removed, if it has one. A login tries that first, and then the password as
+    /// it is: `user add` drops the mark of a file, but kept it in release `fa46388`.
+    #[doc(hidden)]
+    pub fn without_byte_order_mark(&self) -> Option<Security> {
+        let Some(Credentials::Password { user, password }) = &self.credentials else { return None };
+        let password = password.strip_prefix('\u{feff}')?.to_string();
+        let credentials = Some(Credentials::Password { user: user.clone(), password });
+        Some(Security { tls: self.tls.clone(), credentials })
+    }
+
     /// Connects to an address.
     #[doc(hidden)]
     pub async fn connect(&self, address: &str) -> io::Result<BoxStream> {

@@ -68,7 +68,8 @@ impl Forward {
             (None, None, None) => None,
             (Some(token), None, None) => Some(Credentials::Token(read_secret(token)?)),
             (None, Some(user), Some(password)) => {
-                Some(Credentials::Password { user, password: read_secret(password)? })
+                let password = text::read_login_password(password).map_err(|error| format!("{error:#}"))?;
+                Some(Credentials::Password { user, password })
             }
             _ => return Err("log in with token-file, or with user and password-file".into()),
         };

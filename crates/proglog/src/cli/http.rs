@@ -10,7 +10,7 @@ use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use proglog_kafka::client::Credentials;
+use proglog_kafka::client::{Credentials, Security};
 use proglog_wire::socket::BoxStream;
 use proglog_wire::tls::explain;
 use serde::Serialize;
@@ -49,8 +49,14 @@ pub(super) async fn call(
     path: &str,
     body: Option<&(impl Serialize + Sync)>,
 ) -> anyhow::Result<Answer> {
-    let answer =
-        timeout(ANSWER_TIME, send(server, method, path, body.map(serde_json::to_vec).transpose()?)).await;
+    let body = Bytes::from(body.map(serde_json::to_vec).transpose()?.unwrap_or_default());
+    let security = server.security()?;
+    let unmarked = security.without_byte_order_mark();
+    let first = unmarked.as_ref().unwrap_or(security);
+    let mut answer = timeout(ANSWER_TIME, send(server, first, method.clone(), path, body.clone())).await;
+    if unmarked.is_some() && matches!(&answer, Ok(Err(error)) if error.is::<Unauthenticated>()) {
+        answer = timeout(ANSWER_TIME, send(server, security, method, path, body)).await;
+    }
     answer.map_err(|_| anyhow!("{} does not answer", server.server))?
 }
 
@@ -73,11 +79,11 @@ pub(super) fn check_private(servers: &ServerArg) -> anyhow::Result<()> {
 /// Asks a server, or the first of several that can be reached and serves.
 async fn send(
     servers: &ServerArg,
+    security: &Security,
     method: Method,
     path: &str,
-    body: Option<Vec<u8>>,
+    body: Bytes,
 ) -> anyhow::Result<Answer> {
-    let security = servers.security()?;
     let request = Request::builder().method(method).uri(path).header("Content-Type", "application/json");
     let request = match &security.credentials {
         Some(Credentials::Token(token)) => request.header("Authorization", format!("Bearer {token}")),
@@ -90,9 +96,7 @@ async fn send(
         }
         None => request,
     };
-    let request = request
-        .body(Full::new(Bytes::from(body.unwrap_or_default())))
-        .context("a token is one line of text")?;
+    let request = request.body(Full::new(body)).context("a token is one line of text")?;
     let mut failed = None;
     for server in servers.server.split(',') {
         let connected = timeout(CONNECT_TIME, security.connect(server)).await;
@@ -114,6 +118,11 @@ async fn send(
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Unavailable(String);
+
+/// Credentials that are missing or wrong.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}: see --tls-cert-file, --token-file and --user")]
+struct Unauthenticated(String);
 
 /// A request that a server does not allow.
 #[derive(Debug, thiserror::Error)]
@@ -164,7 +173,7 @@ async fn send_to(
         StatusCode::NOT_FOUND => Err(No(said).into()),
         StatusCode::SERVICE_UNAVAILABLE => Err(Unavailable(said).into()),
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => Err(WrongUsage(said).into()),
-        StatusCode::UNAUTHORIZED => bail!("{said}: see --tls-cert-file, --token-file and --user"),
+        StatusCode::UNAUTHORIZED => Err(Unauthenticated(said).into()),
         _ if status.is_client_error() => Err(Refusal(status, said).into()),
         _ => bail!(said),
     }

@@ -59,11 +59,13 @@ pub(super) fn read_pem(path: &Path) -> anyhow::Result<Pem> {
 }
 
 /// A secret is no argument: everybody on the machine can see those.
-fn read_secret(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<String>> {
-    let text = file
-        .map(text::read_secret)
-        .transpose()?
-        .or_else(|| std::env::var(variable).ok().filter(|text| !text.is_empty()));
+fn read_secret(
+    file: Option<&Path>,
+    read: fn(&Path) -> anyhow::Result<String>,
+    variable: &str,
+) -> anyhow::Result<Option<String>> {
+    let text =
+        file.map(read).transpose()?.or_else(|| std::env::var(variable).ok().filter(|text| !text.is_empty()));
     Ok(text.map(|text| text.trim_end_matches(['\r', '\n']).to_string()))
 }
 
@@ -88,11 +90,16 @@ impl ServerArg {
             .transpose()?;
         let credentials = match self.user.clone() {
             Some(user) => {
-                let password = read_secret(self.password_file.as_deref(), "PROGLOG_PASSWORD")?;
+                let password = read_secret(
+                    self.password_file.as_deref(),
+                    text::read_login_password,
+                    "PROGLOG_PASSWORD",
+                )?;
                 let missing = || WrongUsage("--user needs --password-file, or PROGLOG_PASSWORD".to_string());
                 Some(Credentials::Password { user, password: password.ok_or_else(missing)? })
             }
-            None => read_secret(self.token_file.as_deref(), "PROGLOG_TOKEN")?.map(Credentials::Token),
+            None => read_secret(self.token_file.as_deref(), text::read_secret, "PROGLOG_TOKEN")?
+                .map(Credentials::Token),
         };
         Ok(self.security.get_or_init(|| Security { tls, credentials }))
     }

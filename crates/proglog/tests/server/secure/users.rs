@@ -112,3 +112,25 @@ fn users_and_rules_come_and_go_and_leave_events_but_no_secrets() {
         before
     );
 }
+
+#[test]
+fn a_password_file_with_a_byte_order_mark_logs_in_whichever_release_has_set_it() {
+    let site = Site::new();
+    let serving = site.serve("one", "");
+    let server = format!("--server {}", serving.server);
+    site.write("password", "\u{feff}made-up\r\n");
+    site.write("plain", "made-up\n");
+    site.write("wrong", "\u{feff}other\r\n");
+    // `user add` drops one mark, so a second one leaves the hash that fa46388 stored.
+    for (user, input) in [("old", "\u{feff}\u{feff}made-up\r\n"), ("new", "\u{feff}made-up\r\n")] {
+        site.write("input", input);
+        site.ok(&format!("user add {user} --password-stdin {server}"));
+        // One command speaks HTTP, and the other Kafka's protocol.
+        for command in ["topic list", "consume default"] {
+            let login = format!("{command} {server} --user {user} --password-file");
+            site.ok(&format!("{login} password"));
+            assert_eq!(site.works(&format!("{login} plain")), user == "new", "{login}");
+            assert!(!site.works(&format!("{login} wrong")), "{login}");
+        }
+    }
+}
