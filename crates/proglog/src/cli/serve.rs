@@ -94,7 +94,7 @@ pub struct ServeArgs {
     /// Partitions of a topic that is made on first use, or by a Kafka client that names no number. Set it on all nodes [default: 1]
     #[arg(long, alias = "num-partitions", env = "PROGLOG_DEFAULT_PARTITIONS", value_name = "N")]
     default_partitions: Option<u32>,
-    /// The shortest session timeout that a member of a consumer group may ask for [default: 6000]
+    /// The shortest session timeout that a member of a consumer group may ask for [default: 1]
     #[arg(long, env = "PROGLOG_GROUP_MIN_SESSION_TIMEOUT_MS", value_name = "MS")]
     group_min_session_timeout_ms: Option<u16>,
     /// How long a member with `group.protocol=consumer` may be silent. Set it on all nodes [default: 45000]

@@ -13,8 +13,8 @@ pub struct Defaults {
 }
 
 impl Defaults {
-    /// Those of Kafka.
-    pub const USUAL: Defaults = Defaults { partitions: 1, session_min_ms: 6000, consumer_session_ms: 45_000 };
+    /// Those of Kafka, except for its minimum session timeout of 6 s: release `fa46388` accepted shorter ones.
+    pub const USUAL: Defaults = Defaults { partitions: 1, session_min_ms: 1, consumer_session_ms: 45_000 };
 
     /// How often such a member sends a heartbeat.
     pub fn consumer_heartbeat_ms(&self) -> i32 {

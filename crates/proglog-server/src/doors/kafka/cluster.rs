@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use super::faults::{Because, Coded, Failure};
 use super::repeats::once;
-use super::topics::check_new_name;
 use super::{Asked, Context};
 
 /// A partition that has lost its leader has another one within this time, unless more is wrong.
@@ -264,7 +263,6 @@ async fn make(context: &Context, name: &str) -> Result<Topic, ErrorCode> {
         context.node.authorizer().hear_present_rules().await.map_err(|error| error.code())?;
     }
     context.may(Action::Create, Resource::topic(name))?;
-    check_new_name(context, name).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     context.node.admin().use_topic(name).await.map_err(|fault| fault.code())
 }
 

@@ -26,19 +26,6 @@ fn node_count(context: &Context) -> usize {
     context.node.meta().read(|state| state.nodes().len().max(1))
 }
 
-/// Tools that name metrics after topics cannot tell a dot from an underscore.
-pub(super) fn check_new_name(context: &Context, name: &str) -> Result<(), Failure> {
-    let plain = |byte| if byte == b'.' { b'_' } else { byte };
-    context.node.meta().read(|state| {
-        let alike = state.topics().find(|(other, _)| other.bytes().map(plain).eq(name.bytes().map(plain)));
-        match alike.filter(|_| state.topic(name).is_none()) {
-            Some((other, _)) => Err(ErrorCode::INVALID_TOPIC_EXCEPTION
-                .because(format!("{name} differs from the topic {other} only in dots and underscores"))),
-            None => Ok(()),
-        }
-    })
-}
-
 /// Makes topics.
 pub(super) async fn create(context: &Context, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let twice = repeated(request.topics.iter().map(|topic| topic.name.clone()));
@@ -64,7 +51,6 @@ async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool)
     if context.node.meta().read(|state| state.topic(&name).is_some()) {
         return Err(ErrorCode::TOPIC_ALREADY_EXISTS.because(format!("topic {name} exists already")));
     }
-    check_new_name(context, &name)?;
     let mut settings = Vec::with_capacity(configs.len() + 1);
     for config in configs {
         let missing = || ErrorCode::INVALID_CONFIG.because(format!("{:.200} has no value", config.name));

@@ -2,6 +2,7 @@
 
 use super::wire::{connect, send};
 use super::*;
+use crate::command::{self, Serving};
 use crate::running::until;
 
 /// A consumer of the topic `t`, in a version in which it joins at once.
@@ -69,7 +70,7 @@ async fn commits_and_joins_are_taken_and_refused_as_by_kafka() {
     }
     assert_eq!(said(call(&at, 4, with!(HeartbeatRequest)).await.error_code), "InvalidGroupId");
     assert_eq!(
-        said(call(&at, JOIN, joining().with_session_timeout_ms(1000)).await.error_code),
+        said(call(&at, JOIN, joining().with_session_timeout_ms(0)).await.error_code),
         "InvalidSessionTimeout"
     );
 
@@ -80,4 +81,18 @@ async fn commits_and_joins_are_taken_and_refused_as_by_kafka() {
     until("the rebalance", async || is_in(&at, "PreparingRebalance").await).await;
     assert_eq!(commit(&at, "g", &first.member_id, first.generation_id).await, "ok");
     running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_session_timeout_is_refused_only_below_a_configured_minimum() {
+    let short = joining().with_session_timeout_ms(5999);
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    assert_eq!(said(call(&at, JOIN, short.clone()).await.error_code), "ok");
+    running.stop().await;
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut serve = command::proglog(&["serve", "--rpc-port", "0", "--group-min-session-timeout-ms", "6000"]);
+    let strict = Serving::spawn(serve.arg("--data-dir").arg(dir.path()));
+    assert_eq!(said(call(&strict.server, JOIN, short).await.error_code), "InvalidSessionTimeout");
 }

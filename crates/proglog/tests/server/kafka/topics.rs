@@ -27,7 +27,6 @@ async fn set_by_user(at: &str) -> Vec<String> {
 async fn what_is_named_twice_or_null_or_impossible_changes_nothing() {
     let (_dir, running, at) = start().await;
     create(&at, "t", "retention.ms=5000").await;
-    create(&at, "a.b", "").await;
     let elsewhere = one!(create_topics_request::CreatableReplicaAssignment, broker_ids: vec![77.into()]);
     for (topics, error) in [
         (vec![new_topic("new", ""); 2], "InvalidRequest"),
@@ -38,7 +37,7 @@ async fn what_is_named_twice_or_null_or_impossible_changes_nothing() {
             vec![new_topic("new", "").with_num_partitions(-1).with_assignments(elsewhere)],
             "InvalidReplicaAssignment",
         ),
-        (vec![new_topic("a_b", "")], "InvalidTopicException"),
+        (vec![new_topic("a b", "")], "InvalidTopicException"),
     ] {
         assert_eq!(
             said(call(&at, 7, with!(CreateTopicsRequest, topics: topics)).await.topics[0].error_code),
@@ -151,4 +150,12 @@ async fn a_node_says_what_it_knows_of_itself() {
             Some(2)
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn topic_names_may_differ_only_in_dots_and_underscores() {
+    let (_dir, running, at) = start().await;
+    create(&at, "a.b", "").await;
+    create(&at, "a_b", "").await;
+    running.stop().await;
 }
