@@ -313,8 +313,8 @@ async fn open(tls: Option<&ServerTls>, socket: TcpStream, peer: SocketAddr) -> O
 
 /// Tells a client that one side speaks TLS, and the other does not.
 async fn turn_away(mut socket: TcpStream, first: u8) -> io::Result<()> {
-    const USE_TLS: &[u8] =
-        b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n\
+    const USE_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nProglog-Error: tls-required\r\n\
+        Content-Type: application/json\r\nConnection: close\r\n\r\n\
         {\"error\":\"this port speaks only TLS: use https, or --tls-ca-file\"}\n";
     // A socket that is closed with unread bytes is reset, and its answer lost.
     let _asked = socket.read_buf(&mut Vec::with_capacity(HEAD_BYTES_MAX)).await?;

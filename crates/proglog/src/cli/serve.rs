@@ -563,7 +563,10 @@ fn running_server(data_dir: &Path) -> Option<Running> {
     let mut answer = Vec::new();
     let _ended = io::Read::read_to_end(&mut io::Read::take(stream, 1024), &mut answer);
     let answer = String::from_utf8_lossy(&answer);
-    (answer.split(' ').nth(1)? != "503").then(|| Running { address, has_tls: answer.contains("only TLS") })
+    // Nodes below level 10 do not send the header.
+    let has_tls =
+        answer.lines().any(|line| line == "Proglog-Error: tls-required") || answer.contains("only TLS");
+    (answer.split(' ').nth(1)? != "503").then_some(Running { address, has_tls })
 }
 
 impl Running {
