@@ -14,7 +14,7 @@ const LABEL_BYTES_MAX: usize = 4096;
 /// The default promises nothing. It stands for an empty or unreadable file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct BackupLabel {
+pub(crate) struct BackupLabel {
     /// The replicas have all records of the transactions that the metadata log has decided.
     pub(super) caught_up: bool,
     /// The number of the newest transaction, and how many are open. Backups that agree in this have decided the same transactions.

@@ -18,6 +18,7 @@ mod opening;
 mod options;
 mod replicas;
 mod routing;
+mod rpc;
 mod security;
 mod stamp;
 mod tables;
@@ -35,7 +36,6 @@ use lsfs::Env;
 use proglog_partition::partition::{Partition, Producing};
 use proglog_partition::tier::StoreOptions;
 use proglog_replication::metrics::Metrics;
-use proglog_replication::raft::GAVE_WAY;
 use proglog_replication::supervisor::Supervisor;
 use proglog_wire::threads::Threads;
 use tokio::task::JoinSet;
@@ -51,8 +51,6 @@ use opening::open_replicas;
 pub use admin::Admin;
 pub use admin::defaults::Defaults;
 pub use admin::figures::PartitionFigures;
-pub use admin::glance::{Glance, Pulse};
-pub use admin::quorum::Quorum;
 pub use admin::reviving::NotRecovered;
 pub use admin::topics::TopicFault;
 pub use layout::{
@@ -75,9 +73,10 @@ pub use replicas::appending::{AppendFault, NotAppended};
 pub use replicas::fault::PartitionFault;
 pub use routing::reader::Reader;
 pub use routing::{ENDS_AT_ONCE, Router, info};
+pub use rpc::messages::{Glance, Pulse, Quorum, Rebuild};
 pub use security::Authorizer;
 pub use stamp::STAMP_FILE;
-pub use tables::{Rebuild, Tables};
+pub use tables::Tables;
 pub use transactions::{TRANSACTION_MS_MAX, Transactions};
 
 /// A node that is open.
@@ -233,7 +232,7 @@ impl Node {
 
     /// Whether its [`Node::fault`] ends if it is opened again: the others have gone on without the end of its meta log.
     pub fn heals_by_restart(&self) -> bool {
-        self.meta.fault().as_deref() == Some(GAVE_WAY)
+        self.meta.group().has_given_way()
     }
 
     /// Ends the node in good order. Batches on their way are written or fail.

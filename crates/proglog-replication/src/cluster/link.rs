@@ -18,20 +18,17 @@ use tokio::time::{Instant, timeout};
 
 use super::frame::{BODY_BYTES_MAX, FRAME_BYTES, Frame};
 use super::net::Net;
+use super::refusal::{HelloRefusal, RefusalCode};
 
 /// Nodes with another version do not understand each other.
 const VERSION: u16 = 1;
-/// Kinds of frames that are none of the caller's.
+/// Kinds of frames that are none of the caller's. `refusal.rs` has 3 to 6.
 const ANSWER: u8 = 0;
 const NO_ANSWER: u8 = 1;
 const HELLO: u8 = 2;
-/// As an answer to hello: the node is of another cluster.
-const OTHER_CLUSTER: u8 = 3;
 /// No question has this number. A frame with it says that one is still arriving, and in place of a group for how many milliseconds.
 /// Older releases pass it over, and it ends their silence, too.
 const PROGRESS: u32 = 0;
-/// Part of the refusal by a member that was not meant. All releases use these words.
-const OTHER_MEMBER: &str = ", and this is node ";
 /// An answer is given up, and its connection with it, when nothing has come for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A new connection says hello within this time.
@@ -80,6 +77,10 @@ pub enum LinkError {
     NoAnswer { node: u64 },
     #[error("{address} is of another cluster: {reason}")]
     OtherCluster { address: String, reason: String },
+    #[error("{} at {address} cannot be reached: {reason}", called(*node))]
+    Refused { node: u64, address: String, code: RefusalCode, reason: String },
+    #[error("the connection to {} ended before the response", called(*node))]
+    Disconnected { node: u64 },
 }
 
 impl LinkError {
@@ -87,14 +88,11 @@ impl LinkError {
     #[doc(hidden)]
     pub fn address_of_other_member(&self) -> Option<&String> {
         match self {
-            LinkError::Unreachable { address, reason, .. } if reason.contains(OTHER_MEMBER) => Some(address),
+            LinkError::Refused { address, code: RefusalCode::OtherMember, .. } => Some(address),
             _ => None,
         }
     }
 }
-
-/// Why a node is refused: the kind of the answer, and the reason in words.
-type Refusal = (u8, String);
 
 /// A node that is known by its address alone has no number.
 fn called(node: u64) -> String {
@@ -221,7 +219,8 @@ pub struct Answer {
 impl Answer {
     /// Waits for it.
     pub async fn wait(self) -> Result<Bytes, LinkError> {
-        self.answered.await.ok().flatten().ok_or(LinkError::NoAnswer { node: self.node })
+        let node = self.node;
+        self.answered.await.map_err(|_| LinkError::Disconnected { node })?.ok_or(LinkError::NoAnswer { node })
     }
 }
 
@@ -291,16 +290,15 @@ impl Link {
         match say_hello(&mut stream, &self.hello).await.map_err(|error| self.unreachable(error))? {
             Some(Frame { kind: ANSWER, .. }) => {}
             Some(refused) => {
-                let kind = refused.kind;
-                let reason = String::from_utf8_lossy(&refused.into_body()).into_owned();
+                let HelloRefusal { code, reason } = HelloRefusal::from_frame(refused);
                 if is_news(&reason) {
                     let (node, address) = (self.hello.to, &self.address);
                     tracing::warn!(node, address, reason, "another node refuses this one");
                 }
                 let address = self.address.clone();
-                return Err(match kind {
-                    OTHER_CLUSTER => LinkError::OtherCluster { address, reason },
-                    _ => self.unreachable(reason),
+                return Err(match code {
+                    RefusalCode::OtherCluster => LinkError::OtherCluster { address, reason },
+                    _ => LinkError::Refused { node: self.hello.to, address, code, reason },
                 });
             }
             None => {
@@ -450,23 +448,22 @@ impl Drop for Reply {
 
 impl Hello {
     /// Whether this node speaks to another one that says so.
-    fn check(self, cluster: &str, node: u64) -> Result<Hello, Refusal> {
+    fn check(self, cluster: &str, node: u64) -> Result<Hello, HelloRefusal> {
         let from = self.from;
         if from != 0 && self.cluster != cluster {
             let reason =
                 format!("node {from} is of cluster {}, and node {node} of cluster {cluster}", self.cluster);
-            return Err((OTHER_CLUSTER, reason));
+            return Err(HelloRefusal { code: RefusalCode::OtherCluster, reason });
         }
-        let refused = if self.to != 0 && self.to != node {
-            format!("node {from} wants node {}{OTHER_MEMBER}{node}", self.to)
+        if self.to != 0 && self.to != node {
+            Err(HelloRefusal::other_member(from, self.to, node))
         } else if from == node {
-            format!(
+            Err(HelloRefusal::unspecified(format!(
                 "two nodes have the number {node}: one has a copy of the other's directory, or it calls itself"
-            )
+            )))
         } else {
-            return Ok(self);
-        };
-        Err((NO_ANSWER, refused))
+            Ok(self)
+        }
     }
 }
 
@@ -480,17 +477,16 @@ async fn read_hello(stream: &mut BoxStream) -> io::Result<Option<Result<Hello, S
 }
 
 /// Answers hello: yes, or why not.
-async fn answer_hello(stream: &mut BoxStream, refused: Option<(u8, &str)>) -> io::Result<()> {
-    let (kind, reason) = refused.unwrap_or((ANSWER, ""));
-    let body = Bytes::copy_from_slice(reason.as_bytes()).into();
-    send(stream, Frame { kind, body, ..Frame::default() }).await
+async fn answer_hello(stream: &mut BoxStream, refusal: Option<&HelloRefusal>) -> io::Result<()> {
+    let frame = refusal.map_or_else(|| Frame { kind: ANSWER, ..Frame::default() }, HelloRefusal::to_frame);
+    send(stream, frame).await
 }
 
 /// Refuses the node on a new connection, and returns what it said of itself.
-pub async fn refuse(mut stream: BoxStream, reason: &str) -> Option<Hello> {
+pub async fn refuse(mut stream: BoxStream, refusal: &HelloRefusal) -> Option<Hello> {
     let hello = read_hello(&mut stream).await.ok()??.ok()?;
     // It may have gone.
-    let _told = answer_hello(&mut stream, Some((NO_ANSWER, reason))).await;
+    let _told = answer_hello(&mut stream, Some(refusal)).await;
     Some(hello)
 }
 
@@ -516,20 +512,19 @@ pub async fn serve(
 ) -> io::Result<Option<Hello>> {
     let Some(hello) = read_hello(&mut stream).await? else { return Ok(None) };
     let caller = hello.clone().ok();
-    let refused = |reason| (NO_ANSWER, reason);
-    let checked = hello.map_err(refused).and_then(|hello| hello.check(cluster, node));
+    let checked = hello.map_err(HelloRefusal::unspecified).and_then(|hello| hello.check(cluster, node));
     let begun = checked.and_then(|hello| {
         let most = if hello.from == 0 { STRANGER_BYTES } else { BODY_BYTES_MAX };
-        Ok((begin(&hello).map_err(refused)?, most))
+        Ok((begin(&hello).map_err(HelloRefusal::unspecified)?, most))
     });
-    answer_hello(&mut stream, begun.as_ref().err().map(|(kind, reason)| (*kind, reason.as_str()))).await?;
+    answer_hello(&mut stream, begun.as_ref().err()).await?;
     let (mut answers, most) = match begun {
         Ok(begun) => begun,
-        Err((kind, reason)) => {
+        Err(HelloRefusal { code, reason }) => {
             if is_news(&reason) {
                 tracing::warn!(reason, "another node was refused");
             }
-            return Ok(caller.filter(|_| kind == OTHER_CLUSTER));
+            return Ok(caller.filter(|_| code == RefusalCode::OtherCluster));
         }
     };
     let (frames, to_write) = mpsc::unbounded_channel();

@@ -12,6 +12,7 @@ mod link;
 pub(crate) mod memory;
 mod net;
 mod peers;
+mod refusal;
 #[cfg(test)]
 mod tests;
 
@@ -21,3 +22,4 @@ pub use link::{Answers, Hello, Lane, Link, LinkError, Reply, overhear, refuse, s
 pub use net::ACCEPT_AGAIN_AFTER;
 pub use net::{Net, Tcp, accept};
 pub use peers::{Contact, Peers};
+pub use refusal::{HelloRefusal, RefusalCode};

@@ -73,7 +73,7 @@ async fn a_node_of_another_cluster_is_refused_in_words() {
     assert!(refused.contains("node 1 is of cluster other, and node 2 of cluster c"), "{refused}");
 }
 
-/// Nodes of different releases recognise this refusal by its words.
+/// Nodes below level 10 recognise this refusal by its words.
 #[tokio::test]
 async fn another_member_at_an_address_is_told_from_other_failures() {
     let failure = async |cluster, address: &str| {

@@ -8,6 +8,7 @@ use proglog_wire::threads::{blocking, lock};
 
 use super::broken::GIVEN_UP;
 use super::error::GroupError;
+use super::gate::CloseReason;
 use super::losses::{Cause, Loss, offset_before};
 use super::machine::State;
 use super::options::Replication;
@@ -15,9 +16,6 @@ use super::pings::Leader;
 use super::promise::End;
 use super::repair::{committed_entry, readmit};
 use super::service::GroupService;
-
-/// The fault of a log that has given way.
-pub const GAVE_WAY: &str = "the other nodes have gone on without its last entries, so it is copied from them";
 
 /// Gives way to a leader, if most of the others follow that one. Otherwise the conflict stays until one of the sides has a majority.
 pub(super) async fn give_way<S: State>(
@@ -53,7 +51,7 @@ pub(super) async fn give_way<S: State>(
         promised.borrowed = promised.borrowed.and(Some(End::default()));
         if has_entries {
             promised.held = End::default();
-            gate.closed_by.get_or_init(|| GAVE_WAY);
+            gate.closed_by.get_or_init(|| CloseReason::GaveWay);
         }
     });
     released.await?;

@@ -17,6 +17,12 @@ use super::pings::Leader;
 use super::planted::Bug;
 use super::promise::{End, Promise, Promised};
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum CloseReason {
+    #[error("the other nodes have gone on without its last entries, so it is copied from them")]
+    GaveWay,
+}
+
 pub(super) struct Gate {
     pub(super) log: RaftLog,
     pub(super) promise: Arc<Promise>,
@@ -27,7 +33,7 @@ pub(super) struct Gate {
     /// A leader that lacks entries which were committed.
     pub(super) rival: Mutex<Option<Leader>>,
     /// Why the log must be opened again.
-    pub(super) closed_by: OnceLock<&'static str>,
+    pub(super) closed_by: OnceLock<CloseReason>,
     /// By node: the last index of the newest snapshot sent to it, and the most bytes of it that the node has confirmed.
     pub(super) snapshots_sent: Mutex<BTreeMap<u64, (u64, u64)>>,
 }

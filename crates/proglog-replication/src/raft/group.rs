@@ -23,7 +23,7 @@ use super::consensus::{Consensus, Parts};
 use super::entry::{Entry, Sequencer, Types};
 use super::error::GroupError;
 use super::files::Opened;
-use super::gate::Gate;
+use super::gate::{CloseReason, Gate};
 use super::in_sync::Followers;
 use super::lead::wait_for_lead;
 use super::liveness::Liveness;
@@ -330,6 +330,12 @@ impl<S: State> Group<S> {
     pub fn release(&self, release: impl FnOnce(&mut S)) {
         release(&mut self.shared.applied().state);
         self.shared.upkeep.notify_one();
+    }
+
+    /// Whether the log has stopped because a majority continued without its last entries. The next open copies it from them.
+    #[doc(hidden)]
+    pub fn has_given_way(&self) -> bool {
+        self.gate.closed_by.get() == Some(&CloseReason::GaveWay)
     }
 
     /// Why the log has stopped, if it has.

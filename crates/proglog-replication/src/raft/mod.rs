@@ -59,7 +59,6 @@ mod writer;
 mod written;
 
 pub use checkpoint::CHECKPOINT_DIR;
-pub use conflict::GAVE_WAY;
 pub use deadline::{deadline_after, waiting_until};
 pub use entry::Sequencer;
 pub use error::GroupError;

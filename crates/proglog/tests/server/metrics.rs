@@ -199,6 +199,7 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     append_when_led(&node, "default", b"e").await.unwrap();
     seen.until("proglog_replica_lag_entries", &["n3"], |lag| lag > 0.0);
     seen.until("proglog_nodes_away", &[], |away| away == 1.0);
+    seen.until("proglog_peer_request_failures_total", &["greet"], |failed| failed > 0.0);
     seen.until("proglog_partitions_under_replicated", &[], |short| short > 0.0);
 
     // Without a quorum it is needed most.

@@ -3,7 +3,8 @@
 use super::Admin;
 use super::topics::TopicFault;
 use crate::meta::{ClusterNode, MetaAnswer, MetaCommand};
-use crate::node::membership::joining::{Joined, Joining, refusal};
+use crate::node::membership::joining::refusal;
+use crate::node::rpc::messages::{Joined, Joining};
 
 impl Admin {
     /// Takes a new node into the cluster. `None` if it should ask again.

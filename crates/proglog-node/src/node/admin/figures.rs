@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use proglog_partition::partition::Partition;
 use proglog_replication::metrics::{BOUNDS_US, Door, Kind};
@@ -16,7 +15,7 @@ use crate::api::{ClusterFigures, DoorFigures, LogFigures, NodeFigures};
 use crate::meta::ConsumerGroup;
 use crate::node::clock::now_ms;
 use crate::node::layout::META_GROUP;
-use crate::node::membership::questions::FIGURES;
+use crate::node::rpc::FiguresRpc;
 
 /// The most consumer groups that are named: clients choose how many there are.
 const GROUPS_MAX: usize = 100;
@@ -41,7 +40,7 @@ impl Admin {
     pub(crate) async fn cluster_figures(self: &Arc<Self>) -> ClusterFigures {
         let others = self.membership.peers.iter().flat_map(|peers| peers.others());
         let asked = others.map(async |node| match self.membership.is_alive(node) {
-            true => self.membership.ask(node, FIGURES, META_GROUP, Bytes::new()).await.ok_or(node),
+            true => self.membership.rpc.call::<FiguresRpc>(node, META_GROUP, ()).await.map_err(|_| node),
             false => Err(node),
         });
         let (mut nodes, mut silent) = (vec![self.with_figures(|node, _| node).await], Vec::new());

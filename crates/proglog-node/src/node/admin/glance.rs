@@ -1,45 +1,20 @@
 //! Cheap questions of people who watch. Any copy of a partition answers, and nobody confirms who leads: an answer may be a moment old.
 
-use std::time::Duration;
-
-use bytes::Bytes;
 use futures_util::future::join_all;
 use proglog_partition::partition::{Age, Outline, Partition};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::Admin;
-use crate::api::{Histogram, PartitionInfo, TopicUsage};
+use crate::api::{PartitionInfo, TopicUsage};
 use crate::node::clock::now_ms;
 use crate::node::layout::{META_GROUP, group_of};
-use crate::node::membership::questions::{GLANCE, PULSE};
 use crate::node::replicas::fault::PartitionFault;
+use crate::node::rpc::messages::{Glance, Pulse};
+use crate::node::rpc::{GlanceRpc, PulseRpc};
 
-/// A search by time may wait for the store.
-const GLANCE_TIME: Duration = Duration::from_secs(7);
 /// The rate of a topic is taken over this time.
 const RATE_SECONDS: u64 = 5;
-/// A node that takes longer is counted with its next answer.
-const PULSE_TIME: Duration = Duration::from_millis(400);
-
-/// A question about a partition. Each says of which type its answer is.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Glance {
-    /// `(i64, i64)`: the first offset, and the one after the last that is decided.
-    Ends,
-    /// `i64`: the first offset with this time or a later one, or the one after the last.
-    OffsetAt { time_ms: i64 },
-    /// [`Outline`]
-    Outline,
-    /// `(Vec<Moment>, u64)`
-    Timeline { read_bytes: u64 },
-    /// [`Age`]
-    Age { offset: i64, may_read: bool },
-    /// `Option<(Home, String)>`
-    Home { offset: i64 },
-}
 
 impl Glance {
     fn without_records(self) -> Value {
@@ -54,16 +29,6 @@ impl Glance {
             Glance::Home { .. } => Value::Null,
         }
     }
-}
-
-/// The counters of a node that its history is made of.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Pulse {
-    pub node: u64,
-    pub produced_records: u64,
-    pub produced_bytes: u64,
-    pub consumed_bytes: u64,
-    pub commit: Histogram,
 }
 
 impl Admin {
@@ -83,16 +48,9 @@ impl Admin {
                     question.without_records()
                 }
                 (Err(_), Some((leader, _))) if leader != self.membership.identity.id => {
-                    let asked = self.membership.ask_bytes(
-                        leader,
-                        GLANCE,
-                        group_of(place),
-                        json!(question).to_string().into(),
-                    );
-                    let answer = timeout(GLANCE_TIME, asked).await.ok().flatten();
-                    let answer = answer
-                        .and_then(|answer| serde_json::from_slice::<Result<Value, String>>(&answer).ok());
-                    answer.ok_or_else(|| format!("{} does not answer", self.membership.name_of(leader)))??
+                    let answer =
+                        self.membership.rpc.call::<GlanceRpc>(leader, group_of(place), question).await;
+                    answer.map_err(|_| format!("{} does not answer", self.membership.name_of(leader)))??
                 }
                 (Err(PartitionFault::Elsewhere), _) => return Err(PartitionFault::NoLeader.to_string()),
                 (Err(fault), _) => return Err(fault.to_string()),
@@ -169,10 +127,8 @@ impl Admin {
             .iter()
             .flat_map(|peers| peers.others())
             .filter(|node| self.membership.is_alive(*node));
-        let asked = others.map(|node| {
-            timeout(PULSE_TIME, self.membership.ask::<Pulse>(node, PULSE, META_GROUP, Bytes::new()))
-        });
+        let asked = others.map(|node| self.membership.rpc.call::<PulseRpc>(node, META_GROUP, ()));
         let own = self.pulse();
-        join_all(asked).await.into_iter().flatten().flatten().chain([own]).collect()
+        join_all(asked).await.into_iter().flatten().chain([own]).collect()
     }
 }

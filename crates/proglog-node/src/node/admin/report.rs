@@ -3,11 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use proglog_partition::partition::Digests;
 use proglog_replication::raft::{Group, GroupStatus, LAG_MAX, State};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Admin;
@@ -15,33 +12,13 @@ use super::topics::TopicFault;
 use crate::api::{ClusterPartitions, Explained, PartitionNodes, RecordPlace, Replica, ReplicaReport};
 use crate::meta::{MetaAnswer, MetaCommand, MetaError, Place, Refused, Topic};
 use crate::node::layout::{META_GROUP, group_of, partition_of};
-use crate::node::membership::questions::{EXPLAIN, REPORT};
 use crate::node::replicas::fault::PartitionFault;
+use crate::node::rpc::messages::Report;
+use crate::node::rpc::{ExplainRpc, ReportRpc};
 
 /// The others have new leaders within this time, if they can.
 const ELECTION_TIME: Duration = Duration::from_secs(5);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-
-/// A log on one node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Report {
-    group: u64,
-    pub(super) status: GroupStatus,
-    stored_bytes: u64,
-    #[serde(flatten)]
-    digests: Digests,
-    fault: Option<String>,
-    /// It may lack what it has acknowledged.
-    #[serde(default)]
-    waits: bool,
-    /// The ISR, if the node leads and knows it, and otherwise empty. Nodes below level 10 do not send it.
-    isr: Option<Vec<u64>>,
-    /// The index of the next entry to be applied. Nodes below level 10 do not send it.
-    pub(super) applied: Option<u64>,
-    /// The index after the last entry. It is known only of local replicas.
-    #[serde(skip)]
-    log_end: Option<u64>,
-}
 
 /// Reports by log and node.
 pub(super) type Reports = BTreeMap<(u64, u64), Report>;
@@ -119,7 +96,7 @@ impl Admin {
     /// What this node and these others say of their logs. Nodes that do not answer are missing.
     pub(super) async fn reports_with(&self, others: &[u64]) -> Reports {
         let asked = others.iter().copied().map(async |node| {
-            let reports = self.membership.ask::<Vec<Report>>(node, REPORT, META_GROUP, Bytes::new()).await;
+            let reports = self.membership.rpc.call::<ReportRpc>(node, META_GROUP, ()).await;
             let mut reports = reports.unwrap_or_default();
             for report in reports.iter_mut().filter(|report| report.isr.is_none()) {
                 report.isr = Some(self.isr_of_older_node(report));
@@ -289,8 +266,7 @@ impl Admin {
         let place = (found.id, number);
         let others = self.membership.peers.iter().flat_map(|peers| peers.others());
         let asked = others.map(async |node| {
-            let question = Bytes::copy_from_slice(&offset.to_le_bytes());
-            self.membership.ask::<RecordPlace>(node, EXPLAIN, group_of(place), question).await
+            self.membership.rpc.call::<ExplainRpc>(node, group_of(place), offset).await.ok()
         });
         let mut nodes: Vec<RecordPlace> = join_all(asked).await.into_iter().flatten().collect();
         nodes.extend(self.explain_here(place, offset).await);
@@ -416,6 +392,8 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>, min_isr: usi
 
 #[cfg(test)]
 mod tests {
+    use proglog_partition::partition::Digests;
+
     use super::*;
 
     fn report(leader: u64, digest: u64) -> Report {

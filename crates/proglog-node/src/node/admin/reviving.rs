@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use proglog_replication::raft::{HEALING_LEVEL, Order, Standings, Trust, leap_from};
 use proglog_wire::threads::blocking;
 use serde_json::json;
@@ -13,7 +12,7 @@ use super::topics::TopicFault;
 use crate::api::{PartitionRecovery, RecoverPartition};
 use crate::meta::{MetaState, Topic};
 use crate::node::layout::{META_GROUP, group_of};
-use crate::node::membership::questions::{CLEAR_LOSSES, RECOVER};
+use crate::node::rpc::{ClearLossesRpc, RecoverRpc};
 
 const TRIES: usize = 3;
 
@@ -100,17 +99,12 @@ impl Admin {
             self.meta.write_event(event).await.map_err(TopicFault::from)?;
             let order = Order { term: leap_from(heard.term(), &self.env), next_offset, may_lose_from };
             let done = match node == self.membership.identity.id {
-                true => Some(self.recover_here(place, order).await),
-                false => {
-                    let answer = self
-                        .membership
-                        .ask_bytes(node, RECOVER, group, json!(order).to_string().into())
-                        .await;
-                    answer.and_then(|answer| serde_json::from_slice(&answer).ok())
-                }
+                true => Ok(self.recover_here(place, order).await),
+                false => self.membership.rpc.call::<RecoverRpc>(node, group, order).await,
             };
-            let done =
-                done.unwrap_or_else(|| Err("it does not answer, and may still be at work".to_string()));
+            let done = done.unwrap_or_else(|error| {
+                Err(format!("it does not answer, and may still be at work ({error})"))
+            });
             done.map_err(|why| refused(&format!("does not run on {} yet: {why}", recovery.node)))?;
         }
         Ok(recovery)
@@ -141,10 +135,7 @@ impl Admin {
     pub async fn clear_losses(&self) -> Result<(), String> {
         self.meta.write_event(json!({"event": "losses.clear"})).await.map_err(|error| error.to_string())?;
         for node in self.membership.peers.iter().flat_map(|peers| peers.others()) {
-            self.membership
-                .ask::<Result<(), String>>(node, CLEAR_LOSSES, META_GROUP, Bytes::new())
-                .await
-                .transpose()?;
+            self.membership.rpc.call::<ClearLossesRpc>(node, META_GROUP, ()).await.ok().transpose()?;
         }
         self.clear_losses_here().await?;
         let greeting = self.greeting();

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use proglog_replication::cluster::{Lane, Link, LinkError, Peers};
 use proglog_wire::threads::blocking;
-use tokio::time::timeout;
 
 use super::Membership;
 use super::peer_states::Greeting;
-use super::questions::GREET;
+use crate::node::rpc::client::{RpcError, send, within};
+use crate::node::rpc::{GreetRpc, Rpc};
 
 /// How often the others are greeted.
 pub(crate) const GREET_EVERY: Duration = Duration::from_secs(1);
@@ -42,25 +43,26 @@ impl Membership {
         }
     }
 
-    async fn greet(&self, link: &Link, greeting: &[u8]) -> Result<(), LinkError> {
+    async fn greet(&self, link: &Link, greeting: &Bytes) -> Result<(), RpcError> {
         let sent_at = self.env.runtime.now();
-        let answer = link.ask(GREET, 0, bytes::Bytes::copy_from_slice(greeting).into()).await?.wait().await?;
-        match serde_json::from_slice::<Greeting>(&answer) {
-            Ok(greeting) => {
-                self.clock.record(greeting.node, greeting.system_ms, sent_at);
-                self.hear(greeting);
-            }
-            Err(error) => tracing::warn!(%error, "another node greets in words that nobody understands"),
-        }
+        let response = send(link, GreetRpc::KIND, 0, greeting.clone()).await?;
+        let greeting = GreetRpc::decode_response(response).inspect_err(|error| {
+            tracing::warn!(%error, "another node greets in words that nobody understands");
+        })?;
+        self.clock.record(greeting.node, greeting.system_ms, sent_at);
+        self.hear(greeting);
         Ok(())
     }
 
     /// Greets a node, or the member that has taken over its address, unless that one is known to be there.
-    async fn greet_any_member(&self, peers: &Peers, link: &Link, greeting: &[u8]) -> Result<(), LinkError> {
-        let Err(error) = self.greet(link, greeting).await else { return Ok(()) };
-        let Some(address) = error.address_of_other_member() else { return Err(error) };
+    async fn greet_any_member(&self, peers: &Peers, link: &Link, greeting: &Bytes) -> Result<(), RpcError> {
+        let error = match self.greet(link, greeting).await {
+            Err(RpcError::Link(error)) => error,
+            other => return other,
+        };
+        let Some(address) = error.address_of_other_member() else { return Err(error.into()) };
         if peers.contacts().iter().any(|(id, known)| known.nodes == *address && self.is_alive(*id)) {
-            return Err(error);
+            return Err(error.into());
         }
         self.greet(&peers.link_at(address.clone(), 0, Lane::Votes), greeting).await
     }
@@ -82,13 +84,14 @@ impl Membership {
             return;
         }
         // It looks at every partition, and requests should not wait for that.
-        let greeting =
-            blocking(move || serde_json::to_vec(&greeting())).await.expect("it has only text and numbers");
+        let greeting = blocking(move || GreetRpc::encode_request(greeting())).await;
         let greetings =
-            links.iter().map(|link| timeout(GREET_EVERY, self.greet_any_member(peers, link, &greeting)));
+            links.iter().map(|link| within(GreetRpc::TIMEOUT, self.greet_any_member(peers, link, &greeting)));
         // Those that do not answer are greeted again.
         for greeted in join_all(greetings).await {
-            if let Ok(Err(LinkError::OtherCluster { address, .. })) = greeted
+            let Err(error) = greeted else { continue };
+            self.rpc.count(GreetRpc::NAME, &error);
+            if let RpcError::Link(LinkError::OtherCluster { address, .. }) = error
                 && join.contains(&address)
                 && self.is_only_one()
             {

@@ -1,29 +1,25 @@
 //! How a new node gets its number in a cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use proglog_replication::cluster::{Contact, Hello, Lane, Link, LinkError, overhear, refuse};
+use proglog_replication::cluster::{Hello, HelloRefusal, Lane, Link, LinkError, overhear, refuse};
 use proglog_replication::raft::HEALING_LEVEL;
 use proglog_wire::socket::BoxStream;
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::identity::Identity;
-use super::peer_states::Greeting;
-use super::questions::{GREET, JOIN};
 use crate::meta::{ClusterNode, MetaError, Refused};
 use crate::node::options::{ClusterOptions, NodeError};
+use crate::node::rpc::client::{RpcError, send, within};
+use crate::node::rpc::messages::{Joined, Joining};
+use crate::node::rpc::{GreetRpc, JoinRpc, Rpc};
 
 /// Nodes that do not answer are asked again after this time.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// An answer may wait until there is a leader.
-const ANSWER_TIME: Duration = Duration::from_secs(12);
 /// Rounds without an answer for each warning; the first one warns, too.
 const SAY_AFTER: u32 = 20;
 /// Nodes that miss another one call it several times a second.
@@ -35,32 +31,6 @@ const GREETING_TIME: Duration = Duration::from_secs(5);
 const CALLERS_MAX: usize = 16;
 const NO_DATA: &str = "this node has no data, and is in no cluster";
 
-/// What a new node says.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Joining {
-    pub(crate) key: u64,
-    pub(crate) name: String,
-    /// Whether somebody wants exactly this name.
-    pub(crate) is_named: bool,
-    pub(crate) contact: Contact,
-    /// Whether it has a store that other nodes may reach.
-    #[serde(default)]
-    pub(crate) has_store: bool,
-    /// It was not told to join, and asks only because the cluster looks for this member at its address.
-    #[serde(default)]
-    pub(crate) missed_as: Option<u64>,
-}
-
-/// What it is told.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Joined {
-    pub(crate) id: u64,
-    pub(crate) name: String,
-    pub(crate) cluster_id: String,
-    /// Where the others are.
-    pub(crate) contacts: BTreeMap<u64, Contact>,
-}
-
 impl Joining {
     pub(crate) fn into_node(self) -> (bool, ClusterNode) {
         let Joining { key, name, is_named, contact, .. } = self;
@@ -69,9 +39,9 @@ impl Joining {
 }
 
 /// Refuses callers, and returns the first that is a member of a cluster.
-async fn next_member(accepted: &mut mpsc::Receiver<BoxStream>, reason: &str) -> Hello {
+async fn next_member(accepted: &mut mpsc::Receiver<BoxStream>, refusal: &HelloRefusal) -> Hello {
     while let Some(stream) = accepted.recv().await {
-        match timeout(HELLO_TIME, refuse(stream, reason)).await {
+        match timeout(HELLO_TIME, refuse(stream, refusal)).await {
             Ok(Some(hello)) if hello.from != 0 => return hello,
             _ => {}
         }
@@ -82,14 +52,15 @@ async fn next_member(accepted: &mut mpsc::Receiver<BoxStream>, reason: &str) -> 
 /// Listens whether a cluster misses a node without addresses to join, and then gives it those of that cluster. A first node that has
 /// lost its directory would else begin a second one.
 pub(crate) async fn find_callers(options: &mut ClusterOptions) -> Result<Option<Hello>, NodeError> {
-    let Ok(hello) = timeout(LISTEN_TIME, next_member(&mut options.accepted, NO_DATA)).await else {
+    let no_data = HelloRefusal::unspecified(NO_DATA.to_string());
+    let Ok(hello) = timeout(LISTEN_TIME, next_member(&mut options.accepted, &no_data)).await else {
         return Ok(None);
     };
     let callers = stream::poll_fn(|context| options.accepted.poll_recv(context));
-    let greetings = callers.map(|stream| overhear(stream, GREET)).buffer_unordered(CALLERS_MAX).boxed();
-    let mut greetings = greetings.filter_map(|said| {
-        std::future::ready(said.and_then(|said| serde_json::from_slice::<Greeting>(&said).ok()))
-    });
+    let greetings =
+        callers.map(|stream| overhear(stream, GreetRpc::KIND)).buffer_unordered(CALLERS_MAX).boxed();
+    let mut greetings = greetings
+        .filter_map(|said| std::future::ready(said.and_then(|said| GreetRpc::decode_request(said).ok())));
     let mut contacts =
         timeout(GREETING_TIME, greetings.next()).await.ok().flatten().unwrap_or_default().contacts;
     let missed = contacts
@@ -146,7 +117,8 @@ pub(crate) async fn join(
     let links =
         others.iter().map(|address| Link::new(Arc::clone(&options.net), address.clone(), hello.clone()));
     let links: Vec<_> = links.collect();
-    let waits = format!("{NO_DATA} yet; the first of its addresses is {}", options.join[0]);
+    let waits = HelloRefusal::awaits_bootstrap(&options.join[0]);
+    let request = JoinRpc::encode_request(joining);
     let may_begin = AtomicBool::new(options.join[0] == options.contact.nodes);
     let refusing = async {
         loop {
@@ -164,12 +136,14 @@ pub(crate) async fn join(
         for turn in 1u32.. {
             let mut all_wait = true;
             for link in &links {
-                let asked = timeout(ANSWER_TIME, ask(link, &joining)).await;
-                let error = match asked.unwrap_or_else(|_| Err(link.silent())) {
-                    Ok(answer) => return answer.map(Some),
-                    Err(error) => error,
+                let sent = within(JoinRpc::TIMEOUT, send(link, JoinRpc::KIND, 0, request.clone())).await;
+                let error = match sent.map(JoinRpc::decode_response) {
+                    Ok(Ok(response)) => return response.map(Some),
+                    Ok(Err(malformed)) => return Err(malformed.to_string()),
+                    Err(RpcError::Link(error)) => error,
+                    Err(_) => link.silent(),
                 };
-                all_wait &= matches!(&error, LinkError::Unreachable { reason, .. } if *reason == waits);
+                all_wait &= matches!(&error, LinkError::Refused { code, .. } if *code == waits.code);
                 if turn % SAY_AFTER == 1 {
                     tracing::warn!(%error, "no node takes this one into its cluster yet; it goes on asking. The first node of a new cluster starts without --start-join-addrs");
                 }
@@ -190,12 +164,6 @@ pub(crate) async fn join(
         Some(hello) => NodeError::Missed(format!("{} ({refused})", missed_by(&hello))),
         None => NodeError::Join(refused),
     })
-}
-
-async fn ask(link: &Link, joining: &Joining) -> Result<Result<Joined, String>, LinkError> {
-    let question = serde_json::to_vec(joining).expect("it has only text and numbers");
-    let answer = link.ask(JOIN, 0, Bytes::from(question).into()).await?.wait().await?;
-    Ok(serde_json::from_slice(&answer).unwrap_or_else(|error| Err(error.to_string())))
 }
 
 /// What a node is told that cannot join. `None` if it can ask again.

@@ -7,7 +7,7 @@ pub(super) mod identity;
 pub(super) mod in_sync;
 pub(super) mod joining;
 pub(super) mod peer_states;
-pub(super) mod questions;
+mod questions;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 
 use crate::meta::{MetaLog, MetaState};
 use crate::node::clock::ClusterClock;
+use crate::node::rpc::client::RpcClient;
 use identity::Identity;
 use in_sync::HeardInSync;
 use peer_states::PeerStates;
@@ -38,6 +39,7 @@ pub struct Membership {
     pub(super) identity: Identity,
     /// The way to the other nodes. `None` for a node that is always alone.
     pub(super) peers: Option<Arc<Peers>>,
+    pub(super) rpc: RpcClient,
     pub(super) peer_states: Arc<PeerStates>,
     /// The others are greeted now, and not only when it is time.
     pub(super) greets_early: Notify,
@@ -81,6 +83,7 @@ impl Membership {
             meta,
             local_groups,
             identity,
+            rpc: RpcClient::new(peers.clone()),
             peers,
             peer_states: Arc::default(),
             greets_early: Notify::new(),
@@ -131,6 +134,11 @@ impl Membership {
     pub fn others_known(&self) -> Vec<(u64, Contact)> {
         let contacts = self.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default();
         contacts.into_iter().filter(|(id, _)| self.peer_states.is_known(*id)).collect()
+    }
+
+    /// How many requests to other nodes have failed, by request and cause.
+    pub fn rpc_failures(&self) -> BTreeMap<(&'static str, &'static str), u64> {
+        self.rpc.failures()
     }
 
     /// The rack of this node; empty if it has none.

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::Router;
 use crate::node::layout::group_of;
-use crate::node::membership::questions::{CLEAN, CLEAN_EVERYWHERE};
+use crate::node::rpc::{CleanEverywhereRpc, CleanRpc};
 
 impl Router {
     /// How far this node's copy is compacted, if it has one. Records that only the store has never are.
@@ -22,7 +21,9 @@ impl Router {
     pub(crate) async fn ask_clean_everywhere(&self, place: (u32, u32)) -> Option<i64> {
         match self.leader_of(place.0, place.1)? {
             (leader, _) if leader == self.membership.identity.id => self.clean_everywhere(place).await,
-            (leader, _) => self.membership.ask(leader, CLEAN_EVERYWHERE, group_of(place), Bytes::new()).await,
+            (leader, _) => {
+                self.membership.rpc.call::<CleanEverywhereRpc>(leader, group_of(place), ()).await.ok()
+            }
         }
     }
 
@@ -37,10 +38,7 @@ impl Router {
             return None;
         }
         let asked = others.into_iter().map(async |node| {
-            Some((
-                node,
-                self.membership.ask::<Option<i64>>(node, CLEAN, group_of(place), Bytes::new()).await?,
-            ))
+            Some((node, self.membership.rpc.call::<CleanRpc>(node, group_of(place), ()).await.ok()?))
         });
         let mut copies: BTreeMap<u64, Option<i64>> =
             join_all(asked).await.into_iter().collect::<Option<_>>()?;

@@ -3,14 +3,14 @@
 use bytes::{Bytes, BytesMut};
 use proglog_partition::partition::{Control, ProduceError};
 use proglog_replication::raft::{WriteError, write_at};
-use serde::{Deserialize, Serialize};
 
 use super::Router;
 use crate::meta::Topic;
 use crate::node::layout::group_of;
-use crate::node::membership::questions::PRODUCE;
 use crate::node::replicas::appending::AppendFault;
 use crate::node::replicas::fault::PartitionFault;
+use crate::node::rpc::ProduceRpc;
+use crate::node::rpc::messages::ForwardedAppend;
 
 impl Router {
     /// Has another node delete the records of a partition before an offset.
@@ -42,9 +42,9 @@ impl Router {
             _ => return Ok(self.replicas.append(topic, partition, batch).await?.offset().await?),
         };
         let unknown = || AppendFault::Produce(ProduceError::Write(WriteError::Unknown));
-        let answer = self.membership.ask_bytes(leader, PRODUCE, group_of((id, number)), batch.freeze()).await;
-        let answer = answer.and_then(|answer| serde_json::from_slice(&answer).ok());
-        match answer.ok_or_else(unknown)? {
+        let answer =
+            self.membership.rpc.call::<ProduceRpc>(leader, group_of((id, number)), batch.freeze()).await;
+        match answer.map_err(|_| unknown())? {
             ForwardedAppend::Appended(offset) => Ok(offset),
             ForwardedAppend::NotNow => Err(PartitionFault::NoLeader.into()),
             ForwardedAppend::Unknown => Err(unknown()),
@@ -52,21 +52,6 @@ impl Router {
             ForwardedAppend::Refused(reason) => Err(AppendFault::Refused(reason)),
         }
     }
-}
-
-/// What became of a batch that was passed on to the leader.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum ForwardedAppend {
-    /// Its first record has this offset.
-    Appended(i64),
-    /// It was not taken now. It can be sent again.
-    NotNow,
-    /// It may be in the log or not.
-    Unknown,
-    /// The leader's disk is nearly full.
-    DiskFull,
-    /// It was refused.
-    Refused(String),
 }
 
 impl ForwardedAppend {

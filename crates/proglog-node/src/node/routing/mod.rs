@@ -1,22 +1,21 @@
 //! Partitions that other nodes lead or have: who it is, and what they are asked.
 
 mod compacted;
-pub(super) mod forwarding;
+mod forwarding;
 pub(super) mod reader;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use proglog_partition::partition::Partition;
 use tokio::time::Instant;
 
 use super::layout::group_of;
 use super::membership::Membership;
-use super::membership::questions::{DESCRIBE, MEMBERS};
 use super::replicas::Replicas;
 use super::replicas::fault::PartitionFault;
+use super::rpc::{DescribeRpc, MembersRpc};
 use crate::api::PartitionInfo;
 use crate::meta::{MetaAnswer, MetaCommand, MetaError, MetaLog, PRODUCER_IDS_IN_BLOCK, Place, Topic};
 
@@ -162,9 +161,8 @@ impl Router {
         let here = self.membership.identity.id;
         let leader = self.leader_of(place.0, place.1).filter(|(leader, _)| *leader != here);
         let Some((leader, _)) = leader else { return };
-        let members =
-            self.membership.ask::<BTreeSet<u64>>(leader, MEMBERS, group_of(place), Bytes::new()).await;
-        if members.is_some_and(|members| !members.contains(&here)) {
+        let members = self.membership.rpc.call::<MembersRpc>(leader, group_of(place), ()).await;
+        if members.is_ok_and(|members| !members.contains(&here)) {
             tracing::info!(
                 topic = place.0,
                 partition = place.1,
@@ -202,8 +200,8 @@ impl Router {
         }
         match self.leader_of(topic.id, number) {
             Some((leader, _)) if leader != self.membership.identity.id => {
-                let asked = self.membership.ask(leader, DESCRIBE, group_of((topic.id, number)), Bytes::new());
-                asked.await.ok_or(PartitionFault::NoLeader)
+                let asked = self.membership.rpc.call::<DescribeRpc>(leader, group_of((topic.id, number)), ());
+                asked.await.map_err(|_| PartitionFault::NoLeader)
             }
             _ => self.describe_here(topic.id, number).await,
         }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use proglog_partition::partition::{FetchError, Isolation, Partition, ReadError};
 use tokio::time::{Instant, timeout};
 
@@ -12,8 +12,9 @@ use super::{LEADER_TIME, Router};
 use crate::api::PartitionInfo;
 use crate::meta::{Place, Topic};
 use crate::node::layout::group_of;
-use crate::node::membership::questions::{DECIDED, READ, WAIT};
 use crate::node::replicas::fault::PartitionFault;
+use crate::node::rpc::messages::{ReadRequest, ReadResponse};
+use crate::node::rpc::{DecidedRpc, ReadRpc, Rpc, WaitRpc};
 
 /// Another node waits this long for news before it answers. Less than it may be silent.
 const WAIT_TIME: Duration = Duration::from_secs(2);
@@ -21,15 +22,6 @@ const WAIT_TIME: Duration = Duration::from_secs(2);
 const FOLLOW_TIME: Duration = Duration::from_secs(5);
 /// After a failed question, the next one follows after this time.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
-/// The beginning of an answer with batches, and of one without.
-const BATCHES: u8 = 0;
-const OUT_OF_RANGE: u8 = 1;
-/// The store has failed, and the rest says how.
-const STORE_FAILED: u8 = 2;
-/// The same for damage. Only who watches is told.
-const DAMAGED: u8 = 3;
-/// The end of a question of somebody who is no consumer.
-const WATCHING: u8 = 1;
 
 /// A way to read a partition.
 #[derive(Clone)]
@@ -116,9 +108,10 @@ impl Router {
             match self.leader_of(place.0, place.1) {
                 Some((leader, _)) if leader != self.membership.identity.id => self
                     .membership
-                    .ask(leader, DECIDED, group_of(place), Bytes::new())
+                    .rpc
+                    .call::<DecidedRpc>(leader, group_of(place), ())
                     .await
-                    .ok_or(PartitionFault::NoLeader),
+                    .map_err(|_| PartitionFault::NoLeader),
                 _ => self.decided_here(place).await,
             }
         };
@@ -134,12 +127,13 @@ impl Router {
     }
 
     /// Batches for another node that does not have the partition.
-    pub(crate) async fn read_for(&self, (topic, number): (u32, u32), mut wanted: Bytes) -> Option<Bytes> {
-        let (offset, enough, most) =
-            (wanted.try_get_i64_le().ok()?, wanted.try_get_u64_le().ok()?, wanted.try_get_u64_le().ok()?);
+    pub(crate) async fn read_for(
+        &self,
+        (topic, number): (u32, u32),
+        request: ReadRequest,
+    ) -> Option<ReadResponse> {
+        let ReadRequest { offset, enough, most, is_watching } = request;
         let partition = self.replicas.partition_here(topic, number).await.ok()?;
-        let mut answer = BytesMut::new();
-        let is_watching = wanted.try_get_u8() == Ok(WATCHING);
         let read = match is_watching {
             true => partition.peek(offset, enough as usize, most as usize).await,
             false => partition
@@ -147,41 +141,23 @@ impl Router {
                 .await
                 .map(|served| served.batches),
         };
-        match read {
-            Ok(batches) => {
-                answer.reserve(1 + batches.len());
-                answer.put_u8(BATCHES);
-                answer.put_slice(&batches);
-            }
-            Err(FetchError::OutOfRange { start, next, .. }) => {
-                answer.put_u8(OUT_OF_RANGE);
-                answer.put_i64_le(start);
-                answer.put_i64_le(next);
-            }
+        Some(match read {
+            Ok(batches) => ReadResponse::Batches(batches),
+            Err(FetchError::OutOfRange { start, next, .. }) => ReadResponse::OutOfRange { start, next },
             Err(FetchError::Read(error)) if is_watching && error.is_corruption() => {
-                answer.put_u8(DAMAGED);
-                answer.put_slice(error.to_string().as_bytes());
+                ReadResponse::Damaged(error.to_string())
             }
-            Err(FetchError::Read(ReadError::Store(error))) => {
-                answer.put_u8(STORE_FAILED);
-                answer.put_slice(error.to_string().as_bytes());
-            }
+            Err(FetchError::Read(ReadError::Store(error))) => ReadResponse::StoreFailed(error.to_string()),
             Err(_) => return None,
-        }
-        Some(answer.freeze())
+        })
     }
 
     /// Waits until a partition has more than the records before an offset, or for a while.
-    pub(crate) async fn wait_for_other(
-        &self,
-        (topic, number): (u32, u32),
-        mut offset: Bytes,
-    ) -> Option<Bytes> {
-        let offset = offset.try_get_i64_le().ok()?;
+    pub(crate) async fn wait_for_other(&self, (topic, number): (u32, u32), offset: i64) -> Option<bool> {
         let partition = self.replicas.partition_here(topic, number).await.ok()?;
         partition.group().leading_term().ok()?;
         let _late = timeout(WAIT_TIME, partition.wait_for(offset)).await;
-        Some(Bytes::from(vec![u8::from(partition.stable_offset() > offset)]))
+        Some(partition.stable_offset() > offset)
     }
 }
 
@@ -232,9 +208,14 @@ impl Reader {
 }
 
 impl RemotePartition {
-    async fn ask(&self, kind: u8, body: Bytes) -> Option<Bytes> {
+    async fn call_leader<R: Rpc>(&self, request: R::Request) -> Option<R::Response> {
         let (leader, _) = self.router.leader_of(self.topic.id, self.number)?;
-        self.router.membership.ask_bytes(leader, kind, group_of((self.topic.id, self.number)), body).await
+        self.router
+            .membership
+            .rpc
+            .call::<R>(leader, group_of((self.topic.id, self.number)), request)
+            .await
+            .ok()
     }
 
     async fn fetch(
@@ -244,33 +225,23 @@ impl RemotePartition {
         most: usize,
         is_watching: bool,
     ) -> Result<Result<Bytes, String>, FetchError> {
-        let mut wanted = BytesMut::new();
-        wanted.put_i64_le(offset);
-        wanted.put_u64_le(enough as u64);
-        wanted.put_u64_le(most as u64);
-        wanted.extend(is_watching.then_some(WATCHING));
+        let request = ReadRequest { offset, enough: enough as u64, most: most as u64, is_watching };
         let nobody = || FetchError::Elsewhere("the nodes that have the partition do not answer".to_string());
-        let (wanted, time) = (wanted.freeze(), if is_watching { Duration::ZERO } else { LEADER_TIME });
-        let ask = || async { self.ask(READ, wanted.clone()).await.ok_or_else(nobody) };
-        let mut answer = retry_for(time, ask).await?;
-        match answer.try_get_u8().map_err(|_| nobody())? {
-            BATCHES => Ok(Ok(answer)),
-            DAMAGED => Ok(Err(String::from_utf8_lossy(&answer).into_owned())),
-            STORE_FAILED => Err(FetchError::Elsewhere(String::from_utf8_lossy(&answer).into_owned())),
-            _ => {
-                let (start, next) = (answer.try_get_i64_le(), answer.try_get_i64_le());
-                let (start, next) = start.and_then(|start| Ok((start, next?))).map_err(|_| nobody())?;
-                Err(FetchError::OutOfRange { offset, start, next })
-            }
+        let time = if is_watching { Duration::ZERO } else { LEADER_TIME };
+        let ask = || async { self.call_leader::<ReadRpc>(request).await.ok_or_else(nobody) };
+        match retry_for(time, ask).await? {
+            ReadResponse::Batches(batches) => Ok(Ok(batches)),
+            ReadResponse::Damaged(damage) => Ok(Err(damage)),
+            ReadResponse::StoreFailed(cause) => Err(FetchError::Elsewhere(cause)),
+            ReadResponse::OutOfRange { start, next } => Err(FetchError::OutOfRange { offset, start, next }),
         }
     }
 
     async fn wait_for(&self, offset: i64) {
-        let wanted = Bytes::copy_from_slice(&offset.to_le_bytes());
         loop {
-            match self.ask(WAIT, wanted.clone()).await.as_deref() {
-                Some([1]) => return,
-                Some(_) => {}
+            match self.call_leader::<WaitRpc>(offset).await {
+                Some(true) => return,
+                Some(false) => {}
                 None => tokio::time::sleep(ASK_AGAIN_AFTER).await,
             }
         }

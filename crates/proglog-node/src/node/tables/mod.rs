@@ -12,23 +12,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proglog_partition::tier::{NAMESPACE, StoreOptions, Tier};
 use proglog_schema::ColumnType;
 use proglog_table::COLUMNS_MAX;
 use proglog_wire::threads::lock;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::admin::Admin;
-use super::admin::glance::Glance;
 use super::layout::{META_GROUP, group_of};
-use super::membership::questions::{PULSE, TABLES, UPDATE_TABLE};
 use super::replicas::Replicas;
 use super::routing::{ENDS_AT_ONCE, Router};
+use super::rpc::messages::{Glance, Rebuild};
+use super::rpc::{PulseRpc, TablesRpc, UpdateTableRpc};
 use crate::api::{TableColumn, TableInfo};
 use crate::meta::{MetaState, Topic};
 use progress::Decided;
@@ -39,7 +37,7 @@ pub(super) use progress::Progress;
 
 /// The time for the lags of all tables. Other nodes wait twice as long.
 const LAG_TIME: Duration = Duration::from_secs(1);
-/// A request waits so long for its update, which then goes on.
+/// A request waits so long for its update, which then goes on. The timeout of `UpdateTableRpc` must be longer.
 const UPDATE_TIME: Duration = Duration::from_secs(45);
 /// And so long for a writer, or for the columns.
 const WRITER_TIME: Duration = Duration::from_secs(10);
@@ -49,13 +47,6 @@ const GRACE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Updates that run together have states of at most this size.
 const STATE_BYTES: usize = 4 << 20;
 const NO_WRITER: &str = "no node writes it now: partition 0 has no leader that answers";
-
-/// Begins a table again. Types that were chosen before stay, unless they are `None` here.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Rebuild {
-    pub types: BTreeMap<String, Option<ColumnType>>,
-}
 
 impl Rebuild {
     fn choose(&self, chosen: &mut BTreeMap<String, ColumnType>) -> Result<(), String> {
@@ -209,11 +200,8 @@ impl Tables {
         let (all, membership) = (self.all(), &self.replicas.membership);
         let mut others = BTreeSet::from_iter(all.iter().filter_map(|(_, id)| self.writer_of(*id)));
         others.remove(&membership.identity.id);
-        let asked = join_all(
-            others
-                .into_iter()
-                .map(|node| membership.ask::<Vec<TableInfo>>(node, TABLES, META_GROUP, Bytes::new())),
-        );
+        let asked =
+            join_all(others.into_iter().map(|node| membership.rpc.call::<TablesRpc>(node, META_GROUP, ())));
         let (theirs, own) = tokio::join!(asked, self.list_here());
         let mut found = BTreeMap::from_iter(
             theirs.into_iter().flatten().flatten().chain(own).map(|info| (info.name.clone(), info)),
@@ -269,19 +257,19 @@ impl Tables {
     }
 
     async fn sync_at(&self, node: u64, topic: u32, rebuild: Option<&Rebuild>) -> Option<TableInfo> {
-        let (membership, body) = (&self.replicas.membership, serde_json::to_vec(&rebuild).ok()?);
+        let rpc = &self.replicas.membership.rpc;
         // A connection on which no answer comes for some seconds is given up.
         let keep_open = async {
             loop {
                 tokio::time::sleep(LAG_TIME).await;
-                membership.ask_bytes(node, PULSE, META_GROUP, Bytes::new()).await;
+                let _counted = rpc.call_within::<PulseRpc>(None, node, META_GROUP, ()).await;
             }
         };
-        let asked = membership.ask_bytes(node, UPDATE_TABLE, group_of((topic, 0)), body.into());
+        let asked = rpc.call::<UpdateTableRpc>(node, group_of((topic, 0)), rebuild.cloned());
         tokio::select! {
             biased;
-            answer = asked => serde_json::from_slice(&answer?).ok()?,
-            _late = timeout(UPDATE_TIME + LAG_TIME, keep_open) => None,
+            answer = asked => answer.ok().flatten(),
+            never = keep_open => never,
         }
     }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use proglog_replication::raft::{Group, STOPPED, State};
 use proglog_wire::threads::blocking;
@@ -12,8 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::meta::Place;
 use crate::node::layout::{BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE, META_GROUP, group_of, partition_of};
-use crate::node::membership::questions::READ_INDEX;
 use crate::node::replicas::Replicas;
+use crate::node::rpc::ReadIndexRpc;
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
 const APPLY_TIME: Duration = Duration::from_secs(10);
@@ -77,7 +76,7 @@ async fn catch_up<S: State>(replicas: &Replicas, number: u64, group: &Group<S>) 
     let membership = &replicas.membership;
     let index = match group.leader() {
         Some((leader, _)) if leader != membership.identity.id => {
-            membership.ask(leader, READ_INDEX, number, Bytes::new()).await
+            membership.rpc.call::<ReadIndexRpc>(leader, number, ()).await.ok()
         }
         _ => read_index_of(group).await,
     };

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use proglog_replication::raft::{Cause, Loss};
 use proglog_wire::threads::blocking;
@@ -11,7 +10,7 @@ use proglog_wire::threads::blocking;
 use crate::node::backup_label::BackupLabel;
 use crate::node::layout::META_GROUP;
 use crate::node::membership::Membership;
-use crate::node::membership::questions::BACKUP_LABEL;
+use crate::node::rpc::BackupLabelRpc;
 
 const REPORT: &str = "The nodes were restored from separate backups, so transactions that ended between the first and the last backup \
     may lack records or consumer offsets. Check or repeat those transactions, or restore again: from backups taken while no \
@@ -63,11 +62,11 @@ pub(super) async fn check(membership: &Membership) -> bool {
         meta.read(|state| state.nodes().keys().copied().filter(|node| *node != here).collect());
     let mut questions = Vec::new();
     for node in &others {
-        questions.push(membership.ask::<Option<BackupLabel>>(*node, BACKUP_LABEL, META_GROUP, Bytes::new()));
+        questions.push(membership.rpc.call::<BackupLabelRpc>(*node, META_GROUP, ()));
     }
     let answers = join_all(questions).await;
     let mut labels = BTreeMap::from([(here, Some(own))]);
-    labels.extend(others.iter().zip(answers).filter_map(|(node, answer)| Some((*node, answer?))));
+    labels.extend(others.iter().zip(answers).filter_map(|(node, answer)| Some((*node, answer.ok()?))));
     let voters = meta.group().status().voters;
     if labels.keys().filter(|node| voters.contains(*node)).count() * 2 <= voters.len() {
         return false;

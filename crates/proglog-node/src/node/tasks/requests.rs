@@ -5,15 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use proglog_replication::cluster::{Answers, Frame, Hello, Reply, serve};
 use proglog_replication::raft::{LocalGroups, Session};
-use proglog_wire::batch::{BatchHeader, Marker};
 use proglog_wire::socket::BoxStream;
 use proglog_wire::threads::blocking;
-use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -23,15 +21,16 @@ use crate::node::layout::partition_of;
 use crate::node::membership::Membership;
 use crate::node::membership::joining::missed_by;
 use crate::node::membership::peer_states::ConnectionGuard;
-use crate::node::membership::questions::{
-    BACKUP_LABEL, CHANGES, CLEAN, CLEAN_EVERYWHERE, CLEAR_LOSSES, DECIDED, DESCRIBE, EXPLAIN, FIGURES,
-    GLANCE, GREET, JOIN, MARK, MEMBERS, PRODUCE, PULSE, QUORUM, READ, READ_INDEX, RECOVER, REPORT, TABLES,
-    TRANSACTION, UPDATE_TABLE, WAIT,
-};
 use crate::node::replicas::Replicas;
 use crate::node::replicas::fault::PartitionFault;
 use crate::node::routing::Router;
-use crate::node::routing::forwarding::ForwardedAppend;
+use crate::node::rpc::messages::ForwardedAppend;
+use crate::node::rpc::{
+    BackupLabelRpc, ChangesRpc, CleanEverywhereRpc, CleanRpc, ClearLossesRpc, DecidedRpc, DescribeRpc,
+    ExplainRpc, FiguresRpc, GlanceRpc, GreetRpc, JoinRpc, MarkRpc, MembersRpc, ProduceRpc, PulseRpc,
+    QuorumRpc, ReadIndexRpc, ReadRpc, RecoverRpc, ReportRpc, Rpc, TablesRpc, TransactionRpc, UpdateTableRpc,
+    WaitRpc,
+};
 use crate::node::tables::Tables;
 use crate::node::transactions::Transactions;
 
@@ -125,10 +124,10 @@ impl Answers for PeerConnection {
     }
 
     fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
-        if self.from == 0 && question.kind != JOIN {
+        if self.from == 0 && question.kind != JoinRpc::KIND {
             return std::future::ready(()).boxed();
         }
-        if question.kind < JOIN {
+        if question.kind < JoinRpc::KIND {
             return match &mut self.logs {
                 Some(logs) => logs.take(question, reply),
                 None => std::future::ready(()).boxed(),
@@ -144,75 +143,96 @@ impl Answers for PeerConnection {
     }
 }
 
-fn json(answer: &impl Serialize) -> Option<Bytes> {
-    serde_json::to_vec(answer).ok().map(Bytes::from)
-}
-
 impl Requests {
     /// Answers a question. `None` if there is no answer now.
     async fn answer(self: &Arc<Self>, question: Frame) -> Option<Bytes> {
         let (kind, group, body) = (question.kind, question.group, question.into_body());
-        match kind {
-            JOIN => json(&self.admin.take_in(serde_json::from_slice(&body).ok()?).await?),
-            GREET => {
+        Some(match kind {
+            JoinRpc::KIND => {
+                let joining = JoinRpc::decode_request(body).ok()?;
+                JoinRpc::encode_response(self.admin.take_in(joining).await?)
+            }
+            GreetRpc::KIND => {
                 let admin = Arc::clone(&self.admin);
-                json(
-                    &blocking(move || serde_json::from_slice(&body).map(|greeting| admin.greeted(greeting)))
-                        .await
-                        .ok()?,
-                )
+                let greeted =
+                    blocking(move || GreetRpc::decode_request(body).map(|greeting| admin.greeted(greeting)));
+                GreetRpc::encode_response(greeted.await.ok()?)
             }
-            DESCRIBE => {
+            DescribeRpc::KIND => {
                 let (topic, number) = partition_of(group)?;
-                json(&self.router.describe_here(topic, number).await.ok()?)
+                DescribeRpc::encode_response(self.router.describe_here(topic, number).await.ok()?)
             }
-            CHANGES => json(&self.membership.changes_here().await?),
-            READ_INDEX => json(&super::backup::read_index(&self.replicas, group).await?),
-            BACKUP_LABEL => json(&super::mixed_backups::own_label(&self.membership).await),
-            MEMBERS => {
-                let (topic, number) = partition_of(group)?;
-                json(&self.router.members_here(topic, number).await?)
-            }
-            PRODUCE => {
+            ProduceRpc::KIND => {
                 let (id, number) = partition_of(group)?;
+                let batch = BytesMut::from(ProduceRpc::decode_request(body).ok()?);
                 let appended = async {
                     let name = self.meta.read(|state| state.name_of(id).map(str::to_string));
                     let name = name.ok_or(PartitionFault::Opening)?;
-                    let appended = self.replicas.append(&name, number as i32, BytesMut::from(body)).await?;
+                    let appended = self.replicas.append(&name, number as i32, batch).await?;
                     appended.offset().await.map_err(Into::into)
                 };
-                json(&ForwardedAppend::of(appended.await))
+                ProduceRpc::encode_response(ForwardedAppend::of(appended.await))
             }
-            READ => self.router.read_for(partition_of(group)?, body).await,
-            WAIT => self.router.wait_for_other(partition_of(group)?, body).await,
-            REPORT => json(&self.admin.reports()),
-            FIGURES => self.admin.with_figures(|figures, _| json(&figures)).await,
-            GLANCE => {
-                json(&self.admin.glance_here(partition_of(group)?, serde_json::from_slice(&body).ok()?).await)
+            ReadRpc::KIND => {
+                let request = ReadRpc::decode_request(body).ok()?;
+                ReadRpc::encode_response(self.router.read_for(partition_of(group)?, request).await?)
             }
-            QUORUM => json(&self.admin.quorum_here()?),
-            PULSE => json(&self.admin.pulse()),
-            CLEAN => json(&self.router.clean_here(partition_of(group)?)),
-            CLEAN_EVERYWHERE => json(&self.router.clean_everywhere(partition_of(group)?).await?),
-            RECOVER => json(
-                &self.admin.recover_here(partition_of(group)?, serde_json::from_slice(&body).ok()?).await,
-            ),
-            CLEAR_LOSSES => json(&self.admin.clear_losses_here().await),
-            TRANSACTION => json(&self.transactions.answer(serde_json::from_slice(&body).ok()?).await),
-            DECIDED => json(&self.router.decided_here(partition_of(group)?).await.ok()?),
-            TABLES => json(&self.tables.list_here().await),
-            UPDATE_TABLE => json(
-                &self.tables.sync_here(partition_of(group)?.0, serde_json::from_slice(&body).ok()?).await,
-            ),
-            MARK => {
-                let marker = Marker::decode(&BatchHeader::decode(&body).ok()?, &body)?;
-                json(&self.transactions.mark_here(partition_of(group)?, marker).await?)
+            WaitRpc::KIND => {
+                let offset = WaitRpc::decode_request(body).ok()?;
+                WaitRpc::encode_response(self.router.wait_for_other(partition_of(group)?, offset).await?)
             }
-            EXPLAIN => {
-                let offset = { body }.try_get_i64_le().ok()?;
-                json(&self.admin.explain_here(partition_of(group)?, offset).await?)
+            ReportRpc::KIND => ReportRpc::encode_response(self.admin.reports()),
+            ExplainRpc::KIND => {
+                let offset = ExplainRpc::decode_request(body).ok()?;
+                ExplainRpc::encode_response(self.admin.explain_here(partition_of(group)?, offset).await?)
             }
-            _ => None,
-        }
+            ChangesRpc::KIND => ChangesRpc::encode_response(self.membership.changes_here().await?),
+            MembersRpc::KIND => {
+                let (topic, number) = partition_of(group)?;
+                MembersRpc::encode_response(self.router.members_here(topic, number).await?)
+            }
+            FiguresRpc::KIND => {
+                self.admin.with_figures(|figures, _| FiguresRpc::encode_response(figures)).await
+            }
+            GlanceRpc::KIND => {
+                let glance = GlanceRpc::decode_request(body).ok()?;
+                GlanceRpc::encode_response(self.admin.glance_here(partition_of(group)?, glance).await)
+            }
+            PulseRpc::KIND => PulseRpc::encode_response(self.admin.pulse()),
+            CleanRpc::KIND => CleanRpc::encode_response(self.router.clean_here(partition_of(group)?)),
+            CleanEverywhereRpc::KIND => {
+                CleanEverywhereRpc::encode_response(self.router.clean_everywhere(partition_of(group)?).await?)
+            }
+            RecoverRpc::KIND => {
+                let order = RecoverRpc::decode_request(body).ok()?;
+                RecoverRpc::encode_response(self.admin.recover_here(partition_of(group)?, order).await)
+            }
+            ClearLossesRpc::KIND => ClearLossesRpc::encode_response(self.admin.clear_losses_here().await),
+            TransactionRpc::KIND => {
+                let request = TransactionRpc::decode_request(body).ok()?;
+                TransactionRpc::encode_response(self.transactions.answer(request).await)
+            }
+            MarkRpc::KIND => {
+                let marker = MarkRpc::decode_request(body).ok()?;
+                self.transactions.mark_here(partition_of(group)?, marker).await?;
+                MarkRpc::encode_response(())
+            }
+            QuorumRpc::KIND => QuorumRpc::encode_response(self.admin.quorum_here()?),
+            DecidedRpc::KIND => {
+                DecidedRpc::encode_response(self.router.decided_here(partition_of(group)?).await.ok()?)
+            }
+            TablesRpc::KIND => TablesRpc::encode_response(self.tables.list_here().await),
+            UpdateTableRpc::KIND => {
+                let rebuild = UpdateTableRpc::decode_request(body).ok()?;
+                UpdateTableRpc::encode_response(self.tables.sync_here(partition_of(group)?.0, rebuild).await)
+            }
+            ReadIndexRpc::KIND => {
+                ReadIndexRpc::encode_response(super::backup::read_index(&self.replicas, group).await?)
+            }
+            BackupLabelRpc::KIND => {
+                BackupLabelRpc::encode_response(super::mixed_backups::own_label(&self.membership).await)
+            }
+            _ => return None,
+        })
     }
 }

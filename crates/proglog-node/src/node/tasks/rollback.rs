@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use proglog_wire::threads::blocking;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -11,7 +10,7 @@ use crate::meta::{RESTORE_LEVEL, Rollback};
 use crate::node::layout::META_GROUP;
 use crate::node::membership::Membership;
 use crate::node::membership::greeting::GREET_EVERY;
-use crate::node::membership::questions::READ_INDEX;
+use crate::node::rpc::ReadIndexRpc;
 use crate::node::stamp;
 
 /// After a power failure, the downtime seems longer by up to this much.
@@ -47,7 +46,7 @@ async fn resolve(membership: &Membership, rollback: Rollback, since: Instant) ->
     older.retain(|_, contact| contact.level < RESTORE_LEVEL);
     let skipped = if leader != membership.identity.id {
         if !older.contains_key(&leader) {
-            return membership.ask::<u64>(leader, READ_INDEX, META_GROUP, Bytes::new()).await.is_some();
+            return membership.rpc.call::<ReadIndexRpc>(leader, META_GROUP, ()).await.is_ok();
         }
         match rollback {
             _ if !has_leader_greeted => return false,

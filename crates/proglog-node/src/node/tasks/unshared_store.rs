@@ -5,9 +5,9 @@ use std::sync::Arc;
 use proglog_partition::tier::{Ends, Tier};
 
 use crate::node::admin::Admin;
-use crate::node::admin::glance::Glance;
 use crate::node::replicas::Replicas;
 use crate::node::replicas::moving::MoveFault;
+use crate::node::rpc::messages::Glance;
 
 /// Removes the files of deleted records. Only this node writes there, so it need not lead their partitions.
 pub(super) async fn prune(

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{MARK_TIME, Question, Transactions};
 use crate::meta::{Place, Step, TransactionFault};
 use crate::node::layout::group_of;
-use crate::node::membership::questions::MARK;
+use crate::node::rpc::MarkRpc;
 
 impl Transactions {
     /// Tries once to end a decided transaction in all of its partitions. If that succeeds, it is closed in the background.
@@ -33,7 +33,7 @@ impl Transactions {
         match self.router.leader_of(place.0, place.1) {
             _ if self.meta.read(|state| state.name_of(place.0).is_none()) => Some(()),
             Some((leader, _)) if leader != membership.identity.id => {
-                membership.ask(leader, MARK, group_of(place), marker.encode(0).into()).await
+                membership.rpc.call::<MarkRpc>(leader, group_of(place), marker).await.ok()
             }
             _ => self.mark_here(place, marker).await,
         }

@@ -10,16 +10,15 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use proglog_wire::threads::lock;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use super::clock::now_ms;
 use super::layout::META_GROUP;
-use super::membership::questions::TRANSACTION;
 use super::replicas::Replicas;
 use super::routing::Router;
+use super::rpc::TransactionRpc;
+use super::rpc::messages::Question;
 use crate::meta::{
     Changed, Claim, Holder, MetaError, MetaLog, MetaState, Offsets, Phase, Place, Step, TRANSACTION_LEVEL,
     Transaction, TransactionChange, TransactionFault,
@@ -42,26 +41,6 @@ pub struct Transactions {
     pub timed_out: AtomicU64,
     pub orphaned: AtomicU64,
     eviction_logged_at: Mutex<Option<Instant>>,
-}
-
-/// What other nodes ask the coordinator.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Question {
-    /// For the number of a transaction that has these partitions, or `adds` them.
-    Enlist {
-        id: String,
-        holder: Holder,
-        places: BTreeSet<Place>,
-        adds: bool,
-    },
-    /// Whether a partition is going to get a marker: [`TransactionFault::NotOpen`] if not.
-    Owed {
-        producer_id: i64,
-        place: Place,
-    },
-    Abort {
-        id: String,
-    },
 }
 
 impl Transactions {
@@ -212,12 +191,8 @@ impl Transactions {
         let membership = &self.replicas.membership;
         match self.meta.group().leader() {
             Some((leader, _)) if leader != membership.identity.id => {
-                let question =
-                    Bytes::from(serde_json::to_vec(&question).expect("it has only text and numbers"));
-                membership
-                    .ask(leader, TRANSACTION, META_GROUP, question)
-                    .await
-                    .ok_or(TransactionFault::Unavailable)?
+                let response = membership.rpc.call::<TransactionRpc>(leader, META_GROUP, question).await;
+                response.map_err(|_| TransactionFault::Unavailable)?
             }
             _ => self.answer(question).await,
         }

@@ -171,6 +171,10 @@ impl Scrape {
         }
         let away = self.context.node.nodes("").iter().filter(|node| !node.is_alive).count();
         out.one("proglog_nodes_away", "Members that this node does not hear.", gauge(away as u64))?;
+        let failures = self.context.node.membership().rpc_failures().into_iter();
+        let failures = failures
+            .map(|((request, cause), count)| ([("request", request), ("cause", cause)], counter(count)));
+        out.many("proglog_peer_request_failures", "Requests to other nodes that have failed.", failures)?;
         out.one("proglog_elections", "Elections that this node has won.", counter(figures.elections))?;
         let lags = figures.replica_lags.iter().map(|(node, lag)| ([("replica", node)], gauge(*lag)));
         out.many("proglog_replica_lag_entries", "What a node lacks of partitions led here.", lags)
