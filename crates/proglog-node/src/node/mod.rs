@@ -11,6 +11,7 @@
 mod admin;
 mod backup_label;
 mod clock;
+mod deprecated;
 mod layout;
 mod membership;
 mod offline;
@@ -53,6 +54,7 @@ pub use admin::defaults::Defaults;
 pub use admin::figures::PartitionFigures;
 pub use admin::reviving::NotRecovered;
 pub use admin::topics::TopicFault;
+pub use deprecated::AppendFault;
 pub use layout::{
     BACKUP_HOLD_FILE, BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE, COPIED_FILE, DEFAULT_TOPIC, HISTORY_DIR,
     JOURNAL_DIR, OBSERVERS_DIR, partition_of,
@@ -69,7 +71,7 @@ pub use offline::recovery::{RecoveredPartition, Recovery};
 pub use offline::rescue::leave_old_cluster;
 pub use options::{ClusterOptions, NodeError, NodeOptions};
 pub use replicas::Replicas;
-pub use replicas::appending::{AppendFault, NotAppended};
+pub use replicas::appending::AppendError;
 pub use replicas::fault::PartitionFault;
 pub use routing::reader::Reader;
 pub use routing::{ENDS_AT_ONCE, Router, info};
@@ -317,7 +319,7 @@ impl Node {
         partition: i32,
         batch: BytesMut,
     ) -> Result<Producing, AppendFault> {
-        self.replicas.append(topic, partition, batch).await
+        self.replicas.append(topic, partition, batch).await.map_err(AppendFault::of)
     }
 
     /// The figures of all nodes that answer soon.
@@ -384,7 +386,7 @@ impl Node {
         partition: i32,
         batch: BytesMut,
     ) -> Result<i64, AppendFault> {
-        self.router.append_at_leader(topic, partition, batch).await
+        self.router.append_at_leader(topic, partition, batch).await.map_err(AppendFault::of)
     }
 
     /// Which nodes have which partition, and how many may fail.

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::clients::batch_of;
 use super::machine::{Shared, ask, start, stop_by};
 use super::{NODES, TOPIC, begin, run_with};
-use crate::node::{Node, NotAppended};
+use crate::node::{AppendError, Node};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 /// All nodes greet each other in the first time, and apply retention in the second.
@@ -98,7 +98,7 @@ fn a_wrong_clock_deletes_nothing_when_only_two_nodes_have_restarted() {
         let refused = ask(&world, Some(1), async move |node| {
             node.replicas().appender(TOPIC, true).append(0, batch).await.err()
         });
-        assert!(matches!(refused.await, Some(Some(NotAppended::ClockBehind { .. }))));
+        assert!(matches!(refused.await, Some(Some(AppendError::ClockBehind { .. }))));
         node(&world, 2).replicas().check_clock(TOPIC).unwrap();
         set_clock(&world, 1, 0);
         append(&world).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use proglog_partition::partition::{Delivery, Partition, ProduceError, Producing, take_in};
 use proglog_replication::raft::{LAG_MAX, WriteError};
-use proglog_wire::batch::{BadRecord, BatchFault, BatchHeader, Intake, Producer, RecordFault, Rejected};
+use proglog_wire::batch::{BatchHeader, Intake, Producer, Rejected};
 use tokio::time::{Instant, sleep};
 
 use super::Replicas;
@@ -21,7 +21,7 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
 /// Why a batch was not appended.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum AppendFault {
+pub enum AppendError {
     /// Its partition cannot be used.
     #[error(transparent)]
     Partition(#[from] PartitionFault),
@@ -33,50 +33,6 @@ pub enum AppendFault {
         /// The topic's setting.
         limit: usize,
     },
-    /// A record is of the future. Retention by time would wait for it.
-    #[error(
-        "a timestamp lies {ahead_ms} ms ahead of the server's clock; message.timestamp.after.max.ms is {limit_ms}"
-    )]
-    Timestamp {
-        /// How far it lies ahead.
-        ahead_ms: i64,
-        /// The topic's setting.
-        limit_ms: i64,
-    },
-    /// There is hardly any space left.
-    #[error("the disk is nearly full: delete records, or make room")]
-    DiskFull,
-    /// The leader of the partition refuses it.
-    #[error("{0}")]
-    Refused(String),
-    /// The partition did not take it.
-    #[error(transparent)]
-    Produce(#[from] ProduceError),
-}
-
-impl AppendFault {
-    /// Whether a producer with an id can send the batch again: it is not in the log, or recognised there.
-    #[doc(hidden)]
-    pub fn is_passing(&self) -> bool {
-        match self {
-            AppendFault::Partition(fault) => !matches!(fault, PartitionFault::Failed(_)),
-            AppendFault::Produce(ProduceError::Write(error)) => !matches!(error, WriteError::Stopped(_)),
-            _ => false,
-        }
-    }
-}
-
-impl From<BatchFault> for AppendFault {
-    fn from(fault: BatchFault) -> Self {
-        AppendFault::Produce(fault.into())
-    }
-}
-
-/// As [`AppendFault`], with what only Kafka's clients are told.
-#[derive(Debug, thiserror::Error)]
-pub enum NotAppended {
-    #[error(transparent)]
-    Fault(AppendFault),
     #[error(transparent)]
     Rejected(Rejected),
     #[error("{in_sync} replicas are in sync, and min.insync.replicas of the topic asks for {needed}")]
@@ -86,29 +42,24 @@ pub enum NotAppended {
          synchronise the clocks"
     )]
     ClockBehind { behind_ms: i64 },
+    /// There is hardly any space left.
+    #[error("the disk is nearly full: delete records, or make room")]
+    DiskFull,
+    /// Another node leads the partition, and has refused the forwarded batch.
+    #[error("{0}")]
+    Refused(String),
+    /// The partition did not take it.
+    #[error(transparent)]
+    Produce(#[from] ProduceError),
 }
 
-impl<F: Into<AppendFault>> From<F> for NotAppended {
-    fn from(fault: F) -> Self {
-        NotAppended::Fault(fault.into())
-    }
-}
-
-impl NotAppended {
-    fn into_fault(self) -> AppendFault {
+impl AppendError {
+    /// Whether a producer with an id can send the batch again: it is not in the log, or recognised there.
+    pub fn is_passing(&self) -> bool {
         match self {
-            NotAppended::Fault(fault) => fault,
-            NotAppended::Rejected(Rejected::Batch(fault)) => fault.into(),
-            NotAppended::Rejected(Rejected::Records(ref bad)) => match bad[0] {
-                (index, BadRecord::NoKey) => BatchFault::Record { index, fault: RecordFault::NoKey }.into(),
-                (_, BadRecord::Ahead { ahead_ms, limit_ms }) => AppendFault::Timestamp { ahead_ms, limit_ms },
-                (_, BadRecord::Behind { .. } | BadRecord::TooLarge { .. }) => {
-                    AppendFault::Refused(self.to_string())
-                }
-            },
-            NotAppended::TooFewReplicas { .. } | NotAppended::ClockBehind { .. } => {
-                AppendFault::Refused(self.to_string())
-            }
+            AppendError::Partition(fault) => !matches!(fault, PartitionFault::Failed(_)),
+            AppendError::Produce(ProduceError::Write(error)) => !matches!(error, WriteError::Stopped(_)),
+            _ => false,
         }
     }
 }
@@ -140,15 +91,15 @@ impl Appender<'_> {
         &mut self,
         number: i32,
         batch: BytesMut,
-    ) -> Result<(Arc<Partition>, Producing), NotAppended> {
+    ) -> Result<(Arc<Partition>, Producing), AppendError> {
         let (replicas, Rules { id, limit, intake, min_insync, .. }) = (self.replicas, self.rules(number)?);
         let intake = Intake { has_transaction: self.transaction.is_some(), ..intake };
         let fitting = |batch: BytesMut| match batch.len() {
-            found if found > limit => Err(AppendFault::TooLarge { found, limit }),
+            found if found > limit => Err(AppendError::TooLarge { found, limit }),
             _ => Ok(batch),
         };
         // With the topic's compression it may be larger.
-        let batch = fitting(take_in(fitting(batch)?, intake).await.map_err(NotAppended::Rejected)?)?;
+        let batch = fitting(take_in(fitting(batch)?, intake).await.map_err(AppendError::Rejected)?)?;
         // Records without a timestamp get the node's time as well.
         if BatchHeader::decode(&batch)
             .is_ok_and(|header| header.log_append_time || header.base_timestamp == -1)
@@ -156,7 +107,7 @@ impl Appender<'_> {
             replicas.check_clock(self.topic)?;
         }
         let partition = match replicas.partition_here(id, number as u32).await {
-            Err(_) if replicas.lacks_room((id, number as u32)) => return Err(AppendFault::DiskFull.into()),
+            Err(_) if replicas.lacks_room((id, number as u32)) => return Err(AppendError::DiskFull),
             found => found?,
         };
         let mut needed = 0;
@@ -170,7 +121,7 @@ impl Appender<'_> {
             }
         }
         if !replicas.room.take(batch.len(), || replicas.partitions.count()) {
-            return Err(AppendFault::DiskFull.into());
+            return Err(AppendError::DiskFull);
         }
         let opens = self.transaction.filter(|(_, places)| places.contains(&(id, number as u32)));
         let producing = partition
@@ -208,9 +159,9 @@ impl Replicas {
         topic: &str,
         partition: i32,
         batch: BytesMut,
-    ) -> Result<Producing, AppendFault> {
+    ) -> Result<Producing, AppendError> {
         let mut appender = Appender { delivery: Delivery::Sequential, ..self.appender(topic, true) };
-        Ok(appender.append(partition, batch).await.map_err(NotAppended::into_fault)?.1)
+        Ok(appender.append(partition, batch).await?.1)
     }
 
     /// A producer may do without `min.insync.replicas`. A majority has its batches in any case.
@@ -226,14 +177,14 @@ impl Replicas {
     }
 
     /// Fails if a timestamp of this node could cost a record more than a tenth of its topic's `retention.ms`.
-    pub fn check_clock(&self, topic: &str) -> Result<(), NotAppended> {
+    pub fn check_clock(&self, topic: &str) -> Result<(), AppendError> {
         let Some(behind_ms) = self.membership.clock.behind_ms() else { return Ok(()) };
         let retention_ms = self.meta.read(|state| {
             let settings = &state.topic(topic)?.settings;
             settings.retention_ms().filter(|_| settings.deletes())
         });
         match retention_ms {
-            Some(ms) if behind_ms > ms / 10 => Err(NotAppended::ClockBehind { behind_ms }),
+            Some(ms) if behind_ms > ms / 10 => Err(AppendError::ClockBehind { behind_ms }),
             _ => Ok(()),
         }
     }
@@ -245,7 +196,7 @@ impl Replicas {
         }
     }
 
-    async fn wait_for_replicas(&self, partition: &Partition, needed: usize) -> Result<(), NotAppended> {
+    async fn wait_for_replicas(&self, partition: &Partition, needed: usize) -> Result<(), AppendError> {
         let begun = Instant::now();
         while let Some(in_sync) = self.in_sync_here(partition).filter(|in_sync| in_sync.len() < needed) {
             let status = partition.group().status();
@@ -255,7 +206,7 @@ impl Replicas {
             if status.voters.iter().filter(|node| may_answer(node)).count() < needed
                 || begun.elapsed() > FIRST_ANSWERS_TIME
             {
-                return Err(NotAppended::TooFewReplicas { in_sync: in_sync.len(), needed });
+                return Err(AppendError::TooFewReplicas { in_sync: in_sync.len(), needed });
             }
             sleep(LOOK_AGAIN_AFTER).await;
         }

@@ -6,8 +6,9 @@ use proglog_replication::raft::{WriteError, write_at};
 
 use super::Router;
 use crate::meta::Topic;
+use crate::node::deprecated::AppendFault;
 use crate::node::layout::group_of;
-use crate::node::replicas::appending::AppendFault;
+use crate::node::replicas::appending::AppendError;
 use crate::node::replicas::fault::PartitionFault;
 use crate::node::rpc::ProduceRpc;
 use crate::node::rpc::messages::ForwardedAppend;
@@ -30,41 +31,42 @@ impl Router {
     }
 
     /// Appends a batch, whichever node leads its partition, and returns the offset of its first record.
-    pub(crate) async fn append_at_leader(
+    pub async fn append_at_leader(
         &self,
         topic: &str,
         partition: i32,
         batch: BytesMut,
-    ) -> Result<i64, AppendFault> {
+    ) -> Result<i64, AppendError> {
         let (id, number) = self.replicas.find(topic, partition, |topic| topic.id)?;
         let leader = match self.leader_of(id, number) {
             Some((leader, _)) if leader != self.membership.identity.id => leader,
             _ => return Ok(self.replicas.append(topic, partition, batch).await?.offset().await?),
         };
-        let unknown = || AppendFault::Produce(ProduceError::Write(WriteError::Unknown));
+        let unknown = || AppendError::Produce(ProduceError::Write(WriteError::Unknown));
         let answer =
             self.membership.rpc.call::<ProduceRpc>(leader, group_of((id, number)), batch.freeze()).await;
         match answer.map_err(|_| unknown())? {
             ForwardedAppend::Appended(offset) => Ok(offset),
             ForwardedAppend::NotNow => Err(PartitionFault::NoLeader.into()),
             ForwardedAppend::Unknown => Err(unknown()),
-            ForwardedAppend::DiskFull => Err(AppendFault::DiskFull),
-            ForwardedAppend::Refused(reason) => Err(AppendFault::Refused(reason)),
+            ForwardedAppend::DiskFull => Err(AppendError::DiskFull),
+            ForwardedAppend::Refused(reason) => Err(AppendError::Refused(reason)),
         }
     }
 }
 
 impl ForwardedAppend {
-    pub(crate) fn of(appended: Result<i64, AppendFault>) -> ForwardedAppend {
+    pub(crate) fn of(appended: Result<i64, AppendError>) -> ForwardedAppend {
         match appended {
             Ok(offset) => ForwardedAppend::Appended(offset),
             Err(
-                AppendFault::Partition(_)
-                | AppendFault::Produce(ProduceError::Write(WriteError::NotLeader { .. })),
+                AppendError::Partition(_)
+                | AppendError::Produce(ProduceError::Write(WriteError::NotLeader { .. })),
             ) => ForwardedAppend::NotNow,
-            Err(AppendFault::Produce(ProduceError::Write(_))) => ForwardedAppend::Unknown,
-            Err(AppendFault::DiskFull) => ForwardedAppend::DiskFull,
-            Err(fault) => ForwardedAppend::Refused(fault.to_string()),
+            Err(AppendError::Produce(ProduceError::Write(_))) => ForwardedAppend::Unknown,
+            Err(AppendError::DiskFull) => ForwardedAppend::DiskFull,
+            // The other node hands this text to callers of the released API.
+            Err(error) => ForwardedAppend::Refused(AppendFault::of(error).to_string()),
         }
     }
 }

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use console::Shown;
 use proglog_node::access::{Action, Caller, Resource};
 use proglog_node::meta::Topic;
-use proglog_node::node::{AppendFault, Glance, TopicFault};
+use proglog_node::node::{AppendError, Glance, TopicFault};
 use proglog_partition::partition::Home;
 use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer, RecordHeader};
 use serde::{Deserialize, Serialize};
@@ -454,10 +454,10 @@ pub(super) async fn send(
     let batch = BytesMut::from(builder.finish(Producer::NONE).unwrap_or_default());
     // First the event: a record that is there must not be missing in the audit log.
     node.meta().write_event(json!({"event": "record.send", "topic": name, "partition": partition})).await?;
-    match node.append_at_leader(&name, partition, batch).await {
+    match node.router().append_at_leader(&name, partition, batch).await {
         Ok(offset) => Ok((StatusCode::CREATED, Json(json!({"partition": partition, "offset": offset})))),
-        Err(AppendFault::Partition(fault)) => Err(TopicFault::from(fault).into()),
-        Err(fault @ AppendFault::DiskFull) => {
+        Err(AppendError::Partition(fault)) => Err(TopicFault::from(fault).into()),
+        Err(fault @ AppendError::DiskFull) => {
             Err(Failed(StatusCode::INSUFFICIENT_STORAGE, fault.to_string()))
         }
         Err(fault) => Err(Failed::unavailable(fault)),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use proglog_node::node::{AppendFault, DEFAULT_TOPIC};
+use proglog_node::node::{AppendError, DEFAULT_TOPIC};
 use proglog_replication::metrics::{Door, Kind, TRACE, TimedRequest};
 use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer, RecordHeader};
 use tokio::runtime::Handle;
@@ -78,7 +78,7 @@ impl Combiner {
         let (found, limit) =
             (record.value.len(), self.context.node.replicas().batch_bytes_max(DEFAULT_TOPIC));
         if found > limit {
-            return Err(status_of(&AppendFault::TooLarge { found, limit }));
+            return Err(status_of(&AppendError::TooLarge { found, limit }));
         }
         let (sender, offset) = oneshot::channel();
         let waiting = Waiting { record, offset: sender, _taken: taken, span: Span::current() };
@@ -161,7 +161,7 @@ impl Writer {
         loop {
             default_partition(context, None).await?;
             let batch = build(records, producer, now).map_err(|fault| status_of(&fault))?;
-            match context.node.append_at_leader(DEFAULT_TOPIC, 0, batch).await {
+            match context.node.router().append_at_leader(DEFAULT_TOPIC, 0, batch).await {
                 Ok(offset) => {
                     self.id = Some(producer.id);
                     self.next_sequence += records.len() as i32;
@@ -185,7 +185,7 @@ impl Writer {
     }
 }
 
-fn build(records: &[Waiting], producer: Producer, now: i64) -> Result<BytesMut, AppendFault> {
+fn build(records: &[Waiting], producer: Producer, now: i64) -> Result<BytesMut, AppendError> {
     let values: usize = records.iter().map(|waiting| waiting.record.value.len() + AROUND_BYTES).sum();
     let limit = values + proglog_wire::batch::BATCH_HEADER_BYTES;
     let mut builder = BatchBuilder::new(Compression::None, limit);
@@ -195,7 +195,7 @@ fn build(records: &[Waiting], producer: Producer, now: i64) -> Result<BytesMut, 
         let headers = if record.r#type == 0 { &header[..0] } else { &header[..] };
         let new =
             NewRecord { timestamp: now, value: Some(&record.value[..]), headers, ..NewRecord::default() };
-        builder.push(&new).map_err(|full| AppendFault::TooLarge { found: full.needed, limit })?;
+        builder.push(&new).map_err(|full| AppendError::TooLarge { found: full.needed, limit })?;
     }
     Ok(BytesMut::from(builder.finish(producer).unwrap_or_default()))
 }

@@ -18,9 +18,10 @@ use futures_util::{Stream, StreamExt};
 use proglog_node::access::{Action, Caller};
 use proglog_node::api::NodeInfo;
 use proglog_node::meta::on_behalf_of;
-use proglog_node::node::{AppendFault, DEFAULT_TOPIC, PartitionFault, Reader};
+use proglog_node::node::{AppendError, DEFAULT_TOPIC, PartitionFault, Reader};
 use proglog_partition::partition::{FetchError, ProduceError, ReadError};
 use proglog_replication::raft::WriteError;
+use proglog_wire::batch::{BadRecord, Rejected};
 use prost::Message;
 use tokio::runtime::Handle;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -153,17 +154,23 @@ fn unavailable(reason: impl ToString) -> Status {
     Status::unavailable(reason.to_string())
 }
 
-fn status_of(fault: &AppendFault) -> Status {
+fn status_of(fault: &AppendError) -> Status {
     let code = match fault {
-        AppendFault::TooLarge { .. }
-        | AppendFault::Timestamp { .. }
-        | AppendFault::Produce(ProduceError::Batch(_)) => Code::InvalidArgument,
-        AppendFault::DiskFull => Code::ResourceExhausted,
-        AppendFault::Refused(_) => Code::FailedPrecondition,
-        AppendFault::Partition(_)
-        | AppendFault::Produce(ProduceError::Write(WriteError::NotLeader { .. })) => Code::Unavailable,
-        AppendFault::Produce(ProduceError::Write(WriteError::Unknown)) => Code::Unknown,
-        AppendFault::Produce(_) => Code::Internal,
+        AppendError::TooLarge { .. }
+        | AppendError::Rejected(Rejected::Batch(_))
+        | AppendError::Produce(ProduceError::Batch(_)) => Code::InvalidArgument,
+        AppendError::Rejected(Rejected::Records(bad)) => match bad[0].1 {
+            BadRecord::NoKey | BadRecord::Ahead { .. } => Code::InvalidArgument,
+            BadRecord::Behind { .. } | BadRecord::TooLarge { .. } => Code::FailedPrecondition,
+        },
+        AppendError::DiskFull => Code::ResourceExhausted,
+        AppendError::Refused(_) | AppendError::TooFewReplicas { .. } | AppendError::ClockBehind { .. } => {
+            Code::FailedPrecondition
+        }
+        AppendError::Partition(_)
+        | AppendError::Produce(ProduceError::Write(WriteError::NotLeader { .. })) => Code::Unavailable,
+        AppendError::Produce(ProduceError::Write(WriteError::Unknown)) => Code::Unknown,
+        AppendError::Produce(_) => Code::Internal,
     };
     Status::new(code, fault.to_string())
 }

@@ -3,7 +3,7 @@
 use proglog_kafka::protocol::ErrorCode;
 use proglog_node::groups::GroupFault;
 use proglog_node::meta::{MetaError, Refused, TransactionFault, Unclaimed};
-use proglog_node::node::{AppendFault, NotAppended, PartitionFault, TopicFault};
+use proglog_node::node::{AppendError, PartitionFault, TopicFault};
 use proglog_partition::partition::{FetchError, ProduceError, Refusal};
 use proglog_replication::raft::WriteError;
 use proglog_wire::batch::{BadRecord, BatchFault, Rejected};
@@ -58,19 +58,6 @@ impl Coded for BatchFault {
     }
 }
 
-impl Coded for AppendFault {
-    fn code(&self) -> ErrorCode {
-        match self {
-            AppendFault::Partition(fault) => fault.code(),
-            AppendFault::Refused(_) => ErrorCode::INVALID_RECORD,
-            AppendFault::TooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
-            AppendFault::Timestamp { .. } => ErrorCode::INVALID_TIMESTAMP,
-            AppendFault::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
-            AppendFault::Produce(error) => error.code(),
-        }
-    }
-}
-
 impl Coded for ProduceError {
     fn code(&self) -> ErrorCode {
         match self {
@@ -98,20 +85,25 @@ pub(super) fn code_of_queued(error: &ProduceError, is_idempotent: bool) -> Error
     }
 }
 
-impl Coded for NotAppended {
+impl Coded for AppendError {
     fn code(&self) -> ErrorCode {
         let is_of_time =
             |(_, bad): &(u32, BadRecord)| matches!(bad, BadRecord::Ahead { .. } | BadRecord::Behind { .. });
         match self {
-            NotAppended::Fault(fault) => fault.code(),
-            NotAppended::Rejected(Rejected::Batch(fault)) => fault.code(),
-            NotAppended::Rejected(Rejected::Records(bad)) if bad.iter().any(is_of_time) => {
+            AppendError::Partition(fault) => fault.code(),
+            AppendError::Produce(error) => error.code(),
+            AppendError::TooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
+            AppendError::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
+            AppendError::Rejected(Rejected::Batch(fault)) => fault.code(),
+            AppendError::Rejected(Rejected::Records(bad)) if bad.iter().any(is_of_time) => {
                 ErrorCode::INVALID_TIMESTAMP
             }
-            NotAppended::Rejected(Rejected::Records(_)) => ErrorCode::INVALID_RECORD,
-            NotAppended::TooFewReplicas { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
+            AppendError::Rejected(Rejected::Records(_)) | AppendError::Refused(_) => {
+                ErrorCode::INVALID_RECORD
+            }
+            AppendError::TooFewReplicas { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
             // Clients retry, and look for another leader.
-            NotAppended::ClockBehind { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
+            AppendError::ClockBehind { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         }
     }
 }

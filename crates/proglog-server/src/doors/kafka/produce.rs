@@ -11,7 +11,7 @@ use proglog_kafka::protocol::records::{
 use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Resource};
 use proglog_node::meta::OFFSETS_TOPIC;
-use proglog_node::node::NotAppended;
+use proglog_node::node::AppendError;
 use proglog_partition::partition::{Partition, Producing};
 use proglog_replication::raft::{WriteError, waiting_until};
 use proglog_wire::batch::{BatchHeader, Compression, Producer, Rejected};
@@ -258,13 +258,13 @@ fn refuse(index: i32, code: ErrorCode) -> PartitionProduceResponse {
 }
 
 /// Says why a batch was refused.
-fn explain(context: &Context, topic: &str, index: i32, fault: &NotAppended) -> PartitionProduceResponse {
+fn explain(context: &Context, topic: &str, index: i32, fault: &AppendError) -> PartitionProduceResponse {
     tracing::debug!(topic, partition = index, peer = %context.caller.address, %fault, "a batch was refused");
     let code = fault.code();
     // Who names a partition that does not exist knows its name. With it for each of them, the answer would be much larger than the
     // request.
     let is_known = code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-    let bad = if let NotAppended::Rejected(Rejected::Records(bad)) = fault { &bad[..] } else { &[] };
+    let bad = if let AppendError::Rejected(Rejected::Records(bad)) = fault { &bad[..] } else { &[] };
     // Only the first has a message, for the same reason.
     let record_errors = bad.iter().enumerate().map(|(at, (index, bad))| BatchIndexAndErrorMessage {
         batch_index: *index as i32,
