@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proglog_partition::partition::FetchError;
 use proglog_wire::batch::Producer;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -54,6 +55,36 @@ fn a_node_that_returns_is_ready_only_with_the_records_that_it_has_missed() {
                 trial.start(3);
             }
             assert!(end_when_ready(&trial, 3).await >= end, "after a {absence}");
+        }
+    });
+}
+
+#[test]
+fn a_stopped_replica_does_not_take_its_end_for_that_of_the_partition() {
+    run_with(1, NODES, async |world| {
+        let trial = Trial::begin(world).await;
+        assert!(trial.write_for(SECOND / 2).await > 0);
+        let stopping = ask(&trial.world, Some(3), async |node| {
+            let reader = node.router().reader(TOPIC, 0).await.unwrap();
+            let replica = node.replicas().partition_now(TOPIC, 0).unwrap();
+            replica.stop().await.unwrap();
+            (reader, replica.next_offset())
+        });
+        let (reader, end) = stopping.await.unwrap();
+        assert!(trial.write_for(3 * SECOND).await > 0);
+        let reading = ask(&trial.world, Some(3), async move |node| {
+            let router = node.router();
+            assert!(!router.catch_up(&reader, (TOPIC, 0), i64::MAX).await.unwrap());
+            [
+                router.wait_for_offset(&reader, (TOPIC, 0), end + 1).await,
+                router.catch_up(&reader, (TOPIC, 0), end).await.map(drop),
+            ]
+        });
+        for result in reading.await.unwrap() {
+            assert!(
+                matches!(&result, Err(FetchError::Elsewhere(why)) if why.contains("stopped")),
+                "{result:?}"
+            );
         }
     });
 }

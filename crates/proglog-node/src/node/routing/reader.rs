@@ -54,6 +54,21 @@ async fn retry_for<T, E, F: Future<Output = Result<T, E>>>(
     }
 }
 
+/// Waits until a replica can serve an offset that its leader has.
+async fn wait_until_readable(replica: &Partition, offset: i64) -> Result<(), FetchError> {
+    let _late = timeout(FOLLOW_TIME, replica.wait_for(offset)).await;
+    let why = if offset < replica.stable_offset() {
+        return Ok(());
+    } else if replica.is_stopped() {
+        "the replica on this node has stopped"
+    } else if offset < replica.next_offset() {
+        "the record waits for an open transaction"
+    } else {
+        "this node is far behind the leader"
+    };
+    Err(FetchError::Elsewhere(why.to_string()))
+}
+
 impl Router {
     /// A way to read a partition.
     ///
@@ -90,13 +105,23 @@ impl Router {
         if offset >= next {
             return Err(FetchError::OutOfRange { offset, start, next });
         }
-        let followed = timeout(FOLLOW_TIME, local.wait_for(offset)).await;
-        let why = if offset < local.next_offset() {
-            "the record waits for an open transaction"
-        } else {
-            "this node is far behind the leader"
-        };
-        followed.map_err(|_| FetchError::Elsewhere(why.to_string()))
+        wait_until_readable(local, offset).await
+    }
+
+    /// Whether the leader's last stable offset is beyond `offset`, where a local replica ends. If so, the replica has caught up.
+    pub async fn catch_up(
+        &self,
+        reader: &Reader,
+        (topic, partition): (&str, i32),
+        offset: i64,
+    ) -> Result<bool, FetchError> {
+        let Reader::Local(local) = reader else { return Ok(false) };
+        let elsewhere = |fault: PartitionFault| FetchError::Elsewhere(fault.to_string());
+        let place = self.replicas.find(topic, partition, |topic| topic.id).map_err(elsewhere)?;
+        if offset >= self.decided(place).await.map_err(elsewhere)?.end {
+            return Ok(false);
+        }
+        wait_until_readable(local, offset).await.map(|()| true)
     }
 
     /// The offsets from a partition's start to its first open transaction, as its leader says at this moment.

@@ -19,7 +19,7 @@ use proglog_node::access::{Action, Caller};
 use proglog_node::api::NodeInfo;
 use proglog_node::meta::on_behalf_of;
 use proglog_node::node::{AppendError, DEFAULT_TOPIC, PartitionFault, Reader};
-use proglog_partition::partition::{FetchError, ProduceError, ReadError};
+use proglog_partition::partition::{FetchError, ProduceError};
 use proglog_replication::raft::WriteError;
 use proglog_wire::batch::{BadRecord, Rejected};
 use prost::Message;
@@ -220,7 +220,7 @@ fn fetch_status(error: &FetchError) -> Status {
     match error {
         FetchError::OutOfRange { .. } => out_of_range(error),
         FetchError::NotLeader(_) | FetchError::Elsewhere(_) => unavailable(error),
-        FetchError::Read(read @ ReadError::Store(_)) if !read.is_corruption() => unavailable(error),
+        FetchError::Read(read) if !read.is_corruption() => unavailable(error),
         FetchError::Read(_) => Status::data_loss(error.to_string()),
     }
 }
@@ -251,7 +251,7 @@ impl Log for LogDoor {
             false => budget.take_answer(bytes).await,
         };
         // In a gap that compaction has left, the answer is the next record.
-        let mut from = offset;
+        let (mut from, mut checked_end) = (offset, None);
         loop {
             let batches = partition.fetch(from, 0, 0).await.map_err(|error| fetch_status(&error))?;
             let (records, next) = subscriber::records_of(batches, from).await?;
@@ -259,6 +259,13 @@ impl Log for LogDoor {
                 Some(record) => return Ok(Response::new(record)),
                 None if next > from => from = next,
                 None => {
+                    let catching_up =
+                        self.context.node.router().catch_up(&partition, (DEFAULT_TOPIC, 0), from);
+                    if checked_end.replace(from) != Some(from)
+                        && catching_up.await.map_err(|error| fetch_status(&error))?
+                    {
+                        continue;
+                    }
                     return Err(out_of_range(&format!(
                         "there is no committed record from offset {offset} on"
                     )));
@@ -324,5 +331,21 @@ impl Log for LogDoor {
             is_leader: leader == Some(id),
         });
         Ok(Response::new(GetServersResponse { servers: servers.collect() }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+    use std::path::Path;
+
+    use proglog_partition::partition::ReadError;
+
+    use super::*;
+
+    #[test]
+    fn a_failure_without_damage_is_no_data_loss() {
+        let full = lsfs::Error::io("write", Path::new("log"), ErrorKind::StorageFull.into());
+        assert_eq!(fetch_status(&FetchError::Read(ReadError::Log(full.into()))).code(), Code::Unavailable);
     }
 }
