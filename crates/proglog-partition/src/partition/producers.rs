@@ -179,6 +179,8 @@ impl Producers {
         if known.batches.len() == BATCHES_MAX {
             known.batches.remove(0);
         }
+        // Short-lived producers stay for a day, and spare capacity would be a third of their memory.
+        known.batches.reserve_exact(1);
         known.batches.push(Sent::new(header));
     }
 
