@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use crate::shared::Shared;
 
@@ -19,6 +20,9 @@ pub(super) struct EntryCache<E> {
 
 /// What entries may take that wait for the state machine.
 const UNAPPLIED_BYTES: usize = 64 << 20;
+/// Appends evict applied entries after one or two such periods. Readers that keep up have long taken them, and under a light load the
+/// cache would otherwise grow for hours.
+const PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 struct Recent<E> {
@@ -31,16 +35,48 @@ struct Recent<E> {
     /// The state machine has read the entries below this index.
     applied_next: u64,
     cache_bytes: usize,
+    /// When the current period began, and the index of its first entry.
+    period_start: (Duration, u64),
+    /// The entries below this index are from before the previous period.
+    expired_next: u64,
 }
 
 impl<E> Recent<E> {
-    /// Removes the oldest entries until the rest fits.
+    fn new(cache_bytes: usize) -> Self {
+        Recent {
+            changes: 0,
+            first_index: 0,
+            entries: VecDeque::new(),
+            bytes: 0,
+            applied_next: 0,
+            cache_bytes,
+            period_start: (Duration::ZERO, 0),
+            expired_next: 0,
+        }
+    }
+
+    fn extend(&mut self, now: Duration, entries: Vec<(E, usize)>) {
+        let (began, first_of_period) = self.period_start;
+        if now >= began + PERIOD {
+            self.expired_next = first_of_period;
+            self.period_start = (now, self.first_index + self.entries.len() as u64);
+        }
+        for (entry, payload_bytes) in entries {
+            let bytes = payload_bytes + size_of::<E>();
+            self.bytes += bytes;
+            self.entries.push_back((entry, bytes));
+        }
+        self.trim();
+    }
+
+    /// Removes the oldest entries until the rest fits and has not expired.
     fn trim(&mut self) {
         let cache_bytes = self.cache_bytes;
         loop {
             let is_applied = self.first_index < self.applied_next;
             let limit_bytes = if is_applied { cache_bytes } else { cache_bytes.max(UNAPPLIED_BYTES) };
-            if self.bytes <= limit_bytes {
+            let has_expired = is_applied && self.first_index < self.expired_next;
+            if self.bytes <= limit_bytes && !has_expired {
                 return;
             }
             let Some((_, bytes)) = self.entries.pop_front() else { return };
@@ -52,14 +88,7 @@ impl<E> Recent<E> {
 
 impl<E: Clone> EntryCache<E> {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        let recent = Recent {
-            changes: 0,
-            first_index: 0,
-            entries: VecDeque::new(),
-            bytes: 0,
-            applied_next: 0,
-            cache_bytes: shared.options.stream.cache_bytes,
-        };
+        let recent = Recent::new(shared.options.stream.cache_bytes);
         EntryCache { shared, recent: Mutex::new(recent) }
     }
 
@@ -76,12 +105,7 @@ impl<E: Clone> EntryCache<E> {
         if recent.changes != changes || next != first_index {
             *recent = Recent { changes, first_index, entries: VecDeque::new(), bytes: 0, ..*recent };
         }
-        for (entry, payload_bytes) in entries {
-            let bytes = payload_bytes + size_of::<E>();
-            recent.bytes += bytes;
-            recent.entries.push_back((entry, bytes));
-        }
-        recent.trim();
+        recent.extend(self.shared.env.runtime.now(), entries);
     }
 
     pub(super) fn resize(&self, cache_bytes: usize) {
@@ -112,5 +136,22 @@ impl<E: Clone> EntryCache<E> {
             has_room
         });
         Some(chunk.map(|(entry, _)| entry.clone()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_entries_are_evicted_once_they_are_applied() {
+        let mut recent = Recent::new(1 << 20);
+        for second in 0..105 {
+            recent.extend(Duration::from_secs(second), vec![(second, 100)]);
+        }
+        assert_eq!(recent.entries.len(), 105);
+        recent.applied_next = 105;
+        recent.trim();
+        assert_eq!((recent.first_index, recent.entries[0].0, recent.bytes), (90, 90, 15 * 108));
     }
 }
