@@ -14,7 +14,12 @@ pub struct BatchBuilder {
     max_timestamp: i64,
     /// The batch that was finished last.
     finished: Vec<u8>,
+    /// The size of the largest recent batch, which decays with each batch after it.
+    peak_bytes: usize,
 }
+
+/// Buffers do not shrink below this size.
+const KEPT_BYTES_MIN: usize = 64 << 10;
 
 /// The record does not fit into the batch. If that is empty, the record fits into none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,6 +42,7 @@ impl BatchBuilder {
             base_timestamp: 0,
             max_timestamp: 0,
             finished: Vec::new(),
+            peak_bytes: 0,
         };
         builder.set_limit(limit_bytes);
         builder
@@ -80,6 +86,7 @@ impl BatchBuilder {
     /// The records are left uncompressed if compression would not make them shorter.
     pub fn finish(&mut self, producer: Producer) -> Option<&[u8]> {
         let last_offset_delta = self.record_count.checked_sub(1)?;
+        self.peak_bytes = self.plain.len().max(self.peak_bytes - self.peak_bytes / 16);
         let compression = if self.compression.shortens(&self.plain, &mut self.finished) {
             self.compression
         } else {
@@ -106,6 +113,10 @@ impl BatchBuilder {
         self.record_count = 0;
         self.plain.clear();
         self.plain.resize(BATCH_HEADER_BYTES, 0);
+        if self.peak_bytes < KEPT_BYTES_MIN / 4 {
+            self.plain.shrink_to(KEPT_BYTES_MIN);
+            self.finished.shrink_to(KEPT_BYTES_MIN);
+        }
         Some(&self.finished)
     }
 }
@@ -131,6 +142,21 @@ mod tests {
         let timestamp = prop_oneof![0..2000i64, any::<i64>()];
         let header = (prop::collection::vec(any::<u8>(), 0..9), field());
         (timestamp, field(), field(), prop::collection::vec(header, 0..3))
+    }
+
+    #[test]
+    fn buffers_shrink_only_after_many_small_batches() {
+        let mut builder = BatchBuilder::new(Compression::None, LIMIT_BYTES);
+        let mut capacity_after = |batches, value: &[u8]| {
+            for _ in 0..batches {
+                builder.push(&NewRecord { value: Some(value), ..NewRecord::default() }).unwrap();
+                builder.finish(Producer::NONE).unwrap();
+            }
+            builder.plain.capacity() + builder.finished.capacity()
+        };
+        let after_burst = capacity_after(2, &vec![0; LIMIT_BYTES / 2]);
+        assert_eq!(capacity_after(10, b"small"), after_burst);
+        assert_eq!(capacity_after(100, b"small"), 2 * KEPT_BYTES_MIN);
     }
 
     proptest! {
