@@ -10,7 +10,7 @@ use super::clients::batch_of;
 use super::machine::{Shared, ask, start, stop_by};
 use super::storage::Trial;
 use super::{NODES, PATIENCE, TOPIC, run_with};
-use crate::node::DEFAULT_TOPIC;
+use crate::node::{DEFAULT_TOPIC, Glance};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -75,6 +75,12 @@ fn a_stopped_replica_does_not_take_its_end_for_that_of_the_partition() {
         let reading = ask(&trial.world, Some(3), async move |node| {
             let router = node.router();
             assert!(!router.catch_up(&reader, (TOPIC, 0), i64::MAX).await.unwrap());
+            let place = node.replicas().find(TOPIC, 0, |topic| topic.id).unwrap();
+            let (_, latest) = node.admin().glance::<(i64, i64)>(place, Glance::Ends).await.unwrap();
+            assert!(latest > end, "{latest} after {end}");
+            assert!(node.admin().glance_here(place, Glance::Ends).await.is_err());
+            router.wait_for_replica(place, end).await.unwrap();
+            assert!(router.wait_for_replica(place, latest).await.unwrap_err().contains("stopped"));
             [
                 router.wait_for_offset(&reader, (TOPIC, 0), end + 1).await,
                 router.catch_up(&reader, (TOPIC, 0), end).await.map(drop),

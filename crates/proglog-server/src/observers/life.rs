@@ -10,6 +10,7 @@ use proglog_node::node::{Node, PartitionFault};
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
 use proglog_wire::batch::Batches;
 
+use super::freshness::Freshness;
 use super::progress::{Cursor, ObserverError, Post, Progress};
 use super::source;
 use crate::filter::Candidate;
@@ -98,6 +99,9 @@ struct Life<'a> {
     shown: u64,
     /// The life before has failed. This one saves after 1, 2, 4... records, so that it comes nearer to the one that is to blame.
     is_careful: bool,
+    freshness: Freshness,
+    /// It has read all that the nearest replicas have. Their leaders may have more.
+    is_idle: bool,
 }
 
 /// Runs an observer until it is asked to stop.
@@ -116,7 +120,17 @@ pub(super) fn live(
     }
     let is_careful = post.seen().failure.is_some();
     let progress = Progress { post, life, now, is_at_end: false };
-    Life { observer, progress, is_stopping, save_at: Instant::now(), shown: 0, is_careful }.run()
+    Life {
+        observer,
+        progress,
+        is_stopping,
+        save_at: Instant::now(),
+        shown: 0,
+        is_careful,
+        freshness: Freshness::default(),
+        is_idle: false,
+    }
+    .run()
 }
 
 impl Life<'_> {
@@ -139,7 +153,7 @@ impl Life<'_> {
             let is_due = Instant::now() >= self.save_at;
             if has_started && is_due && self.progress.now != self.progress.post.seen().saved {
                 self.save()?;
-            } else if has_started && self.progress.is_at_end {
+            } else if has_started && self.is_idle {
                 self.observer.flush(&mut self.progress)?;
             }
             self.progress.step()?;
@@ -149,7 +163,7 @@ impl Life<'_> {
                 (seen.failure, self.is_careful) = (None, false);
             }
             drop(seen);
-            if self.progress.is_at_end || !has_moved {
+            if self.is_idle || !has_moved {
                 let partitions = self.progress.cursor().offsets.len() as u32;
                 std::thread::sleep((LOOK_EVERY * partitions / 100).clamp(LOOK_EVERY, SAVE_EVERY));
             }
@@ -186,7 +200,7 @@ impl Life<'_> {
 
     /// Brings the cursor in line with the topic as it is now. The inner error says why nothing can be read.
     fn follow_topic(&mut self) -> Result<Result<Topic, String>, ObserverError> {
-        self.progress.is_at_end = false;
+        (self.is_idle, self.progress.is_at_end) = (false, false);
         let (post, mut cursor) = (Arc::clone(&self.progress.post), self.progress.cursor().clone());
         let identity = post.node.identity();
         let topic = match source::find(&post.node, &post.options.topic) {
@@ -195,7 +209,7 @@ impl Life<'_> {
                 if !cursor.has_begun() {
                     self.progress.now.cursor.cluster_id.clone_from(&identity.cluster_id);
                 }
-                self.progress.is_at_end = true;
+                (self.is_idle, self.progress.is_at_end) = (true, true);
                 return Ok(Err(PartitionFault::NoTopic(post.options.topic.clone()).to_string()));
             }
             Err(reason) => return Ok(Err(reason)),
@@ -232,6 +246,9 @@ impl Life<'_> {
     /// Gives each partition a turn. One that cannot be read holds up no other.
     fn read_all(&mut self, topic: Topic, obstacle: &mut Option<String>) -> Result<(), ObserverError> {
         let (named, mut is_at_end) = ((self.progress.topic().to_string(), topic.id), true);
+        // First, so that the ends are no older than the check.
+        let is_fresh = self.freshness.poll(&self.progress.post.node, &topic);
+        *obstacle = self.freshness.error();
         for (partition, ends) in self.ask(|node| source::ends(node, topic))?.into_iter().enumerate() {
             let read = match ends.map(|(start, end)| (self.skip(partition, start, end), end)) {
                 Ok((offset, end)) if offset >= end => continue,
@@ -248,7 +265,7 @@ impl Life<'_> {
                 }
             };
         }
-        self.progress.is_at_end = is_at_end;
+        (self.is_idle, self.progress.is_at_end) = (is_at_end, is_at_end && is_fresh);
         Ok(())
     }
 

@@ -14,6 +14,7 @@ mod counts;
 mod delivery;
 mod field;
 mod forward;
+mod freshness;
 mod life;
 mod progress;
 mod publisher;

@@ -28,6 +28,17 @@ pub(super) async fn ends(node: Arc<Node>, topic: Topic) -> Vec<Ends> {
     asked.buffered(ENDS_AT_ONCE).collect().await
 }
 
+/// Waits briefly until the local replicas have all that their leaders have committed.
+pub(super) async fn catch_up(node: Arc<Node>, topic: Topic) -> Result<(), String> {
+    let (node, topic) = (&node, &topic);
+    let checks = stream::iter(0..topic.partitions).map(|number| async move {
+        let failed = |reason: String| format!("partition {number}: {reason}");
+        let known = node.router().describe(topic, number).await.map_err(|fault| failed(fault.to_string()))?;
+        node.router().wait_for_replica((topic.id, number), known.next_offset).await.map_err(failed)
+    });
+    checks.buffered(ENDS_AT_ONCE).try_collect().await
+}
+
 /// Where a start is in each partition, as their leaders say.
 pub(super) async fn offsets_of(node: Arc<Node>, topic: Topic, start: Start) -> Result<Vec<i64>, String> {
     let (node, topic) = (&node, &topic);
@@ -39,6 +50,7 @@ pub(super) async fn offsets_of(node: Arc<Node>, topic: Topic, start: Start) -> R
             Start::Offset(offset) => offset,
             Start::Last(count) => known.next_offset.saturating_sub(count),
             Start::Time(time_ms) => {
+                node.router().wait_for_replica((topic.id, number), known.next_offset).await?;
                 node.admin().glance((topic.id, number), Glance::OffsetAt { time_ms }).await?
             }
         };

@@ -1,5 +1,7 @@
 //! Cheap questions of people who watch. Any copy of a partition answers, and nobody confirms who leads: an answer may be a moment old.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use proglog_partition::partition::{Age, Outline, Partition};
 use serde::de::DeserializeOwned;
@@ -41,20 +43,18 @@ impl Admin {
         place: (u32, u32),
         question: Glance,
     ) -> Result<T, String> {
-        let answer =
-            match (self.replicas.partition_of(place.0, place.1), self.router.leader_of(place.0, place.1)) {
-                (Ok(partition), _) => self.look_at(&partition, question).await?,
-                (Err(_), _) if self.replicas.is_dormant(place) || self.replicas.awaits_log(place) => {
-                    question.without_records()
-                }
-                (Err(_), Some((leader, _))) if leader != self.membership.identity.id => {
-                    let answer =
-                        self.membership.rpc.call::<GlanceRpc>(leader, group_of(place), question).await;
-                    answer.map_err(|_| format!("{} does not answer", self.membership.name_of(leader)))??
-                }
-                (Err(PartitionFault::Elsewhere), _) => return Err(PartitionFault::NoLeader.to_string()),
-                (Err(fault), _) => return Err(fault.to_string()),
-            };
+        let answer = match (self.current_replica(place), self.router.leader_of(place.0, place.1)) {
+            (Ok(partition), _) => self.look_at(&partition, question).await?,
+            (Err(_), _) if self.replicas.is_dormant(place) || self.replicas.awaits_log(place) => {
+                question.without_records()
+            }
+            (Err(_), Some((leader, _))) if leader != self.membership.identity.id => {
+                let answer = self.membership.rpc.call::<GlanceRpc>(leader, group_of(place), question).await;
+                answer.map_err(|_| format!("{} does not answer", self.membership.name_of(leader)))??
+            }
+            (Err(PartitionFault::Elsewhere), _) => return Err(PartitionFault::NoLeader.to_string()),
+            (Err(fault), _) => return Err(fault.to_string()),
+        };
         serde_json::from_value(answer).map_err(|error| error.to_string())
     }
 
@@ -85,8 +85,17 @@ impl Admin {
         (topic, number): (u32, u32),
         question: Glance,
     ) -> Result<Value, String> {
-        let partition = self.replicas.partition_of(topic, number).map_err(|fault| fault.to_string())?;
+        let partition = self.current_replica((topic, number)).map_err(|fault| fault.to_string())?;
         self.look_at(&partition, question).await
+    }
+
+    /// The local replica, unless it has stopped and others may have gone on.
+    fn current_replica(&self, place: (u32, u32)) -> Result<Arc<Partition>, PartitionFault> {
+        let replica = self.replicas.partition_of(place.0, place.1)?;
+        if replica.is_stopped() && self.meta.read(|state| state.nodes_of(place).len() > 1) {
+            return Err(PartitionFault::Stopping);
+        }
+        Ok(replica)
     }
 
     async fn look_at(&self, partition: &Partition, question: Glance) -> Result<Value, String> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use proglog_partition::partition::{FetchError, Isolation, Partition, ReadError};
 use tokio::time::{Instant, timeout};
 
-use super::{LEADER_TIME, Router};
+use super::{LEADER_TIME, LOOK_AGAIN_AFTER, Router};
 use crate::api::PartitionInfo;
 use crate::meta::{Place, Topic};
 use crate::node::layout::group_of;
@@ -124,6 +124,36 @@ impl Router {
         wait_until_readable(local, offset).await.map(|()| true)
     }
 
+    /// Waits briefly until the local replica, if there is one, has reached its leader's `next_offset`.
+    ///
+    /// # Errors
+    /// Why it has not.
+    pub async fn wait_for_replica(
+        &self,
+        (topic, number): (u32, u32),
+        next_offset: i64,
+    ) -> Result<(), String> {
+        // A dormant partition must not be woken.
+        if next_offset == 0 {
+            return Ok(());
+        }
+        let replica = match self.replicas.partition_here(topic, number).await {
+            Err(PartitionFault::Elsewhere) => return Ok(()),
+            replica => replica.map_err(|fault| fault.to_string())?,
+        };
+        let deadline = Instant::now() + WAIT_TIME;
+        while replica.next_offset() < next_offset {
+            if replica.is_stopped() {
+                return Err("the replica on this node has stopped".to_string());
+            }
+            if Instant::now() >= deadline {
+                return Err("this node is far behind the leader".to_string());
+            }
+            tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+        }
+        Ok(())
+    }
+
     /// The offsets from a partition's start to its first open transaction, as its leader says at this moment.
     pub(crate) async fn decided(&self, place: Place) -> Result<Range<i64>, PartitionFault> {
         let ask = || async {
@@ -159,6 +189,10 @@ impl Router {
     ) -> Option<ReadResponse> {
         let ReadRequest { offset, enough, most, is_watching } = request;
         let partition = self.replicas.partition_here(topic, number).await.ok()?;
+        if !is_watching && offset >= partition.stable_offset() {
+            // A deposed or new leader may end before the partition does.
+            partition.group().confirm_lead().await.ok()?;
+        }
         let read = match is_watching {
             true => partition.peek(offset, enough as usize, most as usize).await,
             false => partition

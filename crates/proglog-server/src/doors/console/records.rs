@@ -11,15 +11,16 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::BytesMut;
 use console::Shown;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use proglog_node::access::{Action, Caller, Resource};
 use proglog_node::meta::Topic;
-use proglog_node::node::{AppendError, Glance, TopicFault};
+use proglog_node::node::{AppendError, ENDS_AT_ONCE, Glance, TopicFault};
 use proglog_partition::partition::Home;
 use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer, RecordHeader};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::decoded::Decoded;
 use super::guest::{GLANCE_BYTES, SEARCH_BYTES};
@@ -43,6 +44,16 @@ const TICKS: usize = 5;
 const FILTERED_MAX: i64 = 10_000;
 /// A tail that passes over records shows at least this many of a partition in one go, and then those of another.
 const RUN_MIN: usize = 25;
+/// How long a leader may take to confirm the end of its partition.
+const CONFIRM_TIME: Duration = Duration::from_secs(2);
+
+/// Why a partition may not end where this node sees it end.
+enum Stale {
+    /// No leader answers.
+    Unconfirmed(String),
+    /// The leader has more.
+    Behind(String),
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -62,6 +73,18 @@ fn wrong(reason: impl ToString) -> Failed {
 }
 
 impl Watcher {
+    /// Waits briefly until this node can read all that is committed. It takes a quorum read.
+    async fn catch_up(&self, topic: &Topic, number: u32) -> Result<(), Stale> {
+        let router = self.context.node.router();
+        let Ok(Ok(known)) = timeout(CONFIRM_TIME, router.describe(topic, number)).await else {
+            return Err(Stale::Unconfirmed(format!(
+                "partition {number} may have later records: no leader confirms its end"
+            )));
+        };
+        let reached = router.wait_for_replica((topic.id, number), known.next_offset).await;
+        reached.map_err(|reason| Stale::Behind(format!("partition {number}: {reason}")))
+    }
+
     async fn ends(&self, topic: &Topic, number: u32) -> Result<(i64, i64), Failed> {
         self.guest.charge(GLANCE_BYTES / 4, Duration::ZERO);
         self.glance(topic, number, Glance::Ends).await
@@ -141,8 +164,11 @@ pub(super) async fn records(
         found.push_back(Record::listed(record));
         found.len() < limit
     };
+    let numbers = chosen(&name, &topic, query.partition.as_deref())?;
+    let checks = stream::iter(numbers.clone()).map(|number| watcher.catch_up(&topic, number));
+    let caught_up: Result<(), Stale> = checks.buffered(ENDS_AT_ONCE).try_collect().await;
     let mut scans = Vec::new();
-    for number in chosen(&name, &topic, query.partition.as_deref())? {
+    for number in numbers {
         let next = match known.get(&number) {
             Some(next) => *next,
             None => watcher.start_of(&topic, number, &query).await?.0,
@@ -178,6 +204,16 @@ pub(super) async fn records(
     {
         records.extend(oldest.found.pop_front());
     }
+    let is_exhausted = scans.iter().all(|scan| scan.is_at_end && scan.found.is_empty());
+    let (is_at_end, warning) = match caught_up {
+        Ok(()) => (is_exhausted, None),
+        // As with damage, the listing ends and says why: clients repeat the request until it does.
+        Err(Stale::Unconfirmed(reason)) => (is_exhausted, Some(reason)),
+        Err(Stale::Behind(reason)) if is_exhausted && records.is_empty() => {
+            return Err(Failed::unavailable(reason));
+        }
+        Err(Stale::Behind(reason)) => (false, Some(reason)),
+    };
     // The next request looks at them once more.
     let again: i64 = scans.iter().filter_map(|scan| Some(scan.next - scan.found.front()?.offset)).sum();
     let next = scans.iter().map(|scan| {
@@ -186,11 +222,11 @@ pub(super) async fn records(
     Ok(Json(Records {
         records,
         next: next.collect::<Vec<_>>().join(","),
-        is_at_end: scans.iter().all(|scan| scan.is_at_end && scan.found.is_empty()),
+        is_at_end,
         scanned: sieve.records.saturating_sub(again as u64),
         reached_ms: reached_ms.filter(|time| *time != i64::MIN),
         hint: sieve.hint(),
-        fault: sieve.damage,
+        fault: sieve.damage.or(warning),
     }))
 }
 
@@ -323,6 +359,9 @@ impl Tail {
             }
             match stepped {
                 Err(Failed(StatusCode::SERVICE_UNAVAILABLE, fault)) => news.fault = Some(fault),
+                Ok(()) if scan.is_at_end && scan.next < end => {
+                    news.fault = Some(format!("partition {number}: this node is behind the leader"));
+                }
                 stepped => stepped?,
             }
         }
@@ -356,12 +395,21 @@ impl Watcher {
     ) -> Result<T, Failed> {
         let (mut scan, mut seen) = (Scan::new(name, *partition, *offset), None);
         self.guest.charge(SEARCH_BYTES, Duration::ZERO);
-        let take = |_: &mut VecDeque<Record>, record: &Decoded<'_>| {
+        let mut take = |_: &mut VecDeque<Record>, record: &Decoded<'_>| {
             seen = (record.stored.offset == *offset).then(|| look(record));
             false
         };
         let mut sieve = Sieve::new(caller, None)?;
-        scan.step(self, &mut sieve, 1, take).await?;
+        scan.step(self, &mut sieve, 1, &mut take).await?;
+        if scan.is_at_end && sieve.damage.is_none() {
+            let topic = self.topic(name)?;
+            if let Err(Stale::Unconfirmed(reason) | Stale::Behind(reason)) =
+                self.catch_up(&topic, *partition).await
+            {
+                return Err(Failed::unavailable(reason));
+            }
+            scan.step(self, &mut sieve, 1, take).await?;
+        }
         sieve.damage.map_or(Ok(()), |damage| Err(Failed::unavailable(damage)))?;
         seen.ok_or_else(|| {
             Failed(
