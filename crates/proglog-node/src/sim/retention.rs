@@ -114,7 +114,7 @@ fn audit_events_wait_while_the_clock_may_be_far_behind() {
         (1..=NODES).for_each(|machine| stop_by(&world, machine, None));
         tokio::join!(start(&world, 1), start(&world, 2));
         sleep(ROUND).await;
-        let slow = node(&world, 1).meta().group().leader().unwrap().0;
+        let slow = ask(&world, Some(1), async |node| node.meta().group().leader().unwrap().0).await.unwrap();
         let waiting = || node(&world, slow).meta().read(|state| state.events().waiting().count());
         set_clock(&world, slow, -100);
         let written = ask(&world, Some(slow), async |node| {
