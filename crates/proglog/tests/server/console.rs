@@ -435,3 +435,22 @@ async fn damage_is_marked_where_it_lies_and_the_records_around_it_are_shown() {
         "{status}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_quorum_shows_its_records_and_denies_no_later_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = super::cluster::start(dir.path(), 3).await;
+    let last = nodes.remove(0);
+    create(&last, "t", 1, &[("retention.ms", "-1")]).await;
+    append(&last, "t", 0, [numbered(0)]).await;
+    let status = async |offset: i64| {
+        call(&last, "GET", &format!("/v1/topics/t/records/0/{offset}"), "", &Value::Null).await.0
+    };
+    until("a leader confirms the end", async || (status(0).await, status(100).await) == (200, 404)).await;
+    super::running::stop_all(nodes).await;
+    assert_eq!((status(0).await, status(100).await), (200, 503));
+    let page = get(&last, "/v1/topics/t/records?offset=0").await;
+    assert_eq!(times(&page)[0], 1000);
+    assert!(page["fault"].as_str().unwrap().contains("no leader confirms"), "{page}");
+    last.stop().await;
+}
