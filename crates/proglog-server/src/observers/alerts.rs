@@ -257,10 +257,8 @@ impl LogObserver for Alerting {
             if state.heard_ms == 0 {
                 state.heard_ms = now_ms;
             }
-            if progress.is_at_end()
-                && !state.is_silent
-                && now_ms - state.heard_ms.max(state.rests_until_ms) >= period.ms()
-            {
+            let due_ms = state.heard_ms.max(state.rests_until_ms).saturating_add(period.ms());
+            if !state.is_silent && now_ms >= due_ms && progress.confirm_until(due_ms) {
                 state.is_silent = true;
                 let about =
                     (format!("since-{}", state.heard_ms), format!("no record for {:?}", period.duration()));

@@ -119,7 +119,7 @@ pub(super) fn live(
         _ => {}
     }
     let is_careful = post.seen().failure.is_some();
-    let progress = Progress { post, life, now, is_at_end: false };
+    let progress = Progress { post, life, now, confirmed_ms: None, wants_check: false };
     Life {
         observer,
         progress,
@@ -200,7 +200,7 @@ impl Life<'_> {
 
     /// Brings the cursor in line with the topic as it is now. The inner error says why nothing can be read.
     fn follow_topic(&mut self) -> Result<Result<Topic, String>, ObserverError> {
-        (self.is_idle, self.progress.is_at_end) = (false, false);
+        (self.is_idle, self.progress.confirmed_ms) = (false, None);
         let (post, mut cursor) = (Arc::clone(&self.progress.post), self.progress.cursor().clone());
         let identity = post.node.identity();
         let topic = match source::find(&post.node, &post.options.topic) {
@@ -209,7 +209,12 @@ impl Life<'_> {
                 if !cursor.has_begun() {
                     self.progress.now.cursor.cluster_id.clone_from(&identity.cluster_id);
                 }
-                (self.is_idle, self.progress.is_at_end) = (true, true);
+                // This node may have missed the topic's creation.
+                let asked_ms = post.node.now_ms();
+                let is_absent = std::mem::take(&mut self.progress.wants_check)
+                    && self.ask(|node| source::is_absent(node, post.options.topic.clone()))?;
+                let confirmed_ms = if is_absent { asked_ms } else { i64::MIN };
+                (self.is_idle, self.progress.confirmed_ms) = (true, Some(confirmed_ms));
                 return Ok(Err(PartitionFault::NoTopic(post.options.topic.clone()).to_string()));
             }
             Err(reason) => return Ok(Err(reason)),
@@ -246,8 +251,9 @@ impl Life<'_> {
     /// Gives each partition a turn. One that cannot be read holds up no other.
     fn read_all(&mut self, topic: Topic, obstacle: &mut Option<String>) -> Result<(), ObserverError> {
         let (named, mut is_at_end) = ((self.progress.topic().to_string(), topic.id), true);
+        let wants_check = std::mem::take(&mut self.progress.wants_check);
         // First, so that the ends are no older than the check.
-        let is_fresh = self.freshness.poll(&self.progress.post.node, &topic);
+        let confirmed_ms = self.freshness.poll(&self.progress.post, &topic, wants_check);
         *obstacle = self.freshness.error();
         for (partition, ends) in self.ask(|node| source::ends(node, topic))?.into_iter().enumerate() {
             let read = match ends.map(|(start, end)| (self.skip(partition, start, end), end)) {
@@ -265,7 +271,7 @@ impl Life<'_> {
                 }
             };
         }
-        (self.is_idle, self.progress.is_at_end) = (is_at_end, is_at_end && is_fresh);
+        (self.is_idle, self.progress.confirmed_ms) = (is_at_end, confirmed_ms.filter(|_| is_at_end));
         Ok(())
     }
 

@@ -211,7 +211,10 @@ pub struct Progress {
     pub(super) post: Arc<Post>,
     pub(super) life: u64,
     pub(super) now: Saved,
-    pub(super) is_at_end: bool,
+    /// At the end of the topic: the observer has seen all records that were committed before this time.
+    pub(super) confirmed_ms: Option<i64>,
+    /// The observer waits for a later confirmation.
+    pub(super) wants_check: bool,
 }
 
 impl Progress {
@@ -232,7 +235,14 @@ impl Progress {
 
     /// Whether it has seen all records that there were a moment ago.
     pub fn is_at_end(&self) -> bool {
-        self.is_at_end
+        self.confirmed_ms.is_some()
+    }
+
+    /// Whether it has seen all records that were committed before a time. If only the leaders can tell, they are asked soon.
+    pub(super) fn confirm_until(&mut self, time_ms: i64) -> bool {
+        let Some(confirmed_ms) = self.confirmed_ms else { return false };
+        self.wants_check |= confirmed_ms < time_ms;
+        confirmed_ms >= time_ms
     }
 
     /// Milliseconds since 1970.

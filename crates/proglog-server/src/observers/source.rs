@@ -21,6 +21,11 @@ pub(super) fn find(node: &Node, name: &str) -> Result<Option<Topic>, String> {
     found.ok_or_else(|| PartitionFault::NotKnownYet.to_string())
 }
 
+/// Whether a quorum confirms that there is no such topic.
+pub(super) async fn is_absent(node: Arc<Node>, name: String) -> bool {
+    node.membership().hear_all_together().await && matches!(find(&node, &name), Ok(None))
+}
+
 /// The ends of all partitions, as the nearest copies have them.
 pub(super) async fn ends(node: Arc<Node>, topic: Topic) -> Vec<Ends> {
     let asked =

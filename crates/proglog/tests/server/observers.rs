@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use proglog::batch::{NewRecord, RecordHeader};
 use proglog::client::{Client, FetchedRecord, ProducerOptions, Start};
 use proglog::filter::Candidate;
 use proglog::observers::{
-    Backup, BackupReader, Forward, LogEventPublisher, LogObserver, ObserverError, ObserverOptions, Progress,
+    Alerts, Backup, BackupReader, Forward, LogEventPublisher, LogObserver, ObserverError, ObserverOptions,
+    Progress,
 };
 use serde_json::{Value, json};
 
@@ -238,6 +239,61 @@ async fn an_observer_reads_partitions_of_other_nodes() {
     has_sum(&publisher, "all", 0..1000).await;
     publisher.stop().await;
     stop_all(nodes).await;
+}
+
+#[derive(Default)]
+struct Probe {
+    is_armed: AtomicBool,
+    is_at_end: AtomicBool,
+    report: Mutex<Value>,
+}
+
+/// Flushes an observer only once the probe is armed, so that its silence begins then.
+struct Probed<O>(O, Arc<Probe>);
+
+impl<O: LogObserver> LogObserver for Probed<O> {
+    fn observe(&mut self, _: &Candidate<'_>, _: &mut Progress) -> Result<(), ObserverError> {
+        Ok(())
+    }
+
+    fn flush(&mut self, progress: &mut Progress) -> Result<(), ObserverError> {
+        let Probed(observer, probe) = self;
+        if probe.is_armed.load(Ordering::SeqCst) {
+            observer.flush(progress)?;
+        }
+        *probe.report.lock().unwrap() = observer.report();
+        probe.is_at_end.store(progress.is_at_end(), Ordering::SeqCst);
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_observer_without_a_quorum_reports_that_instead_of_a_silence() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = super::cluster::start(dir.path(), 3).await;
+    let last = nodes.remove(0);
+    last.node.create_topic(TOPIC, 1, vec![("retention.ms".into(), "-1".into())], false).await.unwrap();
+    produce(&last.address(), 0..1).await;
+    let alerts: Alerts =
+        serde_json::from_str(r#"{"rules": [{"name": "quiet", "silent-for": "100ms"}]}"#).unwrap();
+    let (publisher, probe) = (LogEventPublisher::new(last.node.clone()), Arc::new(Probe::default()));
+    let shared = Arc::clone(&probe);
+    publisher
+        .add("pager", ObserverOptions::of(TOPIC), move |state| {
+            Ok(Probed(alerts.open(state)?, Arc::clone(&shared)))
+        })
+        .unwrap();
+    is(&publisher, "pager", |_| probe.is_at_end.load(Ordering::SeqCst)).await;
+    stop_all(nodes).await;
+    probe.is_armed.store(true, Ordering::SeqCst);
+    is(&publisher, "pager", |info| {
+        info.state == ObserverState::Waiting
+            && info.reason.is_some_and(|reason| reason.contains("cannot tell"))
+    })
+    .await;
+    assert_eq!(probe.report.lock().unwrap()["rules"]["quiet"]["raised"], 0);
+    publisher.stop().await;
+    last.stop().await;
 }
 
 /// Takes alerts. It never answers the second call, and refuses the fourth.
