@@ -452,5 +452,6 @@ async fn a_node_without_a_quorum_shows_its_records_and_denies_no_later_ones() {
     let page = get(&last, "/v1/topics/t/records?offset=0").await;
     assert_eq!(times(&page)[0], 1000);
     assert!(page["fault"].as_str().unwrap().contains("no leader confirms"), "{page}");
+    assert_eq!(call(&last, "GET", "/v1/topics/t/offsets?offset=100", "", &Value::Null).await.0, 503);
     last.stop().await;
 }

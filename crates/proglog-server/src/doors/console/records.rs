@@ -124,7 +124,14 @@ pub(super) async fn offsets(
     Asked(query): Asked<RecordsQuery>,
 ) -> Answer<Offsets> {
     let (topic, mut offsets) = (watcher.topic(&name)?, Vec::new());
-    for partition in chosen(&name, &topic, query.partition.as_deref())? {
+    let numbers = chosen(&name, &topic, query.partition.as_deref())?;
+    // Consumer groups are reset to these offsets, so they must not be stale.
+    let checks = stream::iter(numbers.clone()).map(|number| watcher.catch_up(&topic, number));
+    let caught_up: Result<(), Stale> = checks.buffered(ENDS_AT_ONCE).try_collect().await;
+    if let Err(Stale::Unconfirmed(reason) | Stale::Behind(reason)) = caught_up {
+        return Err(Failed::unavailable(reason));
+    }
+    for partition in numbers {
         let (offset, next_offset) = watcher.start_of(&topic, partition, &query).await?;
         offsets.push(PartitionOffset { partition, offset, next_offset });
     }
