@@ -1,8 +1,8 @@
 //! A node: what one process holds open, and everything that doors ask of it.
 //!
 //! [`Node`] opens and stops the meta log ([`crate::meta`]), the consumer groups and seven parts: `membership`, `replicas`, `routing`,
-//! `transactions`, `security`, `admin` and `tables`. A part holds only those before it, and never the node. `tasks` has the loops that run by themselves, and
-//! `offline` all that is done to a stopped node. None of them knows a protocol of clients.
+//! `transactions`, `security`, `admin` and `tables`. A part holds only those before it, and never the node. `tasks` has the loops that run by themselves,
+//! `rpc` the requests between nodes, and `offline` all that is done to a stopped node. None of them knows a protocol of clients.
 //!
 //! **Invariants.** What a topic is, the meta log says; its partitions are opened and removed to match. Only a deletion that
 //! is in the meta log removes files. Nothing is appended when the disk is nearly full, so there is room for what gives
@@ -76,6 +76,8 @@ pub use replicas::fault::PartitionFault;
 pub use routing::reader::Reader;
 pub use routing::{ENDS_AT_ONCE, Router, info};
 pub use rpc::messages::{Glance, Pulse, Quorum, Rebuild};
+#[cfg(test)]
+pub(crate) use rpc::messages::{ReadRequest, ReadResponse};
 pub use security::Authorizer;
 pub use stamp::STAMP_FILE;
 pub use tables::Tables;

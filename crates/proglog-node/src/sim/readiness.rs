@@ -10,7 +10,7 @@ use super::clients::batch_of;
 use super::machine::{Shared, ask, start, stop_by};
 use super::storage::Trial;
 use super::{NODES, PATIENCE, TOPIC, run_with};
-use crate::node::{DEFAULT_TOPIC, Glance};
+use crate::node::{DEFAULT_TOPIC, Glance, ReadRequest, ReadResponse};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -92,6 +92,39 @@ fn a_stopped_replica_does_not_take_its_end_for_that_of_the_partition() {
                 "{result:?}"
             );
         }
+    });
+}
+
+#[test]
+fn a_leader_that_is_cut_off_tells_no_other_node_that_its_partition_ends() {
+    run_with(1, NODES, async |world| {
+        let trial = Trial::begin(world).await;
+        assert!(trial.write_for(SECOND / 2).await > 0);
+        sleep(SECOND / 2).await;
+        let read_at_end = |machine: u64, is_watching: bool| {
+            ask(&trial.world, Some(machine), async move |node| {
+                let place = node.replicas().find(TOPIC, 0, |topic| topic.id).unwrap();
+                let offset = node.replicas().partition_now(TOPIC, 0).unwrap().next_offset();
+                let request = ReadRequest { offset, enough: 1024, most: 1024, is_watching };
+                node.router().read_for(place, request).await
+            })
+        };
+        let mut leaders = Vec::new();
+        for machine in 1..=3 {
+            if let Some(response) = read_at_end(machine, false).await.flatten() {
+                assert_eq!(response, ReadResponse::Batches(bytes::Bytes::new()));
+                leaders.push(machine);
+            }
+        }
+        let [leader] = leaders[..] else { panic!("the machines {leaders:?} answer") };
+        for other in (1..=3).filter(|other| *other != leader) {
+            trial.world.borrow().net.cut(leader, other);
+            trial.world.borrow().net.cut(other, leader);
+        }
+        sleep(SECOND / 100).await;
+        assert_eq!(read_at_end(leader, false).await.flatten(), None);
+        assert!(read_at_end(leader, true).await.flatten().is_some(), "the console needs no quorum");
+        trial.world.borrow().net.heal();
     });
 }
 
