@@ -8,7 +8,6 @@ use proglog_wire::threads::{blocking, lock};
 
 use super::broken::GIVEN_UP;
 use super::error::GroupError;
-use super::gate::CloseReason;
 use super::losses::{Cause, Loss, offset_before};
 use super::machine::State;
 use super::options::Replication;
@@ -51,7 +50,7 @@ pub(super) async fn give_way<S: State>(
         promised.borrowed = promised.borrowed.and(Some(End::default()));
         if has_entries {
             promised.held = End::default();
-            gate.closed_by.get_or_init(|| CloseReason::GaveWay);
+            gate.give_way();
         }
     });
     released.await?;

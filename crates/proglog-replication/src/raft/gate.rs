@@ -2,7 +2,8 @@
 //! every message that it could answer wrongly if that is not so.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use lsfs_raft::RaftLog;
 use openraft::alias::{LogIdOf, VoteOf};
@@ -17,12 +18,6 @@ use super::pings::Leader;
 use super::planted::Bug;
 use super::promise::{End, Promise, Promised};
 
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum CloseReason {
-    #[error("the other nodes have gone on without its last entries, so it is copied from them")]
-    GaveWay,
-}
-
 pub(super) struct Gate {
     pub(super) log: RaftLog,
     pub(super) promise: Arc<Promise>,
@@ -32,8 +27,7 @@ pub(super) struct Gate {
     latest: Mutex<Option<Leader>>,
     /// A leader that lacks entries which were committed.
     pub(super) rival: Mutex<Option<Leader>>,
-    /// Why the log must be opened again.
-    pub(super) closed_by: OnceLock<CloseReason>,
+    has_given_way: AtomicBool,
     /// By node: the last index of the newest snapshot sent to it, and the most bytes of it that the node has confirmed.
     pub(super) snapshots_sent: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
@@ -45,8 +39,17 @@ impl Gate {
         ledger: Arc<Ledger>,
         liveness: Liveness,
     ) -> Arc<Gate> {
-        let (latest, rival, closed_by, snapshots_sent) = Default::default();
-        Arc::new(Gate { log, promise, ledger, liveness, latest, rival, closed_by, snapshots_sent })
+        let (latest, rival, has_given_way, snapshots_sent) = Default::default();
+        Arc::new(Gate { log, promise, ledger, liveness, latest, rival, has_given_way, snapshots_sent })
+    }
+
+    /// Closes the gate until the log is opened again, because a majority has continued without its last entries.
+    pub(super) fn give_way(&self) {
+        self.has_given_way.store(true, Ordering::Release);
+    }
+
+    pub(super) fn has_given_way(&self) -> bool {
+        self.has_given_way.load(Ordering::Acquire)
     }
 
     /// Changes the promise; durable on return.
@@ -58,13 +61,13 @@ impl Gate {
 
     /// The promise, if this replica may say anything to a node.
     fn promised_to(&self, node: u64) -> Option<Promised> {
-        let may_speak = self.ledger.has_met(node) && self.closed_by.get().is_none();
+        let may_speak = self.ledger.has_met(node) && !self.has_given_way();
         Some(self.promise.get()).filter(|promised| may_speak && promised.takes_part())
     }
 
     /// Whether the replica would take entries.
     pub(super) fn is_open(&self) -> bool {
-        self.closed_by.get().is_none() && self.promise.get().takes_part() && lock(&self.rival).is_none()
+        !self.has_given_way() && self.promise.get().takes_part() && lock(&self.rival).is_none()
     }
 
     pub(super) fn may_stand(&self) -> bool {

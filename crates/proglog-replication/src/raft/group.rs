@@ -23,7 +23,7 @@ use super::consensus::{Consensus, Parts};
 use super::entry::{Entry, Sequencer, Types};
 use super::error::GroupError;
 use super::files::Opened;
-use super::gate::{CloseReason, Gate};
+use super::gate::Gate;
 use super::in_sync::Followers;
 use super::lead::wait_for_lead;
 use super::liveness::Liveness;
@@ -335,12 +335,13 @@ impl<S: State> Group<S> {
     /// Whether the log has stopped because a majority continued without its last entries. The next open copies it from them.
     #[doc(hidden)]
     pub fn has_given_way(&self) -> bool {
-        self.gate.closed_by.get() == Some(&CloseReason::GaveWay)
+        self.gate.has_given_way()
     }
 
     /// Why the log has stopped, if it has.
     pub fn fault(&self) -> Option<String> {
-        if let Some(reason) = self.gate.closed_by.get() {
+        if self.gate.has_given_way() {
+            let reason = "the other nodes have gone on without its last entries, so it is copied from them";
             return Some(reason.to_string());
         }
         let mut metrics = self.consensus.metrics();

@@ -227,9 +227,9 @@ async fn take_entries(group: Arc<dyn LocalGroup>, requests: mpsc::UnboundedRecei
 /// The word of an operator that a replica goes on with what it has.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Order {
-    pub term: u64,
-    /// The offsets before this one were given out, and are not used again.
-    pub next_offset: u64,
     /// From this offset on, there may have been other records or more.
     pub may_lose_from: Option<u64>,
+    /// The offsets before this one were given out, and are not used again.
+    pub next_offset: u64,
+    pub term: u64,
 }

@@ -38,7 +38,7 @@ pub(super) struct Steward<S: State> {
 impl<S: State> Steward<S> {
     pub(super) async fn run(self) {
         let gate = &self.service.gate;
-        while gate.closed_by.get().is_none() {
+        while !gate.has_given_way() {
             self.heal().await;
             if gate.log.broken().is_ok_and(|mark| mark.as_deref() == Some(SHORT)) {
                 let log = gate.log.clone();
@@ -62,7 +62,7 @@ impl<S: State> Steward<S> {
                     (self.replication.clone(), self.env.clone());
                 blocking(move || local_groups.losses.drop_remains(&env, group, promised.term)).await;
             }
-            if promised.is_kept() && lock(&gate.rival).is_none() || gate.closed_by.get().is_some() {
+            if promised.is_kept() && lock(&gate.rival).is_none() || gate.has_given_way() {
                 return;
             }
             if (stepped.is_err() || !self.is_led() && begun.elapsed() > START_TIME)
@@ -91,7 +91,7 @@ impl<S: State> Steward<S> {
         if let Some(rival) = rival {
             give_way(&self.service, &self.replication, &self.env, rival).await?;
         }
-        if gate.promise.get().is_kept() || gate.closed_by.get().is_some() {
+        if gate.promise.get().is_kept() || gate.has_given_way() {
             return Ok(());
         }
         let here = peers.node();

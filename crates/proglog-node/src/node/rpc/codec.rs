@@ -34,25 +34,12 @@ pub(super) trait BodyCodec<T> {
 
 pub(super) enum Json {}
 
-/// JSON with its keys in alphabetical order.
-pub(super) enum SortedJson {}
-
 /// Numbers are little-endian, and trailing bytes are ignored.
 pub(super) enum Binary {}
 
 impl<T: Serialize + DeserializeOwned> BodyCodec<T> for Json {
     fn encode(value: T) -> Bytes {
         Bytes::from(serde_json::to_vec(&value).expect("map keys are text or numbers"))
-    }
-
-    fn decode(body: Bytes) -> Result<T, MalformedBody> {
-        Ok(serde_json::from_slice(&body)?)
-    }
-}
-
-impl<T: Serialize + DeserializeOwned> BodyCodec<T> for SortedJson {
-    fn encode(value: T) -> Bytes {
-        Bytes::from(serde_json::json!(value).to_string())
     }
 
     fn decode(body: Bytes) -> Result<T, MalformedBody> {

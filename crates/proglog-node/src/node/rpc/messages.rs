@@ -73,7 +73,7 @@ pub enum Glance {
     /// `(Vec<Moment>, u64)`
     Timeline { read_bytes: u64 },
     /// `Age`
-    Age { offset: i64, may_read: bool },
+    Age { may_read: bool, offset: i64 },
     /// `Option<(Home, String)>`
     Home { offset: i64 },
 }

@@ -21,7 +21,7 @@ use super::backup_label::BackupLabel;
 use super::membership::peer_states::Greeting;
 use crate::api::{NodeFigures, PartitionInfo, RecordPlace, TableInfo};
 use crate::meta::Changed;
-use codec::{Binary, BodyCodec, Json, MalformedBody, SortedJson};
+use codec::{Binary, BodyCodec, Json, MalformedBody};
 use messages::{
     ForwardedAppend, Glance, Joined, Joining, Pulse, Question, Quorum, ReadRequest, ReadResponse, Rebuild,
     Report,
@@ -131,7 +131,7 @@ rpcs! {
     FiguresRpc: Binary(()) => Json(NodeFigures),
         kind 42, name "figures", level 3, timeout QUICK;
     /// A possibly stale summary of a partition. A search by time may wait for the object store.
-    GlanceRpc: SortedJson(Glance) => Json(Result<Value, String>),
+    GlanceRpc: Json(Glance) => Json(Result<Value, String>),
         kind 43, name "glance", level 3, timeout millis(7_000);
     /// A node's traffic counters. A slow node is counted with its next response.
     PulseRpc: Binary(()) => Json(Pulse),
@@ -143,7 +143,7 @@ rpcs! {
     CleanEverywhereRpc: Binary(()) => Json(i64),
         kind 46, name "clean_everywhere", level 3, timeout QUICK;
     /// Makes a replica the leader by an unclean election.
-    RecoverRpc: SortedJson(Order) => Json(Result<(), String>),
+    RecoverRpc: Json(Order) => Json(Result<(), String>),
         kind 47, name "recover", level 9, timeout None;
     /// Clears a node's list of losses.
     ClearLossesRpc: Binary(()) => Json(Result<(), String>),
