@@ -1,8 +1,10 @@
-//! The resource types as they were released. They cannot get new kinds, so the server does not use them.
+//! The resource types as they were released. They cannot get new kinds, so the server uses them only in the fields of an ACL.
 
 use std::fmt;
 
+use super::action::Operation;
 use super::resource;
+use super::resource::ResourceKind::{Cluster, Group, Namespace, Subject, Topic, TransactionalId};
 
 /// A kind of resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +23,21 @@ pub enum ResourceKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resource<'a>(pub ResourceKind, pub &'a str);
 
+/// The kind and the name that a resource has in the released types.
+pub(super) fn released_form(kind: resource::ResourceKind, name: &str) -> (ResourceKind, String) {
+    match kind {
+        Topic => (ResourceKind::Topic, name.to_string()),
+        Group => (ResourceKind::Group, name.to_string()),
+        Namespace => (ResourceKind::Namespace, name.to_string()),
+        Cluster => (ResourceKind::Cluster, name.to_string()),
+        Subject | TransactionalId => (ResourceKind::Cluster, format!("{}{name}", kind.label())),
+    }
+}
+
 impl<'a> Resource<'a> {
+    #[doc(hidden)]
+    pub const CLUSTER: Resource<'static> = Resource(ResourceKind::Cluster, "");
+
     /// A topic.
     pub fn topic(name: &'a str) -> Resource<'a> {
         Resource(ResourceKind::Topic, name)
@@ -31,11 +47,31 @@ impl<'a> Resource<'a> {
     pub fn group(name: &'a str) -> Resource<'a> {
         Resource(ResourceKind::Group, name)
     }
-}
 
-impl fmt::Display for Resource<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        use super::resource::ResourceKind::{Cluster, Group, Namespace, Subject, Topic, TransactionalId};
+    #[doc(hidden)]
+    pub fn is_transaction(&self) -> bool {
+        self.current().0 == TransactionalId
+    }
+
+    #[doc(hidden)]
+    pub fn with_transaction<T>(id: &str, act: impl FnOnce(Resource<'_>) -> T) -> T {
+        let (kind, name) = released_form(TransactionalId, id);
+        act(Resource(kind, &name))
+    }
+
+    #[doc(hidden)]
+    pub fn with_subject<T>(name: &str, act: impl FnOnce(Resource<'_>) -> T) -> T {
+        let (kind, name) = released_form(Subject, name);
+        act(Resource(kind, &name))
+    }
+
+    #[doc(hidden)]
+    pub fn operations(&self) -> impl Iterator<Item = Operation> + use<> {
+        self.current().operations()
+    }
+
+    /// The inverse of [`released_form`].
+    pub(super) fn current(self) -> resource::Resource<'a> {
         let (kind, name) = match self.0 {
             ResourceKind::Topic => (Topic, self.1),
             ResourceKind::Group => (Group, self.1),
@@ -45,7 +81,13 @@ impl fmt::Display for Resource<'_> {
                 .find_map(|kind| Some((kind, self.1.strip_prefix(kind.label())?)))
                 .unwrap_or((Cluster, self.1)),
         };
-        fmt::Display::fmt(&resource::Resource(kind, name), f)
+        resource::Resource(kind, name)
+    }
+}
+
+impl fmt::Display for Resource<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.current(), f)
     }
 }
 

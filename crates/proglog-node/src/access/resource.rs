@@ -76,6 +76,16 @@ impl<'a> Resource<'a> {
         Resource(ResourceKind::TransactionalId, id)
     }
 
+    /// For the target of an ACL: its name, or its prefix without the `*`.
+    pub fn stem(self) -> &'a str {
+        self.1.strip_suffix('*').unwrap_or(self.1)
+    }
+
+    /// For the target of an ACL: whether it includes the resource of its kind with this name.
+    pub fn includes(self, name: &str) -> bool {
+        self.1.strip_suffix('*').map_or(name == self.1, |prefix| name.starts_with(prefix))
+    }
+
     /// The operations that an ACL on this resource can name.
     pub fn operations(&self) -> impl Iterator<Item = Operation> + use<> {
         use Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};

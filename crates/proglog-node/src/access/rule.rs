@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use super::action::{Action, Operation};
+use super::deprecated;
 use super::resource::{NAME_BYTES_MAX, Resource, ResourceKind};
 
 /// The principal of callers that have not said who they are.
@@ -19,8 +20,9 @@ pub struct Rule {
     /// A name, or `*`.
     #[doc(hidden)]
     pub principal: String,
+    /// This and `pattern` have their released form. The server reads them through [`Rule::target`].
     #[doc(hidden)]
-    pub kind: ResourceKind,
+    pub kind: deprecated::ResourceKind,
     /// A name, or a prefix followed by `*`.
     #[doc(hidden)]
     pub pattern: String,
@@ -89,11 +91,11 @@ impl Rule {
                 known.to_string() == action && (resource, *known) != ("*", Operation::CreateTopics)
             };
             let operation = Resource(*kind, pattern).operations().find(is_meant)?;
-            let pattern =
-                if (*kind, pattern) == (ResourceKind::Cluster, "*") { "" } else { pattern }.to_string();
+            let pattern = if (*kind, pattern) == (ResourceKind::Cluster, "*") { "" } else { pattern };
+            let (kind, pattern) = deprecated::released_form(*kind, pattern);
             Some(Rule {
                 principal: principal.to_string(),
-                kind: *kind,
+                kind,
                 pattern,
                 operation,
                 denies,
@@ -112,10 +114,26 @@ impl Rule {
         Ok(rules)
     }
 
+    /// The resources that it is about: their kind, and a name or a prefix followed by `*`.
+    #[doc(hidden)]
+    pub fn target(&self) -> Resource<'_> {
+        deprecated::Resource(self.kind, &self.pattern).current()
+    }
+
+    #[doc(hidden)]
+    pub fn is_of_transactions(&self) -> bool {
+        self.target().0 == ResourceKind::TransactionalId
+    }
+
+    #[doc(hidden)]
+    pub fn is_of_subjects(&self) -> bool {
+        self.target().0 == ResourceKind::Subject
+    }
+
     /// Its resource, as [`Rule::parse`] reads it.
     #[doc(hidden)]
     pub fn resource(&self) -> String {
-        Resource(self.kind, &self.pattern).to_string()
+        self.target().to_string()
     }
 
     /// Its action with its host, as [`Rule::parse`] reads them.
@@ -131,13 +149,13 @@ impl Rule {
         matches!(self.operation, Operation::Plain(_)) && self.host.is_none()
     }
 
-    /// Its name or prefix.
+    /// Its name or prefix, in the released form.
     #[doc(hidden)]
     pub fn stem(&self) -> &str {
         self.pattern.strip_suffix('*').unwrap_or(&self.pattern)
     }
 
-    /// Whether it is about a resource of its kind with this name.
+    /// Whether it is about a resource of its kind with this name, in the released form.
     #[doc(hidden)]
     pub fn names(&self, name: &str) -> bool {
         self.pattern.strip_suffix('*').map_or(name == self.pattern, |prefix| name.starts_with(prefix))
@@ -156,9 +174,10 @@ impl Rule {
         };
         // `*` gives nothing to strangers.
         let is_for_all = self.principal == "*" && (self.denies || principal != ANONYMOUS);
+        let target = self.target();
         (self.principal == principal || is_for_all)
-            && self.kind == kind
-            && self.names(name)
+            && target.0 == kind
+            && target.includes(name)
             && self.operation.covers(asked, self.denies, kind == ResourceKind::Topic)
             && self.host.as_ref().is_none_or(is_there)
     }
@@ -183,7 +202,7 @@ impl<'a> FromIterator<&'a Rule> for Rules {
         let mut rules = Rules::default();
         for rule in all {
             let of_principal = rules.0.entry(rule.principal.clone()).or_default();
-            of_principal.entry(rule.stem().to_string()).or_default().insert(rule.clone());
+            of_principal.entry(rule.target().stem().to_string()).or_default().insert(rule.clone());
         }
         rules
     }
@@ -239,5 +258,24 @@ impl Rules {
             }
         }
         is_allowed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hidden_items_keep_their_released_behaviour() {
+        let rule = |resource: &str| Rule::parse("a", resource, "admin", false).unwrap().remove(0);
+        let (payments, cluster) = (rule("transaction:pay-*"), deprecated::Resource::CLUSTER);
+        assert_eq!((payments.kind, payments.stem()), (cluster.0, "transaction:pay-"));
+        assert_eq!(payments.target(), Resource::transactional_id("pay-*"));
+        assert!(payments.is_of_transactions() && !cluster.is_transaction());
+        assert!(rule("subject:s").is_of_subjects() && !rule("group:subject:s").is_of_subjects());
+        assert!(
+            deprecated::Resource::with_transaction("pay-1", |it| it.is_transaction() && payments.names(it.1))
+        );
+        assert_eq!(deprecated::Resource::with_subject("s", |it| it.operations().count()), 6);
     }
 }

@@ -9,7 +9,7 @@ use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::nodes::ClusterNode;
 use super::settings::{Origin, is_of_store, is_of_table};
 use super::stored::Stored;
-use crate::access::{ResourceKind, Rule};
+use crate::access::Rule;
 
 const CREATE_TOPIC: u32 = 1;
 const SET_TOPIC: u32 = 2;
@@ -199,9 +199,9 @@ impl MetaCommand {
     /// The level that its rules, secrets and settings need, if that is a later one than all others do.
     pub(super) fn needed_level(&self) -> u32 {
         let of_rule = |rule: &Rule| match rule.is_plain() {
-            _ if rule.kind == ResourceKind::Subject => SCHEMA_LEVEL,
+            _ if rule.is_of_subjects() => SCHEMA_LEVEL,
             false => PLACEMENT_LEVEL,
-            true if rule.kind == ResourceKind::TransactionalId => TRANSACTION_LEVEL,
+            true if rule.is_of_transactions() => TRANSACTION_LEVEL,
             true => 0,
         };
         let level = match self {

@@ -1,6 +1,7 @@
 //! The append error as it was released. It cannot get new variants, so the server uses [`AppendError`].
 
 use proglog_partition::partition::ProduceError;
+use proglog_replication::raft::WriteError;
 use proglog_wire::batch::{BadRecord, BatchFault, RecordFault, Rejected};
 
 use super::replicas::appending::AppendError;
@@ -48,6 +49,16 @@ impl From<BatchFault> for AppendFault {
 }
 
 impl AppendFault {
+    /// Whether an idempotent producer can send the batch again.
+    #[doc(hidden)]
+    pub fn is_passing(&self) -> bool {
+        match self {
+            AppendFault::Partition(fault) => !matches!(fault, PartitionFault::Failed(_)),
+            AppendFault::Produce(ProduceError::Write(error)) => !matches!(error, WriteError::Stopped(_)),
+            _ => false,
+        }
+    }
+
     pub(super) fn of(error: AppendError) -> AppendFault {
         match error {
             AppendError::Partition(fault) => AppendFault::Partition(fault),
@@ -80,6 +91,7 @@ mod tests {
         assert!(matches!(ahead, AppendFault::Timestamp { ahead_ms: 2, limit_ms: 1 }));
         assert!(matches!(of(BadRecord::NoKey), AppendFault::Produce(ProduceError::Batch(_))));
         assert!(matches!(of(BadRecord::TooLarge { found: 2, limit: 1 }), AppendFault::Refused(_)));
+        assert!(AppendFault::Partition(PartitionFault::NoLeader).is_passing() && !ahead.is_passing());
         let error = AppendError::TooFewReplicas { in_sync: 2, needed: 3 };
         let text = error.to_string();
         assert!(matches!(AppendFault::of(error), AppendFault::Refused(reason) if reason == text));

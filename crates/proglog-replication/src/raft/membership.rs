@@ -302,6 +302,16 @@ impl<S: State> Group<S> {
         Some(voters)
     }
 
+    /// The released form of [`Group::isr`], which does not notice that a follower has restarted.
+    #[doc(hidden)]
+    pub fn in_sync(&self, is_alive: impl Fn(u64) -> bool) -> Option<Vec<u64>> {
+        let in_sync = self.members_in_sync()?;
+        let mut voters: Vec<u64> =
+            self.consensus.metrics().borrow_watched().membership_config.voter_ids().collect();
+        voters.retain(|node| in_sync.contains(node) && is_alive(*node));
+        Some(voters)
+    }
+
     /// The learners that are out of sync with this leader, each with a number that changes when it receives entries or a part of a snapshot.
     #[doc(hidden)]
     pub fn lagging_learners(&self) -> Vec<(u64, Option<u64>)> {

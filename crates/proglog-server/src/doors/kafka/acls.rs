@@ -64,11 +64,12 @@ impl Context {
 }
 
 fn to_kafka(rule: &Rule) -> Option<AclCreation> {
-    let resource_type = KINDS.iter().find(|(kind, _)| *kind == rule.kind)?.1;
-    let (name, pattern_type) = match rule.stem() {
-        _ if rule.pattern.is_empty() => ("kafka-cluster", LITERAL),
+    let target = rule.target();
+    let resource_type = KINDS.iter().find(|(kind, _)| *kind == target.0)?.1;
+    let (name, pattern_type) = match target.stem() {
+        _ if target.1.is_empty() => ("kafka-cluster", LITERAL),
         "" => ("*", LITERAL),
-        stem => (stem, if rule.stem() == rule.pattern { LITERAL } else { PREFIXED }),
+        stem => (stem, if stem == target.1 { LITERAL } else { PREFIXED }),
     };
     Some(AclCreation {
         resource_type,
@@ -121,7 +122,9 @@ fn matching(context: &Context, filter: &DescribeAclsRequest) -> Vec<(Rule, AclCr
     let is_wanted = |(rule, acl): &(Rule, AclCreation)| {
         let has_name = is_text(&filter.resource_name, &acl.resource_name);
         let is_about = match filter.pattern_type {
-            MATCH => has_name || filter.resource_name.as_deref().is_some_and(|name| rule.names(name)),
+            MATCH => {
+                has_name || filter.resource_name.as_deref().is_some_and(|name| rule.target().includes(name))
+            }
             wanted => has_name && is_code(wanted, acl.pattern_type),
         };
         is_about
