@@ -8,6 +8,7 @@ mod format_examples;
 mod journal;
 mod models;
 mod page_cache;
+mod pinning_disk;
 mod record_stream;
 mod regressions;
 mod repair;

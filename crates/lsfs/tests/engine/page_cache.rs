@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use lsfs::io::OsDisk;
 use lsfs::{Cursor, Env, Reader, RecordStream, StreamOptions};
 
+use super::pinning_disk::PinningDisk;
 use super::segment_set::{drop_page_cache, read_bytes};
 
 const RECORDS: u64 = 12_000;
@@ -21,9 +23,10 @@ fn fill(stream: &RecordStream, end: u64, version: u64) {
     stream.sync().unwrap();
 }
 
-fn filled(dir: &Path) -> RecordStream {
+fn filled(env: Env, dir: &Path) -> RecordStream {
     let stream =
-        RecordStream::open(dir, StreamOptions { cache_bytes: 0, ..StreamOptions::default() }).unwrap();
+        RecordStream::open_in(env, dir, StreamOptions { cache_bytes: 0, ..StreamOptions::default() })
+            .unwrap();
     // The writer keeps its last batch in memory, so that one is small.
     fill(&stream, RECORDS - 1, 0);
     fill(&stream, RECORDS, 0);
@@ -43,7 +46,7 @@ fn scan(cursor: &mut Cursor, end: u64, version_of: impl Fn(u64) -> u64) {
 #[test]
 fn what_was_read_is_read_from_memory_but_a_search_for_damage_reads_the_device() {
     let dir = tempfile::tempdir().unwrap();
-    let stream = filled(dir.path());
+    let stream = filled(PinningDisk::new(OsDisk::new()).env(), dir.path());
     if read_bytes().is_none() || !drop_page_cache(dir.path()) {
         return eprintln!("SKIPPED: nobody counts what is read from a device");
     }
@@ -68,7 +71,7 @@ fn what_was_read_is_read_from_memory_but_a_search_for_damage_reads_the_device() 
 #[test]
 fn cached_records_give_way_to_those_that_replace_them() {
     let dir = tempfile::tempdir().unwrap();
-    let stream = filled(dir.path());
+    let stream = filled(Env::default(), dir.path());
     let reader = Reader::open(dir.path()).unwrap();
     // New records have the places of the old ones, which would verify there. The cuts reach into sealed segments.
     for (version, kept) in [(0, RECORDS), (1, RECORDS - 50), (2, RECORDS - 600), (3, RECORDS / 2)] {

@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use lsfs::codec::{FrameLayout, Pointer};
-use lsfs::io::{Access, CrashStyle, Disk, DiskFault, FaultKind, OpKind, SimDisk, SimRuntime};
+use lsfs::io::{Access, CrashStyle, Disk, DiskFault, FaultKind, OpKind, OsDisk, SimDisk, SimRuntime};
 use lsfs::repair::{RepairMode, plan};
 use lsfs::{Durability, EntryBuffer, Env, Error, SegmentSet, SegmentSetReader, SetKind, SetOptions};
 use lsfs_proof::sim_env;
+
+use super::pinning_disk::PinningDisk;
 
 fn body(seed: u64, len: usize) -> Vec<u8> {
     (0..len).map(|at| (seed as usize * 31 + at / 7) as u8).collect()
@@ -415,7 +417,8 @@ fn a_verification_reads_the_device_although_the_page_cache_has_everything() {
 #[test]
 fn a_segment_that_is_often_missed_is_read_as_a_whole_and_only_once() {
     let dir = tempfile::tempdir().unwrap();
-    let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
+    let disk = PinningDisk::new(OsDisk::new());
+    let set = SegmentSet::open_in(disk.env(), dir.path(), SetOptions::default()).unwrap();
     let pointers: Vec<_> =
         (0..400).map(|n| set.append(0, &body(n, 1000), Durability::Buffer).unwrap()).collect();
     assert_eq!(set.seal().unwrap(), 1);
@@ -423,17 +426,22 @@ fn a_segment_that_is_often_missed_is_read_as_a_whole_and_only_once() {
     set.prefetch(places());
     assert!(!set.load_missed(), "what was written is there");
     drop(set);
+    disk.unpin_all();
     if !drop_page_cache(dir.path()) {
         return eprintln!("SKIPPED the rest: this file system keeps its files in memory");
     }
     let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
     assert!(!set.load_missed());
+    let before = read_bytes();
     set.prefetch(places());
     assert!(set.load_missed() && !set.load_missed());
+    // The kernel may evict the last page before it is seen here. The count of bytes still shows that it was read.
+    let is_all_read =
+        before.zip(read_bytes()).is_some_and(|(before, after)| after - before >= pointers[399].end());
     let file =
         Env::default().disk.open_cached(&dir.path().join("data-00001.seg"), lsfs::io::OpenMode::Read, 4096);
     let (map, begun) = (file.unwrap().map(pointers[399].end()).unwrap(), std::time::Instant::now());
-    while !map.is_cached(pointers[399].position.into()) {
+    while !is_all_read && !map.is_cached(pointers[399].position.into()) {
         assert!(begun.elapsed().as_secs() < 60, "its end was not read");
         std::thread::yield_now();
     }
@@ -633,8 +641,8 @@ fn a_cache_whose_files_are_cut_or_damaged_has_lost_entries_and_goes_on() {
 #[test]
 fn what_is_in_memory_is_read_without_waiting() {
     let dir = tempfile::tempdir().unwrap();
-    let buffered = Env { disk: Arc::new(lsfs::io::OsDisk::buffered()), ..Env::default() };
-    for (name, env) in [("buffered", buffered), ("direct", Env::default())] {
+    for (name, disk) in [("buffered", OsDisk::buffered()), ("direct", OsDisk::new())] {
+        let env = PinningDisk::new(disk).env();
         let options = SetOptions { kind: SetKind::Cache, ..small_segments() };
         let set = SegmentSet::open_in(env, dir.path().join(name), options).unwrap();
         let pointers: Vec<_> =
