@@ -125,7 +125,8 @@ impl SetWriter {
         let _next = self.next();
         let (numbers, used, unused, average) = {
             let state = self.state();
-            if state.next.is_some() || state.failure.is_some() || state.closed {
+            // After a rotation since the caller's check, no entries say yet whether the next segment is worth caching.
+            if state.next.is_some() || !state.needs_next_soon() || state.closed {
                 return Ok(());
             }
             let (used, unused, average) = state.space_facts();
