@@ -6,8 +6,6 @@ import { command, confirm, from, link, note, pages, say, searching, sheet, step,
 import { change, now, polled, url } from './sources.js'
 
 const PARTITIONS = 300
-/** A copy that lacks more entries than this catches up. */
-const LAG_MAX = 256
 const STATES = { leader: 'leader', follower: 'in step', late: 'catching up', missing: 'missing' }
 
 const nameOf = partition => partition.topic ? `${partition.topic}/${partition.partition}` : 'the log of the cluster'
@@ -17,7 +15,7 @@ function stateOf(partition, node) {
   const replica = partition.replicas.find(replica => replica.node === node.id)
   if (!replica) return 'none'
   if (replica.role === 'missing' || replica.fault || replica.differs || !node.is_alive) return 'missing'
-  return partition.leader === node.id ? 'leader' : replica.role === 'learner' || replica.lag > LAG_MAX ? 'late' : 'follower'
+  return partition.leader === node.id ? 'leader' : ['learner', 'waiting'].includes(replica.role) || partition.out_of_sync.includes(node.id) ? 'late' : 'follower'
 }
 
 /** What each node lacked some seconds ago. */

@@ -1,5 +1,6 @@
 //! What the HTTP interface says about the health of a cluster, and about records that are lost.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,9 @@ pub struct ReplicaReport {
     pub partitions: ClusterPartitions,
     /// The logs that have a leader, and a voter outside the ISR. `None` from a node below level 10.
     pub under_replicated: Option<Vec<String>>,
+    /// Those voters, by the position of their log in `partitions`. Only the console's map sends them.
+    #[serde(skip)]
+    pub out_of_sync: BTreeMap<usize, Vec<u64>>,
 }
 
 /// Offsets that a partition has gone on without.

@@ -144,6 +144,8 @@ fn a_replica_that_lacks_a_few_entries_for_long_is_out_of_sync_in_every_report() 
         });
         let (report, counted, health) = asking.await.unwrap();
         assert_eq!(report.partitions.may_fail, 0);
+        let at = report.partitions.partitions.iter().position(|it| it.topic == TOPIC).unwrap();
+        assert_eq!(report.out_of_sync[&at].len(), 1);
         assert!(report.under_replicated.unwrap().contains(&"t/0".to_string()) && counted >= 2, "{counted}");
         assert!(
             health.findings.iter().any(|it| it.is_alarm && it.text.contains("out of sync")),

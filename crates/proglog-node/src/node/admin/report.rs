@@ -53,11 +53,11 @@ pub(super) fn leader_report(reports: &Reports, group: u64) -> Option<&Report> {
     reports.get(&(group, assess(&BTreeSet::new(), &of_group(reports, group), 1).leader?))
 }
 
-/// The voters that their leader finds in sync, and that know of no fault themselves.
-fn count_in_sync(leader: &Report, reports: &BTreeMap<u64, &Report>) -> usize {
+/// The voters that their leader does not find in sync, or that know of a fault themselves.
+fn voters_out_of_sync(leader: &Report, reports: &BTreeMap<u64, &Report>) -> Vec<u64> {
     let is_in_sync =
         |node: u64| leader.finds_in_sync(node) && reports.get(&node).is_some_and(|it| it.is_usable());
-    leader.status.voters.iter().filter(|node| is_in_sync(**node)).count()
+    leader.status.voters.iter().copied().filter(|node| !is_in_sync(*node)).collect()
 }
 
 impl Admin {
@@ -147,7 +147,7 @@ impl Admin {
                 wanted.insert(group_of((topic.id, number)), (name.clone(), nodes, min_isr));
             }
         }
-        let (mut may_fail, mut under_replicated) = (u32::MAX, Vec::new());
+        let (mut may_fail, mut under_replicated, mut out_of_sync) = (u32::MAX, Vec::new(), BTreeMap::new());
         let mut partitions = Vec::with_capacity(wanted.len());
         for (group, (topic, nodes, min_isr)) in wanted {
             let of_group = of_group(&reports, group);
@@ -159,7 +159,9 @@ impl Admin {
                 None => assess(&nodes, &of_group, min_isr),
             };
             let leader = seen.leader.and_then(|leader| of_group.get(&leader));
-            if leader.is_some_and(|leader| count_in_sync(leader, &of_group) < leader.status.voters.len()) {
+            let behind = leader.map(|leader| voters_out_of_sync(leader, &of_group)).unwrap_or_default();
+            if !behind.is_empty() {
+                out_of_sync.insert(partitions.len(), behind);
                 under_replicated.push(self.log_name(group));
             }
             may_fail = may_fail.min(seen.may_fail);
@@ -168,6 +170,7 @@ impl Admin {
         ReplicaReport {
             partitions: ClusterPartitions { may_fail, partitions },
             under_replicated: Some(under_replicated),
+            out_of_sync,
         }
     }
 
@@ -375,7 +378,7 @@ fn assess(wanted: &BTreeSet<u64>, reports: &BTreeMap<u64, &Report>, min_isr: usi
             && replica.fault.is_none()
     };
     let there = replicas.iter().filter(is_there);
-    let sound = count_in_sync(led, reports);
+    let sound = voters.len() - voters_out_of_sync(led, reports).len();
     let needed = voters.len() / 2 + 1;
     // Without most of them it can write nothing, whatever it thinks.
     let leader = (there.count() >= needed).then_some(*leader);

@@ -28,7 +28,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use console::Parts;
 use proglog_node::access::{ANONYMOUS, Action, Caller, Resource};
-use proglog_node::api::{ClusterPartitions, PartitionNodes, Status};
+use proglog_node::api::{PartitionNodes, ReplicaReport, Status};
 use proglog_node::meta::{MetaError, Refused, Topic};
 use proglog_node::node::{DEFAULT_TOPIC, Glance, HISTORY_DIR};
 use proglog_wire::threads::blocking;
@@ -61,7 +61,7 @@ struct Watcher {
     history: Mutex<History>,
     lags: Lags,
     survey: tokio::sync::Mutex<Option<Arc<Survey>>>,
-    map: tokio::sync::Mutex<Option<(Instant, ClusterPartitions)>>,
+    map: tokio::sync::Mutex<Option<(Instant, ReplicaReport)>>,
 }
 
 type Shared = State<Arc<Watcher>>;
@@ -282,23 +282,36 @@ async fn parts(State(watcher): Shared, caller: Called) -> Json<Parts> {
 struct Map<'a> {
     may_fail: u32,
     total: usize,
-    partitions: Vec<&'a PartitionNodes>,
+    partitions: Vec<MapPartition<'a>>,
+}
+
+#[derive(Serialize)]
+struct MapPartition<'a> {
+    #[serde(flatten)]
+    nodes: &'a PartitionNodes,
+    /// The voters outside the leader's ISR.
+    out_of_sync: &'a [u64],
 }
 
 /// A part of `/v1/cluster/partitions`, for which all nodes are asked only once, however many look.
 async fn map(State(watcher): Shared, Asked(page): Asked<Page>) -> Response {
     let mut last = watcher.map.lock().await;
-    let (_, all) = match last.take().filter(|(until, _)| Instant::now() < *until) {
-        Some(known) => last.insert(known),
-        None => {
-            let all = watcher.context.node.cluster_partitions().await;
-            // A millisecond for each partition: large clusters are asked more rarely.
-            let kept = SURVEY_EVERY.max(Duration::from_millis(all.partitions.len() as u64));
-            last.insert((Instant::now() + kept, all))
-        }
-    };
+    let (_, ReplicaReport { partitions: all, out_of_sync, .. }) =
+        match last.take().filter(|(until, _)| Instant::now() < *until) {
+            Some(known) => last.insert(known),
+            None => {
+                let all = watcher.context.node.admin().replica_report().await;
+                // A millisecond for each partition: large clusters are asked more rarely.
+                let kept = SURVEY_EVERY.max(Duration::from_millis(all.partitions.partitions.len() as u64));
+                last.insert((Instant::now() + kept, all))
+            }
+        };
+    let partitions = all.partitions.iter().enumerate().map(|(at, nodes)| MapPartition {
+        nodes,
+        out_of_sync: out_of_sync.get(&at).map_or(&[], Vec::as_slice),
+    });
     let (total, partitions) =
-        page.of(all.partitions.iter().collect(), |partition| &partition.topic, MAP_PARTITIONS);
+        page.of(partitions.collect(), |partition| &partition.nodes.topic, MAP_PARTITIONS);
     Json(Map { may_fail: all.may_fail, total, partitions }).into_response()
 }
 
