@@ -164,8 +164,19 @@ impl Transport {
 /// Why a request has no answer.
 pub(super) fn unreachable(error: &reqwest::Error) -> String {
     let (server, reason) = (error.url().map(|url| url.origin().ascii_serialization()), last_cause(error));
-    let advice = if reason.contains("UnknownIssuer") { "; name its authority in AWS_CA_BUNDLE" } else { "" };
+    let advice = if is_unknown_issuer(error) { "; name its authority in AWS_CA_BUNDLE" } else { "" };
     format!("the object store cannot be reached at {}: {reason}{advice}", server.unwrap_or_default())
+}
+
+fn is_unknown_issuer(error: &(dyn std::error::Error + 'static)) -> bool {
+    if let Some(tls) = error.downcast_ref::<rustls::Error>() {
+        return matches!(tls, rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer));
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+        Some(wrapped) => is_unknown_issuer(wrapped),
+        None => error.source().is_some_and(is_unknown_issuer),
+    }
 }
 
 fn stalled() -> HttpError {
@@ -225,6 +236,20 @@ impl HttpConnector for Transport {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unknown_issuer_is_recognised_by_its_type() {
+        use std::io::Error;
+
+        use rustls::CertificateError::{Expired, UnknownIssuer};
+
+        for (fault, expected) in [(UnknownIssuer, true), (Expired, false)] {
+            // tokio-rustls and hyper-rustls each add an I/O error.
+            let wrapped = Error::other(Error::other(rustls::Error::InvalidCertificate(fault)));
+            assert_eq!(is_unknown_issuer(&HttpError::new(HttpErrorKind::Connect, wrapped)), expected);
+        }
+        assert!(!is_unknown_issuer(&Error::other("UnknownIssuer")));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_upload_may_take_hours_as_long_as_it_moves() {
