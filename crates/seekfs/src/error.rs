@@ -122,6 +122,19 @@ pub(crate) fn last_cause(error: &dyn std::error::Error) -> String {
     std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string()
 }
 
+/// Whether the store answered 401 or 403.
+pub(crate) fn is_denied(error: &object_store::Error) -> bool {
+    use object_store::Error::{PermissionDenied, Unauthenticated};
+
+    matches!(error, PermissionDenied { .. } | Unauthenticated { .. })
+        || [401, 403].into_iter().any(|status| names_status(&last_cause(error), status))
+}
+
+/// A failed listing has its status only in a private type of `object_store`, so the text is all there is.
+fn names_status(cause: &str, status: u16) -> bool {
+    cause.contains(&format!("status code: {status}"))
+}
+
 /// An error of a store, without the name of its variant where that says nothing.
 fn plainly(error: &object_store::Error) -> String {
     use object_store::Error::{Generic, PermissionDenied, Unauthenticated};
@@ -143,7 +156,7 @@ impl Error {
             if let Some(sentence) = refusal::sentence_in(&cause) {
                 match &mut error {
                     // A listing reports every failure so.
-                    Generic { .. } if cause.contains("status code: 403") => {
+                    Generic { .. } if names_status(&cause, 403) => {
                         error = PermissionDenied { path: key.to_string(), source: sentence.into() };
                     }
                     Generic { source, .. }

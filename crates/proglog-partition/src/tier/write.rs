@@ -11,7 +11,7 @@ use proglog_wire::threads::{blocking, lock};
 use seekfs::layout::FileHash;
 use seekfs::manifest::File;
 use seekfs::publish::{Changes, Content, GcOptions, Publisher, UploadOptions};
-use seekfs::store::Directory;
+use seekfs::store::{Directory, claim_root};
 use seekfs::{Namespace, View};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -165,7 +165,29 @@ impl Tier {
 
     async fn publisher(&self) -> Result<&Publisher, TierError> {
         let new = || Publisher::new(self.uploads.namespace.clone(), self.options.pace);
-        self.uploads.publisher.get_or_try_init(new).await.map_err(|error| self.failed(&error))
+        self.uploads
+            .publisher
+            .get_or_try_init(|| Box::pin(self.claiming_root(new)))
+            .await
+            .map_err(|error| self.failed(&error))
+    }
+
+    /// Repeats a write that was refused because the root of the bucket may be another store, if this cluster's id is there. A former
+    /// id is no proof, since `recover` takes it from whichever namespace it reads.
+    async fn claiming_root<T, F: Future<Output = seekfs::Result<T>>>(
+        &self,
+        write: impl Fn() -> F,
+    ) -> seekfs::Result<T> {
+        let error = match write().await {
+            Ok(done) => return Ok(done),
+            Err(error) => error,
+        };
+        if !self.owner.as_ref().zip(self.known(0)).is_some_and(|(owner, view)| is_of(view.tree(), &owner.id))
+        {
+            return Err(error);
+        }
+        claim_root(&*self.options.writing.store, error).await?;
+        write().await
     }
 
     /// Begins a change of the present version. A namespace that is new becomes this cluster's, and so does that of a former one.
@@ -281,8 +303,8 @@ impl Tier {
         }
         let grace = self.options.grace.saturating_add(lock(&self.uploads.garbage).publication_age());
         // Readers go on with the newest version, and the grace is for the others.
-        let collected = self.uploads.namespace.collect_garbage(GcOptions { grace, versions: 0 }).await;
-        collected.map_err(|error| self.failed(&error))?;
+        let collect = || self.uploads.namespace.collect_garbage(GcOptions { grace, versions: 0 });
+        Box::pin(self.claiming_root(collect)).await.map_err(|error| self.failed(&error))?;
         if self.options.is_directory() {
             let folder = seekfs::layout::namespace_prefix(self.namespace.name());
             // These ages count from now, and not from the beginning of the collection.
@@ -386,12 +408,8 @@ impl Publication {
     }
 
     pub async fn pin_as(&self, name: &str) -> Result<(), TierError> {
-        self.tier
-            .uploads
-            .namespace
-            .pin(name, Some(self.view.version()))
-            .await
-            .map_err(|error| self.tier.failed(&error))
+        let pin = || self.tier.uploads.namespace.pin(name, Some(self.view.version()));
+        Box::pin(self.tier.claiming_root(pin)).await.map_err(|error| self.tier.failed(&error))
     }
 
     /// Returns the first version that has the changes.

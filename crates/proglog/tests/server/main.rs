@@ -19,6 +19,7 @@ mod node;
 mod observers;
 mod own_store;
 mod registry;
+mod root_fallback;
 mod running;
 mod secure;
 mod tables;

@@ -211,6 +211,12 @@ fn check_folders(folders: Option<&Folders>) -> Result<(), ManifestFault> {
     })
 }
 
+/// Whether a manifest is readable and names its layout, which those of `fa46388` do not.
+pub(crate) fn has_layout_field(gzipped: &[u8]) -> bool {
+    let json = io::BufReader::new(GzDecoder::new(gzipped).take(JSON_BYTES_MAX));
+    serde_json::from_reader::<_, ManifestJson<IgnoredAny>>(json).is_ok_and(|read| read.layout > 0)
+}
+
 /// Takes bytes until its room is used up.
 struct Limited<W>(W, u64);
 

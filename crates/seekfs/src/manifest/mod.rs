@@ -17,7 +17,7 @@ use crc_fast::CrcAlgorithm;
 
 use crate::layout::{FileHash, NameFault, Version};
 
-pub(crate) use encoding::Draft;
+pub(crate) use encoding::{Draft, has_layout_field};
 pub(crate) use storage::Adopted;
 pub use tree::{Entry, Tree};
 

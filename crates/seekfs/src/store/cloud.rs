@@ -9,7 +9,8 @@ use super::transport::Transport;
 use crate::retries::Retries;
 
 /// Opens `gs://BUCKET`, or `az://CONTAINER` of the account that `AZURE_STORAGE_ACCOUNT_NAME` names. Both may have a
-/// prefix. Nobody is asked yet.
+/// prefix. While that is unused, a store that 0.1.0 left at the root is read instead (docs/stores.md).
+/// Nobody is asked yet.
 ///
 /// # Errors
 /// If this program was built without it, or the environment contradicts itself.
@@ -22,12 +23,14 @@ pub fn open_cloud(url: &str, retries: Option<Retries>) -> Result<Arc<dyn ObjectS
         #[cfg(feature = "gcs")]
         "gs" => {
             let builder = object_store::gcp::GoogleCloudStorageBuilder::from_env().with_url(whole);
-            super::s3::below(builder.with_http_connector(transport).with_retry(retries).build()?, &prefix)
+            let root = builder.with_http_connector(transport).with_retry(retries).build()?;
+            super::open_prefix(Arc::new(root), &prefix)
         }
         #[cfg(feature = "azure")]
         "az" => {
             let builder = object_store::azure::MicrosoftAzureBuilder::from_env().with_url(whole);
-            super::s3::below(builder.with_http_connector(transport).with_retry(retries).build()?, &prefix)
+            let root = builder.with_http_connector(transport).with_retry(retries).build()?;
+            super::open_prefix(Arc::new(root), &prefix)
         }
         _ => {
             let _unused = (transport, retries, whole, prefix);

@@ -12,6 +12,7 @@ mod crt;
 mod directory;
 mod listing;
 mod profile;
+mod root_fallback;
 mod s3;
 mod transport;
 mod unfinished;
@@ -26,6 +27,8 @@ pub use crt::open_crt;
 pub use directory::Directory;
 pub(crate) use listing::Listing;
 pub use object_store::ObjectStore;
+#[doc(hidden)]
+pub use root_fallback::{claim_root, open_prefix};
 pub use s3::{S3Options, open_s3};
 pub(crate) use transport::client_of;
 pub use transport::install_cryptography;

@@ -2,4 +2,5 @@
 
 mod publish;
 mod read;
+mod root_fallback;
 mod support;

@@ -40,6 +40,8 @@ pub(crate) enum Oddity {
     BreaksConnections,
     IgnoresIfMatch,
     IgnoresIfNoneMatch,
+    /// A delimited listing of this folder gets this HTTP status.
+    FailsListing(&'static str, u16),
 }
 
 #[derive(Debug)]
@@ -240,6 +242,12 @@ impl<S: ObjectStore> ObjectStore for Odd<S> {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        if let Oddity::FailsListing(folder, status) = self.oddity
+            && prefix == Some(&Path::from(folder))
+        {
+            let source = format!("Server returned non-2xx status code: {status}").into();
+            return Err(Error::Generic { store: "odd", source });
+        }
         self.store.list_with_delimiter(prefix).await
     }
 
