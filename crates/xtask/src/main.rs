@@ -3,6 +3,8 @@
 mod dist;
 mod materials;
 mod packages;
+mod queue;
+mod schedule;
 mod system;
 mod tiers;
 mod tools;
@@ -15,17 +17,24 @@ use std::process::ExitCode;
 use dist::dist;
 
 const USAGE: &str = "\
-usage: cargo xtask test slow|interop|full|long [--core|--heavy] [--install] [FILTER] [-- OPTIONS OF THE TEST PROGRAMS]
+usage: cargo xtask test quick|slow|seeds|interop|full|long [OPTIONS] [FILTER] [-- OPTIONS OF THE TEST PROGRAMS]
+       cargo xtask install [--core]
        cargo xtask dist [--binary FILE]
 
+  quick          the tests of `cargo test` and of lsfs-proof, without the doctests
   slow           the tests that are too slow for `cargo test`: mutants, exhaustive faults, long timeouts
+  seeds          further fixed seeds of each cluster simulation
   interop        the tests with other programs: foreign clients, mounts, strace, a browser, the guides
   full           the tests of `cargo test` and the slow ones, optimised and with large counts
   long           all tests, optimised and with counts that take hours
+  install        install the programs of the interop tests, and run no test
   --heavy        run only the tests that need the machine alone, those in a browser, and the packages
   --core         run all but those
   --install      install those programs first, and fail if one is missing; `interop` without a filter
                  then also tests the Python package and the Debian package
+  --optimised    use the build and the counts of `full`
+  --crate NAME   run only the tests of crates/NAME
+  --save-times   update .ci/test-times, by which the longest tests start first
   FILTER         run only the tests whose name contains this
   --binary FILE  pack this build of lsfs, and build none: into target/trial-packages, with a wheel that is not optimised";
 
@@ -34,6 +43,8 @@ fn main() -> ExitCode {
     let done = match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["dist"] => Some(dist(None)),
         ["dist", "--binary", file] => Some(dist(Some(Path::new(file)))),
+        ["install"] => Some(tools::install(tools::Toolset::All)),
+        ["install", "--core"] => Some(tools::install(tools::Toolset::Core)),
         ["test", rest @ ..] => tiers::Request::parse(rest).map(|request| request.run()),
         _ => None,
     };

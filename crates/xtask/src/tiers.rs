@@ -1,17 +1,26 @@
-//! `cargo xtask test`: the tiers beyond `cargo test`, which CONTRIBUTING.md describes.
+//! `cargo xtask test`: the tiers of the tests, which CONTRIBUTING.md describes.
 //!
 //! A test that `cargo test` leaves out names its tier as the reason: `#[ignore = "interop"]`.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
+use crate::queue::{Job, Queue};
+use crate::schedule::{self, SIMULATIONS, simulation_seeds};
 use crate::system::{Result, enter_workspace, run, show};
-use crate::tools;
+use crate::tools::{self, Toolset};
 
 /// After the tier, this marks a test that needs the processors to keep its clients' deadlines. No other runs beside it.
 const ALONE: &str = ", alone";
+
+/// How the reasons begin of those ignored tests that check nothing, and are run by hand.
+const MANUAL: [&str; 2] = ["a measurement", "writes "];
+
+/// The first seed of the tier `seeds`. The quick and the slow tier have those before it.
+const FIRST_FURTHER_SEED: &str = "3";
 
 /// The counts of the long tier. A variable that is set already keeps its value.
 const LONG: [(&str, &str); 25] = [
@@ -48,7 +57,9 @@ const BROWSER: &[&str] = &["--package", "lsfs-console-tests"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Tier {
+    Quick,
     Slow,
+    Seeds,
     Full,
     Interop,
     Long,
@@ -56,26 +67,28 @@ enum Tier {
 
 impl Tier {
     /// Whether it runs a test that is ignored for this reason, or not at all.
-    fn has(self, reason: Option<&str>) -> bool {
+    fn has(self, name: &str, reason: Option<&str>) -> bool {
         let reason = reason.map(|reason| reason.trim_end_matches(ALONE));
         match self {
+            Tier::Quick => reason.is_none(),
+            Tier::Seeds => simulation_seeds(name).is_some(),
             Tier::Slow => reason == Some("slow"),
             Tier::Full => matches!(reason, None | Some("slow")),
             Tier::Interop => reason == Some("interop"),
             Tier::Long => matches!(reason, None | Some("slow" | "interop" | "long")),
         }
     }
-
-    /// Its profile, and the folder of that. The tiers of CI share the build of `cargo test`: a second one would double its time.
-    fn profile(self) -> (&'static str, &'static str) {
-        match self {
-            Tier::Slow | Tier::Interop => ("test", "debug"),
-            Tier::Full | Tier::Long => ("full", "full"),
-        }
-    }
 }
 
-/// A part of a tier. `.ci/run` has the core of the interop tier, and `.ci/full` the rest.
+/// Refuses a reason that would keep a test out of all tiers unnoticed.
+fn check_reason(name: &str, reason: &str) -> Result<()> {
+    if Tier::Long.has(name, Some(reason)) || MANUAL.iter().any(|start| reason.starts_with(start)) {
+        return Ok(());
+    }
+    Err(format!("{name} is ignored as {reason:?}, which is no tier: expected slow, interop or long").into())
+}
+
+/// A part of a tier. `.ci/run` has the core of the interop tier, and `.ci/full` all of it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Part {
     All,
@@ -90,12 +103,20 @@ impl Part {
     }
 }
 
+/// The environment of the tests.
+type Variables = BTreeMap<&'static str, OsString>;
+
 /// What the command line asks for.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Request<'a> {
     tier: Tier,
     part: Part,
     installs: bool,
+    /// With the profile `full` and large counts. Otherwise the tests share the build of `cargo test`.
+    is_optimised: bool,
+    saves_times: bool,
+    /// The name of a folder in `crates`.
+    only_crate: Option<&'a str>,
     filter: &'a str,
     /// For the test programs.
     options: &'a [&'a str],
@@ -108,16 +129,31 @@ impl<'a> Request<'a> {
             None => (arguments, &[][..]),
         };
         let tier = match *own.first()? {
+            "quick" => Tier::Quick,
+            "seeds" => Tier::Seeds,
             "slow" => Tier::Slow,
             "full" => Tier::Full,
             "interop" => Tier::Interop,
             "long" => Tier::Long,
             _ => return None,
         };
-        let mut request = Request { tier, part: Part::All, installs: false, filter: "", options };
-        for &argument in &own[1..] {
+        let mut request = Request {
+            tier,
+            part: Part::All,
+            installs: false,
+            is_optimised: matches!(tier, Tier::Full | Tier::Long),
+            saves_times: false,
+            only_crate: None,
+            filter: "",
+            options,
+        };
+        let mut rest = own[1..].iter().copied();
+        while let Some(argument) = rest.next() {
             match argument {
                 "--install" => request.installs = true,
+                "--optimised" => request.is_optimised = true,
+                "--save-times" => request.saves_times = true,
+                "--crate" => request.only_crate = Some(rest.next()?),
                 "--core" if request.part == Part::All => request.part = Part::Core,
                 "--heavy" if request.part == Part::All => request.part = Part::Heavy,
                 filter if !filter.starts_with('-') && request.filter.is_empty() => request.filter = filter,
@@ -130,75 +166,135 @@ impl<'a> Request<'a> {
     pub(crate) fn run(&self) -> Result<()> {
         let target = enter_workspace()?;
         if self.installs {
-            tools::install(&target.join("tools"))?;
+            tools::install(if self.part == Part::Core { Toolset::Core } else { Toolset::All })?;
         }
-        let mut count =
-            self.run_tests(&[PRODUCT, &["--profile", self.tier.profile().0]].concat(), self.part, &target)?;
-        if self.tier.has(Some("interop")) && self.part != Part::Core {
-            count += self.run_tests(BROWSER, Part::All, &target)?;
+        let variables = self.variables(&target)?;
+        let queue = self.queue()?;
+        let product = TestProgram::build(&[PRODUCT, &["--profile", self.profile().0]].concat())?;
+        let mut groups = vec![self.jobs(&product, self.part, &variables, &queue)?];
+        if matches!(self.tier, Tier::Interop | Tier::Long) && self.part != Part::Core {
+            // Browsers would starve a cluster, so they run after the other tests.
+            groups.push(self.jobs(&TestProgram::build(BROWSER)?, Part::All, &variables, &queue)?);
         }
-        if count == 0 {
-            return Err(format!("no test of this tier has `{}` in its name", self.filter).into());
+        groups.retain(|jobs| !jobs.is_empty());
+        if groups.is_empty() {
+            return Err("no test of this tier matches".into());
         }
-        if self.tier == Tier::Interop && self.part != Part::Core && self.filter.is_empty() {
-            self.test_packages(&target)?;
+        let is_whole = self.filter.is_empty() && self.only_crate.is_none();
+        if self.tier == Tier::Seeds && is_whole && groups[0].len() != SIMULATIONS.len() {
+            return Err("SIMULATIONS in crates/xtask/src/schedule.rs names a test that does not exist".into());
+        }
+        let mut outcomes = Vec::new();
+        for jobs in groups {
+            outcomes.extend(queue.run(jobs, &mut std::io::stdout())?);
+        }
+        if self.saves_times {
+            schedule::save_times(&outcomes)?;
+        }
+        let failed = outcomes.iter().filter(|outcome| !outcome.status.success());
+        let failed: Vec<String> =
+            failed.map(|outcome| format!("\n  {} ({})", outcome.name, outcome.status)).collect();
+        if !failed.is_empty() {
+            return Err(
+                format!("{} of {} tests failed:{}", failed.len(), outcomes.len(), failed.concat()).into()
+            );
+        }
+        if self.tier == Tier::Interop && self.part != Part::Core && is_whole {
+            self.test_packages(&target, &variables)?;
         }
         Ok(())
     }
 
-    /// Runs the tests of the tier that cargo finds with these arguments, and returns their number.
-    fn run_tests(&self, of: &[&str], part: Part, target: &Path) -> Result<usize> {
-        let (mut count, mut failed) = (0, Vec::new());
-        for program in TestProgram::build(of)? {
+    /// Cargo's profile, and its folder.
+    fn profile(&self) -> (&'static str, &'static str) {
+        if self.is_optimised { ("full", "full") } else { ("test", "debug") }
+    }
+
+    /// It runs as many tests at a time as `cargo test` does.
+    fn queue(&self) -> Result<Queue> {
+        let threads = std::env::var("RUST_TEST_THREADS").unwrap_or("4".into());
+        let slots =
+            threads.parse().map_err(|error| format!("invalid RUST_TEST_THREADS {threads:?}: {error}"))?;
+        let shows_output =
+            |option: &&str| matches!(*option, "--nocapture" | "--no-capture" | "--show-output");
+        Ok(Queue { slots, captures: !self.options.iter().any(shows_output) })
+    }
+
+    /// One job for each test of these programs that is asked for.
+    fn jobs(
+        &self,
+        programs: &[TestProgram],
+        part: Part,
+        variables: &Variables,
+        queue: &Queue,
+    ) -> Result<Vec<Job>> {
+        let (times, mut jobs) = (schedule::saved_times(), Vec::new());
+        for program in
+            programs.iter().filter(|one| self.only_crate.is_none_or(|name| name == one.crate_name()))
+        {
             let list = |more: &[&str]| run(program.command().args(["--list", self.filter]).args(more));
             let (all, ignored) = (list(&[])?, list(&["--ignored"])?);
             // A test program says why it ignores a test only when it is asked to run it. The empty name is no test's, and
             // keeps a list without names from meaning all tests.
             let said = run(program.command().args(["--exact", ""]).args(names(&ignored)))?;
             let reasons = reasons(&said);
-            let chosen = names(&all).filter(|name| self.tier.has(reasons.get(name).copied()));
-            let is_alone = |name: &&str| reasons.get(name).is_some_and(|reason| reason.ends_with(ALONE));
-            let chosen = chosen.filter(|name| part.has(is_alone(name)));
-            let (alone, together): (Vec<&str>, Vec<&str>) = chosen.partition(is_alone);
-            for names in [&together[..]].into_iter().chain(alone.chunks(1)).filter(|names| !names.is_empty())
-            {
-                eprintln!("Running {} in {}", program.path, program.folder);
-                let mut tests = program.command();
-                tests.args(["--include-ignored", "--exact"]).args(self.options).args(names);
-                failed.extend(show(self.set_variables(&mut tests, target)?).err().map(|it| it.to_string()));
-                count += names.len();
+            names(&ignored).try_for_each(|test| check_reason(test, reasons.get(test).unwrap_or(&"")))?;
+            for test in names(&all) {
+                let reason = reasons.get(test).copied();
+                let is_alone = reason.is_some_and(|reason| reason.ends_with(ALONE));
+                if !(self.tier.has(test, reason) && part.has(is_alone)) {
+                    continue;
+                }
+                let mut command = program.command();
+                command.args(["--include-ignored", "--exact", test]).args(self.options).envs(variables);
+                if let (Tier::Seeds, Some(seeds)) = (self.tier, simulation_seeds(test)) {
+                    command.env("PROGLOG_SIM_SEED", FIRST_FURTHER_SEED);
+                    command.env("PROGLOG_SIM_SEEDS", seeds.to_string());
+                    command.env("PROGLOG_SIM_COMPACTED_SEEDS", seeds.to_string());
+                }
+                let name = format!("{} {test}", program.crate_name());
+                let slots = if is_alone { usize::MAX } else { schedule::slots(test, queue.slots) };
+                jobs.push(Job {
+                    expected_seconds: times.get(&name).copied().unwrap_or(0),
+                    name,
+                    command,
+                    slots,
+                });
             }
         }
-        if failed.is_empty() { Ok(count) } else { Err(failed.join("\n").into()) }
+        Ok(jobs)
     }
 
-    fn set_variables<'c>(&self, command: &'c mut Command, target: &Path) -> Result<&'c mut Command> {
-        command.env("LSFS_TESTS", if self.tier == Tier::Slow { "quick" } else { "full" });
-        command.env("LSFS", target.join(self.tier.profile().1).join("lsfs"));
+    fn variables(&self, target: &Path) -> Result<Variables> {
+        let mut variables = Variables::from([
+            ("LSFS_TESTS", if self.is_optimised { "full" } else { "quick" }.into()),
+            ("LSFS", target.join(self.profile().1).join("lsfs").into()),
+        ]);
         if self.installs {
-            command.env("LSFS_TOOLS_INSTALLED", "1");
+            variables.insert("LSFS_TOOLS_INSTALLED", "1".into());
         }
         if self.tier == Tier::Long {
-            command.envs(LONG.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+            variables
+                .extend(LONG.map(|(name, count)| (name, std::env::var_os(name).unwrap_or(count.into()))));
             // The other tiers draw the same cases each time.
             let now = UNIX_EPOCH.elapsed()?.as_secs().to_string();
             let seed = std::env::var("LSFS_SEED").unwrap_or(now);
             eprintln!("LSFS_SEED={seed}");
-            command.env("PROPTEST_RNG_SEED", &seed).env("LSFS_SEED", &seed);
+            variables.extend(["PROPTEST_RNG_SEED", "LSFS_SEED"].map(|name| (name, seed.clone().into())));
         }
-        Ok(command)
+        Ok(variables)
     }
 
     /// Builds the packages, and tries them in a virtual environment and in a clean root.
-    fn test_packages(&self, target: &Path) -> Result<()> {
+    fn test_packages(&self, target: &Path, variables: &Variables) -> Result<()> {
         if !self.installs {
             eprintln!("SKIPPED the Python package and the Debian package, whose tests need --install");
             return Ok(());
         }
-        show(self.set_variables(&mut Command::new("python/test"), target)?)?;
+        show(Command::new("python/test").envs(variables).env("TEST_PROFILE", self.profile().0))?;
         let mut shell = Command::new("sh");
         shell.args(["-c", r#".ci/try-package "$0"/trial-packages/*.deb"#]).arg(target);
-        show(self.set_variables(&mut shell, target)?)
+        show(shell.envs(variables).env("TEST_PROFILE", self.profile().0))
     }
 }
 
@@ -215,6 +311,10 @@ impl TestProgram {
         let named = run(cargo.args(["test", "--tests", "--config", only_name_it]).args(of))?;
         let pairs = named.lines().filter_map(|line| line.split_once('\t'));
         Ok(pairs.map(|(folder, path)| TestProgram { folder: folder.into(), path: path.into() }).collect())
+    }
+
+    fn crate_name(&self) -> &str {
+        self.folder.rsplit('/').next().unwrap_or_default()
     }
 
     fn command(&self) -> Command {
@@ -248,12 +348,23 @@ mod tests {
              test b::writes ... ignored\ntest result: ok. 0 passed; 0 failed; 4 ignored",
         );
         let of = |tier: Tier| {
-            names(listed).filter(|name| tier.has(reasons.get(name).copied())).collect::<Vec<_>>()
+            names(listed).filter(|name| tier.has(name, reasons.get(name).copied())).collect::<Vec<_>>()
         };
+        assert_eq!(of(Tier::Quick), ["a::plain"]);
         assert_eq!(of(Tier::Slow), ["a::mutants"]);
         assert_eq!(of(Tier::Full), ["a::plain", "a::mutants"]);
         assert_eq!(of(Tier::Interop), ["b::kcat"]);
         assert_eq!(of(Tier::Long), ["a::plain", "a::mutants", "b::kcat", "b::hour"]);
+    }
+
+    #[test]
+    fn a_reason_that_is_no_tier_is_refused() {
+        for known in ["slow", "interop, alone", "long", "a measurement", "writes the golden journal"] {
+            check_reason("a", known).unwrap();
+        }
+        for unknown in ["", "Slow", "alone", "slow,alone", "quick", "flaky"] {
+            check_reason("a", unknown).unwrap_err();
+        }
     }
 
     #[test]
@@ -272,11 +383,16 @@ mod tests {
             tier: Tier::Interop,
             part: Part::All,
             installs: true,
+            is_optimised: false,
+            saves_times: false,
+            only_crate: None,
             filter: "kcat",
             options: &["--nocapture"],
         };
         assert_eq!(Request::parse(&["interop", "kcat", "--install", "--", "--nocapture"]), Some(request));
-        for wrong in [&[][..], &["all"], &["full", "--instal"], &["full", "one", "two"]] {
+        for wrong in
+            [&[][..], &["all"], &["quick", "--crate"], &["full", "--instal"], &["full", "one", "two"]]
+        {
             assert_eq!(Request::parse(wrong), None, "{wrong:?}");
         }
     }

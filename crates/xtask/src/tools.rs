@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::system::{Result, run, show};
+use crate::system::{Result, enter_workspace, run, show};
 
 /// Debian's packages, each with a command that succeeds if it is not needed.
 const DEBIAN: [(&str, &str); 19] = [
@@ -32,6 +32,9 @@ const DEBIAN: [(&str, &str); 19] = [
     ("util-linux", "command -v unshare"),
 ];
 
+/// Those that only the heavy tests need.
+const DEBIAN_HEAVY: [&str; 3] = ["chromium", "golang-go", "mmdebstrap"];
+
 const S3FS: &str = "s3fs>=2025.5";
 /// All but [`S3FS`] and boto3.
 const PYTHON: &str = "confluent-kafka[avro,json,protobuf]==2.* duckdb flask flask-cors grpcio-tools==1.* grpcio==1.* kafka-python==3.* moto==5.* \
@@ -49,8 +52,16 @@ const POMS: [(&str, &str); 4] = [
 const NPM: &str = "@kafkajs/confluent-schema-registry@3";
 const GO_MODULE: &str = "crates/proglog/tests/kafka/programs/go";
 
-pub(crate) fn install(dir: &Path) -> Result<()> {
-    install_from_debian()?;
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Toolset {
+    /// For `cargo xtask test interop --core`.
+    Core,
+    All,
+}
+
+pub(crate) fn install(toolset: Toolset) -> Result<()> {
+    let dir = enter_workspace()?.join("tools");
+    install_from_debian(toolset)?;
     fill_once(&dir.join("python"), &format!("{S3FS} {PYTHON}"), install_python_clients)?;
     fill_once(&dir.join("aws"), AWS, |venv| {
         show(Command::new("python3").args(["-m", "venv"]).arg(venv))?;
@@ -81,6 +92,9 @@ pub(crate) fn install(dir: &Path) -> Result<()> {
                 .arg(prefix),
         )
     })?;
+    if toolset == Toolset::Core {
+        return Ok(());
+    }
     // Go knows itself what has changed.
     show(
         Command::new("go")
@@ -92,13 +106,13 @@ pub(crate) fn install(dir: &Path) -> Result<()> {
     show(franz.arg("github.com/twmb/franz-go/pkg/kgo"))
 }
 
-fn install_from_debian() -> Result<()> {
+fn install_from_debian(toolset: Toolset) -> Result<()> {
     let succeeds = |check: &str| {
         let line = format!("PATH=$PATH:/usr/sbin:/sbin; {check}");
         Command::new("sh").args(["-c", &line]).output().is_ok_and(|output| output.status.success())
     };
-    let missing: Vec<&str> =
-        DEBIAN.iter().filter(|(_, check)| !succeeds(check)).map(|(name, _)| *name).collect();
+    let wanted = DEBIAN.iter().filter(|(name, _)| toolset == Toolset::All || !DEBIAN_HEAVY.contains(name));
+    let missing: Vec<&str> = wanted.filter(|(_, check)| !succeeds(check)).map(|(name, _)| *name).collect();
     if missing.is_empty() {
         return Ok(());
     }
