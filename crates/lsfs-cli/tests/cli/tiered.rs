@@ -167,7 +167,7 @@ fn a_topic_in_a_bucket_is_read_by_our_commands() {
 #[ignore = "interop"]
 fn a_topic_in_a_bucket_is_read_through_every_door() {
     if has_programs(&["kcat", "fusermount3"]) && python().is_some() {
-        tier_and_read(Readers::Foreign, lsfs_proof::setting("LSFS_TIERED_MB", 500));
+        tier_and_read(Readers::Foreign, lsfs_proof::budget("LSFS_TIERED_MB", 40, 500));
     }
 }
 

@@ -101,7 +101,7 @@ def main() -> None:
         type=Path,
         metavar="FILE",
         help="keep Kafka's answers here, and start it only for new or changed scenarios; "
-        "delete the file when Kafka or the rest of this tool changes",
+        "delete the file when Kafka or the rest of this tool changes. FILE.xz is only read",
     )
     parser.add_argument("--list", type=Path, default=REPOSITORY / "docs/kafka.md", metavar="PAGE", help="another list")
     parser.add_argument("--other", choices=["lsfs", "kafka"], default="lsfs", help="a second Kafka checks this tool")

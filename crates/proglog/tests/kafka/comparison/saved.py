@@ -3,6 +3,7 @@
 import ast
 import functools
 import hashlib
+import lzma
 from collections import defaultdict
 from dataclasses import astuple
 from pathlib import Path
@@ -15,9 +16,13 @@ class Saved:
     """An outcome serves each run that has the same source, and the same versions of the requests that it used."""
 
     def __init__(self, file: Path | None) -> None:
+        content = file.read_bytes() if file and file.exists() else b""
+        if file and file.suffix == ".xz":
+            # A compressed recording is only read.
+            content, file = lzma.decompress(file.read_bytes()), None
         self._file = file
         self._outcomes = defaultdict[str, list[Outcome]](list)
-        for line in file.read_text().splitlines() if file and file.exists() else []:
+        for line in content.decode().splitlines():
             key, (answers, stuck, versions) = ast.literal_eval(line)
             self._outcomes[key].append(Outcome({what: Answer(*one) for what, one in answers.items()}, stuck, versions))
 

@@ -7,9 +7,8 @@ use lsfs_proof::{command, installed, python};
 use crate::foreign::run;
 
 fn run_with_tools(script: &str, arguments: &[&str]) {
-    let (Some(jars), Some(go), Some(python)) = (installed("kafka"), installed("go"), python()) else {
-        return;
-    };
+    let (Some(jars), Some(python)) = (installed("kafka"), python()) else { return };
+    let go = jars.with_file_name("go");
     let mut python = command(python);
     python
         .arg("-B")
@@ -26,18 +25,36 @@ fn run_with_tools(script: &str, arguments: &[&str]) {
     );
 }
 
+/// For the scripts that start Go's clients, which the core of the tier does not install.
+fn run_with_go(script: &str, arguments: &[&str]) {
+    if installed("go").is_some() {
+        run_with_tools(script, arguments);
+    }
+}
+
+#[test]
+#[ignore = "interop"]
+fn answers_differ_from_kafkas_recorded_ones_only_as_listed() {
+    const RECORDING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka/answers.xz");
+    if Path::new(RECORDING).exists() {
+        run_with_tools("compare.py", &["--kafka-answers", RECORDING]);
+    } else {
+        lsfs_proof::skip("tests/kafka/answers.xz is missing; CONTRIBUTING.md says how to record it");
+    }
+}
+
 /// One after the other, since the first measures how long clients stand still.
 #[test]
 #[ignore = "interop, alone"]
 fn programs_go_on_through_a_kill_and_answers_differ_from_kafkas_only_as_listed() {
-    run_with_tools("programs/failover.py", &["streams", "connect", "sarama", "franz-go", "kafka-go"]);
+    run_with_go("programs/failover.py", &["streams", "connect", "sarama", "franz-go", "kafka-go"]);
     run_with_tools("compare.py", &[]);
 }
 
 #[test]
 #[ignore = "interop, alone"]
 fn each_input_counts_once_through_kills_of_nodes_and_programs() {
-    run_with_tools("programs/once.py", &[]);
+    run_with_go("programs/once.py", &[]);
 }
 
 #[test]
@@ -67,5 +84,5 @@ fn readers_of_a_table_find_the_committed_records_after_kills_of_its_writer() {
 #[test]
 #[ignore = "long"]
 fn go_clients_give_up_nothing_on_a_busy_machine() {
-    run_with_tools("programs/busy.py", &[]);
+    run_with_go("programs/busy.py", &[]);
 }
