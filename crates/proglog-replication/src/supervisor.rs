@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 
 /// Remembers the first panic among the tasks of a node or of a Raft group. Its owner reports that as its fault, and is stopped.
 #[derive(Clone, Debug, Default)]
@@ -13,16 +14,23 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Wraps a task before it is spawned. A task that returns or is aborted has not failed.
-    pub fn watch<F: Future>(&self, name: &'static str, task: F) -> impl Future<Output = F::Output> + use<F> {
+    ///
+    /// It is boxed, so that all watched tasks share one copy of Tokio's task code.
+    pub fn watch<F: Future + Send + 'static>(
+        &self,
+        name: &'static str,
+        task: F,
+    ) -> BoxFuture<'static, F::Output> {
         let first_panic = Arc::clone(&self.first_panic);
-        AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
+        let watched = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
             outcome.unwrap_or_else(|panic| {
                 let formatted = panic.downcast_ref::<String>().map(String::as_str);
                 let message = formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
                 first_panic.get_or_init(|| format!("the background task \"{name}\" panicked: {message}"));
                 resume_unwind(panic)
             })
-        })
+        });
+        Box::pin(watched)
     }
 
     /// The first task that panicked, with its message.

@@ -4,6 +4,7 @@
 //! once; and a batch passes from its connection to its log and back without waking another thread, if both live on the same
 //! one. With records of 256 bytes, that is most of the work.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 /// A thread for blocking calls ends after this idle time. Tokio wakes idle threads in turn, so after a burst it keeps as many
 /// as it gets calls in this time. With its default of ten seconds, a lightly loaded node never ends any.
@@ -34,7 +36,27 @@ pub fn is_simulated() -> bool {
 }
 
 /// Does work that may wait for the disk where it holds up nobody.
+///
+/// The work and its result are boxed, so that all callers share one copy of Tokio's task code.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    struct Output(Box<dyn Any + Send>);
+
+    #[inline(never)]
+    fn spawn(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
+        tokio::task::spawn_blocking(work)
+    }
+
+    if IS_ALONE.get() {
+        return work();
+    }
+    let task = spawn(Box::new(move || Output(Box::new(work()))));
+    let Output(output) =
+        task.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
+    *output.downcast::<T>().expect("the task returns the result of the work")
+}
+
+/// [`blocking`] for hot paths: it saves two allocations a call, and costs about 5 KB of code for each caller.
+pub async fn blocking_unboxed<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     if IS_ALONE.get() {
         return work();
     }

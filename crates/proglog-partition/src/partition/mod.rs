@@ -53,7 +53,7 @@ use proglog_replication::raft::{
 use proglog_wire::batch::{
     BatchBuilder, BatchFault, BatchHeader, Compression, Intake, NewRecord, Producer, RecordFault, Rejected,
 };
-use proglog_wire::threads::{blocking, lock};
+use proglog_wire::threads::{blocking_unboxed, lock};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout_at;
 
@@ -216,7 +216,7 @@ pub async fn look_into<T: Send + 'static>(look: impl FnOnce() -> T + Send + 'sta
     static TURNS: Semaphore = Semaphore::const_new(4);
 
     let _turn = TURNS.acquire().await;
-    blocking(look).await
+    blocking_unboxed(look).await
 }
 
 /// A batch on its way.
@@ -577,7 +577,7 @@ impl Partition {
     /// Reads the log where that may take a while.
     async fn read_log<T: Send + 'static>(&self, read: impl FnOnce(&RaftLog) -> T + Send + 'static) -> T {
         let log = self.group.log().clone();
-        blocking(move || read(&log)).await
+        blocking_unboxed(move || read(&log)).await
     }
 
     /// Sums over the log, by which copies are compared.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
-use proglog_wire::threads::blocking;
+use proglog_wire::threads::blocking_unboxed;
 
 thread_local! {
     static RANDOM: Cell<u64> = Cell::new(RandomState::new().hash_one(0));
@@ -123,6 +123,6 @@ impl AsyncRuntime for Runtime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        Ok(blocking(work).await)
+        Ok(blocking_unboxed(work).await)
     }
 }
