@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, Digest};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
@@ -92,17 +93,21 @@ impl Namespace {
     }
 
     /// A whole object. `None` if there is none.
-    pub(crate) async fn get(&self, key: &str) -> Result<Option<(ObjectMeta, Bytes)>> {
-        let found = match unless_silent(key, self.store.get(&object(key))).await? {
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            found => found.map_err(Error::store(key))?,
-        };
-        let (meta, mut bytes) = (found.meta.clone(), BytesMut::with_capacity(found.meta.size as usize));
-        let mut pieces = found.into_stream();
-        while let Some(piece) = timeout(SILENCE_MAX, pieces.next()).await.map_err(|_| Error::silent(key))? {
-            bytes.extend_from_slice(&piece.map_err(Error::store(key))?);
-        }
-        Ok(Some((meta, bytes.freeze())))
+    pub(crate) fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<(ObjectMeta, Bytes)>>> {
+        Box::pin(async move {
+            let found = match unless_silent(key, self.store.get(&object(key))).await? {
+                Err(object_store::Error::NotFound { .. }) => return Ok(None),
+                found => found.map_err(Error::store(key))?,
+            };
+            let (meta, mut bytes) = (found.meta.clone(), BytesMut::with_capacity(found.meta.size as usize));
+            let mut pieces = found.into_stream();
+            while let Some(piece) =
+                timeout(SILENCE_MAX, pieces.next()).await.map_err(|_| Error::silent(key))?
+            {
+                bytes.extend_from_slice(&piece.map_err(Error::store(key))?);
+            }
+            Ok(Some((meta, bytes.freeze())))
+        })
     }
 
     /// Puts an object if a condition holds; `None` if not. If a connection breaks, nobody knows what became of the request, and it is
@@ -150,44 +155,52 @@ impl Namespace {
     }
 
     /// The same, and its bytes.
-    async fn stored_manifest(&self, version: Version) -> Result<((Manifest, Annex), Bytes)> {
-        let key = layout::manifest_version_key(&self.name, version);
-        let found = self.get(&key).await?;
-        let (_, bytes) =
-            found.ok_or_else(|| Error::NotFound(format!("version {version} of {}", self.name)))?;
-        let (name, stored) = (Arc::clone(&self.name), bytes.clone());
-        // A large one takes some tenths of a second.
-        let decoded = blocking(move || Manifest::decode_with_annex(&name, version, &bytes)).await;
-        decoded.map(|manifest| (manifest, stored)).map_err(|fault| Error::Manifest { key, fault })
+    fn stored_manifest(&self, version: Version) -> BoxFuture<'_, Result<((Manifest, Annex), Bytes)>> {
+        Box::pin(async move {
+            let key = layout::manifest_version_key(&self.name, version);
+            let found = self.get(&key).await?;
+            let (_, bytes) =
+                found.ok_or_else(|| Error::NotFound(format!("version {version} of {}", self.name)))?;
+            let (name, stored) = (Arc::clone(&self.name), bytes.clone());
+            // A large one takes some tenths of a second.
+            let decoded = blocking(move || Manifest::decode_with_annex(&name, version, &bytes)).await;
+            decoded.map(|manifest| (manifest, stored)).map_err(|fault| Error::Manifest { key, fault })
+        })
     }
 
     /// Asks for the bytes of a file, or for a range of them. They are not verified yet.
-    pub(crate) async fn bytes_of(&self, file: &File, range: Option<Range<u64>>) -> Result<Pieces> {
-        let key = file.key_in(&self.name);
-        let Some(adopted) = file.adopted() else {
-            let options = GetOptions { range: range.map(Into::into), ..Default::default() };
-            let found = self.store.get_opts(&object(&key), options).await.map_err(Error::store(&key))?;
-            return Ok(found.into_stream().map_err(move |error| Error::store(&key)(error)).boxed());
-        };
-        if file.size == 0 {
-            return Ok(futures_util::stream::empty().boxed());
-        }
-        // The ETag also shows that the publisher could see the object, which may be in any bucket that the reader's keys open.
-        let (etag, version) = (file.etag.as_deref().unwrap_or_default(), adopted.version.as_deref());
-        let wanted = Exactly { key: &adopted.key, etag, size: file.size, version };
-        let (bucket, range) = (self.account.bucket(&adopted.bucket)?, range.unwrap_or(0..file.size));
-        let mut found = bucket.get(wanted, range.clone()).await;
-        if version.is_none() && matches!(found, Err(Error::Replaced(_))) {
-            // The version of an object that was there before the bucket kept any.
-            found = bucket.get(Exactly { version: Some("null"), ..wanted }, range).await;
-        }
-        match found {
-            Err(Error::Replaced(_)) => {
-                let source = "it was replaced or deleted since it was adopted".into();
-                Err(Error::store(&file.path)(object_store::Error::NotFound { path: key, source }))
+    pub(crate) fn bytes_of<'a>(
+        &'a self,
+        file: &'a File,
+        range: Option<Range<u64>>,
+    ) -> BoxFuture<'a, Result<Pieces>> {
+        Box::pin(async move {
+            let key = file.key_in(&self.name);
+            let Some(adopted) = file.adopted() else {
+                let options = GetOptions { range: range.map(Into::into), ..Default::default() };
+                let found = self.store.get_opts(&object(&key), options).await.map_err(Error::store(&key))?;
+                return Ok(found.into_stream().map_err(move |error| Error::store(&key)(error)).boxed());
+            };
+            if file.size == 0 {
+                return Ok(futures_util::stream::empty().boxed());
             }
-            found => found,
-        }
+            // The ETag also shows that the publisher could see the object, which may be in any bucket that the reader's keys open.
+            let (etag, version) = (file.etag.as_deref().unwrap_or_default(), adopted.version.as_deref());
+            let wanted = Exactly { key: &adopted.key, etag, size: file.size, version };
+            let (bucket, range) = (self.account.bucket(&adopted.bucket)?, range.unwrap_or(0..file.size));
+            let mut found = bucket.get(wanted, range.clone()).await;
+            if version.is_none() && matches!(found, Err(Error::Replaced(_))) {
+                // The version of an object that was there before the bucket kept any.
+                found = bucket.get(Exactly { version: Some("null"), ..wanted }, range).await;
+            }
+            match found {
+                Err(Error::Replaced(_)) => {
+                    let source = "it was replaced or deleted since it was adopted".into();
+                    Err(Error::store(&file.path)(object_store::Error::NotFound { path: key, source }))
+                }
+                found => found,
+            }
+        })
     }
 
     /// A range of the object with the checksums of a file's extents. It is empty if there is none.

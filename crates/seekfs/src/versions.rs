@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use futures_util::future::BoxFuture;
 use object_store::{ObjectStore, ObjectStoreExt};
 use quick_cache::sync::Cache;
 use tokio::time::{Instant, timeout};
@@ -148,24 +149,26 @@ impl Versions {
     ///
     /// # Errors
     /// If there is none, or the store is away and it was never looked at.
-    pub(crate) async fn version(
-        self: &Arc<Self>,
-        namespace: &Namespace,
+    pub(crate) fn version<'a>(
+        self: &'a Arc<Self>,
+        namespace: &'a Namespace,
         version: Option<Version>,
-    ) -> Result<Arc<OpenVersion>> {
-        let present = match self.at_hand(namespace.name(), None) {
-            Some(present) => present,
-            None => self.present(namespace).await?,
-        };
-        let Some(version) = version.filter(|version| *version != present.tree.manifest().version) else {
-            return Ok(present);
-        };
-        if let Some(open) = self.open_here(namespace, version, &present).await {
-            return Ok(open);
-        }
-        let (versions, asked) = (Arc::clone(self), namespace.clone());
-        let open = || async move { versions.open(&asked, version, false, false).await };
-        self.numbers.ask((namespace.shared_name(), version), open).await
+    ) -> BoxFuture<'a, Result<Arc<OpenVersion>>> {
+        Box::pin(async move {
+            let present = match self.at_hand(namespace.name(), None) {
+                Some(present) => present,
+                None => self.present(namespace).await?,
+            };
+            let Some(version) = version.filter(|version| *version != present.tree.manifest().version) else {
+                return Ok(present);
+            };
+            if let Some(open) = self.open_here(namespace, version, &present).await {
+                return Ok(open);
+            }
+            let (versions, asked) = (Arc::clone(self), namespace.clone());
+            let open = || async move { versions.open(&asked, version, false, false).await };
+            self.numbers.ask((namespace.shared_name(), version), open).await
+        })
     }
 
     /// The present version, or the last one that is known if the store takes long.

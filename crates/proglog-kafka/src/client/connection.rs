@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use proglog_wire::scram::{First, Hash, nonce};
 use proglog_wire::socket::BoxStream;
 use proglog_wire::tls::{ALERT, ClientTls, explain};
@@ -58,15 +59,20 @@ impl Drop for Connection {
 
 impl Connection {
     /// Connects to an address, asks which versions are spoken there, and logs in.
-    pub(super) async fn open(address: &str, security: &Security) -> Result<Connection, ClientError> {
-        if let Some(unmarked) = security.without_byte_order_mark() {
-            match Connection::open_once(address, &unmarked).await {
-                Err(ClientError::Refused { code, .. }) if code == ErrorCode::SASL_AUTHENTICATION_FAILED.0 => {
+    pub(super) fn open<'a>(
+        address: &'a str,
+        security: &'a Security,
+    ) -> BoxFuture<'a, Result<Connection, ClientError>> {
+        Box::pin(async move {
+            if let Some(unmarked) = security.without_byte_order_mark() {
+                match Connection::open_once(address, &unmarked).await {
+                    Err(ClientError::Refused { code, .. })
+                        if code == ErrorCode::SASL_AUTHENTICATION_FAILED.0 => {}
+                    opened => return opened,
                 }
-                opened => return opened,
             }
-        }
-        Connection::open_once(address, security).await
+            Connection::open_once(address, security).await
+        })
     }
 
     async fn open_once(address: &str, security: &Security) -> Result<Connection, ClientError> {
@@ -225,7 +231,7 @@ impl Connection {
     /// Whether the server answers on another connection.
     async fn is_there(&self) -> bool {
         let nameless = Security { tls: self.tls.clone(), credentials: None };
-        timeout(SILENT_AFTER, Box::pin(Connection::open(&self.address, &nameless)))
+        timeout(SILENT_AFTER, Connection::open(&self.address, &nameless))
             .await
             .is_ok_and(|opened| opened.is_ok())
     }

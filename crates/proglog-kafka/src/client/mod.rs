@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use proglog_wire::batch::{BatchFault, BatchFull};
 use proglog_wire::socket::address;
@@ -65,6 +66,9 @@ const TOLD_AFTER: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// How often producers and consumers look whether their topic has more partitions.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+/// The leader's node id, by partition.
+type Leaders = BTreeMap<i32, i32>;
 
 /// Why a call has failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -402,28 +406,31 @@ impl Client {
     }
 
     /// The id of a topic, and the leaders of its partitions. One that is created again has another id; servers that know none say 0.
-    async fn look_up(
-        &self,
-        topic: &str,
+    fn look_up<'a>(
+        &'a self,
+        topic: &'a str,
         may_create: bool,
-    ) -> Result<(u128, BTreeMap<i32, i32>), ClientError> {
-        let wanted = MetadataRequestTopic { topic_id: 0, name: Some(topic.to_string()) };
-        let request = MetadataRequest {
-            topics: Some(vec![wanted]),
-            allow_auto_topic_creation: may_create,
-            ..MetadataRequest::default()
-        };
-        let what = format!("topic {topic}");
-        let response = self
-            .ask(&what, &request, |response| {
-                (response.topics.first().map_or(0, |topic| topic.error_code), None)
-            })
-            .await?;
-        let nodes = response.brokers.into_iter().map(|node| (node.node_id, address(&node.host, node.port)));
-        self.known().nodes.send_replace(nodes.collect());
-        let id = response.topics.first().map_or(0, |topic| topic.topic_id);
-        let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
-        Ok((id, partitions.map(|partition| (partition.partition_index, partition.leader_id)).collect()))
+    ) -> BoxFuture<'a, Result<(u128, Leaders), ClientError>> {
+        Box::pin(async move {
+            let wanted = MetadataRequestTopic { topic_id: 0, name: Some(topic.to_string()) };
+            let request = MetadataRequest {
+                topics: Some(vec![wanted]),
+                allow_auto_topic_creation: may_create,
+                ..MetadataRequest::default()
+            };
+            let what = format!("topic {topic}");
+            let response = self
+                .ask(&what, &request, |response| {
+                    (response.topics.first().map_or(0, |topic| topic.error_code), None)
+                })
+                .await?;
+            let nodes =
+                response.brokers.into_iter().map(|node| (node.node_id, address(&node.host, node.port)));
+            self.known().nodes.send_replace(nodes.collect());
+            let id = response.topics.first().map_or(0, |topic| topic.topic_id);
+            let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
+            Ok((id, partitions.map(|partition| (partition.partition_index, partition.leader_id)).collect()))
+        })
     }
 
     /// The id of the cluster, if it has one.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use proglog_wire::batch::{BatchBuilder, BatchHeader, Compression, NewRecord, Producer as Sender};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -150,37 +151,40 @@ impl Shared {
 }
 
 impl Producer {
-    pub(super) async fn open(
+    pub(super) fn open(
         client: Client,
         topic: &str,
         mut options: ProducerOptions,
-    ) -> Result<Producer, ClientError> {
-        let leaders = client.leaders(topic, true).await?;
-        let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
-        let id =
-            client.ask("an id for the producer", &request, |response| (response.error_code, None)).await?;
-        if leaders.is_empty() {
-            let code = ErrorCode::LEADER_NOT_AVAILABLE.0;
-            return Err(ClientError::refused(format!("topic {topic}"), code, None));
-        }
-        let most = client.setting(topic, "max.message.bytes").await.unwrap_or(usize::MAX);
-        options.batch_bytes = options.batch_bytes.min(most);
-        let mut producer = Producer {
-            client,
-            topic: topic.to_string(),
-            options,
-            sender: Sender { id: id.producer_id, epoch: id.producer_epoch, base_sequence: 0 },
-            lanes: Vec::new(),
-            unflushed: BTreeSet::new(),
-            present: 0,
-            present_taken: 0,
-            looked_at: Instant::now(),
-            given: 0,
-        };
-        producer.add_lanes(leaders);
-        // Many producers that send little begin in different partitions.
-        producer.present = id.producer_id as usize % producer.lanes.len();
-        Ok(producer)
+    ) -> BoxFuture<'_, Result<Producer, ClientError>> {
+        Box::pin(async move {
+            let leaders = client.leaders(topic, true).await?;
+            let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
+            let id = client
+                .ask("an id for the producer", &request, |response| (response.error_code, None))
+                .await?;
+            if leaders.is_empty() {
+                let code = ErrorCode::LEADER_NOT_AVAILABLE.0;
+                return Err(ClientError::refused(format!("topic {topic}"), code, None));
+            }
+            let most = client.setting(topic, "max.message.bytes").await.unwrap_or(usize::MAX);
+            options.batch_bytes = options.batch_bytes.min(most);
+            let mut producer = Producer {
+                client,
+                topic: topic.to_string(),
+                options,
+                sender: Sender { id: id.producer_id, epoch: id.producer_epoch, base_sequence: 0 },
+                lanes: Vec::new(),
+                unflushed: BTreeSet::new(),
+                present: 0,
+                present_taken: 0,
+                looked_at: Instant::now(),
+                given: 0,
+            };
+            producer.add_lanes(leaders);
+            // Many producers that send little begin in different partitions.
+            producer.present = id.producer_id as usize % producer.lanes.len();
+            Ok(producer)
+        })
     }
 
     /// Adds a lane for each partition that has none.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use lsfs_raft::{FieldReader, FieldWriter};
 use proglog_replication::raft::{
     Group, GroupError, GroupOptions, HEALING_LEVEL, Replication, State, WriteError, deadline_after,
@@ -232,7 +233,7 @@ impl MetaLog {
     pub(crate) async fn wait_for_safe_ids(&self) -> Result<(), MetaError> {
         match self.rollback.suspected() {
             None => Ok(()),
-            Some(rollback) if self.group.is_alone() => Box::pin(self.skip_ids(rollback)).await,
+            Some(rollback) if self.group.is_alone() => self.skip_ids(rollback).await,
             Some(_) => {
                 let open = Box::pin(tokio::time::timeout(LEADER_TIME, self.rollback.until_open()));
                 open.await.map_err(|_| MetaError::NoLeader)
@@ -240,22 +241,24 @@ impl MetaLog {
         }
     }
 
-    pub(crate) async fn skip_ids(&self, rollback: Rollback) -> Result<(), MetaError> {
-        self.group
-            .write_here(IdSkip::After { rollback, random: self.env.runtime.random() }.encode().into())
-            .await?;
-        self.rollback.clear(rollback);
-        let cause = match rollback {
-            Rollback::Downtime { .. } => {
-                "the disk may have been rolled back to a snapshot while the node was down"
-            }
-            Rollback::Unknown => "the data directory may be a copy",
-            Rollback::Restored => "the data directory is a copy, so transactional producers are fenced",
-        };
-        tracing::info!(
-            "{cause}; new producers, topics, schemas and nodes skip the ids that may have been given out since"
-        );
-        Ok(())
+    pub(crate) fn skip_ids(&self, rollback: Rollback) -> BoxFuture<'_, Result<(), MetaError>> {
+        Box::pin(async move {
+            self.group
+                .write_here(IdSkip::After { rollback, random: self.env.runtime.random() }.encode().into())
+                .await?;
+            self.rollback.clear(rollback);
+            let cause = match rollback {
+                Rollback::Downtime { .. } => {
+                    "the disk may have been rolled back to a snapshot while the node was down"
+                }
+                Rollback::Unknown => "the data directory may be a copy",
+                Rollback::Restored => "the data directory is a copy, so transactional producers are fenced",
+            };
+            tracing::info!(
+                "{cause}; new producers, topics, schemas and nodes skip the ids that may have been given out since"
+            );
+            Ok(())
+        })
     }
 
     /// Older nodes know only a fixed skip, which also fences producers. A follower forwards it to the leader.
@@ -313,16 +316,18 @@ impl MetaLog {
             .then(|| Activation::Level10.encode().into())
     }
 
-    async fn write_at_leader(&self, bytes: Bytes, deadline: Instant) -> Result<Bytes, MetaError> {
-        loop {
-            match self.group.write(bytes.clone()).await {
-                Err(WriteError::NotLeader { .. }) if Instant::now() < deadline => {
-                    tokio::time::sleep(TRY_AGAIN_AFTER).await;
+    fn write_at_leader(&self, bytes: Bytes, deadline: Instant) -> BoxFuture<'_, Result<Bytes, MetaError>> {
+        Box::pin(async move {
+            loop {
+                match self.group.write(bytes.clone()).await {
+                    Err(WriteError::NotLeader { .. }) if Instant::now() < deadline => {
+                        tokio::time::sleep(TRY_AGAIN_AFTER).await;
+                    }
+                    Err(WriteError::NotLeader { .. }) => return Err(MetaError::NoLeader),
+                    written => return Ok(written?),
                 }
-                Err(WriteError::NotLeader { .. }) => return Err(MetaError::NoLeader),
-                written => return Ok(written?),
             }
-        }
+        })
     }
 
     /// Writes a command only if this node leads, at once: it depends on what this node knows, and a later leader may know more.

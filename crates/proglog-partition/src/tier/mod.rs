@@ -21,11 +21,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use seekfs::layout::{FileHash, Version};
 use seekfs::manifest::{File, Tree};
 use seekfs::{Head, Limits, Namespace, SeekFs, View};
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 
 pub use ahead::Preparation;
 pub(crate) use files::StoredFile;
@@ -249,8 +251,12 @@ impl Tier {
         &self,
         work: impl Future<Output = Result<T, TierError>> + Send + 'static,
     ) -> Result<T, TierError> {
-        match self.options.reading.threads.next().spawn(work).await {
-            Ok(done) => done,
+        self.join(self.options.reading.threads.next().spawn(work)).await?
+    }
+
+    async fn join<T>(&self, task: JoinHandle<T>) -> Result<T, TierError> {
+        match task.await {
+            Ok(done) => Ok(done),
             Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
             Err(_) => Err(self.away("the node stops")),
         }
@@ -258,17 +264,19 @@ impl Tier {
 
     /// The present version, whoever owns it. `None` if nothing was ever published. All who ask during one look share the next.
     #[doc(hidden)]
-    pub async fn look(self: &Arc<Self>) -> Result<Option<View>, TierError> {
-        let (tier, begun_before) = (Arc::clone(self), self.looks.load(Ordering::Relaxed));
-        self.as_reader(async move {
-            let mut last = tier.last_look.lock().await;
-            if last.0 <= begun_before {
-                let number = tier.looks.fetch_add(1, Ordering::Relaxed) + 1;
-                *last = (number, tier.read_head().await.map_err(|error| tier.failed(&error)));
-            }
-            last.1.clone()
+    pub fn look(self: &Arc<Self>) -> BoxFuture<'_, Result<Option<View>, TierError>> {
+        Box::pin(async move {
+            let (tier, begun_before) = (Arc::clone(self), self.looks.load(Ordering::Relaxed));
+            self.as_reader(async move {
+                let mut last = tier.last_look.lock().await;
+                if last.0 <= begun_before {
+                    let number = tier.looks.fetch_add(1, Ordering::Relaxed) + 1;
+                    *last = (number, tier.read_head().await.map_err(|error| tier.failed(&error)));
+                }
+                last.1.clone()
+            })
+            .await
         })
-        .await
     }
 
     async fn read_head(&self) -> seekfs::Result<Option<View>> {
@@ -421,8 +429,16 @@ impl Tier {
 
     /// A range of a file, through the cache.
     async fn read(&self, file: &seekfs::OpenFile, range: std::ops::Range<u64>) -> Result<Bytes, TierError> {
-        let opened = file.clone();
-        self.blame(file, self.as_reader(async move { Ok(opened.read_whole(range).await) }).await?).await
+        self.blame(file, self.join(self.spawn_read(file.clone(), range)).await?).await
+    }
+
+    /// Not `async`, so that the cache's read path is not compiled again in each crate that reads.
+    fn spawn_read(
+        &self,
+        file: seekfs::OpenFile,
+        range: std::ops::Range<u64>,
+    ) -> JoinHandle<seekfs::Result<Bytes>> {
+        self.options.reading.threads.next().spawn(async move { file.read_whole(range).await })
     }
 
     /// Says whether it is the file or the store that has made a read fail.

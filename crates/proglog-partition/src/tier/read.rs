@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use proglog_wire::batch::{BatchHeader, Batches};
 use seekfs::{OpenFile, View};
 use tokio::sync::{Semaphore, watch};
@@ -107,37 +108,39 @@ impl Folder {
     ///
     /// # Errors
     /// As for [`Folder::fetch`].
-    pub(crate) async fn batch_from_time(
+    pub(crate) fn batch_from_time(
         &self,
         least: u64,
         Range { start, end }: Range<i64>,
         timestamp: i64,
-    ) -> Result<Option<Bytes>, TierError> {
-        self.in_time(least, start, move |folder, view| async move {
-            folder.base_before(&view, start).ok_or_else(|| folder.lacks(start))?;
-            let logs = folder.logs(&view, start).take_while(|(base, _)| *base < end);
-            let later = logs.filter(|(_, file)| file.mtime_ms.is_none_or(|newest| newest >= timestamp));
-            for base in later.map(|(base, _)| base).collect::<Vec<_>>() {
-                let (_, file, index) = folder.find(&view, base).await?;
-                for mark in index.mark_of(start)..index.marks.len() {
-                    if index.marks[mark].max_timestamp < timestamp {
-                        continue;
-                    }
-                    let Piece { bytes, headers } =
-                        folder.piece(&file, &index, mark, index.range(mark, 0)).await?;
-                    let is_it = |header: &BatchHeader| {
-                        header.max_timestamp >= timestamp && header.next_offset() > start
-                    };
-                    if let Some((at, header)) = headers.into_iter().find(|(_, header)| is_it(header)) {
-                        return Ok(
-                            (header.base_offset < end).then(|| bytes.slice(at..at + header.batch_bytes))
-                        );
+    ) -> BoxFuture<'_, Result<Option<Bytes>, TierError>> {
+        Box::pin(async move {
+            self.in_time(least, start, move |folder, view| async move {
+                folder.base_before(&view, start).ok_or_else(|| folder.lacks(start))?;
+                let logs = folder.logs(&view, start).take_while(|(base, _)| *base < end);
+                let later = logs.filter(|(_, file)| file.mtime_ms.is_none_or(|newest| newest >= timestamp));
+                for base in later.map(|(base, _)| base).collect::<Vec<_>>() {
+                    let (_, file, index) = folder.find(&view, base).await?;
+                    for mark in index.mark_of(start)..index.marks.len() {
+                        if index.marks[mark].max_timestamp < timestamp {
+                            continue;
+                        }
+                        let Piece { bytes, headers } =
+                            folder.piece(&file, &index, mark, index.range(mark, 0)).await?;
+                        let is_it = |header: &BatchHeader| {
+                            header.max_timestamp >= timestamp && header.next_offset() > start
+                        };
+                        if let Some((at, header)) = headers.into_iter().find(|(_, header)| is_it(header)) {
+                            return Ok(
+                                (header.base_offset < end).then(|| bytes.slice(at..at + header.batch_bytes))
+                            );
+                        }
                     }
                 }
-            }
-            Ok(None)
+                Ok(None)
+            })
+            .await
         })
-        .await
     }
 
     /// The greatest timestamp in the files that have these offsets.

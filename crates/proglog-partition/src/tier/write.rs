@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use proglog_wire::batch::BatchHeader;
 use proglog_wire::threads::{blocking, lock};
 use seekfs::layout::FileHash;
@@ -257,16 +258,19 @@ impl Tier {
 
     /// Checks that the store has a file, past all caches.
     #[doc(hidden)]
-    pub async fn check(&self, file: &File) -> Result<(), TierError> {
-        let (namespace, checked) = (self.namespace.clone(), file.clone());
-        let is_directory = self.options.is_directory();
-        let check = async move {
-            namespace.check(&checked).await?;
-            // A file system does not notice if bytes change by themselves.
-            if is_directory { namespace.read_back(&checked).await.map(drop) } else { Ok(()) }
-        };
-        let checked = self.as_reader(async move { Ok(check.await) }).await?;
-        checked.map_err(|error| TierError::of_file(&self.options.url, self.namespace.name(), file, &error))
+    pub fn check<'a>(&'a self, file: &'a File) -> BoxFuture<'a, Result<(), TierError>> {
+        Box::pin(async move {
+            let (namespace, checked) = (self.namespace.clone(), file.clone());
+            let is_directory = self.options.is_directory();
+            let check = async move {
+                namespace.check(&checked).await?;
+                // A file system does not notice if bytes change by themselves.
+                if is_directory { namespace.read_back(&checked).await.map(drop) } else { Ok(()) }
+            };
+            let checked = self.as_reader(async move { Ok(check.await) }).await?;
+            checked
+                .map_err(|error| TierError::of_file(&self.options.url, self.namespace.name(), file, &error))
+        })
     }
 
     /// Notes that files were deleted, or uploads abandoned.

@@ -285,32 +285,35 @@ impl Link {
         }
     }
 
-    async fn dial(&self) -> Result<Arc<Open>, LinkError> {
-        let mut stream = self.net.connect(&self.address).await.map_err(|error| self.unreachable(error))?;
-        match say_hello(&mut stream, &self.hello).await.map_err(|error| self.unreachable(error))? {
-            Some(Frame { kind: ANSWER, .. }) => {}
-            Some(refused) => {
-                let HelloRefusal { code, reason } = HelloRefusal::from_frame(refused);
-                if is_news(&reason) {
-                    let (node, address) = (self.hello.to, &self.address);
-                    tracing::warn!(node, address, reason, "another node refuses this one");
+    fn dial(&self) -> BoxFuture<'_, Result<Arc<Open>, LinkError>> {
+        Box::pin(async move {
+            let mut stream =
+                self.net.connect(&self.address).await.map_err(|error| self.unreachable(error))?;
+            match say_hello(&mut stream, &self.hello).await.map_err(|error| self.unreachable(error))? {
+                Some(Frame { kind: ANSWER, .. }) => {}
+                Some(refused) => {
+                    let HelloRefusal { code, reason } = HelloRefusal::from_frame(refused);
+                    if is_news(&reason) {
+                        let (node, address) = (self.hello.to, &self.address);
+                        tracing::warn!(node, address, reason, "another node refuses this one");
+                    }
+                    let address = self.address.clone();
+                    return Err(match code {
+                        RefusalCode::OtherCluster => LinkError::OtherCluster { address, reason },
+                        _ => LinkError::Refused { node: self.hello.to, address, code, reason },
+                    });
                 }
-                let address = self.address.clone();
-                return Err(match code {
-                    RefusalCode::OtherCluster => LinkError::OtherCluster { address, reason },
-                    _ => LinkError::Refused { node: self.hello.to, address, code, reason },
-                });
+                None => {
+                    return Err(self.unreachable(
+                        "it hangs up; is this the port for nodes, and not the one for clients?",
+                    ));
+                }
             }
-            None => {
-                return Err(
-                    self.unreachable("it hangs up; is this the port for nodes, and not the one for clients?")
-                );
-            }
-        }
-        let (frames, queue) = mpsc::unbounded_channel();
-        let waiting = Arc::new(Waiting(Mutex::new(Some(Numbered::default()))));
-        tokio::spawn(carry(stream, queue, Arc::clone(&waiting)));
-        Ok(Arc::new(Open { frames, room: Arc::new(Semaphore::new(ROOM_BYTES)), waiting }))
+            let (frames, queue) = mpsc::unbounded_channel();
+            let waiting = Arc::new(Waiting(Mutex::new(Some(Numbered::default()))));
+            tokio::spawn(carry(stream, queue, Arc::clone(&waiting)));
+            Ok(Arc::new(Open { frames, room: Arc::new(Semaphore::new(ROOM_BYTES)), waiting }))
+        })
     }
 }
 

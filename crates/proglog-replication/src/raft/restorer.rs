@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::Stream;
+use futures_util::future::BoxFuture;
 use lsfs_raft::RaftLog;
 use lsfs_raft::openraft::LogReader;
 use openraft::OptionalSend;
@@ -35,27 +36,29 @@ impl Restorer {
     }
 
     /// Returns how many of the lost entries can be read again.
-    pub(super) async fn restore(&self) -> Result<u64, RepairError> {
-        let _turn = self.turn.lock().await;
-        if self.log.lost()?.is_empty() {
-            return Ok(0);
-        }
-        let restored = match &self.others {
-            Some((group, peers)) => {
-                self.attempts.fetch_add(1, Ordering::SeqCst);
-                restore(&self.log, *group, peers).await
+    pub(super) fn restore(&self) -> BoxFuture<'_, Result<u64, RepairError>> {
+        Box::pin(async move {
+            let _turn = self.turn.lock().await;
+            if self.log.lost()?.is_empty() {
+                return Ok(0);
             }
-            None => Ok(0),
-        };
-        if self.log.unreadable()?.is_empty() {
-            return restored;
-        }
-        // No replica has helped, but the read error may have passed.
-        let log = self.log.clone();
-        match blocking(move || log.retry_unreadable()).await? {
-            0 => restored,
-            count => Ok(count),
-        }
+            let restored = match &self.others {
+                Some((group, peers)) => {
+                    self.attempts.fetch_add(1, Ordering::SeqCst);
+                    restore(&self.log, *group, peers).await
+                }
+                None => Ok(0),
+            };
+            if self.log.unreadable()?.is_empty() {
+                return restored;
+            }
+            // No replica has helped, but the read error may have passed.
+            let log = self.log.clone();
+            match blocking(move || log.retry_unreadable()).await? {
+                0 => restored,
+                count => Ok(count),
+            }
+        })
     }
 }
 
@@ -72,7 +75,7 @@ impl RaftLogReader<Types> for RestoringReader {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
                 read => return read,
             }
-            match Box::pin(self.restorer.restore()).await {
+            match self.restorer.restore().await {
                 // Another reader may have restored it, or the error is about another range.
                 Ok(0) | Err(_) => return self.reader.limited_get_log_entries(start, end).await,
                 Ok(_) => {}

@@ -170,7 +170,7 @@ async fn pass(
     let is_change = !request.method().is_safe() && request.uri().path().starts_with("/v1/");
     if is_change
         && identified.is_ok()
-        && let Err(error) = Box::pin(node.authorizer().hear_present_rules()).await
+        && let Err(error) = node.authorizer().hear_present_rules().await
     {
         return refusal(request.headers(), unavailable, error.to_string());
     }

@@ -10,6 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
@@ -378,6 +379,14 @@ impl Namespace {
     /// # Errors
     /// If the store does not answer, or a kept version cannot be read: then nothing is removed.
     pub async fn collect_garbage(&self, options: GcOptions) -> Result<GcReport> {
+        self.collect_garbage_boxed(options).await
+    }
+
+    fn collect_garbage_boxed(&self, options: GcOptions) -> BoxFuture<'_, Result<GcReport>> {
+        Box::pin(self.collect_garbage_inner(options))
+    }
+
+    async fn collect_garbage_inner(&self, options: GcOptions) -> Result<GcReport> {
         let now = self.store_time().await?;
         let grace = options.grace.as_millis() as i64;
         // Listed before HEAD is read: what is published meanwhile is younger than the grace, or named.
@@ -442,7 +451,7 @@ impl Namespace {
             let is_pinned = pinned.into_iter().any(|version| !kept.contains_key(&version));
             if is_pinned || self.names_since(head.map(|head| head.version), &due_files).await? {
                 self.note(noted, &removing_now, now).await?;
-                return Box::pin(self.collect_garbage(options)).await;
+                return self.collect_garbage_boxed(options).await;
             }
         }
         // Nobody finds a version that is half gone.

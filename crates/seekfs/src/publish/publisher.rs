@@ -10,6 +10,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use object_store::{ObjectStoreExt, PutMode, UpdateVersion};
 use tokio::sync::oneshot;
@@ -113,8 +114,15 @@ impl Publisher {
         }
     }
 
-    pub(super) async fn put(&self, path: &str, examined: Examined, options: &UploadOptions) -> Result<File> {
-        self.0.namespace.upload(path, examined, options, &self.garbage(), &self.0.parts).await
+    pub(super) fn put<'a>(
+        &'a self,
+        path: &'a str,
+        examined: Examined,
+        options: &'a UploadOptions,
+    ) -> BoxFuture<'a, Result<File>> {
+        Box::pin(async move {
+            self.0.namespace.upload(path, examined, options, &self.garbage(), &self.0.parts).await
+        })
     }
 
     pub(super) fn garbage(&self) -> Arc<Garbage> {
@@ -175,49 +183,53 @@ impl Publisher {
         self.publish_checked(changes, Some(present)).await
     }
 
-    async fn publish_checked(&self, changes: Changes, base: Option<Tree>) -> Result<Version> {
-        let (published, version) = oneshot::channel();
-        self.0.waiting().push(Waiting { changes, base, published });
-        let inner = Arc::clone(&self.0);
-        // It goes on if this caller gives up: the others wait for it.
-        tokio::spawn(async move {
-            let mut turn = inner.turn.lock().await;
-            let together = std::mem::take(&mut *inner.waiting());
-            if together.is_empty() {
-                return;
-            }
-            if let Some(last) = *turn {
-                tokio::time::sleep_until(last + inner.pace).await;
-            }
-            inner.publish_together(together).await;
-            *turn = Some(Instant::now());
-        });
-        version.await.unwrap_or_else(|_| unreachable!("whoever takes a change answers"))
+    fn publish_checked(&self, changes: Changes, base: Option<Tree>) -> BoxFuture<'_, Result<Version>> {
+        Box::pin(async move {
+            let (published, version) = oneshot::channel();
+            self.0.waiting().push(Waiting { changes, base, published });
+            let inner = Arc::clone(&self.0);
+            // It goes on if this caller gives up: the others wait for it.
+            tokio::spawn(async move {
+                let mut turn = inner.turn.lock().await;
+                let together = std::mem::take(&mut *inner.waiting());
+                if together.is_empty() {
+                    return;
+                }
+                if let Some(last) = *turn {
+                    tokio::time::sleep_until(last + inner.pace).await;
+                }
+                inner.publish_together(together).await;
+                *turn = Some(Instant::now());
+            });
+            version.await.unwrap_or_else(|_| unreachable!("whoever takes a change answers"))
+        })
     }
 }
 
 /// Tries both conditions on an object of its own. Some servers take them, and ignore them.
-async fn check_conditions(namespace: &Namespace) -> Result<()> {
-    let key = format!("{}uploads/try-{:016x}", layout::namespace_prefix(namespace.name()), random());
-    let put = |mode| namespace.put_if(&key, "try".into(), mode);
-    let Some(first) = put(PutMode::Create).await? else {
-        // It was made, and the store could not say so.
-        return Box::pin(check_conditions(namespace)).await;
-    };
-    let first = UpdateVersion::from(first);
-    let other = UpdateVersion { e_tag: Some("\"other\"".to_string()), version: Some("1".to_string()) };
-    let again = put(PutMode::Create).await?;
-    let (of_other, of_first) =
-        (put(PutMode::Update(other)).await?, put(PutMode::Update(first.clone())).await?);
-    let last = namespace.store().head(&object(&key)).await.map_err(Error::store(&key))?;
-    namespace.store().delete(&object(&key)).await.map_err(Error::store(&key))?;
-    // It may have been replaced although the store could not say so.
-    let is_replaced = of_first.is_some() || last.e_tag != first.e_tag;
-    match (again, of_other) {
-        (None, None) if is_replaced => Ok(()),
-        (Some(_), ..) => Err(Error::Unconditional("If-None-Match")),
-        _ => Err(Error::Unconditional("If-Match")),
-    }
+fn check_conditions(namespace: &Namespace) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let key = format!("{}uploads/try-{:016x}", layout::namespace_prefix(namespace.name()), random());
+        let put = |mode| namespace.put_if(&key, "try".into(), mode);
+        let Some(first) = put(PutMode::Create).await? else {
+            // It was made, and the store could not say so.
+            return check_conditions(namespace).await;
+        };
+        let first = UpdateVersion::from(first);
+        let other = UpdateVersion { e_tag: Some("\"other\"".to_string()), version: Some("1".to_string()) };
+        let again = put(PutMode::Create).await?;
+        let (of_other, of_first) =
+            (put(PutMode::Update(other)).await?, put(PutMode::Update(first.clone())).await?);
+        let last = namespace.store().head(&object(&key)).await.map_err(Error::store(&key))?;
+        namespace.store().delete(&object(&key)).await.map_err(Error::store(&key))?;
+        // It may have been replaced although the store could not say so.
+        let is_replaced = of_first.is_some() || last.e_tag != first.e_tag;
+        match (again, of_other) {
+            (None, None) if is_replaced => Ok(()),
+            (Some(_), ..) => Err(Error::Unconditional("If-None-Match")),
+            _ => Err(Error::Unconditional("If-Match")),
+        }
+    })
 }
 
 impl Namespace {

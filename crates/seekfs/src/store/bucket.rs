@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpRequest, HttpRequestBody};
@@ -150,19 +151,26 @@ impl Bucket {
     }
 
     /// Sends a request without a body, and waits out throttling.
-    pub(crate) async fn ask(
-        &self,
+    pub(crate) fn ask<'a>(
+        &'a self,
         method: Method,
-        key: Option<&str>,
-        query: &[(String, String)],
+        key: Option<&'a str>,
+        query: &'a [(String, String)],
         headers: HeaderMap,
-    ) -> Result<std::result::Result<Response, Refusal>> {
-        let send = || async {
-            let request =
-                BucketRequest { method: method.clone(), key, query, headers: headers.clone(), body: None };
-            unless_silent(key.unwrap_or(&self.name), self.send(request)).await?
-        };
-        self.transport.patiently(send).await
+    ) -> BoxFuture<'a, Result<std::result::Result<Response, Refusal>>> {
+        Box::pin(async move {
+            let send = || async {
+                let request = BucketRequest {
+                    method: method.clone(),
+                    key,
+                    query,
+                    headers: headers.clone(),
+                    body: None,
+                };
+                unless_silent(key.unwrap_or(&self.name), self.send(request)).await?
+            };
+            self.transport.patiently(send).await
+        })
     }
 
     /// The XML of an answer.

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use proglog_partition::partition::Partition;
 use proglog_replication::metrics::{BOUNDS_US, Door, Kind};
 use proglog_wire::threads::blocking;
@@ -37,21 +37,23 @@ pub struct PartitionFigures {
 
 impl Admin {
     /// The figures of all nodes that answer soon.
-    pub(crate) async fn cluster_figures(self: &Arc<Self>) -> ClusterFigures {
-        let others = self.membership.peers.iter().flat_map(|peers| peers.others());
-        let asked = others.map(async |node| match self.membership.is_alive(node) {
-            true => self.membership.rpc.call::<FiguresRpc>(node, META_GROUP, ()).await.map_err(|_| node),
-            false => Err(node),
-        });
-        let (mut nodes, mut silent) = (vec![self.with_figures(|node, _| node).await], Vec::new());
-        for answer in join_all(asked).await {
-            match answer {
-                Ok(figures) => nodes.push(figures),
-                Err(node) => silent.push(self.membership.name_of(node)),
+    pub(crate) fn cluster_figures(self: &Arc<Self>) -> BoxFuture<'_, ClusterFigures> {
+        Box::pin(async move {
+            let others = self.membership.peers.iter().flat_map(|peers| peers.others());
+            let asked = others.map(async |node| match self.membership.is_alive(node) {
+                true => self.membership.rpc.call::<FiguresRpc>(node, META_GROUP, ()).await.map_err(|_| node),
+                false => Err(node),
+            });
+            let (mut nodes, mut silent) = (vec![self.with_figures(|node, _| node).await], Vec::new());
+            for answer in join_all(asked).await {
+                match answer {
+                    Ok(figures) => nodes.push(figures),
+                    Err(node) => silent.push(self.membership.name_of(node)),
+                }
             }
-        }
-        nodes.sort_by_key(|node| node.id);
-        ClusterFigures { bounds_ms: BOUNDS_US.map(|us| us as f64 / 1e3).to_vec(), nodes, silent }
+            nodes.sort_by_key(|node| node.id);
+            ClusterFigures { bounds_ms: BOUNDS_US.map(|us| us as f64 / 1e3).to_vec(), nodes, silent }
+        })
     }
 
     /// Looks at the figures of this node, on another thread: thousands of partitions would hold up requests.

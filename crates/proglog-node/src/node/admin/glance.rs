@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use proglog_partition::partition::{Age, Outline, Partition};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -98,22 +98,28 @@ impl Admin {
         Ok(replica)
     }
 
-    async fn look_at(&self, partition: &Partition, question: Glance) -> Result<Value, String> {
-        Ok(match question {
-            Glance::Ends => json!((partition.start_offset(), partition.stable_offset())),
-            Glance::OffsetAt { time_ms } => {
-                let next = partition.stable_offset();
-                let found = partition.find_time(time_ms).await.map_err(|error| error.to_string())?;
-                json!(found.map_or(next, |found| found.offset.min(next)))
-            }
-            Glance::Outline => json!(partition.outline()),
-            Glance::Timeline { read_bytes } => json!(partition.timeline(read_bytes).await),
-            Glance::Age { offset, may_read } => {
-                json!(partition.age_of(offset, now_ms(&self.env), may_read).await)
-            }
-            Glance::Home { offset } => {
-                json!(partition.home_of(offset).await.map_err(|error| error.to_string())?)
-            }
+    fn look_at<'a>(
+        &'a self,
+        partition: &'a Partition,
+        question: Glance,
+    ) -> BoxFuture<'a, Result<Value, String>> {
+        Box::pin(async move {
+            Ok(match question {
+                Glance::Ends => json!((partition.start_offset(), partition.stable_offset())),
+                Glance::OffsetAt { time_ms } => {
+                    let next = partition.stable_offset();
+                    let found = partition.find_time(time_ms).await.map_err(|error| error.to_string())?;
+                    json!(found.map_or(next, |found| found.offset.min(next)))
+                }
+                Glance::Outline => json!(partition.outline()),
+                Glance::Timeline { read_bytes } => json!(partition.timeline(read_bytes).await),
+                Glance::Age { offset, may_read } => {
+                    json!(partition.age_of(offset, now_ms(&self.env), may_read).await)
+                }
+                Glance::Home { offset } => {
+                    json!(partition.home_of(offset).await.map_err(|error| error.to_string())?)
+                }
+            })
         })
     }
 

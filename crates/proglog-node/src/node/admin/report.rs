@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use proglog_replication::raft::{Group, GroupStatus, LAG_MAX, State};
 use tokio::time::Instant;
 
@@ -133,45 +133,48 @@ impl Admin {
     }
 
     /// The same, as if a node were away.
-    async fn partitions_without(&self, gone: Option<u64>) -> ReplicaReport {
-        let others: Vec<u64> = self.membership.peers.iter().flat_map(|peers| peers.others()).collect();
-        let mut reports = self.reports_with(&others).await;
-        reports.retain(|(_, node), _| Some(*node) != gone);
-        let mut wanted: BTreeMap<u64, (String, BTreeSet<u64>, usize)> = BTreeMap::new();
-        let nodes = self.meta.read(|state| state.nodes().keys().copied().collect::<BTreeSet<u64>>());
-        wanted.insert(META_GROUP, (String::new(), nodes, 1));
-        for (name, topic) in self.replicas.topics() {
-            for (number, replicas) in (0u32..).zip(topic.replicas) {
-                let min_isr = topic.settings.min_insync_replicas().min(replicas.len());
-                let nodes = replicas.into_iter().collect();
-                wanted.insert(group_of((topic.id, number)), (name.clone(), nodes, min_isr));
+    fn partitions_without(&self, gone: Option<u64>) -> BoxFuture<'_, ReplicaReport> {
+        Box::pin(async move {
+            let others: Vec<u64> = self.membership.peers.iter().flat_map(|peers| peers.others()).collect();
+            let mut reports = self.reports_with(&others).await;
+            reports.retain(|(_, node), _| Some(*node) != gone);
+            let mut wanted: BTreeMap<u64, (String, BTreeSet<u64>, usize)> = BTreeMap::new();
+            let nodes = self.meta.read(|state| state.nodes().keys().copied().collect::<BTreeSet<u64>>());
+            wanted.insert(META_GROUP, (String::new(), nodes, 1));
+            for (name, topic) in self.replicas.topics() {
+                for (number, replicas) in (0u32..).zip(topic.replicas) {
+                    let min_isr = topic.settings.min_insync_replicas().min(replicas.len());
+                    let nodes = replicas.into_iter().collect();
+                    wanted.insert(group_of((topic.id, number)), (name.clone(), nodes, min_isr));
+                }
             }
-        }
-        let (mut may_fail, mut under_replicated, mut out_of_sync) = (u32::MAX, Vec::new(), BTreeMap::new());
-        let mut partitions = Vec::with_capacity(wanted.len());
-        for (group, (topic, nodes, min_isr)) in wanted {
-            let of_group = of_group(&reports, group);
-            let partition = partition_of(group).map_or(0, |(_, number)| number);
-            let seen = match partition_of(group).filter(|place| self.replicas.is_dormant(*place)) {
-                // Any other node will do for it.
-                Some(_) if gone.is_some() => continue,
-                Some(place) => self.assess_dormant(place, &nodes, min_isr),
-                None => assess(&nodes, &of_group, min_isr),
-            };
-            let leader = seen.leader.and_then(|leader| of_group.get(&leader));
-            let behind = leader.map(|leader| voters_out_of_sync(leader, &of_group)).unwrap_or_default();
-            if !behind.is_empty() {
-                out_of_sync.insert(partitions.len(), behind);
-                under_replicated.push(self.log_name(group));
+            let (mut may_fail, mut under_replicated, mut out_of_sync) =
+                (u32::MAX, Vec::new(), BTreeMap::new());
+            let mut partitions = Vec::with_capacity(wanted.len());
+            for (group, (topic, nodes, min_isr)) in wanted {
+                let of_group = of_group(&reports, group);
+                let partition = partition_of(group).map_or(0, |(_, number)| number);
+                let seen = match partition_of(group).filter(|place| self.replicas.is_dormant(*place)) {
+                    // Any other node will do for it.
+                    Some(_) if gone.is_some() => continue,
+                    Some(place) => self.assess_dormant(place, &nodes, min_isr),
+                    None => assess(&nodes, &of_group, min_isr),
+                };
+                let leader = seen.leader.and_then(|leader| of_group.get(&leader));
+                let behind = leader.map(|leader| voters_out_of_sync(leader, &of_group)).unwrap_or_default();
+                if !behind.is_empty() {
+                    out_of_sync.insert(partitions.len(), behind);
+                    under_replicated.push(self.log_name(group));
+                }
+                may_fail = may_fail.min(seen.may_fail);
+                partitions.push(PartitionNodes { topic, partition, ..seen });
             }
-            may_fail = may_fail.min(seen.may_fail);
-            partitions.push(PartitionNodes { topic, partition, ..seen });
-        }
-        ReplicaReport {
-            partitions: ClusterPartitions { may_fail, partitions },
-            under_replicated: Some(under_replicated),
-            out_of_sync,
-        }
+            ReplicaReport {
+                partitions: ClusterPartitions { may_fail, partitions },
+                under_replicated: Some(under_replicated),
+                out_of_sync,
+            }
+        })
     }
 
     fn assess_dormant(&self, place: Place, nodes: &BTreeSet<u64>, min_isr: usize) -> PartitionNodes {
@@ -292,15 +295,21 @@ impl Admin {
     }
 
     /// Where a record is on this node. `None` if it is not here.
-    pub(crate) async fn explain_here(&self, (topic, number): (u32, u32), offset: i64) -> Option<RecordPlace> {
-        let partition = self.replicas.partitions.opened(topic, number).ok()?;
-        let located = partition.locate(offset).await.ok().flatten()?;
-        Some(RecordPlace {
-            node: self.membership.identity.id,
-            name: self.membership.identity.name.clone(),
-            is_leader: partition.group().leading_term().is_ok(),
-            dir: partition.dir().display().to_string(),
-            ..located
+    pub(crate) fn explain_here(
+        &self,
+        (topic, number): (u32, u32),
+        offset: i64,
+    ) -> BoxFuture<'_, Option<RecordPlace>> {
+        Box::pin(async move {
+            let partition = self.replicas.partitions.opened(topic, number).ok()?;
+            let located = partition.locate(offset).await.ok().flatten()?;
+            Some(RecordPlace {
+                node: self.membership.identity.id,
+                name: self.membership.identity.name.clone(),
+                is_leader: partition.group().leading_term().is_ok(),
+                dir: partition.dir().display().to_string(),
+                ..located
+            })
         })
     }
 }

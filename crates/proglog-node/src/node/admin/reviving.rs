@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use proglog_replication::raft::{HEALING_LEVEL, Order, Standings, Trust, leap_from};
 use proglog_wire::threads::blocking;
 use serde_json::json;
@@ -111,24 +112,26 @@ impl Admin {
     }
 
     /// Opens the replica of this node again, as the only member. The others are added like new ones.
-    pub(crate) async fn recover_here(
+    pub(crate) fn recover_here(
         &self,
         place @ (topic, number): (u32, u32),
         order: Order,
-    ) -> Result<(), String> {
-        // An open that is under way does not see the order.
-        for _ in 0..TRIES {
-            if let Ok(partition) = self.replicas.partition_of(topic, number) {
-                let _shows_at_open = partition.stop().await;
+    ) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            // An open that is under way does not see the order.
+            for _ in 0..TRIES {
+                if let Ok(partition) = self.replicas.partition_of(topic, number) {
+                    let _shows_at_open = partition.stop().await;
+                }
+                self.local_groups.order(group_of(place), order);
+                self.replicas.open_again().await;
+                let opened = self.replicas.partitions.get(topic, number).await;
+                if self.local_groups.take_order(group_of(place)).is_none() {
+                    return opened.map(drop).map_err(|fault| fault.to_string());
+                }
             }
-            self.local_groups.order(group_of(place), order);
-            self.replicas.open_again().await;
-            let opened = self.replicas.partitions.get(topic, number).await;
-            if self.local_groups.take_order(group_of(place)).is_none() {
-                return opened.map(drop).map_err(|fault| fault.to_string());
-            }
-        }
-        Err("it was being opened; try again".to_string())
+            Err("it was being opened; try again".to_string())
+        })
     }
 
     /// Clears the lists of losses of all nodes that are there.

@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
+use futures_util::future::BoxFuture;
 use lsfs::Env;
 use proglog_partition::partition::Partition;
 use proglog_partition::tier::Tier;
@@ -226,27 +227,29 @@ impl Replicas {
     }
 
     /// Waits until its partitions are open, and returns whether none has failed or lost entries, and the store has what has left them.
-    pub(crate) async fn has_lost_nothing(&self) -> bool {
-        for (_, topic) in self.topics() {
-            for number in (0..topic.partitions).filter(|number| !self.is_dormant((topic.id, *number))) {
-                let partition = match self.partition_here(topic.id, number).await {
-                    Ok(partition)
-                        if partition.group().log().lost().is_ok_and(|lost| lost.is_empty())
-                            && !partition.group().promised().is_damaged() =>
+    pub(crate) fn has_lost_nothing(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            for (_, topic) in self.topics() {
+                for number in (0..topic.partitions).filter(|number| !self.is_dormant((topic.id, *number))) {
+                    let partition = match self.partition_here(topic.id, number).await {
+                        Ok(partition)
+                            if partition.group().log().lost().is_ok_and(|lost| lost.is_empty())
+                                && !partition.group().promised().is_damaged() =>
+                        {
+                            partition
+                        }
+                        Err(PartitionFault::Elsewhere) => continue,
+                        _ => return false,
+                    };
+                    if let Some((stored, _)) = partition.only_stored()
+                        && partition.peek(stored.end - 1, 1, 1).await.is_err()
                     {
-                        partition
+                        return false;
                     }
-                    Err(PartitionFault::Elsewhere) => continue,
-                    _ => return false,
-                };
-                if let Some((stored, _)) = partition.only_stored()
-                    && partition.peek(stored.end - 1, 1, 1).await.is_err()
-                {
-                    return false;
                 }
             }
-        }
-        self.local_groups.losses.all().is_empty()
+            self.local_groups.losses.all().is_empty()
+        })
     }
 
     /// Opens again what has failed. The node does so every ten seconds.

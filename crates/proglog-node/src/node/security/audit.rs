@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::future::BoxFuture;
 use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -72,22 +73,24 @@ impl Authorizer {
     }
 
     /// Writes the denials that are new, or were not reported for this long.
-    pub(crate) async fn report_denials(&self, after: Duration) {
-        let due = self.denials.due(after);
-        let events = due.iter().map(|(Denial { principal, address, action, resource, reason }, count)| {
-            let mut event = json!({
-                "event": "denied", "node": self.membership.identity.id, "time_ms": now_ms(&self.env), "count": count,
-                "principal": principal, "address": address, "reason": reason,
-                "action": action.map(|action| action.to_string()), "resource": resource,
+    pub(crate) fn report_denials(&self, after: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let due = self.denials.due(after);
+            let events = due.iter().map(|(Denial { principal, address, action, resource, reason }, count)| {
+                let mut event = json!({
+                    "event": "denied", "node": self.membership.identity.id, "time_ms": now_ms(&self.env), "count": count,
+                    "principal": principal, "address": address, "reason": reason,
+                    "action": action.map(|action| action.to_string()), "resource": resource,
+                });
+                event.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, field| !field.is_null()));
+                event
             });
-            event.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, field| !field.is_null()));
-            event
-        });
-        let count = if !due.is_empty() && self.meta.has_events() {
-            self.append_events(events).await
-        } else {
-            due.len()
-        };
-        due[..count].iter().for_each(|(denial, count)| self.denials.note_reported(denial, *count));
+            let count = if !due.is_empty() && self.meta.has_events() {
+                self.append_events(events).await
+            } else {
+                due.len()
+            };
+            due[..count].iter().for_each(|(denial, count)| self.denials.note_reported(denial, *count));
+        })
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use lsfs::Env;
 use proglog_replication::metrics::Metrics;
 use proglog_replication::raft::deadline_after;
@@ -84,13 +85,15 @@ impl Authorizer {
 
     /// Returns when this node knows the users and rules of this moment. A change waits for that: through a node that has stood
     /// still, an admin that was removed could make a new one. So could anybody, if the node has missed the first rule.
-    pub async fn hear_present_rules(&self) -> Result<(), MetaError> {
-        let heard = async {
-            while !self.membership.hear_all().await {
-                sleep(LOOK_AGAIN_AFTER).await;
-            }
-        };
-        timeout_at(deadline_after(LEADER_TIME), heard).await.map_err(|_| MetaError::NoLeader)
+    pub fn hear_present_rules(&self) -> BoxFuture<'_, Result<(), MetaError>> {
+        Box::pin(async move {
+            let heard = async {
+                while !self.membership.hear_all().await {
+                    sleep(LOOK_AGAIN_AFTER).await;
+                }
+            };
+            timeout_at(deadline_after(LEADER_TIME), heard).await.map_err(|_| MetaError::NoLeader)
+        })
     }
 
     /// Serves nobody until [`Self::set_policy`] has succeeded.
@@ -99,18 +102,20 @@ impl Authorizer {
     }
 
     /// Replaces what policy files have said, on all nodes, unless this is the file that this node has read last.
-    pub(crate) async fn set_policy(&self, policy: Policy) -> Result<(), MetaError> {
-        let node = self.membership.identity.id;
-        let is_known = || self.meta.read(|state| state.access().has_policy(node, &policy));
-        // An old state may have another file than the last one.
-        while !self.meta.read(|state| self.membership.has_caught_up(state)) {
-            sleep(LOOK_AGAIN_AFTER).await;
-        }
-        if !is_known() {
-            self.change_access(AccessChange::SetPolicy { node, policy: policy.clone() }).await?;
-        }
-        // The leader may have it long before this node does.
-        is_known().then(|| self.lacks_policy.store(false, Ordering::Release)).ok_or(MetaError::NoLeader)
+    pub(crate) fn set_policy(&self, policy: Policy) -> BoxFuture<'_, Result<(), MetaError>> {
+        Box::pin(async move {
+            let node = self.membership.identity.id;
+            let is_known = || self.meta.read(|state| state.access().has_policy(node, &policy));
+            // An old state may have another file than the last one.
+            while !self.meta.read(|state| self.membership.has_caught_up(state)) {
+                sleep(LOOK_AGAIN_AFTER).await;
+            }
+            if !is_known() {
+                self.change_access(AccessChange::SetPolicy { node, policy: policy.clone() }).await?;
+            }
+            // The leader may have it long before this node does.
+            is_known().then(|| self.lacks_policy.store(false, Ordering::Release)).ok_or(MetaError::NoLeader)
+        })
     }
 
     /// Changes users or rules.

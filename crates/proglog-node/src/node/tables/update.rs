@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use proglog_partition::tier::{Publication, Tier, TierError, topic_of};
 use proglog_table::{Columns, Cursor, FULL_WEIGHT, STATE_FILE, TableState, ValueFormat, Witnesses};
@@ -30,24 +31,27 @@ fn state_path(name: &str) -> String {
 }
 
 /// `None` if this topic has no state there that can be used.
-pub(super) async fn read_state(
-    tier: &Tier,
-    view: &View,
-    name: &str,
+pub(super) fn read_state<'a>(
+    tier: &'a Tier,
+    view: &'a View,
+    name: &'a str,
     id: u32,
-) -> Fallible<Option<TableState>> {
-    let decode = |bytes: &[u8]| TableState::decode(bytes).transpose().ok_or("it is not the state of a table");
-    match tier.whole(view, &state_path(name), decode).await {
-        Err(TierError::Damaged { path, reason, .. }) => {
-            tracing::warn!(
-                path,
-                reason,
-                "the file is damaged, so its table begins again, without chosen types"
-            );
-            Ok(None)
+) -> BoxFuture<'a, Fallible<Option<TableState>>> {
+    Box::pin(async move {
+        let decode =
+            |bytes: &[u8]| TableState::decode(bytes).transpose().ok_or("it is not the state of a table");
+        match tier.whole(view, &state_path(name), decode).await {
+            Err(TierError::Damaged { path, reason, .. }) => {
+                tracing::warn!(
+                    path,
+                    reason,
+                    "the file is damaged, so its table begins again, without chosen types"
+                );
+                Ok(None)
+            }
+            read => Ok(read?.transpose()?.filter(|state| state.topic_id == id)),
         }
-        read => Ok(read?.transpose()?.filter(|state| state.topic_id == id)),
-    }
+    })
 }
 
 impl Tables {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use proglog_replication::raft::Bug;
 use proglog_wire::batch::Marker;
 use tokio::time::timeout;
@@ -15,16 +15,21 @@ use crate::node::rpc::MarkRpc;
 
 impl Transactions {
     /// Tries once to end a decided transaction in all of its partitions. If that succeeds, it is closed in the background.
-    pub(crate) async fn finish(self: &Arc<Self>, id: &str) {
-        let Ok((Some(marker), places)) = self.look(id, |one| (one.marker(), one.partitions.clone())) else {
-            return;
-        };
-        let marked =
-            timeout(MARK_TIME, join_all(places.into_iter().map(|place| self.mark(place, marker)))).await;
-        if marked.is_ok_and(|marked| marked.iter().all(Option::is_some)) || Bug::ClosesUnmarked.is_planted() {
-            let (this, id) = (Arc::clone(self), id.to_string());
-            tokio::spawn(async move { this.write(&id, Step::Close { number: marker.number }).await });
-        }
+    pub(crate) fn finish<'a>(self: &'a Arc<Self>, id: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Ok((Some(marker), places)) = self.look(id, |one| (one.marker(), one.partitions.clone()))
+            else {
+                return;
+            };
+            let marked =
+                timeout(MARK_TIME, join_all(places.into_iter().map(|place| self.mark(place, marker)))).await;
+            if marked.is_ok_and(|marked| marked.iter().all(Option::is_some))
+                || Bug::ClosesUnmarked.is_planted()
+            {
+                let (this, id) = (Arc::clone(self), id.to_string());
+                tokio::spawn(async move { this.write(&id, Step::Close { number: marker.number }).await });
+            }
+        })
     }
 
     /// `None` unless the partition has the marker for sure, or is gone.
