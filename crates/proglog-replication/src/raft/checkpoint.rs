@@ -123,10 +123,14 @@ fn put_log_id(out: &mut FieldWriter, log_id: Option<LogIdOf<Types>>) {
 fn take_log_id(fields: &mut FieldReader<'_>) -> Result<Option<LogIdOf<Types>>, StateFault> {
     let is_there = fields.truth("whether there is an entry")?;
     let (term, index) = (fields.u64("term of an entry")?, fields.u64("index of an entry")?);
+    // Callers compute the index of the next entry.
+    if index == u64::MAX {
+        return Err(StateFault::Value { field: "index of an entry", found: u32::MAX });
+    }
     Ok(is_there.then(|| log_id(term, index)))
 }
 
-fn encode<S: State>(applied: &Applied<S>) -> Vec<u8> {
+pub(super) fn encode<S: State>(applied: &Applied<S>) -> Vec<u8> {
     let mut out = FieldWriter::default();
     out.put_u32(VERSION);
     put_log_id(&mut out, applied.last);
@@ -141,7 +145,7 @@ fn encode<S: State>(applied: &Applied<S>) -> Vec<u8> {
     out.into_bytes()
 }
 
-fn decode<S: State>(bytes: &[u8]) -> io::Result<Applied<S>> {
+pub(super) fn decode<S: State>(bytes: &[u8]) -> io::Result<Applied<S>> {
     let invalid = |fault: StateFault| io::Error::new(io::ErrorKind::InvalidData, fault);
     let mut fields = FieldReader::new(bytes);
     match fields.u32("version of a checkpoint").map_err(invalid)? {
@@ -158,4 +162,18 @@ fn decode<S: State>(bytes: &[u8]) -> io::Result<Applied<S>> {
     let state = S::decode(fields.bytes("state").map_err(invalid)?)?;
     fields.end().map_err(invalid)?;
     Ok(Applied { state, last, memberships })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::Words;
+    use super::*;
+
+    #[test]
+    fn an_index_without_a_successor_is_refused() {
+        for (index, next) in [(u64::MAX - 1, Some(u64::MAX)), (u64::MAX, None)] {
+            let saved = Applied::<Words> { last: Some(log_id(1, index)), ..Applied::default() };
+            assert_eq!(decode::<Words>(&encode(&saved)).ok().map(|read| read.next_index()), next);
+        }
+    }
 }

@@ -352,7 +352,7 @@ pub(super) fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest<Typ
     for entry in &request.entries {
         next = next.filter(|next| *next == entry.index()).ok_or(Malformed)?.checked_add(1);
     }
-    if bytes.is_empty() { Ok(request) } else { Err(Malformed) }
+    if bytes.is_empty() && next.is_some() { Ok(request) } else { Err(Malformed) }
 }
 
 #[cfg(test)]
@@ -414,9 +414,13 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(decode_append(bytes.slice(..length)).is_err(), "{length} bytes");
         }
-        for (before, indexes) in
-            [(None, [1, 2]), (Some(4), [6, 7]), (Some(4), [5, 7]), (Some(u64::MAX), [0, 1])]
-        {
+        for (before, indexes) in [
+            (None, [1, 2]),
+            (Some(4), [6, 7]),
+            (Some(4), [5, 7]),
+            (Some(u64::MAX), [0, 1]),
+            (Some(u64::MAX - 2), [u64::MAX - 1, u64::MAX]),
+        ] {
             let with_gap = AppendEntriesRequest {
                 prev_log_id: before.map(|index| log_id(2, index)),
                 entries: indexes.map(|index| entry(index, EntryPayload::Blank)).into(),
