@@ -14,6 +14,8 @@ mod audit;
 mod catalog;
 mod change;
 mod command;
+#[cfg(test)]
+mod fuzz;
 mod groups;
 mod id_skip;
 mod idle_ids;

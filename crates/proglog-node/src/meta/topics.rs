@@ -165,6 +165,10 @@ impl Topics {
         let topics = take_list(fields, "topics", |fields| {
             let name = fields.string("topic")?;
             let (id, partitions) = (fields.u32("topic id")?, fields.u32("partitions")?);
+            // Placement allocates for each partition.
+            if partitions > PARTITIONS_MAX {
+                return Err(StateFault::Value { field: "partitions", found: partitions });
+            }
             let mut settings = TopicSettings::default();
             for (name, value) in take_list(fields, "settings", take_setting)? {
                 // A later version may have known more settings.

@@ -468,15 +468,19 @@ fn aborted_offsets_are_not_committed_with_the_next_transaction() {
     assert_eq!([0, 1].map(|number| committed(&state, (0, number))), [None, Some(7)]);
 }
 
-#[test]
-fn no_audit_event_panics_a_salvage() {
-    let mut history = History::default();
-    history.acls("p, root, orders, consume, deny\np, root, cluster, admin", "");
-    let sample = history.audit[&0].to_string();
-    lsfs_proof::fuzz(sample.as_bytes(), |input| {
-        if let Ok(event) = serde_json::from_slice(input) {
-            history.audit.insert(0, event);
-            history.without(&[0]);
-        }
-    });
+mod fuzz {
+    use super::History;
+
+    #[test]
+    fn no_audit_event_panics_a_salvage() {
+        let mut history = History::default();
+        history.acls("p, root, orders, consume, deny\np, root, cluster, admin", "");
+        let sample = history.audit[&0].to_string();
+        lsfs_proof::fuzz_target(&[sample], |input| {
+            if let Ok(event) = serde_json::from_slice(input) {
+                history.audit.insert(0, event);
+                history.without(&[0]);
+            }
+        });
+    }
 }
