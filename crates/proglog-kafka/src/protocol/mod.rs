@@ -20,6 +20,8 @@ pub mod topics;
 pub mod transactions;
 
 #[cfg(test)]
+mod fuzz;
+#[cfg(test)]
 mod tests;
 
 pub use error_code::ErrorCode;

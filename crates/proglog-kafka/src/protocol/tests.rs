@@ -60,6 +60,7 @@ fn compare<Ours: Field, Theirs: Decodable + Encodable>(name: &str, version: i16,
 macro_rules! compare_all {
     ($($module:ident::$request:ident, $response:ident;)*) => {
         const COMPARED: &[i16] = &[$($module::$request::API.key),*];
+        pub(super) const FUZZED: &[fuzz::FuzzedApi] = &[$(fuzz::FuzzedApi::of::<$module::$request>()),*];
 
         #[test]
         #[ignore = "slow"]

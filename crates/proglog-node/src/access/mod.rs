@@ -7,6 +7,8 @@
 mod action;
 mod caller;
 pub mod deprecated;
+#[cfg(test)]
+mod fuzz;
 mod policy;
 mod resource;
 mod rule;

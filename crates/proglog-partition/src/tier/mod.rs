@@ -8,6 +8,8 @@
 
 mod ahead;
 mod files;
+#[cfg(test)]
+mod fuzz;
 mod garbage;
 mod layout;
 mod options;

@@ -100,7 +100,7 @@ fn called(node: u64) -> String {
 }
 
 impl Hello {
-    fn encode(&self) -> Bytes {
+    pub(super) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         bytes.put_u16_le(VERSION);
         bytes.put_u64_le(self.from);
@@ -112,7 +112,7 @@ impl Hello {
     }
 
     /// Reads what another node says. Its version comes first, so that every version can be refused in words.
-    fn decode(mut bytes: Bytes) -> Result<Hello, String> {
+    pub(super) fn decode(mut bytes: Bytes) -> Result<Hello, String> {
         let cut_short = |_: bytes::TryGetError| "the first frame is cut short".to_string();
         let version = bytes.try_get_u16_le().map_err(cut_short)?;
         if version != VERSION {

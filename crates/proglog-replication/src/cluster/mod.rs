@@ -7,6 +7,8 @@
 //! those that follow along.
 
 mod frame;
+#[cfg(test)]
+pub(crate) mod fuzz;
 mod link;
 #[cfg(test)]
 pub(crate) mod memory;

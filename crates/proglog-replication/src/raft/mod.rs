@@ -21,6 +21,8 @@ mod deadline;
 mod entry;
 mod error;
 mod files;
+#[cfg(test)]
+mod fuzz;
 mod gate;
 mod group;
 mod in_sync;

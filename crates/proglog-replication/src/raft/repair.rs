@@ -127,7 +127,7 @@ pub(super) fn copy_entries(log: &RaftLog, lost: &LostEntries, committed: u64) ->
     Ok(out.freeze())
 }
 
-fn read_copied(mut bytes: Bytes) -> Option<(u64, Vec<Copied>)> {
+pub(super) fn read_copied(mut bytes: Bytes) -> Option<(u64, Vec<Copied>)> {
     let (first, mut entries) = (bytes.try_get_u64_le().ok()?, Vec::new());
     while !bytes.is_empty() {
         let (index, term) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);

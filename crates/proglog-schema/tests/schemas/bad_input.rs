@@ -1,7 +1,5 @@
 //! Schemas and records that are wrong, or made to take all time, memory or stack.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-use lsfs_proof::fuzz;
 use proglog_schema::Format::{Avro, Json, Protobuf};
 
 use crate::records::{SAMPLES, encode};
@@ -95,44 +93,4 @@ fn a_bad_record_is_refused_with_its_reason() {
     let (format, text, json) = SAMPLES[0];
     let whole = encode(format, text, json, false).unwrap();
     (0..whole.len()).for_each(|end| assert_fails(schema(format, text).decode(&whole[..end]), "cut short"));
-}
-
-#[test]
-fn fuzzed_schemas_are_refused_or_kept_as_they_are() {
-    let check = |format, text: &str, sound: &proglog_schema::Schema| {
-        let Ok(parsed) = parse(format, text) else { return };
-        assert_eq!(
-            parse(format, &parsed.source.text).map(|again| again.digest).as_ref(),
-            Ok(&parsed.digest),
-            "{text}"
-        );
-        assert_eq!(parsed.reads(&parsed), Ok(()), "{text}");
-        let _either_is_fine = (parsed.reads(sound), sound.reads(&parsed), parsed.check_defaults());
-    };
-    for (format, text, _) in SAMPLES {
-        let sound = schema(format, text);
-        fuzz(text.as_bytes(), |input| check(format, &String::from_utf8_lossy(input), &sound));
-        if let Ok(descriptor) = BASE64_STANDARD.decode(sound.serialized().unwrap()) {
-            fuzz(&descriptor, |input| check(format, &BASE64_STANDARD.encode(input), &sound));
-        }
-    }
-}
-
-#[test]
-fn fuzzed_records_become_json_and_what_is_encoded_is_decoded() {
-    for (format, text, json) in SAMPLES {
-        let (parsed, encoder) = (schema(format, text), schema(format, text).into_encoder(1, None).unwrap());
-        fuzz(&encode(format, text, json, false).unwrap(), |input| {
-            let decoded = parsed.decode(input);
-            assert!(
-                decoded.iter().all(|json| serde_json::from_str::<serde::de::IgnoredAny>(json).is_ok()),
-                "{decoded:?}"
-            );
-        });
-        fuzz(json.as_bytes(), |input| {
-            for record in [false, true].into_iter().flat_map(|is_row| encoder.encode(input, is_row)) {
-                assert!(parsed.decode(&record[5..]).is_ok(), "{}", input.escape_ascii());
-            }
-        });
-    }
 }

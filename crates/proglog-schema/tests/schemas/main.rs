@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod changes;
+mod fuzz;
 mod records;
 
 use proglog_schema::{Format, Schema, Source};

@@ -1,6 +1,6 @@
 //! Which files a table keeps.
 
-use lsfs_proof::{Choices, fuzz, setting};
+use lsfs_proof::{Choices, setting};
 use proglog_table::{Cursor, DataFile, FULL_WEIGHT, Stretch, TableState};
 
 /// Each record weighs 1.
@@ -10,7 +10,7 @@ fn file_of(id: u64, stretches: Vec<Stretch>) -> DataFile {
 }
 
 /// A table after so many updates, and how often each record was written.
-fn grown(updates: u64, most_records: u64) -> (TableState, u64) {
+pub(crate) fn grown(updates: u64, most_records: u64) -> (TableState, u64) {
     let seed = setting("LSFS_SEED", 1);
     eprintln!("seed {seed}");
     let (mut state, mut choices, mut topic, mut written) =
@@ -50,18 +50,6 @@ fn a_replaced_file_leaves_plain_readers_at_once_and_iceberg_after_an_hour() {
         state.expire(now_ms);
         assert_eq!(paths.each_ref().map(|path| state.paths().contains(path)), expected);
     }
-}
-
-#[test]
-fn a_fuzzed_state_is_refused_or_can_be_used() {
-    let (state, _) = grown(2, 10);
-    assert_eq!(TableState::decode(&state.encode()), Ok(Some(state.clone())));
-    assert!(TableState::decode(br#"{"version": 2}"#).unwrap_err().contains("upgrade"));
-    fuzz(&state.encode(), |input| {
-        if let Ok(Some(state)) = TableState::decode(input) {
-            assert_eq!((state.unread(&state.held()), state.trimmed(&state.held())), (Vec::new(), None));
-        }
-    });
 }
 
 #[test]

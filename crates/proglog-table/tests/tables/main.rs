@@ -1,6 +1,7 @@
 //! Records go into a file, and the `parquet` crate's reader says what it holds.
 
 mod files;
+mod fuzz;
 mod values;
 
 use bytes::Bytes;

@@ -13,6 +13,9 @@ mod builder;
 mod compacted;
 mod compression;
 mod fault;
+#[cfg(test)]
+#[cfg(feature = "server")]
+mod fuzz;
 mod header;
 #[cfg(feature = "server")]
 mod intake;

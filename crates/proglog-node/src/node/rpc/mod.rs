@@ -4,6 +4,8 @@
 
 pub(super) mod client;
 mod codec;
+#[cfg(test)]
+mod fuzz;
 pub(super) mod messages;
 #[cfg(test)]
 mod tests;

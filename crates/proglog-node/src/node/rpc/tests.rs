@@ -20,8 +20,18 @@ const MARKER: &[u8] = b"\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x52\xff\xff
 const READ: &[u8] = b"\x07\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x01";
 const OUT_OF_RANGE: &[u8] = b"\x01\x07\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0";
 
+/// Decodes a body and encodes it again.
+type Recode = fn(Bytes) -> Result<Bytes, MalformedBody>;
+
+pub(super) struct GoldenRpc {
+    kind: u8,
+    pub(super) name: &'static str,
+    /// Requests, then responses.
+    pub(super) bodies: [(Vec<Vec<u8>>, Recode); 2],
+}
+
 /// Each body must be encoded again as it was. No truncation and no flipped bit may cause a panic.
-fn check_bodies(name: &str, bodies: &[&[u8]], recode: fn(Bytes) -> Result<Bytes, MalformedBody>) {
+fn check_bodies(name: &str, bodies: &[Vec<u8>], recode: Recode) {
     for body in bodies {
         let body = Bytes::copy_from_slice(body);
         assert_eq!(recode(body.clone()).expect(name), body, "{name}");
@@ -36,16 +46,16 @@ fn check_bodies(name: &str, bodies: &[&[u8]], recode: fn(Bytes) -> Result<Bytes,
     }
 }
 
-fn golden<R: Rpc>(kind: u8, requests: &[&[u8]], responses: &[&[u8]]) -> u8 {
+fn golden<R: Rpc>(kind: u8, requests: &[&[u8]], responses: &[&[u8]]) -> GoldenRpc {
     assert_eq!(R::KIND, kind, "{}", R::NAME);
-    check_bodies(R::NAME, requests, |body| R::decode_request(body).map(R::encode_request));
-    check_bodies(R::NAME, responses, |body| R::decode_response(body).map(R::encode_response));
-    kind
+    let owned = |bodies: &[&[u8]]| Vec::from_iter(bodies.iter().map(|body| body.to_vec()));
+    let request: Recode = |body| R::decode_request(body).map(R::encode_request);
+    let response: Recode = |body| R::decode_response(body).map(R::encode_response);
+    GoldenRpc { kind, name: R::NAME, bodies: [(owned(requests), request), (owned(responses), response)] }
 }
 
-#[test]
-fn every_rpc_keeps_its_golden_bytes_and_survives_damage() {
-    let checked = [
+pub(super) fn golden_rpcs() -> Vec<GoldenRpc> {
+    vec![
         golden::<JoinRpc>(
             32,
             &[br#"{"key":1,"name":"n2","is_named":true,"contact":{"nodes":"a:1","clients":"a:2","rack":"r","level":9,"since_ms":5},"has_store":false,"missed_as":2}"#],
@@ -123,7 +133,16 @@ fn every_rpc_keeps_its_golden_bytes_and_survives_damage() {
         ),
         golden::<ReadIndexRpc>(57, &[b""], &[b"7"]),
         golden::<BackupLabelRpc>(58, &[b""], &[b"null", br#"{"caught_up":true,"transactions":[1,2]}"#]),
-    ];
+    ]
+}
+
+#[test]
+fn every_rpc_keeps_its_golden_bytes_and_survives_damage() {
+    let mut checked = Vec::new();
+    for rpc in golden_rpcs() {
+        rpc.bodies.iter().for_each(|(bodies, recode)| check_bodies(rpc.name, bodies, *recode));
+        checked.push(rpc.kind);
+    }
     assert_eq!(checked.as_slice(), KINDS);
     assert!(KINDS.windows(2).all(|pair| pair[0] < pair[1]), "each kind is used once");
 }

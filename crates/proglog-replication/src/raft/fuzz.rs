@@ -1,0 +1,158 @@
+//! Fuzz target for Raft messages, checkpoints and the frames between nodes. The first byte selects the parser.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use bytes::Bytes;
+use lsfs_raft::{EntryKind, SnapshotMeta};
+use openraft::alias::{StoredMembershipOf, VoteOf};
+use openraft::entry::RaftEntry;
+use openraft::impls::EmptyNode;
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
+};
+use openraft::vote::{RaftLeaderId, RaftVote};
+use openraft::{EntryPayload, Membership};
+
+use super::busy::decode_notice;
+use super::checkpoint;
+use super::entry::{Command, Entry, LeaderId, Types, log_id};
+use super::machine::{Applied, State};
+use super::pings::Pings;
+use super::repair::{LostEntries, read_copied};
+use super::wire::{Message, SnapshotPart, TakenPart, decode_append, encode_append};
+use super::written::{WriteError, Written};
+use crate::cluster::fuzz::{check_frame, frame_seeds};
+
+/// A seed, and the check of its parser.
+type Case = (Vec<u8>, fn(&[u8]));
+
+/// A state that decodes from any bytes. The real ones have their own targets.
+struct OpaqueState(Vec<u8>);
+
+impl State for OpaqueState {
+    const NEEDS_ALL: bool = false;
+
+    fn apply(&mut self, _: u64, _: &Bytes) -> io::Result<Bytes> {
+        Ok(Bytes::new())
+    }
+
+    fn takes(_: &Bytes) -> bool {
+        true
+    }
+
+    fn skip(&mut self, _: u64) {}
+
+    fn base_index(&self) -> u64 {
+        0
+    }
+
+    fn log_bytes(&self) -> u64 {
+        0
+    }
+
+    fn at_base(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.0.clone()
+    }
+
+    fn decode(bytes: &[u8]) -> io::Result<Self> {
+        Ok(OpaqueState(bytes.to_vec()))
+    }
+}
+
+fn vote() -> VoteOf<Types> {
+    RaftVote::from_leader_id(LeaderId::new(3, 1), true)
+}
+
+fn membership() -> Membership<u64, EmptyNode> {
+    Membership::<u64, EmptyNode>::new_with_defaults(vec![BTreeSet::from([1, 2])], [])
+}
+
+fn case(seed: &[u8], check: fn(&[u8])) -> Case {
+    (seed.to_vec(), check)
+}
+
+fn message_case<M: Message>(seed: &M) -> Case {
+    case(&seed.encode(), |input| {
+        let Ok(message) = M::decode(Bytes::copy_from_slice(input)) else { return };
+        assert_eq!(M::decode(message.encode()).unwrap().encode(), message.encode());
+    })
+}
+
+fn append_case() -> Case {
+    let entry = |index, payload| <Entry as RaftEntry>::new(log_id(3, index), payload);
+    let entries = vec![
+        entry(5, EntryPayload::Blank),
+        entry(6, EntryPayload::Normal(Command::Placed(Bytes::from("command")))),
+        entry(7, EntryPayload::Membership(membership())),
+    ];
+    let last = Some(log_id(2, 4));
+    let seed =
+        AppendEntriesRequest::<Types> { vote: vote(), prev_log_id: last, leader_commit: last, entries };
+    case(&encode_append(&seed).into_bytes(), |input| {
+        let Ok(request) = decode_append(Bytes::copy_from_slice(input)) else { return };
+        let encoded = encode_append(&request).into_bytes();
+        assert_eq!(encode_append(&decode_append(encoded.clone()).unwrap()).into_bytes(), encoded);
+    })
+}
+
+fn checkpoint_case() -> Case {
+    let last = Some(log_id(2, 4));
+    let memberships = vec![StoredMembershipOf::<Types>::new(last, membership())];
+    let seed = Applied { state: OpaqueState(vec![7; 4]), last, memberships };
+    case(&checkpoint::encode(&seed), |input| {
+        let Ok(applied) = checkpoint::decode::<OpaqueState>(input) else { return };
+        assert_eq!(applied.next_index() > 0, applied.last.is_some());
+        let encoded = checkpoint::encode(&applied);
+        assert_eq!(checkpoint::encode(&checkpoint::decode::<OpaqueState>(&encoded).unwrap()), encoded);
+    })
+}
+
+fn words(numbers: &[u64]) -> Vec<u8> {
+    numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
+}
+
+#[test]
+fn raft_messages_and_frames() {
+    let last = Some(log_id(2, 4));
+    let about = SnapshotMeta { last: None, about: vec![7; 4] };
+    let [hello, refusal] = frame_seeds();
+    let ping = [words(&[1, 2]), vec![1], words(&[7, 3, 5])].concat();
+    let copied = [words(&[0, 4, 2]), vec![EntryKind::Command.type_code() as u8, 1, 0, 0, 0, 7]].concat();
+    let cases = [
+        append_case(),
+        checkpoint_case(),
+        message_case(&VoteRequest::<Types>::new(vote(), last)),
+        message_case(&VoteResponse::<Types>::new(vote(), last, true)),
+        message_case(&TransferLeaderRequest::<Types>::new(vote(), 2, last)),
+        message_case::<TransferLeaderResponse<Types>>(&Ok(())),
+        message_case::<StreamAppendResult<Types>>(&Ok(last)),
+        message_case::<Result<Written, WriteError>>(&Ok(Written { index: 4, answer: Bytes::from("answer") })),
+        message_case(&SnapshotPart {
+            vote: vote(),
+            about,
+            offset: 0,
+            is_last: true,
+            bytes: Bytes::from("state"),
+        }),
+        message_case(&TakenPart::Installed(vote())),
+        case(&hello, check_frame),
+        case(&refusal, check_frame),
+        case(&ping, |input| _ = Pings::default().hear(Bytes::copy_from_slice(input))),
+        case(&words(&[1, 200]), |input| _ = decode_notice(Bytes::copy_from_slice(input))),
+        case(&words(&[4, 6, 2]), |input| _ = LostEntries::decode(Bytes::copy_from_slice(input))),
+        case(&copied, |input| _ = read_copied(Bytes::copy_from_slice(input))),
+    ];
+    let seeds: Vec<Vec<u8>> =
+        (0u8..).zip(&cases).map(|(index, (seed, _))| [&[index][..], &seed[..]].concat()).collect();
+    lsfs_proof::fuzz_target(&seeds, |input| {
+        let [index, rest @ ..] = input else { return };
+        let (_, check) = &cases[usize::from(*index) % cases.len()];
+        check(rest);
+    });
+}
