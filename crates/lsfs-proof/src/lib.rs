@@ -6,7 +6,7 @@
 //! - [`close_at_once`]: a writer that several threads close.
 //! - [`rename_under_writer`]: a directory that is renamed while a writer has it open.
 //! - [`format_examples`]: what docs/format.md says that bytes look like.
-//! - [`fuzz()`]: damaged input for a small parser.
+//! - [`fuzz_target`]: mutated input for a parser, from a seeded loop or from libFuzzer.
 //! - [`SmallDisk`]: a disk that can be filled.
 //! - [`command`]: a child process that ends with its test.
 //!
@@ -20,6 +20,7 @@ mod crash;
 mod faults;
 mod format;
 mod fuzz;
+mod fuzz_guided;
 mod rename;
 mod rounds;
 mod small_disk;
@@ -36,7 +37,7 @@ pub use close::close_at_once;
 pub use crash::{Workload, crash_everywhere, crash_images, rising_seeds};
 pub use faults::{Strike, strike_everywhere};
 pub use format::{format_document, format_examples};
-pub use fuzz::fuzz;
+pub use fuzz::{fuzz, fuzz_target, fuzz_with_rounds};
 pub use rename::{files_below, rename_under_writer};
 pub use rounds::{Doing, Subject, thread_round, thread_rounds};
 pub use small_disk::SmallDisk;

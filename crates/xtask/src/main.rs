@@ -1,6 +1,7 @@
-//! Tasks of this repository that cargo does not have: the tiers of the tests, and the packages.
+//! Tasks of this repository that cargo does not have: the tiers of the tests, fuzzing, and the packages.
 
 mod dist;
+mod fuzz;
 mod materials;
 mod packages;
 mod queue;
@@ -18,6 +19,7 @@ use dist::dist;
 
 const USAGE: &str = "\
 usage: cargo xtask test quick|slow|seeds|interop|full|long [OPTIONS] [FILTER] [-- OPTIONS OF THE TEST PROGRAMS]
+       cargo xtask fuzz [--seconds N] [--optimised] [--install] [FILTER]
        cargo xtask install [--core]
        cargo xtask dist [--binary FILE]
 
@@ -27,6 +29,7 @@ usage: cargo xtask test quick|slow|seeds|interop|full|long [OPTIONS] [FILTER] [-
   interop        the tests with other programs: foreign clients, mounts, strace, a browser, the guides
   full           the tests of `cargo test` and the slow ones, optimised and with large counts
   long           all tests, optimised and with counts that take hours
+  fuzz           run each fuzz target under libFuzzer for N seconds, 300 by default
   install        install the programs of the interop tests, and run no test
   --heavy        run only the tests that need the machine alone, those in a browser, and the packages
   --core         run all but those
@@ -43,6 +46,7 @@ fn main() -> ExitCode {
     let done = match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["dist"] => Some(dist(None)),
         ["dist", "--binary", file] => Some(dist(Some(Path::new(file)))),
+        ["fuzz", rest @ ..] => fuzz::FuzzRequest::parse(rest).map(|request| request.run()),
         ["install"] => Some(tools::install(tools::Toolset::All)),
         ["install", "--core"] => Some(tools::install(tools::Toolset::Core)),
         ["test", rest @ ..] => tiers::Request::parse(rest).map(|request| request.run()),

@@ -34,7 +34,7 @@ const LONG: [(&str, &str); 25] = [
     ("LSFS_CLERK_SEEDS", "2000"),
     ("LSFS_CRASH_IMAGES", "5000000"),
     ("LSFS_DAMAGE", "all"),
-    ("LSFS_FUZZ_SECONDS", "6600"),
+    ("LSFS_FUZZ_ROUNDS", "500000"),
     ("LSFS_RAFT_CRASH_IMAGES", "1000000"),
     ("LSFS_RAFT_FAULT_SEEDS", "20"),
     ("LSFS_RAFT_THREAD_SECONDS", "600"),
@@ -52,7 +52,7 @@ const LONG: [(&str, &str); 25] = [
 ];
 
 /// The arguments of `cargo test` for the tests of the product, and for those in a browser, which only wait for it.
-const PRODUCT: &[&str] = &["--workspace", "--exclude", "lsfs-console-tests"];
+pub(crate) const PRODUCT: &[&str] = &["--workspace", "--exclude", "lsfs-console-tests"];
 const BROWSER: &[&str] = &["--package", "lsfs-console-tests"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -298,6 +298,10 @@ impl<'a> Request<'a> {
     }
 }
 
+/// With this `--config`, `cargo test` prints the folder and the path of each program instead of running it.
+pub(crate) const NAME_PROGRAMS: &str =
+    r#"target."cfg(all())".runner = ["sh", "-c", 'printf "%s\t%s\n" "$PWD" "$0"']"#;
+
 /// It runs without cargo, which would wait for each other build in the same directory.
 struct TestProgram {
     folder: String,
@@ -306,9 +310,8 @@ struct TestProgram {
 
 impl TestProgram {
     fn build(of: &[&str]) -> Result<Vec<TestProgram>> {
-        let only_name_it = r#"target."cfg(all())".runner = ["sh", "-c", 'printf "%s\t%s\n" "$PWD" "$0"']"#;
         let mut cargo = Command::new(env!("CARGO"));
-        let named = run(cargo.args(["test", "--tests", "--config", only_name_it]).args(of))?;
+        let named = run(cargo.args(["test", "--tests", "--config", NAME_PROGRAMS]).args(of))?;
         let pairs = named.lines().filter_map(|line| line.split_once('\t'));
         Ok(pairs.map(|(folder, path)| TestProgram { folder: folder.into(), path: path.into() }).collect())
     }

@@ -106,17 +106,21 @@ pub(crate) fn install(toolset: Toolset) -> Result<()> {
     show(franz.arg("github.com/twmb/franz-go/pkg/kgo"))
 }
 
+fn succeeds(check: &str) -> bool {
+    let line = format!("PATH=$PATH:/usr/sbin:/sbin; {check}");
+    Command::new("sh").args(["-c", &line]).output().is_ok_and(|output| output.status.success())
+}
+
 fn install_from_debian(toolset: Toolset) -> Result<()> {
-    let succeeds = |check: &str| {
-        let line = format!("PATH=$PATH:/usr/sbin:/sbin; {check}");
-        Command::new("sh").args(["-c", &line]).output().is_ok_and(|output| output.status.success())
-    };
     let wanted = DEBIAN.iter().filter(|(name, _)| toolset == Toolset::All || !DEBIAN_HEAVY.contains(name));
     let missing: Vec<&str> = wanted.filter(|(_, check)| !succeeds(check)).map(|(name, _)| *name).collect();
     if missing.is_empty() {
         return Ok(());
     }
-    let missing = missing.join(" ");
+    apt_install(&missing.join(" "))
+}
+
+pub(crate) fn apt_install(missing: &str) -> Result<()> {
     if !succeeds("command -v apt-get") {
         return Err(
             format!("there is no apt-get; install what Debian calls {missing}, and run this again").into()

@@ -1,16 +1,10 @@
 //! Fuzzing: decoders and sequences of operations, with bytes that no writer wrote.
 //!
-//! A target is a function of bytes, in the form that libFuzzer takes, and panics if it finds a defect. The mutations
-//! are our own, so that the tests run on the stable toolchain with `cargo test` (docs/design/0010-proof-kit.md). They
-//! start from the examples of docs/format.md and the golden directories. Most mutants get correct checksums, so that
-//! the code after a checksum is reached, too.
-//!
-//! `LSFS_FUZZ_SECONDS` is the time of all targets together, 120 by default. For ten minutes each, run
-//! `LSFS_FUZZ_SECONDS=6600 cargo xtask test full fuzz`. `LSFS_FUZZ_SEED` is the first seed. A
-//! failure prints the seed and the input.
+//! The seeds are the examples of docs/format.md and the golden directories. docs/design/0010-proof-kit.md says how to
+//! run the targets under libFuzzer.
 
 use std::io::Read;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -21,24 +15,14 @@ use lsfs::codec::{
 };
 use lsfs::io::SimDisk;
 use lsfs::{DataReader, Error, FinalData, RecordStream, StreamOptions};
-use lsfs_proof::{Choices, budget, format_examples, setting, sim_env};
+use lsfs_proof::{Choices, budget, format_examples, fuzz_with_rounds, sim_env};
 
 use crate::golden::{DIR, Golden};
 
-/// Longest input, in bytes.
-const INPUT_BYTES_MAX: usize = 16 << 10;
 /// Longest time for an input. A decoder that hangs exceeds it.
 const INPUT_TIME_MAX: Duration = Duration::from_secs(20);
 /// The address space may not grow by more for an input. A decoder that uses a length before checking it exceeds this.
 const INPUT_GROWTH_MAX: u64 = 1 << 30;
-const TARGETS: u64 = 12;
-
-/// A fuzz target, the inputs to start from, and a function that corrects their checksums.
-pub(crate) struct Fuzz {
-    pub(crate) seeds: Vec<Vec<u8>>,
-    pub(crate) mend: fn(&mut [u8]),
-    pub(crate) target: fn(&[u8]),
-}
 
 /// The largest address space that this process has had, in bytes.
 fn address_space_peak() -> u64 {
@@ -48,73 +32,23 @@ fn address_space_peak() -> u64 {
     kib.unwrap_or(0) << 10
 }
 
-impl Fuzz {
-    pub(crate) fn run(&self, name: &str) {
-        let time = Duration::from_secs(budget("LSFS_FUZZ_SECONDS", 0, 120)) / TARGETS as u32;
-        let first_seed = setting("LSFS_FUZZ_SEED", 1);
-        let started = Instant::now();
-        let mut seed = first_seed;
-        while started.elapsed() < time || seed < first_seed + 100 {
-            let input = self.input(seed);
-            let (began, peak) = (Instant::now(), address_space_peak());
-            let outcome = catch_unwind(AssertUnwindSafe(|| (self.target)(&input)));
+/// Checks each input as it is, and again after `mend` has corrected its checksums, to reach the code behind them.
+pub(crate) fn fuzz_checksummed(seeds: &[Vec<u8>], mend: fn(&mut [u8]), target: impl Fn(&[u8])) {
+    // libFuzzer's process has limits of its own, which cost nothing for each input.
+    let is_guided = std::env::var_os("LSFS_FUZZ_DIR").is_some();
+    fuzz_with_rounds(seeds, budget("LSFS_FUZZ_ROUNDS", 100, 5000), |input| {
+        let before = (!is_guided).then(|| (Instant::now(), address_space_peak()));
+        target(input);
+        let mut corrected = input.to_vec();
+        mend(&mut corrected);
+        if corrected != input {
+            target(&corrected);
+        }
+        if let Some((began, peak)) = before {
             let (took, growth) = (began.elapsed(), address_space_peak() - peak);
-            if outcome.is_err() || took > INPUT_TIME_MAX || growth > INPUT_GROWTH_MAX {
-                let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
-                let len = input.len();
-                panic!(
-                    "{name}: LSFS_FUZZ_SEED={seed}, {took:?}, {growth} bytes more, input of {len} bytes: {hex}"
-                );
-            }
-            seed += 1;
+            assert!(took <= INPUT_TIME_MAX && growth <= INPUT_GROWTH_MAX, "{took:?}, {growth} bytes more");
         }
-        eprintln!("{name}: {} inputs", seed - first_seed);
-    }
-
-    /// The input for a seed: one of the first inputs, changed in a few places.
-    fn input(&self, seed: u64) -> Vec<u8> {
-        let mut choices = Choices::new(seed);
-        let mut input = self.pick(&mut choices).to_vec();
-        for _ in 0..choices.below(6) {
-            self.change(&mut input, &mut choices);
-        }
-        input.truncate(INPUT_BYTES_MAX);
-        if choices.below(4) > 0 {
-            (self.mend)(&mut input);
-        }
-        input
-    }
-
-    fn pick(&self, choices: &mut Choices) -> &[u8] {
-        &self.seeds[choices.below(self.seeds.len() as u64) as usize]
-    }
-
-    fn change(&self, input: &mut Vec<u8>, choices: &mut Choices) {
-        const NUMBERS: [u64; 12] =
-            [0, 1, 7, 50, 255, 512, 4096, 65_535, 1 << 31, u32::MAX as u64, 1 << 63, u64::MAX];
-        let at = choices.below(input.len() as u64 + 1) as usize;
-        let number = if choices.below(3) == 0 { choices.next() } else { NUMBERS[choices.below(12) as usize] };
-        let width = 1 << choices.below(4);
-        match choices.below(8) {
-            0..=2 => {
-                let end = (at + width).min(input.len());
-                input[at..end].copy_from_slice(&number.to_le_bytes()[..end - at]);
-            }
-            3 if at < input.len() => input[at] ^= 1 << choices.below(8),
-            4 => input.truncate(at),
-            5 => {
-                let end = (at + choices.below(64) as usize).min(input.len());
-                input.drain(at..end);
-            }
-            6 => {
-                let other = self.pick(choices);
-                let end = (at + choices.below(200) as usize).min(other.len());
-                let piece = other[at.min(end)..end].to_vec();
-                input.splice(at..at, piece);
-            }
-            _ => input.extend(std::iter::repeat_n(number as u8, choices.below(100) as usize)),
-        }
-    }
+    });
 }
 
 /// All worked examples of docs/format.md.
@@ -178,7 +112,7 @@ fn fuzz_file_headers() {
             assert_eq!(FileHeader::decode(&again), Ok(header));
         }
     };
-    Fuzz { seeds: examples(), mend, target }.run("file headers");
+    fuzz_checksummed(&examples(), mend, target);
 }
 
 #[test]
@@ -205,7 +139,7 @@ fn fuzz_blocks_slices_and_records() {
         }
     }
     let seeds = [golden_blocks(), examples()].concat();
-    Fuzz { seeds, mend: mend_block, target }.run("blocks");
+    fuzz_checksummed(&seeds, mend_block, target);
 }
 
 #[test]
@@ -223,8 +157,8 @@ fn fuzz_compression() {
     let seed = |compression: Compression| {
         [&(text.len() as u32).to_le_bytes()[..3], &compression.compress(&text).unwrap()].concat()
     };
-    let seeds = vec![seed(Compression::Lz4), seed(Compression::Zstd)];
-    Fuzz { seeds, mend: nothing, target }.run("compression");
+    let seeds = [seed(Compression::Lz4), seed(Compression::Zstd)];
+    fuzz_checksummed(&seeds, nothing, target);
 }
 
 #[test]
@@ -235,7 +169,7 @@ fn fuzz_manifests() {
             assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
         }
     };
-    Fuzz { seeds: examples(), mend: nothing, target }.run("manifests");
+    fuzz_checksummed(&examples(), nothing, target);
 }
 
 #[test]
@@ -245,7 +179,7 @@ fn fuzz_marks() {
             assert_eq!(Mark::decode(&mark.encode()), Ok(mark));
         }
     };
-    Fuzz { seeds: examples(), mend: nothing, target }.run("marks");
+    fuzz_checksummed(&examples(), nothing, target);
 }
 
 #[test]
@@ -261,7 +195,7 @@ fn fuzz_frames_footers_and_lists() {
         }
         let _look = MappedFrameLook::at(&input[..input.len().min(8)], input.len() as u64, u64::MAX, 1 << 20);
     }
-    Fuzz { seeds: examples(), mend: nothing, target }.run("frames");
+    fuzz_checksummed(&examples(), nothing, target);
 }
 
 #[test]
@@ -273,7 +207,7 @@ fn fuzz_statistics_and_sparse_tables() {
     let mend = |input: &mut [u8]| put_crc(input, 12, 16..input.len());
     let mut seeds = examples();
     seeds.push([b"LSFSstat".as_slice(), &[1, 0, 0, 0], &[0; 300]].concat());
-    Fuzz { seeds, mend, target }.run("statistics");
+    fuzz_checksummed(&seeds, mend, target);
 }
 
 /// Final data whose two files hold any bytes. A read must return a state that verifies, or an error.
@@ -300,7 +234,7 @@ fn fuzz_final_data() {
         }
     }
     let seeds = ["state-switched", "state-open"].map(|name| Golden::load("v1", name).joined("state."));
-    Fuzz { seeds: seeds.to_vec(), mend, target }.run("final data");
+    fuzz_checksummed(&seeds, mend, target);
 }
 
 /// A data stream whose files hold any bytes.
@@ -320,8 +254,34 @@ fn fuzz_data_streams() {
         put_crc(input, 12, 16..80);
         input.chunks_mut(512).skip(1).for_each(mend_block);
     }
-    Fuzz { seeds: vec![Golden::load("v1", "data-marked").joined("mark.a")], mend, target }
-        .run("data streams");
+    fuzz_checksummed(&[Golden::load("v1", "data-marked").joined("mark.a")], mend, target);
+}
+
+/// Mapped logs, segment sets and indexes are read and dumped. Their files are large, so an input is a patch: the number
+/// of a file, a position in it, and the bytes to put there.
+#[test]
+fn fuzz_patched_directories() {
+    let directories =
+        [("v1", "mapped-rewritten"), ("v1", "records-indexed"), ("v1", "set-closed"), ("v2", "set-packed")]
+            .map(|(version, name)| Golden::load(version, name));
+    let files: Vec<_> =
+        directories.iter().flat_map(|golden| golden.files.iter().map(move |file| (golden, file))).collect();
+    let target = |input: &[u8]| {
+        let &[number, low, middle, high, ref patch @ ..] = input else { return };
+        let (golden, (name, bytes)) = files[usize::from(number) % files.len()];
+        let at = u32::from_le_bytes([low, middle, high, 0]) as usize % bytes.len();
+        let mut bytes = bytes.clone();
+        bytes[at..].iter_mut().zip(patch).for_each(|(byte, new)| *byte = *new);
+        let (disk, path) = (golden.on_disk(), Path::new(DIR).join(name));
+        disk.put(&path, &bytes).unwrap();
+        let _listing = golden.list(&sim_env(&disk, 1));
+        let _dumped = lsfs::dump::dump(&sim_env(&disk, 2), &path, None, |_| ControlFlow::Continue(()));
+    };
+    let seeds: Vec<Vec<u8>> = (0u8..)
+        .zip(&files)
+        .map(|(number, (_, (_, bytes)))| [&[number, 0, 0, 0][..], &bytes[..32]].concat())
+        .collect();
+    fuzz_checksummed(&seeds, nothing, target);
 }
 
 /// A forged watermark far after the end of the file costs one look at the file and no more.
@@ -412,6 +372,6 @@ fn fuzz_operations() {
         }
     }
     let mut choices = Choices::new(3);
-    let seeds = (0..40).map(|_| (0..60).map(|_| choices.next() as u8).collect()).collect();
-    Fuzz { seeds, mend: nothing, target }.run("operations");
+    let seeds: Vec<Vec<u8>> = (0..40).map(|_| (0..60).map(|_| choices.next() as u8).collect()).collect();
+    fuzz_checksummed(&seeds, nothing, target);
 }

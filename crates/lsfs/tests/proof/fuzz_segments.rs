@@ -13,7 +13,7 @@ use lsfs::repair::{RepairMode, RepairPlan, plan};
 use lsfs::{Reader, RecordStream, StreamOptions};
 use lsfs_proof::sim_env;
 
-use crate::fuzz::{Fuzz, mend_block, put_crc};
+use crate::fuzz::{fuzz_checksummed, mend_block, put_crc};
 use crate::golden::{DIR, Golden};
 
 /// Golden directories whose segments are small enough to be changed as a whole.
@@ -207,8 +207,8 @@ fn fuzz_segments() {
         mend(file);
     };
     let seed = |(number, place): (usize, &Place)| [&[number as u8, 0], &place.bytes[..]].concat();
-    let seeds = sound().places.iter().enumerate().map(seed).collect();
-    Fuzz { seeds, mend, target }.run("segments");
+    let seeds: Vec<Vec<u8>> = sound().places.iter().enumerate().map(seed).collect();
+    fuzz_checksummed(&seeds, mend, target);
 }
 
 /// A directory, one of its segments, the bytes to change with their positions, and the new length of the file.

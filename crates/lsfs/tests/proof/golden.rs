@@ -186,7 +186,7 @@ pub(crate) struct Golden {
     name: String,
     kind: Kind,
     listing: String,
-    files: Vec<(String, Vec<u8>)>,
+    pub(crate) files: Vec<(String, Vec<u8>)>,
 }
 
 impl Golden {
@@ -221,6 +221,11 @@ impl Golden {
             disk.put(&Path::new(DIR).join(name), bytes).unwrap();
         }
         disk
+    }
+
+    /// Reads everything in a copy that [`Golden::on_disk`] has made.
+    pub(crate) fn list(&self, env: &Env) -> lsfs::Result<String> {
+        self.kind.look(env, Path::new(DIR))
     }
 
     /// The contents of all files whose names begin with `prefix`, one after the other.

@@ -8,7 +8,7 @@ use lsfs::io::{CrashStyle, Disk, SimDisk, SimRuntime};
 use lsfs::{Env, Journal, JournalBug, JournalOptions, Reader, RecordStream, SpacePolicy, StreamOptions};
 use lsfs_proof::{Choices, Workload, budget, crash_everywhere, crash_images, sim_env, strike_everywhere};
 
-use crate::fuzz::Fuzz;
+use crate::fuzz::fuzz_checksummed;
 
 const JOURNAL: &str = "/site/journal";
 const STREAMS: [&str; 2] = ["/site/a", "/site/deep/b"];
@@ -401,8 +401,8 @@ fn fuzz_journal_records() {
         assert!(disk.paths().iter().all(|path| path.starts_with("/site")));
     }
     let journal = SOUND.with(|sound| Reader::open_in(sim_env(sound, 2), JOURNAL)).unwrap();
-    let seeds = (0..6).map(|index| journal.read(index).unwrap().payload).collect();
-    Fuzz { seeds, mend: |_| {}, target }.run("journal records");
+    let seeds: Vec<Vec<u8>> = (0..6).map(|index| journal.read(index).unwrap().payload).collect();
+    fuzz_checksummed(&seeds, |_| {}, target);
 }
 
 fn golden() -> PathBuf {
