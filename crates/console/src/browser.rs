@@ -153,4 +153,22 @@ mod tests {
         );
         assert_eq!(token("host: a:1|cookie: lsfs-token-1=YWJj|authorization: Basic x"), None);
     }
+
+    #[test]
+    fn fuzz_hosts_origins_and_tokens() {
+        let sites = Sites { names: Some(vec!["node-1".to_string()]), advice: "" };
+        let seeds = [
+            "host: [::1]:1|origin: http://[::1]:1|cookie: a=b; lsfs-token-1=YWJj",
+            "host: node-1|user-agent: Mozilla/5.0|sec-fetch-site: none|authorization: Bearer abc",
+        ];
+        lsfs_proof::fuzz_target(&seeds, |input| {
+            let headers = String::from_utf8_lossy(input);
+            let pairs = headers.split('|').filter_map(|pair| pair.split_once(": "));
+            let request =
+                pairs.fold(Request::get("/v1/topics"), |request, (name, value)| request.header(name, value));
+            if let Ok(request) = request.body(()) {
+                let _answers = (sites.admit(&request), token(&request));
+            }
+        });
+    }
 }

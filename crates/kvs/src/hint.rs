@@ -410,6 +410,21 @@ pub(crate) mod examples {
         }
     }
 
+    /// Corrects the length and the checksum of any bytes, decodes them, and looks commands up.
+    pub(crate) fn decode_any(input: &[u8]) {
+        let end = input.len().max(HEADER_BYTES);
+        let mut bytes = AlignedBuf::zeroed(end.next_multiple_of(PAGE_BYTES) + PAGE_BYTES);
+        bytes[..input.len()].copy_from_slice(input);
+        bytes[12..16].copy_from_slice(&(end as u32).to_le_bytes());
+        let (checksum, index_id) = (crc32c(0, &bytes[12..end]), u64_at(&bytes[..end], 16));
+        bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
+        if let Ok(hint) = Hint::decode(Image { bytes: Arc::new(bytes), start: 0, end }, index_id) {
+            for hash in [0, 0x20_0000 << 40, u64::MAX].into_iter().chain(hint.table.any_hash()) {
+                assert!(hint.table.places(hash).count() <= hint.table.count());
+            }
+        }
+    }
+
     /// Its bytes, made beside the index with this id.
     pub(crate) fn encoded(hint: &Hint, index_id: u64) -> Vec<u8> {
         let (bytes, len) = hint.encode(index_id);

@@ -237,7 +237,7 @@ pub(crate) fn encode_header(image: &mut [u8], id: u64) {
     image[12..16].copy_from_slice(&checksum.to_le_bytes());
 }
 
-fn check_header(image: &[u8], id: u64) -> Result<(), String> {
+pub(super) fn check_header(image: &[u8], id: u64) -> Result<(), String> {
     if image[..8] != MAGIC {
         return Err(format!("magic {:02x?} instead of {:02x?}", &image[..8], MAGIC));
     }

@@ -727,6 +727,22 @@ pub(crate) mod examples {
         block.image
     }
 
+    /// Decodes any bytes as a header and as a block, with the length and the checksum corrected.
+    pub(crate) fn decode_any(input: &[u8]) {
+        let mut image = input.to_vec();
+        if let Some(covered) = input.get(CHECKED_HEADER) {
+            image[12..16].copy_from_slice(&crc32c(0, covered).to_le_bytes());
+        }
+        let _header = RunHeader::decode(&image);
+        if (BLOCK_HEADER_BYTES..=BLOCK_BYTES_MAX).contains(&input.len()) {
+            let mut image = input.to_vec();
+            image[4..8].copy_from_slice(&((input.len() - BLOCK_HEADER_BYTES) as u32).to_le_bytes());
+            let checksum = block_checksum(1, 4096, &image[4..]);
+            image[..4].copy_from_slice(&checksum.to_le_bytes());
+            let _previous = decode_block(&image, 1, 4096, 0, &mut Sorted::default());
+        }
+    }
+
     #[test]
     fn the_documents_run_is_read_back() {
         assert_eq!(RunHeader::decode(&header_image()), Ok(header()));

@@ -1,5 +1,5 @@
 use clap::{Args, FromArgMatches};
-use lsfs_proof::{Choices, budget, setting};
+use lsfs_proof::{Choices, budget, fuzz_with_rounds, setting};
 
 use super::*;
 use crate::text::TextReader;
@@ -37,15 +37,21 @@ impl Read for Pieces<'_> {
 
 /// Reads at once and byte by byte, which must give the same.
 fn read(flags: &str, input: impl AsRef<[u8]>) -> Got {
+    let [whole, piecemeal] = read_both_ways(flags, input.as_ref());
+    assert_eq!(whole, piecemeal, "{flags}: {}", input.as_ref().escape_ascii());
+    whole
+}
+
+fn read_both_ways(flags: &str, input: &[u8]) -> [Got; 2] {
     let command = InputArgs::augment_args(clap::Command::new("load"));
     let args = InputArgs::from_arg_matches(
         &command.get_matches_from(format!("load --input-format {flags}").split(' ')),
     )
     .unwrap();
     let format = args.format(Format::Lines).unwrap();
-    let [whole, piecemeal] = [u64::MAX, 1].map(|piece| {
+    [u64::MAX, 1].map(|piece| {
         let (mut got, mut parsing) = (Got::default(), Parsing::new(&args, format));
-        let mut text = TextReader::new(Pieces(input.as_ref(), piece), format != Format::Lines);
+        let mut text = TextReader::new(Pieces(input, piece), format != Format::Lines);
         let mut out = Out {
             target: &mut got,
             line: 1,
@@ -58,9 +64,7 @@ fn read(flags: &str, input: impl AsRef<[u8]>) -> Got {
         let line = out.line;
         got.said.extend(error.map(|error| format!("line {line}: {}", error.downcast::<BadInput>().unwrap())));
         got
-    });
-    assert_eq!(whole, piecemeal, "{flags}: {}", input.as_ref().escape_ascii());
-    whole
+    })
 }
 
 fn saved_everywhere(text: &str) -> Vec<Vec<u8>> {
@@ -194,23 +198,40 @@ fn odd_input_is_read_whole_or_named() {
     }
 }
 
-/// Longer: `PROGLOG_FUZZ_ROUNDS`, and `LSFS_SEED` for other input.
+/// No input may panic. After a zero, each byte chooses a word, and the records in that text are checked too.
 #[test]
 fn fuzzed_input_gives_json_or_a_refusal() {
     let words = "a~1~ë~,~,~;~\t~\"~\"\"~\n~\n~\r\n~ ~[~]~{~}~:~\\~\"value\":~null~\u{feff}~#~@~pm~jan~2026~-~.~/~utc~G";
     let (words, seed) = (Vec::from_iter(words.split('~')), setting("LSFS_SEED", 1));
     eprintln!("seed {seed}");
     let (mut choices, now) = (Choices::new(seed), jiff::ZonedDateTime::now());
-    for _ in 0..budget("PROGLOG_FUZZ_ROUNDS", 300, 5000) {
-        let text = String::from_iter(
-            (0..choices.below(24)).map(|_| words[choices.below(words.len() as u64) as usize]),
-        );
-        let _no_panic = (
-            crate::time::moment(&text, &now),
-            text.parse::<ByteSize>(),
-            read("json", &text),
-            read("text -K :", &text),
-        );
+    let rounds = budget("PROGLOG_FUZZ_ROUNDS", 300, 5000);
+    let mut seeds = saved_everywhere("id,name\n7,\"Zoë\"\n");
+    seeds.extend(
+        [ROWS[0], "[1, {}]", "1.5GiB", "1h30m", "2026-01-02 3:04pm utc", "tcp://[::1]:9092"]
+            .map(Vec::<u8>::from),
+    );
+    for _ in 0..rounds {
+        let chosen = (0..choices.below(24)).map(|_| choices.below(words.len() as u64) as u8);
+        seeds.push(std::iter::once(0).chain(chosen).collect());
+    }
+    let parse_values = |text: &str| {
+        let _times = (crate::time::moment(text, &now), crate::time::milliseconds(text));
+        let _others = (text.parse::<ByteSize>(), crate::node::parse_address(text));
+    };
+    fuzz_with_rounds(&seeds, rounds / 3, |input| {
+        let [0, chosen @ ..] = input else {
+            parse_values(&String::from_utf8_lossy(input));
+            let _line = (crate::text::read_secret_line(input), crate::escape::escaped(input));
+            for format in ["csv", "tsv", "json", "jsonl", "json-array", "text -K :"] {
+                read_both_ways(format, input);
+            }
+            return;
+        };
+        let text =
+            String::from_iter(chosen.iter().take(24).map(|&byte| words[usize::from(byte) % words.len()]));
+        parse_values(&text);
+        let _no_panic = (read("json", &text), read("text -K :", &text));
         for record in
             ["csv", "tsv", "jsonl", "json-array"].iter().flat_map(|format| read(format, &text).records)
         {
@@ -221,5 +242,5 @@ fn fuzzed_input_gives_json_or_a_refusal() {
             read("csv --key-field a --value-field b --delimiter ,", table).records,
             [format!("1={text}")]
         );
-    }
+    });
 }

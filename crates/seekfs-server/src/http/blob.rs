@@ -139,3 +139,30 @@ pub(super) async fn blob(
     }
     Ok(response)
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::http::header::IF_MATCH;
+    use axum::http::{HeaderMap, HeaderValue};
+
+    use super::{Wanted, by_header};
+    use crate::config::Config;
+
+    #[test]
+    fn fuzz_ranges_entity_tags_and_configuration() {
+        let config = "[cache]\nl1_memory_gib = 2\nhead_ttl = '500ms'\n[s3]\nbucket = 's3://b/p'\n[[mount]]\npath = '/m'\nns = 'a'";
+        // With a region, no AWS profile is read.
+        let settings = [("s3.region", "us-east-1".to_string())];
+        lsfs_proof::fuzz_target(&["bytes=10-99", "W/\"a\", \"b\"", config], |input| {
+            let text = String::from_utf8_lossy(input);
+            if let Wanted::Part(range) = by_header(&text, 100) {
+                assert!(range.start < range.end && range.end <= 100, "{range:?}");
+            }
+            if let Ok(value) = HeaderValue::from_bytes(input) {
+                let _matches =
+                    crate::conditions::names(&HeaderMap::from_iter([(IF_MATCH, value)]), IF_MATCH, "b");
+            }
+            let _config = Config::read(&text, &settings);
+        });
+    }
+}

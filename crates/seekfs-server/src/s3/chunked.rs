@@ -211,6 +211,10 @@ mod tests {
             b"3;chunk-signature=0a\r\na\r\n\r\nA\r\n0123456789\r\n0\r\nx-amz-checksum-crc32:AA==\n\r\n\r\n";
         let (data, trailers) = decode(sound, 7).unwrap();
         assert_eq!((&data[..], text(&trailers, "x-amz-checksum-crc32")), (&b"a\r\n0123456789"[..], "AA=="));
-        lsfs_proof::fuzz(sound, |body| assert_eq!(decode(body, 1), decode(body, 1000)));
+        // The parser of continuation tokens shares this target.
+        lsfs_proof::fuzz_target(&[&sound[..], &b"MTIgYS9i"[..]], |body| {
+            assert_eq!(decode(body, 1), decode(body, 1000));
+            let _token = crate::s3::list::read_token(&String::from_utf8_lossy(body));
+        });
     }
 }

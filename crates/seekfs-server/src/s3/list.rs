@@ -84,7 +84,7 @@ impl<'a> Listing<'a> {
 }
 
 /// The version, and the last name of the page before.
-fn read_token(token: &str) -> Option<(u64, String)> {
+pub(super) fn read_token(token: &str) -> Option<(u64, String)> {
     let text = String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(token).ok()?).ok()?;
     let (version, after) = text.split_once(' ')?;
     Some((version.parse().ok()?, after.to_string()))

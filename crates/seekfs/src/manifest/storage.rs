@@ -88,4 +88,34 @@ mod tests {
             }
         });
     }
+
+    #[test]
+    fn fuzz_manifests_and_the_names_in_them() {
+        use std::io::Write;
+
+        use crate::layout::{Version, check_key, check_namespace, check_pin, split_bucket};
+        use crate::manifest::Manifest;
+
+        let decode = |json: &[u8]| {
+            let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
+            gzip.write_all(json).unwrap();
+            Manifest::decode("ns", Version(12), &gzip.finish().unwrap())
+        };
+        let manifest = r#"{"version":12,"layout":2,"parents":[9],"tombstones":["x"],"follows":11,"files":[
+            {"path":"b/c","size":5,"hash":"sha256:HASH","page_table":[{"page_id":0,"off":0,"len":5,"crc32c":7}],
+            "storage":{"key":"elsewhere/c","etag":"x"},"mode":420,"mtime":1}]}"#
+            .replace("HASH", &"0a".repeat(32));
+        decode(manifest.as_bytes()).unwrap();
+        let adopted = manifest.replace("elsewhere/c", "s3://lake/c?versionId=1");
+        let rounds = lsfs_proof::budget("LSFS_FUZZ_ROUNDS", 300, 20_000);
+        lsfs_proof::fuzz_with_rounds(&[manifest.as_str(), adopted.as_str(), "ns.v-12"], rounds, |input| {
+            if let Ok(manifest) = decode(input) {
+                for file in manifest.files.iter().filter(|file| file.size > 0) {
+                    assert!(file.page_at(0).is_some() && file.page_at(file.size - 1).is_some());
+                }
+            }
+            let name = String::from_utf8_lossy(input);
+            let _names = (split_bucket(&name), check_namespace(&name), check_key(&name), check_pin(&name));
+        });
+    }
 }

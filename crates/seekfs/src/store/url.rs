@@ -86,7 +86,11 @@ mod tests {
 
     #[test]
     fn fuzz_a_url_that_is_read_is_read_the_same_again() {
-        lsfs_proof::fuzz(b"http://h:9/logs/a/b", |text| {
+        // The parser of bucket listings shares this target.
+        let listing = "<ListBucketResult><Contents><Key>a+b%2B&amp;</Key><Size>1</Size></Contents>\
+                       <EncodingType>url</EncodingType></ListBucketResult>";
+        lsfs_proof::fuzz_target(&["http://h:9/logs/a/b", listing], |text| {
+            let _listing = crate::store::listing::Listing::parse(text);
             let Some(url) = S3Url::parse(&String::from_utf8_lossy(text)) else { return };
             assert_eq!(S3Url::parse(&format!("s3://{}", url.path())), Some(S3Url { endpoint: None, ..url }));
         });
