@@ -13,6 +13,8 @@ const PATH_BYTES_MAX: usize = 850;
 const NAME_BYTES_MAX: usize = 64;
 /// The longest key that S3 allows.
 const KEY_BYTES_MAX: usize = 1024;
+/// In a namespace while it is being deleted: nobody publishes then.
+pub(crate) const DELETING: &str = "deleting";
 /// What the paths of all doors begin with. The S3 door has the paths that are left, so no bucket can have one of these names.
 pub const ROUTES: [&str; 18] = [
     "advisor",

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chance::random;
 use crate::error::{Error, Result};
-use crate::layout::{self, Version};
+use crate::layout::{self, DELETING, Version};
 use crate::manifest::{File, Tree};
 use crate::namespace::{Namespace, object};
 use crate::silence::unless_silent;
@@ -70,9 +70,6 @@ const REMOVING_TIME_MS: i64 = 60 * 60 * 1000;
 
 /// Manifests that are read at the same time.
 const MANIFESTS_AT_ONCE: usize = 16;
-
-/// There while everything is being deleted: nobody publishes then.
-const DELETING: &str = "deleting";
 
 /// Names a version that is being restored, as a pin does. What its publisher leaves if it is killed goes with other old uploads.
 const HOLD: &str = "restore-";

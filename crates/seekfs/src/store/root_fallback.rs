@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::s3::below;
 use crate::chance::blocking;
 use crate::error::is_denied;
-use crate::layout::{Version, manifest_head_key, manifest_version_key};
+use crate::layout::{DELETING, Version, manifest_head_key, manifest_version_key};
 use crate::manifest::has_layout_field;
 
 const NAMESPACES: &str = "namespaces";
@@ -225,7 +225,15 @@ impl fmt::Display for RootFallback {
 impl ObjectStore for RootFallback {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         let store = if path.as_ref() == USE_ROOT { &self.prefixed } else { self.for_writes().await? };
-        store.put_opts(path, payload, options).await
+        let put = store.put_opts(path, payload, options).await?;
+        // Without its last namespace, the prefix would look unused and fall back to the root.
+        if path.filename() == Some(DELETING)
+            && self.cache.settled.get() == Some(&Location::Prefix)
+            && self.has_old_root().await?
+        {
+            self.prefixed.put(&Path::from(USE_PREFIX), PutPayload::new()).await?;
+        }
+        Ok(put)
     }
 
     async fn put_multipart_opts(

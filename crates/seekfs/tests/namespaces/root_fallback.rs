@@ -100,14 +100,27 @@ async fn a_used_prefix_is_separate_from_the_root() {
         let reader = team(&bucket);
         assert_eq!(head(&reader).await, Some(3));
         create(&bucket, key).await;
-        let before = objects(&bucket).await;
+        let mut before = objects(&bucket).await;
         assert_eq!(publish(&team(&bucket), "x").await.unwrap(), 1);
         tokio::time::advance(Duration::from_secs(10)).await;
         assert_eq!(head(&reader).await, Some(1));
         data(&team(&bucket)).delete().await.unwrap();
         assert_eq!(head(&team(&bucket)).await, None);
-        assert_eq!(objects(&bucket).await, before);
+        let mut after = objects(&bucket).await;
+        for listed in [&mut before, &mut after] {
+            listed.retain(|meta| meta.location != Path::from(USE_PREFIX));
+        }
+        assert_eq!(after, before);
     }
+}
+
+#[tokio::test]
+async fn a_prefix_stays_separate_after_its_last_namespace_is_deleted() {
+    let bucket = old_bucket().await;
+    create(&bucket, "team/namespaces/data/HEAD").await;
+    data(&team(&bucket)).delete().await.unwrap();
+    assert_eq!(publish(&team(&bucket), "x").await.unwrap(), 1);
+    assert_eq!(head(&bucket).await, Some(3));
 }
 
 #[tokio::test]
