@@ -21,7 +21,7 @@ fn no_parser_panics() {
         seeds.push([vec![set.kind], set.body()].concat());
     }
     seeds.extend(examples.into_values());
-    fuzz_with_rounds(&seeds, budget("LSFS_FUZZ_ROUNDS", 3000, 100_000), |input| {
+    fuzz_with_rounds(&seeds, budget("PROGLOG_FUZZ_ROUNDS", 3000, 100_000), |input| {
         if let Some((&kind, body)) = input.split_first()
             && let Ok(Command { action: Action::Set(value), .. }) = Command::decode(kind, body)
             && let Ok(bytes) = value.to_vec()

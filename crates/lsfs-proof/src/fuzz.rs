@@ -3,6 +3,7 @@
 use std::env::var_os;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use crate::{Choices, budget, fuzz_guided, setting};
 
@@ -21,10 +22,15 @@ pub fn fuzz(seed: &[u8], check: impl FnMut(&[u8])) {
 }
 
 /// [`fuzz_target`] for a slow check: `cargo test` makes `rounds` mutations of all seeds together.
+pub fn fuzz_with_rounds(seeds: &[impl AsRef<[u8]>], rounds: u64, check: impl FnMut(&[u8])) {
+    fuzz_for(seeds, rounds, Duration::ZERO, check);
+}
+
+/// [`fuzz_with_rounds`] that goes on until `time` has passed, too.
 ///
 /// # Panics
 /// If there is no seed.
-pub fn fuzz_with_rounds(seeds: &[impl AsRef<[u8]>], rounds: u64, mut check: impl FnMut(&[u8])) {
+pub fn fuzz_for(seeds: &[impl AsRef<[u8]>], rounds: u64, time: Duration, mut check: impl FnMut(&[u8])) {
     let seeds: Vec<&[u8]> = seeds.iter().map(AsRef::as_ref).collect();
     assert!(!seeds.is_empty(), "a fuzz target needs a seed");
     if let Some(file) = var_os("LSFS_FUZZ_INPUT") {
@@ -32,15 +38,17 @@ pub fn fuzz_with_rounds(seeds: &[impl AsRef<[u8]>], rounds: u64, mut check: impl
     } else if let Some(dir) = var_os("LSFS_FUZZ_DIR") {
         fuzz_guided::run(Path::new(&dir), &seeds, &mut check);
     } else {
-        check_mutations(&seeds, rounds, &mut check);
+        check_mutations(&seeds, rounds, time, &mut check);
     }
 }
 
-fn check_mutations(seeds: &[&[u8]], rounds: u64, check: &mut dyn FnMut(&[u8])) {
+fn check_mutations(seeds: &[&[u8]], rounds: u64, time: Duration, check: &mut dyn FnMut(&[u8])) {
     let random_seed = setting("LSFS_SEED", 1);
     eprintln!("seed {random_seed}");
-    let mut choices = Choices::new(random_seed);
-    let mutations = seeds.iter().cycle().take(rounds as usize).map(|seed| mutate(seed, &mut choices));
+    let (mut choices, started) = (Choices::new(random_seed), Instant::now());
+    let mutations = (0u64..)
+        .take_while(|&round| round < rounds || started.elapsed() < time)
+        .map(|round| mutate(seeds[round as usize % seeds.len()], &mut choices));
     for input in seeds.iter().map(|seed| seed.to_vec()).chain(mutations) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| check(&input))) {
             eprintln!("failing input: b\"{}\"", input.escape_ascii());

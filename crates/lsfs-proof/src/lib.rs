@@ -37,7 +37,7 @@ pub use close::close_at_once;
 pub use crash::{Workload, crash_everywhere, crash_images, rising_seeds};
 pub use faults::{Strike, strike_everywhere};
 pub use format::{format_document, format_examples};
-pub use fuzz::{fuzz, fuzz_target, fuzz_with_rounds};
+pub use fuzz::{fuzz, fuzz_for, fuzz_target, fuzz_with_rounds};
 pub use rename::{files_below, rename_under_writer};
 pub use rounds::{Doing, Subject, thread_round, thread_rounds};
 pub use small_disk::SmallDisk;

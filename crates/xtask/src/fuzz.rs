@@ -11,10 +11,11 @@ use crate::system::{Result, enter_workspace, run};
 use crate::tiers::{NAME_PROGRAMS, PRODUCT};
 use crate::tools::apt_install;
 
-/// Ordinary tests in modules of fuzz targets.
-const NOT_TARGETS: [&str; 2] = [
+/// Ordinary tests with `fuzz` in their path.
+const NOT_TARGETS: [&str; 3] = [
     "fuzz::a_forged_watermark_is_damage_that_is_found_at_once",
     "fuzz_segments::inputs_that_once_showed_defects_pass",
+    "values::each_fuzzed_value_becomes_a_row",
 ];
 
 /// What the command line asks for.

@@ -34,7 +34,7 @@ const LONG: [(&str, &str); 25] = [
     ("LSFS_CLERK_SEEDS", "2000"),
     ("LSFS_CRASH_IMAGES", "5000000"),
     ("LSFS_DAMAGE", "all"),
-    ("LSFS_FUZZ_ROUNDS", "500000"),
+    ("LSFS_FUZZ_SECONDS", "600"),
     ("LSFS_RAFT_CRASH_IMAGES", "1000000"),
     ("LSFS_RAFT_FAULT_SEEDS", "20"),
     ("LSFS_RAFT_THREAD_SECONDS", "600"),

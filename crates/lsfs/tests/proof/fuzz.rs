@@ -15,7 +15,7 @@ use lsfs::codec::{
 };
 use lsfs::io::SimDisk;
 use lsfs::{DataReader, Error, FinalData, RecordStream, StreamOptions};
-use lsfs_proof::{Choices, budget, format_examples, fuzz_with_rounds, sim_env};
+use lsfs_proof::{Choices, budget, format_examples, fuzz_for, sim_env};
 
 use crate::golden::{DIR, Golden};
 
@@ -36,7 +36,7 @@ fn address_space_peak() -> u64 {
 pub(crate) fn fuzz_checksummed(seeds: &[Vec<u8>], mend: fn(&mut [u8]), target: impl Fn(&[u8])) {
     // libFuzzer's process has limits of its own, which cost nothing for each input.
     let is_guided = std::env::var_os("LSFS_FUZZ_DIR").is_some();
-    fuzz_with_rounds(seeds, budget("LSFS_FUZZ_ROUNDS", 100, 5000), |input| {
+    fuzz_for(seeds, 100, Duration::from_secs(budget("LSFS_FUZZ_SECONDS", 0, 10)), |input| {
         let before = (!is_guided).then(|| (Instant::now(), address_space_peak()));
         target(input);
         let mut corrected = input.to_vec();

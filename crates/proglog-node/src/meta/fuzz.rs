@@ -111,20 +111,14 @@ fn check(base: &MetaState, input: &[u8]) {
 }
 
 #[test]
-fn a_change_of_schemas_counts_once_and_any_bytes_panic_nowhere() {
-    let mut with_schema = MetaState::default();
-    for expected in ["true", "false"] {
-        assert_eq!(apply(&mut with_schema, &schema_change()), expected.as_bytes());
-    }
-    assert_eq!(with_schema.schemas().next_id(), Some(8));
-
+fn commands_states_and_identities() {
     let (base, holder) = base_state();
     let (mut full, mut seeds) = (base.clone(), Vec::<Vec<u8>>::new());
     for command in commands(holder) {
         apply(&mut full, &command);
         seeds.push([vec![COMMAND], command].concat());
     }
-    for state in [full.encode(), with_schema.encode(), state_of_version_1(2)] {
+    for state in [full.encode(), state_of_version_1(2)] {
         seeds.push([vec![STATE], state].concat());
     }
     let identity = Identity { former_ids: vec!["c".to_string()], ..Identity::asking(Some("n"), 7) };

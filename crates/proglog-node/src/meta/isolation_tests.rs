@@ -164,6 +164,7 @@ fn the_offset_that_was_sent_last_wins() {
         }
         state = reloaded(&state);
     }
+    lsfs_proof::fuzz(&state.encode(), |input| drop(MetaState::decode(input)));
 }
 
 #[test]

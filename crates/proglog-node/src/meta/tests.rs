@@ -242,6 +242,26 @@ fn reassignments_in_any_order_keep_the_old_nodes_until_they_arrive() {
     assert_eq!(state.nodes_of(dormant), [4]);
 }
 
+#[test]
+fn a_change_of_schemas_counts_once_and_any_bytes_panic_nowhere() {
+    let schema = RegisteredSchema { source: Default::default(), digest: "d".to_string() }.into();
+    let version = Some(SubjectVersion { id: 7, is_deleted: false });
+    let edits = vec![
+        SchemaEdit::AddSchema { id: 7, schema },
+        SchemaEdit::SetVersion { subject: "s".to_string(), number: 1, version },
+    ];
+    let (mut state, bytes) =
+        (MetaState::default(), schemas::SchemaChange { revision: 0, edits, event: None }.encode());
+    for expected in ["true", "false"] {
+        assert_eq!(decode_change(&bytes).unwrap().apply(&mut state).unwrap(), expected.as_bytes());
+    }
+    assert_eq!(state.schemas().next_id(), Some(8));
+    lsfs_proof::fuzz(&state.encode(), |input| drop(MetaState::decode(input)));
+    lsfs_proof::fuzz(&bytes, |input| {
+        drop(decode_change(input).map(|change| change.apply(&mut MetaState::default())))
+    });
+}
+
 /// A state of version 1 with the topic `name`. Its partitions are placed while it is decoded.
 pub(super) fn state_of_version_1(partitions: u32) -> Vec<u8> {
     [1, 1, 0, 0, 0, 0, 1, 4, u32::from_le_bytes(*b"name"), 0, partitions, 0, 0].map(u32::to_le_bytes).concat()

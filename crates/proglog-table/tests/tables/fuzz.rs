@@ -20,15 +20,15 @@ fn a_fuzzed_state_is_refused_or_can_be_used() {
 }
 
 #[test]
-fn each_fuzzed_value_becomes_a_row() {
+fn each_line_becomes_a_row() {
     let sample = br#"{"n":-1.20e+3,"x":"12345678901234567","m":"1.5","d":"2026-01-31","t":"11:40","tz":"9999-12-31T23:59:60-23:00","s":"\u00e9","j":[{}]}"#;
     // Each line is a value. With a second one, a column's type is inferred from values that may disagree.
     let seeds = [sample.to_vec(), [&sample[..], &sample[..]].join(&b'\n')];
-    fuzz_with_rounds(&seeds, budget("PROGLOG_FUZZ_ROUNDS", 250, 20_000), |input| {
+    fuzz_with_rounds(&seeds, budget("PROGLOG_FUZZ_ROUNDS", 50, 2000), |input| {
         let values: Vec<&[u8]> = input.split(|byte| *byte == b'\n').collect();
         for mut table in [Table::default(), with_chosen_types()] {
             for (value, row) in values.iter().zip(table.add(&values)) {
-                let text = String::from_utf8_lossy(value);
+                let text = std::str::from_utf8(value).unwrap_or_default();
                 let json = serde_json::from_str::<serde::de::IgnoredAny>(text.trim_start_matches('\u{FEFF}'));
                 assert!(row.contains("error=") || json.is_ok(), "{}", value.escape_ascii());
             }

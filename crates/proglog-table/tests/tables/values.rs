@@ -1,5 +1,6 @@
 //! Which columns and cells come of a record.
 
+use lsfs_proof::fuzz;
 use proglog_schema::{Format, Source};
 use proglog_table::{COLUMNS_MAX, Columns, Stretch, ValueFormat};
 use proglog_wire::batch::{NewRecord, RecordHeader};
@@ -178,4 +179,24 @@ fn a_column_that_comes_in_a_later_row_group_is_null_in_the_earlier_one() {
         br#"{"b": true, "c": 0.5, "d": "", "e": 10000000000000000000, "a": 2}"#,
     ]);
     assert_eq!(rows, ["a=1", "error=the value is not UTF-8", "a=2 b=true c=0.5 d= e=10000000000000000000"]);
+}
+
+#[test]
+fn each_fuzzed_value_becomes_a_row() {
+    let sample = br#"{"n":-1.20e+3,"x":"12345678901234567","m":"1.5","d":"2026-01-31","t":"11:40","tz":"9999-12-31T23:59:60-23:00","s":"\u00e9","j":[{}]}"#;
+    let mut values = Vec::new();
+    fuzz(sample, |input| values.push(input.to_vec()));
+    for some in values.chunks(100) {
+        for (value, row) in some
+            .iter()
+            .cycle()
+            .zip([Table::default(), with_chosen_types()].iter_mut().flat_map(|table| table.add(some)))
+        {
+            assert!(
+                row.contains("error=") || serde_json::from_slice::<serde::de::IgnoredAny>(value).is_ok(),
+                "{}",
+                value.escape_ascii()
+            );
+        }
+    }
 }

@@ -107,7 +107,7 @@ mod tests {
             .replace("HASH", &"0a".repeat(32));
         decode(manifest.as_bytes()).unwrap();
         let adopted = manifest.replace("elsewhere/c", "s3://lake/c?versionId=1");
-        let rounds = lsfs_proof::budget("LSFS_FUZZ_ROUNDS", 300, 20_000);
+        let rounds = lsfs_proof::budget("PROGLOG_FUZZ_ROUNDS", 300, 20_000);
         lsfs_proof::fuzz_with_rounds(&[manifest.as_str(), adopted.as_str(), "ns.v-12"], rounds, |input| {
             if let Ok(manifest) = decode(input) {
                 for file in manifest.files.iter().filter(|file| file.size > 0) {
