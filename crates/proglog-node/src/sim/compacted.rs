@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use lsfs::io::CrashStyle;
 use lsfs_proof::{budget, setting};
 use proglog_partition::partition::{Partition, PartitionState};
 use proglog_wire::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
@@ -16,7 +17,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
 use super::clients::producer_id;
-use super::machine::{Shared, ask};
+use super::machine::{Shared, ask, start, stop_by};
 use super::store::SimStore;
 use super::{
     NODES, PARTITIONS, PATIENCE, TOPIC, TROUBLE, begin, heal, replace, run_with, supervise, tell, trouble,
@@ -252,6 +253,45 @@ fn a_clock_that_is_ahead_removes_no_tombstone() {
 async fn record_count(world: &Shared, number: u64) -> Option<usize> {
     let replica = ask(world, Some(number), async |node| read(&*node.partition(TOPIC, 0).await.ok()?).await);
     replica.await.flatten().map(|(records, _)| records.len())
+}
+
+async fn wait_for_record_count(world: &Shared, count: usize) {
+    let begun = Instant::now();
+    for number in 1..=NODES {
+        while record_count(world, number).await != Some(count) {
+            assert!(begun.elapsed() < PATIENCE, "node {number} does not have {count} records");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+#[test]
+fn a_restored_node_does_not_bring_a_deleted_key_back() {
+    for restarted in [NODES..=NODES, 1..=NODES] {
+        run_with(1, NODES, async move |world| {
+            begin(&world, &EAGER).await;
+            set(&world, Some(b"value")).await;
+            wait_for_record_count(&world, 1).await;
+            let backup = world.borrow_mut().machine(NODES).disk.power_fail(CrashStyle::NothingUnsynced, 1);
+            set(&world, None).await;
+            wait_for_record_count(&world, 0).await;
+
+            restarted.clone().for_each(|number| stop_by(&world, number, None));
+            world.borrow_mut().machine(NODES).disk = backup;
+            futures_util::future::join_all(restarted.map(|number| start(&world, number))).await;
+            let known = [Records::from([
+                (0, (b"key".to_vec(), Some(b"value".to_vec()))),
+                (1, (b"key".to_vec(), None)),
+            ])];
+            let begun = Instant::now();
+            while !are_compacted(&world, &known).await {
+                assert!(begun.elapsed() < PATIENCE, "the restored replica does not catch up");
+                sleep(Duration::from_millis(100)).await;
+            }
+            let health = ask(&world, Some(NODES), async |node| node.admin().health_now()).await.unwrap();
+            assert_eq!(health.losses, []);
+        });
+    }
 }
 
 #[test]

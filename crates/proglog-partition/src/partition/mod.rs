@@ -166,6 +166,10 @@ impl State for PartitionState {
         self.places().first().offset as u64..self.next_offset() as u64
     }
 
+    fn compacted_before(&self) -> u64 {
+        self.compacted_before
+    }
+
     fn offsets_of(command: &[u8]) -> Option<Range<u64>> {
         let Ok(Command::Batch(header)) = Command::decode(command) else { return None };
         Some(header.base_offset as u64..header.next_offset() as u64)

@@ -30,7 +30,7 @@ pub struct PartitionState {
     pub(super) transactions: Transactions,
     pub(super) aborted: Aborted,
     /// Entries before this index were not all applied as they were written. 0 if all were.
-    compacted_before: u64,
+    pub(super) compacted_before: u64,
     round_sums: RoundSums,
 }
 

@@ -43,7 +43,7 @@ impl Gate {
         Arc::new(Gate { log, promise, ledger, liveness, latest, rival, has_given_way, snapshots_sent })
     }
 
-    /// Closes the gate until the log is opened again, because a majority has continued without its last entries.
+    /// Closes the gate until the log is opened again, because it must be copied from the other nodes.
     pub(super) fn give_way(&self) {
         self.has_given_way.store(true, Ordering::Release);
     }

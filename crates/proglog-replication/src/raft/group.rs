@@ -341,7 +341,7 @@ impl<S: State> Group<S> {
     /// Why the log has stopped, if it has.
     pub fn fault(&self) -> Option<String> {
         if self.gate.has_given_way() {
-            let reason = "the other nodes have gone on without its last entries, so it is copied from them";
+            let reason = "the other nodes have gone on without its last entries, or have compacted past them, so it is copied from them";
             return Some(reason.to_string());
         }
         let mut metrics = self.consensus.metrics();

@@ -237,6 +237,11 @@ impl Ledger {
         book.unmet.remove(&peer);
     }
 
+    /// Whether a peer has said since the start that this directory is old.
+    pub(super) fn is_old(&self) -> bool {
+        lock(&self.book).is_old
+    }
+
     /// Whether a peer has had the chance to say that this directory is old.
     pub fn has_met(&self, peer: u64) -> bool {
         !lock(&self.book).unmet.contains(&peer)

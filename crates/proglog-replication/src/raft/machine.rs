@@ -51,6 +51,11 @@ pub trait State: Sized + Send + 'static {
         0..0
     }
 
+    /// The index after the last entry that was already compacted when it was applied.
+    fn compacted_before(&self) -> u64 {
+        0
+    }
+
     /// The offsets of the records in a command.
     fn offsets_of(_command: &[u8]) -> Option<Range<u64>> {
         None

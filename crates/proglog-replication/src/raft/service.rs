@@ -201,6 +201,12 @@ impl<S: State> GroupService<S> {
         timeout(CHANGE_TIME, self.gate.promise.written()).await.ok()?;
         let of_log = match detail {
             Detail::Promises => Standing { promised: self.gate.promise.get(), ..Standing::default() },
+            Detail::Compaction => {
+                let (log, received) = (self.log.clone(), self.shared.applied().state.compacted_before());
+                let compacted_before =
+                    Some(blocking(move || log.rewritten_before()).await.ok()?.max(received));
+                Standing { promised: self.gate.promise.get(), compacted_before, ..Standing::default() }
+            }
             Detail::Offsets => {
                 let (log, base) = (self.log.clone(), self.shared.applied().state.offsets().start);
                 let promise = Arc::clone(&self.gate.promise);

@@ -29,21 +29,27 @@ const SLOW_ANSWER_TIME: Duration = Duration::from_secs(20);
 pub(super) enum Detail {
     /// No offsets and no holes. Elections wait for this, so it reads nothing from the disk.
     Promises,
-    /// All fields. This reads the log backwards to its last record.
+    /// Also how far the log is compacted. This lists its directory.
+    Compaction,
+    /// The promises, offsets and holes. This reads the log backwards to its last record.
     Offsets,
 }
 
 impl Detail {
-    /// Older nodes send an empty body, and always answer with all fields.
+    /// Older nodes send an empty body, and always answer with the offsets.
     fn encode(self) -> Bytes {
         match self {
             Detail::Promises => Bytes::from_static(&[1]),
+            Detail::Compaction => Bytes::from_static(&[2]),
             Detail::Offsets => Bytes::new(),
         }
     }
 
     pub(super) fn decode(body: &[u8]) -> Detail {
-        if Detail::Promises.encode() == body { Detail::Promises } else { Detail::Offsets }
+        [Detail::Promises, Detail::Compaction]
+            .into_iter()
+            .find(|detail| detail.encode() == body)
+            .unwrap_or(Detail::Offsets)
     }
 }
 
@@ -65,6 +71,9 @@ pub struct Standing {
     /// Whether it has lost entries after its last record. Only promises tell their offsets.
     #[serde(default)]
     pub has_open_hole: bool,
+    /// Entries before this index may have lost records by compaction. `None` unless requested, and below level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) compacted_before: Option<u64>,
 }
 
 impl Standing {
@@ -158,6 +167,12 @@ impl Standings {
         };
         !self.voters().is_empty() && !self.voters().iter().any(|voters| is_majority(voters, is_blind))
             || Bug::HealsWithoutProof.is_planted()
+    }
+
+    /// Whether a replica with a newer log has compacted entries that this one may need to catch up.
+    pub(super) fn have_compacted_past(&self, own: &Promised) -> bool {
+        let shared = own.committed.next.min(own.held.next);
+        self.0.values().any(|other| other.promised.held > own.held && other.compacted_before > Some(shared))
     }
 
     /// The newest end that any replica remembers.

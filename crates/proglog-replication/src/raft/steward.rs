@@ -10,7 +10,7 @@ use openraft::raft::VoteRequest;
 use proglog_wire::threads::{blocking, lock};
 use tokio::time::{Instant, sleep};
 
-use super::broken::SHORT;
+use super::broken::{GIVEN_UP, SHORT};
 use super::conflict::give_way;
 use super::entry::log_id;
 use super::error::GroupError;
@@ -96,10 +96,13 @@ impl<S: State> Steward<S> {
         }
         let here = peers.node();
         let own = self.service.standing(Detail::Promises).await;
-        let mut heard = Standings::ask(peers, &local_groups.pings, *group, Detail::Promises, own).await;
+        let is_restored = own.as_ref().is_some_and(|own| self.is_restored(&own.promised));
+        let detail = if is_restored { Detail::Compaction } else { Detail::Promises };
+        let mut heard = Standings::ask(peers, &local_groups.pings, *group, detail, own).await;
         heard.0.retain(|node, one| one.runs && gate.ledger.has_met(*node));
         let Some(own) = heard.0.get(&here) else { return Ok(()) };
         let (Promised { trust, floor, borrowed, .. }, silent) = (own.promised, heard.silent());
+        let is_outdated = is_restored && heard.have_compacted_past(&own.promised);
         let is_proven = silent.is_empty() && heard.remember_without(here);
         let held = heard.newest_beside(here, |other| other.held);
         let promised = heard.newest_beside(here, |other| other.held.max(other.floor));
@@ -112,6 +115,7 @@ impl<S: State> Steward<S> {
             // What only this replica had was never committed.
             Trust::Sure if is_proven && promised < floor => self.settle(trust, promised, 0).await,
             Trust::Sure => Ok(()),
+            Trust::Blind if is_proven && is_outdated => self.copy_again(promised, heard.term()).await,
             Trust::Blind if is_proven => self.settle(trust, promised, heard.term()).await,
             Trust::Blind if !has_others && own.leads && own.voters.iter().flatten().eq([&here]) => {
                 let loss = Loss::new(&self.env, *group, Cause::OldCopy, self.service.opened_at, None);
@@ -132,12 +136,41 @@ impl<S: State> Steward<S> {
                 let may_lead = |node: &u64| heard.0.get(node).map_or(!answers(peers, *node), |one| one.leads);
                 for leader in peers.others().filter(may_lead) {
                     if let Some(floor) = readmit(peers, leader, *group).await {
-                        return self.settle(trust, floor, floor.term).await;
+                        return match is_outdated {
+                            true => self.copy_again(floor, floor.term).await,
+                            false => self.settle(trust, floor, floor.term).await,
+                        };
                     }
                 }
                 Ok(())
             }
         }
+    }
+
+    /// Whether the replica has records from an old copy of its directory. A blind replica without damage was found old before a restart.
+    fn is_restored(&self, promised: &Promised) -> bool {
+        let gate = &self.service.gate;
+        !S::NEEDS_ALL
+            && promised.trust == Trust::Blind
+            && promised.held.next > 0
+            && (gate.ledger.is_old() || matches!(gate.log.broken(), Ok(None)))
+    }
+
+    /// Discards a restored log. Catching up would skip the tombstones and transaction markers that the others have removed
+    /// since, and keep the records that those deleted.
+    async fn copy_again(&self, floor: End, term: u64) -> Result<(), GroupError> {
+        let GroupService { consensus, gate, .. } = &*self.service;
+        tracing::warn!(dir = %gate.log.dir().display(), "a restored replica is older than the last compaction, and is copied from the other nodes");
+        let log = gate.log.clone();
+        blocking(move || log.set_broken(GIVEN_UP)).await?;
+        let released = gate.change(|promised| {
+            (promised.trust, promised.floor, promised.held) = (Trust::Sure, floor, End::default());
+            promised.term = promised.term.max(term);
+            gate.give_way();
+        });
+        let saved = released.await;
+        let _ended = consensus.stop().await;
+        Ok(saved?)
     }
 
     /// Lets the replica act as if it had this log and had voted in this term, unless it has new doubts since it had that trust.
