@@ -102,6 +102,10 @@ impl<S: State> Steward<S> {
         heard.0.retain(|node, one| one.runs && gate.ledger.has_met(*node));
         let Some(own) = heard.0.get(&here) else { return Ok(()) };
         let (Promised { trust, floor, borrowed, .. }, silent) = (own.promised, heard.silent());
+        if !is_restored && self.is_restored(&own.promised) {
+            // A peer has only now said so, and the answers lack how far the logs are compacted.
+            return Ok(());
+        }
         let is_outdated = is_restored && heard.have_compacted_past(&own.promised);
         let is_proven = silent.is_empty() && heard.remember_without(here);
         let held = heard.newest_beside(here, |other| other.held);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proglog_kafka::client::Start;
 use proglog_node::meta::Topic;
-use proglog_node::node::{ENDS_AT_ONCE, Glance, Node, PartitionFault};
+use proglog_node::node::{ENDS_AT_ONCE, Glance, Node, PartitionFault, Reader};
 
 /// So much of one partition is read before the next one has its turn.
 const READ_BYTES: usize = 1 << 20;
@@ -74,6 +74,10 @@ pub(super) async fn read(
     let reader = node.router().reader(&name, partition as i32).await.map_err(|fault| fault.to_string())?;
     if find(&node, &name)?.is_none_or(|topic| topic.id != id) {
         return Err(PartitionFault::NoTopic(name).to_string());
+    }
+    // A restored replica may have values whose tombstones are gone. An observer would pass them on, and never delete them.
+    if matches!(&reader, Reader::Local(replica) if !replica.group().promised().is_kept()) {
+        return Err("the replica on this node is still recovering".to_string());
     }
     reader.peek(offset, READ_BYTES).await.map_err(|error| error.to_string())?
 }
