@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use lsfs::io::CrashStyle;
 use lsfs_proof::{budget, setting};
 use proglog_partition::partition::{Partition, PartitionState};
+use proglog_replication::raft::{Bug, PLANTED};
 use proglog_wire::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
@@ -292,6 +293,13 @@ fn a_restored_node_does_not_bring_a_deleted_key_back() {
             assert_eq!(health.losses, []);
         });
     }
+}
+
+#[test]
+#[should_panic = "a task has panicked"]
+fn a_deleted_key_returns_if_the_restored_log_is_kept() {
+    PLANTED.set(Some(Bug::KeepsRestoredLog));
+    a_restored_node_does_not_bring_a_deleted_key_back();
 }
 
 #[test]

@@ -40,6 +40,8 @@ pub enum Bug {
     ClosesUnmarked,
     /// An unknown producer may begin at any sequence, and the batches that it has skipped are then called duplicates.
     FalseDuplicate,
+    /// A restored replica catches up, although the others have compacted past its end.
+    KeepsRestoredLog,
 }
 
 #[cfg(feature = "testing")]

@@ -19,6 +19,7 @@ use super::leap::leap_from;
 use super::losses::{Cause, Loss};
 use super::machine::State;
 use super::options::Replication;
+use super::planted::Bug;
 use super::promise::{End, Promised, Trust};
 use super::repair::readmit;
 use super::service::{GroupService, LocalGroup};
@@ -106,7 +107,8 @@ impl<S: State> Steward<S> {
             // A peer has only now said so, and the answers lack how far the logs are compacted.
             return Ok(());
         }
-        let is_outdated = is_restored && heard.have_compacted_past(&own.promised);
+        let is_outdated =
+            is_restored && heard.have_compacted_past(&own.promised) && !Bug::KeepsRestoredLog.is_planted();
         let is_proven = silent.is_empty() && heard.remember_without(here);
         let held = heard.newest_beside(here, |other| other.held);
         let promised = heard.newest_beside(here, |other| other.held.max(other.floor));
