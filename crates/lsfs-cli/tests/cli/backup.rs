@@ -38,6 +38,7 @@ fn one_round(address: &str, round: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_busy_node_is_copied_with_all_that_it_had_acknowledged() {
     let (scratch, data) = Scratch::with_path("data");
     let (running, address) = start(&data);

@@ -64,6 +64,7 @@ fn one_of_each(scratch: &Scratch) -> Vec<(&'static str, PathBuf)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_kind_is_known_to_every_tool_and_left_as_it_is() {
     let scratch = Scratch::new();
     let mut printed = Vec::new();

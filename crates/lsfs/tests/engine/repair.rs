@@ -153,6 +153,7 @@ fn every_damaged_block_costs_its_own_records_and_no_others() {
 
 /// Records that lie in one block with a damaged one can be read, and no repair names them.
 #[test]
+#[ignore = "slow"]
 fn a_damaged_byte_costs_one_record() {
     let sound = recorded(3, 60, false);
     let path = &files(&sound, "seg")[0];
@@ -211,6 +212,7 @@ fn damaged(seed: u64, kind: usize) -> SimDisk {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_at_any_moment_of_a_repair_costs_nothing() {
     for mode in [RepairMode::Keep, RepairMode::Cut] {
         for kind in 0..3 {

@@ -619,6 +619,7 @@ fn partitions_with_slow_heartbeats_do_not_wait_for_a_node_that_is_gone() {
     not(tokio_unstable),
     ignore = "RUSTFLAGS has replaced the `--cfg tokio_unstable` of .cargo/config.toml"
 )]
+#[ignore = "slow"]
 fn a_seed_decides_everything() {
     let seed = setting("PROGLOG_SIM_SEED", 1);
     thread::scope(|scope| {

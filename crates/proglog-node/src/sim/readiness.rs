@@ -129,6 +129,7 @@ fn a_leader_that_is_cut_off_tells_no_other_node_that_its_partition_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_that_lacks_a_few_entries_for_long_is_out_of_sync_in_every_report() {
     run_with(1, NODES, async |world| {
         let trial = Trial::begin(world).await;

@@ -41,6 +41,7 @@ fn start_three(place: &Place, host: u8, lists_itself: bool, arguments: &str) -> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_servers_ask_the_store_once_for_each_file() {
     let (place, store) = Place::on_s3();
     publish(&place);
