@@ -4,6 +4,8 @@
 //!
 //! This is a part of `lsfs-proglog`. Only what that crate re-exports and documents is a promise.
 
+// An optimised build computes the layout of deeply nested futures in one query.
+#![recursion_limit = "256"]
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 

@@ -17,6 +17,8 @@
 //!
 //! The design and its reasons are in `docs/design/0014-proglog.md` and `0016-cluster.md`, the bytes on disk in `docs/format.md`.
 
+// An optimised build computes the layout of deeply nested futures in one query.
+#![recursion_limit = "256"]
 #![forbid(unsafe_code)]
 
 // Names are listed one by one, because the crates below also make public what only their neighbours need.
