@@ -37,7 +37,7 @@ GROWTH = {
 }
 # From so many minutes on, the second half must be level: the last quarter has at most this much more than the third.
 LEVEL_MINUTES = 60
-LEVEL = {"MiB": 4, "descriptors": 12, "mappings": 16, "threads": 4, "removed segments": 0}
+LEVEL = {"MiB": 4, "descriptors": 3, "mappings": 16, "threads": 4, "removed segments": 0}
 NEVER_LOGGED = re.compile("panicked|lost for ever|a copy differs")
 # A node repairs its files with the help of the others, and says so only in its log. Most faults must damage none.
 REPAIRS = re.compile(
