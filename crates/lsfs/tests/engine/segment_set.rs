@@ -432,16 +432,12 @@ fn a_segment_that_is_often_missed_is_read_as_a_whole_and_only_once() {
     }
     let set = SegmentSet::open(dir.path(), SetOptions::default()).unwrap();
     assert!(!set.load_missed());
-    let before = read_bytes();
     set.prefetch(places());
     assert!(set.load_missed() && !set.load_missed());
-    // The kernel may evict the last page before it is seen here. The count of bytes still shows that it was read.
-    let is_all_read =
-        before.zip(read_bytes()).is_some_and(|(before, after)| after - before >= pointers[399].end());
     let file =
         Env::default().disk.open_cached(&dir.path().join("data-00001.seg"), lsfs::io::OpenMode::Read, 4096);
     let (map, begun) = (file.unwrap().map(pointers[399].end()).unwrap(), std::time::Instant::now());
-    while !is_all_read && !map.is_cached(pointers[399].position.into()) {
+    while !map.is_cached(pointers[399].position.into()) {
         assert!(begun.elapsed().as_secs() < 60, "its end was not read");
         std::thread::yield_now();
     }
