@@ -37,6 +37,9 @@ pub struct Ticks {
 struct Saved {
     logs: BTreeMap<u64, Promised>,
     peers: BTreeMap<u64, Ticks>,
+    /// A peer has known a newer directory, and not all replicas have recovered from that. The saved ticks no longer show it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_old: bool,
 }
 
 #[derive(Default)]
@@ -121,6 +124,7 @@ impl Ledger {
             logs,
             peers: saved.peers.clone(),
             unmet: saved.peers.keys().copied().collect(),
+            is_old: saved.is_old,
             ..Book::default()
         };
         *lock(&ledger.saved) = Some((notes, saved));
@@ -178,11 +182,12 @@ impl Ledger {
         };
         let asked = self.asked.load(SeqCst);
         // The ticks first: one that was taken over from a peer must not be saved without the doubts that came with it.
-        let (mut peers, logs) = {
+        let (mut peers, logs, is_old) = {
             let book = lock(&self.book);
-            (book.peers.clone(), book.logs.clone())
+            (book.peers.clone(), book.logs.clone(), book.is_old)
         };
-        let logs = logs.into_iter().map(|(group, promise)| (group, promise.publish())).collect();
+        let logs: BTreeMap<_, _> = logs.into_iter().map(|(group, promise)| (group, promise.publish())).collect();
+        let is_old = is_old && logs.values().any(|promised| promised.trust == Trust::Blind);
         {
             let book = &mut *lock(&self.book);
             if last.logs != logs {
@@ -193,7 +198,7 @@ impl Ledger {
                     u64::from(book.confirmed.get(peer) == Some(&ticks.told) && book.due.remove(peer));
             }
         }
-        let now = Saved { logs, peers };
+        let now = Saved { logs, peers, is_old };
         if now != *last {
             notes.save(&now)?;
             for (peer, ticks) in &mut lock(&self.book).peers {
@@ -237,9 +242,9 @@ impl Ledger {
         book.unmet.remove(&peer);
     }
 
-    /// Whether a peer has said since the start that this directory is old.
-    pub(super) fn is_old(&self) -> bool {
-        lock(&self.book).is_old
+    /// Whether a replica has entries from an old copy of the directory, and has not yet compared them with the other replicas.
+    pub(super) fn is_restored(&self, promised: &Promised) -> bool {
+        promised.trust == Trust::Blind && promised.held.next > 0 && lock(&self.book).is_old
     }
 
     /// Whether a peer has had the chance to say that this directory is old.
@@ -268,6 +273,28 @@ mod tests {
     use lsfs_proof::sim_env;
 
     use super::*;
+
+    #[test]
+    fn a_restore_is_remembered_across_restarts_until_all_replicas_have_recovered() {
+        let disk = SimDisk::new(1);
+        let open = || Ledger::open(&sim_env(&disk, 1), "/node".as_ref()).unwrap();
+        let restart = |ledger: Ledger| {
+            ledger.close().unwrap();
+            drop(ledger);
+            open()
+        };
+        let ledger = open();
+        ledger.promise(7).change(|promised| promised.held.next = 5);
+        ledger.meet(2, Ticks { told: 4, heard: 3 });
+
+        let ledger = restart(restart(ledger));
+        assert!(ledger.is_restored(&ledger.promise(7).get()));
+        ledger.promise(7).change(|promised| promised.trust = Trust::Sure);
+
+        let ledger = restart(ledger);
+        ledger.promise(7).change(|promised| promised.trust = Trust::Blind);
+        assert!(!ledger.is_restored(&ledger.promise(7).get()), "later damage is no restore");
+    }
 
     #[test]
     fn a_directory_without_ticks_is_old_unless_its_pages_are_exact() {

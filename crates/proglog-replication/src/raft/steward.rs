@@ -153,13 +153,9 @@ impl<S: State> Steward<S> {
         }
     }
 
-    /// Whether the replica has records from an old copy of its directory. A blind replica without damage was found old before a restart.
+    /// A log whose state needs all commands is never compacted, so a restore is like any other loss of its end.
     fn is_restored(&self, promised: &Promised) -> bool {
-        let gate = &self.service.gate;
-        !S::NEEDS_ALL
-            && promised.trust == Trust::Blind
-            && promised.held.next > 0
-            && (gate.ledger.is_old() || matches!(gate.log.broken(), Ok(None)))
+        !S::NEEDS_ALL && self.service.gate.ledger.is_restored(promised)
     }
 
     /// Discards a restored log. Catching up would skip the tombstones and transaction markers that the others have removed
