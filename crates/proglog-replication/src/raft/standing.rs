@@ -169,10 +169,10 @@ impl Standings {
             || Bug::HealsWithoutProof.is_planted()
     }
 
-    /// Whether a replica with a newer log has compacted entries that this one may need to catch up.
+    /// Whether a replica with a newer log has compacted entries that this one may need to catch up. A node that does not say may have.
     pub(super) fn have_compacted_past(&self, own: &Promised) -> bool {
         let shared = own.committed.next.min(own.held.next);
-        self.0.values().any(|other| other.promised.held > own.held && other.compacted_before > Some(shared))
+        self.0.values().any(|other| other.promised.held > own.held && other.compacted_before.is_none_or(|before| before > shared))
     }
 
     /// The newest end that any replica remembers.
@@ -188,4 +188,24 @@ fn is_majority(voters: &BTreeSet<u64>, is_one: impl Fn(u64) -> bool) -> bool {
 /// Whether a node understands the question, as far as this one knows.
 pub(super) fn answers(peers: &Peers, node: u64) -> bool {
     peers.contacts().get(&node).is_none_or(|contact| contact.level >= HEALING_LEVEL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newer_log_counts_as_compacted_unless_its_node_says_otherwise() {
+        let promised = |next| {
+            let end = End { term: 1, next };
+            Promised { held: end, committed: end, ..Promised::default() }
+        };
+        for (next, compacted_before, expected) in
+            [(20, Some(10), false), (20, Some(11), true), (20, None, true), (10, None, false)]
+        {
+            let other = Standing { promised: promised(next), compacted_before, ..Standing::default() };
+            let heard = Standings([(2, other)].into());
+            assert_eq!(heard.have_compacted_past(&promised(10)), expected, "{next}, {compacted_before:?}");
+        }
+    }
 }
