@@ -174,8 +174,10 @@ impl Opening {
             promise.change(|promised| promised.trust = Trust::Sure);
         }
         if mark.as_deref() == Some(GIVEN_UP) || may_repair && !opened.has_beginning()? {
+            // The promise of a restored replica already has the term of the others, which would hide their leap.
+            let term = if mark.as_deref() == Some(GIVEN_UP) { opened.log.term()? } else { promise.get().term };
             opened.close()?;
-            return self.begin_anew(&mark.as_deref().unwrap_or("its beginning is missing"));
+            return self.replace_log(term, &mark.as_deref().unwrap_or("its beginning is missing"));
         }
         let is_new = opened.log.next_index()? == 0 && !is_damaged && !opened.has_lost_end && mark.is_none();
         if is_new && !replication.begins_with.is_empty() {
@@ -194,13 +196,18 @@ impl Opening {
 
     /// Replaces a closed log that cannot be used by an empty one.
     fn begin_anew<S: State + Default>(&self, why: &dyn std::fmt::Display) -> Result<Opened<S>, GroupError> {
+        self.replace_log(self.promise.get().term, why)
+    }
+
+    /// Its entries stay aside until there is a leader that has all that was committed up to `term`.
+    fn replace_log<S: State + Default>(&self, term: u64, why: &dyn std::fmt::Display) -> Result<Opened<S>, GroupError> {
         let Opening { dir, options, replication, .. } = self;
         tracing::warn!(dir = %dir.display(), %why, "a log cannot be repaired, and is copied from other nodes");
         self.fall_short(End::default())?;
         let kept = replication.local_groups.losses.keep_remains(
             &options.env,
             replication.group,
-            self.promise.get().term,
+            term,
             dir,
         );
         kept.map_err(|source| GroupError::State { dir: dir.clone(), source })?;
