@@ -5,12 +5,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use lsfs::io::CrashStyle;
-use lsfs_proof::{budget, setting};
+use lsfs::io::{CrashStyle, Disk};
+use lsfs_proof::{budget, setting, sim_env};
 use proglog_partition::partition::{Partition, PartitionState};
 use proglog_replication::raft::{Bug, PLANTED};
 use proglog_wire::batch::{BatchBuilder, Batches, Compression, NewRecord, Producer};
@@ -18,6 +19,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
 use super::clients::producer_id;
+use super::damage::partition_dir;
 use super::machine::{Shared, ask, start, stop_by};
 use super::store::SimStore;
 use super::{
@@ -171,8 +173,15 @@ fn all_copies_of_a_compacted_topic_end_with_the_last_values() {
 
 /// Gives one key of the first partition a value, or a tombstone.
 async fn set(world: &Shared, value: Option<&[u8]>) {
+    append(world, &[(b"key", value)]).await;
+}
+
+/// Appends one batch to the first partition.
+async fn append(world: &Shared, records: &[(&[u8], Option<&[u8]>)]) {
     let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
-    builder.push(&NewRecord { timestamp: 1, key: Some(b"key"), value, headers: &[] }).unwrap();
+    for &(key, value) in records {
+        builder.push(&NewRecord { timestamp: 1, key: Some(key), value, headers: &[] }).unwrap();
+    }
     let batch = BytesMut::from(builder.finish(Producer::NONE).unwrap());
     ask(world, Some(1), async |node| node.append_at_leader(TOPIC, 0, batch).await.unwrap()).await.unwrap();
 }
@@ -266,6 +275,14 @@ async fn wait_for_record_count(world: &Shared, count: usize) {
     }
 }
 
+async fn wait_until_compacted(world: &Shared, known: Records) {
+    let (known, begun) = ([known], Instant::now());
+    while !are_compacted(world, &known).await {
+        assert!(begun.elapsed() < PATIENCE, "a replica does not catch up");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
 #[test]
 fn a_restored_node_does_not_bring_a_deleted_key_back() {
     for restarted in [NODES..=NODES, 1..=NODES] {
@@ -280,15 +297,11 @@ fn a_restored_node_does_not_bring_a_deleted_key_back() {
             restarted.clone().for_each(|number| stop_by(&world, number, None));
             world.borrow_mut().machine(NODES).disk = backup;
             futures_util::future::join_all(restarted.map(|number| start(&world, number))).await;
-            let known = [Records::from([
+            let known = Records::from([
                 (0, (b"key".to_vec(), Some(b"value".to_vec()))),
                 (1, (b"key".to_vec(), None)),
-            ])];
-            let begun = Instant::now();
-            while !are_compacted(&world, &known).await {
-                assert!(begun.elapsed() < PATIENCE, "the restored replica does not catch up");
-                sleep(Duration::from_millis(100)).await;
-            }
+            ]);
+            wait_until_compacted(&world, known).await;
             let health = ask(&world, Some(NODES), async |node| node.admin().health_now()).await.unwrap();
             assert_eq!(health.losses, []);
         });
@@ -300,6 +313,58 @@ fn a_restored_node_does_not_bring_a_deleted_key_back() {
 fn a_deleted_key_returns_if_the_restored_log_is_kept() {
     PLANTED.set(Some(Bug::KeepsRestoredLog));
     a_restored_node_does_not_bring_a_deleted_key_back();
+}
+
+/// Damages the entry of the first partition that has this value, on a machine that is off.
+fn damage_value(world: &Shared, number: u64, value: &[u8]) {
+    let disk = world.borrow_mut().machine(number).disk.clone();
+    crate::node::replay_journal(&sim_env(&disk, 0), "/node".as_ref()).unwrap();
+    let dir = Path::new(&partition_dir(0)).join("entries");
+    let mut damaged = 0;
+    for path in disk.list(&dir).unwrap().iter().map(|file| dir.join(&file.name)) {
+        if let Some(at) = disk.contents(&path).unwrap().windows(value.len()).position(|bytes| bytes == value)
+        {
+            disk.flip_bit(&path, 8 * at as u64).unwrap();
+            damaged += 1;
+        }
+    }
+    assert!(damaged > 0, "no file has the value");
+}
+
+#[test]
+fn a_restored_node_does_not_repair_a_compacted_entry() {
+    run_with(1, NODES, async |world| {
+        begin(&world, &EAGER).await;
+        let records: [(&[u8], Option<&[u8]>); 3] =
+            [(b"key", Some(b"value")), (b"other", Some(b"a lasting value")), (b"key", None)];
+        append(&world, &records[..2]).await;
+        wait_for_record_count(&world, 2).await;
+        let backup = world.borrow_mut().machine(3).disk.power_fail(CrashStyle::NothingUnsynced, 1);
+        append(&world, &records[2..]).await;
+        wait_for_record_count(&world, 1).await;
+
+        // Node 1 meets the damage while only the restored node can answer.
+        (1..=NODES).for_each(|number| stop_by(&world, number, None));
+        damage_value(&world, 1, b"a lasting value");
+        world.borrow_mut().machine(3).disk = backup;
+        let late = async {
+            for _ in 0..5 {
+                sleep(Duration::from_secs(1)).await;
+                record_count(&world, 1).await;
+            }
+            start(&world, 2).await;
+        };
+        tokio::join!(start(&world, 1), start(&world, 3), late);
+        let owned = records.map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec)));
+        wait_until_compacted(&world, (0..).zip(owned).collect()).await;
+    });
+}
+
+#[test]
+#[should_panic = "a task has panicked"]
+fn a_deleted_key_returns_if_a_restored_log_repairs_another() {
+    PLANTED.set(Some(Bug::HealsFromRestoredLog));
+    a_restored_node_does_not_repair_a_compacted_entry();
 }
 
 #[test]

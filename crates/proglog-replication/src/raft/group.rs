@@ -137,7 +137,7 @@ impl<S: State + Default> Group<S> {
         let mut store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
         let reader = Mutex::new(Some(store.get_log_reader().await));
         let others = replication.as_ref().map(|replication| (group, Arc::clone(&replication.peers)));
-        let restorer = Arc::new(Restorer::new(log.clone(), others));
+        let restorer = Arc::new(Restorer::new(log.clone(), Arc::clone(&shared), others));
         let store = Store {
             log: store,
             restorer: Arc::clone(&restorer),
@@ -154,8 +154,9 @@ impl<S: State + Default> Group<S> {
             Ok(raft) => raft,
             Err(error) => {
                 // openraft has read the log, and may have met damage that nobody knew of.
+                let received_compacted = shared.applied().state.compacted_before();
                 let restored = match &replication {
-                    Some(replication) => exchange_lost(&log, replication).await,
+                    Some(replication) => exchange_lost(&log, received_compacted, replication).await,
                     None => Ok(0),
                 };
                 // The next open would not know of it either, and end here again.

@@ -186,7 +186,8 @@ impl Ledger {
             let book = lock(&self.book);
             (book.peers.clone(), book.logs.clone(), book.is_old)
         };
-        let logs: BTreeMap<_, _> = logs.into_iter().map(|(group, promise)| (group, promise.publish())).collect();
+        let logs: BTreeMap<_, _> =
+            logs.into_iter().map(|(group, promise)| (group, promise.publish())).collect();
         let is_old = is_old && logs.values().any(|promised| promised.trust == Trust::Blind);
         {
             let book = &mut *lock(&self.book);

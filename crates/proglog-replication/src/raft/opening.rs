@@ -53,17 +53,22 @@ fn refuse_unreadable(log: &RaftLog) -> Result<(), GroupError> {
 }
 
 /// Puts back what a log has lost before it runs, and helps others meanwhile that wait for the same.
-pub(super) async fn exchange_lost(log: &RaftLog, replication: &Replication) -> Result<u64, RepairError> {
+pub(super) async fn exchange_lost(
+    log: &RaftLog,
+    received_compacted: u64,
+    replication: &Replication,
+) -> Result<u64, RepairError> {
     const TRIES: usize = 10;
     const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
     let Replication { group, peers, local_groups, has_others, .. } = replication;
-    local_groups.add(*group, Arc::new(DamagedLog(log.clone())));
-    let mut restored = restore(log, *group, peers).await;
+    let ledger = Arc::clone(&local_groups.ledger);
+    local_groups.add(*group, Arc::new(DamagedLog { log: log.clone(), group: *group, ledger }));
+    let mut restored = restore(log, received_compacted, *group, peers).await;
     for _ in 0..TRIES {
         if *has_others && matches!(restored, Err(RepairError::Missing { .. })) {
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
-            restored = restore(log, *group, peers).await;
+            restored = restore(log, received_compacted, *group, peers).await;
         }
     }
     local_groups.remove(*group);
@@ -98,7 +103,9 @@ impl Opening {
         let lacks_end = opened.lost_end()?.is_some();
         let restored = match order {
             Some(_) => Ok(restore_each(&opened.log, *group, peers).await?),
-            None => exchange_lost(&opened.log, &self.replication).await,
+            None => {
+                exchange_lost(&opened.log, opened.applied.state.compacted_before(), &self.replication).await
+            }
         };
         // Later commands may mean something else without those that are lost.
         let can_do_without = !S::NEEDS_ALL || opened.lost_until()? <= opened.applied.next_index();
@@ -175,7 +182,8 @@ impl Opening {
         }
         if mark.as_deref() == Some(GIVEN_UP) || may_repair && !opened.has_beginning()? {
             // The promise of a restored replica already has the term of the others, which would hide their leap.
-            let term = if mark.as_deref() == Some(GIVEN_UP) { opened.log.term()? } else { promise.get().term };
+            let term =
+                if mark.as_deref() == Some(GIVEN_UP) { opened.log.term()? } else { promise.get().term };
             opened.close()?;
             return self.replace_log(term, &mark.as_deref().unwrap_or("its beginning is missing"));
         }
@@ -200,16 +208,15 @@ impl Opening {
     }
 
     /// Its entries stay aside until there is a leader that has all that was committed up to `term`.
-    fn replace_log<S: State + Default>(&self, term: u64, why: &dyn std::fmt::Display) -> Result<Opened<S>, GroupError> {
+    fn replace_log<S: State + Default>(
+        &self,
+        term: u64,
+        why: &dyn std::fmt::Display,
+    ) -> Result<Opened<S>, GroupError> {
         let Opening { dir, options, replication, .. } = self;
         tracing::warn!(dir = %dir.display(), %why, "a log cannot be repaired, and is copied from other nodes");
         self.fall_short(End::default())?;
-        let kept = replication.local_groups.losses.keep_remains(
-            &options.env,
-            replication.group,
-            term,
-            dir,
-        );
+        let kept = replication.local_groups.losses.keep_remains(&options.env, replication.group, term, dir);
         kept.map_err(|source| GroupError::State { dir: dir.clone(), source })?;
         let opened = read_files::<S>(dir, options)?;
         opened.log.set_broken(SHORT)?;

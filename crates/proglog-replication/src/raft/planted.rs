@@ -42,6 +42,8 @@ pub enum Bug {
     FalseDuplicate,
     /// A restored replica catches up, although the others have compacted past its end.
     KeepsRestoredLog,
+    /// A restored replica fills the holes of a compacted log.
+    HealsFromRestoredLog,
 }
 
 #[cfg(feature = "testing")]

@@ -70,6 +70,8 @@ pub(super) struct LostEntries {
     indexes: Range<u64>,
     /// Their term, if it is known.
     term: Option<u64>,
+    /// The node has compacted them. A restored replica must not answer: it may have values whose tombstones are gone.
+    pub(super) are_compacted: bool,
 }
 
 impl LostEntries {
@@ -78,12 +80,17 @@ impl LostEntries {
         out.put_u64_le(self.indexes.start);
         out.put_u64_le(self.indexes.end);
         self.term.iter().for_each(|term| out.put_u64_le(*term));
+        if self.are_compacted {
+            // Older nodes ignore it.
+            out.put_u8(1);
+        }
         out.freeze()
     }
 
     pub(super) fn decode(mut bytes: Bytes) -> Result<LostEntries, Malformed> {
         let indexes = bytes.try_get_u64_le()?..bytes.try_get_u64_le()?;
-        Ok(LostEntries { indexes, term: bytes.try_get_u64_le().ok() })
+        let term = bytes.try_get_u64_le().ok();
+        Ok(LostEntries { indexes, term, are_compacted: bytes.first() == Some(&1) })
     }
 }
 
@@ -144,15 +151,22 @@ pub(super) async fn committed_entry(
     group: u64,
     index: u64,
 ) -> Option<(u64, Option<Copied>)> {
-    let question = LostEntries { indexes: index..index + 1, term: None }.encode();
+    let question = LostEntries { indexes: index..index + 1, term: None, are_compacted: false }.encode();
     let (first, mut entries) = read_copied(call(peers, node, ENTRIES, group, question).await?)?;
     Some((first, entries.pop()))
 }
 
 /// Asks the other nodes for lost entries from an index on, until one has the first of them.
-async fn find(peers: &Peers, group: u64, from: u64, lost: &LostRange) -> Result<Vec<Copied>, RepairError> {
+async fn find(
+    peers: &Peers,
+    group: u64,
+    from: u64,
+    lost: &LostRange,
+    compacted_before: u64,
+) -> Result<Vec<Copied>, RepairError> {
     let mut is_deleted = false;
-    let question = LostEntries { indexes: from..lost.indexes.end, term: lost.term }.encode();
+    let are_compacted = from < compacted_before;
+    let question = LostEntries { indexes: from..lost.indexes.end, term: lost.term, are_compacted }.encode();
     for node in peers.others() {
         let answer = call(peers, node, ENTRIES, group, question.clone()).await;
         let Some((first, entries)) = answer.and_then(read_copied) else { continue };
@@ -165,16 +179,29 @@ async fn find(peers: &Peers, group: u64, from: u64, lost: &LostRange) -> Result<
     Err(if is_deleted { RepairError::Deleted { lost } } else { RepairError::Missing { lost } })
 }
 
+/// The index after the last entry that may have lost records by compaction, here or before it was received.
+pub(super) async fn compacted_before(log: &RaftLog, received_compacted: u64) -> lsfs_raft::Result<u64> {
+    let log = log.clone();
+    Ok(blocking(move || log.rewritten_before()).await?.max(received_compacted))
+}
+
 /// Puts back all entries that are known to be lost. Returns how many these were.
+/// `received_compacted` is the [`compacted_before`](super::machine::State::compacted_before) of the log's state.
 ///
 /// # Errors
 /// If other nodes do not have them now. It can be tried again.
-pub(super) async fn restore(log: &RaftLog, group: u64, peers: &Peers) -> Result<u64, RepairError> {
+pub(super) async fn restore(
+    log: &RaftLog,
+    received_compacted: u64,
+    group: u64,
+    peers: &Peers,
+) -> Result<u64, RepairError> {
     let (mut restored, mut first_error) = (0, None);
     'ranges: for lost in log.lost()? {
+        let compacted_before = compacted_before(log, received_compacted).await?;
         let mut next = lost.indexes.start;
         while next < lost.indexes.end {
-            let entries = match find(peers, group, next, &lost).await {
+            let entries = match find(peers, group, next, &lost, compacted_before).await {
                 Ok(entries) => entries,
                 Err(error) => {
                     // A range that no node has must not keep later ones from healing.
@@ -196,13 +223,14 @@ pub(super) async fn restore(log: &RaftLog, group: u64, peers: &Peers) -> Result<
     first_error.map_or(Ok(restored), Err)
 }
 
-/// Puts back each lost entry that another node has, also after one that nobody has.
+/// Puts back each lost entry that another node has, also after one that nobody has, and also from a restored replica.
 pub(super) async fn restore_each(log: &RaftLog, group: u64, peers: &Peers) -> Result<u64, RepairError> {
     let mut restored = 0;
     for lost in log.lost()? {
         let mut next = lost.indexes.start;
         while next < lost.indexes.end {
-            let (log, mut entries) = (log.clone(), find(peers, group, next, &lost).await.unwrap_or_default());
+            let (log, mut entries) =
+                (log.clone(), find(peers, group, next, &lost, 0).await.unwrap_or_default());
             entries.retain(|entry| lost.term.is_none_or(|term| term == entry.term));
             restored += entries.len() as u64;
             next =

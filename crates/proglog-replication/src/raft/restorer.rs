@@ -17,11 +17,14 @@ use proglog_wire::threads::blocking;
 use tokio::sync::Mutex;
 
 use super::entry::{Entry, Types};
+use super::machine::{Shared, State};
 use super::repair::{RepairError, restore};
 use crate::cluster::Peers;
 
 pub(super) struct Restorer {
     log: RaftLog,
+    /// [`State::compacted_before`], without the type of the state.
+    received_compacted: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The group's number, and the nodes that may have its entries.
     others: Option<(u64, Arc<Peers>)>,
     /// Readers that meet the same damage wait for the first of them.
@@ -31,8 +34,13 @@ pub(super) struct Restorer {
 }
 
 impl Restorer {
-    pub(super) fn new(log: RaftLog, others: Option<(u64, Arc<Peers>)>) -> Restorer {
-        Restorer { log, others, turn: Mutex::default(), attempts: AtomicU64::default() }
+    pub(super) fn new<S: State>(
+        log: RaftLog,
+        shared: Arc<Shared<S>>,
+        others: Option<(u64, Arc<Peers>)>,
+    ) -> Restorer {
+        let received_compacted = Box::new(move || shared.applied().state.compacted_before());
+        Restorer { log, received_compacted, others, turn: Mutex::default(), attempts: AtomicU64::default() }
     }
 
     /// Returns how many of the lost entries can be read again.
@@ -45,7 +53,7 @@ impl Restorer {
             let restored = match &self.others {
                 Some((group, peers)) => {
                     self.attempts.fetch_add(1, Ordering::SeqCst);
-                    restore(&self.log, *group, peers).await
+                    restore(&self.log, (self.received_compacted)(), *group, peers).await
                 }
                 None => Ok(0),
             };

@@ -23,9 +23,11 @@ use tokio::time::timeout;
 use super::consensus::Consensus;
 use super::entry::{Types, log_id};
 use super::gate::Gate;
+use super::ledger::Ledger;
 use super::machine::{Shared, State};
 use super::network::{ENTRIES, HEARTBEAT, PRE_VOTE, READMIT, SNAPSHOT, TRANSFER, VOTE, WRITE};
-use super::repair::{LostEntries, copy_entries};
+use super::planted::Bug;
+use super::repair::{LostEntries, compacted_before, copy_entries};
 use super::standing::{Detail, Standing};
 use super::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
 use super::writer::Writer;
@@ -202,9 +204,8 @@ impl<S: State> GroupService<S> {
         let of_log = match detail {
             Detail::Promises => Standing { promised: self.gate.promise.get(), ..Standing::default() },
             Detail::Compaction => {
-                let (log, received) = (self.log.clone(), self.shared.applied().state.compacted_before());
-                let compacted_before =
-                    Some(blocking(move || log.rewritten_before()).await.ok()?.max(received));
+                let received = self.shared.applied().state.compacted_before();
+                let compacted_before = Some(compacted_before(&self.log, received).await.ok()?);
                 Standing { promised: self.gate.promise.get(), compacted_before, ..Standing::default() }
             }
             Detail::Offsets => {
@@ -224,6 +225,11 @@ impl<S: State> GroupService<S> {
 
     /// Entries for a node that has lost them.
     async fn entries(&self, lost: LostEntries) -> Option<Bytes> {
+        let gate = &self.gate;
+        let is_outdated = gate.ledger.is_restored(&gate.promise.get()) || gate.has_given_way();
+        if lost.are_compacted && is_outdated && !Bug::HealsFromRestoredLog.is_planted() {
+            return None;
+        }
         let log = self.log.clone();
         let committed = self.shared.applied().next_index();
         blocking(move || copy_entries(&log, &lost, committed)).await.ok()
@@ -343,7 +349,11 @@ impl<S: State> GroupService<S> {
 }
 
 /// A log that cannot run before it has its lost entries. It gives others theirs meanwhile: each copy may be damaged in another place.
-pub(super) struct DamagedLog(pub(super) RaftLog);
+pub(super) struct DamagedLog {
+    pub(super) log: RaftLog,
+    pub(super) group: u64,
+    pub(super) ledger: Arc<Ledger>,
+}
 
 impl LocalGroup for DamagedLog {
     fn append(&self, _: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
@@ -360,7 +370,13 @@ impl LocalGroup for DamagedLog {
                 return Ok(None);
             }
             let lost = LostEntries::decode(body)?;
-            Ok(blocking(move || copy_entries(&self.0, &lost, 0)).await.ok())
+            let copy = move || {
+                if lost.are_compacted && self.ledger.is_restored(&self.ledger.promise(self.group).get()) {
+                    return None;
+                }
+                copy_entries(&self.log, &lost, 0).ok()
+            };
+            Ok(blocking(copy).await)
         }
         .boxed()
     }

@@ -172,7 +172,9 @@ impl Standings {
     /// Whether a replica with a newer log has compacted entries that this one may need to catch up. A node that does not say may have.
     pub(super) fn have_compacted_past(&self, own: &Promised) -> bool {
         let shared = own.committed.next.min(own.held.next);
-        self.0.values().any(|other| other.promised.held > own.held && other.compacted_before.is_none_or(|before| before > shared))
+        self.0.values().any(|other| {
+            other.promised.held > own.held && other.compacted_before.is_none_or(|before| before > shared)
+        })
     }
 
     /// The newest end that any replica remembers.
