@@ -25,6 +25,8 @@ pub const ASIDE_MARK: &[u8] = b"proglog aside 1";
 const LOSSES_OF_A_LOG_MAX: usize = 16;
 /// A widened loss keeps this much of its earlier reports of each kind.
 const EARLIER_CHARS_MAX: usize = 8 << 10;
+/// What must stay free for other writes while a disk has both a replaced log and its new copy.
+const FREE_BESIDE_REMAINS: u64 = 1 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -197,13 +199,19 @@ impl Losses {
     }
 
     /// Removes the remains that the leader of a term makes needless: one that was elected without a leap has all.
-    pub(super) fn drop_remains(&self, env: &Env, group: u64, term: u64) {
+    /// It may still meet damage in its own log, so they stay until the copy is complete, unless the copy needs their space.
+    pub(super) fn drop_remains(&self, env: &Env, group: u64, term: u64, is_copied: bool) {
         let Some(dir) = self.aside.as_ref().map(|aside| aside.join(remains_of(group))) else { return };
         let Ok(kept) = env.disk.list(&dir) else { return };
         let term_of = |name: &str| name.split_once('-')?.0.parse::<u64>().ok();
         let needless =
             kept.iter().filter(|one| term_of(&one.name).is_some_and(|then| term.saturating_sub(then) < LEAP));
         let mut gone: Vec<PathBuf> = needless.map(|one| dir.join(&one.name)).collect();
+        let files = gone.iter().flat_map(|dir| env.disk.list(dir).unwrap_or_default());
+        let needed = files.map(|file| file.len).sum::<u64>() + FREE_BESIDE_REMAINS;
+        if !is_copied && env.disk.free_bytes(&dir).is_ok_and(|free| free > needed) {
+            return;
+        }
         gone.extend((gone.len() == kept.len()).then(|| dir.clone()));
         if let Err(error) = gone.iter().try_for_each(|dir| env.disk.remove_dir_all(dir)) {
             tracing::warn!(dir = %dir.display(), %error, "files that nobody needs are still there");
@@ -294,7 +302,30 @@ pub(super) fn holes<S: State>(log: &RaftLog, base: u64) -> lsfs_raft::Result<Vec
 
 #[cfg(test)]
 mod tests {
+    use lsfs::io::{Disk, SimDisk};
+    use lsfs_proof::sim_env;
+
     use super::*;
+
+    #[test]
+    fn a_replaced_log_stays_until_it_is_copied_or_its_space_is_needed() {
+        for (term, is_copied, capacity, stays) in [
+            (6, false, 1 << 40, true),
+            (6, true, 1 << 40, false),
+            (6, false, 1 << 20, false),
+            (5 + LEAP, true, 1 << 20, true),
+        ] {
+            let disk = SimDisk::new(1);
+            disk.set_capacity(Some(capacity));
+            disk.create_dir_all("/log/entries".as_ref()).unwrap();
+            disk.put("/log/entries/0.seg".as_ref(), b"entries").unwrap();
+            let (losses, env) =
+                (Losses { aside: Some("/aside".into()), ..Losses::default() }, sim_env(&disk, 1));
+            losses.keep_remains(&env, 7, 5, "/log".as_ref()).unwrap();
+            losses.drop_remains(&env, 7, term, is_copied);
+            assert_eq!(disk.exists("/aside/7-damaged".as_ref()), stays, "{term}, {is_copied}, {capacity}");
+        }
+    }
 
     #[test]
     fn golden_losses_decode() {

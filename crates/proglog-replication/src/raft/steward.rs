@@ -53,15 +53,19 @@ impl<S: State> Steward<S> {
     async fn heal(&self) {
         let gate = &self.service.gate;
         let (dir, begun) = (gate.log.dir().display(), Instant::now());
-        let (mut pause, mut most_since, mut is_said) = (PAUSES.0, None, false);
+        let (mut pause, mut most_since, mut is_said, mut was_led) = (PAUSES.0, None, false, false);
         loop {
             let stepped = self.step(&mut most_since).await;
             let promised = gate.promise.get();
             gate.liveness.timer.notify_one();
-            if self.is_led() {
+            was_led |= self.is_led();
+            if self.is_led() || was_led && promised.is_kept() {
                 let (Replication { group, local_groups, .. }, env) =
                     (self.replication.clone(), self.env.clone());
-                blocking(move || local_groups.losses.drop_remains(&env, group, promised.term)).await;
+                blocking(move || {
+                    local_groups.losses.drop_remains(&env, group, promised.term, promised.is_kept())
+                })
+                .await;
             }
             if promised.is_kept() && lock(&gate.rival).is_none() || gate.has_given_way() {
                 return;
