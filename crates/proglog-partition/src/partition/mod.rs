@@ -166,8 +166,8 @@ impl State for PartitionState {
         self.places().first().offset as u64..self.next_offset() as u64
     }
 
-    fn compacted_before(&self) -> u64 {
-        self.compacted_before
+    fn compacted_before(&self) -> Option<u64> {
+        Some(self.compacted_before)
     }
 
     fn offsets_of(command: &[u8]) -> Option<Range<u64>> {

@@ -248,6 +248,11 @@ impl Ledger {
         promised.trust == Trust::Blind && promised.held.next > 0 && lock(&self.book).is_old
     }
 
+    /// Also true until the first peer has had the chance to say so.
+    pub(super) fn may_be_restored(&self, promised: &Promised) -> bool {
+        self.is_restored(promised) || promised.trust != Trust::Sure && lock(&self.book).confirmed.is_empty()
+    }
+
     /// Whether a peer has had the chance to say that this directory is old.
     pub fn has_met(&self, peer: u64) -> bool {
         !lock(&self.book).unmet.contains(&peer)
@@ -286,6 +291,7 @@ mod tests {
         };
         let ledger = open();
         ledger.promise(7).change(|promised| promised.held.next = 5);
+        assert!(ledger.may_be_restored(&ledger.promise(7).get()));
         ledger.meet(2, Ticks { told: 4, heard: 3 });
 
         let ledger = restart(restart(ledger));

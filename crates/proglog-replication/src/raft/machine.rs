@@ -51,9 +51,9 @@ pub trait State: Sized + Send + 'static {
         0..0
     }
 
-    /// The index after the last entry that was already compacted when it was applied.
-    fn compacted_before(&self) -> u64 {
-        0
+    /// The index after the last entry that was already compacted when it was applied. `None` if such logs are never compacted.
+    fn compacted_before(&self) -> Option<u64> {
+        None
     }
 
     /// The offsets of the records in a command.

@@ -55,7 +55,7 @@ fn refuse_unreadable(log: &RaftLog) -> Result<(), GroupError> {
 /// Puts back what a log has lost before it runs, and helps others meanwhile that wait for the same.
 pub(super) async fn exchange_lost(
     log: &RaftLog,
-    received_compacted: u64,
+    received_compacted: Option<u64>,
     replication: &Replication,
 ) -> Result<u64, RepairError> {
     const TRIES: usize = 10;

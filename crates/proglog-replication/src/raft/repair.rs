@@ -180,7 +180,11 @@ async fn find(
 }
 
 /// The index after the last entry that may have lost records by compaction, here or before it was received.
-pub(super) async fn compacted_before(log: &RaftLog, received_compacted: u64) -> lsfs_raft::Result<u64> {
+pub(super) async fn compacted_before(
+    log: &RaftLog,
+    received_compacted: Option<u64>,
+) -> lsfs_raft::Result<u64> {
+    let Some(received_compacted) = received_compacted else { return Ok(0) };
     let log = log.clone();
     Ok(blocking(move || log.rewritten_before()).await?.max(received_compacted))
 }
@@ -192,7 +196,7 @@ pub(super) async fn compacted_before(log: &RaftLog, received_compacted: u64) -> 
 /// If other nodes do not have them now. It can be tried again.
 pub(super) async fn restore(
     log: &RaftLog,
-    received_compacted: u64,
+    received_compacted: Option<u64>,
     group: u64,
     peers: &Peers,
 ) -> Result<u64, RepairError> {

@@ -24,7 +24,7 @@ use crate::cluster::Peers;
 pub(super) struct Restorer {
     log: RaftLog,
     /// [`State::compacted_before`], without the type of the state.
-    received_compacted: Box<dyn Fn() -> u64 + Send + Sync>,
+    received_compacted: Box<dyn Fn() -> Option<u64> + Send + Sync>,
     /// The group's number, and the nodes that may have its entries.
     others: Option<(u64, Arc<Peers>)>,
     /// Readers that meet the same damage wait for the first of them.

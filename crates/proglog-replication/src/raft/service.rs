@@ -226,7 +226,7 @@ impl<S: State> GroupService<S> {
     /// Entries for a node that has lost them.
     async fn entries(&self, lost: LostEntries) -> Option<Bytes> {
         let gate = &self.gate;
-        let is_outdated = gate.ledger.is_restored(&gate.promise.get()) || gate.has_given_way();
+        let is_outdated = gate.ledger.may_be_restored(&gate.promise.get()) || gate.has_given_way();
         if lost.are_compacted && is_outdated && !Bug::HealsFromRestoredLog.is_planted() {
             return None;
         }
@@ -371,7 +371,7 @@ impl LocalGroup for DamagedLog {
             }
             let lost = LostEntries::decode(body)?;
             let copy = move || {
-                if lost.are_compacted && self.ledger.is_restored(&self.ledger.promise(self.group).get()) {
+                if lost.are_compacted && self.ledger.may_be_restored(&self.ledger.promise(self.group).get()) {
                     return None;
                 }
                 copy_entries(&self.log, &lost, 0).ok()

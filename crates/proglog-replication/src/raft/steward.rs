@@ -146,7 +146,8 @@ impl<S: State> Steward<S> {
                 let may_lead = |node: &u64| heard.0.get(node).map_or(!answers(peers, *node), |one| one.leads);
                 for leader in peers.others().filter(may_lead) {
                     if let Some(floor) = readmit(peers, leader, *group).await {
-                        return match is_outdated {
+                        // A leader that cannot be asked may have compacted, too.
+                        return match is_outdated || is_restored && !answers(peers, leader) {
                             true => self.copy_again(floor, floor.term).await,
                             false => self.settle(trust, floor, floor.term).await,
                         };
