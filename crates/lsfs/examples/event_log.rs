@@ -1,4 +1,4 @@
-//! An event log: the program of README.md. `cargo run --example event_log`
+//! An event log: the program of docs/rust.md. `cargo run --example event_log`
 #![allow(clippy::print_stdout, reason = "an example shows what it read")]
 
 use lsfs::{Reader, RecordStream, StreamOptions};

@@ -254,7 +254,11 @@ fn the_first_five_minutes() {
         r#"python -c 'import pandas; pandas.DataFrame({"a": [1]}).to_parquet("photos/index.parquet")'"#,
         "",
     );
+    if let Some((_, wheels)) = python() {
+        symlink(wheels, terminal.dir.join("home/packages")).unwrap();
+    }
     terminal.follow("README.md");
+    terminal.follow("docs/guides/tour.md");
 }
 
 #[test]

@@ -135,12 +135,46 @@ fn design_documents_are_numbered_once() {
 }
 
 #[test]
-fn the_program_in_the_readme_is_the_example() {
-    let readme = read(&root().join("README.md"));
-    let (_, rest) = readme.split_once("```rust\n").expect("README.md shows a program");
+fn the_program_on_the_rust_page_is_the_example() {
+    let page = read(&root().join("docs/rust.md"));
+    let (_, rest) = page.split_once("```rust\n").expect("docs/rust.md shows a program");
     let (program, _) = rest.split_once("```").unwrap();
     let example = read(&root().join("crates/lsfs/examples/event_log.rs"));
-    assert!(example.ends_with(program), "README.md and crates/lsfs/examples/event_log.rs differ");
+    assert!(example.ends_with(program), "docs/rust.md and crates/lsfs/examples/event_log.rs differ");
+}
+
+/// The words that begin with a digit, such as `2,700` and `2.5x`, but not `p99` or `x86-64`.
+fn figures(text: &str) -> BTreeSet<&str> {
+    text.split(|letter: char| !letter.is_alphanumeric() && !",.-".contains(letter))
+        .map(|word| word.trim_end_matches([',', '.']))
+        .filter(|word| word.starts_with(|letter: char| letter.is_ascii_digit()))
+        .collect()
+}
+
+/// The section whose second-level heading has this anchor.
+fn section<'a>(markdown: &'a str, anchor: &str) -> &'a str {
+    markdown
+        .split("\n## ")
+        .find(|text| anchors(&format!("## {text}")).contains(anchor))
+        .unwrap_or_else(|| panic!("there is no section #{anchor}"))
+}
+
+#[test]
+fn readme_figures_match_the_performance_page() {
+    let readme = read(&root().join("README.md"));
+    let performance = read(&root().join("docs/performance.md"));
+    let speed = section(&readme, "speed");
+    assert!(!figures(speed).is_empty(), "README.md has no headline figures");
+    let mut unsupported = Vec::new();
+    for line in section(&readme, "limits").lines().chain(speed.lines()) {
+        let measured: BTreeSet<&str> = links(line)
+            .iter()
+            .filter_map(|link| link.strip_prefix("docs/performance.md#"))
+            .flat_map(|anchor| figures(section(&performance, anchor)))
+            .collect();
+        unsupported.extend(figures(line).difference(&measured).map(|figure| format!("{figure} in {line}")));
+    }
+    expect_none("figures missing from the section of docs/performance.md that their line links", unsupported);
 }
 
 // ---- sources ----
