@@ -316,7 +316,7 @@ mod tests {
             (5 + LEAP, true, 1 << 20, true),
         ] {
             let disk = SimDisk::new(1);
-            disk.set_capacity(Some(capacity));
+            disk.set_capacity(capacity);
             disk.create_dir_all("/log/entries".as_ref()).unwrap();
             disk.put("/log/entries/0.seg".as_ref(), b"entries").unwrap();
             let (losses, env) =
