@@ -42,6 +42,13 @@ def listens(host: str, port: int) -> bool:
         return probe.connect_ex((host, port)) == 0
 
 
+def established_sockets(proc: Path) -> set[str]:
+    """The TCP connections in the network of a process that neither side has closed, named as in /proc/PID/fd."""
+    tables = [path for path in (proc / "net/tcp", proc / "net/tcp6") if path.exists()]
+    rows = [line.split() for table in tables for line in table.read_text().splitlines()[1:]]
+    return {f"socket:[{row[9]}]" for row in rows if row[3] == "01"}
+
+
 class Process:
     """A program that may end only when it is told to. Its output goes to NAME.log."""
 
@@ -74,14 +81,16 @@ class Process:
         proc = Path(f"/proc/{self.child.pid}")
         status = dict(line.split(":", 1) for line in (proc / "status").read_text().splitlines())
         memory = int(status["RssAnon"].split()[0]) >> 10
-        files = []
+        files, connections = [], established_sockets(proc)
         for link in (proc / "fd").iterdir():
             with contextlib.suppress(FileNotFoundError):
                 files.append(os.readlink(link))
+        connections |= established_sockets(proc)
         mappings = (proc / "maps").read_text().splitlines()
         return {
             "MiB": memory,
             "descriptors": len(files),
+            "unconnected descriptors": sum(name not in connections for name in files),
             "mappings": len(mappings),
             "threads": int(status["Threads"]),
             "removed segments": sum(name.endswith(".seg (deleted)") for name in files + mappings),
