@@ -15,6 +15,8 @@ const BATCHES_MAX: usize = 5;
 const OF_FORMER_LEADERS_MAX: usize = 3 * BATCHES_MAX;
 /// A producer is forgotten after this much time of the log without a batch: a day.
 const FORGOTTEN_AFTER_MS: i64 = 24 * 60 * 60 * 1000;
+/// The batches of so many expired producers are still recognised. In a backfill, a day of the log can pass before a batch is retried.
+const EXPIRED_MAX: usize = 128;
 /// If there are more producers, the oldest are forgotten.
 const PRODUCERS_MAX: usize = 100_000;
 /// Bytes of a producer and of a batch in a snapshot, at least.
@@ -36,6 +38,8 @@ struct Known {
     /// The last batches before each change of leader. Java's producer sends any number of later batches to the new leader while it waits for
     /// the old one, and then retries these. They are not saved.
     of_former_leaders: Vec<Sent>,
+    /// Compaction may have removed later batches, so these are no reason to refuse one. It is not saved.
+    is_expired: bool,
 }
 
 /// Compares what a checkpoint saves.
@@ -49,7 +53,25 @@ impl PartialEq for Known {
 
 impl Known {
     fn new(epoch: i16, last_used: i64, batches: Vec<Sent>) -> Known {
-        Known { epoch, last_used, batches, of_former_leaders: Vec::new() }
+        Known { epoch, last_used, batches, of_former_leaders: Vec::new(), is_expired: false }
+    }
+
+    fn is_continued_by(&self, producer: Producer) -> bool {
+        self.epoch == producer.epoch
+            && self.batches.last().map(Sent::next_sequence) == Some(producer.base_sequence)
+    }
+
+    fn is_repeated_by(&self, header: &BatchHeader) -> bool {
+        let this = Sent::new(header);
+        self.epoch == header.producer.epoch
+            && self.batches.iter().chain(&self.of_former_leaders).any(|sent| {
+                (sent.base_sequence, sent.records) == (this.base_sequence, this.records)
+                    && sent.origin.is_none_or(|origin| origin.checksum == header.checksum)
+            })
+    }
+
+    fn last_offset(&self) -> Option<i64> {
+        self.batches.last().map(|sent| sent.base_offset)
     }
 
     fn last_leader_epoch(&self) -> Option<i32> {
@@ -95,6 +117,17 @@ pub(super) fn forget_until(now_ms: i64, times: impl ExactSizeIterator<Item = i64
 }
 
 impl Producers {
+    /// The producer of a batch. An expired one counts only if the batch repeats or continues what it has sent.
+    fn sender_of(&self, header: &BatchHeader) -> Option<&Known> {
+        let known = self.0.get(&header.producer.id)?;
+        (!known.is_expired || known.is_continued_by(header.producer) || known.is_repeated_by(header))
+            .then_some(known)
+    }
+
+    fn unexpired(&self) -> impl Iterator<Item = (&i64, &Known)> {
+        self.0.iter().filter(|(_, known)| !known.is_expired)
+    }
+
     /// Looks whether a batch is its producer's next one. If the log has it already, returns its offset there.
     ///
     /// # Errors
@@ -105,7 +138,7 @@ impl Producers {
             return Ok(None);
         }
         // The producer may have been forgotten. The sequencer decides whether it can begin with this batch.
-        let Some(known) = self.0.get(&id) else { return Ok(None) };
+        let Some(known) = self.sender_of(header) else { return Ok(None) };
         if epoch < known.epoch {
             return Err(Refusal::Fenced { found: epoch, newest: known.epoch });
         }
@@ -138,22 +171,26 @@ impl Producers {
 
     /// The leader epoch of a producer's last batch, unless only a checkpoint tells of that batch.
     pub(super) fn last_leader_epoch(&self, id: i64) -> Option<i32> {
-        self.0.get(&id)?.last_leader_epoch()
+        self.0.get(&id).filter(|known| !known.is_expired)?.last_leader_epoch()
     }
 
     /// The base offsets of the batches that are remembered.
     pub(super) fn base_offsets(&self) -> impl Iterator<Item = i64> {
-        self.0.values().flat_map(|known| &known.batches).map(|sent| sent.base_offset)
+        self.unexpired().flat_map(|(_, known)| &known.batches).map(|sent| sent.base_offset)
     }
 
-    /// Whether a producer has sent anything lately.
-    pub(super) fn knows(&self, id: i64) -> bool {
-        self.0.contains_key(&id)
+    /// Whether the batch can be checked against earlier ones of its producer.
+    pub(super) fn knows(&self, header: &BatchHeader) -> bool {
+        self.sender_of(header).is_some()
     }
 
     #[cfg(test)]
     pub(super) fn next_sequence(&self, id: i64) -> i32 {
-        self.0.get(&id).and_then(|known| known.batches.last()).map_or(0, Sent::next_sequence)
+        self.0
+            .get(&id)
+            .filter(|known| !known.is_expired)
+            .and_then(|known| known.batches.last())
+            .map_or(0, Sent::next_sequence)
     }
 
     /// Notes a batch that was appended at this time of the log.
@@ -165,7 +202,8 @@ impl Producers {
             return;
         }
         let known = self.0.entry(id).or_insert_with(|| Known::new(epoch, log_time, Vec::new()));
-        if known.epoch != epoch {
+        let was_expired = std::mem::take(&mut known.is_expired);
+        if known.epoch != epoch || was_expired && !known.is_continued_by(header.producer) {
             known.epoch = epoch;
             known.batches.clear();
             known.of_former_leaders.clear();
@@ -187,11 +225,22 @@ impl Producers {
     /// Forgets producers that were not used for long, unless they are needed.
     pub(crate) fn forget_old(&mut self, log_time: i64, is_needed: impl Fn(&i64) -> bool) {
         let until = forget_until(log_time, self.0.values().map(|known| known.last_used));
-        self.0.retain(|id, known| known.last_used >= until || is_needed(id));
+        let mut expired = Vec::new();
+        for (id, known) in &mut self.0 {
+            known.is_expired = known.last_used < until && !is_needed(id);
+            if known.is_expired {
+                expired.push((known.last_offset(), *id));
+            }
+        }
+        let kept = EXPIRED_MAX.min(PRODUCERS_MAX.saturating_sub(self.0.len() - expired.len()));
+        expired.sort_unstable();
+        for (_, id) in expired.iter().rev().skip(kept) {
+            self.0.remove(id);
+        }
     }
 
     pub(super) fn active(&self) -> impl Iterator<Item = (i64, ActiveProducer)> {
-        self.0.iter().map(|(id, Known { epoch, last_used, batches, .. })| {
+        self.unexpired().map(|(id, Known { epoch, last_used, batches, .. })| {
             let last_sequence = batches.last().map_or(-1, |last| (last.next_sequence() - 1) & i32::MAX);
             (
                 *id,
@@ -338,13 +387,31 @@ mod tests {
         producers.note(&header(3, 0, 0, 1, 0), 1000);
         producers.note(&header(4, 0, 0, 1, 1), 2000);
         producers.forget_old(1000 + FORGOTTEN_AFTER_MS, |_| false);
-        assert_eq!(producers.0.len(), 2);
+        assert_eq!(producers.active().count(), 2);
         producers.forget_old(1001 + FORGOTTEN_AFTER_MS, |_| false);
-        assert_eq!(producers.0.len(), 1);
+        assert_eq!(producers.active().count(), 1);
         assert_eq!(producers.check(&header(3, 0, 9, 1, 0)), Ok(None));
         // The batch with sequence 8 was refused while the disk was full, and comes again after the next one.
         producers.note(&header(3, 0, 9, 1, 2), 3000);
         assert_eq!(producers.check(&header(3, 0, 8, 1, 0)), Err(Refusal::Gap { found: 8, expected: 10 }));
+    }
+
+    #[test]
+    fn only_the_same_batches_of_the_latest_expired_producers_are_duplicates() {
+        let mut producers = Producers::default();
+        for id in 0..=EXPIRED_MAX as i64 {
+            producers.note(&header(id, 0, 0, 1, 2 * id), 0);
+            producers.note(&header(id, 0, 1, 1, 2 * id + 1), 0);
+        }
+        producers.forget_old(2 * FORGOTTEN_AFTER_MS, |_| false);
+        assert_eq!((producers.0.len(), producers.base_offsets().count()), (EXPIRED_MAX, 0));
+        assert_eq!([0, 1].map(|id| producers.check(&header(id, 0, 0, 1, 0))), [Ok(None), Ok(Some(2))]);
+
+        // This client has begun to count again.
+        let other = BatchHeader { checksum: 1, ..header(1, 0, 0, 1, 1000) };
+        assert_eq!(producers.check(&other), Ok(None));
+        producers.note(&other, 2 * FORGOTTEN_AFTER_MS);
+        assert_eq!(producers.check(&header(1, 0, 1, 1, 0)), Ok(None));
     }
 
     #[test]

@@ -161,7 +161,7 @@ impl Ahead {
         if header.transactional {
             self.transactions.admit(header.producer, admission.transaction)?;
         }
-        if admission.may_overtake && !self.producers.knows(header.producer.id) {
+        if admission.may_overtake && !self.producers.knows(header) {
             return Err(Refusal::Gap { found: header.producer.base_sequence, expected: 0 });
         }
         self.producers.check(header)
@@ -263,6 +263,21 @@ mod tests {
         assert_eq!(send(&sequencer, [1, 2, 3, 4, 5, 6]), [Retry; 6]);
         assert_eq!(send(&sequencer, [0, 1, 0, 3]), [Stored(0), Stored(1), Duplicate(0), OutOfOrder]);
         assert!(!lock(&sequencer.ahead).arrivals.is_tracked(at(0)));
+    }
+
+    #[test]
+    fn a_retry_in_a_backfill_is_a_duplicate_after_days_of_record_time() {
+        let mut state = PartitionState::default();
+        for sequence in 0..3 {
+            produce(&mut state, batch(at(sequence), 1, 0, b"v"));
+        }
+        produce(&mut state, batch(Producer::NONE, 1, 3 * 24 * 60 * 60 * 1000, b"three days later"));
+        state.apply(state.end().index, &Control::Trim { start_offset: 4 }.encode()).unwrap();
+        assert_eq!(state.producers().active().count(), 0);
+        for state in [PartitionState::decode(&state.encode()).unwrap(), state] {
+            let outcomes = send(&OffsetSequencer::new(2, &state), [1, 2, 3, 2]);
+            assert_eq!(outcomes, [Duplicate(1), Duplicate(2), Stored(4), Duplicate(2)]);
+        }
     }
 
     #[test]
