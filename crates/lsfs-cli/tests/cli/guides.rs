@@ -316,6 +316,76 @@ fn tables() {
     terminal.follow("docs/guides/tables.md");
 }
 
+impl Terminal {
+    /// Types a command that docs/runbooks.md must contain.
+    fn enter_runbook_step(&mut self, line: &str, shown: &str) {
+        let page = include_str!("../../../../docs/runbooks.md");
+        assert!(page.contains(&format!("`{line}`")), "docs/runbooks.md lacks `{line}`");
+        self.enter(line, shown);
+    }
+
+    /// Kills the newest node, and empties its directory, which has the node's name.
+    fn lose_disk(&mut self, node: &str) {
+        self.enter(&format!("kill -9 $(pgrep -f 'node-name {node}')"), "");
+        let (mut process, _) = self.others.pop().unwrap();
+        crate::support::wait_until("the killed node is gone", || process.try_wait().unwrap().is_some());
+        self.enter(&format!("rm -r {node} && mkdir {node}"), "");
+    }
+}
+
+/// Nodes and directories are named after the page's placeholders. `healing.rs` covers `cluster recover` and `import`.
+#[test]
+#[ignore = "interop, alone"]
+fn runbooks_replace_a_disk_and_restore_a_backup() {
+    let Some(mut terminal) = terminal() else { return };
+    let first = "lsfs up --node-name DIR --data-dir DIR --bind-addr 127.0.0.1";
+    let second =
+        "lsfs up --node-name two --data-dir two --bind-addr 127.0.0.2 --start-join-addrs 127.0.0.1:8401";
+    let third =
+        "lsfs up --node-name NODE --data-dir NODE --bind-addr 127.0.0.3 --start-join-addrs 127.0.0.1:8401";
+    let (wait, in_sync) = ("lsfs cluster status --wait 3600 --nodes 3", "1 node may fail now\n...");
+    terminal.enter(first, "");
+    terminal.enter(second, "");
+    terminal.enter(third, "");
+    terminal.enter_runbook_step(wait, in_sync);
+    terminal.enter("seq 1000 | lsfs produce --quiet orders", "");
+    terminal.enter_runbook_step(wait, in_sync);
+
+    terminal.lose_disk("NODE");
+    terminal.enter("lsfs status", "not well: NODE is away\n...");
+    terminal.enter(third, "");
+    terminal.enter_runbook_step(wait, in_sync);
+    terminal.enter_runbook_step("lsfs cluster rebalance", "");
+
+    terminal.enter("lsfs backup DIR BACKUP", "");
+    terminal.lose_disk("NODE");
+    terminal.lose_disk("two");
+    terminal.lose_disk("DIR");
+    terminal.enter_runbook_step("lsfs verify BACKUP", "");
+    terminal.enter_runbook_step("cp -a BACKUP/. DIR", "");
+    terminal.enter_runbook_step("lsfs proglog fsck DIR", "");
+    terminal.enter_runbook_step("lsfs repair DIR", "DIR: nothing to repair");
+    terminal.enter_runbook_step("lsfs cluster rescue DIR", "");
+    terminal.enter_runbook_step("lsfs cluster rescue DIR --yes", "");
+    terminal.enter(first, "");
+    terminal.enter_runbook_step("lsfs cluster remove NODE", "");
+    terminal.enter("lsfs cluster remove two", "");
+    terminal.enter(second, "");
+    terminal.enter(third, "");
+    terminal.enter_runbook_step(wait, in_sync);
+    terminal.enter("lsfs consume orders | wc -l", "1000");
+    terminal.enter_runbook_step("lsfs cluster losses", "the list of losses is empty");
+
+    terminal.enter_runbook_step("lsfs cluster losses --clear", "");
+    terminal.enter_runbook_step("lsfs topics trim orders --before -100", "");
+    terminal.enter("lsfs consume orders | wc -l", "100");
+    terminal.enter_runbook_step("lsfs topics alter orders --config retention.ms=7d", "");
+    terminal.enter_runbook_step("lsfs proglog top --once", "");
+    terminal.enter_runbook_step("lsfs proglog observer list", "");
+    terminal.enter_runbook_step("lsfs tables", "");
+    terminal.enter_runbook_step("lsfs transactions", "");
+}
+
 macro_rules! guides {
     ($($name:ident),*) => {$(
         #[test]

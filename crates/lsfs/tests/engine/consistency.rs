@@ -177,6 +177,23 @@ fn readme_figures_match_the_performance_page() {
     expect_none("figures missing from the section of docs/performance.md that their line links", unsupported);
 }
 
+#[test]
+fn every_alert_links_to_a_runbook() {
+    let metrics = read(&root().join("docs/metrics.md"));
+    let runbooks = anchors(&read(&root().join("docs/runbooks.md")));
+    let alerts: Vec<&str> =
+        section(&metrics, "suggested-alerts").lines().filter(|line| line.starts_with('|')).skip(2).collect();
+    assert!(!alerts.is_empty(), "docs/metrics.md has no table of alerts");
+    let has_runbook = |alert: &str| {
+        links(alert)
+            .iter()
+            .filter_map(|link| link.strip_prefix("runbooks.md#"))
+            .any(|anchor| runbooks.contains(anchor))
+    };
+    let unlinked = alerts.into_iter().filter(|alert| !has_runbook(alert)).map(str::to_string).collect();
+    expect_none("alerts without a runbook", unlinked);
+}
+
 // ---- sources ----
 
 #[test]
