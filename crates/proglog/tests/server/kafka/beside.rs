@@ -86,3 +86,36 @@ fn readers_of_a_table_find_the_committed_records_after_kills_of_its_writer() {
 fn go_clients_give_up_nothing_on_a_busy_machine() {
     run_with_go("programs/busy.py", &[]);
 }
+
+/// The mark `alone` keeps it out of the core of the tier.
+#[test]
+#[ignore = "interop, alone"]
+fn example_applications_work_with_and_without_a_login() {
+    if installed("node/node_modules/kafkajs").is_some() {
+        run_with_go("programs/applications.py", &[]);
+    }
+}
+
+/// Indentation aside, each piece of code between empty lines or `// ...` is in its example.
+#[test]
+fn the_manual_quotes_the_example_applications() {
+    let read = |path: &str| {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
+        let text = std::fs::read_to_string(path).unwrap();
+        text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
+    };
+    let page = read("docs/applications.md").replace("// ...", "");
+    for (fence, file) in [
+        ("```java\n", "examples/java/Orders.java"),
+        ("```python\n", "examples/python/orders.py"),
+        ("```go\n", "examples/go/orders.go"),
+        ("```js\n", "examples/node/orders.js"),
+    ] {
+        let example = read(file);
+        assert!(page.contains(fence), "docs/applications.md shows nothing of {file}");
+        let blocks = page.split(fence).skip(1).map(|rest| rest.split_once("\n```").unwrap().0);
+        for piece in blocks.flat_map(|block| block.split("\n\n")) {
+            assert!(example.contains(piece), "docs/applications.md shows code that {file} lacks:\n{piece}");
+        }
+    }
+}
