@@ -202,11 +202,11 @@ impl Losses {
     /// It may still meet damage in its own log, so they stay until the copy is complete, unless the copy needs their space.
     pub(super) fn drop_remains(&self, env: &Env, group: u64, term: u64, is_copied: bool) {
         let Some(dir) = self.aside.as_ref().map(|aside| aside.join(remains_of(group))) else { return };
-        let Ok(kept) = env.disk.list(&dir) else { return };
+        let Ok(kept) = env.disk.list_dirs(&dir) else { return };
         let term_of = |name: &str| name.split_once('-')?.0.parse::<u64>().ok();
         let needless =
-            kept.iter().filter(|one| term_of(&one.name).is_some_and(|then| term.saturating_sub(then) < LEAP));
-        let mut gone: Vec<PathBuf> = needless.map(|one| dir.join(&one.name)).collect();
+            kept.iter().filter(|name| term_of(name).is_some_and(|then| term.saturating_sub(then) < LEAP));
+        let mut gone: Vec<PathBuf> = needless.map(|name| dir.join(name)).collect();
         let files = gone.iter().flat_map(|dir| env.disk.list(dir).unwrap_or_default());
         let needed = files.map(|file| file.len).sum::<u64>() + FREE_BESIDE_REMAINS;
         if !is_copied && env.disk.free_bytes(&dir).is_ok_and(|free| free > needed) {

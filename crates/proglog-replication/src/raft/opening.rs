@@ -174,16 +174,20 @@ impl Opening {
             opened => opened?,
         };
         let mark = opened.log.broken()?;
-        let Promised { trust, held, serial, .. } = promise.get();
+        let Promised { trust, held, serial, term, floor, next_offset, .. } = promise.get();
         if mark.as_deref() == Some(GIVEN_UP) && serial > 0 && (trust, held) == (Trust::Unsure, End::default())
         {
             // It saved its promise when it gave way, and has said nothing since.
             promise.change(|promised| promised.trust = Trust::Sure);
         }
         if mark.as_deref() == Some(GIVEN_UP) || may_repair && !opened.has_beginning()? {
-            // The promise of a restored replica already has the term of the others, which would hide their leap.
-            let term =
-                if mark.as_deref() == Some(GIVEN_UP) { opened.log.term()? } else { promise.get().term };
+            let term = match mark.as_deref() {
+                // After a conflict, what the leader lacks has been copied aside already.
+                Some(GIVEN_UP) if next_offset == 0 => term.max(floor.term),
+                // The promise of a restored replica already has the term of the others, which would hide their leap.
+                Some(GIVEN_UP) => opened.log.term()?,
+                _ => term,
+            };
             opened.close()?;
             return self.replace_log(term, &mark.as_deref().unwrap_or("its beginning is missing"));
         }
