@@ -49,7 +49,7 @@ const POMS: [(&str, &str); 4] = [
     ("kafka", "bench/kafka/pom.xml"),
     ("mirror-maker", "crates/lsfs-cli/tests/cli/mirror-maker.pom.xml"),
 ];
-const NPM: &str = "@kafkajs/confluent-schema-registry@3";
+const NPM: &str = "@kafkajs/confluent-schema-registry@3 kafkajs@2";
 const GO_MODULE: &str = "crates/proglog/tests/kafka/programs/go";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -88,8 +88,9 @@ pub(crate) fn install(toolset: Toolset) -> Result<()> {
     fill_once(&dir.join("node"), NPM, |prefix| {
         show(
             Command::new("npm")
-                .args(["install", "--loglevel=error", "--no-audit", "--ignore-scripts", NPM, "--prefix"])
-                .arg(prefix),
+                .args(["install", "--loglevel=error", "--no-audit", "--ignore-scripts", "--prefix"])
+                .arg(prefix)
+                .args(NPM.split(' ')),
         )
     })?;
     if toolset == Toolset::Core {
