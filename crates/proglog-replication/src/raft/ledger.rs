@@ -164,9 +164,13 @@ impl Ledger {
         lock(&self.book).logs.keys().copied().collect()
     }
 
-    /// Forgets logs that this node does not have any more.
-    pub(super) fn forget(&self, is_gone: impl Fn(u64) -> bool) {
+    /// Forgets logs that this node does not have any more. Before that, `clean_up` gets each of them with its last term.
+    pub(super) fn forget(&self, is_gone: impl Fn(u64) -> bool, clean_up: impl Fn(&Env, u64, u64)) {
         for group in self.groups().into_iter().filter(|group| is_gone(*group)) {
+            let term = lock(&self.book).logs.get(&group).map(|promise| promise.get().term);
+            if let Some(((env, _), term)) = self.place.as_ref().zip(term) {
+                clean_up(env, group, term);
+            }
             if self.place.iter().all(|(env, dir)| env.disk.remove_if_there(&page_in(dir, group)).is_ok()) {
                 lock(&self.book).logs.remove(&group);
             }

@@ -67,7 +67,7 @@ impl LocalGroups {
     #[doc(hidden)]
     pub fn forget(&self, is_gone: impl Fn(u64) -> bool) {
         lock(&self.waiting).retain(|number, _| !is_gone(*number));
-        self.ledger.forget(is_gone);
+        self.ledger.forget(is_gone, |env, group, term| self.losses.drop_remains(env, group, term, true));
     }
 
     pub(super) async fn note(self: &Arc<Self>, loss: Loss) -> lsfs::Result<()> {

@@ -328,6 +328,20 @@ mod tests {
     }
 
     #[test]
+    fn a_replaced_log_is_deleted_with_its_replica() {
+        let disk = SimDisk::new(1);
+        let env = sim_env(&disk, 1);
+        let groups = super::super::local_groups::LocalGroups::open(&env, "/node".as_ref()).unwrap();
+        for group in [7, 8] {
+            groups.ledger.promise(group);
+            disk.create_dir_all("/log/entries".as_ref()).unwrap();
+            groups.losses.keep_remains(&env, group, 0, "/log".as_ref()).unwrap();
+        }
+        groups.forget(|group| group == 7);
+        assert_eq!(disk.list_dirs("/node/aside".as_ref()).unwrap(), ["8-damaged"]);
+    }
+
+    #[test]
     fn golden_losses_decode() {
         let golden = concat!(
             r#"[{"group":0,"cause":"damage","first_offset":4,"next_offset":6,"time_ms":1,"kept_in":null},"#,
