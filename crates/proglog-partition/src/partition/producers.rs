@@ -202,7 +202,8 @@ impl Producers {
             return;
         }
         let known = self.0.entry(id).or_insert_with(|| Known::new(epoch, log_time, Vec::new()));
-        let was_expired = std::mem::take(&mut known.is_expired);
+        // The leader may have taken it for expired, although this replica has not.
+        let was_expired = std::mem::take(&mut known.is_expired) || base_sequence == 0;
         if known.epoch != epoch || was_expired && !known.is_continued_by(header.producer) {
             known.epoch = epoch;
             known.batches.clear();
@@ -410,8 +411,12 @@ mod tests {
         // This client has begun to count again.
         let other = BatchHeader { checksum: 1, ..header(1, 0, 0, 1, 1000) };
         assert_eq!(producers.check(&other), Ok(None));
-        producers.note(&other, 2 * FORGOTTEN_AFTER_MS);
-        assert_eq!(producers.check(&header(1, 0, 1, 1, 0)), Ok(None));
+        for is_expired in [true, false] {
+            let mut replica = producers.clone();
+            replica.0.get_mut(&1).unwrap().is_expired = is_expired;
+            replica.note(&other, 2 * FORGOTTEN_AFTER_MS);
+            assert_eq!(replica.check(&header(1, 0, 1, 1, 0)), Ok(None));
+        }
     }
 
     #[test]
