@@ -142,7 +142,7 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
             continue;
         }
         logs.cut_late_transactions()?;
-        plain::copy(&from.join(ASIDE), &to.join(ASIDE), progress)?;
+        copy_aside(&from.join(ASIDE), &to.join(ASIDE), progress)?;
         heads.copy_store(&to.join(OWN_STORE_DIR), progress)?;
         let note = to.join(COPIED_FILE);
         std::fs::write(&note, logs.copied_text())
@@ -172,4 +172,16 @@ fn verify(from: &Path, copy: &Path) -> anyhow::Result<()> {
         }
         None => Ok(()),
     }
+}
+
+/// Copies the records that a node has kept aside. Replaced logs are left out: they are large, and may be unreadable.
+fn copy_aside(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<()> {
+    let mut names = plain::list(from)?;
+    names.retain(|name| !name.as_encoded_bytes().ends_with(b"-damaged"));
+    if names.is_empty() {
+        return Ok(());
+    }
+    std::fs::create_dir(to).with_context(|| format!("could not create {}", to.display()))?;
+    names.iter().try_for_each(|name| plain::copy(&from.join(name), &to.join(name), progress))?;
+    plain::sync(to)
 }

@@ -88,7 +88,8 @@ fn a_busy_node_is_copied_with_all_that_it_had_acknowledged() {
 fn a_stopped_node_is_copied_with_what_it_has_noted() {
     let (scratch, data) = Scratch::with_path("data");
     make_node(&data);
-    fs::create_dir_all(data.join("aside")).unwrap();
+    let replaced = data.join("aside/7-damaged/1-0");
+    fs::create_dir_all(&replaced).unwrap();
     fs::write(data.join("aside/file"), "kept").unwrap();
     let copy = scratch.path("new/copy");
     let report = lsfs!("backup", "--json", &data, &copy).run().expect(0).json();
@@ -96,7 +97,9 @@ fn a_stopped_node_is_copied_with_what_it_has_noted() {
     assert_eq!(copy.metadata().unwrap().mode() & 0o777, 0o700);
     assert_eq!(fs::read_to_string(copy.join("aside/file")).unwrap(), "kept");
     assert!(copy.join("promises/saved").exists() && !copy.join("unfinished").exists());
+    assert!(!copy.join("aside/7-damaged").exists());
     let (running, address) = start(&copy);
+    lsfs!("proglog", "import", &replaced, "--server", &address).run().expect(1).says(&["a replaced log"]);
     at(&address, "consume greetings").run().expect(0).prints(&["world"]);
     stop(running);
 }

@@ -1,7 +1,7 @@
 //! `proglog import`: the records of a log in a directory become records of a topic.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use hyper::Method;
 use lsfs_log::{Log, LogRecords};
@@ -46,6 +46,11 @@ pub struct ImportArgs {
 }
 
 pub(super) fn run(args: &ImportArgs) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !is_replaced_log(&args.dir),
+        "{} holds the Raft entries of a replaced log, not records; `lsfs dump` shows them",
+        args.dir.display()
+    );
     let stopwatch = Stopwatch::start();
     if let Some(backup) = BackupReader::open(&args.dir).map_err(typed)? {
         let (records, bytes) = runtime()?.block_on(restore(args, backup))?;
@@ -82,6 +87,14 @@ pub(super) fn run(args: &ImportArgs) -> anyhow::Result<()> {
     let seconds = stopwatch.seconds();
     args.summary.print(&Summary { topic: &args.topic, records: produced, bytes, seconds });
     Ok(())
+}
+
+/// Whether this is `aside/LOG-damaged/TERM-RANDOM` of a node.
+fn is_replaced_log(dir: &Path) -> bool {
+    let dir = dir.canonicalize().unwrap_or_default();
+    let mut names = dir.iter().rev().skip(1).map(|name| name.as_encoded_bytes());
+    names.next().is_some_and(|name| name.ends_with(b"-damaged"))
+        && names.next().is_some_and(|name| name == b"aside")
 }
 
 /// The exit code goes by the type of an error.
