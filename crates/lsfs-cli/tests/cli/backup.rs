@@ -99,7 +99,7 @@ fn a_stopped_node_is_copied_with_what_it_has_noted() {
     assert!(copy.join("promises/saved").exists() && !copy.join("unfinished").exists());
     assert!(!copy.join("aside/7-damaged").exists());
     let (running, address) = start(&copy);
-    lsfs!("proglog", "import", &replaced, "--server", &address).run().expect(1).says(&["a replaced log"]);
+    lsfs!("proglog", "import", &replaced, "--server", &address).run().expect(3).says(&["a replaced log"]);
     at(&address, "consume greetings").run().expect(0).prints(&["world"]);
     stop(running);
 }
