@@ -38,8 +38,6 @@ GROWTH = {
 }
 # From so many minutes on, the second half must be level: the last quarter has at most this much more than the third.
 LEVEL_MINUTES = 60
-# Open connections take longer to average out: each fault moves clients, and fills the pool to the object store.
-LEVEL_MINUTES_WITH_CONNECTIONS = 120
 LEVEL = {"MiB": 4, "descriptors": 3, "unconnected descriptors": 3, "mappings": 16, "threads": 4, "removed segments": 0}
 NEVER_LOGGED = re.compile("panicked|lost for ever|a copy differs")
 # A node repairs its files with the help of the others, and says so only in its log. Most faults must damage none.
@@ -123,8 +121,7 @@ def grown_in(process: Process, samples: list[dict[str, int]], minutes: float) ->
     for unit, (factor, slack) in GROWTH.items():
         early, third, late = (statistics.median(sample[unit] for sample in quarter) for quarter in quarters)
         say(f"{process.name}: {early:.0f}, {third:.0f} and {late:.0f} {unit} in the last three quarters")
-        must_be_level = minutes >= (LEVEL_MINUTES_WITH_CONNECTIONS if unit == "descriptors" else LEVEL_MINUTES)
-        if late > early * factor + slack or (must_be_level and late > third + LEVEL[unit]):
+        if late > early * factor + slack or (minutes >= LEVEL_MINUTES and late > third + LEVEL[unit]):
             yield unit
 
 
