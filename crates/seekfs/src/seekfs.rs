@@ -338,6 +338,12 @@ impl View {
         &self.version.tree
     }
 
+    /// Evicts the older versions of its namespace from the cache, for a reader that only follows HEAD. Their open views stay valid.
+    #[doc(hidden)]
+    pub fn evict_older_versions(&self) {
+        self.fs.0.versions.evict_before(self.version.namespace.name(), self.version());
+    }
+
     /// A file. Its bytes are not looked for yet.
     ///
     /// # Errors
@@ -365,5 +371,32 @@ impl View {
         let namespace = self.version.namespace.clone();
         let key = file.key_in(namespace.name());
         self.fs.open(Origin::Published { namespace, version, key }, file.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+    use crate::publish::{Changes, Publisher};
+
+    #[tokio::test]
+    async fn an_evicted_version_is_freed_and_can_be_opened_again() {
+        let options = Options { memory_bytes: 4 << 20, ..Options::default() };
+        let fs = SeekFs::new(Arc::new(InMemory::new()), &options);
+        let publisher = Publisher::new(fs.namespace("data").unwrap(), Duration::ZERO).await.unwrap();
+        let mut changes = Changes::default();
+        changes.make_complete();
+        let first = publisher.publish(changes.clone(), None).await.unwrap();
+        let second = publisher.publish(changes, None).await.unwrap();
+        let old = Arc::downgrade(&fs.view("data", Some(first)).await.unwrap().version);
+        fs.view("data", Some(second)).await.unwrap().evict_older_versions();
+        // Lets the task that fetched it end. It runs on this thread.
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(old.strong_count(), 0);
+        assert_eq!(fs.view("data", Some(first)).await.unwrap().version(), first);
     }
 }

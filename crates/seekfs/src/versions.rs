@@ -405,6 +405,13 @@ impl Versions {
         known.versions.iter().chain(&known.present).flat_map(numbers).collect()
     }
 
+    /// Evicts the cached versions before this one. The present version stays.
+    pub(crate) fn evict_before(&self, namespace: &str, version: Version) {
+        if let Some(known) = self.known().get_mut(namespace) {
+            known.versions.retain(|open| open.tree.manifest().version >= version);
+        }
+    }
+
     fn forget_version(&self, namespace: &Namespace, version: Version) {
         if let Some(known) = self.known().get_mut(namespace.name()) {
             known.versions.retain(|open| open.tree.manifest().version != version);

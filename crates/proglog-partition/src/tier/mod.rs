@@ -289,7 +289,9 @@ impl Tier {
             (None, _) => None,
             (Some(head), Some(known)) if head == known.0 => Some(known),
             (Some(head), _) => {
-                Some((head.clone(), self.fs.view(self.namespace.name(), Some(head.version)).await?))
+                let view = self.fs.view(self.namespace.name(), Some(head.version)).await?;
+                view.evict_older_versions();
+                Some((head, view))
             }
         };
         newest().clone_from(&seen);
