@@ -272,6 +272,8 @@ impl Manifest {
             }
         });
         serde_json::Deserializer::from_slice(&json).deserialize_map(&mut each).map_err(unreadable)?;
+        files.shrink_to_fit();
+        published.shrink_to_fit();
         let manifest = Manifest {
             version,
             files: first_fault.map_or(Ok(files), Err)?,
@@ -374,6 +376,7 @@ mod tests {
         assert_eq!((manifest.parent, manifest.follows), (Some(Version(9)), Some(Version(11))));
         assert_eq!(manifest.files[1].key_in("ns"), "elsewhere/a-b");
         assert!(!manifest.files[1].has_checksums);
+        assert_eq!(manifest.files.capacity(), 3);
         assert_eq!(Manifest::decode("ns", VERSION, &manifest.encode("ns").unwrap()), Ok(manifest.clone()));
 
         let mut own = manifest;

@@ -101,6 +101,17 @@ impl Tree {
         })
     }
 
+    /// Replaces its manifests by equal ones of another tree, so that each is in memory once.
+    pub(crate) fn share_manifests(&mut self, other: &Tree) {
+        for ours in std::iter::once(&mut self.own).chain(self.parent.as_mut()) {
+            for theirs in [&other.own, other.complete()] {
+                if !Arc::ptr_eq(&*ours, theirs) && **ours == **theirs {
+                    *ours = Arc::clone(theirs);
+                }
+            }
+        }
+    }
+
     /// The second since 1970 at which a path got its bytes, if its manifest says so.
     pub(crate) fn published(&self, path: &str) -> Option<i64> {
         let number = self.number_of(path)?;
@@ -262,6 +273,20 @@ mod tests {
         assert_eq!(change(&[("a/x", 0), ("b", 0)], &["a", "b/c"]), Ok(()));
         let grandchild = Tree::new(manifest(3, &[], &[], Some(2)), Some(manifest(2, &[], &[], Some(1))));
         assert!(matches!(grandchild, Err(ManifestFault::ParentIsChange(Version(2)))));
+    }
+
+    #[test]
+    fn only_equal_manifests_are_shared() {
+        let tree = |size: u64| {
+            let parent = manifest(1, &[("a", 0)], &[], None);
+            Tree::new(manifest(2, &[("b", size)], &[], Some(1)), Some(parent)).unwrap()
+        };
+        for size in [0, 1] {
+            let (mut ours, theirs) = (tree(0), tree(size));
+            ours.share_manifests(&theirs);
+            assert!(Arc::ptr_eq(ours.complete(), theirs.complete()));
+            assert_eq!(Arc::ptr_eq(ours.manifest(), theirs.manifest()), size == 0);
+        }
     }
 
     proptest! {

@@ -297,6 +297,7 @@ impl Inner {
                 Ok(present) => present,
                 Err(error) => break Err(error),
             };
+            self.share_manifests(&waiting);
             let (head, tree) = present.unzip();
             let mut merged = Merged::onto(tree.as_ref());
             let fits: Vec<Result<()>> =
@@ -320,6 +321,15 @@ impl Inner {
         };
         for one in waiting {
             let _gave_up = one.published.send(version.clone());
+        }
+    }
+
+    /// A caller that also reads the namespace holds the same manifests, so the publisher needs no copies of its own.
+    fn share_manifests(&self, waiting: &[Waiting]) {
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let base = waiting.iter().rev().find_map(|one| one.base.as_ref());
+        if let (Some((tree, _)), Some(base)) = (seen.as_mut(), base) {
+            tree.share_manifests(base);
         }
     }
 
