@@ -13,5 +13,6 @@ pub mod groups;
 pub mod meta;
 pub mod nearest;
 pub mod node;
+pub mod schedstat;
 #[cfg(test)]
 mod sim;

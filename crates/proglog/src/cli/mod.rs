@@ -18,6 +18,7 @@ mod group;
 mod healing;
 mod http;
 mod import;
+mod memory_trim;
 mod names;
 mod observer;
 mod observer_config;

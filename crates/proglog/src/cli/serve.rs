@@ -31,6 +31,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::exit::{InUse, WrongUsage};
+use super::memory_trim::MemoryTrimmer;
 use super::observer_config::Configured;
 use super::port_owner::port_owner;
 use super::security::{Secured, SecurityArgs};
@@ -229,11 +230,6 @@ pub(super) const DYING_TIME: Duration = Duration::from_secs(2);
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
 /// Connections that the system keeps until the server takes them. With the usual 128, a crowd has to try again after seconds.
 const BACKLOG: i32 = 4096;
-/// How often freed memory goes back to the system. What is needed again is slower at first. The allocator uses its holes in
-/// turn, so within half a minute a light load makes all of them resident.
-const TIDY_EVERY: Duration = Duration::from_secs(2);
-/// Requests wait meanwhile, for longer with a large heap. So the pause grows by this many times as long.
-const TIDY_REST: u32 = 300;
 
 /// Creates the other services of the client port. It is boxed so that [`run`] is compiled once.
 type Services<'a> = Box<dyn FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors> + 'a>;
@@ -408,17 +404,6 @@ fn inode_of(dir: &Path) -> Option<(u64, u64)> {
     dir.metadata().map(|about| (about.dev(), about.ino())).ok()
 }
 
-/// The processor time that `work` takes, to a tick of the scheduler, or the elapsed time if the system does not say.
-fn processor_time_of(work: impl FnOnce()) -> Duration {
-    let used = || {
-        let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-        statistics.split(' ').next()?.parse().ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos)
-    };
-    let (begun, before) = (Instant::now(), used());
-    work();
-    used().zip(before).map_or(begun.elapsed(), |(after, before)| after.saturating_sub(before))
-}
-
 /// Returns when the node should stop, and why if nobody has asked for it. Gives freed memory back to the system meanwhile.
 fn watch(
     node: &Node,
@@ -426,7 +411,7 @@ fn watch(
     stop: &StopRequest,
     memory_bytes: u64,
 ) -> anyhow::Result<Option<String>> {
-    let (mut tidied_at, mut least_bytes) = (Instant::now(), 0);
+    let mut trimmer = MemoryTrimmer::new(Instant::now(), memory_bytes);
     while !node.has_left() && !stop.wait(LOOK_EVERY)? {
         if let Some(fault) = node.fault() {
             return Ok(Some(fault));
@@ -438,13 +423,7 @@ fn watch(
                 "{dir} was moved or removed while the server ran; start it again with the new --data-dir"
             )));
         }
-        // Readers of large batches leave holes, and much grows within seconds.
-        let has_grown = lsfs::io::resident_bytes().is_some_and(|bytes| bytes > least_bytes + memory_bytes);
-        if tidied_at.elapsed() > TIDY_EVERY || has_grown {
-            let cost = processor_time_of(lsfs::io::return_freed_memory);
-            least_bytes = lsfs::io::resident_bytes().unwrap_or(0);
-            tidied_at = Instant::now() + (cost * TIDY_REST).min(10 * TIDY_EVERY);
-        }
+        trimmer.trim_if_due();
     }
     Ok(None)
 }

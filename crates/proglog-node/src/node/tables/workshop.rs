@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use proglog_wire::threads::{Threads, is_simulated};
 
+use crate::schedstat::wait_time;
+
 const NICENESS: i32 = 10;
 /// Reads and uploads run on other threads, which a low priority does not hold back. So after each piece of work, the table rests
 /// so many times as long as this thread has waited for a processor.
@@ -14,12 +16,6 @@ const REST_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Workshop {
     thread: Option<Threads>,
     waited: Duration,
-}
-
-/// How long the calling thread has waited for a processor since its start.
-fn waited() -> Option<Duration> {
-    let counts = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    counts.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
 impl Workshop {
@@ -38,7 +34,7 @@ impl Workshop {
             }
         };
         let (done, waited) =
-            thread.next().spawn(async { (work(), waited()) }).await.map_err(|panic| panic.to_string())?;
+            thread.next().spawn(async { (work(), wait_time()) }).await.map_err(|panic| panic.to_string())?;
         let lately = waited.map_or(Duration::ZERO, |waited| waited.saturating_sub(self.waited));
         // A timer takes a millisecond, so shorter waits add up first.
         if lately >= Duration::from_millis(1) {
