@@ -23,6 +23,13 @@ pub struct CommittedOffset {
     pub metadata: String,
 }
 
+impl CommittedOffset {
+    /// Its replacement if it lies beyond the partition's `end`. The leader epoch belonged to a lost record.
+    pub(super) fn rewound_to(&self, end: i64) -> Option<CommittedOffset> {
+        (self.offset > end).then(|| CommittedOffset { offset: end, leader_epoch: -1, ..self.clone() })
+    }
+}
+
 /// A generation of a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Generation {
@@ -310,10 +317,10 @@ impl Groups {
         (self.assigned, self.pending, self.send_orders) = Default::default();
         for group in self.by_id.values_mut() {
             group.generation = Generation { number: group.generation.number, ..Generation::default() };
-            for (place, committed) in
-                group.offsets.iter_mut().filter(|(place, read)| read.offset > end_of(**place))
-            {
-                (committed.offset, committed.leader_epoch) = (end_of(*place), -1);
+            for (place, committed) in &mut group.offsets {
+                if let Some(rewound) = committed.rewound_to(end_of(*place)) {
+                    *committed = rewound;
+                }
             }
         }
     }

@@ -3,7 +3,7 @@
 use super::assigned::Claim;
 use super::change::Change;
 use super::command::MetaCommand;
-use super::groups::{AssignedChange, CommittedOffset, Offsets};
+use super::groups::{AssignedChange, Offsets};
 use super::state::MetaState;
 use super::topic::Place;
 
@@ -13,9 +13,8 @@ pub(crate) fn rewind_commands(state: &MetaState, end_of: impl Fn(Place) -> Optio
     for (id, group) in state.groups() {
         let mut offsets = Offsets::new();
         for (place, committed) in &group.offsets {
-            if let Some(offset) = end_of(*place).filter(|end| *end < committed.offset) {
-                let metadata = committed.metadata.clone();
-                offsets.insert(*place, CommittedOffset { offset, leader_epoch: -1, metadata });
+            if let Some(rewound) = end_of(*place).and_then(|end| committed.rewound_to(end)) {
+                offsets.insert(*place, rewound);
             }
         }
         if offsets.is_empty() {
@@ -44,7 +43,7 @@ pub(crate) fn rewind_commands(state: &MetaState, end_of: impl Fn(Place) -> Optio
 mod tests {
     use super::super::assigned::{AssignedGroup, AssignedMember};
     use super::super::change::decode_change;
-    use super::super::groups::{Generation, GroupMember};
+    use super::super::groups::{CommittedOffset, Generation, GroupMember};
     use super::*;
 
     #[test]
