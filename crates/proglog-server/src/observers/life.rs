@@ -263,7 +263,7 @@ impl Life<'_> {
         // First, so that the ends are no older than the check.
         let confirmed_ms = self.freshness.poll(&self.progress.post, &topic, wants_check);
         *obstacle = self.freshness.error();
-        let all_ends = self.ask(|node| source::ends(node, topic.clone()))?;
+        let all_ends = self.ask(|node| source::ends(node, topic.id, topic.partitions))?;
         self.rewind_if_restored(topic, &all_ends)?;
         for (partition, ends) in all_ends.into_iter().enumerate() {
             let read = match ends.map(|(start, end)| (self.skip(partition, start, end), end)) {

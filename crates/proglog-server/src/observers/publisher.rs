@@ -251,7 +251,7 @@ async fn with_lag(post: &Post) -> ObserverInfo {
     let topic_id = post.seen().saved.cursor.topic_id;
     if let Ok(Some(topic)) = source::find(&post.node, &info.topic) {
         let offsets = if topic_id == Some(topic.id) { &info.offsets[..] } else { &[] };
-        let ends = timeout(LAG_TIME, source::ends(Arc::clone(&post.node), topic)).await;
+        let ends = timeout(LAG_TIME, source::ends(Arc::clone(&post.node), topic.id, topic.partitions)).await;
         let lag_of = |(partition, ends): (usize, source::Ends)| {
             let (start, end) = ends.ok()?;
             Some((end - offsets.get(partition).map_or(start, |offset| start.max(*offset))).max(0) as u64)

@@ -27,9 +27,9 @@ pub(super) async fn is_absent(node: Arc<Node>, name: String) -> bool {
 }
 
 /// The ends of all partitions, as the nearest copies have them.
-pub(super) async fn ends(node: Arc<Node>, topic: Topic) -> Vec<Ends> {
+pub(super) async fn ends(node: Arc<Node>, topic_id: u32, partitions: u32) -> Vec<Ends> {
     let asked =
-        stream::iter(0..topic.partitions).map(|number| node.admin().glance((topic.id, number), Glance::Ends));
+        stream::iter(0..partitions).map(|number| node.admin().glance((topic_id, number), Glance::Ends));
     asked.buffered(ENDS_AT_ONCE).collect().await
 }
 
