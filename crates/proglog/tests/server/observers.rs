@@ -13,6 +13,7 @@ use proglog::api::{ObserverInfo, ObserverState};
 use proglog::batch::{NewRecord, RecordHeader};
 use proglog::client::{Client, FetchedRecord, ProducerOptions, Start};
 use proglog::filter::Candidate;
+use proglog::meta::{CommittedOffset, MetaCommand};
 use proglog::observers::{
     Alerts, Backup, BackupReader, Forward, LogEventPublisher, LogObserver, ObserverError, ObserverOptions,
     Progress,
@@ -585,6 +586,16 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_a_rescue_or_a_restor
         };
         let running = Running::start(&lost).await;
         produce(&running.address(), 0..10).await;
+        // A survivor's metadata log can have commits of records that its replica lacks.
+        let topic = running.node.meta().read(|state| state.topic(TOPIC).unwrap().id);
+        let at =
+            |offset: i64, leader_epoch: i32| CommittedOffset { offset, leader_epoch, metadata: "m".into() };
+        for (group, offset) in [("slow", 5), ("fast", 15)] {
+            let (offsets, time_ms) = (vec![(topic, 0, at(offset, 1))], running.node.now_ms());
+            let commit =
+                MetaCommand::CommitOffsets { group: group.into(), generation: None, time_ms, offsets };
+            running.node.meta().write(&commit).await.unwrap();
+        }
         running.stop().await;
         super::golden::copy(&lost, &old);
         let running = Running::start(&lost).await;
@@ -601,6 +612,11 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_a_rescue_or_a_restor
         // After a rescue, it does not matter that producers come before the observer.
         if is_rescued {
             produce(&running.address(), 20..50).await;
+            let committed = |group: &str| {
+                running.node.meta().read(|state| state.group(group).map(|it| it.offsets[&(topic, 0)].clone()))
+            };
+            until("the group is rewound", async || committed("fast") == Some(at(10, -1))).await;
+            assert_eq!(committed("slow"), Some(at(5, 1)));
         }
         let publisher = observe(&running);
         if !is_rescued {

@@ -16,6 +16,7 @@ use proglog::node::{Node, Recovery};
 use proglog::partition::{Control, FetchError, Partition, PartitionState, Tiered};
 use proglog::threads::Threads;
 use proglog::tier::{StoreOptions, Tier};
+use proglog_node::node::clamp_to_former_ends;
 use seekfs::View;
 use seekfs::store::Directory;
 use tempfile::TempDir;
@@ -789,7 +790,12 @@ async fn a_lost_cluster_comes_back_with_topics_settings_and_offsets() {
             .to_string()
             .contains("empty directory")
     );
-    recovery.write(&Env::default(), &site.path("b"), Some("b")).unwrap();
+    let identity = recovery.write(&Env::default(), &site.path("b"), Some("b")).unwrap();
+    // The stored ends rewind an observer that had read lost records.
+    for (mut cursor, expected) in [([50_i64], [50_i64]), ([120], [100])] {
+        clamp_to_former_ends(&Env::default(), &site.path("b"), &identity.former_ids, 1, &mut cursor).unwrap();
+        assert_eq!(cursor, expected);
+    }
     // Without the file that says so, the last one of the partition tells where it ends.
     fs::remove_file(&site.files(".json").await[0].1).unwrap();
     let again = Recovery::read(&site.reader()).await.unwrap().unwrap();
