@@ -267,9 +267,11 @@ impl Producers {
     pub(crate) fn before(&self, offset: i64) -> Producers {
         let mut known = self.0.clone();
         known.retain(|_, known| {
-            let known = Arc::make_mut(known);
-            known.batches.retain(|sent| sent.base_offset < offset);
-            known.of_former_leaders.clear();
+            if known.last_offset() >= Some(offset) || !known.of_former_leaders.is_empty() {
+                let known = Arc::make_mut(known);
+                known.batches.retain(|sent| sent.base_offset < offset);
+                known.of_former_leaders.clear();
+            }
             !known.batches.is_empty()
         });
         Producers(known)
