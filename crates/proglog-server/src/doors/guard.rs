@@ -9,7 +9,6 @@ use axum::extract::{Extension, Query, RawPathParams, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use console::Sites;
 use proglog_node::access::{Action, Caller, Denied, Operation, Resource, ResourceKind};
 use proglog_node::api::ApiError;
@@ -17,6 +16,7 @@ use proglog_node::meta::on_behalf_of;
 use proglog_node::node::{DEFAULT_TOPIC, Node};
 use tonic::Code;
 
+use super::credentials::parse_basic;
 use super::lobby::Seat;
 
 /// A wrong password is answered after this time, as in Kafka.
@@ -88,12 +88,10 @@ async fn identify(
         node.authorizer().verify(&connected).map_err(|denied| node.authorizer().deny(&connected, denied))?;
         return Ok(connected);
     };
-    let (scheme, shown) = shown.to_str().unwrap_or_default().split_once(' ').unwrap_or_default();
     let is_private = connected.has_tls || connected.address.ip().to_canonical().is_loopback();
-    let pair = BASE64_STANDARD.decode(shown.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
-    match pair.as_ref().and_then(|pair| pair.split_once(':')) {
-        Some((user, password)) if is_private && scheme.eq_ignore_ascii_case("basic") => {
-            node.authorizer().log_in_by_password(&connected, user, password).await
+    match shown.to_str().ok().and_then(parse_basic) {
+        Some((user, password)) if is_private => {
+            node.authorizer().log_in_by_password(&connected, &user, &password).await
         }
         _ => Err(node.authorizer().deny(&connected, Denied::Wrong)),
     }

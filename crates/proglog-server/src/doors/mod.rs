@@ -10,6 +10,7 @@
 mod budget;
 mod console;
 mod context;
+mod credentials;
 pub(crate) mod grpc;
 mod guard;
 mod http;

@@ -205,6 +205,12 @@ impl LogObserver for Copying {
     }
 }
 
+/// The partition and the batch in the payload of a `BATCH` record.
+pub(super) fn decode_batch(payload: &[u8]) -> Result<(usize, Batch<'_>), ObserverError> {
+    let (partition, batch) = payload.split_first_chunk().ok_or("a batch of the backup has no partition")?;
+    Ok((u32::from_le_bytes(*partition) as usize, Batch::decode(batch, RECORD_BYTES_MAX)?))
+}
+
 /// Reads a backup, also one that is being written.
 #[derive(Debug)]
 pub struct BackupReader {
@@ -252,12 +258,7 @@ impl BackupReader {
         while let Some(record) = self.records.next_record()? {
             if record.type_code == BATCH {
                 self.payload = record.payload.to_vec();
-                let (partition, batch) =
-                    self.payload.split_first_chunk().ok_or("a batch of the backup has no partition")?;
-                return Ok(Some((
-                    u32::from_le_bytes(*partition) as usize,
-                    Batch::decode(batch, RECORD_BYTES_MAX)?,
-                )));
+                return decode_batch(&self.payload).map(Some);
             }
         }
         Ok(None)

@@ -385,13 +385,19 @@ async fn lags(
 
 #[cfg(test)]
 mod tests {
+    use super::records::parse_positions;
     use super::{PARTITIONS_MAX, Topic, chosen};
 
     #[test]
-    fn fuzz_partition_ranges() {
+    fn fuzz_partition_ranges_and_positions() {
         let topic = Topic { partitions: 200, ..Topic::default() };
-        lsfs_proof::fuzz_target(&["7", "0-127", "100-199"], |input| {
+        lsfs_proof::fuzz_target(&["7", "0-127", "100-199", "0:12,7:9223372036854775807"], |input| {
             let text: &str = &String::from_utf8_lossy(input);
+            if let Some(positions) = parse_positions(text) {
+                let pairs: Vec<String> =
+                    positions.iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect();
+                assert_eq!(parse_positions(&pairs.join(",")), Some(positions));
+            }
             let Ok(range) = chosen("orders", &topic, Some(text)) else { return };
             assert!(range.end <= topic.partitions);
             assert!((1..=PARTITIONS_MAX as usize).contains(&range.len()));

@@ -153,6 +153,15 @@ pub(super) struct Records {
     fault: Option<String>,
 }
 
+/// Parses `PARTITION:OFFSET,…`, the positions at which a listing continues.
+pub(super) fn parse_positions(text: &str) -> Option<BTreeMap<u32, i64>> {
+    let position = |pair: &str| -> Option<(u32, i64)> {
+        let (partition, offset) = pair.split_once(':')?;
+        Some((partition.parse().ok()?, offset.parse().ok()?))
+    };
+    text.split(',').map(position).collect()
+}
+
 pub(super) async fn records(
     State(watcher): Shared,
     caller: Called,
@@ -161,11 +170,7 @@ pub(super) async fn records(
 ) -> Answer<Records> {
     let (topic, mut sieve) = (watcher.topic(&name)?, Sieve::new(&caller, query.filter.as_deref())?);
     let limit = query.limit.unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
-    let pair = |pair: &str| {
-        pair.split_once(':').and_then(|(number, offset)| Some((number.parse().ok()?, offset.parse().ok()?)))
-    };
-    let known: Option<BTreeMap<u32, i64>> =
-        query.next.iter().flat_map(|next| next.split(',')).map(pair).collect();
+    let known = query.next.as_deref().map_or(Some(BTreeMap::new()), parse_positions);
     let known = known.ok_or_else(|| wrong("next is what an earlier answer has said: PARTITION:OFFSET,…"))?;
     let take = |found: &mut VecDeque<Record>, record: &Decoded<'_>| {
         found.push_back(Record::listed(record));

@@ -277,4 +277,49 @@ mod tests {
             assert_eq!(matches!(written, Ok(Err(Ended::Slow))), is_ended);
         }
     }
+
+    /// Checks that `stream`, which delivers `sent`, yields its requests up to the first oversized or truncated one.
+    async fn check_framing(stream: BoxStream, mut sent: &[u8]) {
+        let (budget, bytes_max) = (Budget::new(64 << 20), 2 * PLAIN_REQUEST_BYTES_MAX);
+        let (reader, _writer) = tokio::io::split(stream);
+        let mut requests = Requests { reader, inbox: BytesMut::new(), acting: None };
+        while sent.len() >= 6 {
+            let length = sent.get_u32() as usize;
+            let is_produce = sent.starts_with(&ProduceRequest::API.key.to_be_bytes());
+            let fits = length <= if is_produce { bytes_max } else { PLAIN_REQUEST_BYTES_MAX };
+            match requests.next(&budget, bytes_max).await {
+                Ok(Some((request, _))) if fits => assert_eq!(&request[..], &sent[..length]),
+                Err(Ended::TooLarge(found)) if !fits && found == length => return,
+                Err(Ended::NotReceived(NotReceived::Io(_))) if fits && sent.len() < length => return,
+                other => panic!("a request of {length} bytes gave {other:?}"),
+            }
+            sent = &sent[length..];
+        }
+        assert!(requests.next(&budget, bytes_max).await.unwrap().is_none());
+    }
+
+    /// The first byte sets how many bytes arrive at a time.
+    #[test]
+    fn fuzz_length_prefixes() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let request = |key: u8, length: usize| {
+            let mut bytes = (length as u32).to_be_bytes().to_vec();
+            bytes.extend_from_slice(&[0, key]);
+            bytes.extend((2..length).map(|at| at as u8));
+            bytes
+        };
+        let seeds = [(1u8, 12), (8, 40), (100, FREE_BYTES + 1)]
+            .map(|(step, length)| [vec![step], request(18, 10), request(0, length), request(3, 14)].concat());
+        lsfs_proof::fuzz_target(&seeds, |input| {
+            let [step, sent @ ..] = input else { return };
+            let (mut client, server) = tokio::io::duplex(1 + usize::from(*step).pow(2));
+            let sending = async move {
+                // This fails if the server has rejected a request and closed the connection.
+                let _written = client.write_all(sent).await;
+                drop(client);
+            };
+            runtime.block_on(futures_util::future::join(sending, check_framing(Box::new(server), sent)));
+        });
+    }
 }

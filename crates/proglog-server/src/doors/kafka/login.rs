@@ -14,6 +14,7 @@ use proglog_wire::scram::{First, Hash, nonce};
 use super::requests::{read_header, row_of};
 use super::row::Rights;
 use super::{Context, Refused};
+use crate::doors::credentials::{parse_oauthbearer, parse_plain};
 use crate::doors::guard::WRONG_PAUSE;
 
 /// The longest message of a mechanism.
@@ -127,15 +128,12 @@ impl Login {
         let (message, node, caller) = (message.unwrap_or_default(), &context.node, &context.caller);
         let mut last = String::new();
         let named: Result<Arc<Caller>, Denied> = match (mechanism, self.challenged.take()) {
-            (Mechanism::Plain, _) => match message.split('\0').collect::<Vec<_>>()[..] {
-                [acts_for, user, password] if ["", user].contains(&acts_for) => {
-                    node.authorizer().log_in_by_password(caller, user, password).await
-                }
-                _ => Err(node.authorizer().deny(caller, Denied::Wrong)),
+            (Mechanism::Plain, _) => match parse_plain(message) {
+                Some((user, password)) => node.authorizer().log_in_by_password(caller, user, password).await,
+                None => Err(node.authorizer().deny(caller, Denied::Wrong)),
             },
             (Mechanism::Token, _) => {
-                let token = message.split('\u{1}').find_map(|field| field.strip_prefix("auth=Bearer "));
-                node.authorizer().log_in_by_token(caller, token.unwrap_or_default())
+                node.authorizer().log_in_by_token(caller, parse_oauthbearer(message).unwrap_or_default())
             }
             (Mechanism::Scram(hash), None) => {
                 let first =
