@@ -86,7 +86,7 @@ pub struct ProduceArgs {
     summary: SummaryArgs,
 }
 
-fn header(text: &str) -> Result<Header, &'static str> {
+pub(super) fn header(text: &str) -> Result<Header, &'static str> {
     let (name, value) = text.split_once('=').or(text.split_once(':')).ok_or("expected NAME=VALUE")?;
     Ok((name.to_string(), Some(value.into())))
 }

@@ -679,7 +679,7 @@ fn client_address(args: &ServeArgs, has_tls: bool) -> anyhow::Result<SocketAddr>
     Ok(SocketAddr::new(host, args.rpc_port.unwrap_or(RPC_PORT)))
 }
 
-fn host_and_port(text: &str, default_port: u16) -> anyhow::Result<(String, u16)> {
+pub(super) fn host_and_port(text: &str, default_port: u16) -> anyhow::Result<(String, u16)> {
     let wrong = || WrongUsage(format!("--advertise-addr {text}: expected a host, or a host and a port"));
     if text.parse::<std::net::Ipv6Addr>().is_ok() {
         return Ok((text.to_string(), default_port));

@@ -91,7 +91,7 @@ Examples:
     },
 }
 
-fn typed(text: &str) -> Result<(String, Option<ColumnType>), String> {
+pub(super) fn typed(text: &str) -> Result<(String, Option<ColumnType>), String> {
     let (field, of) = text.rsplit_once('=').ok_or("expected FIELD=TYPE, such as amount=double")?;
     Ok((field.to_string(), (of != "auto").then(|| of.parse()).transpose()?))
 }

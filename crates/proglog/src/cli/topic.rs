@@ -193,7 +193,7 @@ impl Out {
     }
 }
 
-fn setting(text: &str) -> Result<(String, String), String> {
+pub(super) fn setting(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as retention.ms=7d")?;
     let (key, value) = (key.trim(), value.trim());
     let has_unit = value.starts_with(|first: char| first.is_ascii_digit()) && value.parse::<i64>().is_err();

@@ -153,7 +153,7 @@ fn format(text: &str) -> Result<Format, &'static str> {
     serde_json::from_value(text.to_uppercase().into()).map_err(|_| "expected avro, protobuf or json")
 }
 
-fn reference(text: &str) -> Result<Reference, &'static str> {
+pub(super) fn reference(text: &str) -> Result<Reference, &'static str> {
     let (name, target) = text.split_once('=').ok_or("expected NAME=SUBJECT, or NAME=SUBJECT:VERSION")?;
     let numbered =
         target.rsplit_once(':').and_then(|(subject, version)| Some((subject, version.parse().ok()?)));

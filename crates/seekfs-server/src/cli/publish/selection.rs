@@ -147,4 +147,21 @@ mod tests {
             assert_eq!(Vec::from_iter(matched.map(|(path, _)| *path)).join(" "), expected, "{pattern}");
         }
     }
+
+    #[test]
+    fn fuzz_exclusions() {
+        lsfs_proof::fuzz_target(&["*.tmp", "./b/", "/b/**/[!x-z].t?p"], |input| {
+            let text: &str = &String::from_utf8_lossy(input);
+            let Ok(exclusion) = Exclusion::parse(text) else { return };
+            let folders_only = Exclusion::parse(&format!("{text}/")).unwrap();
+            for path in ["a.tmp", "b", "b/c/é.tmp"] {
+                let matches = exclusion.matches(path, true);
+                assert_eq!(exclusion.matches(path, false), matches && !text.ends_with('/'));
+                assert_eq!(folders_only.matches(path, true), matches);
+                if !text.contains('/') {
+                    assert_eq!(exclusion.matches(&format!("d/{path}"), true), matches);
+                }
+            }
+        });
+    }
 }
