@@ -258,7 +258,7 @@ impl Namespace {
                     rest = next.ok_or_else(|| Error::cut_short(&key))??;
                 }
                 let part = rest.split_to(missing.min(rest.len()));
-                checksum.update(&part);
+                update_checksum(&mut checksum, &part);
                 sha.update(&part);
                 missing -= part.len();
             }
@@ -332,4 +332,10 @@ pub async fn namespaces(store: &dyn ObjectStore) -> Result<Vec<String>> {
     let listed = store.list_with_delimiter(Some(&object(key))).await.map_err(Error::store(key))?;
     let name = |path: &Path| path.filename().map(str::to_string);
     Ok(listed.common_prefixes.iter().filter_map(name).collect())
+}
+
+/// Out of line, or each crate that awaits the caller compiles its own copy of `crc_fast`.
+#[inline(never)]
+fn update_checksum(checksum: &mut Digest, bytes: &[u8]) {
+    checksum.update(bytes);
 }

@@ -91,6 +91,7 @@ impl Promised {
         self.trust == Trust::Blind || self.is_short()
     }
 
+    #[inline(never)]
     fn to_words(self, cache_id: u64) -> [u64; WORDS] {
         let Promised { serial, trust, term, held, floor, committed, next_offset, .. } = self;
         let mut words = [0; WORDS];

@@ -187,6 +187,7 @@ impl File {
 }
 
 /// The checksum of pages and extents.
+#[inline(never)]
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
