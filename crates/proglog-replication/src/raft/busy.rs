@@ -12,11 +12,10 @@ use proglog_wire::threads::{Threads, is_simulated, lock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::request_kind::RequestKind;
 use super::wire::Malformed;
 use crate::cluster::{Lane, Peers};
 
-/// The kind of the notice. No log has its number, so an older release passes it over.
-pub(super) const BUSY: u8 = 28;
 pub(super) const NO_GROUP: u64 = u64::MAX;
 const TICK: Duration = Duration::from_millis(50);
 /// Rounds of pings have the same pace, so two ticks can fall between two of them.
@@ -124,7 +123,8 @@ async fn keep_announcing(busy: Arc<Busy>, peers: Arc<Peers>) {
         for link in own.others().filter_map(|node| own.link(node, Lane::Votes)) {
             let notice = notice.clone();
             sending.spawn(async move {
-                let _next_tick = timeout(PAUSE_MAX, link.ask(BUSY, NO_GROUP, notice.into())).await;
+                let _next_tick =
+                    timeout(PAUSE_MAX, link.ask(RequestKind::Busy.code(), NO_GROUP, notice.into())).await;
             });
         }
     }

@@ -12,11 +12,10 @@ use proglog_wire::threads::{blocking, lock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::busy::BUSY;
 use super::ledger::Ledger;
 use super::losses::{Loss, Losses};
-use super::network::{APPEND, APPEND_ANEW, STANDING};
-use super::pings::{PING, Pings};
+use super::pings::Pings;
+use super::request_kind::RequestKind;
 use super::service::{Append, LocalGroup};
 use super::standing::{Detail, Standing, Standings};
 use super::wire::{self, Malformed, Message};
@@ -135,15 +134,16 @@ impl Answers for Session {
     }
 
     fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
-        let (kind, number) = (question.kind, question.group);
+        let (code, number) = (question.kind, question.group);
+        let kind = RequestKind::from_code(code);
         let group = lock(&self.groups.groups).get(&number).cloned();
         // A log that is not here gives no answer.
-        if kind == PING {
+        if kind == Some(RequestKind::Ping) {
             let answer = self.groups.pings.hear(question.into_body());
-            warn_if_malformed(kind, number, answer.map(|answer| reply.send(answer)));
-        } else if kind == BUSY {
-            warn_if_malformed(kind, number, self.groups.pings.hear_busy(question.into_body()));
-        } else if kind == STANDING {
+            warn_if_malformed(code, number, answer.map(|answer| reply.send(answer)));
+        } else if kind == Some(RequestKind::Busy) {
+            warn_if_malformed(code, number, self.groups.pings.hear_busy(question.into_body()));
+        } else if kind == Some(RequestKind::Standing) {
             let (groups, detail) = (Arc::clone(&self.groups), Detail::decode(&question.into_body()));
             tokio::spawn(async move {
                 if let Some(standing) = groups.standing_with(number, detail).await {
@@ -152,16 +152,17 @@ impl Answers for Session {
             });
         } else if let Some(group) = group {
             match kind {
-                APPEND | APPEND_ANEW => {
-                    let taken = self.append(group, number, kind == APPEND_ANEW, question.into_body(), reply);
-                    warn_if_malformed(kind, number, taken);
+                Some(RequestKind::Append | RequestKind::AppendAnew) => {
+                    let is_anew = kind == Some(RequestKind::AppendAnew);
+                    let taken = self.append(group, number, is_anew, question.into_body(), reply);
+                    warn_if_malformed(code, number, taken);
                 }
                 _ => {
                     tokio::spawn(async move {
                         let answered = group.answer(kind, question.into_body()).await;
                         let answered =
                             answered.map(|answer| answer.map(|answer| reply.send(answer)).is_some());
-                        warn_if_malformed(kind, number, answered.map(drop));
+                        warn_if_malformed(code, number, answered.map(drop));
                     });
                 }
             }

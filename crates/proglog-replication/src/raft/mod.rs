@@ -42,6 +42,7 @@ mod pings;
 mod planted;
 mod promise;
 mod repair;
+mod request_kind;
 mod rescue;
 mod restorer;
 mod runtime;

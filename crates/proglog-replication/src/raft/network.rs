@@ -26,25 +26,10 @@ use proglog_wire::threads::{blocking, lock};
 use super::entry::Types;
 use super::gate::Gate;
 use super::machine::BoxedSnapshot;
+use super::request_kind::RequestKind;
 use super::wire::{self, Message, SnapshotPart, TakenPart};
 use super::written::{WriteError, Written};
 use crate::cluster::{Answer, Lane, Peers};
-
-/// What is asked.
-pub(super) const APPEND: u8 = 16;
-pub(super) const VOTE: u8 = 17;
-pub(super) const PRE_VOTE: u8 = 18;
-pub(super) const TRANSFER: u8 = 19;
-pub(super) const SNAPSHOT: u8 = 20;
-pub(super) const WRITE: u8 = 21;
-/// As `APPEND`, for the first entries after an answer that was no. What was sent before them means nothing any more.
-pub(super) const APPEND_ANEW: u8 = 22;
-pub(super) const HEARTBEAT: u8 = 23;
-/// What a node asks that has lost entries, and one that may have forgotten a vote.
-pub(super) const ENTRIES: u8 = 24;
-pub(super) const READMIT: u8 = 25;
-/// What a replica has, and what it has promised.
-pub(super) const STANDING: u8 = 26;
 
 /// What is sent of a snapshot at once.
 const PART_BYTES: usize = 1 << 20;
@@ -133,14 +118,14 @@ impl RaftNetworkFactory<Types> for Network {
 async fn ask(
     network: Network,
     (target, lane): (u64, Lane),
-    kind: u8,
+    kind: RequestKind,
     body: Parts,
 ) -> Result<Answer, Unreachable<Types>> {
     let peers = network.peers.ok_or_else(|| unreachable("this node is the only one"))?;
     let link = peers
         .link(target, lane)
         .ok_or_else(|| unreachable(format!("nobody knows where node {target} is")))?;
-    link.ask(kind, network.group, body).await.map_err(unreachable)
+    link.ask(kind.code(), network.group, body).await.map_err(unreachable)
 }
 
 /// Waits for the answer.
@@ -150,9 +135,15 @@ async fn answer<A: Message>(asked: Result<Answer, Unreachable<Types>>) -> Result
 }
 
 /// Asks another node about a log. `None` if it does not answer.
-pub(super) async fn call(peers: &Peers, node: u64, kind: u8, group: u64, body: Bytes) -> Option<Bytes> {
-    let lane = if kind == ENTRIES { Lane::Entries } else { Lane::Votes };
-    peers.link(node, lane)?.ask(kind, group, body.into()).await.ok()?.wait().await.ok()
+pub(super) async fn call(
+    peers: &Peers,
+    node: u64,
+    kind: RequestKind,
+    group: u64,
+    body: Bytes,
+) -> Option<Bytes> {
+    let lane = if kind == RequestKind::Entries { Lane::Entries } else { Lane::Votes };
+    peers.link(node, lane)?.ask(kind.code(), group, body.into()).await.ok()?.wait().await.ok()
 }
 
 /// Has the leader of a log write a command.
@@ -162,19 +153,24 @@ pub(super) async fn call(peers: &Peers, node: u64, kind: u8, group: u64, body: B
 pub async fn write_at(peers: &Peers, leader: u64, group: u64, command: Bytes) -> Result<Written, WriteError> {
     let nobody = WriteError::NotLeader { leader: None };
     let link = peers.link(leader, Lane::Entries).ok_or(nobody.clone())?;
-    let asked = link.ask(WRITE, group, command.into()).await.map_err(|_| nobody)?;
+    let asked = link.ask(RequestKind::Write.code(), group, command.into()).await.map_err(|_| nobody)?;
     let answer = asked.wait().await.map_err(|_| WriteError::Unknown)?;
     Message::decode(answer).unwrap_or(Err(WriteError::Unknown))
 }
 
 impl Peer {
-    async fn call<A: Message>(&self, lane: Lane, kind: u8, body: Parts) -> Result<A, RPCError<Types>> {
+    async fn call<A: Message>(
+        &self,
+        lane: Lane,
+        kind: RequestKind,
+        body: Parts,
+    ) -> Result<A, RPCError<Types>> {
         answer(ask(self.network.clone(), (self.target, lane), kind, body).await).await
     }
 
     async fn ask_for_vote(
         &self,
-        kind: u8,
+        kind: RequestKind,
         request: VoteRequest<Types>,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         if self.network.gate.as_ref().is_some_and(|gate| !gate.may_ask_for_vote(self.target)) {
@@ -195,7 +191,7 @@ impl Peer {
         // The first part has no bytes: the other side says what it has already.
         let mut part = SnapshotPart { vote, about, offset: 0, is_last: false, bytes: Bytes::new() };
         loop {
-            let offset = match self.call(Lane::Entries, SNAPSHOT, part.encode().into()).await? {
+            let offset = match self.call(Lane::Entries, RequestKind::Snapshot, part.encode().into()).await? {
                 TakenPart::Installed(vote) => return Ok(SnapshotResponse::new(vote)),
                 TakenPart::Next(offset) => offset,
             };
@@ -228,7 +224,7 @@ impl RaftNetworkV2<Types> for Peer {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let appended: StreamAppendResult<Types> =
-            self.call(self.lane, HEARTBEAT, wire::encode_append(&request)).await?;
+            self.call(self.lane, RequestKind::Heartbeat, wire::encode_append(&request)).await?;
         Ok(appended.into())
     }
 
@@ -246,8 +242,8 @@ impl RaftNetworkV2<Types> for Peer {
         let (network, to) = (self.network.clone(), (self.target, self.lane));
         // openraft makes a stream of each heartbeat. The other side needs none for it.
         let (first, rest) = match self.lane {
-            Lane::Entries => (APPEND_ANEW, APPEND),
-            Lane::Votes => (HEARTBEAT, HEARTBEAT),
+            Lane::Entries => (RequestKind::AppendAnew, RequestKind::Append),
+            Lane::Votes => (RequestKind::Heartbeat, RequestKind::Heartbeat),
         };
         let kinds = std::iter::once(first).chain(std::iter::repeat(rest));
         // One after the other is sent, and several answers are waited for.
@@ -281,7 +277,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_for_vote(VOTE, request).await
+        self.ask_for_vote(RequestKind::Vote, request).await
     }
 
     async fn pre_vote(
@@ -289,7 +285,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_for_vote(PRE_VOTE, request).await
+        self.ask_for_vote(RequestKind::PreVote, request).await
     }
 
     async fn full_snapshot(
@@ -311,7 +307,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: TransferLeaderRequest<Types>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.call(Lane::Votes, TRANSFER, request.encode().into()).await
+        self.call(Lane::Votes, RequestKind::Transfer, request.encode().into()).await
     }
 }
 
@@ -328,7 +324,7 @@ mod tests {
 
     impl Answers for Follower {
         fn take<'a>(&'a mut self, question: Frame, reply: Reply) -> BoxFuture<'a, ()> {
-            if question.kind == APPEND_ANEW {
+            if question.kind == RequestKind::AppendAnew.code() {
                 reply.send(StreamAppendResult::<Types>::Ok(None).encode());
             }
             ready(()).boxed()

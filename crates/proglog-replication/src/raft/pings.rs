@@ -15,12 +15,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::busy::{Busy, NO_GROUP, Watchdog, decode_notice};
+use super::request_kind::RequestKind;
 use super::runtime::Random;
 use super::wire::Malformed;
 use crate::cluster::{Lane, Peers};
 
-/// The kind of the question. No log has its number, so an older release passes it over.
-pub(super) const PING: u8 = 27;
 const PING_EVERY: Duration = Duration::from_millis(50);
 /// A node is down after this much silence. With many logs it takes longer, since a false alarm costs an election for each.
 pub(super) const SILENCE: Duration = Duration::from_millis(300);
@@ -160,7 +159,8 @@ impl Pings {
 
     async fn send(self: Arc<Self>, peers: Arc<Peers>, node: u64) -> Option<()> {
         let ping = lock(&self.0).encode(peers.node(), node);
-        let asked = peers.link(node, Lane::Votes)?.ask(PING, NO_GROUP, ping.into()).await.ok()?;
+        let asked =
+            peers.link(node, Lane::Votes)?.ask(RequestKind::Ping.code(), NO_GROUP, ping.into()).await.ok()?;
         let sent_at = Instant::now();
         let knows = asked.wait().await.ok()?.try_get_u64_le().ok()?;
         let mut tables = lock(&self.0);

@@ -14,8 +14,9 @@ use proglog_wire::threads::blocking;
 use tokio::time::timeout;
 
 use super::entry::Types;
-use super::network::{ENTRIES, PRE_VOTE, READMIT, call};
+use super::network::call;
 use super::promise::End;
+use super::request_kind::RequestKind;
 use super::wire::{Malformed, Message, take_counted};
 use crate::cluster::Peers;
 
@@ -152,7 +153,7 @@ pub(super) async fn committed_entry(
     index: u64,
 ) -> Option<(u64, Option<Copied>)> {
     let question = LostEntries { indexes: index..index + 1, term: None, are_compacted: false }.encode();
-    let (first, mut entries) = read_copied(call(peers, node, ENTRIES, group, question).await?)?;
+    let (first, mut entries) = read_copied(call(peers, node, RequestKind::Entries, group, question).await?)?;
     Some((first, entries.pop()))
 }
 
@@ -168,7 +169,7 @@ async fn find(
     let are_compacted = from < compacted_before;
     let question = LostEntries { indexes: from..lost.indexes.end, term: lost.term, are_compacted }.encode();
     for node in peers.others() {
-        let answer = call(peers, node, ENTRIES, group, question.clone()).await;
+        let answer = call(peers, node, RequestKind::Entries, group, question.clone()).await;
         let Some((first, entries)) = answer.and_then(read_copied) else { continue };
         if entries.first().is_some_and(|entry| entry.index == from) {
             return Ok(entries);
@@ -292,12 +293,15 @@ fn put_back(log: &RaftLog, entry: &Copied) -> lsfs_raft::Result<u64> {
 pub(super) async fn readmit(peers: &Peers, leader: u64, group: u64) -> Option<End> {
     let ask = async |kind, body| timeout(READMIT_TIME, call(peers, leader, kind, group, body)).await.ok()?;
     // The last byte says that it can stay a voter meanwhile. An older leader takes it out all the same.
-    let mut answer = ask(READMIT, [&peers.node().to_le_bytes()[..], &[1]].concat().into()).await?;
+    let mut answer =
+        ask(RequestKind::Readmit, [&peers.node().to_le_bytes()[..], &[1]].concat().into()).await?;
     let next = answer.try_get_u64_le().ok()?.saturating_add(1);
     if let Ok(term) = answer.try_get_u64_le() {
         return Some(End { term, next });
     }
     // An older node tells its last term only when it refuses a vote.
-    let refusal = ask(PRE_VOTE, VoteRequest::<Types>::new(Vote::new(0, peers.node()), None).encode()).await?;
+    let refusal =
+        ask(RequestKind::PreVote, VoteRequest::<Types>::new(Vote::new(0, peers.node()), None).encode())
+            .await?;
     Some(End { next, ..End::after(VoteResponse::<Types>::decode(refusal).ok()?.last_log_id) })
 }

@@ -25,9 +25,9 @@ use super::entry::{Types, log_id};
 use super::gate::Gate;
 use super::ledger::Ledger;
 use super::machine::{Shared, State};
-use super::network::{ENTRIES, HEARTBEAT, PRE_VOTE, READMIT, SNAPSHOT, TRANSFER, VOTE, WRITE};
 use super::planted::Bug;
 use super::repair::{LostEntries, compacted_before, copy_entries};
+use super::request_kind::RequestKind;
 use super::standing::{Detail, Standing};
 use super::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
 use super::writer::Writer;
@@ -45,9 +45,12 @@ pub(super) trait LocalGroup: Send + Sync {
     fn standing(&self, _detail: Detail) -> BoxFuture<'_, Option<Standing>> {
         std::future::ready(None).boxed()
     }
-    /// Answers any other question. `None` if there is no answer now.
-    fn answer(self: Arc<Self>, kind: u8, body: Bytes)
-    -> BoxFuture<'static, Result<Option<Bytes>, Malformed>>;
+    /// Answers any other question; `kind` is `None` if it is unknown. Returns `None` if there is no answer now.
+    fn answer(
+        self: Arc<Self>,
+        kind: Option<RequestKind>,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, Malformed>>;
 }
 
 /// Answers for a log that runs.
@@ -85,12 +88,13 @@ impl<S: State> LocalGroup for GroupService<S> {
 
     fn answer(
         self: Arc<Self>,
-        kind: u8,
+        kind: Option<RequestKind>,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Option<Bytes>, Malformed>> {
         async move {
+            let kind = kind.ok_or(Malformed)?;
             Ok(match kind {
-                HEARTBEAT => {
+                RequestKind::Heartbeat => {
                     let request = wire::decode_append(body)?;
                     let before = request.prev_log_id;
                     if !request.entries.is_empty() {
@@ -103,14 +107,15 @@ impl<S: State> LocalGroup for GroupService<S> {
                     let response = raft.append_entries(request).await.ok();
                     response.map(|response| response.into_stream_result(before, before).encode())
                 }
-                VOTE | PRE_VOTE => {
+                RequestKind::Vote | RequestKind::PreVote => {
                     let request = Message::decode(body)?;
                     if !self.gate.may_vote_for(&request) {
                         return Ok(None);
                     }
-                    let response = self.vote(request, kind == PRE_VOTE).await;
-                    if let Some(granted) =
-                        response.as_ref().filter(|response| kind == VOTE && response.vote_granted)
+                    let response = self.vote(request, kind == RequestKind::PreVote).await;
+                    if let Some(granted) = response
+                        .as_ref()
+                        .filter(|response| kind == RequestKind::Vote && response.vote_granted)
                     {
                         let is_saved =
                             || self.log.term().ok().is_none_or(|saved| saved >= granted.vote.leader_id.term);
@@ -118,7 +123,7 @@ impl<S: State> LocalGroup for GroupService<S> {
                     }
                     response.map(|response| response.encode())
                 }
-                TRANSFER => {
+                RequestKind::Transfer => {
                     let request = TransferLeaderRequest::<Types>::decode(body)?;
                     if request.to_node_id() == &self.consensus.node && !self.gate.may_stand() {
                         return Ok(None);
@@ -127,9 +132,9 @@ impl<S: State> LocalGroup for GroupService<S> {
                     let handled = raft.handle_transfer_leader(request).await;
                     handled.ok().map(|response| response.encode())
                 }
-                WRITE if S::takes(&body) => Some(self.writer.write(body).await.encode()),
-                ENTRIES => self.entries(LostEntries::decode(body)?).await,
-                READMIT => {
+                RequestKind::Write if S::takes(&body) => Some(self.writer.write(body).await.encode()),
+                RequestKind::Entries => self.entries(LostEntries::decode(body)?).await,
+                RequestKind::Readmit => {
                     let mut body = body;
                     let node = body.try_get_u64_le()?;
                     let last = if body.is_empty() {
@@ -139,7 +144,7 @@ impl<S: State> LocalGroup for GroupService<S> {
                     };
                     last.map(|last| [last.index, *last.leader_id].map(u64::to_le_bytes).concat().into())
                 }
-                SNAPSHOT => {
+                RequestKind::Snapshot => {
                     let part = SnapshotPart::decode(body)?;
                     if !self
                         .gate
@@ -153,7 +158,13 @@ impl<S: State> LocalGroup for GroupService<S> {
                     };
                     taken.inspect_err(warn).ok().map(|taken| taken.encode())
                 }
-                _ => return Err(Malformed),
+                // An invalid command, or a request that the session answers itself.
+                RequestKind::Write
+                | RequestKind::Append
+                | RequestKind::AppendAnew
+                | RequestKind::Standing
+                | RequestKind::Ping
+                | RequestKind::Busy => return Err(Malformed),
             })
         }
         .boxed()
@@ -362,11 +373,11 @@ impl LocalGroup for DamagedLog {
 
     fn answer(
         self: Arc<Self>,
-        kind: u8,
+        kind: Option<RequestKind>,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Option<Bytes>, Malformed>> {
         async move {
-            if kind != ENTRIES {
+            if kind != Some(RequestKind::Entries) {
                 return Ok(None);
             }
             let lost = LostEntries::decode(body)?;

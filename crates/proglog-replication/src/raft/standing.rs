@@ -12,10 +12,11 @@ use tokio::time::{Instant, timeout};
 
 use super::losses::{has_open_hole, holes, offset_before};
 use super::machine::State;
-use super::network::{STANDING, call};
+use super::network::call;
 use super::pings::Pings;
 use super::planted::Bug;
 use super::promise::{End, Promise, Promised, Trust};
+use super::request_kind::RequestKind;
 use crate::cluster::Peers;
 
 /// Nodes answer the question from this level on.
@@ -111,7 +112,7 @@ impl Standings {
     ) -> Standings {
         let asked = peers.others().filter(|node| answers(peers, *node)).map(async |node| {
             let is_up = || pings.seen(node, group).is_some_and(|seen| seen.steady_since.is_some());
-            let mut request = pin!(call(peers, node, STANDING, group, detail.encode()));
+            let mut request = pin!(call(peers, node, RequestKind::Standing, group, detail.encode()));
             let sent = Instant::now();
             loop {
                 match timeout(ANSWER_TIME, &mut request).await {
