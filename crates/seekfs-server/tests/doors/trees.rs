@@ -54,6 +54,23 @@ fn what_cannot_be_published_is_named_with_the_way_out() {
 }
 
 #[test]
+fn unsupported_paths_are_skipped_on_request() {
+    let place = Place::new();
+    place.write("in/a/kept", "");
+    place.write("in/node/files/@cluster/id/secret", "");
+    place.ok("cd in; mkfifo pipe; ln -s none dangling; ln -s .. a/up");
+    let said = place.ok("seekfs publish in -n data --skip-unsupported");
+    for path in ["node", "pipe", "dangling", "a/up"] {
+        assert!(said.contains(&format!("{path:?} is left out")), "{path}: {said}");
+    }
+    assert_eq!(place.ok("seekfs ls -n data | xargs"), "0 a/kept\n");
+
+    place.ok("cd in; touch $'x-\\r' $'x-\\xff'; ln -s x-self x-self");
+    let (code, said) = place.run("seekfs publish in -n data --skip-unsupported");
+    assert!(code == 3 && said.contains("3 paths"), "{said}");
+}
+
+#[test]
 fn equal_bytes_are_stored_once_and_outlive_their_first_path() {
     let place = Place::new();
     let publish = |change: &str| {

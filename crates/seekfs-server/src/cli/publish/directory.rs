@@ -24,6 +24,8 @@ pub(super) struct Walk<'a, 'b> {
     pub(super) own: Vec<PathBuf>,
     /// The directories that lead to the present one.
     pub(super) entered: Vec<PathBuf>,
+    /// Unreadable paths and invalid names are refused even so, since they may hold data.
+    pub(super) skip_unsupported: bool,
 }
 
 impl Walk<'_, '_> {
@@ -50,9 +52,12 @@ impl Walk<'_, '_> {
             return Ok(());
         }
         let reason = match found {
-            Err(error) if error.kind() != ErrorKind::NotFound => error.to_string(),
-            Err(_) if is_link => "it is a link to nothing".into(),
-            Err(_) => "it was removed while the directory was read".into(),
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                self.selection.refuse(path, error);
+                return Ok(());
+            }
+            Err(_) if is_link => "it is a link to nothing",
+            Err(_) => "it was removed while the directory was read",
             Ok((_, real))
                 if self.own.iter().any(|own| *own == real || own.starts_with(&real) && is_node(&real)) =>
             {
@@ -62,12 +67,15 @@ impl Walk<'_, '_> {
             Ok((about, real))
                 if is_link && real.ancestors().any(is_node) || about.is_dir() && is_node(&real) =>
             {
-                "it belongs to the directory of a node, with its secrets".into()
+                "it belongs to the directory of a node, with its secrets"
             }
             Ok((_, real)) if is_link && self.entered.iter().any(|dir| dir.starts_with(&real)) => {
-                "it is a link to a folder that it lies in, which is a loop".into()
+                "it is a link to a folder that it lies in, which is a loop"
             }
-            Ok(_) if name.to_str().is_none() => "its name is not UTF-8".into(),
+            Ok(_) if name.to_str().is_none() => {
+                self.selection.refuse(path, "its name is not UTF-8");
+                return Ok(());
+            }
             Ok(_) if !self.selection.admits(&path)? => return Ok(()),
             Ok((about, real)) if about.is_dir() => {
                 return self.add_folder(&real, path + "/", about.mode() & 0o777);
@@ -76,9 +84,13 @@ impl Walk<'_, '_> {
                 self.selection.files.push((path.into(), about.len()));
                 return Ok(());
             }
-            Ok(_) => "it is a socket, a pipe or a device".into(),
+            Ok(_) => "it is a socket, a pipe or a device",
         };
-        self.selection.refuse(path, reason);
+        if self.skip_unsupported {
+            tracing::warn!("{path:?} is left out: {reason}");
+        } else {
+            self.selection.refuse(path, reason);
+        }
         Ok(())
     }
 

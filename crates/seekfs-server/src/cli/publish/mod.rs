@@ -66,6 +66,9 @@ pub(super) struct PublishArgs {
     /// Leave out what matches, as in .gitignore: `*.tmp`, `cache/`, `/logs/**/*.gz`. It can be given several times
     #[arg(long, value_name = "PATTERN", value_parser = Exclusion::parse)]
     exclude: Vec<Exclusion>,
+    /// Leave out broken links, links to parent folders, special files and node directories, with a warning
+    #[arg(long, conflicts_with = "adopt")]
+    skip_unsupported: bool,
     /// Read all files, also those whose size, times and inode are as at the last publish
     #[arg(long)]
     checksum: bool,
@@ -178,7 +181,8 @@ async fn stage_files(
     if about.is_dir() {
         let own =
             store.into_iter().chain(hashes::directory().and_then(|dir| dir.canonicalize().ok())).collect();
-        Walk { selection: &mut selection, own, entered: Vec::new() }.enter(&real, "")?;
+        Walk { selection: &mut selection, own, entered: Vec::new(), skip_unsupported: args.skip_unsupported }
+            .enter(&real, "")?;
         if !to.is_empty() {
             selection.folders.push(SelectedFolder {
                 path: String::new(),
