@@ -132,7 +132,9 @@ pub(crate) fn is_denied(error: &object_store::Error) -> bool {
 
 /// A failed listing has its status only in a private type of `object_store`, so the text is all there is.
 fn names_status(cause: &str, status: u16) -> bool {
-    cause.contains(&format!("status code: {status}"))
+    // The body follows the status, and a gateway may quote its backend's status there.
+    let head = refusal::sentence_in(cause).and_then(|body| cause.strip_suffix(body)).unwrap_or(cause);
+    head.split_once("status code: ").is_some_and(|(_, rest)| rest.starts_with(&status.to_string()))
 }
 
 /// An error of a store, without the name of its variant where that says nothing.
@@ -246,5 +248,23 @@ impl Error {
 
     pub(crate) fn local(path: &std::path::Path) -> impl Fn(std::io::Error) -> Error + '_ {
         move |source| Error::Local { path: path.display().to_string(), source: Arc::new(source) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_quoted_in_the_body_is_no_denial() {
+        for (text, denied) in [
+            ("non-2xx status code: 403 Forbidden: the object store denies these keys access", true),
+            ("non-2xx status code: 502 Bad Gateway: backend status code: 403", false),
+            ("the object store answers 503 Service Unavailable, backend status code: 403", false),
+        ] {
+            let error = object_store::Error::Generic { store: "S3", source: text.into() };
+            assert_eq!(is_denied(&error), denied, "{text}");
+            assert_eq!(Error::store("key")(error).is_refusal(), denied, "{text}");
+        }
     }
 }
