@@ -206,7 +206,7 @@ impl LogObserver for Copying {
 }
 
 /// The partition and the batch in the payload of a `BATCH` record.
-pub(super) fn decode_batch(payload: &[u8]) -> Result<(usize, Batch<'_>), ObserverError> {
+fn decode_batch(payload: &[u8]) -> Result<(usize, Batch<'_>), ObserverError> {
     let (partition, batch) = payload.split_first_chunk().ok_or("a batch of the backup has no partition")?;
     Ok((u32::from_le_bytes(*partition) as usize, Batch::decode(batch, RECORD_BYTES_MAX)?))
 }
@@ -262,5 +262,26 @@ impl BackupReader {
             }
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_backup_batches() {
+        let mut builder = BatchBuilder::new(Compression::None, 1 << 10);
+        builder.push(&NewRecord::default()).unwrap();
+        let mut payload = 7u32.to_le_bytes().to_vec();
+        payload.extend_from_slice(builder.finish(Producer::NONE).unwrap());
+        assert_eq!(decode_batch(&payload).unwrap().0, 7);
+        let seeds: [&[u8]; 1] = [&payload];
+        lsfs_proof::fuzz_target(&seeds, |input| {
+            if let Ok((partition, batch)) = decode_batch(input) {
+                assert!(input.starts_with(&(partition as u32).to_le_bytes()));
+                assert!(input[4..].starts_with(batch.bytes()));
+            }
+        });
     }
 }

@@ -76,10 +76,7 @@ pub(super) fn text_of(bytes: &[u8], bytes_max: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer};
-
     use super::*;
-    use crate::observers::backup::decode_batch;
 
     #[test]
     fn fields_are_found_by_their_names() {
@@ -108,18 +105,9 @@ mod tests {
     }
 
     #[test]
-    fn fuzz_fields_and_backup_batches() {
-        let mut builder = BatchBuilder::new(Compression::None, 1 << 10);
-        builder.push(&NewRecord::default()).unwrap();
-        let mut payload = 7u32.to_le_bytes().to_vec();
-        payload.extend_from_slice(builder.finish(Producer::NONE).unwrap());
-        assert_eq!(decode_batch(&payload).unwrap().0, 7);
-        let seeds: [&[u8]; 5] = [b"key", b"headers.a.b", b"value.key", b"user.country", &payload];
+    fn fuzz_fields() {
+        let seeds: [&[u8]; 4] = [b"key", b"headers.a.b", b"value.key", b"user.country"];
         lsfs_proof::fuzz_target(&seeds, |input| {
-            if let Ok((partition, batch)) = decode_batch(input) {
-                assert!(input.starts_with(&(partition as u32).to_le_bytes()));
-                assert!(input[4..].starts_with(batch.bytes()));
-            }
             let text = String::from_utf8_lossy(input).into_owned();
             let Ok(Field(part)) = Field::try_from(text.clone()) else { return };
             match part {
