@@ -92,6 +92,8 @@ fn a_node_of_0_1_is_read_and_written() {
     wait_until("an upload after the old files", || {
         run(lsfs!("consume", "--from-store", "lsfs-data/objects", "tiered")).text() == "old\nolder\nnew\n"
     });
+    let beyond = lsfs!("consume", "--from-store", "lsfs-data/objects", "tiered", "--from", "99");
+    assert_eq!(run(beyond.with("PROGLOG_CLAMP_OFFSETS", "true")).text(), "");
     stop(running);
     verify(&dir);
 }

@@ -120,6 +120,23 @@ fn a_time_is_no_offset() {
 }
 
 #[test]
+fn offsets_outside_the_log_are_clamped_on_request() {
+    let site = Site::new();
+    site.lsfs("produce t").input("a\nb\nc\n".as_bytes()).expect(0);
+    assert_eq!(site.text("consume t --group g"), "a\nb\nc\n");
+    site.text("topics trim t --before 2");
+    let run = |line: &str, clamp: &str| site.lsfs(line).with("PROGLOG_CLAMP_OFFSETS", clamp).run();
+    for (asked, nearest) in [(1, 2), (99, 3)] {
+        let reset = format!("groups reset g --topic t --to {asked} --json");
+        run(&reset, "false").expect(2);
+        assert_eq!(run(&reset, "true").json()["offsets"][0]["offset"], nearest);
+    }
+    assert_eq!(run("consume t --from 99", "true").expect(0).text(), "");
+    run("topics trim t --before 99", "true").expect(2);
+    assert_eq!(run("consume t --until 99", "1").text(), "c\n");
+}
+
+#[test]
 fn small_files_may_come_from_windows_and_have_limits() {
     let site = Site::new();
     site.save("config", utf16("rpc-port = \"8411\"\ninsecure = \"True\"\n[cache]\nslab_size_mib = \"4\"\n"));

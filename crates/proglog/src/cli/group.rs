@@ -8,7 +8,7 @@ use proglog_node::api::{GroupChange, GroupInfo, GroupOffset, GroupSummary, Group
 
 use super::exit::{No, WrongUsage};
 use super::http::{call, get, in_path};
-use super::start::{StartArg, offsets};
+use super::start::{StartArg, clamps_offsets, offsets};
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
 
@@ -112,6 +112,7 @@ pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
 async fn plan(client: &Client, topic: &str, to: StartArg) -> anyhow::Result<GroupChange> {
     // 0 is a usual word for the beginning.
     if let Start::Offset(offset @ 1..) = to.0
+        && !clamps_offsets()
         && let Some(first) = offsets(client, topic, None, Start::Beginning).await?.into_values().min()
         && offset < first
     {
@@ -125,7 +126,9 @@ async fn plan(client: &Client, topic: &str, to: StartArg) -> anyhow::Result<Grou
     let consumer = client.consumer(topic, to.0).await?;
     let ends = consumer.ends().await?;
     ensure!(!ends.is_empty(), No(format!("topic {topic} has no partitions")));
-    to.check_against(topic, ends.values().copied())?;
+    if !clamps_offsets() {
+        to.check_against(topic, ends.values().copied())?;
+    }
     let offsets = consumer.positions().iter().map(|(partition, offset)| GroupOffset {
         topic: topic.to_string(),
         partition: *partition as u32,

@@ -5,7 +5,7 @@ use proglog_kafka::client::Start;
 use proglog_node::api::{ObserverInfo, Observers, Replay};
 
 use super::http::{call, get, in_path};
-use super::start::StartArg;
+use super::start::{StartArg, clamps_offsets};
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
 
@@ -85,7 +85,7 @@ pub(super) fn run(args: &ObserverArgs) -> anyhow::Result<()> {
             }
             ObserverCommand::Describe { name, out } => out.get(&path(name), describe).await,
             ObserverCommand::Replay { name, from, out } => {
-                if let Start::Offset(_) = from.0 {
+                if matches!(from.0, Start::Offset(_)) && !clamps_offsets() {
                     let ObserverInfo { topic, offsets, lag, .. } = get(&out.server, &path(name)).await?;
                     // No partition ends later.
                     from.check_against(

@@ -101,6 +101,9 @@ pub struct ServeArgs {
     /// How long a member with `group.protocol=consumer` may be silent. Set it on all nodes [default: 45000]
     #[arg(long, env = "PROGLOG_GROUP_CONSUMER_SESSION_TIMEOUT_MS", value_name = "MS")]
     group_consumer_session_timeout_ms: Option<u32>,
+    /// Allow DeleteRecords on compacted topics [default: false]
+    #[arg(long, env = "PROGLOG_TRIM_COMPACTED", value_name = YES, value_parser = BoolishValueParser::new())]
+    trim_compacted: Option<bool>,
     /// Serve others than this machine without TLS [default: false]
     #[arg(long, env = "PROGLOG_INSECURE", value_name = YES, num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = BoolishValueParser::new())]
@@ -175,9 +178,12 @@ impl ServeArgs {
         }
         let session_min_ms =
             self.group_min_session_timeout_ms.map_or(Defaults::USUAL.session_min_ms, |ms| ms.max(1).into());
+        let trims_compacted = self.trim_compacted.unwrap_or(Defaults::USUAL.trims_compacted);
         let given = self.group_consumer_session_timeout_ms.map(|ms| i32::try_from(ms).unwrap_or(i32::MAX));
         match given.unwrap_or(Defaults::USUAL.consumer_session_ms) {
-            consumer_session_ms @ 1000.. => Ok(Defaults { partitions, session_min_ms, consumer_session_ms }),
+            consumer_session_ms @ 1000.. => {
+                Ok(Defaults { partitions, session_min_ms, consumer_session_ms, trims_compacted })
+            }
             ms => {
                 Err(WrongUsage(format!("--group-consumer-session-timeout-ms {ms}: expected at least 1000")))
             }
@@ -203,6 +209,7 @@ impl ServeArgs {
             group_consumer_session_timeout_ms: self
                 .group_consumer_session_timeout_ms
                 .or(file.group_consumer_session_timeout_ms),
+            trim_compacted: self.trim_compacted.or(file.trim_compacted),
             bootstrap: self.bootstrap.or(file.bootstrap),
             insecure: self.insecure.or(file.insecure),
             start_join_addrs: match self.start_join_addrs.is_empty() {

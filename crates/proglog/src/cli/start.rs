@@ -37,6 +37,11 @@ fn time_of(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
     moment(text, now)?.ok_or_else(|| EXPECTED.to_string())
 }
 
+/// Whether a reader's offset outside the log means the nearest end, as in release `fa46388`. Trimming never clamps.
+pub(super) fn clamps_offsets() -> bool {
+    std::env::var("PROGLOG_CLAMP_OFFSETS").is_ok_and(|text| text == "1" || text.eq_ignore_ascii_case("true"))
+}
+
 impl StartArg {
     /// Refuses an offset after the ends of all these partitions. Mostly it is a time.
     pub(super) fn check_against(
@@ -58,7 +63,9 @@ impl StartArg {
 
     /// The same for a topic, or one of its partitions. Whoever reads it next hears if it is not there.
     pub(super) async fn check(self, client: &Client, topic: &str, only: Option<i32>) -> anyhow::Result<()> {
-        let Start::Offset(1..) = self.0 else { return Ok(()) };
+        if clamps_offsets() || !matches!(self.0, Start::Offset(1..)) {
+            return Ok(());
+        }
         match offsets(client, topic, only, Start::End).await {
             Err(error) if error.is_not_found() => Ok(()),
             ends => Ok(self.check_against(topic, ends?.into_values())?),

@@ -9,7 +9,7 @@ use proglog_partition::partition::find_stored_time;
 use proglog_partition::tier::{Ends, Folder, StoreOptions, Tier};
 
 use super::exit::No;
-use super::start::StartArg;
+use super::start::{StartArg, clamps_offsets};
 
 /// What is read at a time.
 const READ_BYTES: usize = 4 << 20;
@@ -52,7 +52,7 @@ impl StoreConsumer {
             std::mem::take(&mut self.positions).into_iter().map(|(number, (_, next, _))| (number, next)),
         );
         self.look(from.0).await?;
-        for position in until.iter().chain([&from]) {
+        for position in until.iter().chain([&from]).filter(|_| !clamps_offsets()) {
             position.check_against(
                 &format!("in the object store, {}", self.topic),
                 self.positions.values().map(|(.., end)| *end),

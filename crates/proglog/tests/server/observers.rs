@@ -447,6 +447,9 @@ async fn the_five_kinds_are_exact_after_kills() {
 
     serving.call("observer replay traffic --from -1", "");
     wait("the replay", || describe(&serving, "traffic").report["records"] == source.len());
+    let mut beyond = proglog(&["observer", "replay", "traffic", "--from", "99999999"]);
+    beyond.args(["--server", &serving.server]).env("PROGLOG_CLAMP_OFFSETS", "true");
+    assert!(beyond.output().unwrap().status.success());
     serving.call("observer remove paths", "");
     let list = serving.call("observer list", "");
     assert!(

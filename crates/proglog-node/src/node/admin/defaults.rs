@@ -10,11 +10,14 @@ pub struct Defaults {
     pub session_min_ms: i32,
     /// The session of a member with `group.protocol=consumer`.
     pub consumer_session_ms: i32,
+    /// Whether DeleteRecords works with `cleanup.policy=compact`, as in release `fa46388`.
+    pub trims_compacted: bool,
 }
 
 impl Defaults {
     /// Those of Kafka, except for its minimum session timeout of 6 s: release `fa46388` accepted shorter ones.
-    pub const USUAL: Defaults = Defaults { partitions: 1, session_min_ms: 1, consumer_session_ms: 45_000 };
+    pub const USUAL: Defaults =
+        Defaults { partitions: 1, session_min_ms: 1, consumer_session_ms: 45_000, trims_compacted: false };
 
     /// How often such a member sends a heartbeat.
     pub fn consumer_heartbeat_ms(&self) -> i32 {

@@ -220,6 +220,7 @@ async fn trim(context: &Context, name: &str, asked: &DeleteRecordsPartition) -> 
         .find(name, asked.partition_index, keeps_last_values)
         .map_err(|fault| fault.code())?
         .0
+        && !context.node.admin().defaults().trims_compacted
     {
         return Err(ErrorCode::POLICY_VIOLATION);
     }

@@ -5,6 +5,7 @@ use proglog::batch::{BatchHeader, Batches};
 
 use super::wire::{connect, hear, send};
 use super::*;
+use crate::command::{self, Serving};
 use crate::running::until;
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
@@ -170,6 +171,19 @@ async fn a_compacted_topic_keeps_its_last_values_and_sends_no_empty_batches() {
         "PolicyViolation"
     );
     running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_may_allow_trimming_compacted_topics() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut serve = command::proglog(&["serve", "--rpc-port", "0", "--trim-compacted", "true"]);
+    let serving = Serving::spawn(serve.arg("--data-dir").arg(dir.path()));
+    let at = &serving.server;
+    create(at, "t", "cleanup.policy=compact").await;
+    let batch = batch_of(Compression::None, Producer::NONE, &[(Some("a"), 1), (Some("b"), 1)]);
+    assert_eq!(said(produce(at, "t", batch).await.error_code), "ok");
+    let trimmed = call(at, 2, trimming("t", &[1])).await.topics.remove(0).partitions.remove(0);
+    assert_eq!((trimmed.error_code, trimmed.low_watermark), (0, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
