@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crc_fast::{CrcAlgorithm, checksum};
 use lsfs::io::SharedPage;
 use lsfs_raft::RaftLog;
 use openraft::alias::LogIdOf;
+use proglog_wire::checksum::crc32c;
 use proglog_wire::threads::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -91,13 +91,12 @@ impl Promised {
         self.trust == Trust::Blind || self.is_short()
     }
 
-    #[inline(never)]
     fn to_words(self, cache_id: u64) -> [u64; WORDS] {
         let Promised { serial, trust, term, held, floor, committed, next_offset, .. } = self;
         let mut words = [0; WORDS];
         words[1..6].copy_from_slice(&[VERSION, serial, trust as u64, term, next_offset]);
         words[6..].copy_from_slice([held, floor, committed].map(|end| [end.term, end.next]).as_flattened());
-        words[0] = checksum(CrcAlgorithm::Crc32Iscsi, words.map(u64::to_le_bytes).as_flattened()) ^ cache_id;
+        words[0] = u64::from(crc32c(words.map(u64::to_le_bytes).as_flattened())) ^ cache_id;
         words
     }
 
@@ -232,7 +231,7 @@ mod tests {
         #[test]
         fn any_page_is_refused_or_read_exactly(mut words: [u64; WORDS], version in 0..3u64, trust in 0..5u64) {
             (words[0], words[1], words[3]) = (0, version, trust);
-            words[0] = checksum(CrcAlgorithm::Crc32Iscsi, words.map(u64::to_le_bytes).as_flattened());
+            words[0] = u64::from(crc32c(words.map(u64::to_le_bytes).as_flattened()));
             let read = Promised::from_words(words, 0).map(|promised| promised.to_words(0));
             assert_eq!(read, (version == VERSION && trust < 3).then_some(words));
         }
@@ -257,8 +256,7 @@ mod tests {
             // With a correct checksum, only an unknown version or trust is refused.
             let mut corrected = words;
             corrected[0] = 0;
-            corrected[0] =
-                checksum(CrcAlgorithm::Crc32Iscsi, corrected.map(u64::to_le_bytes).as_flattened()) ^ CACHE_ID;
+            corrected[0] = u64::from(crc32c(corrected.map(u64::to_le_bytes).as_flattened())) ^ CACHE_ID;
             let is_known = words[1] == VERSION && words[3] <= Trust::Sure as u64;
             assert_eq!(recode(corrected), is_known.then_some(corrected));
             assert_eq!(recode(words), (is_known && words == corrected).then_some(words));
