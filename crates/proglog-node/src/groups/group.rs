@@ -227,6 +227,11 @@ impl Group {
         !self.members.is_empty()
     }
 
+    /// The generation of a group that has members and is not rebalancing.
+    pub(crate) fn stable_generation(&self) -> Option<i32> {
+        (self.phase == Phase::Stable && self.has_members()).then_some(self.generation)
+    }
+
     /// Whether the last member has gone, and the meta log does not know that yet.
     pub(crate) fn is_emptying(&self) -> bool {
         self.members.is_empty() && self.phase == Phase::Saving

@@ -185,6 +185,13 @@ impl Coordinator {
         let (result, todo) = {
             let mut in_use = self.in_use()?;
             let InUse { groups, wakes_at, .. } = &mut *in_use;
+            // A write that has timed out can still commit, after the group was read from the log again.
+            if let Some(stable) = groups.get(id).and_then(Group::stable_generation)
+                && self.meta.read(|state| state.group(id).map(|saved| saved.generation.number))
+                    != Some(stable)
+            {
+                groups.remove(id);
+            }
             let group = groups.entry(id.to_string()).or_insert_with(|| {
                 self.meta.read(|state| {
                     let saved = state.group(id).map(|group| group.generation.clone()).unwrap_or_default();
@@ -217,7 +224,6 @@ impl Coordinator {
                 tracing::warn!(group = id, %error, "a generation was not written");
                 GroupFault::Unavailable
             });
-            // The present coordinator has read it, or never will.
             let _elsewhere = coordinator.with(&id, |group, now| ((), group.saved(now, number, saved)));
             // If the meta log still has the last members, they are read from it, and expire again.
             let _elsewhere = coordinator.with(&id, |_, _| ((), Todo::Nothing));

@@ -11,6 +11,7 @@ mod clients;
 mod compacted;
 mod copying;
 mod damage;
+mod groups;
 mod healing;
 mod liveness;
 mod machine;
