@@ -1,10 +1,11 @@
 //! Keeps throwaway groups from filling the meta log. Idle ones are deleted, and if that is not enough, new ones are refused.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 
-use super::{Coordinator, GroupFault};
+use super::{Coordinator, GroupFault, Todo};
 use crate::meta::{ConsumerGroup, GROUP_IDLE_MS, GROUPS_MAX, MetaCommand, MetaState, OFFSET_BYTES};
 
 /// Half of what the state of the meta log can take: groups that are there must still be able to commit.
@@ -32,13 +33,25 @@ fn survey(state: &MetaState, now_ms: i64) -> (Vec<String>, bool) {
 
 impl Coordinator {
     /// Takes a turn, if this node coordinates.
-    pub(crate) async fn expire(&self) {
+    pub(crate) async fn expire(self: &Arc<Self>) {
         if self.meta.leading_term().is_none() {
             return;
         }
+        self.load_groups_with_members();
         let (idle, is_crowded) = self.meta.read(|state| survey(state, self.runtime.wall_clock_ms() as i64));
         self.is_crowded.store(is_crowded, Ordering::Relaxed);
         join_all(idle.into_iter().map(|group| self.delete_idle(group))).await;
+    }
+
+    /// A write that has timed out can commit members later. Their sessions expire only if the group is in memory.
+    fn load_groups_with_members(self: &Arc<Self>) {
+        let ids: Vec<String> = self.meta.read(|state| {
+            let groups = state.groups().filter(|(_, group)| !group.generation.members.is_empty());
+            groups.map(|(id, _)| id.to_string()).collect()
+        });
+        for id in ids {
+            let _elsewhere = self.with(&id, |_, _| ((), Todo::Nothing));
+        }
     }
 
     async fn delete_idle(&self, group: String) {

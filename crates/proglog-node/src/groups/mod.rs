@@ -118,6 +118,8 @@ pub struct Coordinator {
     runtime: Arc<dyn Runtime>,
     in_use: Mutex<InUse>,
     heartbeats: heartbeats::Heartbeats,
+    /// Orders the writes for restarted static members, which share a generation number.
+    static_joins: tokio::sync::Mutex<()>,
     /// Something is due earlier than the timer knows.
     is_sooner: Notify,
     /// A generation was written, or could not be.
@@ -145,6 +147,7 @@ impl Coordinator {
             runtime,
             in_use: Mutex::default(),
             heartbeats: Default::default(),
+            static_joins: Default::default(),
             is_sooner: Notify::new(),
             is_saved: Notify::new(),
             is_crowded: AtomicBool::new(false),
@@ -248,7 +251,24 @@ impl Coordinator {
         let (answer, joined) = oneshot::channel();
         let client = joining.client_id.chars().take(100).collect::<String>();
         let new_id = format!("{client}-{:016x}{:016x}", self.runtime.random(), self.runtime.random());
-        self.with(id, |group, now| ((), group.join(now, joining, new_id, must_return, answer)))?;
+        let instance = joining.instance_id.clone().filter(|_| joining.member_id.is_empty());
+        let turn = if instance.is_some() { Some(self.static_joins.lock().await) } else { None };
+        let todo = self.with(id, |group, now| {
+            (group.join(now, joining, new_id.clone(), must_return, answer), Todo::Nothing)
+        })?;
+        // A restarted static member gets its new id only once that is durable, or the next coordinator would fence it.
+        if let Todo::Save(generation) = todo {
+            let caller = Caller {
+                member_id: &new_id,
+                instance_id: instance.as_deref(),
+                generation: generation.number,
+            };
+            self.meta.write_here(&MetaCommand::SetGeneration { group: id.to_string(), generation }).await?;
+            // The group may have been read from the log again meanwhile.
+            self.with(id, |group, _| (caller.check(group), Todo::Nothing))?
+                .map_err(|_| GroupFault::Unavailable)?;
+        }
+        drop(turn);
         joined.await.unwrap_or(Err(GroupFault::Elsewhere))
     }
 
