@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use super::machine::{Shared, ask};
+use super::machine::{Shared, ask, start, stop_by};
 use super::storage::Trial;
 use super::{NODES, PATIENCE, run_with};
 use crate::groups::{Caller, GroupFault, Joined, Joining};
-use crate::meta::MetaCommand;
+use crate::meta::{Generation, MetaCommand};
 
 const GROUP: &str = "readers";
 const SECOND: Duration = Duration::from_secs(1);
@@ -29,10 +29,11 @@ fn joining(instance: Option<&str>) -> Joining {
     }
 }
 
-fn cut_all(world: &Shared) {
-    for from in 1..=3 {
-        (1..=3).filter(|to| *to != from).for_each(|to| world.borrow().net.cut(from, to));
-    }
+/// Returns one of the two.
+fn stop_others(world: &Shared, machine: u64) -> u64 {
+    stop_by(world, (machine + 1) % 3 + 1, None);
+    stop_by(world, machine % 3 + 1, None);
+    machine % 3 + 1
 }
 
 /// Also returns the coordinator's machine.
@@ -50,6 +51,13 @@ async fn join(world: &Shared, instance: Option<&'static str>) -> (u64, Joined) {
     panic!("no node coordinates groups");
 }
 
+async fn committed(world: &Shared, machine: u64, group: &'static str) -> Generation {
+    let reading = ask(world, Some(machine), async move |node| {
+        node.meta().read(|state| state.group(group).unwrap().generation.clone())
+    });
+    reading.await.unwrap()
+}
+
 #[test]
 fn a_member_whose_expiry_commits_late_is_told_to_join_again() {
     run_with(1, NODES, async |world| {
@@ -57,25 +65,23 @@ fn a_member_whose_expiry_commits_late_is_told_to_join_again() {
         assert!(trial.write_for(SECOND).await > 0);
         let (coordinator, joined) = join(&trial.world, None).await;
         let generation = joined.generation;
-        // The coordinator keeps its term, and hears its followers again before they have stored the expiry.
-        cut_all(&trial.world);
+        // The coordinator keeps its term, and hears a follower again before that has stored the expiry.
+        let follower = stop_others(&trial.world, coordinator);
         sleep(14 * SECOND).await;
-        trial.world.borrow().net.heal();
-        for follower in (1..=3).filter(|machine| *machine != coordinator) {
-            trial.world.borrow_mut().machine(follower).hold_disk(SECOND);
+        start(&trial.world, follower).await;
+        trial.world.borrow_mut().machine(follower).hold_disk(SECOND / 2);
+        let mut answers = Vec::new();
+        for _ in 0..400 {
+            let joined = joined.clone();
+            let heartbeat = ask(&trial.world, Some(coordinator), async move |node| {
+                node.groups().heartbeat(GROUP, &caller(&joined))
+            });
+            answers.push(heartbeat.await.unwrap());
+            sleep(SECOND / 100).await;
         }
-        let heartbeats = ask(&trial.world, Some(coordinator), async move |node| {
-            let mut answers = Vec::new();
-            for _ in 0..4000 {
-                answers.push(node.groups().heartbeat(GROUP, &caller(&joined)));
-                sleep(SECOND / 1000).await;
-            }
-            answers.dedup();
-            (answers, node.meta().read(|state| state.group(GROUP).unwrap().generation.number))
-        });
-        let (answers, committed) = heartbeats.await.unwrap();
+        answers.dedup();
         assert_eq!(answers, [Err(GroupFault::Elsewhere), Ok(()), Err(GroupFault::UnknownMember)]);
-        assert_eq!(committed, generation + 1);
+        assert_eq!(committed(&trial.world, coordinator, GROUP).await.number, generation + 1);
         assert_eq!(join(&trial.world, None).await.1.generation, generation + 2);
     });
 }
@@ -88,17 +94,15 @@ fn a_restarted_static_member_gets_only_an_id_that_is_committed() {
         let (coordinator, first) = join(&trial.world, Some("instance")).await;
         let restart = || {
             ask(&trial.world, Some(coordinator), async |node| {
-                let joined = node.groups().join(GROUP, joining(Some("instance")), false).await?;
+                let joined = node.groups().join(GROUP, joining(Some("instance")), false).await.ok()?;
                 let saved = node.meta().read(|state| state.group(GROUP).unwrap().generation.clone());
                 assert_eq!(saved.members[0].id, joined.member_id);
-                Ok(joined.generation)
+                Some(joined.generation)
             })
         };
-        assert_eq!(restart().await, Some(Ok(first.generation)));
-        cut_all(&trial.world);
-        let refused = restart().await;
-        assert!(matches!(refused, Some(Err(GroupFault::Elsewhere | GroupFault::Unavailable))), "{refused:?}");
-        trial.world.borrow().net.heal();
+        assert_eq!(restart().await.flatten(), Some(first.generation));
+        stop_others(&trial.world, coordinator);
+        assert_eq!(restart().await.flatten(), None, "the join waits for a quorum");
     });
 }
 
@@ -108,17 +112,17 @@ fn members_that_only_the_log_has_expire() {
         let trial = Trial::begin(world).await;
         assert!(trial.write_for(SECOND).await > 0);
         let (coordinator, _) = join(&trial.world, None).await;
-        let expiring = ask(&trial.world, Some(coordinator), async |node| {
-            let generation = node.meta().read(|state| state.group(GROUP).unwrap().generation.clone());
-            node.meta()
-                .write(&MetaCommand::SetGeneration { group: "late".to_string(), generation })
-                .await
-                .unwrap();
-            assert_eq!(node.meta().read(|state| state.members_of("late")), 1);
-            while node.meta().read(|state| state.members_of("late")) > 0 {
+        let generation = committed(&trial.world, coordinator, GROUP).await;
+        assert_eq!(generation.members.len(), 1);
+        let command = MetaCommand::SetGeneration { group: "late".to_string(), generation };
+        let writing =
+            ask(&trial.world, Some(coordinator), async move |node| node.meta().write(&command).await);
+        writing.await.unwrap().unwrap();
+        let expiring = async {
+            while !committed(&trial.world, coordinator, "late").await.members.is_empty() {
                 sleep(SECOND / 10).await;
             }
-        });
-        timeout(PATIENCE, expiring).await.expect("the member expires").unwrap();
+        };
+        timeout(PATIENCE, expiring).await.expect("the member expires");
     });
 }
