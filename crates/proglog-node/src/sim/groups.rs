@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use super::machine::{Shared, ask, start, stop_by};
+use super::machine::{Shared, ask, stop_by};
 use super::storage::Trial;
 use super::{NODES, PATIENCE, run_with};
 use crate::groups::{Caller, GroupFault, Joined, Joining};
@@ -29,11 +29,10 @@ fn joining(instance: Option<&str>) -> Joining {
     }
 }
 
-/// Returns one of the two.
-fn stop_others(world: &Shared, machine: u64) -> u64 {
-    stop_by(world, (machine + 1) % 3 + 1, None);
-    stop_by(world, machine % 3 + 1, None);
-    machine % 3 + 1
+/// Kills one follower, and pauses the other.
+fn lose_quorum(world: &Shared, leader: u64, time: Duration) {
+    stop_by(world, (leader + 1) % 3 + 1, None);
+    world.borrow_mut().machine(leader % 3 + 1).stand_still(time);
 }
 
 /// Also returns the coordinator's machine.
@@ -65,11 +64,9 @@ fn a_member_whose_expiry_commits_late_is_told_to_join_again() {
         assert!(trial.write_for(SECOND).await > 0);
         let (coordinator, joined) = join(&trial.world, None).await;
         let generation = joined.generation;
-        // The coordinator keeps its term, and hears a follower again before that has stored the expiry.
-        let follower = stop_others(&trial.world, coordinator);
-        sleep(14 * SECOND).await;
-        start(&trial.world, follower).await;
-        trial.world.borrow_mut().machine(follower).hold_disk(SECOND / 2);
+        // It keeps its term and drops its groups after 10 s. The write of the expiry still waits when it loads them again.
+        lose_quorum(&trial.world, coordinator, 11 * SECOND);
+        sleep(11 * SECOND).await;
         let mut answers = Vec::new();
         for _ in 0..400 {
             let joined = joined.clone();
@@ -101,7 +98,7 @@ fn a_restarted_static_member_gets_only_an_id_that_is_committed() {
             })
         };
         assert_eq!(restart().await.flatten(), Some(first.generation));
-        stop_others(&trial.world, coordinator);
+        lose_quorum(&trial.world, coordinator, PATIENCE);
         assert_eq!(restart().await.flatten(), None, "the join waits for a quorum");
     });
 }
