@@ -169,7 +169,8 @@ pub(crate) struct Group {
 pub(crate) enum Todo {
     /// Nothing.
     Nothing,
-    /// Write the generation into the meta log, and then call [`Group::saved`].
+    /// Write the generation into the meta log, and then call [`Group::saved`]. After a join that is not needed: it asks for
+    /// this only if a static member is replaced, and the group stays stable.
     Save(Generation),
 }
 

@@ -30,6 +30,12 @@ pub(super) struct Heartbeats {
     sessions: Mutex<Sessions>,
 }
 
+impl Heartbeats {
+    pub(super) async fn turn(&self, group: &str) -> tokio::sync::MutexGuard<'_, ()> {
+        self.turns[crc32c(group.as_bytes()) as usize % self.turns.len()].lock().await
+    }
+}
+
 #[derive(Default)]
 struct Sessions {
     term: u64,
@@ -177,8 +183,7 @@ impl Coordinator {
         id: &str,
         change: impl FnOnce(&mut AssignedGroup, &Topics) -> Result<T, GroupFault>,
     ) -> Result<T, GroupFault> {
-        let turns = &self.heartbeats.turns;
-        let _turn = turns[crc32c(id.as_bytes()) as usize % turns.len()].lock().await;
+        let _turn = self.heartbeats.turn(id).await;
         let (before, topics, level) = self.meta.read(|state| {
             let topics = state.topics().map(|(name, topic)| (name.to_string(), (topic.id, topic.partitions)));
             (state.assigned_groups().get(id).cloned().unwrap_or_default(), topics.collect(), state.level())

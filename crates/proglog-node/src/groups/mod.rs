@@ -32,8 +32,8 @@ use proglog_wire::threads::lock;
 use tokio::sync::{Notify, oneshot};
 
 use crate::meta::{
-    AssignedChange, Claim, CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaLog, Refused,
-    TRANSACTION_LEVEL, Unclaimed,
+    AssignedChange, Claim, CommittedOffset, ConsumerGroup, Generation, MetaCommand, MetaError, MetaLog,
+    Refused, TRANSACTION_LEVEL, Unclaimed,
 };
 use group::{Group, Todo};
 
@@ -118,8 +118,6 @@ pub struct Coordinator {
     runtime: Arc<dyn Runtime>,
     in_use: Mutex<InUse>,
     heartbeats: heartbeats::Heartbeats,
-    /// Orders the writes for restarted static members, which share a generation number.
-    static_joins: tokio::sync::Mutex<()>,
     /// Something is due earlier than the timer knows.
     is_sooner: Notify,
     /// A generation was written, or could not be.
@@ -147,7 +145,6 @@ impl Coordinator {
             runtime,
             in_use: Mutex::default(),
             heartbeats: Default::default(),
-            static_joins: Default::default(),
             is_sooner: Notify::new(),
             is_saved: Notify::new(),
             is_crowded: AtomicBool::new(false),
@@ -188,7 +185,7 @@ impl Coordinator {
         let (result, todo) = {
             let mut in_use = self.in_use()?;
             let InUse { groups, wakes_at, .. } = &mut *in_use;
-            // A write that has timed out can still commit, after the group was read from the log again.
+            // A write from before a loss of the quorum can commit after the group was read from the log again.
             if let Some(stable) = groups.get(id).and_then(Group::stable_generation)
                 && self.meta.read(|state| state.group(id).map(|saved| saved.generation.number))
                     != Some(stable)
@@ -221,17 +218,20 @@ impl Coordinator {
         let deadline = deadline_after(Duration::ZERO);
         tokio::spawn(async move {
             let number = generation.number;
-            let command = MetaCommand::SetGeneration { group: id.clone(), generation };
-            let saved = waiting_until(deadline, coordinator.meta.write_here(&command)).await;
-            let saved = saved.map(drop).map_err(|error| {
-                tracing::warn!(group = id, %error, "a generation was not written");
-                GroupFault::Unavailable
-            });
+            let saved = waiting_until(deadline, coordinator.save(&id, generation)).await;
             let _elsewhere = coordinator.with(&id, |group, now| ((), group.saved(now, number, saved)));
             // If the meta log still has the last members, they are read from it, and expire again.
             let _elsewhere = coordinator.with(&id, |_, _| ((), Todo::Nothing));
             coordinator.is_saved.notify_waiters();
         });
+    }
+
+    async fn save(&self, id: &str, generation: Generation) -> Result<(), GroupFault> {
+        let command = MetaCommand::SetGeneration { group: id.to_string(), generation };
+        self.meta.write_here(&command).await.map(drop).map_err(|error| {
+            tracing::warn!(group = id, %error, "a generation was not written");
+            GroupFault::Unavailable
+        })
     }
 
     /// Joins a member, and returns when all are there.
@@ -241,6 +241,9 @@ impl Coordinator {
         joining: Joining,
         must_return: bool,
     ) -> Result<Joined, GroupFault> {
+        // The writes for restarted static members share a generation number, so they take turns.
+        let instance = joining.instance_id.clone().filter(|_| joining.member_id.is_empty());
+        let turn = if instance.is_some() { Some(self.heartbeats.turn(id).await) } else { None };
         self.check_room_for(id)?;
         if !self.in_use()?.can_join(id, &joining) {
             return Err(GroupFault::Full);
@@ -251,8 +254,6 @@ impl Coordinator {
         let (answer, joined) = oneshot::channel();
         let client = joining.client_id.chars().take(100).collect::<String>();
         let new_id = format!("{client}-{:016x}{:016x}", self.runtime.random(), self.runtime.random());
-        let instance = joining.instance_id.clone().filter(|_| joining.member_id.is_empty());
-        let turn = if instance.is_some() { Some(self.static_joins.lock().await) } else { None };
         let todo = self.with(id, |group, now| {
             (group.join(now, joining, new_id.clone(), must_return, answer), Todo::Nothing)
         })?;
@@ -263,7 +264,7 @@ impl Coordinator {
                 instance_id: instance.as_deref(),
                 generation: generation.number,
             };
-            self.meta.write_here(&MetaCommand::SetGeneration { group: id.to_string(), generation }).await?;
+            self.save(id, generation).await?;
             // The group may have been read from the log again meanwhile.
             self.with(id, |group, _| (caller.check(group), Todo::Nothing))?
                 .map_err(|_| GroupFault::Unavailable)?;
