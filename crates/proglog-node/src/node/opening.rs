@@ -46,7 +46,13 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     let (identity_file, saved) = opened?;
     let mut rollback = {
         let (env, dir, is_new) = (env.clone(), dir.clone(), saved.as_ref().is_none_or(|saved| saved.id == 0));
-        blocking(move || stamp::check_at_start(&env, &dir, is_new)).await
+        blocking(move || {
+            if !is_new {
+                stamp::sync_if_copied(&env, &dir)?;
+            }
+            Ok::<_, NodeError>(stamp::check_at_start(&env, &dir, is_new))
+        })
+        .await?
     };
     if let Some(ClusterOptions { contact, .. }) = cluster {
         contact.since_ms = env.runtime.wall_clock_ms();

@@ -4,11 +4,12 @@ use std::io;
 use std::path::Path;
 
 use lsfs::Env;
-use lsfs::io::{AlignedBuf, OpenMode, WriteSync};
+use lsfs::io::{AlignedBuf, OpenMode, Provenance, WriteSync};
 use proglog_replication::raft::has_exact_promise;
 use serde::{Deserialize, Serialize};
 
 use super::layout::{COPIED_FILE, META_DIR, META_GROUP, segment_files};
+use super::options::NodeError;
 use crate::meta::Rollback;
 
 /// In the directory of a node.
@@ -28,6 +29,29 @@ struct Stamp {
     time_ms: u64,
     /// Opening the node removes the signs of a rollback, so the stamp keeps the verdict until ids are skipped.
     pending: Option<Rollback>,
+}
+
+impl Stamp {
+    fn is_overwritten(&self, file: &Provenance) -> bool {
+        file.is_touched || file.modified_ms.is_some_and(|ms| ms > self.time_ms.saturating_add(WRITE_MS_MAX))
+    }
+}
+
+/// `cp` and `rsync` sync nothing, so a power failure could take files that the node relies on. Call it before the stamp is renewed.
+pub(super) fn sync_if_copied(env: &Env, dir: &Path) -> Result<(), NodeError> {
+    let path = dir.join(STAMP_FILE);
+    let has_own_stamp = env.disk.provenance(&path).is_ok_and(|file| {
+        read(env, &path).is_ok_and(|stamp| file.file_id == stamp.file_id && !stamp.is_overwritten(&file))
+    });
+    if has_own_stamp && !env.disk.exists(&dir.join(COPIED_FILE)) && touched_metadata_ms(env, dir).is_none() {
+        return Ok(());
+    }
+    match env.disk.sync_tree(dir) {
+        Err(source) if source.kind() != io::ErrorKind::Unsupported => {
+            Err(NodeError::Io { dir: dir.to_path_buf(), source })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Judges the directory before any of its logs is opened, and stamps it.
@@ -54,8 +78,7 @@ fn detect(env: &Env, dir: &Path) -> Option<Rollback> {
     let is_same_mount = file.mount_id.is_some() && file.mount_id == stamp.mount_id;
     let touched_ms = touched_metadata_ms(env, dir);
     let is_restart = (is_same_mount || !may_have_snapshots(env, dir))
-        && !file.is_touched
-        && file.modified_ms.is_none_or(|ms| ms <= stamp.time_ms.saturating_add(WRITE_MS_MAX))
+        && !stamp.is_overwritten(&file)
         && touched_ms.is_none();
     if is_restart {
         return stamp.pending;

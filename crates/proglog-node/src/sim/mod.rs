@@ -18,6 +18,7 @@ mod machine;
 mod net;
 mod pipelining;
 mod readiness;
+mod restore;
 mod retention;
 mod storage;
 mod store;

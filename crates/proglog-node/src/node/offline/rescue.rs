@@ -26,6 +26,7 @@ use crate::node::stamp;
 pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
     let (file, saved) = IdentityFile::open(env, dir, None)?;
     if let Some(mut identity) = saved {
+        stamp::sync_if_copied(env, dir)?;
         replay_journal(env, dir)?;
         // Another survivor, or another copy of this one, may be rescued too, and must not skip to the same ids.
         stamp::renew(env, dir, Some(Rollback::Unknown));
