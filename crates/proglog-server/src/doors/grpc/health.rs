@@ -61,7 +61,7 @@ impl Health for Probe {
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    ) -> Result<Response<Responses<HealthCheckResponse>>, Status> {
         expect_known(&request)?;
         let changes = stream::unfold((self.clone(), None), |(probe, said)| async move {
             loop {

@@ -225,6 +225,7 @@ fn fetch_status(error: &FetchError) -> Status {
     }
 }
 
+/// Methods name this and not their associated type, for which rustc would spend seconds proving that the whole node is `Sync`.
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -279,7 +280,7 @@ impl Log for LogDoor {
     async fn consume_stream(
         &self,
         request: Request<ConsumeRequest>,
-    ) -> Result<Response<Self::ConsumeStreamStream>, Status> {
+    ) -> Result<Response<Responses<ConsumeResponse>>, Status> {
         let (node, caller) = (Arc::clone(&self.context.node), caller_of(&request)?);
         let offset = i64::try_from(request.into_inner().offset).unwrap_or(i64::MAX);
         let partition = default_partition(&self.context, Some(&caller)).await?;
@@ -293,7 +294,7 @@ impl Log for LogDoor {
     async fn produce_stream(
         &self,
         request: Request<Streaming<ProduceRequest>>,
-    ) -> Result<Response<Self::ProduceStreamStream>, Status> {
+    ) -> Result<Response<Responses<ProduceResponse>>, Status> {
         let (node, caller) = (Arc::clone(&self.context.node), caller_of(&request)?);
         let (combiner, held) = (self.combiner.clone(), held_by(&request));
         let mut stop = self.context.stop.clone();
