@@ -251,14 +251,14 @@ impl Namespace {
         let mut pieces = unless_silent(&key, self.bytes_of(file, None)).await??;
         let (mut sha, mut rest) = (Sha256::new(), Bytes::new());
         for (page, about) in file.pages.iter().enumerate() {
-            let (mut checksum, mut missing) = (Digest::new(CrcAlgorithm::Crc32Iscsi), about.len as usize);
+            let (mut checksum, mut missing) = (new_checksum(), about.len as usize);
             while missing > 0 {
                 if rest.is_empty() {
                     let next = timeout(SILENCE_MAX, pieces.next()).await.map_err(|_| Error::silent(&key))?;
                     rest = next.ok_or_else(|| Error::cut_short(&key))??;
                 }
                 let part = rest.split_to(missing.min(rest.len()));
-                update_checksum(&mut checksum, &part);
+                checksum.update(&part);
                 sha.update(&part);
                 missing -= part.len();
             }
@@ -336,6 +336,6 @@ pub async fn namespaces(store: &dyn ObjectStore) -> Result<Vec<String>> {
 
 /// Out of line, or each crate that awaits the caller compiles its own copy of `crc_fast`.
 #[inline(never)]
-fn update_checksum(checksum: &mut Digest, bytes: &[u8]) {
-    checksum.update(bytes);
+fn new_checksum() -> Digest {
+    Digest::new(CrcAlgorithm::Crc32Iscsi)
 }
