@@ -137,34 +137,38 @@ impl Answers for Session {
         let (code, number) = (question.kind, question.group);
         let kind = RequestKind::from_code(code);
         let group = lock(&self.groups.groups).get(&number).cloned();
-        // A log that is not here gives no answer.
-        if kind == Some(RequestKind::Ping) {
-            let answer = self.groups.pings.hear(question.into_body());
-            warn_if_malformed(code, number, answer.map(|answer| reply.send(answer)));
-        } else if kind == Some(RequestKind::Busy) {
-            warn_if_malformed(code, number, self.groups.pings.hear_busy(question.into_body()));
-        } else if kind == Some(RequestKind::Standing) {
-            let (groups, detail) = (Arc::clone(&self.groups), Detail::decode(&question.into_body()));
-            tokio::spawn(async move {
-                if let Some(standing) = groups.standing_with(number, detail).await {
-                    reply.send(Bytes::from(serde_json::to_vec(&standing).expect("it has only numbers")));
-                }
-            });
-        } else if let Some(group) = group {
-            match kind {
-                Some(RequestKind::Append | RequestKind::AppendAnew) => {
-                    let is_anew = kind == Some(RequestKind::AppendAnew);
-                    let taken = self.append(group, number, is_anew, question.into_body(), reply);
-                    warn_if_malformed(code, number, taken);
-                }
-                _ => {
-                    tokio::spawn(async move {
-                        let answered = group.answer(kind, question.into_body()).await;
-                        let answered =
-                            answered.map(|answer| answer.map(|answer| reply.send(answer)).is_some());
-                        warn_if_malformed(code, number, answered.map(drop));
-                    });
-                }
+        let body = question.into_body();
+        match (kind, group) {
+            (Some(RequestKind::Ping), _) => {
+                warn_if_malformed(
+                    code,
+                    number,
+                    self.groups.pings.hear(body).map(|answer| reply.send(answer)),
+                );
+            }
+            (Some(RequestKind::Busy), _) => {
+                warn_if_malformed(code, number, self.groups.pings.hear_busy(body))
+            }
+            (Some(RequestKind::Standing), _) => {
+                let (groups, detail) = (Arc::clone(&self.groups), Detail::decode(&body));
+                tokio::spawn(async move {
+                    if let Some(standing) = groups.standing_with(number, detail).await {
+                        reply.send(Bytes::from(serde_json::to_vec(&standing).expect("it has only numbers")));
+                    }
+                });
+            }
+            // A log that is not here gives no answer.
+            (_, None) => {}
+            (Some(RequestKind::Append | RequestKind::AppendAnew), Some(group)) => {
+                let is_anew = kind == Some(RequestKind::AppendAnew);
+                warn_if_malformed(code, number, self.append(group, number, is_anew, body, reply));
+            }
+            (_, Some(group)) => {
+                tokio::spawn(async move {
+                    let answered = group.answer(kind, body).await;
+                    let answered = answered.map(|answer| answer.map(|answer| reply.send(answer)).is_some());
+                    warn_if_malformed(code, number, answered.map(drop));
+                });
             }
         }
         std::future::ready(()).boxed()
