@@ -61,9 +61,42 @@ impl Security {
     pub async fn connect(&self, address: &str) -> io::Result<BoxStream> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
+        // Otherwise the kernel retransmits an abandoned request for minutes, even after a kill, and it lands after newer ones.
+        socket.set_zero_linger()?;
         match &self.tls {
             Some(tls) => tls.connect(address, socket).await,
             None => Ok(Box::new(socket)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dropped_connection_sends_nothing_more() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client =
+            Security::default().connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        // The server does not read yet, so the last bytes wait in the client's kernel.
+        let chunk = vec![7; 1 << 20];
+        let mut written = client.write(&chunk).await.unwrap();
+        while let Some(bytes) = client.write(&chunk).now_or_never() {
+            written += bytes.unwrap();
+        }
+        drop(client);
+
+        let mut received = Vec::new();
+        assert_eq!(
+            server.read_to_end(&mut received).await.unwrap_err().kind(),
+            io::ErrorKind::ConnectionReset
+        );
+        assert!(received.len() < written);
     }
 }

@@ -38,6 +38,8 @@ impl Net for Tcp {
         Box::pin(async move {
             let stream = timeout(CONNECT_TIME, TcpStream::connect(address)).await??;
             prepare(&stream)?;
+            // Otherwise the kernel delivers an abandoned request once the network heals, where it could undo a newer one.
+            stream.set_zero_linger()?;
             match &self.0 {
                 Some(tls) => timeout(CONNECT_TIME, tls.dial(address, stream)).await?,
                 None => Ok(Box::new(stream) as BoxStream),
@@ -90,4 +92,20 @@ pub fn accept(listener: TcpListener, tls: Option<Arc<ServerTls>>) -> mpsc::Recei
         }
     });
     accepted
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dropped_connection_is_reset_instead_of_drained() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Tcp(None).connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        drop(client);
+        assert_eq!(server.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    }
 }
