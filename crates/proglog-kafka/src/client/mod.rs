@@ -461,7 +461,7 @@ impl Client {
     /// # Errors
     /// If the server does not allow it.
     pub async fn producer(&self, topic: &str, options: ProducerOptions) -> Result<Producer, ClientError> {
-        Producer::open(self.clone(), topic, options).await
+        Producer::open(self.clone(), topic, options, None).await
     }
 
     /// Reads all partitions of a topic.

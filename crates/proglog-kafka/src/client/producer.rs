@@ -151,17 +151,27 @@ impl Shared {
 }
 
 impl Producer {
-    pub(super) fn open(
+    /// Without an id and epoch, it asks for a new id. The caller must never pass the same pair twice.
+    #[doc(hidden)]
+    pub fn open(
         client: Client,
         topic: &str,
         mut options: ProducerOptions,
+        id_and_epoch: Option<(i64, i16)>,
     ) -> BoxFuture<'_, Result<Producer, ClientError>> {
         Box::pin(async move {
             let leaders = client.leaders(topic, true).await?;
-            let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
-            let id = client
-                .ask("an id for the producer", &request, |response| (response.error_code, None))
-                .await?;
+            let (id, epoch) = match id_and_epoch {
+                Some(given) => given,
+                None => {
+                    let request =
+                        InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
+                    let new = client
+                        .ask("an id for the producer", &request, |response| (response.error_code, None))
+                        .await?;
+                    (new.producer_id, new.producer_epoch)
+                }
+            };
             if leaders.is_empty() {
                 let code = ErrorCode::LEADER_NOT_AVAILABLE.0;
                 return Err(ClientError::refused(format!("topic {topic}"), code, None));
@@ -172,7 +182,7 @@ impl Producer {
                 client,
                 topic: topic.to_string(),
                 options,
-                sender: Sender { id: id.producer_id, epoch: id.producer_epoch, base_sequence: 0 },
+                sender: Sender { id, epoch, base_sequence: 0 },
                 lanes: Vec::new(),
                 unflushed: BTreeSet::new(),
                 present: 0,
@@ -182,9 +192,14 @@ impl Producer {
             };
             producer.add_lanes(leaders);
             // Many producers that send little begin in different partitions.
-            producer.present = id.producer_id as usize % producer.lanes.len();
+            producer.present = id as usize % producer.lanes.len();
             Ok(producer)
         })
+    }
+
+    #[doc(hidden)]
+    pub fn id_and_epoch(&self) -> (i64, i16) {
+        (self.sender.id, self.sender.epoch)
     }
 
     /// Adds a lane for each partition that has none.

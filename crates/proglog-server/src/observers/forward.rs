@@ -13,7 +13,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::backup::as_new;
 use super::life::LogObserver;
-use super::progress::{ObserverError, Progress};
+use super::progress::{LastProducer, ObserverError, Progress};
 use crate::filter::Candidate;
 
 /// A batch is sent again for this long, and is then there once. After a longer time a new life may repeat it.
@@ -88,25 +88,31 @@ impl Forward {
     async fn connect(&self, security: Security, progress: &Progress) -> Result<Producer, ObserverError> {
         let client = Client::connect_with(&self.server, security).await?.with_patience(PATIENCE / 2);
         let topic = self.to_topic.as_deref().unwrap_or(progress.topic());
-        if topic == progress.topic()
-            && client.cluster_id().await?.as_ref() == Some(&progress.cursor().cluster_id)
-        {
+        let cluster_id = client.cluster_id().await?;
+        if topic == progress.topic() && cluster_id.as_ref() == Some(&progress.cursor().cluster_id) {
             return Err(format!(
                 "{} is this cluster, so each record would come back without end; set to-topic",
                 self.server
             )
             .into());
         }
-        Ok(client
-            .producer(
-                topic,
-                ProducerOptions {
-                    patience: PATIENCE,
-                    compression: Compression::Lz4,
-                    ..ProducerOptions::default()
-                },
-            )
-            .await?)
+        // A batch of the last producer may still be in flight. A higher epoch keeps it from overwriting newer records.
+        let next = match &mut *progress.last_producer()? {
+            Some(last) if Some(&last.cluster_id) == cluster_id.as_ref() && last.epoch < i16::MAX => {
+                last.epoch += 1;
+                Some((last.id, last.epoch))
+            }
+            _ => None,
+        };
+        let options = ProducerOptions {
+            patience: PATIENCE,
+            compression: Compression::Lz4,
+            ..ProducerOptions::default()
+        };
+        let producer = Producer::open(client, topic, options, next).await?;
+        let (id, epoch) = producer.id_and_epoch();
+        *progress.last_producer()? = cluster_id.map(|cluster_id| LastProducer { cluster_id, id, epoch });
+        Ok(producer)
     }
 }
 

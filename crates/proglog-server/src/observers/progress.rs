@@ -101,6 +101,14 @@ pub(super) struct Seen {
     pub(super) obstacle: Option<String>,
 }
 
+/// The producer by which an observer last wrote to a cluster. It is not saved: a restored directory would use an epoch twice,
+/// and new batches would count as duplicates.
+pub(super) struct LastProducer {
+    pub(super) cluster_id: String,
+    pub(super) id: i64,
+    pub(super) epoch: i16,
+}
+
 /// What an observer has through all its lives.
 pub(super) struct Post {
     pub(super) name: String,
@@ -112,12 +120,13 @@ pub(super) struct Post {
     pub(super) steps: AtomicU64,
     file: Mutex<Option<FinalData>>,
     seen: Mutex<Seen>,
+    last_producer: Mutex<Option<LastProducer>>,
 }
 
 impl Post {
     pub(super) fn new(node: Arc<Node>, name: String, options: ObserverOptions) -> Post {
-        let (life, steps, file, seen) = Default::default();
-        Post { name, options, node, life, steps, file, seen }
+        let (life, steps, file, seen, last_producer) = Default::default();
+        Post { name, options, node, life, steps, file, seen, last_producer }
     }
 
     pub(super) fn dir(&self) -> PathBuf {
@@ -259,6 +268,12 @@ impl Progress {
     pub fn save(&mut self, state: &[u8]) -> Result<(), ObserverError> {
         self.post.save(self.life, &self.now, state)?;
         self.step()
+    }
+
+    /// Fails if this observer has been replaced, so that it cannot fence its successor.
+    pub(super) fn last_producer(&self) -> Result<MutexGuard<'_, Option<LastProducer>>, ObserverError> {
+        let last = self.post.last_producer.lock().unwrap_or_else(PoisonError::into_inner);
+        self.step().map(|()| last)
     }
 
     /// Shows that the observer gets on. Fails if another life has begun.

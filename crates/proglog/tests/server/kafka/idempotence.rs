@@ -1,7 +1,11 @@
 //! No batch of an idempotent producer overtakes an earlier one.
 
+use proglog::client::Start;
+use proglog::observers::{Forward, LogEventPublisher, ObserverOptions};
+
 use super::transactions::Transactional;
 use super::*;
+use crate::running::until;
 
 const RETRY: &str = "NotLeaderOrFollower";
 
@@ -58,5 +62,31 @@ async fn each_transaction_begins_with_its_first_batch() {
         assert_eq!(writer.write("second").await, Ok(first_offset + 1));
         assert_eq!(writer.end(true).await, "ok");
     }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_forwarder_fences_its_batches_in_flight() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    create(&at, "source", "").await;
+    assert_eq!(produce(&at, "source", batch_at(&[1])).await.error_code, 0);
+    let publisher = LogEventPublisher::new(running.node.clone());
+    let forward = Forward { server: at.clone(), to_topic: Some("t".into()), ..Forward::default() };
+    publisher.add("mirror", ObserverOptions::of("source"), move |_| forward.open()).unwrap();
+    let offsets = async || publisher.describe("mirror").await.unwrap().offsets;
+    until("the first copy", || async { offsets().await == [1, 0] }).await;
+    let topic = describe_producers_request::TopicRequest::default()
+        .with_name(name("t"))
+        .with_partition_indexes(vec![0]);
+    let described = call(&at, 0, DescribeProducersRequest::default().with_topics(vec![topic])).await;
+    let first = &described.topics[0].partitions[0].active_producers[0];
+    let late = Producer { id: first.producer_id.0, epoch: first.producer_epoch as i16, base_sequence: 1 };
+
+    publisher.replay("mirror", Start::Beginning).await.unwrap();
+    assert_eq!(produce(&at, "source", batch_at(&[2])).await.error_code, 0);
+    until("the second copy", || async { offsets().await == [2, 0] }).await;
+    assert_eq!(send(&at, batch_of(Compression::None, late, &[(None, 1)])).await, "InvalidProducerEpoch");
+    publisher.stop().await;
     running.stop().await;
 }
