@@ -406,7 +406,8 @@ impl Client {
     }
 
     /// The id of a topic, and the leaders of its partitions. One that is created again has another id; servers that know none say 0.
-    fn look_up<'a>(
+    #[doc(hidden)]
+    pub fn look_up<'a>(
         &'a self,
         topic: &'a str,
         may_create: bool,

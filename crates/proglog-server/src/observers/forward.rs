@@ -96,9 +96,10 @@ impl Forward {
             )
             .into());
         }
+        let target = (cluster_id, client.look_up(topic, true).await?.0);
         // A batch of the last producer may still be in flight. A higher epoch keeps it from overwriting newer records.
         let next = match &mut *progress.last_producer()? {
-            Some(last) if Some(&last.cluster_id) == cluster_id.as_ref() && last.epoch < i16::MAX => {
+            Some(last) if last.target == target && last.epoch < i16::MAX => {
                 last.epoch += 1;
                 Some((last.id, last.epoch))
             }
@@ -111,7 +112,7 @@ impl Forward {
         };
         let producer = Producer::open(client, topic, options, next).await?;
         let (id, epoch) = producer.id_and_epoch();
-        *progress.last_producer()? = cluster_id.map(|cluster_id| LastProducer { cluster_id, id, epoch });
+        *progress.last_producer()? = Some(LastProducer { target, id, epoch });
         Ok(producer)
     }
 }

@@ -104,7 +104,8 @@ pub(super) struct Seen {
 /// The producer by which an observer last wrote to a cluster. It is not saved: a restored directory would use an epoch twice,
 /// and new batches would count as duplicates.
 pub(super) struct LastProducer {
-    pub(super) cluster_id: String,
+    /// The ids of the cluster and of the topic. A reformatted Kafka can keep the first, and yet issue its producer ids again.
+    pub(super) target: (Option<String>, u128),
     pub(super) id: i64,
     pub(super) epoch: i16,
 }

@@ -76,17 +76,28 @@ async fn a_restarted_forwarder_fences_its_batches_in_flight() {
     publisher.add("mirror", ObserverOptions::of("source"), move |_| forward.open()).unwrap();
     let offsets = async || publisher.describe("mirror").await.unwrap().offsets;
     until("the first copy", || async { offsets().await == [1, 0] }).await;
-    let topic = describe_producers_request::TopicRequest::default()
-        .with_name(name("t"))
-        .with_partition_indexes(vec![0]);
-    let described = call(&at, 0, DescribeProducersRequest::default().with_topics(vec![topic])).await;
-    let first = &described.topics[0].partitions[0].active_producers[0];
-    let late = Producer { id: first.producer_id.0, epoch: first.producer_epoch as i16, base_sequence: 1 };
+    let active_producer = async || {
+        let topic = describe_producers_request::TopicRequest::default()
+            .with_name(name("t"))
+            .with_partition_indexes(vec![0]);
+        let described = call(&at, 0, DescribeProducersRequest::default().with_topics(vec![topic])).await;
+        let first = &described.topics[0].partitions[0].active_producers[0];
+        Producer { id: first.producer_id.0, epoch: first.producer_epoch as i16, base_sequence: 1 }
+    };
+    let late = active_producer().await;
 
     publisher.replay("mirror", Start::Beginning).await.unwrap();
     assert_eq!(produce(&at, "source", batch_at(&[2])).await.error_code, 0);
     until("the second copy", || async { offsets().await == [2, 0] }).await;
     assert_eq!(send(&at, batch_of(Compression::None, late, &[(None, 1)])).await, "InvalidProducerEpoch");
+
+    // In a topic with another id, the old producer id could be somebody else's.
+    running.node.delete_topic("t").await.unwrap();
+    create(&at, "t", "").await;
+    publisher.replay("mirror", Start::Beginning).await.unwrap();
+    assert_eq!(produce(&at, "source", batch_at(&[3])).await.error_code, 0);
+    until("the third copy", || async { offsets().await == [3, 0] }).await;
+    assert_ne!(active_producer().await.id, late.id);
     publisher.stop().await;
     running.stop().await;
 }
