@@ -50,6 +50,8 @@ use crate::protocol::{ErrorCode, Request};
 use connection::Connection;
 
 pub use consumer::{Consumer, Fetched, FetchedRecord};
+#[doc(hidden)]
+pub use producer::ProducerIdentity;
 pub use producer::{Place, Producer, ProducerOptions};
 pub use proglog_wire::start::Start;
 pub use security::{Credentials, Security};
@@ -406,8 +408,7 @@ impl Client {
     }
 
     /// The id of a topic, and the leaders of its partitions. One that is created again has another id; servers that know none say 0.
-    #[doc(hidden)]
-    pub fn look_up<'a>(
+    fn look_up<'a>(
         &'a self,
         topic: &'a str,
         may_create: bool,
@@ -462,7 +463,7 @@ impl Client {
     /// # Errors
     /// If the server does not allow it.
     pub async fn producer(&self, topic: &str, options: ProducerOptions) -> Result<Producer, ClientError> {
-        Producer::open(self.clone(), topic, options, None).await
+        Ok(Producer::open(self.clone(), topic, options, None).await?.0)
     }
 
     /// Reads all partitions of a topic.

@@ -150,20 +150,38 @@ impl Shared {
     }
 }
 
+/// The id and epoch with which a producer writes to a topic.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct ProducerIdentity {
+    /// A reformatted Kafka can keep its cluster id and issue its producer ids again, but its topics get new ids.
+    topic_id: u128,
+    id: i64,
+    epoch: i16,
+}
+
+impl ProducerIdentity {
+    /// Raises the epoch, unless it is the last one.
+    pub fn bump_epoch(&mut self) -> Option<ProducerIdentity> {
+        self.epoch = self.epoch.checked_add(1)?;
+        Some(*self)
+    }
+}
+
 impl Producer {
-    /// Without an id and epoch, it asks for a new id. The caller must never pass the same pair twice.
+    /// Asks for a new id, unless `identity` belongs to this topic. The caller must never pass the same one twice.
     #[doc(hidden)]
     pub fn open(
         client: Client,
         topic: &str,
         mut options: ProducerOptions,
-        id_and_epoch: Option<(i64, i16)>,
-    ) -> BoxFuture<'_, Result<Producer, ClientError>> {
+        identity: Option<ProducerIdentity>,
+    ) -> BoxFuture<'_, Result<(Producer, ProducerIdentity), ClientError>> {
         Box::pin(async move {
-            let leaders = client.leaders(topic, true).await?;
-            let (id, epoch) = match id_and_epoch {
-                Some(given) => given,
-                None => {
+            let (topic_id, leaders) = client.look_up(topic, true).await?;
+            let (id, epoch) = match identity {
+                Some(given) if given.topic_id == topic_id => (given.id, given.epoch),
+                _ => {
                     let request =
                         InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
                     let new = client
@@ -193,13 +211,8 @@ impl Producer {
             producer.add_lanes(leaders);
             // Many producers that send little begin in different partitions.
             producer.present = id as usize % producer.lanes.len();
-            Ok(producer)
+            Ok((producer, ProducerIdentity { topic_id, id, epoch }))
         })
-    }
-
-    #[doc(hidden)]
-    pub fn id_and_epoch(&self) -> (i64, i16) {
-        (self.sender.id, self.sender.epoch)
     }
 
     /// Adds a lane for each partition that has none.

@@ -96,13 +96,9 @@ impl Forward {
             )
             .into());
         }
-        let target = (cluster_id, client.look_up(topic, true).await?.0);
         // A batch of the last producer may still be in flight. A higher epoch keeps it from overwriting newer records.
         let next = match &mut *progress.last_producer()? {
-            Some(last) if last.target == target && last.epoch < i16::MAX => {
-                last.epoch += 1;
-                Some((last.id, last.epoch))
-            }
+            Some(last) if last.cluster_id == cluster_id => last.identity.bump_epoch(),
             _ => None,
         };
         let options = ProducerOptions {
@@ -110,9 +106,8 @@ impl Forward {
             compression: Compression::Lz4,
             ..ProducerOptions::default()
         };
-        let producer = Producer::open(client, topic, options, next).await?;
-        let (id, epoch) = producer.id_and_epoch();
-        *progress.last_producer()? = Some(LastProducer { target, id, epoch });
+        let (producer, identity) = Producer::open(client, topic, options, next).await?;
+        *progress.last_producer()? = Some(LastProducer { cluster_id, identity });
         Ok(producer)
     }
 }

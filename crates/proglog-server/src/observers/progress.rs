@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lsfs::{FinalData, FinalDataOptions};
+use proglog_kafka::client::ProducerIdentity;
 use proglog_kafka::client::Start;
 use proglog_node::api::{ObserverInfo, ObserverState};
 use proglog_node::node::{Node, OBSERVERS_DIR};
@@ -104,10 +105,8 @@ pub(super) struct Seen {
 /// The producer by which an observer last wrote to a cluster. It is not saved: a restored directory would use an epoch twice,
 /// and new batches would count as duplicates.
 pub(super) struct LastProducer {
-    /// The ids of the cluster and of the topic. A reformatted Kafka can keep the first, and yet issue its producer ids again.
-    pub(super) target: (Option<String>, u128),
-    pub(super) id: i64,
-    pub(super) epoch: i16,
+    pub(super) cluster_id: Option<String>,
+    pub(super) identity: ProducerIdentity,
 }
 
 /// What an observer has through all its lives.
