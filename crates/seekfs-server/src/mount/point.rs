@@ -172,3 +172,21 @@ impl MountPoint {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_escaped_paths() {
+        lsfs_proof::fuzz_target(&[r"/mnt/a\040b", "/mnt/a b\n"], |path| {
+            let _any = unescaped(path);
+            let escape = |&byte: &u8| match byte {
+                b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
+                _ => vec![byte],
+            };
+            let field: Vec<u8> = path.iter().flat_map(escape).collect();
+            assert_eq!(unescaped(&field).unwrap().into_os_string().into_vec(), path);
+        });
+    }
+}

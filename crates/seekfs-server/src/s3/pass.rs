@@ -226,3 +226,27 @@ impl S3Route for Door {
         Ok(S3Response { status: Some(status), ..S3Response::with_headers(xml.into(), headers) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_no_other_text_widens_a_list_of_signed_headers() {
+        const CLASS: &str = "x-amz-storage-class";
+        let is_unsigned = |query: &str, authorization: &str| {
+            let request = Request::put(format!("/b/k?{query}")).header(header::AUTHORIZATION, authorization);
+            let request = request.header(CLASS, "GLACIER").body(axum::body::Body::empty()).ok()?;
+            Some(unsigned_header(&request).is_some())
+        };
+        let query = "X-Amz-SignedHeaders=host%3Bx-amz-storage-class";
+        let authorization =
+            "AWS4-HMAC-SHA256 Credential=a, SignedHeaders=host;x-amz-storage-class, Signature=0";
+        assert_eq!(is_unsigned(query, authorization), Some(false));
+        lsfs_proof::fuzz_target(&[query, authorization], |input| {
+            let text = String::from_utf8_lossy(input);
+            assert_ne!(is_unsigned(&format!("X-Amz-SignedHeaders=host&{text}"), authorization), Some(false));
+            assert_ne!(is_unsigned(query, &format!("{text} SignedHeaders=host,{text}")), Some(false));
+        });
+    }
+}
