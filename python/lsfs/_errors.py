@@ -45,3 +45,7 @@ class ForkedError(Error):
     """The object belongs to the process from which this one was forked."""
 
     __module__ = "lsfs"
+
+
+class InvalidCertificate(ConnectionError):
+    """The server's certificate does not verify, so a retry would fail too."""

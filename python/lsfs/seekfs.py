@@ -22,7 +22,7 @@ from urllib.parse import quote, urlencode
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from . import _lsfs
-from ._errors import Error
+from ._errors import Error, InvalidCertificate
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
@@ -168,7 +168,7 @@ class SeekFileSystem(AbstractFileSystem):
                 if status != 503 or pause is None:
                     break
             except ConnectionError as error:
-                if pause is None or isinstance(error, ConnectionRefusedError) or "certificate" in str(error):
+                if pause is None or isinstance(error, ConnectionRefusedError | InvalidCertificate):
                     raise
             time.sleep(pause)
         if status in (200, 206):

@@ -285,7 +285,7 @@ def test_threads_have_connections_of_their_own(fs):
         assert list(read) == [CONTENT[start : start + 9000] for start in starts]
 
 
-def test_a_node_with_tls_wants_a_certificate(command, published):
+def test_a_node_with_tls_wants_a_certificate(command, published, monkeypatch):
     for kind in (["ca"], ["server", "--name", "n"], ["client", "--name", "c"]):
         subprocess.run([command, "proglog", "cert", *kind, "--out", "."], check=True, capture_output=True)
     flags = ["--server-tls-cert-file=n.pem", "--server-tls-key-file=n-key.pem", "--server-tls-ca-file=ca.pem"]
@@ -295,5 +295,6 @@ def test_a_node_with_tls_wants_a_certificate(command, published):
         assert secure.cat("files/big") == CONTENT
         with pytest.raises(PermissionError):
             fsspec.filesystem("seekfs", url=daemon.url, ca_file="ca.pem").cat_file("files/a")
-        with pytest.raises(ConnectionError, match="certificate"):
+        with monkeypatch.context() as patch, pytest.raises(ConnectionError, match="certificate"):
+            patch.setattr("time.sleep", lambda _: pytest.fail("an invalid certificate was retried"))
             fsspec.filesystem("seekfs", url=daemon.url).cat_file("files/a")

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pyo3::exceptions::{PyConnectionError, PyValueError};
+use pyo3::import_exception;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use rustix::net::RecvFlags;
@@ -22,6 +23,8 @@ use crate::buffer::Target;
 use crate::failure::{Failure, Result};
 use crate::handle::{Handle, Noun};
 use crate::signals::{self, PAUSE, interruptible};
+
+import_exception!(lsfs._errors, InvalidCertificate);
 
 thread_local! {
     /// What a handler of a signal has raised. The layers between socket and caller keep only its words.
@@ -143,7 +146,10 @@ impl Connection {
             kind @ (io::ErrorKind::ConnectionRefused | io::ErrorKind::TimedOut) => {
                 io::Error::new(kind, text).into()
             }
-            _ => PyConnectionError::new_err(text).into(),
+            _ => match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+                Some(rustls::Error::InvalidCertificate(_)) => InvalidCertificate::new_err(text).into(),
+                _ => PyConnectionError::new_err(text).into(),
+            },
         })
     }
 
