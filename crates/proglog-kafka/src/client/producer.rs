@@ -153,6 +153,7 @@ impl Shared {
 /// The id and epoch with which a producer writes to a topic.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
 pub struct ProducerIdentity {
     /// A reformatted Kafka can keep its cluster id and issue its producer ids again, but its topics get new ids.
     topic_id: u128,
