@@ -35,12 +35,15 @@ pub(crate) fn parse(text: &str, imports: &[(String, String)]) -> Outcome<(FileDe
 fn parse_trusted(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescriptor, String)> {
     let text = match BASE64_STANDARD.decode(text.trim()) {
         Ok(mut descriptor) => {
+            let decode = |bytes: &[u8]| {
+                File::decode_file_descriptor_proto(bytes)
+                    .map_err(|error| format!("it is neither a .proto text nor a descriptor: {error}"))
+            };
+            // A truncated field would take the appended name for its missing bytes.
+            decode(&descriptor)?;
             // The last name counts.
             prost::encoding::string::encode(1, &OWN_PATH.to_string(), &mut descriptor);
-            let file = File::decode_file_descriptor_proto(&descriptor[..]);
-            let file =
-                file.map_err(|error| format!("it is neither a .proto text nor a descriptor: {error}"))?;
-            print(&compile(file, imports)?)
+            print(&compile(decode(&descriptor)?, imports)?)
         }
         Err(_) => text.to_string(),
     };

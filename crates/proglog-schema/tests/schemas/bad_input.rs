@@ -94,3 +94,12 @@ fn a_bad_record_is_refused_with_its_reason() {
     let whole = encode(format, text, json, false).unwrap();
     (0..whole.len()).for_each(|end| assert_fails(schema(format, text).decode(&whole[..end]), "cut short"));
 }
+
+#[test]
+fn a_truncated_descriptor_is_refused() {
+    // Half of a tag; and a file named `default` whose last field lacks nine bytes.
+    for base64 in ["+g==", "CgdkZWZhdWx0+gEJ"] {
+        let error = parse(Format::Protobuf, base64).map(drop).unwrap_err();
+        assert!(error.contains("neither a .proto text nor a descriptor"), "{base64}: {error}");
+    }
+}
