@@ -65,8 +65,35 @@ mod tests {
         known.insert([7; 16], hash);
         let sound = known.encode();
         assert_eq!(KnownHashes::decode(&sound).get([7; 16]), Some(hash));
+        let checksummed = |body: &[u8]| [body, &crc32c(body).to_le_bytes()].concat();
         lsfs_proof::fuzz(&sound, |bytes| {
-            assert_eq!(KnownHashes::decode(bytes).by_stamp().is_empty(), bytes != sound)
+            let body = &bytes[..bytes.len().saturating_sub(4)];
+            let valid = checksummed(body);
+            // libFuzzer sees the operands of comparisons, so it also finds other files with a valid checksum.
+            assert!(bytes == valid || KnownHashes::decode(bytes).by_stamp().is_empty());
+
+            let entries = body.strip_prefix(MAGIC).unwrap_or_default().chunks_exact(ENTRY_BYTES);
+            let expected: HashMap<_, _> = entries.map(|entry| entry.split_at(size_of::<Stamp>())).collect();
+            let decoded = KnownHashes::decode(&valid);
+            assert_eq!(decoded.by_stamp().len(), expected.len());
+            for (stamp, hash) in expected {
+                assert_eq!(decoded.get(stamp.try_into().unwrap()).unwrap().0, hash);
+            }
         });
+    }
+
+    #[test]
+    fn any_changed_byte_or_truncation_gives_no_hashes() {
+        let known = KnownHashes::default();
+        known.insert([7; 16], FileHash::of(b"a"));
+        let sound = known.encode();
+        for at in 0..sound.len() {
+            assert!(KnownHashes::decode(&sound[..at]).by_stamp().is_empty(), "{at}");
+            for mask in 1..=u8::MAX {
+                let mut damaged = sound.clone();
+                damaged[at] ^= mask;
+                assert!(KnownHashes::decode(&damaged).by_stamp().is_empty(), "{at}, {mask}");
+            }
+        }
     }
 }
