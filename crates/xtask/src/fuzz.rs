@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,6 +24,8 @@ const NOT_TARGETS: [&str; 3] = [
 pub(crate) struct FuzzRequest<'a> {
     /// For each target.
     seconds: u32,
+    /// How many targets run at a time; by default, one for each core.
+    jobs: Option<NonZeroUsize>,
     profile: &'a str,
     installs: bool,
     filter: &'a str,
@@ -30,12 +33,14 @@ pub(crate) struct FuzzRequest<'a> {
 
 impl<'a> FuzzRequest<'a> {
     pub(crate) fn parse(arguments: &[&'a str]) -> Option<FuzzRequest<'a>> {
-        let mut request = FuzzRequest { seconds: 300, profile: "test", installs: false, filter: "" };
+        let mut request =
+            FuzzRequest { seconds: 300, jobs: None, profile: "test", installs: false, filter: "" };
         let mut arguments = arguments.iter();
         while let Some(&argument) = arguments.next() {
             match argument {
                 // To libFuzzer, 0 means for ever.
                 "--seconds" => request.seconds = arguments.next()?.parse().ok().filter(|&it| it > 0)?,
+                "--jobs" => request.jobs = Some(arguments.next()?.parse().ok()?),
                 "--install" => request.installs = true,
                 "--optimised" => request.profile = "full",
                 filter if !filter.starts_with('-') && request.filter.is_empty() => request.filter = filter,
@@ -56,8 +61,8 @@ impl<'a> FuzzRequest<'a> {
         if targets.is_empty() {
             return Err(format!("no fuzz target has `{}` in its name", self.filter).into());
         }
-        let cores = thread::available_parallelism()?.get();
-        eprintln!("fuzzing {} targets for {} s each, {cores} at a time", targets.len(), self.seconds);
+        let jobs = self.jobs.map_or_else(thread::available_parallelism, Ok)?.get();
+        eprintln!("fuzzing {} targets for {} s each, {jobs} at a time", targets.len(), self.seconds);
         let (next, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let work = || {
             while let Some(target) = targets.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -71,7 +76,7 @@ impl<'a> FuzzRequest<'a> {
             }
         };
         thread::scope(|scope| {
-            for _ in 0..cores {
+            for _ in 0..jobs {
                 scope.spawn(work);
             }
         });
@@ -213,9 +218,17 @@ mod tests {
 
     #[test]
     fn wrong_arguments_are_refused() {
-        let request = FuzzRequest { seconds: 5, profile: "test", installs: false, filter: "kvs" };
-        assert_eq!(FuzzRequest::parse(&["--seconds", "5", "kvs"]), Some(request));
-        for wrong in [&["--seconds"][..], &["--seconds", "0"], &["--second", "1"], &["one", "two"]] {
+        let request = FuzzRequest {
+            seconds: 5,
+            jobs: NonZeroUsize::new(3),
+            profile: "test",
+            installs: false,
+            filter: "kvs",
+        };
+        assert_eq!(FuzzRequest::parse(&["--seconds", "5", "--jobs", "3", "kvs"]), Some(request));
+        for wrong in
+            [&["--seconds"][..], &["--seconds", "0"], &["--second", "1"], &["one", "two"], &["--jobs", "0"]]
+        {
             assert_eq!(FuzzRequest::parse(wrong), None, "{wrong:?}");
         }
     }

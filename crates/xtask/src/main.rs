@@ -19,7 +19,7 @@ use dist::dist;
 
 const USAGE: &str = "\
 usage: cargo xtask test quick|slow|seeds|interop|full|long [OPTIONS] [FILTER] [-- OPTIONS OF THE TEST PROGRAMS]
-       cargo xtask fuzz [--seconds N] [--optimised] [--install] [FILTER]
+       cargo xtask fuzz [--seconds N] [--jobs N] [--optimised] [--install] [FILTER]
        cargo xtask install [--core]
        cargo xtask dist [--binary FILE]
 
