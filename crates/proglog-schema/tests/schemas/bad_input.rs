@@ -99,7 +99,7 @@ fn a_bad_record_is_refused_with_its_reason() {
 fn a_truncated_descriptor_is_refused() {
     // Half of a tag; and a file named `default` whose last field lacks nine bytes.
     for base64 in ["+g==", "CgdkZWZhdWx0+gEJ"] {
-        let error = parse(Format::Protobuf, base64).map(drop).unwrap_err();
+        let error = parse(Protobuf, base64).map(drop).unwrap_err();
         assert!(error.contains("neither a .proto text nor a descriptor"), "{base64}: {error}");
     }
 }
