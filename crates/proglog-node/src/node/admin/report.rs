@@ -44,6 +44,10 @@ fn applied<S: State>(group: &Group<S>) -> u64 {
     *group.progress().borrow()
 }
 
+fn is_damaged<S: State>(group: &Group<S>) -> bool {
+    group.log().lost().is_ok_and(|lost| !lost.is_empty())
+}
+
 fn of_group(reports: &Reports, group: u64) -> BTreeMap<u64, &Report> {
     reports.range((group, 0)..=(group, u64::MAX)).map(|((_, node), report)| (*node, report)).collect()
 }
@@ -53,10 +57,12 @@ pub(super) fn leader_report(reports: &Reports, group: u64) -> Option<&Report> {
     reports.get(&(group, assess(&BTreeSet::new(), &of_group(reports, group), 1).leader?))
 }
 
-/// The voters that their leader does not find in sync, or that know of a fault themselves.
+/// The voters that their leader does not find in sync, or that know of a fault or of damage themselves.
 fn voters_out_of_sync(leader: &Report, reports: &BTreeMap<u64, &Report>) -> Vec<u64> {
-    let is_in_sync =
-        |node: u64| leader.finds_in_sync(node) && reports.get(&node).is_some_and(|it| it.is_usable());
+    // A sole replica has no other to be in sync with. The status reports its damage.
+    let is_replicated = leader.status.voters.len() > 1;
+    let is_complete = |report: &&Report| report.is_usable() && !(is_replicated && report.is_damaged);
+    let is_in_sync = |node: u64| leader.finds_in_sync(node) && reports.get(&node).is_some_and(is_complete);
     leader.status.voters.iter().copied().filter(|node| !is_in_sync(*node)).collect()
 }
 
@@ -72,6 +78,7 @@ impl Admin {
             stored_bytes: self.meta.group().log().stream_stats().map_or(0, |stats| stats.live_bytes),
             fault: self.meta.fault(),
             waits: !self.meta.group().promised().is_kept(),
+            is_damaged: is_damaged(self.meta.group()),
             ..Report::default()
         };
         let partitions = self.replicas.partitions.all().into_iter().map(|(place, partition)| Report {
@@ -84,6 +91,7 @@ impl Admin {
             digests: partition.digests(),
             fault: partition.fault(),
             waits: !partition.group().promised().is_kept(),
+            is_damaged: is_damaged(partition.group()),
         });
         std::iter::once(meta).chain(partitions).collect()
     }
@@ -442,6 +450,23 @@ mod tests {
             let reports = (1..=3).map(|node| (node, &report)).collect();
             assert_eq!(super::assess(&BTreeSet::new(), &reports, min_isr).may_fail, may_fail);
         }
+    }
+
+    #[test]
+    fn a_damaged_replica_is_out_of_sync_and_the_leader_stays() {
+        let healthy = report(1, 5);
+        let sent = serde_json::to_string(&Report { is_damaged: true, ..report(1, 5) }).unwrap();
+        let damaged: Report = serde_json::from_str(&sent).unwrap();
+        for nodes in [vec![1], vec![3], vec![1, 2, 3]] {
+            let reports =
+                (1..=3).map(|node| (node, if nodes.contains(&node) { &damaged } else { &healthy })).collect();
+            let seen = assess(&BTreeSet::new(), &reports);
+            assert_eq!((seen.leader, seen.may_fail), (Some(1), 0));
+            assert_eq!(voters_out_of_sync(reports[&1], &reports), nodes);
+        }
+        let mut sole = damaged;
+        sole.status.voters = BTreeSet::from([1]);
+        assert!(voters_out_of_sync(&sole, &BTreeMap::from([(1, &sole)])).is_empty());
     }
 
     #[test]

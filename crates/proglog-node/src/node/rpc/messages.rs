@@ -100,6 +100,9 @@ pub(crate) struct Report {
     /// It may lack what it has acknowledged.
     #[serde(default)]
     pub(crate) waits: bool,
+    /// Some entries are known to be unreadable. Nodes below level 10 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_damaged: bool,
     /// The ISR, if the node leads and knows it, and otherwise empty. Nodes below level 10 do not send it.
     pub(crate) isr: Option<Vec<u64>>,
     /// The index of the next entry to be applied. Nodes below level 10 do not send it.

@@ -166,9 +166,14 @@ impl Survey {
                 );
             }
             if let damaged @ 1.. = node.logs().damaged {
+                let repair = if self.figures.nodes.len() > 1 {
+                    ", and restores those that another replica has"
+                } else {
+                    ""
+                };
                 say(
                     true,
-                    format!("{name} has lost records of {}", counted(damaged, "partition")),
+                    format!("{name} has lost records of {}{repair}", counted(damaged, "partition")),
                     "proglog fsck DIR",
                 );
             }
