@@ -160,8 +160,11 @@ pub(super) fn run(program: Program, args: &ClusterArgs) -> anyhow::Result<()> {
             ClusterCommand::Transfer { partition: PartitionArg { topic, number }, node, out } => {
                 let transfer = Transfer { topic: topic.clone(), partition: *number, node: node.clone() };
                 let server = &out.server;
-                let answer = call(server, Method::POST, "/v1/cluster/transfer", Some(&transfer)).await?;
-                out.print(&answer, || {
+                let answer = call(server, Method::POST, "/v1/cluster/transfer", Some(&transfer)).await;
+                if answer.as_ref().is_err_and(anyhow::Error::is::<WrongUsage>) {
+                    check_partition(server, topic, *number).await?;
+                }
+                out.print(&answer?, || {
                     let node = in_line(node);
                     Ok(format!("{node} leads {topic}/{number} in a moment, until topics or nodes change\n"))
                 })
@@ -171,6 +174,18 @@ pub(super) fn run(program: Program, args: &ClusterArgs) -> anyhow::Result<()> {
             ClusterCommand::Rescue { .. } => unreachable!("it needs no server"),
         }
     })
+}
+
+/// Fails if the topic is known to lack the partition. A node refuses that in the same way as a missing replica.
+async fn check_partition(server: &ServerArg, topic: &str, number: u32) -> Result<(), WrongUsage> {
+    let Ok((_, report)) = look(server).await else { return Ok(()) };
+    let of_topic = report.partitions.partitions.iter().filter(|it| it.topic == topic);
+    match of_topic.map(|it| it.partition).max() {
+        Some(last) if number > last => {
+            Err(WrongUsage(format!("there is no partition {topic}/{number}: the last is {topic}/{last}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn look(server: &ServerArg) -> anyhow::Result<(Cluster, ReplicaReport)> {

@@ -115,7 +115,11 @@ fn in_words(recovery: PartitionRecovery) -> String {
 pub(super) async fn losses(LossesArgs { clear, out }: &LossesArgs) -> anyhow::Result<()> {
     let (method, path) =
         if *clear { (Method::POST, "/v1/cluster/losses/clear") } else { (Method::GET, HEALTH_PATH) };
-    let Health { losses, .. } = call(&out.server, method, path, None::<&()>).await?.read()?;
+    let answer = call(&out.server, method, path, None::<&()>).await.map_err(|error| match error.is::<No>() {
+        true => error.context("this node is too old to list losses; ask an upgraded one"),
+        false => error,
+    });
+    let Health { losses, .. } = answer?.read()?;
     let line = |loss: &LostRecords| {
         let time = jiff::Timestamp::from_millisecond(loss.time_ms as i64).unwrap_or_default();
         format!("{time:.0}  {}\n", in_line(&loss.to_string()))

@@ -480,6 +480,9 @@ fn three_nodes_on_one_machine_go_on_when_one_is_killed() {
     let place = pipe(&["explain", "--server", servers[0], "orders/0", "1"], b"");
     assert_eq!((place.matches("checksum").count(), place.matches("node-").count()), (3, 3), "{place}");
     pipe(&["cluster", "status", "--wait", "30", "--server", servers[0]], b"");
+    let refused = run(&["cluster", "transfer", "orders/9", "1", "--server", servers[0]]);
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(text(&refused.stderr).contains("there is no partition orders/9"), "{refused:?}");
     let added = pipe(&["cluster", "add", "--server", servers[0]], b"");
     assert!(added.contains("--start-join-addrs 127.0.0.1:"), "{added}");
     assert!(added.contains("proglog serve --") && added.ends_with("proglog cluster rebalance\n"), "{added}");
