@@ -235,7 +235,8 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
                 } else if !health.works() {
                     Some("not every partition takes records: see `proglog status`")
                 } else {
-                    (wait.is_some() && !is_ready).then_some("not all nodes are there with complete copies")
+                    (wait.is_some() && !is_ready)
+                        .then_some("not all nodes are there with complete copies: see `proglog status`")
                 };
                 if missing.is_none() || is_late() {
                     break (cluster, seen, health, missing);

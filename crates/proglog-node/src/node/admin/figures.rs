@@ -11,6 +11,7 @@ use proglog_wire::threads::blocking;
 use tokio::sync::Semaphore;
 
 use super::Admin;
+use super::report::is_damaged;
 use crate::api::{ClusterFigures, DoorFigures, LogFigures, NodeFigures};
 use crate::meta::ConsumerGroup;
 use crate::node::clock::now_ms;
@@ -159,7 +160,7 @@ impl Admin {
                 led: led.is_some().into(),
                 leaderless: leader.is_none().into(),
                 under_replicated: is_short.into(),
-                damaged: group.log().lost().is_ok_and(|lost| !lost.is_empty()).into(),
+                damaged: is_damaged(group).into(),
                 stored_bytes,
                 segments,
                 places: places as u64,

@@ -44,7 +44,7 @@ fn applied<S: State>(group: &Group<S>) -> u64 {
     *group.progress().borrow()
 }
 
-fn is_damaged<S: State>(group: &Group<S>) -> bool {
+pub(super) fn is_damaged<S: State>(group: &Group<S>) -> bool {
     group.log().lost().is_ok_and(|lost| !lost.is_empty())
 }
 
