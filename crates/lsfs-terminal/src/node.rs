@@ -1,5 +1,6 @@
 //! What the commands of all products know of the node on this machine.
 
+use std::net::Ipv6Addr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -21,11 +22,8 @@ pub fn config_file(named: Option<&Path>) -> Option<PathBuf> {
 pub fn address(named: Option<&Path>) -> String {
     let text = config_file(named).and_then(|path| read_file(&path, FILE_MAX).ok());
     let file: Table = text.and_then(|text| text.parse().ok()).unwrap_or_default();
-    let bound = file
-        .get("bind-addr")
-        .and_then(Value::as_str)
-        .map(|bound| bound.rsplit_once(':').map_or(bound, |(host, _)| host));
-    let host = bound.filter(|host| !["0.0.0.0", "[::]"].contains(host)).unwrap_or("127.0.0.1");
+    let bound = file.get("bind-addr").and_then(|bound| Some(split_address(bound.as_str()?.trim()).ok()?.0));
+    let host = in_brackets(bound.filter(|host| !["0.0.0.0", "::"].contains(host)).unwrap_or("127.0.0.1"));
     let port = file.get("rpc-port").and_then(|port| meant(port, Value::is_integer)?.as_integer());
     format!("{host}:{}", port.unwrap_or(PORT.into()))
 }
@@ -51,12 +49,34 @@ pub fn parse_address(text: &str) -> Result<String, &'static str> {
         }
         _ => return Err("expected HOST:PORT, without this scheme"),
     }
-    match address.rsplit_once(':') {
-        _ if address.is_empty() => Err("expected HOST:PORT"),
-        Some((_, port)) if port.parse::<u16>().is_ok() => Ok(address.to_string()),
-        Some(_) if !address.ends_with(']') => Err("expected HOST:PORT, with a port from 1 to 65535"),
-        _ => Ok(format!("{address}:{PORT}")),
+    match split_address(address)? {
+        (_, Some(_)) => Ok(address.to_string()),
+        (host, None) => Ok(format!("{}:{PORT}", in_brackets(host))),
     }
+}
+
+/// The host of `HOST[:PORT]`, without brackets, and the port. In `::1:8401`, which can be read both ways, the end is the port.
+pub fn split_address(text: &str) -> Result<(&str, Option<u16>), &'static str> {
+    let is_ipv6 =
+        |host: &str| host.split_once('%').map_or(host, |(ip, _zone)| ip).parse::<Ipv6Addr>().is_ok();
+    let (host, port) = match text.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
+        Some((host, Ok(port))) if is_ipv6(host) || !is_ipv6(text) => (host, Some(port)),
+        Some(_) if !text.ends_with(']') && !is_ipv6(text) => {
+            return Err("expected HOST:PORT, with a port from 1 to 65535");
+        }
+        _ => (text, None),
+    };
+    let host = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
+    let is_stray =
+        |letter: char| matches!(letter, '[' | ']') || letter.is_whitespace() || letter.is_control();
+    if host.is_empty() || host.contains(is_stray) || (host.contains(':') && !is_ipv6(host)) {
+        return Err("expected HOST:PORT");
+    }
+    Ok((host, port))
+}
+
+fn in_brackets(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_string() }
 }
 
 /// Keeps root from writing into the private directory of another user, or one of theirs below it. Their node could not change those files.
@@ -74,4 +94,19 @@ pub fn refuse_root_in(dir: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_needs_a_host_but_no_port() {
+        for text in ["::1", "[::1]", "[::1]:8400", "PLAINTEXT://[::1]/"] {
+            assert_eq!(parse_address(text).unwrap(), "[::1]:8400");
+        }
+        for text in ["", "[]", "[]:1", ":1", "a:", "a:1:2", "[::1"] {
+            assert!(parse_address(text).is_err(), "{text}");
+        }
+    }
 }

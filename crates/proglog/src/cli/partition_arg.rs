@@ -23,7 +23,7 @@ mod tests {
     use proglog_node::meta::Setting;
 
     use super::*;
-    use crate::cli::{produce, schema, serve, tables, topic};
+    use crate::cli::{address, produce, schema, tables, topic};
 
     /// Headers, schema references, column types, topic settings and advertised addresses.
     fn check_other_arguments(text: &str) {
@@ -44,7 +44,7 @@ mod tests {
         {
             assert_eq!(setting.normal(&normal).unwrap(), normal);
         }
-        if let Ok((host, port)) = serve::host_and_port(text, 9092) {
+        if let Ok((host, port)) = address::advertised("--advertise-addr", text, 9092) {
             assert!(port != 0 && text.contains(host.as_str()));
         }
     }
