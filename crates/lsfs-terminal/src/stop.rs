@@ -1,6 +1,6 @@
 //! Ctrl-C, SIGTERM and SIGHUP as a request to stop in good order.
 
-use std::io::PipeReader;
+use std::io::{self, IsTerminal, PipeReader};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,10 +26,24 @@ impl StopRequest {
     /// Takes the signals over, but for those that the process was told to ignore, as `nohup` does. A second one ends the
     /// process at once, in case the first cannot be followed, such as when a disk hangs.
     pub fn install() -> anyhow::Result<StopRequest> {
+        StopRequest::install_for(&[SIGINT, SIGTERM, SIGHUP])
+    }
+
+    /// The same for a server. Outside a terminal it goes on after SIGHUP, which tools send when they have renewed a
+    /// certificate or rotated a log.
+    pub fn install_for_server() -> anyhow::Result<StopRequest> {
+        if is_in_terminal() || is_ignored(SIGHUP) {
+            return StopRequest::install();
+        }
+        flag::register(SIGHUP, Arc::default()).context("could not take over SIGHUP")?;
+        StopRequest::install_for(&[SIGINT, SIGTERM])
+    }
+
+    fn install_for(signals: &[i32]) -> anyhow::Result<StopRequest> {
         const WHAT: &str = "could not take over Ctrl-C";
-        let (wake, waker) = std::io::pipe().context(WHAT)?;
+        let (wake, waker) = io::pipe().context(WHAT)?;
         let asked = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|signal| !is_ignored(*signal)) {
+        for signal in signals.iter().copied().filter(|signal| !is_ignored(*signal)) {
             // They run in this order.
             flag::register_conditional_shutdown(signal, exit::FAILURE.into(), Arc::clone(&asked))
                 .and_then(|_| flag::register(signal, Arc::clone(&asked)))
@@ -52,6 +66,12 @@ impl StopRequest {
             Err(error) => Err(error).context("could not wait for a signal"),
         }
     }
+}
+
+/// Whether SIGHUP would mean that somebody has closed the terminal. That of a container outlives its first process.
+fn is_in_terminal() -> bool {
+    let uses_one = io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
+    uses_one && std::process::id() != 1 && std::fs::File::open("/dev/tty").is_ok()
 }
 
 /// Whether the process ignores a signal, as far as the system says.

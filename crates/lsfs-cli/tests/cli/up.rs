@@ -456,7 +456,7 @@ fn a_node_needs_no_environment_and_its_directory_can_be_moved() {
     wait_until("it has left the node", || {
         get(&address, "/v1/topics/t").contains(r#""local_start_offset":1"#)
     });
-    running.signal(Signal::HUP);
+    running.signal(Signal::TERM);
     assert!(running.wait().success() && !scratch.path("here/address").exists(), "{}", running.said());
     fs::rename(scratch.path("here"), scratch.path("there")).unwrap();
     let (running, address) = start("there");

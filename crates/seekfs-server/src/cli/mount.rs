@@ -189,7 +189,7 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> a
         _ => {}
     }
     let log = args.detach.then(|| open_log(args.log_file.as_deref())).transpose()?;
-    let stop = StopRequest::install()?;
+    let stop = StopRequest::install_for_server()?;
     // It may leave the working directory.
     config.cache.l2.segment_path = config.cache.l2.segment_path.as_deref().map(from_root).transpose()?;
     let store: Arc<dyn ObjectStore> = match config.store_directory() {
