@@ -4,6 +4,7 @@
 //! file. Other commands read the same file: keys at its top are theirs.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -242,7 +243,7 @@ impl Default for Cache {
     fn default() -> Self {
         Cache {
             slab_size_mib: 8,
-            l1_memory_gib: 1.0,
+            l1_memory_gib: Options::default().memory_bytes as f64 / GIB,
             l2_ssd_gib: 64.0,
             head_ttl: None,
             l2: Disk::default(),
@@ -287,7 +288,10 @@ impl Default for Api {
 /// All keys, as the file has them, with what they are.
 pub const KEYS: [(&str, &str); 26] = [
     ("cache.slab_size_mib", "Page size of what is published, in MiB [default: 8]"),
-    ("cache.l1_memory_gib", "Memory for what was read, in GiB [default: 1]"),
+    (
+        "cache.l1_memory_gib",
+        "Memory for what was read, in GiB. The default is at most a quarter of the memory limit [default: 1]",
+    ),
     ("cache.l2_ssd_gib", "Disk for what was read, in GiB [default: 64]"),
     ("cache.head_ttl", "How long the present version counts as fresh [default: 10s, for a directory 1s]"),
     ("cache.l2.backend", "segmentstore, or mem to keep nothing on a disk [default: segmentstore]"),
@@ -419,6 +423,12 @@ impl Config {
         let is_url = |named: &mut String| named.starts_with("s3://");
         if let Some(url) = config.s3.endpoint.take_if(is_url).or_else(|| config.s3.bucket.take_if(is_url)) {
             config.name_store(&url)?;
+        }
+        if let Ok((host, None)) = node::split_address(&config.api.listen)
+            && let Ok(ip) = host.parse()
+            && let Ok(usual) = Api::default().listen.parse::<SocketAddr>()
+        {
+            config.api.listen = SocketAddr::new(ip, usual.port()).to_string();
         }
         config.head_ttl()?;
         config.mount.iter().try_for_each(MountOptions::check)?;
@@ -625,6 +635,13 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ip_address_to_listen_on_needs_no_port() {
+        for (given, meant) in [("[::]", "[::]:7070"), ("0.0.0.0", "0.0.0.0:7070"), ("[::1]:1", "[::1]:1")] {
+            assert_eq!(Config::read("", &[("api.listen", given.to_string())]).unwrap().api.listen, meant);
+        }
+    }
 
     #[test]
     fn flags_count_before_the_file_and_unknown_keys_are_named() {

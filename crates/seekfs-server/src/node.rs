@@ -32,7 +32,8 @@ pub(crate) struct NodeStore {
 /// # Errors
 /// If that is no store.
 pub fn doors(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
-    let usual = Options { memory_bytes: 64 << 20, head_ttl: HEAD_TTL, ..Options::default() };
+    let memory_bytes = lsfs_terminal::memory::default_bytes(64 << 20, lsfs::io::memory_bytes());
+    let usual = Options { memory_bytes, head_ttl: HEAD_TTL, ..Options::default() };
     // What is asked of a disk has no price, and HEAD is never out of date. The system keeps most of it in memory already.
     let of_disk = Options {
         head_ttl: Duration::ZERO,

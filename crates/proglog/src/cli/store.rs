@@ -41,7 +41,7 @@ pub(super) struct StoreArgs {
     /// Bytes a second that uploads take at most [default: 256MiB]
     #[arg(long, env = "PROGLOG_STORE_UPLOAD_RATE", value_name = "SIZE")]
     store_upload_rate: Option<ByteSize>,
-    /// Memory cache for reads from the object store [default: 256MiB]
+    /// Memory cache for reads from the object store. The default is at most an eighth of the memory limit [default: 256MiB]
     #[arg(long, env = "PROGLOG_STORE_CACHE", value_name = "SIZE")]
     store_cache: Option<ByteSize>,
     /// Disk cache for reads from the object store [default: none]
@@ -81,10 +81,11 @@ impl StoreArgs {
             );
         }
         let default_grace = if self.store.is_none() { OWN_GRACE } else { usual.grace };
+        let default_cache = lsfs_terminal::memory::default_bytes(usual.cache_bytes, lsfs::io::memory_bytes());
         let disk_bytes = self.store_disk_cache.map(|size| size.0).filter(|bytes| *bytes > 0);
         Ok(StoreOptions {
             is_own: self.store.is_none(),
-            cache_bytes: self.store_cache.map_or(usual.cache_bytes, |size| size.0.max(CACHE_BYTES_MIN)),
+            cache_bytes: self.store_cache.map_or(default_cache, |size| size.0.max(CACHE_BYTES_MIN)),
             disk_cache: disk_bytes.map(|bytes| (data_dir.join(CACHE_DIR), bytes)),
             upload_bytes_per_second: self
                 .store_upload_rate

@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// What has failed, or has led to nothing, is tried again after twice the time before, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(64);
 /// Memory for the keys of a pass: 3.6 million of them.
-const KEYS_BYTES: usize = 160 << 20;
+const KEYS_BYTES: u64 = 160 << 20;
 /// While records arrive, a pass rests this many times as long as it has worked.
 const REST_FACTOR: u32 = 3;
 
@@ -118,7 +118,7 @@ impl Compactor {
             segment_ms: settings.segment_ms(),
             segment_bytes: settings.segment_bytes(),
             delete_retention_ms: settings.delete_retention_ms(),
-            memory_bytes: KEYS_BYTES,
+            memory_bytes: lsfs_terminal::memory::default_bytes(KEYS_BYTES, lsfs::io::memory_bytes()) as usize,
             // A new leader compares the last upload with its log.
             end_offset: if is_tiered {
                 partition.group().with_state(PartitionState::tiered).offset
