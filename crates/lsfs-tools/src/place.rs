@@ -36,11 +36,10 @@ pub fn look(path: &Path) -> anyhow::Result<Place> {
     if let Some(kind) = kinds::of(path)? {
         return Ok(Place::Directory(kind));
     }
-    let mut entries = path.read_dir().with_context(|| format!("could not list {shown}"))?;
-    match entries.next().transpose().with_context(|| format!("could not list {shown}"))? {
+    match lsfs_terminal::volume::first_entry(path).with_context(|| format!("could not list {shown}"))? {
         Some(entry) => bail!(
             "{shown} holds {}, and nothing that lsfs, kvs or a Raft log has written; name their directory itself",
-            entry.file_name().display()
+            entry.display()
         ),
         None => bail!("{shown} is empty; begin a record stream in it with: lsfs record {shown}"),
     }

@@ -45,10 +45,23 @@ pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
 /// The space that the files below a folder take, as far as they can be read.
 pub(super) fn allocated_bytes(dir: &Path) -> u64 {
     let of_entry = |entry: fs::DirEntry| match entry.metadata() {
+        _ if lsfs_terminal::volume::is_system_dir(entry.file_name()) => 0,
         Ok(about) if about.is_dir() => allocated_bytes(&entry.path()),
         about => about.map_or(0, |about| about.blocks() * 512),
     };
     fs::read_dir(dir).map_or(0, |entries| entries.flatten().map(of_entry).sum())
+}
+
+/// As [`copy`], for a folder that may be a volume of its own. Further down, `.snapshot` may be the name of a published file.
+pub(super) fn copy_volume(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<()> {
+    if !from.is_dir() {
+        return copy(from, to, progress);
+    }
+    fs::create_dir(to).with_context(|| format!("could not create {}", to.display()))?;
+    for name in list(from)?.into_iter().filter(|name| !lsfs_terminal::volume::is_system_dir(name)) {
+        copy(&from.join(&name), &to.join(&name), progress)?;
+    }
+    sync(to)
 }
 
 /// Copies and syncs a file or a folder, if it is there. Links are followed.

@@ -42,7 +42,7 @@ impl Heads {
 
     /// Copies the store with these heads. Those that are deleted meanwhile are left out, since their objects may be.
     pub(super) fn copy_store(&self, to: &Path, progress: Progress<'_>) -> anyhow::Result<()> {
-        plain::copy(&self.store, to, progress)?;
+        plain::copy_volume(&self.store, to, progress)?;
         let now = Heads::of(&self.store)?;
         for folder in folders(to)? {
             for key in keys(to, &folder)? {

@@ -9,7 +9,7 @@ use lsfs::Env;
 use lsfs_terminal::output;
 use lsfs_terminal::summary::counted;
 use proglog_node::meta::ClusterNode;
-use proglog_node::node::{RecoveredPartition, Recovery, create_closed_dir};
+use proglog_node::node::{RecoveredPartition, Recovery};
 use proglog_partition::tier::StoreOptions;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -76,7 +76,7 @@ pub(super) fn run(program: Program, args: &RecoverArgs) -> anyhow::Result<()> {
             return Err(InUse(reason).into());
         }
         lsfs_terminal::node::refuse_root_in(&dir)?;
-        create_closed_dir(&dir)?;
+        super::private_dir::prepare(&dir, url)?;
         recovery.write(&Env::default(), &dir, args.node_name.as_deref())?;
     }
     match args.json {

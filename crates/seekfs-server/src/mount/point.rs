@@ -164,7 +164,9 @@ impl MountPoint {
         if matches!(turn.try_lock(), Err(TryLockError::WouldBlock)) || self.mounted().is_some() {
             return Err(busy());
         }
-        match entries.find_map(|entry| Some(entry.ok()?.file_name()).filter(|name| name != "lost+found")) {
+        match entries.find_map(|entry| {
+            Some(entry.ok()?.file_name()).filter(|name| !lsfs_terminal::volume::is_harmless(name))
+        }) {
             Some(name) => {
                 Err(self.refused(format!("a mount would hide {name:?}; choose an empty directory")))
             }

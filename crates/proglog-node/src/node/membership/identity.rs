@@ -15,8 +15,6 @@ use crate::node::options::NodeError;
 const VERSION: u32 = 1;
 /// It is written once the cluster has had another id.
 const VERSION_WITH_FORMER: u32 = 2;
-/// What file systems put into a new directory.
-const LOST_AND_FOUND: &str = "lost+found";
 
 /// Who a node is. It never changes, once it is in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,8 +166,7 @@ fn foreign_entry(env: &Env, dir: &Path) -> std::io::Result<Option<String>> {
         return Ok(None);
     }
     let files = env.disk.list(dir)?.into_iter().map(|entry| entry.name);
-    let dirs = env.disk.list_dirs(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND);
-    Ok(files.chain(dirs).next())
+    Ok(files.chain(env.disk.list_dirs(dir)?).find(|name| !lsfs_terminal::volume::is_harmless(name)))
 }
 
 fn machine_name() -> String {

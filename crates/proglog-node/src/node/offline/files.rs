@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use lsfs::{Env, FinalData, RecordStream};
+use lsfs_terminal::volume::is_system_dir;
 use proglog_partition::partition::PartitionState;
 use proglog_partition::tier::OnlyStored;
 use proglog_replication::raft::{
@@ -48,6 +49,7 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     let mut groups = vec![dir.join(META_DIR)];
     let topics = dir.join(TOPICS_DIR);
     let mut names = if env.disk.exists(&topics) { env.disk.list_dirs(&topics)? } else { Vec::new() };
+    names.retain(|name| !is_system_dir(name));
     names.sort_unstable();
     for topic in names.into_iter().map(|name| topics.join(name)) {
         if env.disk.exists(&topic.join(DELETED_FILE)) {
@@ -58,6 +60,7 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             listed => listed?,
         };
+        partitions.retain(|name| !is_system_dir(name));
         partitions.sort_unstable_by_key(|name| name.parse::<u32>().ok());
         groups.extend(partitions.into_iter().map(|name| topic.join(name)));
     }
