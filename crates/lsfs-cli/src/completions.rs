@@ -83,7 +83,7 @@ fn flag(name: &str) -> Option<String> {
 }
 
 fn keys(prefix: &OsStr) -> kvs::Result<Vec<String>> {
-    let dir = flag("--dir").or_else(|| std::env::var("KVS_DIR").ok());
+    let dir = flag("--dir").or_else(|| lsfs_terminal::variables::text("KVS_DIR"));
     let keys = KvReader::open(dir.as_deref().unwrap_or("."))?.prefix(prefix.as_bytes())?.keys();
     Ok(keys.take(KEYS_MAX).flatten().filter_map(|key| String::from_utf8(key).ok()).collect())
 }

@@ -6,7 +6,8 @@ use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args};
-use lsfs_terminal::output;
+use lsfs_terminal::size::ByteSize;
+use lsfs_terminal::{memory, output, variables};
 use seekfs_server::config::{Config, KEYS, is_secret, value_of, variable};
 use serde::Serialize;
 use toml::{Table, Value};
@@ -57,15 +58,23 @@ pub(crate) fn run(ConfigArgs { up, json }: ConfigArgs, matches: &ArgMatches) -> 
             .filter(|argument| !["config_file", "keys"].contains(&argument.get_id().as_str()));
         let mut settings: Vec<Setting> =
             of_node.filter_map(|argument| Setting::of_node(argument, matches, &file)).collect();
+        settings.extend(of_files(&file)?);
         for setting in settings.iter_mut().filter(|setting| setting.source == Source::Default) {
             // These depend on others.
             match setting.key.as_str() {
                 "data-dir" => setting.value = Some(LSFS.data_dir.into()),
                 "tier-new-topics" => setting.value = Some(serve.tiers_new_topics(LSFS).into()),
+                "memory" | "store-cache" => {
+                    setting.value = setting.value.as_ref().and_then(within_memory_limit)
+                }
+                "cache.l1_memory_gib" => {
+                    let gib = Config::default().cache.l1_memory_gib;
+                    setting.value =
+                        Some(if gib < 1.0 { Value::Float(gib) } else { Value::Integer(gib as i64) });
+                }
                 _ => {}
             }
         }
-        settings.extend(of_files(&file)?);
         let source = if up.keys.is_empty() { Source::File } else { source_of(matches, "keys") };
         let stores =
             up.stores(&file)?.into_iter().map(|(name, dir)| (name, dir.display().to_string().into()));
@@ -95,6 +104,12 @@ pub(crate) fn run(ConfigArgs { up, json }: ConfigArgs, matches: &ArgMatches) -> 
     exit::report(print())
 }
 
+/// What becomes of a node's usual size in this container.
+fn within_memory_limit(usual: &Value) -> Option<Value> {
+    let usual: ByteSize = usual.as_str()?.parse().ok()?;
+    Some(format!("{}MiB", memory::default_bytes(usual.0, lsfs::io::memory_bytes()) >> 20).into())
+}
+
 fn source_of(matches: &ArgMatches, id: &str) -> Source {
     if matches.value_source(id) == Some(ValueSource::EnvVariable) {
         Source::Environment
@@ -111,7 +126,7 @@ fn default_in(help: &str) -> Option<&str> {
 
 /// The settings of seekfs. Their flags belong to its commands.
 fn of_files(file: &Table) -> anyhow::Result<Vec<Setting>> {
-    let of_environment = |key| Some((key, std::env::var(variable(key)).ok()?));
+    let of_environment = |key| Some((key, variables::text(&variable(key))?));
     let given: Vec<_> = KEYS.iter().filter_map(|(key, _)| of_environment(*key)).collect();
     Config::read(&file.to_string(), &given).map_err(|fault| WrongUsage(fault.to_string()))?;
     let file = Value::Table(file.clone());
@@ -157,6 +172,7 @@ impl Setting {
             (None, None) => (default_in(&help).map(typed), Source::Default),
         };
         let variable = argument.get_env().map(|name| name.to_string_lossy().into_owned());
+        let variable = variable.map(|name| variables::find(&name).map_or(name, |(in_use, _)| in_use));
         Some(Setting { key: key.to_string(), value, source, variable, help })
     }
 

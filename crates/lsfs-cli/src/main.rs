@@ -36,7 +36,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::FromArgMatches;
-use lsfs_terminal::{hints, log};
+use lsfs_terminal::{hints, log, variables};
 use proglog::cli::{Command as OfNode, run_as};
 
 use command_line::{Cli, Command, OF_FILES};
@@ -55,7 +55,8 @@ fn main() -> ExitCode {
     if let Some(product) = arguments.get(1).and_then(Product::named) {
         return (product.run)(arguments.split_off(1));
     }
-    let matches = command_line::command().try_get_matches_from(&arguments).unwrap_or_else(|error| {
+    let command = variables::apply(command_line::command());
+    let matches = command.try_get_matches_from(&arguments).unwrap_or_else(|error| {
         let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
         let is_of_kafka = ["-", "produce", "consume", "topic", "group", "transaction", "cluster", "status"]
             .iter()

@@ -59,7 +59,7 @@ pub fn parse_filter(text: &str) -> Result<String, String> {
 /// has a usual filter, since it goes on.
 pub fn install(format: Format, filter: Option<&str>, usual: Option<&str>) -> Logging {
     let from_environment =
-        std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|text| EnvFilter::try_new(text).is_ok());
+        crate::variables::text(EnvFilter::DEFAULT_ENV).filter(|text| EnvFilter::try_new(text).is_ok());
     let asked = filter.map(str::to_string).or(from_environment).or_else(|| usual.map(str::to_string));
     // openraft says a page at each step, h2 a line for each hostile connection, and s3s one for each key that is not there: who
     // wants that names them.

@@ -19,7 +19,7 @@ pub(crate) struct Export(SdkTracerProvider);
 impl Export {
     /// `None` if no collector is named.
     pub(crate) fn start() -> anyhow::Result<Option<Export>> {
-        if ENDPOINTS.iter().all(|name| std::env::var_os(name).is_none()) {
+        if ENDPOINTS.iter().all(|name| crate::variables::find(name).is_none()) {
             return Ok(None);
         }
         // The HTTP client has no ciphers of its own.

@@ -29,8 +29,8 @@ mod watch;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
-use lsfs_terminal::{log, output};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use lsfs_terminal::{log, output, variables};
 
 use self::exit::Outcome;
 use self::store_dir::StoreDir;
@@ -80,9 +80,10 @@ pub fn command() -> clap::Command {
 
 /// Runs the command with these arguments, of which the first is its name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let cli = Cli::parse_from(arguments);
+    let matches = variables::apply(Cli::command()).get_matches_from(arguments);
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // Errors are said by the command itself, so the store logs only for who asks.
-    let _logging = std::env::var_os("RUST_LOG").map(|_| log::install(log::Format::Text, None, None));
+    let _logging = variables::find("RUST_LOG").map(|_| log::install(log::Format::Text, None, None));
     let store_dir = &cli.store_dir;
     exit::report(match cli.command {
         Command::Set(args) => set::run(store_dir, &args),

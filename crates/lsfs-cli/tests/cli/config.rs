@@ -94,3 +94,21 @@ fn clients_find_the_node_of_the_file() {
         .expect(2)
         .says(&["127.0.0.9:8400"]);
 }
+
+#[test]
+fn variables_have_two_prefixes_and_empty_ones_do_not_count() {
+    let command = lsfs!("config", "--json").with("PROGLOG_RACK", "a").with("LSFS_RACK", "b");
+    let command = command.with("PROGLOG_SCRUB_DAYS", "").with("LSFS_SCRUB_DAYS", "2").with("LSFS_KEYS", "");
+    let all =
+        settings(command.with("LSFS_RPC_PORT", "tcp://127.0.0.1:1").with("SEEKFS_CACHE_L2_SSD_GIB", ""));
+    for (key, value, variable) in [
+        ("rack", json!("a"), "PROGLOG_RACK"),
+        ("scrub-days", json!(2), "LSFS_SCRUB_DAYS"),
+        ("rpc-port", json!(8400), "PROGLOG_RPC_PORT"),
+        ("cache.l2_ssd_gib", json!(64), "SEEKFS_CACHE_L2_SSD_GIB"),
+    ] {
+        let setting = all.iter().find(|setting| setting["key"] == key).unwrap();
+        assert_eq!((&setting["value"], setting["variable"].as_str()), (&value, Some(variable)), "{key}");
+    }
+    lsfs!("config").with("SEEKFS_API_TOKENS", "").run().expect(2);
+}

@@ -68,7 +68,7 @@ impl Node {
         add("--node-name", format!("node-{number}"));
         add("--rpc-port", port(args.rpc_port).to_string());
         add("--bind-addr", format!("127.0.0.1:{}", port(args.rpc_port.wrapping_add(1))));
-        if std::env::var_os("PROGLOG_STORE").is_none() {
+        if lsfs_terminal::variables::find("PROGLOG_STORE").is_none() {
             let store = args.data_dir.join(OWN_STORE_DIR);
             proglog_node::node::create_closed_dir(&store)?;
             add("--store", store.display().to_string());
@@ -104,7 +104,7 @@ impl Node {
 }
 
 pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()> {
-    let stop = StopRequest::install()?;
+    let stop = StopRequest::install_for_server()?;
     let runtime = super::runtime()?;
     let cluster = |address: SocketAddr| {
         runtime.block_on(http::get::<Cluster>(&ServerArg::plain(address), "/v1/cluster"))

@@ -5,6 +5,7 @@
 //! `lsfs` has some of them, too: hence [`Program`].
 
 mod acl;
+mod address;
 mod bench;
 mod cert;
 mod cluster;
@@ -25,6 +26,7 @@ mod observer_config;
 mod partition_arg;
 mod port_owner;
 mod printed;
+mod private_dir;
 mod produce;
 mod recover;
 mod schema;
@@ -51,7 +53,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use lsfs_terminal::stop::StopRequest;
 use proglog_partition::tier::StoreOptions;
 use proglog_server::doors::{OtherDoors, Signers};
@@ -185,7 +187,8 @@ pub fn command() -> clap::Command {
 
 /// Runs the command with these arguments, of which the first is its name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let cli = match Cli::try_parse_from(arguments) {
+    let matches = lsfs_terminal::variables::apply(Cli::command()).try_get_matches_from(arguments);
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => lsfs_terminal::hints::for_kafka_users(error).exit(),
     };

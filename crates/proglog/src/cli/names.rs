@@ -23,6 +23,7 @@ pub fn group_names(server: Option<&str>) -> Vec<String> {
 
 fn ask<T: DeserializeOwned>(server: Option<&str>, path: &str) -> Option<T> {
     let command = ServerArg::augment_args(clap::Command::new("").no_binary_name(true));
+    let command = lsfs_terminal::variables::apply(command);
     let matches = command.try_get_matches_from(server.map(|server| format!("--server={server}"))).ok()?;
     let server = ServerArg::from_arg_matches(&matches).ok()?;
     runtime()

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches, Parser};
 use hyper::Method;
 use proglog_node::api::Findings;
 use tokio::time::timeout;
@@ -33,7 +33,9 @@ pub fn tell_node(dir: &Path, server: Option<&str>, findings: &Findings) -> anyho
         Some(server) => server.to_string(),
         None => from_here(read_text(&dir.join(ADDRESS_FILE))?.trim().parse()?).to_string(),
     };
-    let Client { server } = Client::try_parse_from(["", "--server", &address])?;
+    let command = lsfs_terminal::variables::apply(Client::command());
+    let Client { server } =
+        Client::from_arg_matches(&command.try_get_matches_from(["", "--server", &address])?)?;
     let told = http::call(&server, Method::POST, "/v1/cluster/damage", Some(findings));
     runtime()?.block_on(async { timeout(TELL_TIME, told).await.context("it does not answer")?.map(drop) })
 }

@@ -148,6 +148,7 @@ pub fn run_as(program: &str, arguments: impl IntoIterator<Item = OsString>) -> E
     }
     let command =
         if arguments.iter().any(|argument| argument == "serve") { Cli::command() } else { command() };
+    let command = lsfs_terminal::variables::apply(command);
     let parse = |arguments: &[OsString]| {
         let parsed = command.clone().try_get_matches_from(arguments);
         parsed.and_then(|matches| Cli::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())

@@ -17,12 +17,10 @@ pub(super) async fn objects(servers: &str) -> anyhow::Result<String> {
     // It speaks no TLS, so it must work on a system without certificates.
     let client = reqwest::Client::builder().tls_certs_only([]);
     let client = client.timeout(Duration::from_secs(10)).no_proxy().build()?;
-    let of_file = std::env::var_os("PROGLOG_TOKEN_FILE").and_then(|file| {
-        read_secret(file.as_ref())
-            .inspect_err(|error| tracing::warn!("PROGLOG_TOKEN_FILE is not used: {error:#}"))
-            .ok()
+    let of_file = lsfs_terminal::variables::find("PROGLOG_TOKEN_FILE").and_then(|(name, file)| {
+        read_secret(file.as_ref()).inspect_err(|error| tracing::warn!("{name} is not used: {error:#}")).ok()
     });
-    let token = of_file.or_else(|| std::env::var("PROGLOG_TOKEN").ok());
+    let token = of_file.or_else(|| lsfs_terminal::variables::text("PROGLOG_TOKEN"));
     let mut left = addresses.iter();
     let (address, answer) = loop {
         let Some(address) = left.next() else {
