@@ -109,7 +109,7 @@ impl First {
         (matches!(binding, "n" | "y") && is_itself).then(|| First {
             header: format!("{binding},{acts_for},"),
             bare: bare.to_string(),
-            user: user.to_string(),
+            user: user.replace("=2C", ",").replace("=3D", "="),
             nonce: nonce.to_string(),
         })
     }
@@ -155,6 +155,13 @@ impl First {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_user_name_survives_its_escapes() {
+        for user in ["a,b=c", "=2C", "=3D2C", "ü@example.test"] {
+            assert_eq!(First::read(&First::new(user, "nonce".to_string()).message()).unwrap().user, user);
+        }
+    }
 
     #[test]
     fn both_sides_say_what_the_example_of_rfc_7677_says() {

@@ -5,7 +5,7 @@ use proglog_wire::scram::{First, Hash, ITERATIONS};
 use super::{Policy, Rule};
 
 const POLICY: &str = "\u{FEFF}# shop\r\np, root, *, admin\np, \"Doe, J.\", group:ü*, consume@::1, deny\n\
-    p, User:a, cluster, create\np, *, transaction:t, produce,";
+    p, CN=a\\, b,O=c, t, produce\np, User:a, cluster, create\np, *, transaction:t, produce,";
 
 fn check_policy(text: &str) {
     let Ok(policy) = Policy::parse(text) else { return };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use proglog_wire::scram::Hash;
 
+use super::names::{is_distinguished_name, unescaped};
 use super::rule::{RULES_MAX, Rule, RuleFault};
 
 /// What a policy file says.
@@ -54,13 +55,37 @@ impl Policy {
     }
 }
 
-fn parse_line(line: &str) -> Result<Vec<Rule>, RuleFault> {
+/// If a line's principal is a distinguished name, which has commas and escapes of its own: that, and the later fields.
+fn split_subject(line: &str) -> Option<(&str, &str)> {
+    let text = line.strip_prefix('p')?.trim_start().strip_prefix(',')?.trim_start();
+    let (subject, rest) = match text.strip_prefix('"') {
+        Some(text) => {
+            let (end, _) = unescaped(text).find(|(_, letter)| *letter == '"')?;
+            (&text[..end], text[end + 1..].trim_start().strip_prefix(',')?)
+        }
+        None => {
+            let (end, _) = unescaped(text)
+                .find(|&(at, letter)| letter == ',' && !is_distinguished_name(&text[at + 1..]))?;
+            (text[..end].trim_end(), &text[end + 1..])
+        }
+    };
+    is_distinguished_name(subject.trim_start_matches("User:")).then_some((subject, rest))
+}
+
+fn split_fields(line: &str) -> Vec<&str> {
     let mut is_quoted = false;
     let fields = line.split(|letter| {
         is_quoted ^= letter == '"';
         letter == ',' && !is_quoted
     });
-    let fields: Vec<&str> = fields.map(|field| field.trim().trim_matches('"')).collect();
+    fields.map(|field| field.trim().trim_matches('"')).collect()
+}
+
+fn parse_line(line: &str) -> Result<Vec<Rule>, RuleFault> {
+    let fields = match split_subject(line) {
+        Some((subject, rest)) => [vec!["p", subject], split_fields(rest)].concat(),
+        None => split_fields(line),
+    };
     match fields[..] {
         // Spreadsheets write empty cells.
         _ if fields.iter().all(|field| field.is_empty()) => Ok(Vec::new()),
@@ -69,7 +94,7 @@ fn parse_line(line: &str) -> Result<Vec<Rule>, RuleFault> {
         }
         ["p", principal, resource, action, "deny"] => Rule::parse(principal, resource, action, true),
         _ => Err(RuleFault(
-            "expected `p, PRINCIPAL, RESOURCE, ACTION`, perhaps followed by `, deny`".to_string(),
+            "expected `p, PRINCIPAL, RESOURCE, ACTION`, perhaps followed by `, deny`; write a certificate's subject as CN=shop,O=Example".to_string(),
         )),
     }
 }
@@ -78,7 +103,7 @@ fn parse_line(line: &str) -> Result<Vec<Rule>, RuleFault> {
 mod tests {
     use super::super::Action::{Admin, Alter, Consume, Create, Delete, Describe, Produce};
     use super::super::Operation::{AlterConfigs, DescribeConfigs, Plain};
-    use super::super::{Resource, Rules};
+    use super::super::{Asking, Resource, Rules};
     use super::*;
 
     #[test]
@@ -126,12 +151,12 @@ mod tests {
             ("all", Produce, transaction("a"), false),
         ] {
             assert_eq!(
-                rules.allow((principal, None), action.into(), resource),
+                rules.allow(Asking::new(principal, None), action.into(), resource),
                 expected,
                 "{principal} {action} {resource}"
             );
         }
-        assert!(Rules::default().have_admin(("anonymous", None)));
+        assert!(Rules::default().have_admin(Asking::new("anonymous", None)));
     }
 
     #[test]
@@ -152,10 +177,11 @@ mod tests {
             ("maker", "::1", Plain(Describe), false),
             ("barred", "::1", Plain(Create), false),
         ] {
-            let allowed = rules.allow((principal, host.parse().ok()), operation, Resource::topic("t"));
+            let allowed =
+                rules.allow(Asking::new(principal, host.parse().ok()), operation, Resource::topic("t"));
             assert_eq!(allowed, expected, "{principal} {host} {operation}");
         }
-        assert!(!rules.allow(("maker", None), Plain(Describe), Resource::CLUSTER));
+        assert!(!rules.allow(Asking::new("maker", None), Plain(Describe), Resource::CLUSTER));
         assert_eq!(Policy::parse("p, a, *, create").unwrap().rules.len(), 1);
     }
 
@@ -173,6 +199,21 @@ mod tests {
             assert_eq!(Rule::parse("a", &longest, "admin", false).unwrap()[0].resource(), longest);
             assert!(Rule::parse("a", &format!("{longest}x"), "admin", false).is_err(), "{label}");
         }
+    }
+
+    #[test]
+    fn a_subject_keeps_its_commas_and_escapes_with_or_without_quotes() {
+        let long = format!("CN=a{}", ",OU=unit".repeat(100));
+        for subject in
+            ["CN=a", r"CN=Doe\, J.,O=A B,2.5.4.5=#130131", r#"CN=\"a\,b\""#, r"CN=a\\", long.as_str()]
+        {
+            for written in [subject.to_string(), format!("User:{subject} "), format!("\"{subject}\"")] {
+                let rules = parse_line(&format!("p, {written},group:O=b,consume,deny")).unwrap();
+                assert_eq!(Ok(rules), Rule::parse(subject, "group:O=b", "consume", true));
+            }
+        }
+        assert!(parse_line("p, CN=a, O=b, t, produce").is_err());
+        assert!(parse_line(&format!("p, {long},{long}, t, produce")).is_err());
     }
 
     #[test]

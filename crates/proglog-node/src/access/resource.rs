@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::action::{Action, Operation};
 
-/// The longest principal, and the longest name in a rule.
+/// The longest resource name in a rule, and the longest principal below level 11.
 pub(super) const NAME_BYTES_MAX: usize = 255;
 
 /// A kind of resource. ACLs are stored and listed in the order of these variants, so a new one goes last.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use super::action::{Action, Operation};
 use super::deprecated;
+use super::names::PRINCIPAL_BYTES_MAX;
 use super::resource::{NAME_BYTES_MAX, Resource, ResourceKind};
 
 /// The principal of callers that have not said who they are.
@@ -52,11 +53,12 @@ impl Rule {
         action: &str,
         denies: bool,
     ) -> Result<Vec<Rule>, RuleFault> {
-        let is_name = |name: &str| {
-            name.len() <= NAME_BYTES_MAX && name.trim() == name && !name.contains(char::is_control)
-        };
+        let is_name = |name: &str| name.trim() == name && !name.contains(char::is_control);
         // As Kafka writes it.
         let principal = principal.trim_start_matches("User:");
+        if principal.len() > PRINCIPAL_BYTES_MAX {
+            return Err(RuleFault(format!("a principal has at most {PRINCIPAL_BYTES_MAX} bytes")));
+        }
         if principal.is_empty() || !is_name(principal) || principal != "*" && principal.ends_with('*') {
             return Err(RuleFault(format!("{principal:?} is no principal: expected a whole name, or *")));
         }
@@ -149,6 +151,11 @@ impl Rule {
         matches!(self.operation, Operation::Plain(_)) && self.host.is_none()
     }
 
+    /// Whether its principal is too long for nodes below level 11.
+    pub(crate) fn has_long_principal(&self) -> bool {
+        self.principal.len() > NAME_BYTES_MAX
+    }
+
     /// Its name or prefix, in the released form.
     #[doc(hidden)]
     pub fn stem(&self) -> &str {
@@ -161,22 +168,14 @@ impl Rule {
         self.pattern.strip_suffix('*').map_or(name == self.pattern, |prefix| name.starts_with(prefix))
     }
 
-    fn covers(
-        &self,
-        (principal, from): Asking<'_>,
-        asked: Operation,
-        Resource(kind, name): Resource<'_>,
-    ) -> bool {
+    fn covers(&self, from: Option<IpAddr>, asked: Operation, Resource(kind, name): Resource<'_>) -> bool {
         let is_there = |host: &String| {
             from.map_or(!self.denies, |from| {
                 host.parse::<IpAddr>().is_ok_and(|host| host.to_canonical() == from.to_canonical())
             })
         };
-        // `*` gives nothing to strangers.
-        let is_for_all = self.principal == "*" && (self.denies || principal != ANONYMOUS);
         let target = self.target();
-        (self.principal == principal || is_for_all)
-            && target.0 == kind
+        target.0 == kind
             && target.includes(name)
             && self.operation.covers(asked, self.denies, kind == ResourceKind::Topic)
             && self.host.as_ref().is_none_or(is_there)
@@ -190,8 +189,30 @@ impl fmt::Display for Rule {
     }
 }
 
-/// A principal, and where it calls from. Without that, the question is whether it may from some host.
-type Asking<'a> = (&'a str, Option<IpAddr>);
+/// Who asks for a decision. The names are those of a [`Caller`](super::Caller).
+#[derive(Clone, Copy)]
+pub(crate) struct Asking<'a> {
+    pub(super) principal: &'a str,
+    pub(super) subject: Option<&'a str>,
+    pub(super) deny_only_names: &'a [String],
+    pub(crate) is_super_user: bool,
+    /// Without one, the question is whether it may from some host.
+    pub(super) host: Option<IpAddr>,
+}
+
+impl<'a> Asking<'a> {
+    pub(crate) fn new(principal: &'a str, host: Option<IpAddr>) -> Asking<'a> {
+        Asking { principal, subject: None, deny_only_names: &[], is_super_user: false, host }
+    }
+
+    /// The principals whose ACLs apply, each with whether its allows do. `*` allows nothing to anonymous clients.
+    fn principals(self) -> impl Iterator<Item = (&'a str, bool)> {
+        [(self.principal, true), ("*", self.principal != ANONYMOUS)]
+            .into_iter()
+            .chain(self.subject.map(|subject| (subject, true)))
+            .chain(self.deny_only_names.iter().map(|name| (name.as_str(), false)))
+    }
+}
 
 /// Rules by principal and by name or prefix: a decision does not take longer because there are many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -222,6 +243,9 @@ impl Rules {
 
     /// Whether a principal may do something. Without any rule, everybody may do all.
     pub(crate) fn allow(&self, asking: Asking<'_>, action: Operation, resource: Resource<'_>) -> bool {
+        if asking.is_super_user {
+            return true;
+        }
         // The rules that `*` stands for are stored one by one, and none of them names a part of the cluster.
         let of_admins = resource
             .0
@@ -248,9 +272,12 @@ impl Rules {
         let Resource(_, name) = resource;
         let stems = (0..=name.len().min(NAME_BYTES_MAX)).filter_map(|end| name.get(..end));
         let mut is_allowed = None;
-        for by_stem in [asking.0, "*"].into_iter().filter_map(|principal| self.0.get(principal)) {
+        for (principal, may_allow) in asking.principals() {
+            let Some(by_stem) = self.0.get(principal) else { continue };
             let near = stems.clone().filter_map(|stem| by_stem.get(stem)).flatten();
-            for rule in near.filter(|rule| rule.covers(asking, action, resource)) {
+            for rule in
+                near.filter(|rule| (may_allow || rule.denies) && rule.covers(asking.host, action, resource))
+            {
                 if rule.denies {
                     return Some(false);
                 }

@@ -9,6 +9,8 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use proglog_wire::scram::{Hash, ITERATIONS, Keys, random};
 use subtle::ConstantTimeEq;
 
+use super::names::{decode_user, encode_user};
+
 /// No two secrets have the same one.
 pub(crate) type Salt = [u8; 16];
 
@@ -67,8 +69,8 @@ impl fmt::Debug for ClusterKey {
 }
 
 /// The user that a token claims to be of.
-pub(crate) fn user_of_token(token: &str) -> &str {
-    token.rsplit_once('.').map_or("", |(user, _)| user)
+pub(crate) fn user_of_token(token: &str) -> String {
+    decode_user(token.rsplit_once('.').map_or("", |(user, _)| user))
 }
 
 impl Secret {
@@ -105,6 +107,7 @@ impl Secret {
     /// Makes a token.
     #[doc(hidden)]
     pub fn new_token(user: &str, expires_ms: Option<i64>) -> (String, Secret) {
+        let user = encode_user(user);
         let (token, salt) = (format!("{user}.{}", BASE64_URL_SAFE_NO_PAD.encode(random::<32>())), random());
         let hashed = Hashed::Token(Hash::Sha256.sign(&salt, &token));
         (token, Secret { salt, expires_ms, hashed })

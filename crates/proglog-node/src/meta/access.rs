@@ -8,18 +8,22 @@ use serde::{Deserialize, Serialize};
 
 use super::lists::{put_list, put_text, take_list};
 use super::stored::stored;
-use crate::access::{ANONYMOUS, ClusterKey, Policy, RULES_MAX, Rule, Rules, Secret};
+use crate::access::{
+    ANONYMOUS, Asking, ClusterKey, Policy, RULES_MAX, Rule, Rules, Secret, USER_BYTES_MAX,
+    is_extended_user_name, is_user_name,
+};
 
 const ADD_SECRET: u32 = 1;
 const REMOVE_USER: u32 = 2;
 const CHANGE_RULES: u32 = 3;
 const SET_POLICY: u32 = 4;
 const KEEP_NEWEST: u32 = 5;
+/// As [`ADD_SECRET`], for a user name that needs level 11.
+const ADD_EXTENDED_SECRET: u32 = 6;
 
 const USERS_MAX: usize = 10_000;
 /// The most secrets of one user. Several let a new token come into use before the old one expires.
 const SECRETS_MAX: usize = 16;
-const NAME_BYTES_MAX: usize = 128;
 
 /// A change of users or rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +80,8 @@ stored!(enum Hash {
 pub enum AccessRefused {
     /// The name cannot be that of a user.
     #[error(
-        "the name of a user has 1 to {NAME_BYTES_MAX} of the letters a-z, A-Z, 0-9, '.', '_' and '-', and is not {ANONYMOUS}"
+        "the name of a user has 1 to {USER_BYTES_MAX} bytes without control characters or outer spaces, does not start with User: or \
+         end with *, and is not {ANONYMOUS}"
     )]
     Name,
     /// There is no such user.
@@ -153,6 +158,18 @@ impl Access {
         self.added.union(&self.of_file).map(|rule| (rule, self.of_file.contains(rule)))
     }
 
+    pub(crate) fn has_rule(&self, rule: &Rule) -> bool {
+        self.added.contains(rule) || self.of_file.contains(rule)
+    }
+
+    /// The ACLs that a new user of this name gets, as policy lines. None if the user exists.
+    pub(crate) fn inherited_by(&self, user: &str) -> Vec<String> {
+        if self.users.contains_key(user) {
+            return Vec::new();
+        }
+        self.listed().filter(|(rule, _)| rule.principal == user).map(|(rule, _)| rule.to_string()).collect()
+    }
+
     /// Whether this is the file that a node has read last.
     pub(crate) fn has_policy(&self, node: u64, policy: &Policy) -> bool {
         self.files.get(&node) == Some(&policy.digest)
@@ -180,11 +197,7 @@ impl Access {
     pub(super) fn apply(&mut self, change: AccessChange) -> Result<(), AccessRefused> {
         match change {
             AccessChange::AddSecret { user, secret, replaces, time_ms, key } => {
-                let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-                if !(1..=NAME_BYTES_MAX).contains(&user.len())
-                    || !user.bytes().all(is_allowed)
-                    || user == ANONYMOUS
-                {
+                if !is_user_name(&user) {
                     return Err(AccessRefused::Name);
                 }
                 let mut secrets = if replaces { Vec::new() } else { self.secrets(&user).to_vec() };
@@ -224,7 +237,9 @@ impl Access {
                 }
                 let rules: Rules = added.union(&self.of_file).collect();
                 // Before, too: another admin may have taken its right while this was on its way.
-                if [&self.rules, &rules].iter().any(|rules| !rules.have_admin((&by, None))) {
+                if by != AccessChange::CHECKED_BY_NODE
+                    && [&self.rules, &rules].iter().any(|rules| !rules.have_admin(Asking::new(&by, None)))
+                {
                     return Err(if by == ANONYMOUS {
                         AccessRefused::Nameless
                     } else {
@@ -299,10 +314,25 @@ fn take_rules(fields: &mut FieldReader<'_>) -> Result<BTreeSet<Rule>, StateFault
 }
 
 impl AccessChange {
+    /// Stands for the author of a change of ACLs if only its node can tell that it stays an admin. No principal has this name.
+    pub(crate) const CHECKED_BY_NODE: &'static str = "\0checked";
+
+    /// Whether a node below level 11 could not read it, or would apply it differently. No entry of an older log does.
+    pub(super) fn needs_principal_level(&self) -> bool {
+        match self {
+            AccessChange::AddSecret { user, .. } => is_extended_user_name(user),
+            AccessChange::ChangeRules { by, add, remove } => {
+                by == Self::CHECKED_BY_NODE || add.iter().chain(remove).any(Rule::has_long_principal)
+            }
+            AccessChange::SetPolicy { policy, .. } => policy.rules.iter().any(Rule::has_long_principal),
+            AccessChange::RemoveUser(_) | AccessChange::KeepNewest(_) => false,
+        }
+    }
+
     pub(super) fn encode(&self, out: &mut FieldWriter) {
         match self {
             AccessChange::AddSecret { user, secret, replaces, time_ms, key } => {
-                out.put_u32(ADD_SECRET);
+                out.put_u32(if is_extended_user_name(user) { ADD_EXTENDED_SECRET } else { ADD_SECRET });
                 put_text(out, user);
                 secret.encode(out);
                 out.put_u32((*replaces).into());
@@ -334,8 +364,12 @@ impl AccessChange {
 
     pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<AccessChange, StateFault> {
         Ok(match fields.u32("change of access")? {
-            ADD_SECRET => AccessChange::AddSecret {
-                user: fields.string("user")?,
+            number @ (ADD_SECRET | ADD_EXTENDED_SECRET) => AccessChange::AddSecret {
+                user: match fields.string("user")? {
+                    // An older node logged this change and refused it, so its replay must be refused too.
+                    user if number == ADD_SECRET && is_extended_user_name(&user) => String::new(),
+                    user => user,
+                },
                 secret: Secret::decode(fields)?,
                 replaces: fields.truth("whether a secret replaces others")?,
                 time_ms: fields.u64("time of a change")? as i64,
@@ -354,5 +388,26 @@ impl AccessChange {
             },
             found => return Err(StateFault::Value { field: "change of access", found }),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_that_an_older_node_refused_does_not_appear_on_replay() {
+        let (user, key) = ("ann@example.test".to_string(), ClusterKey::default());
+        let (_, secret) = Secret::new_token(&user, None);
+        let mut out = FieldWriter::default();
+        AccessChange::AddSecret { user, secret, replaces: false, time_ms: 0, key }.encode(&mut out);
+        let replay = |bytes: &[u8]| {
+            let change = AccessChange::decode(&mut FieldReader::new(bytes)).unwrap();
+            (change.needs_principal_level(), Access::default().apply(change))
+        };
+        let mut bytes = out.into_bytes();
+        assert_eq!(replay(&bytes), (true, Ok(())));
+        bytes[..4].copy_from_slice(&ADD_SECRET.to_le_bytes());
+        assert_eq!(replay(&bytes), (false, Err(AccessRefused::Name)));
     }
 }

@@ -1,6 +1,7 @@
 //! `proglog acl`: who may do what.
 
 use hyper::Method;
+use proglog_node::access::spelling_warning;
 use proglog_node::api::{AclChange, Acls, RuleInfo};
 
 use super::http::call;
@@ -65,7 +66,7 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 struct Named {
-    /// A user, the name in a certificate, * for all of them, or anonymous for callers without a name
+    /// A user, a certificate's subject or common name, * for all of them, or anonymous for callers without a name
     principal: String,
     /// TOPIC, topic:NAME, group:NAME, transaction:ID, subject:NAME, namespace:NAME, cluster or *; a name may end with *
     resource: String,
@@ -101,6 +102,11 @@ pub(super) fn run(args: &AclArgs) -> anyhow::Result<()> {
     let method = if change.is_some() { Method::PATCH } else { Method::GET };
     let answer = runtime()?.block_on(call(&out.server, method, "/v1/acls", change.as_ref()))?;
     let Acls { rules } = answer.read()?;
+    if let AclCommand::Add(named) = &args.command
+        && let Some(warning) = spelling_warning(&named.principal)
+    {
+        tracing::warn!("{warning}");
+    }
     if rules.is_empty() {
         tracing::warn!("there are no rules, so everybody may do all");
     }

@@ -108,7 +108,12 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
                 let users = look::<Users>(&out.server, "/v1/users").await;
                 let is_new = users.is_some_and(|known| known.users.iter().all(|user| user.name != *name));
                 let rules = if is_new { rules_of(&out.server, name).await } else { Vec::new() };
-                out.call(Method::POST, "/v1/users", Some(&new), in_words).await?;
+                let answer = call(&out.server, Method::POST, "/v1/users", Some(&new)).await?;
+                out.print(&answer, || answer.read().map(in_words))?;
+                let fields: serde_json::Value = answer.read()?;
+                if let Some(warning) = fields["warning"].as_str().filter(|_| rules.is_empty()) {
+                    eprintln!("{warning}");
+                }
                 say_rules(&format!("the new user {name} gets the rules that its name has already"), &rules);
                 Ok(())
             }

@@ -52,17 +52,26 @@ impl Denials {
 
     /// Counts a denial. The first of its kind is logged at once.
     pub(crate) fn note(&self, caller: &Caller, denied: &Denied) {
-        let who = Denial {
-            principal: Some(caller.principal.clone()),
-            address: Some(caller.address.ip()),
-            ..Denial::default()
-        };
-        let whole = match denied {
+        match denied {
             Denied::Forbidden { action, resource, .. } => {
-                Denial { action: Some(*action), resource: Some(resource.clone()), ..who.clone() }
+                self.count(
+                    caller,
+                    Denial { action: Some(*action), resource: Some(resource.clone()), ..Denial::default() },
+                );
             }
-            other => Denial { reason: Some(other.to_string()), ..who.clone() },
-        };
+            other => self.note_reason(caller, other.to_string()),
+        }
+    }
+
+    /// The same for a failed authentication, whose reason the client need not be told.
+    pub(crate) fn note_reason(&self, caller: &Caller, reason: String) {
+        self.count(caller, Denial { reason: Some(reason), ..Denial::default() });
+    }
+
+    fn count(&self, caller: &Caller, what: Denial) {
+        let (principal, address) = (Some(caller.principal.clone()), Some(caller.address.ip()));
+        let who = Denial { principal: principal.clone(), address, ..Denial::default() };
+        let whole = Denial { principal, address, ..what };
         let mut all = self.all();
         let is_own =
             |(denial, _): &(&Denial, _)| (&denial.principal, denial.address) == (&who.principal, who.address);

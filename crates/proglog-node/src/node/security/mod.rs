@@ -2,10 +2,11 @@
 
 mod audit;
 pub(super) mod denials;
+mod principals;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -21,7 +22,8 @@ use super::membership::Membership;
 use super::replicas::Replicas;
 use super::routing::Router;
 use crate::access::{
-    ANONYMOUS, Action, Caller, Denied, Operation, Policy, Proof, Resource, Rule, Rules, Secret, user_of_token,
+    ANONYMOUS, Action, Asking, Caller, Denied, Operation, Policy, PrincipalOptions, Proof, Resource, Rule,
+    Rules, Secret, user_of_token,
 };
 use crate::meta::{
     AUDIT_TOPIC, Access, AccessChange, AccessRefused, ForgetPassword, MetaCommand, MetaError, MetaLog,
@@ -46,6 +48,7 @@ pub struct Authorizer {
     /// Passwords are checked one after the other: guesses must not take all processors.
     hashing: Arc<tokio::sync::Mutex<()>>,
     denials: Denials,
+    principal_options: OnceLock<PrincipalOptions>,
 }
 
 impl Authorizer {
@@ -60,6 +63,7 @@ impl Authorizer {
             lacks_policy: AtomicBool::new(false),
             hashing: Arc::default(),
             denials: Denials::default(),
+            principal_options: OnceLock::new(),
         }
     }
 
@@ -111,6 +115,7 @@ impl Authorizer {
                 sleep(LOOK_AGAIN_AFTER).await;
             }
             if !is_known() {
+                self.check_principals(&policy.rules)?;
                 self.change_access(AccessChange::SetPolicy { node, policy: policy.clone() }).await?;
             }
             // The leader may have it long before this node does.
@@ -129,26 +134,30 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Adds and removes rules, unless the caller is no admin afterwards. The meta log does not know its host.
+    /// Adds and removes rules, unless the caller is no admin afterwards. The meta log knows only one of its names,
+    /// and neither its host nor the super users.
     pub async fn change_rules(
         &self,
         caller: &Caller,
         add: BTreeSet<Rule>,
         remove: BTreeSet<Rule>,
     ) -> Result<(), MetaError> {
-        let by = caller.principal.clone();
-        let rules: Rules = self.meta.read(|state| {
-            state
-                .access()
-                .listed()
-                .map(|(rule, _)| rule)
-                .filter(|rule| !remove.contains(rule))
-                .chain(&add)
-                .collect()
+        self.check_principals(&add)?;
+        let (stays_admin, admin_name) = self.meta.read(|state| {
+            let kept = state.access().listed().map(|(rule, _)| rule).filter(|rule| !remove.contains(rule));
+            let (before, after) = (state.access().rules(), kept.chain(&add).collect::<Rules>());
+            let stays_admin = |asking: Asking<'_>| before.have_admin(asking) && after.have_admin(asking);
+            let admin_name = caller.names().filter(|name| stays_admin(Asking::new(name, None))).last();
+            (stays_admin(self.asking(caller)), admin_name)
         });
-        if rules.have_admin((&by, None)) && !rules.have_admin(caller.asking()) {
-            return Err(MetaError::Refused(AccessRefused::LockOut(by).into()));
-        }
+        let by = match (stays_admin, admin_name) {
+            (true, name) => name.unwrap_or(AccessChange::CHECKED_BY_NODE).to_string(),
+            (false, Some(name)) => {
+                return Err(MetaError::Refused(AccessRefused::LockOut(name.to_string()).into()));
+            }
+            // The meta log refuses it, and may have a better reason.
+            (false, None) => caller.principal.clone(),
+        };
         self.change_access(AccessChange::ChangeRules { by, add, remove }).await
     }
 
@@ -165,9 +174,9 @@ impl Authorizer {
 
     fn verify_by(&self, access: &Access, caller: &Caller) -> Result<(), Denied> {
         let holds = match caller.proof {
-            Proof::Unneeded if access.rules().admit_strangers() => true,
+            Proof::Unneeded if access.rules().admit_strangers() || self.asking(caller).is_super_user => true,
             Proof::Unneeded | Proof::Missing => return Err(Denied::Nameless),
-            Proof::Certificate { expires_ms } => now_ms(&self.env) <= expires_ms,
+            Proof::Certificate { expires_ms } | Proof::Jwt { expires_ms } => now_ms(&self.env) <= expires_ms,
             Proof::Secret(salt) => {
                 let mut secrets = access.secrets(&caller.principal).iter();
                 secrets.any(|secret| secret.salt == salt && secret.is_valid_at(now_ms(&self.env)))
@@ -191,12 +200,12 @@ impl Authorizer {
                 Action::Produce => false,
                 _ if resource.1 != AUDIT_TOPIC => true,
                 Action::Consume | Action::Describe => true,
-                Action::Alter => rules.have_admin(caller.asking()),
+                Action::Alter => rules.have_admin(self.asking(caller)),
                 Action::Create | Action::Delete | Action::Admin => false,
             };
             spares_internal
                 && self.verify_by(state.access(), caller).is_ok()
-                && rules.allow(caller.asking(), operation, resource)
+                && rules.allow(self.asking(caller), operation, resource)
         })
     }
 
@@ -267,14 +276,12 @@ impl Authorizer {
             let claimed = caller.named(if is_known { user } else { ANONYMOUS }, Proof::Missing);
             return Err(self.deny(&claimed, Denied::Wrong));
         };
-        let named = caller.named(user, Proof::Secret(secret.salt));
-        self.verify(&named).map_err(|denied| self.deny(&named, denied))?;
-        Ok(Arc::new(named))
+        self.admit(caller.named(user, Proof::Secret(secret.salt))).map(Arc::new)
     }
 
     pub fn log_in_by_token(&self, caller: &Caller, token: &str) -> Result<Arc<Caller>, Denied> {
         let user = user_of_token(token);
-        self.log_in(caller, user, self.token_of(user, token))
+        self.log_in(caller, &user, self.token_of(&user, token))
     }
 
     /// A token of the user is a password, too: many tools have no other field.

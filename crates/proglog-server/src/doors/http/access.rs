@@ -6,7 +6,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use proglog_node::access::{ClusterKey, Proof, Rule, Secret};
+use proglog_node::access::{Proof, Rule, Secret, encode_user};
 use proglog_node::api::{
     AclChange, Acls, AddedSecret, NewSecret, RuleInfo, S3Key, SecretInfo, UserInfo, Users,
 };
@@ -27,10 +27,19 @@ pub(super) async fn users(State(context): Shared) -> Json<Users> {
     Json(Users { users: context.node.meta().read(|state| state.access().users().iter().map(user).collect()) })
 }
 
+#[derive(serde::Serialize)]
+pub(super) struct Added {
+    #[serde(flatten)]
+    secret: AddedSecret,
+    /// The rights that a new user inherits with its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
 pub(super) async fn add_secret(
     State(context): Shared,
     new: Result<Json<NewSecret>, JsonRejection>,
-) -> Answer<AddedSecret> {
+) -> Answer<Added> {
     let Json(NewSecret { name, password, valid_for_ms, replace }) = new?;
     let time_ms = context.node.now_ms();
     let expires_ms = valid_for_ms.map(|time| time_ms.saturating_add_unsigned(time));
@@ -49,13 +58,8 @@ pub(super) async fn add_secret(
             (Some(token), secret)
         }
     };
-    let (user, key) = (name.clone(), ClusterKey::random());
-    context
-        .node
-        .authorizer()
-        .change_access(AccessChange::AddSecret { user, secret, replaces: replace, time_ms, key })
-        .await?;
-    Ok(Json(AddedSecret { name, token, expires_ms }))
+    let warning = context.node.authorizer().add_secret(name.clone(), secret, replace).await?;
+    Ok(Json(Added { secret: AddedSecret { name, token, expires_ms }, warning }))
 }
 
 pub(super) async fn remove_user(
@@ -91,7 +95,7 @@ pub(super) async fn s3_key(
         return Err(Failed(StatusCode::NOT_FOUND, reason));
     };
     tracing::info!(user = name, to = caller.principal, "an S3 secret was told");
-    Ok(Json(S3Key { access_key_id: name, secret_access_key, expires_ms }))
+    Ok(Json(S3Key { access_key_id: encode_user(&name), secret_access_key, expires_ms }))
 }
 
 pub(super) async fn rules(State(context): Shared) -> Json<Acls> {

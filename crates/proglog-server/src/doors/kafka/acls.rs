@@ -8,7 +8,7 @@ use proglog_kafka::protocol::access::{
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
     DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
-use proglog_node::access::{ANONYMOUS, Action, Operation, Resource, ResourceKind, Rule};
+use proglog_node::access::{ANONYMOUS, Action, KAFKA_ANONYMOUS, Operation, Resource, ResourceKind, Rule};
 
 use super::Context;
 use super::faults::{Because, Coded, Failure};
@@ -27,7 +27,6 @@ const KINDS: [(ResourceKind, i8); 4] = [
     (ResourceKind::Cluster, 4),
     (ResourceKind::TransactionalId, 5),
 ];
-const KAFKAS_ANONYMOUS: &str = "ANONYMOUS";
 
 /// Kafka's number for an operation.
 fn number_of(operation: Operation) -> i8 {
@@ -110,8 +109,8 @@ fn from_kafka(acl: &AclCreation) -> Result<Rule, String> {
 
 /// Whether this is Kafka's word for clients without a name, and no user is called so.
 fn means_anonymous(context: &Context, principal: &str) -> bool {
-    principal.strip_prefix("User:") == Some(KAFKAS_ANONYMOUS)
-        && context.node.meta().read(|state| state.access().secrets(KAFKAS_ANONYMOUS).is_empty())
+    principal.strip_prefix("User:") == Some(KAFKA_ANONYMOUS)
+        && context.node.meta().read(|state| state.access().secrets(KAFKA_ANONYMOUS).is_empty())
 }
 
 /// The rules that a filter asks for.

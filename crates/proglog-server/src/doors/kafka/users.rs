@@ -9,8 +9,8 @@ use proglog_kafka::protocol::access::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, ScramCredentialUpsertion,
     UserCredentials, UserResult,
 };
-use proglog_node::access::{Action, ClusterKey, Resource, Secret};
-use proglog_node::meta::{AccessChange, MetaError};
+use proglog_node::access::{Action, Resource, Secret};
+use proglog_node::meta::MetaError;
 use proglog_node::node::TopicFault;
 use proglog_wire::scram::Hash;
 
@@ -89,35 +89,29 @@ pub(super) async fn change(
             Ok(()) => change_one(context, user.clone(), mechanism, new).await,
         };
         let (error_code, error_message) = Failure::fields(&changed);
+        let error_message = changed.unwrap_or(error_message);
         results.push(UserResult { user, error_code, error_message });
     }
     AlterUserScramCredentialsResponse { throttle_time_ms: 0, results }
 }
 
+/// Returns a warning if a new user inherits rights.
 async fn change_one(
     context: &Context,
     user: String,
     mechanism: i8,
     new: Option<ScramCredentialUpsertion>,
-) -> Result<(), Failure> {
+) -> Result<Option<String>, Failure> {
     let (_, hash) = MECHANISMS
         .into_iter()
         .find(|(number, _)| *number == mechanism)
         .ok_or(ErrorCode::UNSUPPORTED_SASL_MECHANISM)?;
     let changed = match new {
-        Some(new) => {
-            let (secret, time_ms, key) =
-                (secret_of(hash, &new)?, context.node.now_ms(), ClusterKey::random());
-            context
-                .node
-                .authorizer()
-                .change_access(AccessChange::AddSecret { user, secret, replaces: false, time_ms, key })
-                .await
-        }
+        Some(new) => context.node.authorizer().add_secret(user, secret_of(hash, &new)?, false).await,
         None if credentials_of(context, &user).iter().all(|info| info.mechanism != mechanism) => {
             return Err(not_found());
         }
-        None => context.node.authorizer().forget_password(&context.caller, user, hash).await,
+        None => context.node.authorizer().forget_password(&context.caller, user, hash).await.map(|()| None),
     };
     changed.map_err(|error| match error {
         MetaError::Refused(refused) => ErrorCode::UNACCEPTABLE_CREDENTIAL.because(refused),

@@ -1,0 +1,131 @@
+//! Gives callers their principals, and checks the principals in changes of users and ACLs.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+
+use proglog_wire::tls::CertificateIdentity;
+
+use super::Authorizer;
+use crate::access::{
+    ANONYMOUS, Asking, Caller, ClusterKey, Denied, PrincipalOptions, Proof, Rule, Secret,
+    is_distinguished_name, is_short_name,
+};
+use crate::meta::{AccessChange, MetaError, PRINCIPAL_LEVEL, Refused};
+use crate::node::clock::now_ms;
+
+/// A warning lists this many of the ACLs that a new user inherits.
+const LISTED_MAX: usize = 10;
+
+impl Authorizer {
+    /// Sets the mapping rules and super users, before the node serves. Only the first call counts.
+    pub fn set_principal_options(&self, options: PrincipalOptions) {
+        for warning in options.super_users().iter().filter_map(|name| options.spelling_warning(name)) {
+            tracing::warn!("--super-users: {warning}");
+        }
+        if options.is_super_user(ANONYMOUS) {
+            tracing::warn!(
+                "--super-users: clients without credentials may do everything on listeners that admit them"
+            );
+        }
+        self.principal_options.get_or_init(|| options);
+    }
+
+    fn options(&self) -> &PrincipalOptions {
+        static DEFAULT: LazyLock<PrincipalOptions> = LazyLock::new(PrincipalOptions::default);
+        self.principal_options.get().unwrap_or_else(|| LazyLock::force(&DEFAULT))
+    }
+
+    /// Who a caller is for ACLs. An anonymous one never logs in, so nothing has marked it as a super user.
+    pub(super) fn asking<'a>(&self, caller: &'a Caller) -> Asking<'a> {
+        let mut asking = caller.asking();
+        asking.is_super_user |= caller.proof == Proof::Unneeded && self.options().is_super_user(ANONYMOUS);
+        asking
+    }
+
+    /// The last step of every login.
+    pub(super) fn admit(&self, caller: Caller) -> Result<Caller, Denied> {
+        self.verify(&caller).map_err(|denied| self.deny(&caller, denied))?;
+        let is_super_user = caller.names().any(|name| self.options().is_super_user(name));
+        Ok(Caller { is_super_user, ..caller })
+    }
+
+    /// Counts and logs a failed login whose cause [`Denied`] cannot express, and returns that cause.
+    pub fn deny_login(&self, caller: &Caller, reason: &str) -> String {
+        self.metrics.authentication_failures.inc();
+        self.denials.note_reason(caller, reason.to_string());
+        reason.to_string()
+    }
+
+    fn reject(&self, caller: &Caller, claimed: &str, reason: &str) -> Denied {
+        self.deny_login(caller, &format!("{reason}: {claimed:.1024}"));
+        Denied::Wrong
+    }
+
+    /// Gives a caller the names of a certificate that TLS has verified. A failure is counted and logged with its cause.
+    pub fn log_in_by_certificate(
+        &self,
+        caller: &Caller,
+        certificate: &CertificateIdentity,
+    ) -> Result<Caller, Denied> {
+        let named = self.options().identify(caller, certificate);
+        self.admit(named.map_err(|reason| self.reject(caller, &certificate.subject, reason))?)
+    }
+
+    /// Gives a caller the principal of a verified JWT. A failure is counted and logged with its cause.
+    pub fn log_in_by_jwt(
+        &self,
+        caller: &Caller,
+        principal: &str,
+        expires_ms: i64,
+    ) -> Result<Arc<Caller>, Denied> {
+        if !is_short_name(principal) {
+            let reason = "the JWT's principal is empty, too long, reserved or a certificate's subject, or has control characters";
+            return Err(self.reject(caller, principal, reason));
+        }
+        self.admit(caller.named(principal, Proof::Jwt { expires_ms })).map(Arc::new)
+    }
+
+    /// Refuses new ACLs on subjects while some node would ignore them. Old logs have such ACLs, so replay cannot check this.
+    pub(super) fn check_principals(&self, rules: &BTreeSet<Rule>) -> Result<(), Refused> {
+        let (level, principals) = self.meta.read(|state| {
+            let new = rules.iter().filter(|rule| !state.access().has_rule(rule));
+            (state.level(), new.map(|rule| rule.principal.as_str()).collect::<BTreeSet<_>>())
+        });
+        for principal in principals {
+            if level < PRINCIPAL_LEVEL && is_distinguished_name(principal) {
+                return Err(Refused::Setting(format!(
+                    "an ACL for {principal} needs level {PRINCIPAL_LEVEL}, and a node has level {level}: upgrade all nodes first"
+                )));
+            }
+            if let Some(warning) = self.options().spelling_warning(principal) {
+                tracing::warn!("the ACL for {warning}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a user a password or token. If that creates a user whose name has rights already, it logs and returns a warning.
+    pub async fn add_secret(
+        &self,
+        user: String,
+        secret: Secret,
+        replaces: bool,
+    ) -> Result<Option<String>, MetaError> {
+        let (is_new, mut rights) = self
+            .meta
+            .read(|state| (state.access().secrets(&user).is_empty(), state.access().inherited_by(&user)));
+        if rights.len() > LISTED_MAX {
+            let more = rights.split_off(LISTED_MAX).len();
+            rights.push(format!("{more} more ACLs"));
+        }
+        if is_new && self.options().is_super_user(&user) {
+            rights.push("all rights of a super user".to_string());
+        }
+        let warning = (!rights.is_empty()).then(|| {
+            format!("the new user {user} inherits what its name has already: {}", rights.join("; "))
+        });
+        let (time_ms, key) = (now_ms(&self.env), ClusterKey::random());
+        self.change_access(AccessChange::AddSecret { user, secret, replaces, time_ms, key }).await?;
+        Ok(warning.inspect(|warning| tracing::warn!("{warning}")))
+    }
+}
