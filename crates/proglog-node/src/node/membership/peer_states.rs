@@ -88,6 +88,9 @@ pub(crate) struct Greeting {
     /// What its journal and its own object store take on its disk.
     #[serde(default)]
     pub(crate) shared_bytes: u64,
+    /// The advertised addresses of its named listeners. Nodes below level 11 have none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) listeners: BTreeMap<String, String>,
 }
 
 /// What was heard of the other nodes.
@@ -235,6 +238,10 @@ impl PeerStates {
     /// Whether a living node leads a log that needs this one.
     pub(crate) fn is_needed(&self, node: u64) -> bool {
         self.heard().values().any(|heard| heard.is_alive() && heard.said.needs.contains(&node))
+    }
+
+    pub(super) fn listener_address(&self, node: u64, name: &str) -> Option<String> {
+        self.heard().get(&node)?.said.listeners.get(name).cloned()
     }
 
     pub(crate) fn note(&self, greeting: Greeting) {
