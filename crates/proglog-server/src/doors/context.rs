@@ -3,11 +3,14 @@
 use std::sync::{Arc, Mutex};
 
 use proglog_node::access::Caller;
+use proglog_node::api::NodeInfo;
 use proglog_node::node::Node;
 use tokio::sync::{oneshot, watch};
 
+use super::Oidc;
 use super::budget::Budget;
 use super::pace::Pace;
+use super::quotas::Quotas;
 use super::session::Session;
 use crate::observers::LogEventPublisher;
 
@@ -19,6 +22,11 @@ pub(super) struct Context {
     pub(super) budget: Budget,
     /// The address that clients are told, as host and port.
     pub(super) address: (String, u16),
+    /// The listener of a Kafka connection; `None` for the main port.
+    pub(super) listener: Option<Arc<str>>,
+    /// The issuer whose tokens are accepted.
+    pub(super) oidc: Option<Arc<Oidc>>,
+    pub(super) quotas: Arc<Quotas>,
     /// Who the client is. Requests of HTTP and gRPC have their own.
     pub(super) caller: Arc<Caller>,
     /// Whether topics are made when they are first used.
@@ -42,10 +50,24 @@ pub(super) async fn stopping(stop: &mut watch::Receiver<bool>) {
 
 /// Where the client of a request is told to reach this server. Each request has it as an extension.
 #[derive(Clone)]
-pub(super) struct ToldAddress(pub(super) Arc<str>);
+pub(super) struct ToldAddress {
+    own: Arc<str>,
+    listener: Option<Arc<str>>,
+}
 
 impl ToldAddress {
-    pub(super) fn of((host, port): &(String, u16)) -> ToldAddress {
-        ToldAddress(proglog_wire::socket::address(host, port).into())
+    pub(super) fn of((host, port): &(String, u16), listener: Option<Arc<str>>) -> ToldAddress {
+        ToldAddress { own: proglog_wire::socket::address(host, port).into(), listener }
+    }
+
+    /// All nodes, with their addresses on the client's listener. An unknown address is empty.
+    pub(super) fn nodes(&self, node: &Node) -> Vec<NodeInfo> {
+        let mut nodes = node.nodes(&self.own);
+        if let Some(listener) = &self.listener {
+            for other in nodes.iter_mut().filter(|other| other.id != node.identity().id) {
+                other.address = node.membership().listener_address(other.id, listener).unwrap_or_default();
+            }
+        }
+        nodes
     }
 }

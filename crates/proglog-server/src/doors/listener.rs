@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::http::Request;
@@ -15,13 +16,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
-use proglog_node::access::{Caller, Proof};
+use proglog_node::access::{Caller, Logins, Proof};
 use proglog_node::node::Node;
 use proglog_replication::cluster::ACCEPT_AGAIN_AFTER;
 use proglog_wire::socket::BoxStream;
 use proglog_wire::threads::Threads;
-use proglog_wire::tls::{ALERT, ServerTls, certified_name};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+use proglog_wire::tls::ServerTls;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -30,16 +30,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::context::{Context, ToldAddress, stopping};
 use super::guard::{guard, unknown};
+use super::handshake::{self, HEAD_BYTES_MAX, Opened, note_refusal};
+use super::ip_limit::{self, IpLimit};
 use super::kafka::connection;
 use super::lobby::{Lobby, Seat};
+use super::mapped_ports::MappedPorts;
+use super::network::{Listener, NetworkOptions};
+use super::proxy_protocol::Endpoints;
 use super::signers::{Stopping, guard_buckets};
 use super::{Budget, grpc, http, metrics, registry};
 use crate::observers::LogEventPublisher;
 
 /// The head of an HTTP request must arrive within this time.
 const HEAD_TIME: Duration = Duration::from_secs(30);
-/// The longest head of an HTTP request.
-const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Clients of HTTP/2 are asked this often whether they are still there.
 const PING_EVERY: Duration = Duration::from_secs(60);
 /// They must answer within this time. The question waits in the sockets after megabytes that a slow client has yet to read.
@@ -59,8 +62,6 @@ const SEATS_MIN: usize = 512;
 const HANDSHAKE_NICENESS: i32 = 10;
 /// Connections have this long to finish what they have begun.
 const STOP_TIME: Duration = Duration::from_secs(5);
-/// The first byte of a TLS connection.
-const TLS: u8 = 0x16;
 
 /// What another part of the same program serves on the port.
 #[derive(Clone, Debug, Default)]
@@ -116,41 +117,76 @@ pub struct Server {
     accepting: tokio::task::JoinHandle<()>,
 }
 
+/// [`Server::start`] with named listeners and the other [`NetworkOptions`].
+// An `async fn` is compiled in each crate that awaits it. Behind the box, the handlers are compiled once.
+#[inline(never)]
+pub fn start_server(
+    node: Arc<Node>,
+    socket: TcpListener,
+    options: ServerOptions,
+    network: NetworkOptions,
+) -> BoxFuture<'static, io::Result<Server>> {
+    Box::pin(Server::start_inner(node, socket, options, network))
+}
+
 impl Server {
     /// Serves a node on a port.
     ///
     /// # Errors
     /// If the system does not tell the port's number, or gives no thread.
     pub async fn start(node: Arc<Node>, listener: TcpListener, options: ServerOptions) -> io::Result<Server> {
-        // An `async fn` is compiled in each crate that awaits it. Behind the box, the handlers are compiled once.
-        #[inline(never)]
-        fn boxed(
-            node: Arc<Node>,
-            listener: TcpListener,
-            options: ServerOptions,
-        ) -> BoxFuture<'static, io::Result<Server>> {
-            Box::pin(Server::start_inner(node, listener, options))
-        }
-        boxed(node, listener, options).await
+        start_server(node, listener, options, NetworkOptions::default()).await
     }
 
     async fn start_inner(
         node: Arc<Node>,
-        listener: TcpListener,
+        socket: TcpListener,
         options: ServerOptions,
+        network: NetworkOptions,
     ) -> io::Result<Server> {
-        let address = listener.local_addr()?;
+        let address = socket.local_addr()?;
         let (stop, stopping) = watch::channel(false);
         let supervisor = node.supervisor().clone();
-        let mut tls = None;
-        if let Some(certificates) = options.tls {
+        let main = Listener {
+            name: None,
+            advertised: options.advertised.clone(),
+            tls: options.tls,
+            is_behind_tls_proxy: false,
+            expects_proxy_header: false,
+            logins: Logins::ALL,
+            requires_login: None,
+            allows_plain_passwords: network.allows_plain_passwords,
+        };
+        let mut listeners = vec![(socket, Arc::new(main))];
+        listeners
+            .extend(network.listeners.into_iter().map(|(socket, listener)| (socket, Arc::new(listener))));
+        if network.oidc.is_some()
+            || listeners.iter().any(|(_, it)| it.has_tls() || it.requires_login == Some(true))
+        {
             node.authorizer().want_audit();
-            let handshakes = Threads::start_named("proglog-tls", 1)?;
-            // On Linux this is about the thread alone.
-            handshakes.next().spawn(async { rustix::process::nice(HANDSHAKE_NICENESS) });
-            tls = Some((certificates, handshakes));
         }
+        let mut handshakes = None;
+        if listeners.iter().any(|(_, listener)| listener.tls.is_some()) {
+            let threads = Threads::start_named("proglog-tls", 1)?;
+            // On Linux this is about the thread alone.
+            threads.next().spawn(async { rustix::process::nice(HANDSHAKE_NICENESS) });
+            handshakes = Some(threads);
+        }
+        if let Some(oidc) = network.oidc.clone() {
+            let (refreshing, mut stop) = (oidc.refresh_keys(Arc::clone(&node)), stopping.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    _never = refreshing => {}
+                    () = super::context::stopping(&mut stop) => {}
+                }
+            });
+        }
+        let mut nobody = Caller::anonymous(address);
+        nobody.proof = Proof::Missing;
         let context = Context {
+            listener: None,
+            oidc: network.oidc,
+            quotas: Arc::default(),
             session: Arc::default(),
             pace: Arc::default(),
             held: Arc::default(),
@@ -159,18 +195,16 @@ impl Server {
             node,
             budget: Budget::new(options.memory_bytes),
             address: options.advertised.clone().unwrap_or_else(|| (address.ip().to_string(), address.port())),
-            caller: Arc::new(Caller { proof: Proof::Missing, ..Caller::anonymous(address) }),
+            caller: Arc::new(nobody),
             creates_topics: options.creates_topics,
             stop: stopping.clone(),
         };
         let shared = Arc::new(context.clone());
-        let tells_own_address = options.advertised.is_none();
-        let names = options
-            .http_hosts
-            .into_iter()
-            .chain([context.address.0.clone(), context.node.identity().name.clone()]);
+        let mut names = options.http_hosts;
+        names.extend([context.address.0.clone(), context.node.identity().name.clone()]);
+        names.extend(listeners.iter().filter_map(|(_, listener)| Some(listener.advertised.clone()?.0)));
         let sites = Sites {
-            names: tls.is_none().then(|| names.collect()),
+            names: listeners.iter().any(|(_, listener)| listener.tls.is_none()).then_some(names),
             advice: "use its address, or allow the name with --http-hosts",
         };
         let guarding = (Arc::clone(&context.node), Arc::new(sites));
@@ -179,6 +213,8 @@ impl Server {
         let registry = registry::routes(Arc::clone(&shared))
             .route_layer(middleware::from_fn_with_state(guarding.clone(), guard))
             .route_layer(middleware::map_response(registry::reword));
+        let ip_limit = Arc::new(IpLimit::new(network.connections_per_ip_max));
+        let mapped_ports = network.advertises_from_probe.then(Arc::<MappedPorts>::default);
         let mut threads = Vec::new();
         for thread in context.node.threads().all() {
             let grpc = grpc::routes(Arc::clone(&shared), thread).await;
@@ -194,12 +230,19 @@ impl Server {
             let routes =
                 own.merge(watching.clone()).merge(others.clone()).layer(guard).merge(registry.clone());
             let routes = routes.merge(console::router(rest.clone())).fallback_service(rest);
-            let doors = Doors { context: context.clone(), routes, tells_own_address, tls: tls.clone() };
+            let doors = Doors {
+                context: context.clone(),
+                routes,
+                over_limit: Router::new().fallback(ip_limit::too_many),
+                ip_limit: Arc::clone(&ip_limit),
+                mapped_ports: mapped_ports.clone(),
+                handshakes: handshakes.clone(),
+            };
             threads.push((thread.clone(), Arc::new(doors)));
         }
         let lobby = Lobby::new((options.memory_bytes / BYTES_FOR_A_SEAT).max(SEATS_MIN));
         let accepting =
-            tokio::spawn(supervisor.watch("client listener", accept(listener, lobby, threads, stopping)));
+            tokio::spawn(supervisor.watch("client listener", accept(listeners, lobby, threads, stopping)));
         Ok(Server { address, stop, accepting })
     }
 
@@ -219,13 +262,39 @@ impl Server {
 struct Doors {
     context: Context,
     routes: Router,
-    tells_own_address: bool,
+    /// Answers for connections over the `ip_limit`.
+    over_limit: Router,
+    ip_limit: Arc<IpLimit>,
+    mapped_ports: Option<Arc<MappedPorts>>,
     /// Handshakes take milliseconds. They have a thread of their own, where no request waits for them.
-    tls: Option<(Arc<ServerTls>, Threads)>,
+    handshakes: Option<Threads>,
+}
+
+/// A connection that no thread serves yet.
+struct Accepted {
+    socket: std::net::TcpStream,
+    peer: SocketAddr,
+    listener: Arc<Listener>,
+}
+
+/// Waits for a connection on any listener. They take turns at being asked first.
+async fn accept_any(listeners: &[(TcpListener, Arc<Listener>)], turn: usize) -> io::Result<Accepted> {
+    let (accepted, listener) = std::future::poll_fn(|context| {
+        for offset in 0..listeners.len() {
+            let (socket, listener) = &listeners[(turn + offset) % listeners.len()];
+            if let Poll::Ready(accepted) = socket.poll_accept(context) {
+                return Poll::Ready((accepted, Arc::clone(listener)));
+            }
+        }
+        Poll::Pending
+    })
+    .await;
+    let (socket, peer) = accepted?;
+    Ok(Accepted { socket: socket.into_std()?, peer, listener })
 }
 
 async fn accept(
-    listener: TcpListener,
+    listeners: Vec<(TcpListener, Arc<Listener>)>,
     lobby: Arc<Lobby>,
     threads: Vec<(Handle, Arc<Doors>)>,
     mut stop: watch::Receiver<bool>,
@@ -234,28 +303,30 @@ async fn accept(
     let node = Arc::clone(&threads[0].1.context.node);
     let metrics = node.metrics();
     // Nobody is told to go before somebody has come.
-    let (mut newcomer, mut came_at) = (None, Instant::now());
+    let (mut newcomer, mut came_at) = (None::<Accepted>, Instant::now());
     loop {
         // Connections wait outside while handshakes lag. Inside, that would count as their own slowness.
-        if let (Some(_), Some((_, handshakes))) = (&newcomer, &threads[0].1.tls) {
+        if newcomer.as_ref().is_some_and(|it| it.listener.tls.is_some())
+            && let Some(handshakes) = &threads[0].1.handshakes
+        {
             let _caught_up = handshakes.next().spawn(tokio::task::yield_now()).await;
         }
         if newcomer.is_some()
-            && let Some(seat) = lobby.enter(connections.len() >= node.replicas().connections_max())
-            && let Some((stream, peer)) = newcomer.take()
+            && let Some(seat) = lobby.enter_within(connections.len(), node.replicas().connections_max())
+            && let Some(accepted) = newcomer.take()
         {
             let (thread, doors) = &threads[next % threads.len()];
             next += 1;
-            connections.spawn_on(serve(Arc::clone(doors), seat, stream, peer), thread);
+            connections.spawn_on(serve(Arc::clone(doors), seat, accepted), thread);
         }
         metrics.connections.set(connections.len() as i64);
         let accepted = tokio::select! {
-            accepted = listener.accept(), if newcomer.is_none() => accepted,
+            accepted = accept_any(&listeners, next), if newcomer.is_none() => accepted,
             () = sleep((came_at.elapsed() / 8).clamp(SEAT_AGAIN_AFTER_MIN, SEAT_AGAIN_AFTER_MAX)), if newcomer.is_some() => continue,
             Some(_ended) = connections.join_next() => continue,
             () = stopping(&mut stop) => break,
         };
-        match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
+        match accepted {
             Ok(accepted) => (newcomer, came_at) = (Some(accepted), Instant::now()),
             Err(error) => {
                 metrics.refused.busy.inc();
@@ -264,73 +335,18 @@ async fn accept(
             }
         }
     }
-    drop(listener);
+    drop(listeners);
     let finish = async { while connections.join_next().await.is_some() {} };
     if timeout(STOP_TIME, finish).await.is_err() {
         tracing::warn!("some connections were not finished");
     }
 }
 
-/// A connection that has said something, inside TLS if the port has that.
-struct Opened {
-    stream: BoxStream,
-    first: u8,
-    caller: Caller,
-    /// Where the client has reached this server. There it reaches it again.
-    reached: (String, u16),
-}
-
-async fn open(tls: Option<&ServerTls>, socket: TcpStream, peer: SocketAddr) -> Option<Opened> {
-    // Answers are written whole, so waiting for more only delays them.
-    let _slower = socket.set_nodelay(true);
-    let mut first = [0];
-    socket.peek(&mut first).await.ok().filter(|count| *count == 1)?;
-    let ([first], local) = (first, socket.local_addr().ok()?);
-    let (mut caller, mut reached) =
-        (Caller::anonymous(peer), (local.ip().to_canonical().to_string(), local.port()));
-    let tls = match (tls, first == TLS) {
-        (None, false) => return Some(Opened { stream: Box::new(socket), first, caller, reached }),
-        (Some(tls), true) => tls,
-        (tls, _) => {
-            tls.inspect(|tls| tls.note_failure(peer, "the client speaks plain text"));
-            let _gone = turn_away(socket, first).await;
-            return None;
-        }
-    };
-    let mut stream = Box::pin(tls.accept(socket)).await?;
-    let (_, session) = stream.get_ref();
-    caller.has_tls = true;
-    match session.peer_certificates().and_then(|chain| certified_name(chain.first()?)) {
-        Some((name, expires_ms)) => caller = caller.named(&name, Proof::Certificate { expires_ms }),
-        None if tls.has_ca() => caller.proof = Proof::Missing,
-        None => {}
-    }
-    // The certificate may have this name, and not the address.
-    reached.0 = session.server_name().map_or(reached.0, str::to_string);
-    let first = *stream.fill_buf().await.ok()?.first()?;
-    Some(Opened { stream, first, caller, reached })
-}
-
-/// Tells a client that one side speaks TLS, and the other does not.
-async fn turn_away(mut socket: TcpStream, first: u8) -> io::Result<()> {
-    const USE_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nProglog-Error: tls-required\r\n\
-        Content-Type: application/json\r\nConnection: close\r\n\r\n\
-        {\"error\":\"this port speaks only TLS: use https, or --tls-ca-file\"}\n";
-    // A socket that is closed with unread bytes is reset, and its answer lost.
-    let _asked = socket.read_buf(&mut Vec::with_capacity(HEAD_BYTES_MAX)).await?;
-    socket.write_all(if first.is_ascii_alphabetic() { USE_TLS } else { &ALERT }).await
-}
-
-/// The same, unless the connection takes too long, has to make room, or the server stops.
-async fn open_in_time(
-    doors: Arc<Doors>,
-    seat: Arc<Seat>,
-    socket: TcpStream,
-    peer: SocketAddr,
-) -> Option<Opened> {
-    let (tls, mut stop) = (doors.tls.as_ref().map(|(tls, _)| &**tls), doors.context.stop.clone());
+/// Runs a step of the handshake, unless the connection takes too long, has to make room, or the server stops.
+async fn in_time<T>(doors: &Doors, seat: &Seat, step: impl Future<Output = Option<T>>) -> Option<T> {
+    let mut stop = doors.context.stop.clone();
     tokio::select! {
-        opened = open(tls, socket, peer) => return opened,
+        done = step => return done,
         () = stopping(&mut stop) => return None,
         () = seat.dismissed() => {}
     }
@@ -338,22 +354,83 @@ async fn open_in_time(
     None
 }
 
-async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, socket: std::net::TcpStream, peer: SocketAddr) {
-    let Ok(socket) = TcpStream::from_std(socket) else { return };
-    let opening = Box::pin(open_in_time(Arc::clone(&doors), Arc::clone(&seat), socket, peer));
-    let opened = match &doors.tls {
-        Some((_, handshakes)) => handshakes.next().spawn(opening).await.ok().flatten(),
-        None => opening.await,
+/// A connection whose client address is known.
+#[derive(Clone)]
+struct Link {
+    doors: Arc<Doors>,
+    seat: Arc<Seat>,
+    listener: Arc<Listener>,
+    ends: Endpoints,
+    /// It is over the limit of its address.
+    is_probe_only: bool,
+}
+
+impl Link {
+    async fn open(self, socket: TcpStream) -> Option<Opened> {
+        let opening = Box::pin(handshake::open(&self.doors.context.node, &self.listener, socket, self.ends));
+        if self.is_probe_only {
+            // On the handshake thread, it would outlive its permit.
+            return timeout(ip_limit::PROBE_TIME, in_time(&self.doors, &self.seat, opening)).await.ok()?;
+        }
+        in_time(&self.doors, &self.seat, opening).await
+    }
+
+    fn mapped_ports(&self) -> Option<&MappedPorts> {
+        self.doors.mapped_ports.as_deref().filter(|_| self.listener.name.is_none())
+    }
+
+    fn note_limit(&self, cause: &'static str) {
+        note_refusal(
+            &self.doors.context.node.metrics().refused.busy,
+            &self.listener,
+            self.ends.client,
+            cause,
+        );
+    }
+}
+
+async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, accepted: Accepted) {
+    let Accepted { socket, peer, listener } = accepted;
+    let Ok(mut socket) = TcpStream::from_std(socket) else { return };
+    let reading = Box::pin(handshake::endpoints(&doors.context.node, &listener, &mut socket, peer));
+    let Some(ends) = in_time(&doors, &seat, reading).await else { return };
+    let permit = doors.ip_limit.acquire(ends.client.ip());
+    let is_probe_only = permit.as_ref().is_none_or(|permit| permit.is_probe_only);
+    let link = Link { doors: Arc::clone(&doors), seat, listener, ends, is_probe_only };
+    if permit.is_none() {
+        link.note_limit(ip_limit::EXCEEDED);
+    } else if is_probe_only {
+        let _cut_off = timeout(ip_limit::PROBE_TIME, serve_link(&link, socket)).await;
+    } else {
+        serve_link(&link, socket).await;
+    }
+}
+
+async fn serve_link(link: &Link, socket: TcpStream) {
+    let (Link { doors, seat, listener, .. }, peer) = (link, link.ends.client);
+    let opening = Box::pin(link.clone().open(socket));
+    let opened = match &doors.handshakes {
+        Some(handshakes) if listener.tls.is_some() => handshakes.next().spawn(opening).await.ok().flatten(),
+        _ => opening.await,
     };
     let Some(Opened { stream, first, caller, reached }) = opened else { return };
-    let address = if doors.tells_own_address { reached } else { doors.context.address.clone() };
+    let address = listener
+        .advertised
+        .clone()
+        .or_else(|| link.mapped_ports()?.address_for(peer.ip()))
+        .unwrap_or(reached);
     let caller = Arc::new(caller);
     // In boxes, so that a connection has the memory of its own door only.
     if first.is_ascii_alphabetic() {
-        Box::pin(serve_http(&doors, &seat, ToldAddress::of(&address), stream, caller)).await;
+        Box::pin(serve_http(link, ToldAddress::of(&address, listener.name.clone()), stream, caller)).await;
+    } else if link.is_probe_only {
+        link.note_limit(ip_limit::EXCEEDED);
+    } else if seat.is_in_reserve() {
+        link.note_limit("the node has too many connections: raise its limit of open files");
     } else if doors.context.node.authorizer().knows_rules(&caller).await {
         let context = Context {
             caller,
+            listener: listener.name.clone(),
             address,
             session: Arc::default(),
             pace: Arc::default(),
@@ -362,7 +439,7 @@ async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, socket: std::net::TcpStream, 
             ..doors.context.clone()
         };
         tokio::select! {
-            served = Box::pin(connection::serve(context, &seat, stream)) => {
+            served = Box::pin(connection::serve(context, seat, stream)) => {
                 if let Err(ended) = served {
                     tracing::debug!(%peer, %ended, "a connection was ended");
                 }
@@ -375,26 +452,36 @@ async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, socket: std::net::TcpStream, 
 }
 
 /// Serves HTTP/1 and HTTP/2, and so gRPC.
-async fn serve_http(
-    doors: &Doors,
-    seat: &Arc<Seat>,
-    address: ToldAddress,
-    stream: BoxStream,
-    caller: Arc<Caller>,
-) {
+async fn serve_http(link: &Link, address: ToldAddress, stream: BoxStream, caller: Arc<Caller>) {
+    let Link { doors, seat, .. } = link;
     let (metrics, mut stop) = (doors.context.node.metrics(), doors.context.stop.clone());
     let routes = TowerToHyperService::new(doors.routes.clone());
+    let over_limit = TowerToHyperService::new(doors.over_limit.clone());
     let service = service_fn(|mut request: Request<Incoming>| {
+        super::routing::normalize(&doors.context, &mut request);
         request.extensions_mut().insert(Arc::clone(seat));
         request.extensions_mut().insert(Arc::clone(&caller));
         request.extensions_mut().insert(address.clone());
-        metrics::measure(metrics, caller.address, seat.begin_request(), &routes, request)
+        if let Some(oidc) = &doors.context.oidc {
+            request.extensions_mut().insert(Arc::clone(oidc));
+        }
+        if let Some(ports) = link.mapped_ports() {
+            ports.learn(link.ends, &request);
+        }
+        let routes = if link.is_probe_only && !ip_limit::is_probe(request.uri().path()) {
+            link.note_limit(ip_limit::EXCEEDED);
+            &over_limit
+        } else {
+            &routes
+        };
+        metrics::measure(metrics, caller.address, seat.begin_request(), routes, request)
     });
+    let head_bytes = HEAD_BYTES_MAX + doors.context.oidc.as_ref().map_or(0, |_| super::oidc::JWT_BYTES_MAX);
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME).max_buf_size(HEAD_BYTES_MAX);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIME).max_buf_size(head_bytes);
     let mut http2 = builder.http2();
     http2.timer(TokioTimer::new()).keep_alive_interval(PING_EVERY).keep_alive_timeout(PING_TIME);
-    http2.max_send_buf_size(STREAM_BYTES);
+    http2.max_send_buf_size(STREAM_BYTES).max_header_list_size(head_bytes as u32);
     // One stream that waits for memory does not stop the others of its connection.
     http2.max_concurrent_streams(STREAMS_MAX).initial_stream_window_size(WINDOW_BYTES);
     http2.initial_connection_window_size(STREAMS_MAX * WINDOW_BYTES);

@@ -2,6 +2,8 @@
 //!
 //! A *stranger* has not made a request with a name, or with none where none is needed. An *idle* connection of HTTP or gRPC has, and has no request now; hyper keeps some
 //! 25 KiB for it. Idle connections of Kafka cost little, and stay.
+//!
+//! Connections that cannot be told to go are *pinned*. They leave a reserve free, so that probes reach a full node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -23,6 +25,8 @@ const STREAMS_OF_STRANGER_MAX: u64 = 16;
 /// This many strangers enter in one moment. Requests of others get their turn between them.
 const AT_ONCE: usize = 4;
 const MOMENT: Duration = Duration::from_millis(1);
+/// The reserve is an eighth of all connections, and at most this many.
+const RESERVE_MAX: usize = 256;
 
 /// Since when each connection waits, and how it is told to go, in the order in which they came.
 type Queue = BTreeMap<u64, (Instant, Arc<Notify>)>;
@@ -36,6 +40,9 @@ pub(super) struct Lobby {
 #[derive(Default)]
 struct Queues {
     last: u64,
+    /// All connections, in a queue or not.
+    open: usize,
+    pinned_max: Option<usize>,
     grace: Duration,
     strangers: Queue,
     idle: Queue,
@@ -100,6 +107,11 @@ impl Queues {
         self.strangers.len() + self.leaving.len() + self.going.len()
     }
 
+    fn has_only_reserve(&self) -> bool {
+        self.pinned_max
+            .is_some_and(|max| self.open.saturating_sub(self.seats_taken() + self.idle.len()) >= max)
+    }
+
     fn remove(&mut self, number: u64) {
         let Queues { strangers, idle, leaving, going, .. } = self;
         [idle, strangers, leaving].into_iter().find_map(|queue| queue.remove(&number));
@@ -110,6 +122,12 @@ impl Queues {
 impl Lobby {
     pub(super) fn new(seats: usize) -> Arc<Lobby> {
         Arc::new(Lobby { seats, queues: Mutex::new(Queues { grace: GRACE_MAX, ..Queues::default() }) })
+    }
+
+    /// [`Lobby::enter`] for a server that has `open` connections, and may have `max`.
+    pub(super) fn enter_within(self: &Arc<Self>, open: usize, max: usize) -> Option<Arc<Seat>> {
+        lock(&self.queues).pinned_max = Some(max - (max / 8).min(RESERVE_MAX));
+        self.enter(open >= max)
     }
 
     /// A seat for a new connection. If there is none, or the server `is_full`, another connection may be told to go.
@@ -124,6 +142,7 @@ impl Lobby {
             return None;
         }
         queues.last += 1;
+        queues.open += 1;
         let (number, dismissal) = (queues.last, Arc::<Notify>::default());
         queues.strangers.insert(number, (Instant::now(), Arc::clone(&dismissal)));
         let state = Mutex::new(SeatState { number, requests: 0, streams: 0, is_admitted: false });
@@ -156,11 +175,15 @@ impl Seat {
         }
     }
 
-    /// The connection is no stranger any more.
+    /// The connection is no stranger any more, unless it is in the reserve.
     pub(super) fn admit(&self) {
         let mut state = lock(&self.state);
-        if !std::mem::replace(&mut state.is_admitted, true) {
+        if !state.is_admitted {
             let mut queues = lock(&self.lobby.queues);
+            if queues.has_only_reserve() {
+                return;
+            }
+            state.is_admitted = true;
             queues.remove(state.number);
             queues.grace = (queues.grace + GRACE_STEP).min(GRACE_MAX);
         }
@@ -188,6 +211,11 @@ impl Seat {
         !lock(&self.state).is_admitted
     }
 
+    /// Whether this new connection could only stay as a stranger.
+    pub(super) fn is_in_reserve(&self) -> bool {
+        lock(&self.lobby.queues).has_only_reserve()
+    }
+
     pub(super) fn is_busy(&self) -> bool {
         lock(&self.state).requests > 0
     }
@@ -196,7 +224,9 @@ impl Seat {
 impl Drop for Seat {
     fn drop(&mut self) {
         let number = lock(&self.state).number;
-        lock(&self.lobby.queues).remove(number);
+        let mut queues = lock(&self.lobby.queues);
+        queues.open -= 1;
+        queues.remove(number);
     }
 }
 
@@ -231,6 +261,19 @@ mod tests {
 
     fn dismissed(seats: &[Arc<Seat>]) -> Vec<usize> {
         (0..seats.len()).filter(|at| is_dismissed(&seats[*at])).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pinned_connections_leave_a_reserve() {
+        let lobby = Lobby::new(16);
+        let admitted = |open| lobby.enter_within(open, 16).inspect(|seat| seat.admit()).unwrap();
+        let mut seats: Vec<_> = (0..16).map(admitted).collect();
+        assert_eq!(seats.iter().position(|seat| seat.is_stranger()), Some(14));
+        tokio::time::sleep(GRACE_MAX).await;
+        assert!(seats[15].is_in_reserve() && lobby.enter_within(16, 16).is_none());
+        assert_eq!(dismissed(&seats), [14]);
+        seats.remove(0);
+        assert!(!seats[14].is_in_reserve());
     }
 
     #[tokio::test(start_paused = true)]

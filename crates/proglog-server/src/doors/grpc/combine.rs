@@ -223,6 +223,9 @@ mod tests {
         };
         let node = Node::open(options).await.unwrap();
         let context = Context {
+            listener: None,
+            oidc: None,
+            quotas: Arc::default(),
             session: Arc::default(),
             pace: Arc::default(),
             held: Arc::default(),

@@ -26,9 +26,9 @@ use prost::Message;
 use tokio::runtime::Handle;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::budget::Budget;
 use super::context::{Context, ToldAddress, stopping};
 use super::guard::is_grpc;
+use super::quotas;
 use combine::{ASK_AGAIN_AFTER, Combiner};
 use messages::Held;
 use permit::while_permitted;
@@ -57,7 +57,7 @@ const ON_THEIR_WAY_MAX: usize = 1024;
 /// The routes of the service, with health and description.
 pub(super) async fn routes(context: Arc<Context>, runtime: &Handle) -> Router {
     let combiner = Combiner::new(Arc::clone(&context), runtime);
-    let (budget, health) = (context.budget.clone(), health::routes(Arc::clone(&context)));
+    let (shared, health) = (Arc::clone(&context), health::routes(Arc::clone(&context)));
     let log = LogServer::new(LogDoor { context, combiner })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -74,14 +74,14 @@ pub(super) async fn routes(context: Arc<Context>, runtime: &Handle) -> Router {
     routes
         .into_axum_router()
         .reset_fallback()
-        .layer(middleware::from_fn_with_state(budget, receive))
+        .layer(middleware::from_fn_with_state(shared, receive))
         .merge(health)
 }
 
 /// Takes memory for large messages, and lets no web page call a method. Browsers say whose page it is, and that it speaks gRPC only
 /// after asking.
 async fn receive(
-    State(budget): State<Budget>,
+    State(context): State<Arc<Context>>,
     mut request: axum::extract::Request,
     next: Next,
 ) -> axum::response::Response {
@@ -95,7 +95,8 @@ async fn receive(
     }
     let held = Held::default();
     request.extensions_mut().insert(held.clone());
-    next.run(request.map(|body| messages::received(body, budget, held))).await
+    let request = request.map(|body| messages::received(body, context.budget.clone(), held));
+    quotas::enforce(State(context), request, next).await
 }
 
 /// The memory of large messages of a call.
@@ -320,12 +321,13 @@ impl Log for LogDoor {
         request: Request<GetServersRequest>,
     ) -> Result<Response<GetServersResponse>, Status> {
         default_partition(&self.context, Some(&caller_of(&request)?)).await?;
-        let told = request.extensions().get::<ToldAddress>().map(|told| told.0.to_string());
+        let told = request.extensions().get::<ToldAddress>();
         let node = &self.context.node;
         let topic = node.meta().read(|state| state.topic(DEFAULT_TOPIC).map(|topic| topic.id));
         let leader = topic.and_then(|topic| node.router().leader_of(topic, 0)).map(|(leader, _)| leader);
+        let nodes = told.map(|told| told.nodes(node)).unwrap_or_default();
         // Who can take another one's place.
-        let ready = node.nodes(&told.unwrap_or_default()).into_iter().filter(|node| node.is_ready);
+        let ready = nodes.into_iter().filter(|node| node.is_ready && !node.address.is_empty());
         let servers = ready.map(|NodeInfo { id, name, address, .. }| Server {
             id: name,
             rpc_addr: address,

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::faults::{Because, Coded, Failure};
 use super::repeats::once;
 use super::{Asked, Context};
+use crate::doors::log_limit;
 
 /// A partition that has lost its leader has another one within this time, unless more is wrong.
 const ELECTION_TIME: Duration = Duration::from_millis(800);
@@ -32,23 +33,48 @@ const FIND_SEVERAL: i16 = 4;
 /// What `DescribeCluster` can ask for.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
+/// An error code that `Metadata` has from version 6 on.
+const LISTENER_NOT_FOUND: i16 = 72;
 
 pub(super) fn host_and_port(address: &str) -> Option<(String, i32)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']).to_string(), port.parse().ok()?))
 }
 
-fn broker_at((id, contact): (u64, Contact)) -> Option<MetadataResponseBroker> {
-    let (host, port) = host_and_port(&contact.clients)?;
-    Some(MetadataResponseBroker {
-        node_id: id as i32,
-        host,
-        port,
-        rack: Some(contact.rack).filter(|rack| !rack.is_empty()),
-    })
-}
-
 impl Context {
+    /// Another node, at its address on the client's listener. `None` if it has no such listener.
+    fn broker_at(&self, id: u64, contact: Contact) -> Option<MetadataResponseBroker> {
+        let address = match &self.listener {
+            Some(name) => self.node.membership().listener_address(id, name)?,
+            None => contact.clients,
+        };
+        let (host, port) = host_and_port(&address)?;
+        let rack = Some(contact.rack).filter(|rack| !rack.is_empty());
+        Some(MetadataResponseBroker { node_id: id as i32, host, port, rack })
+    }
+
+    /// Whether a node is known to have the client's listener.
+    pub(super) fn has_listener(&self, id: u64) -> bool {
+        let has = |name: &str| self.node.membership().listener_address(id, name).is_some();
+        id == self.node.identity().id || self.listener.as_deref().is_none_or(has)
+    }
+
+    /// Replaces a leader that lacks the client's listener by an error, as Kafka does.
+    fn check_listener(&self, version: i16, partition: &mut MetadataResponsePartition) {
+        const CAUSE: &str =
+            "a partition's leader lacks a client's listener: give all nodes the same --listener names";
+        if partition.leader_id < 0 || self.has_listener(partition.leader_id as u64) {
+            return;
+        }
+        let is_alive = self.node.membership().is_alive(partition.leader_id as u64);
+        if is_alive && log_limit::is_due(CAUSE) {
+            tracing::warn!(node = partition.leader_id, listener = self.listener.as_deref(), "{CAUSE}");
+        }
+        partition.leader_id = -1;
+        partition.error_code =
+            if is_alive && version >= 6 { LISTENER_NOT_FOUND } else { ErrorCode::LEADER_NOT_AVAILABLE.0 };
+    }
+
     /// The directory of the node, from the root: tools pass it back.
     pub(super) fn log_dir(&self) -> PathBuf {
         std::path::absolute(self.node.dir()).unwrap_or_else(|_| self.node.dir().to_path_buf())
@@ -127,20 +153,23 @@ impl Context {
             port: port.into(),
             rack: Some(self.node.membership().rack()).filter(|rack| !rack.is_empty()),
         };
-        let others = self.node.membership().others_known().into_iter().filter_map(broker_at);
+        let others = self.node.membership().others_known();
+        let others = others.into_iter().filter_map(|(id, contact)| self.broker_at(id, contact));
         let is_known = self.node.authorizer().verify(&self.caller).is_ok();
         std::iter::once(here).chain(others.filter(|_| is_known)).collect()
     }
 
     /// The node that leads the meta log, or this one: all take changes.
     fn controller(&self) -> i32 {
-        self.coordinator().unwrap_or(self.node_id())
+        self.coordinator().filter(|id| self.has_listener(*id as u64)).unwrap_or(self.node_id())
     }
 
     /// Whether this node lists groups and transactions. Clients ask all nodes, and put the answers together.
     pub(super) fn answers_lists(&self) -> Result<bool, ErrorCode> {
         let is_coordinator = self.node.meta().coordinating_term().is_some();
-        match is_coordinator || self.coordinator().is_some_and(|node| node != self.node_id()) {
+        match is_coordinator
+            || self.coordinator().is_some_and(|node| node != self.node_id() && self.has_listener(node as u64))
+        {
             true => Ok(is_coordinator),
             // No node would name them.
             false => Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
@@ -185,6 +214,7 @@ pub(super) async fn metadata(context: &Context, asked: &Asked, request: Metadata
         topics
     };
     for topic in &mut topics {
+        topic.partitions.iter_mut().for_each(|partition| context.check_listener(asked.version, partition));
         let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
         let is_asked = request.include_topic_authorized_operations && topic.error_code == ErrorCode::NONE.0;
         topic.topic_authorized_operations = context.operations(is_asked, resource);
@@ -324,7 +354,7 @@ pub(super) async fn describe(context: &Context, request: DescribeClusterRequest)
     if request.include_fenced_brokers {
         let mut nodes = context.node.meta().read(|state| state.nodes().clone());
         nodes.retain(|id, _| brokers.iter().all(|broker| broker.node_id != *id as i32));
-        brokers.extend(nodes.into_iter().filter_map(|(id, node)| broker_at((id, node.contact))));
+        brokers.extend(nodes.into_iter().filter_map(|(id, node)| context.broker_at(id, node.contact)));
     }
     let broker = |MetadataResponseBroker { node_id, host, port, rack }| {
         let is_fenced = request.include_fenced_brokers && !context.node.membership().is_alive(node_id as u64);

@@ -33,7 +33,8 @@ impl Hints<'_> {
         let (leader, term) = node
             .router()
             .leader_of(id, number)
-            .filter(|(leader, _)| is_fenced || *leader != node.identity().id)?;
+            .filter(|(leader, _)| is_fenced || *leader != node.identity().id)
+            .filter(|(leader, _)| self.context.has_listener(*leader))?;
         self.leaders.insert(leader as i32);
         Some(LeaderIdAndEpoch { leader_id: leader as i32, leader_epoch: term as i32 })
     }

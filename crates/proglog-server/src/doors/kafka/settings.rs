@@ -100,6 +100,7 @@ fn of_broker(context: &Context) -> Vec<Shown> {
         Shown { name: setting.broker_name.to_string(), value, ..shown }
     });
     let scheme = if context.caller.has_tls { "SSL" } else { "PLAINTEXT" };
+    let scheme = context.listener.as_deref().unwrap_or(scheme).to_ascii_uppercase();
     let may_see_paths =
         context.node.authorizer().permits(&context.caller, Operation::DescribeConfigs, Resource::CLUSTER);
     let own = [
