@@ -10,17 +10,16 @@ use std::{fmt, io};
 
 use anyhow::{Context, anyhow};
 use clap::builder::BoolishValueParser;
+use futures_util::future::join_all;
 use lsfs::Env;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
 use proglog_node::meta::{LEVEL, PARTITIONS_MAX};
-use proglog_node::node::{
-    ClusterOptions, Defaults, Node, NodeOptions, create_closed_dir, is_in_use, is_node,
-};
+use proglog_node::node::{ClusterOptions, Defaults, Node, NodeOptions, is_in_use, is_node};
 use proglog_partition::tier::StoreOptions;
 use proglog_replication::cluster::{Contact, Tcp, accept};
-use proglog_server::doors::{OtherDoors, Server, ServerOptions, Signers};
+use proglog_server::doors::{NetworkOptions, OtherDoors, ServerOptions, Signers, start_server};
 use proglog_server::observers::LogEventPublisher;
 use proglog_wire::socket;
 use proglog_wire::threads::Threads;
@@ -31,16 +30,19 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::exit::{InUse, WrongUsage};
+use super::listeners::{self, BACKLOG, ListenerArgs, reachable_ip};
 use super::memory_trim::MemoryTrimmer;
 use super::observer_config::Configured;
+use super::oidc::OidcArgs;
 use super::port_owner::port_owner;
+use super::principals::PrincipalArgs;
 use super::security::{Secured, SecurityArgs};
 use super::store::{StoreArgs, YES};
-use super::{Program, config, stopped};
+use super::{Program, address, config, stopped};
 
 /// Where a server with the default settings is reached.
 pub(super) const RPC_PORT: u16 = lsfs_terminal::node::PORT;
-const BIND_ADDR: &str = "127.0.0.1:8401";
+const PEER_PORT: u16 = 8401;
 /// A server says where it can be reached in this file, as long as it runs.
 pub(super) const ADDRESS_FILE: &str = "address";
 
@@ -50,7 +52,7 @@ pub(super) const ENDS_WITH_PARENT: &str = "PROGLOG_ENDS_WITH_PARENT";
 /// Start a server
 ///
 /// It speaks Kafka's protocol, gRPC and HTTP on one port, where a browser finds its console. A setting comes from the command line, else from the environment
-/// (PROGLOG_DATA_DIR and so on), else from the configuration file, which has the names of the flags: `rpc-port = 8500`.
+/// (PROGLOG_DATA_DIR or LSFS_DATA_DIR, and so on), else from the configuration file, which has the names of the flags: `rpc-port = 8500`.
 /// That file also has the observers: see `proglog observer --help`.
 /// Ctrl-C and SIGTERM stop it in good order.
 #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
@@ -86,7 +88,7 @@ pub struct ServeArgs {
     /// Other names under which browsers may open the console without TLS, as NAME,... Addresses and the node's own names always work
     #[arg(long, env = "PROGLOG_HTTP_HOSTS", value_name = "NAMES", value_delimiter = ',')]
     http_hosts: Vec<String>,
-    /// Memory for requests and responses in flight [default: 128MiB]
+    /// Memory for requests and responses in flight. The default is at most an eighth of the memory limit [default: 128MiB]
     #[arg(long, env = "PROGLOG_MEMORY", value_name = "SIZE")]
     memory: Option<ByteSize>,
     /// Whether topics are made when they are first used [default: true]
@@ -129,7 +131,16 @@ pub struct ServeArgs {
     replica_wait_seconds: Option<u32>,
     #[command(flatten)]
     #[serde(flatten)]
+    listeners: ListenerArgs,
+    #[command(flatten)]
+    #[serde(flatten)]
     security: SecurityArgs,
+    #[command(flatten)]
+    #[serde(flatten)]
+    principals: PrincipalArgs,
+    #[command(flatten)]
+    #[serde(flatten)]
+    oidc: OidcArgs,
     #[command(flatten)]
     #[serde(flatten)]
     store: StoreArgs,
@@ -152,7 +163,9 @@ impl ServeArgs {
         let (file, observers, whole) =
             self.config_file().as_deref().map(config::read::<ServeArgs>).transpose()?.unwrap_or_default();
         self.observers = observers;
-        Ok((self.or(file), whole))
+        let mut args = self.or(file);
+        args.start_join_addrs = address::peers("--start-join-addrs", &args.start_join_addrs, PEER_PORT)?;
+        Ok((args, whole))
     }
 
     /// Where its data is.
@@ -166,7 +179,10 @@ impl ServeArgs {
     }
 
     fn expects_others(&self) -> bool {
-        self.bind_addr.is_some() || !self.start_join_addrs.is_empty() || self.bootstrap == Some(true)
+        self.bind_addr.is_some()
+            || self.listeners.advertise_peer_addr.is_some()
+            || !self.start_join_addrs.is_empty()
+            || self.bootstrap == Some(true)
     }
 
     fn defaults(&self) -> Result<Defaults, WrongUsage> {
@@ -220,7 +236,10 @@ impl ServeArgs {
             scrub_days: self.scrub_days.or(file.scrub_days),
             remove_after_minutes: self.remove_after_minutes.or(file.remove_after_minutes),
             replica_wait_seconds: self.replica_wait_seconds.or(file.replica_wait_seconds),
+            listeners: self.listeners.or(file.listeners),
             security: self.security.or(file.security),
+            principals: self.principals.or(file.principals),
+            oidc: self.oidc.or(file.oidc),
             store: self.store.or(file.store),
             observers: self.observers,
         }
@@ -235,8 +254,6 @@ const PUT_OFF_TIME: Duration = Duration::from_secs(1);
 pub(super) const DYING_TIME: Duration = Duration::from_secs(2);
 /// After a crash, the greeting waits this long to say whether all is there. Clients are served meanwhile.
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
-/// Connections that the system keeps until the server takes them. With the usual 128, a crowd has to try again after seconds.
-const BACKLOG: i32 = 4096;
 
 /// Creates the other services of the client port. It is boxed so that [`run`] is compiled once.
 type Services<'a> = Box<dyn FnOnce(&StoreOptions, Signers) -> anyhow::Result<OtherDoors> + 'a>;
@@ -252,22 +269,38 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         let reason = "--bootstrap begins a cluster, and --start-join-addrs joins one: give only the first node --bootstrap";
         return Err(WrongUsage(reason.to_string()).into());
     }
-    let stop = StopRequest::install()?;
+    let advertises_from_probe = args.listeners.advertise_from_probe == Some(true);
+    if advertises_from_probe && (args.advertise_addr.is_some() || !args.start_join_addrs.is_empty()) {
+        let reason = "--advertise-from-probe is for a single node without --advertise-addr";
+        return Err(WrongUsage(reason.to_string()).into());
+    }
+    let stop = StopRequest::install_for_server()?;
     raise_open_files_limit();
     lsfs::io::limit_arenas();
     let threads = Threads::start()?;
     let runtime = threads.next().clone();
     let data_dir = args.data_dir(program);
-    let secured = args.security.read()?;
+    let mut secured = args.security.read()?;
+    let is_insecure = args.insecure == Some(true);
+    let named = args.listeners.read(&args.security, &mut secured, is_insecure)?;
+    let (principals, oidc) = (args.principals.read()?, args.oidc.open()?);
     let store =
         StoreOptions { tiers_new_topics: args.tiers_new_topics(program), ..args.store.open(&data_dir)? };
     let has_tls = secured.clients.is_some();
     let address = client_address(&args, has_tls)?;
-    let advertised =
-        args.advertise_addr.as_deref().map(|text| host_and_port(text, address.port())).transpose()?;
+    let mut advertised = args
+        .advertise_addr
+        .as_deref()
+        .map(|text| address::advertised("--advertise-addr", text, address.port()))
+        .transpose()?;
     // First the port: its owner is not disturbed, and no data is made in vain.
     let listener = loop {
         if let Some(running) = running_server(&data_dir) {
+            if !named.is_empty() {
+                tracing::warn!(
+                    "the server keeps the listeners that it was started with; stop it first to change them"
+                );
+            }
             return running.say(program, &data_dir, args.rpc_port, &secured);
         }
         let (is_used, is_early) = (is_in_use(&Env::default(), &data_dir), begun.elapsed() < DYING_TIME);
@@ -287,11 +320,15 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         }
     };
     rustix::net::listen(&listener, BACKLOG)?;
+    if let Some((_, port)) = advertised.as_mut().filter(|(_, port)| *port == 0) {
+        *port = listener.local_addr()?.port();
+    }
+    let named = listeners::bind(&runtime, named)?;
     lsfs_terminal::node::refuse_root_in(&data_dir)?;
     let cluster = cluster_options(&runtime, &args, &secured, listener.local_addr()?, advertised.as_ref())?;
     let (nodes_address, expects_others) = (cluster.contact.nodes.clone(), args.expects_others());
     let was_there = is_node(&Env::default(), &data_dir)?;
-    create_closed_dir(&data_dir)?;
+    super::private_dir::prepare(&data_dir, &store.url)?;
     let was_running = data_dir.join(ADDRESS_FILE).exists();
     let opening = Node::open(NodeOptions {
         env: Env::default(),
@@ -303,14 +340,21 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         store: Some(store.clone()),
     });
     let node = runtime.block_on(async {
+        let others = named
+            .listeners
+            .iter()
+            .map(|(socket, it)| put_off(socket, it.tls.is_some() || it.expects_proxy_header));
+        let putting_off = join_all(others.chain([put_off(&listener, has_tls)]));
         tokio::select! {
             node = opening => Some(node),
             // It may wait for a cluster to join.
             _asked = stopped(&stop) => None,
-            () = put_off(&listener, has_tls) => None,
+            _never = putting_off => None,
         }
     });
     let Some(node) = node.transpose()? else { return Ok(()) };
+    node.membership().advertise_listeners(named.advertised);
+    node.authorizer().set_principal_options(principals);
     node.admin().set_defaults(defaults);
     if let Some(seconds) = args.replica_wait_seconds {
         node.set_replica_wait(Duration::from_secs(seconds.into()));
@@ -325,7 +369,9 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         // The other topics can be used.
         tracing::error!(%fault, "the default topic cannot be used");
     }
-    let memory_bytes = args.memory.map_or(ServerOptions::default().memory_bytes, |size| size.0 as usize);
+    let usual_bytes = ServerOptions::default().memory_bytes as u64;
+    let default_bytes = lsfs_terminal::memory::default_bytes(usual_bytes, lsfs::io::memory_bytes());
+    let memory_bytes = args.memory.map_or(default_bytes, |size| size.0) as usize;
     let observers = LogEventPublisher::new(node.clone());
     let options = ServerOptions {
         observers: Some(observers.clone()),
@@ -337,8 +383,15 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         memory_bytes,
         creates_topics: args.auto_create_topics.unwrap_or(true),
     };
+    let network = NetworkOptions {
+        listeners: named.listeners,
+        allows_plain_passwords: is_insecure,
+        advertises_from_probe,
+        connections_per_ip_max: args.listeners.max_connections_per_ip,
+        oidc,
+    };
     secured.follow(&runtime, &node);
-    let server = runtime.block_on(Server::start(node.clone(), listener, options))?;
+    let server = runtime.block_on(start_server(node.clone(), listener, options, network))?;
     args.observers.into_iter().try_for_each(|observer| observer.start(&node, &observers))?;
     let address_file = data_dir.join(ADDRESS_FILE);
     std::fs::write(&address_file, format!("{}\n", server.address()))
@@ -364,8 +417,16 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         }
     };
     let nodes = Some(nodes_address.as_str()).filter(|_| expects_others);
-    let up =
-        Up { program, data_dir: &data_dir, state, address: server.address(), nodes, has_tls, is_here: true };
+    let up = Up {
+        program,
+        data_dir: &data_dir,
+        state,
+        address: server.address(),
+        listeners: &named.lines,
+        nodes,
+        has_tls,
+        is_here: true,
+    };
     output::print(up.to_string().as_bytes())?;
     if has_tls && secured.nodes.is_none() {
         tracing::warn!(
@@ -430,17 +491,19 @@ fn watch(
                 "{dir} was moved or removed while the server ran; start it again with the new --data-dir"
             )));
         }
+        // On a volume that stays open, folders appear later, too. A failure was logged at the start.
+        let _logged = super::private_dir::restrict(node.dir());
         trimmer.trim_if_due();
     }
     Ok(None)
 }
 
 /// Tells everybody that the node does not serve yet, until nobody listens to that any more.
-async fn put_off(listener: &TcpListener, has_tls: bool) {
+async fn put_off(listener: &TcpListener, has_handshake: bool) {
     const NOT_YET: &str = "the node is not ready: it opens its logs, or waits for a cluster to join";
     loop {
         let Ok((mut stream, _)) = listener.accept().await else { continue };
-        if has_tls {
+        if has_handshake {
             // Clients try again after a closed connection, and not after a wrong handshake.
             continue;
         }
@@ -486,6 +549,8 @@ struct Up<'a> {
     data_dir: &'a Path,
     state: String,
     address: SocketAddr,
+    /// A line for each named listener.
+    listeners: &'a [String],
     /// Where other nodes reach it, if somebody has asked for that.
     nodes: Option<&'a str>,
     has_tls: bool,
@@ -515,6 +580,9 @@ impl fmt::Display for Up<'_> {
         if !self.has_tls && !self.address.ip().is_loopback() {
             let port = address.port();
             writeln!(f, "            open to all machines that reach port {port} here, without TLS")?;
+        }
+        for line in self.listeners {
+            writeln!(f, "  listener  {line}")?;
         }
         if let Some(nodes) = self.nodes {
             writeln!(f, "  nodes     {nodes}, for other nodes of a cluster")?;
@@ -591,7 +659,7 @@ impl Running {
         }
         let state = " (it was already)".to_string();
         output::print(
-            Up { program, data_dir, state, address, nodes: None, has_tls, is_here: false }
+            Up { program, data_dir, state, address, listeners: &[], nodes: None, has_tls, is_here: false }
                 .to_string()
                 .as_bytes(),
         )
@@ -600,12 +668,7 @@ impl Running {
 
 /// Where other nodes reach this one.
 fn bind_address(args: &ServeArgs) -> anyhow::Result<SocketAddr> {
-    let bind = args.bind_addr.as_deref().unwrap_or(BIND_ADDR);
-    // The port may be left out.
-    let with_port = if bind.contains(':') { bind.to_string() } else { format!("{bind}:8401") };
-    let resolved = std::net::ToSocketAddrs::to_socket_addrs(&with_port);
-    let resolved = resolved.map_err(|error| WrongUsage(format!("--bind-addr {bind}: {error}")))?.next();
-    Ok(resolved.ok_or_else(|| WrongUsage(format!("--bind-addr {bind}: no such host")))?)
+    Ok(address::bind("--bind-addr", args.bind_addr.as_deref().unwrap_or("127.0.0.1"), PEER_PORT)?)
 }
 
 /// How the node takes part in a cluster, with the port for other nodes open.
@@ -619,13 +682,12 @@ fn cluster_options(
     let mut wanted = bind_address(args)?;
     let host = match advertised {
         Some((host, _)) => host.clone(),
-        None if wanted.ip().is_unspecified() => own_address(wanted.ip()).to_string(),
-        None => wanted.ip().to_string(),
+        None => reachable_ip(wanted.ip()).to_string(),
     };
-    secured.nodes.iter().try_for_each(|tls| tls.expect_host(&host))?;
+    let peer_addr = args.listeners.advertise_peer_addr.as_deref();
     // Whoever reaches this port can join, and needs no rule.
     let stays_here = !wanted.ip().is_loopback() && secured.nodes.is_none() && args.insecure != Some(true);
-    if stays_here && !args.start_join_addrs.is_empty() {
+    if stays_here && (peer_addr.is_some() || !args.start_join_addrs.is_empty()) {
         let reason = "nodes on several machines need --peer-tls-cert-file, --peer-tls-key-file and --peer-tls-ca-file, or --insecure";
         return Err(WrongUsage(reason.to_string()).into());
     }
@@ -634,20 +696,29 @@ fn cluster_options(
     }
     let bound = match runtime.block_on(TcpListener::bind(wanted)) {
         // Nobody asked for this port. The others are told which one it is.
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse && args.bind_addr.is_none() => {
+        Err(error)
+            if error.kind() == io::ErrorKind::AddrInUse
+                && args.bind_addr.is_none()
+                && peer_addr.is_none() =>
+        {
             runtime.block_on(TcpListener::bind(SocketAddr::new(wanted.ip(), 0)))
         }
         bound => bound,
     };
     let listener = bound.map_err(|error| anyhow!("could not listen for other nodes on {wanted}: {error}"))?;
     let bound = listener.local_addr()?;
+    let (peer_host, peer_port) = match peer_addr {
+        Some(text) => address::advertised("--advertise-peer-addr", text, bound.port())?,
+        None => (host.clone(), bound.port()),
+    };
+    secured.nodes.iter().try_for_each(|tls| tls.expect_host(&peer_host))?;
     let clients = advertised.map_or(clients.port(), |(_, port)| *port);
     let _runtime = runtime.enter();
     Ok(ClusterOptions {
         net: Arc::new(Tcp(secured.nodes.clone())),
         accepted: accept(listener, secured.nodes.clone()),
         contact: Contact {
-            nodes: if stays_here { bound.to_string() } else { socket::address(&host, bound.port()) },
+            nodes: if stays_here { bound.to_string() } else { socket::address(&peer_host, peer_port) },
             clients: socket::address(&host, clients),
             rack: args.rack.clone().unwrap_or_default(),
             level: LEVEL,
@@ -662,17 +733,6 @@ fn cluster_options(
     })
 }
 
-/// The address by which other machines reach this one, as far as the system knows. Nothing is sent.
-fn own_address(any: IpAddr) -> IpAddr {
-    let elsewhere: SocketAddr = match any {
-        IpAddr::V4(_) => ([192, 0, 2, 1], 9).into(),
-        IpAddr::V6(_) => ([0x2001, 0xDB8, 0, 0, 0, 0, 0, 1], 9).into(),
-    };
-    let socket = std::net::UdpSocket::bind(SocketAddr::new(any, 0));
-    let own = socket.and_then(|socket| socket.connect(elsewhere).and_then(|()| socket.local_addr()));
-    own.map_or(IpAddr::from([127, 0, 0, 1]), |own| own.ip())
-}
-
 /// Where clients are served: the host of the bind address, and the port for clients.
 fn client_address(args: &ServeArgs, has_tls: bool) -> anyhow::Result<SocketAddr> {
     let host = bind_address(args)?.ip();
@@ -684,24 +744,6 @@ fn client_address(args: &ServeArgs, has_tls: bool) -> anyhow::Result<SocketAddr>
         return Err(WrongUsage(reason).into());
     }
     Ok(SocketAddr::new(host, args.rpc_port.unwrap_or(RPC_PORT)))
-}
-
-pub(super) fn host_and_port(text: &str, default_port: u16) -> anyhow::Result<(String, u16)> {
-    let wrong = || WrongUsage(format!("--advertise-addr {text}: expected a host, or a host and a port"));
-    if text.parse::<std::net::Ipv6Addr>().is_ok() {
-        return Ok((text.to_string(), default_port));
-    }
-    if text.contains(|letter: char| letter.is_whitespace() || letter.is_control()) {
-        return Err(wrong().into());
-    }
-    match text.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() => match port.parse() {
-            Ok(0) | Err(_) => Err(wrong().into()),
-            Ok(port) => Ok((host.trim_matches(['[', ']']).to_string(), port)),
-        },
-        None if !text.is_empty() => Ok((text.to_string(), default_port)),
-        _ => Err(wrong().into()),
-    }
 }
 
 /// Says who has the port, and a way out.
