@@ -98,12 +98,14 @@ pub(super) async fn open(
         (None, false) => return Some(Opened { stream: Box::new(socket), first, caller, reached }),
         (Some(tls), true) => tls,
         (tls, _) => {
-            tls.inspect(|tls| tls.note_failure(ends.client, "the client speaks plain text"));
+            tls.inspect(|tls| {
+                tls.note_failure(ends.client, "the client speaks plain text: it needs https, SSL or SASL_SSL")
+            });
             let _gone = turn_away(socket, first).await;
             return None;
         }
     };
-    let mut stream = Box::pin(tls.accept(socket)).await?;
+    let mut stream = Box::pin(proglog_wire::tls::accept_from(tls, socket, ends.client)).await?;
     let (_, session) = stream.get_ref();
     if listener.logins.mtls
         && let Some([certificate, ..]) = session.peer_certificates()
