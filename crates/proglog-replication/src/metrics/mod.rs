@@ -38,6 +38,9 @@ pub struct Metrics {
     pub reload_failures: Counter,
     /// TLS of the ports for clients and for nodes. It counts for itself, since it is there before the node.
     pub tls: [OnceLock<Arc<ServerTls>>; 2],
+    /// TLS of all ports, with those of named listeners.
+    #[doc(hidden)]
+    pub all_tls: OnceLock<Vec<Arc<ServerTls>>>,
     #[doc(hidden)]
     pub connections: Gauge,
     #[doc(hidden)]

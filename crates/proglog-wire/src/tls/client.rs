@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
-use rustls::{CertificateError, ClientConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -26,7 +26,12 @@ impl ClientTls {
     /// If one of them is something else, or the key is of another certificate.
     pub fn new(ca: &Pem, own: Option<(&Pem, &Pem)>) -> Result<ClientTls, TlsFault> {
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let builder = builder.expect("ring has them").with_root_certificates(ca.roots()?);
+        let builder = builder.expect("ring has them");
+        #[cfg(feature = "server")]
+        let builder =
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(super::verify::Trust::new(ca)?));
+        #[cfg(not(feature = "server"))]
+        let builder = builder.with_root_certificates(ca.roots()?);
         let mut config = match own {
             Some((certificate, key)) => builder.with_client_cert_resolver(certificate.with_key(key)?),
             None => builder.with_no_client_auth(),
@@ -44,25 +49,4 @@ impl ClientTls {
         let name = ServerName::try_from(host.to_string()).map_err(io::Error::other)?;
         Ok(Box::new(TlsConnector::from(Arc::clone(&self.0)).connect(name, ReadAhead::new(socket)).await?))
     }
-}
-
-/// What an error of TLS means. `None` if it is one of the network.
-pub fn explain(error: &io::Error) -> Option<String> {
-    use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
-
-    Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {
-        AlertReceived(rustls::AlertDescription::UnexpectedMessage) | InvalidMessage(_) => {
-            "the other side does not speak TLS".to_string()
-        }
-        AlertReceived(alert) => {
-            format!("the other side refuses the handshake or the certificate of this side ({alert:?})")
-        }
-        InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "the certificate of the other side is not signed by a CA in the CA file".to_string()
-        }
-        InvalidCertificate(CertificateError::InvalidPurpose) => {
-            "a node must show a server's certificate, and this is none".to_string()
-        }
-        other => other.to_string(),
-    })
 }

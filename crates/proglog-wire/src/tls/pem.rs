@@ -8,6 +8,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
+use super::explain::{SUPPORTED_KEYS, describe};
+
 /// The contents of a file in PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pem {
@@ -49,7 +51,7 @@ impl Pem {
     pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, TlsFault> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {
-            roots.add(certificate).map_err(|error| self.fault(error))?;
+            roots.add(certificate).map_err(|error| self.fault(describe(&error, "a certificate")))?;
         }
         Ok(Arc::new(roots))
     }
@@ -57,16 +59,18 @@ impl Pem {
     /// Its certificates with the key of the first one.
     pub(super) fn with_key(&self, key: &Pem) -> Result<Arc<SingleCertAndKey>, TlsFault> {
         let chain = self.certificates()?;
-        let private = PrivateKeyDer::from_pem_slice(&key.bytes);
+        let private = PrivateKeyDer::from_pem_slice(&key.bytes).map_err(|_| {
+            key.fault(format!("expected a private key in PEM: `openssl pkey -in {} -out new-key.pem` converts and decrypts others", key.name))
+        })?;
+        let private = provider().key_provider.load_private_key(private);
         let private =
-            private.map_err(|_| key.fault("expected a private key in PEM, without a passphrase"))?;
-        match CertifiedKey::from_der(chain, private, &provider()) {
-            Ok(certified) => Ok(Arc::new(certified.into())),
-            Err(rustls::Error::InconsistentKeys(_)) => {
-                Err(key.fault(format!("this is not the key of {}", self.name)))
-            }
-            Err(error @ rustls::Error::InvalidCertificate(_)) => Err(self.fault(error)),
-            Err(error) => Err(key.fault(error)),
+            private.map_err(|_| key.fault(format!("this kind of key is not supported: {SUPPORTED_KEYS}")))?;
+        // Only as an anchor does webpki read a certificate of version 1. That trusts nothing.
+        let certified = webpki::anchor_from_trusted_cert(&chain[0]).map(|own| webpki::spki_for_anchor(&own));
+        let certified = certified.map_err(|error| self.fault(format!("it is malformed ({error})")))?;
+        if private.public_key().is_some_and(|public| public != certified) {
+            return Err(key.fault(format!("this is not the key of {}", self.name)));
         }
+        Ok(Arc::new(CertifiedKey::new(chain, private).into()))
     }
 }

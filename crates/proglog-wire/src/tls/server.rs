@@ -2,19 +2,16 @@
 
 use std::fmt::{self, Display};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::ServerConfig;
+use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
-};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -22,15 +19,19 @@ use tokio_rustls::server::TlsStream;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
-use super::client::{ClientTls, explain};
+use super::client::ClientTls;
+use super::explain::{describe, explain, reissue};
 use super::pem::{Pem, TlsFault, provider};
+use super::verify::PortVerifier;
 use crate::socket::{BoxStream, ReadAhead};
 use crate::threads::lock;
 
 /// A handshake ends within this time.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
-/// Time between two warnings about handshakes. All failures are counted.
+/// Time between two warnings about handshakes with the same cause. All failures are counted.
 const WARN_EVERY: Duration = Duration::from_secs(1);
+/// The most causes that are logged in that time.
+const CAUSES_MAX: usize = 8;
 
 /// Who connects to a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +61,8 @@ pub struct ServerTls {
     /// What its certificates must name.
     host: OnceLock<String>,
     failures: AtomicU64,
-    warned_at: Mutex<Option<Instant>>,
+    warned: Mutex<Vec<(Instant, String)>>,
+    extra_subjects: Vec<String>,
 }
 
 /// It has a key.
@@ -80,7 +82,7 @@ struct InForce {
 }
 
 impl InForce {
-    fn new(port: Port, pems: &ServerPems) -> Result<InForce, TlsFault> {
+    fn new(port: Port, pems: &ServerPems, extra_subjects: &[String]) -> Result<InForce, TlsFault> {
         let ServerPems { certificate, key, ca } = pems;
         let chain = certificate.certificates()?;
         let (_, own) = parse_x509_certificate(&chain[0]).map_err(|error| certificate.fault(error))?;
@@ -90,28 +92,27 @@ impl InForce {
             return Err(certificate.fault(format!("it is valid from {from} to {to}, and not now")));
         }
         if is_for_servers(&chain[0]) == Some(false) {
-            return Err(
-                certificate.fault("this is a client's certificate; `proglog cert server` makes a server's")
-            );
+            return Err(certificate.fault(format!(
+                "this is a client's certificate, without serverAuth; \
+                 `proglog cert server` makes a server's, or {}",
+                reissue("extendedKeyUsage=serverAuth")
+            )));
         }
-        let verifier = match (port, ca) {
+        let verifier: Arc<dyn ClientCertVerifier> = match (port, ca) {
             (Port::Clients, None) => WebPkiClientVerifier::no_client_auth(),
-            (Port::Clients, Some(ca)) => {
-                let builder = WebPkiClientVerifier::builder_with_provider(ca.roots()?, provider());
-                builder.allow_unauthenticated().build().map_err(|error| ca.fault(error))?
-            }
+            (Port::Clients, Some(ca)) => Arc::new(PortVerifier::clients(ca)?),
             (Port::Nodes, None) => {
                 return Err(certificate.fault("nodes need a CA, by which they know each other"));
             }
             (Port::Nodes, Some(ca)) => {
-                let verifier = NodeVerifier {
-                    roots: ca.roots()?,
-                    algorithms: provider().signature_verification_algorithms,
-                };
+                let verifier = PortVerifier::nodes(ca, extra_subjects)?;
                 // With such files, this node would cut itself off.
                 verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
-                    certificate
-                        .fault(format!("it is no server's certificate of the CA in {}: {error}", ca.name))
+                    certificate.fault(format!(
+                        "it is no server's certificate of the CA in {}: {}",
+                        ca.name,
+                        describe(&error, "it")
+                    ))
                 })?;
                 Arc::new(verifier)
             }
@@ -131,20 +132,32 @@ impl InForce {
     }
 }
 
+/// TLS for a port. Certificates that state no purpose count as those of nodes if they have one of `extra_subjects`.
+///
+/// # Errors
+/// As [`ServerTls::new`].
+pub fn server_tls(
+    port: Port,
+    pems: &ServerPems,
+    extra_subjects: &[String],
+) -> Result<Arc<ServerTls>, TlsFault> {
+    Ok(Arc::new(ServerTls {
+        port,
+        in_force: Mutex::new(InForce::new(port, pems, extra_subjects)?),
+        host: OnceLock::new(),
+        failures: AtomicU64::new(0),
+        warned: Mutex::default(),
+        extra_subjects: extra_subjects.to_vec(),
+    }))
+}
+
 impl ServerTls {
     /// TLS for a port.
     ///
     /// # Errors
     /// If the certificate is not valid now, or does not fit the key or the port.
     pub fn new(port: Port, pems: &ServerPems) -> Result<Arc<ServerTls>, TlsFault> {
-        let in_force = Mutex::new(InForce::new(port, pems)?);
-        Ok(Arc::new(ServerTls {
-            port,
-            in_force,
-            host: OnceLock::new(),
-            failures: AtomicU64::new(0),
-            warned_at: Mutex::default(),
-        }))
+        server_tls(port, pems, &[])
     }
 
     /// Uses other certificates for new connections.
@@ -153,7 +166,7 @@ impl ServerTls {
     /// As [`ServerTls::new`]. The old ones stay in force then.
     pub fn replace(&self, pems: &ServerPems) -> Result<(), TlsFault> {
         if lock(&self.in_force).pems != *pems {
-            let new = InForce::new(self.port, pems)?;
+            let new = InForce::new(self.port, pems, &self.extra_subjects)?;
             self.host.get().map_or(Ok(()), |host| check_host(&pems.certificate, host))?;
             *lock(&self.in_force) = new;
         }
@@ -195,9 +208,10 @@ impl ServerTls {
     #[doc(hidden)]
     pub fn note_failure(&self, peer: impl Display, reason: &str) {
         self.failures.fetch_add(1, Ordering::Relaxed);
-        let mut warned_at = lock(&self.warned_at);
-        if warned_at.is_none_or(|at| at.elapsed() > WARN_EVERY) {
-            *warned_at = Some(Instant::now());
+        let mut warned = lock(&self.warned);
+        warned.retain(|(at, _)| at.elapsed() <= WARN_EVERY);
+        if warned.len() < CAUSES_MAX && warned.iter().all(|(_, logged)| logged != reason) {
+            warned.push((Instant::now(), reason.to_string()));
             tracing::warn!(%peer, port = ?self.port, reason, "a TLS handshake has failed");
         }
     }
@@ -206,14 +220,7 @@ impl ServerTls {
     #[doc(hidden)]
     pub async fn accept(&self, socket: TcpStream) -> Option<Box<TlsStream<ReadAhead>>> {
         let peer = socket.peer_addr().ok()?;
-        let acceptor = TlsAcceptor::from(Arc::clone(&lock(&self.in_force).accepting));
-        let reason = match timeout(HANDSHAKE_TIME, acceptor.accept(ReadAhead::new(socket))).await {
-            Ok(Ok(stream)) => return Some(Box::new(stream)),
-            Ok(Err(error)) => explain(&error).unwrap_or_else(|| error.to_string()),
-            Err(_) => "it takes too long".to_string(),
-        };
-        self.note_failure(peer, &reason);
-        None
+        accept_from(self, socket, peer).await
     }
 
     /// Begins TLS on a connection to another node.
@@ -229,13 +236,34 @@ impl ServerTls {
     }
 }
 
+/// As [`ServerTls::accept`], where the log should name `peer` rather than its proxy.
+pub async fn accept_from(
+    tls: &ServerTls,
+    socket: TcpStream,
+    peer: SocketAddr,
+) -> Option<Box<TlsStream<ReadAhead>>> {
+    let acceptor = TlsAcceptor::from(Arc::clone(&lock(&tls.in_force).accepting));
+    let reason = match timeout(HANDSHAKE_TIME, acceptor.accept(ReadAhead::new(socket))).await {
+        Ok(Ok(stream)) => return Some(Box::new(stream)),
+        Ok(Err(error)) => explain(&error).unwrap_or_else(|| {
+            format!("the other side hangs up ({error}): it may not trust this certificate, so see its log")
+        }),
+        Err(_) => "it takes too long: check the network and the load of the other side".to_string(),
+    };
+    tls.note_failure(peer, &reason);
+    None
+}
+
 fn check_host(certificate: &Pem, host: &str) -> Result<(), TlsFault> {
     let chain = certificate.certificates()?;
-    let parsed = ParsedCertificate::try_from(&chain[0]).map_err(|error| certificate.fault(error))?;
+    let parsed =
+        ParsedCertificate::try_from(&chain[0]).map_err(|error| certificate.fault(describe(&error, "it")))?;
     let is_named = ServerName::try_from(host).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok());
     is_named.then_some(()).ok_or_else(|| {
         certificate.fault(format!(
-            "it does not name {host}, where other nodes reach this one: make one with --san {host}, or see --advertise-addr"
+            "it does not name {host}, where other nodes reach this one: make one with --san {host}, \
+             or see --advertise-addr and --advertise-peer-addr; with your own CA, {}",
+            reissue("subjectAltName=DNS:HOST,IP:ADDRESS")
         ))
     })
 }
@@ -275,54 +303,4 @@ fn text_of(name: &GeneralName<'_>) -> Option<String> {
 fn is_for_servers(certificate: &CertificateDer<'_>) -> Option<bool> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     Some(parsed.extended_key_usage().ok()??.value.server_auth)
-}
-
-/// Accepts only certificates of servers: clients may have the same CA.
-#[derive(Debug)]
-struct NodeVerifier {
-    roots: Arc<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ClientCertVerifier for NodeVerifier {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        let parsed = ParsedCertificate::try_from(shown)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, self.algorithms.all)?;
-        // One without a purpose has passed so far, and many of clients have none.
-        match is_for_servers(shown) {
-            Some(true) => Ok(ClientCertVerified::assertion()),
-            _ => Err(CertificateError::InvalidPurpose.into()),
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, shown, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, shown, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }

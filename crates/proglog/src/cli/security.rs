@@ -1,20 +1,23 @@
 //! The certificates and the policy file of a server. They are read again when they change.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use lsfs_terminal::text::read_secret;
 use proglog_node::access::Policy;
 use proglog_node::node::Node;
-use proglog_wire::threads::blocking;
-use proglog_wire::tls::{Port, ServerPems, ServerTls};
+use proglog_wire::threads::{blocking, lock};
+use proglog_wire::tls::{
+    Pem, Port, ServerPems, ServerTls, TlsFault, open_key_store, open_trust_store, server_tls,
+};
 use prometheus_client::metrics::counter::Counter;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 
 use super::exit::WrongUsage;
-use super::server_arg::{SECURITY, read_pem, read_text};
+use super::server_arg::{SECURITY, read_certificate, read_pem, read_text};
 
 /// Files count when two such looks have found the same: somebody may be writing them.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -25,21 +28,30 @@ pub(super) struct SecurityArgs {
     /// Speak only TLS to clients, with this certificate. All these files are read again when they change
     #[arg(long, env = "PROGLOG_SERVER_TLS_CERT_FILE", value_name = "FILE", help_heading = SECURITY)]
     server_tls_cert_file: Option<PathBuf>,
-    /// The key of that certificate
+    /// The key of that certificate, unless its file has it, as PKCS#12 does
     #[arg(long, env = "PROGLOG_SERVER_TLS_KEY_FILE", value_name = "FILE", help_heading = SECURITY)]
     server_tls_key_file: Option<PathBuf>,
     /// Clients need a certificate of this CA, a token or a password
     #[arg(long, env = "PROGLOG_SERVER_TLS_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
     server_tls_ca_file: Option<PathBuf>,
+    /// The passwords of those files if they are encrypted, one on each line
+    #[arg(long, env = "PROGLOG_SERVER_TLS_PASSWORD_FILE", value_name = "FILE", help_heading = SECURITY)]
+    server_tls_password_file: Option<PathBuf>,
     /// Speak only TLS to other nodes, with this server's certificate
     #[arg(long, env = "PROGLOG_PEER_TLS_CERT_FILE", value_name = "FILE", help_heading = SECURITY)]
     peer_tls_cert_file: Option<PathBuf>,
-    /// The key of that certificate
+    /// The key of that certificate, unless its file has it, as PKCS#12 does
     #[arg(long, env = "PROGLOG_PEER_TLS_KEY_FILE", value_name = "FILE", help_heading = SECURITY)]
     peer_tls_key_file: Option<PathBuf>,
     /// Whoever has a server's certificate of this CA can join the cluster
     #[arg(long, env = "PROGLOG_PEER_TLS_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
     peer_tls_ca_file: Option<PathBuf>,
+    /// The passwords of those files if they are encrypted, one on each line
+    #[arg(long, env = "PROGLOG_PEER_TLS_PASSWORD_FILE", value_name = "FILE", help_heading = SECURITY)]
+    peer_tls_password_file: Option<PathBuf>,
+    /// Certificates of that CA that state no purpose can join too, if they have one of these subjects, as in `CN=a;CN=b`
+    #[arg(long, env = "PROGLOG_PEER_TLS_EXTRA_SUBJECTS", value_name = "SUBJECTS", help_heading = SECURITY)]
+    peer_tls_extra_subjects: Option<String>,
     /// ACLs for the whole cluster, in lines like `p, root, *, admin`; see `proglog acl --help`
     #[arg(long, env = "PROGLOG_ACL_POLICY_FILE", value_name = "FILE", help_heading = SECURITY)]
     acl_policy_file: Option<PathBuf>,
@@ -55,37 +67,113 @@ impl SecurityArgs {
             peer_tls_cert_file: self.peer_tls_cert_file.or(file.peer_tls_cert_file),
             peer_tls_key_file: self.peer_tls_key_file.or(file.peer_tls_key_file),
             peer_tls_ca_file: self.peer_tls_ca_file.or(file.peer_tls_ca_file),
+            server_tls_password_file: self.server_tls_password_file.or(file.server_tls_password_file),
+            peer_tls_password_file: self.peer_tls_password_file.or(file.peer_tls_password_file),
+            peer_tls_extra_subjects: self.peer_tls_extra_subjects.or(file.peer_tls_extra_subjects),
             acl_policy_file: self.acl_policy_file.or(file.acl_policy_file),
         }
     }
 
-    /// The files of a port. `None` if it has no TLS.
-    fn pems(&self, port: Port) -> anyhow::Result<Option<ServerPems>> {
-        let (files, needed) = match port {
-            Port::Clients => (
-                (&self.server_tls_cert_file, &self.server_tls_key_file, &self.server_tls_ca_file),
-                "TLS for clients needs --server-tls-cert-file and --server-tls-key-file",
-            ),
-            Port::Nodes => (
-                (&self.peer_tls_cert_file, &self.peer_tls_key_file, &self.peer_tls_ca_file),
-                "TLS between nodes needs --peer-tls-cert-file, --peer-tls-key-file and --peer-tls-ca-file",
-            ),
-        };
-        match files {
-            (None, None, None) => Ok(None),
-            (Some(certificate), Some(key), ca) if ca.is_some() || port == Port::Clients => {
-                let ca = ca.as_deref().map(read_pem).transpose()?;
-                Ok(Some(ServerPems { certificate: read_pem(certificate)?, key: read_pem(key)?, ca }))
-            }
-            _ => Err(WrongUsage(needed.to_string()).into()),
-        }
+    /// The files of the client port. `None` if it has no TLS.
+    pub(super) fn server_files(&self) -> Option<TlsFiles> {
+        Some(TlsFiles {
+            cert: self.server_tls_cert_file.clone()?,
+            key: self.server_tls_key_file.clone(),
+            ca: self.server_tls_ca_file.clone(),
+            password_file: self.server_tls_password_file.clone(),
+        })
+    }
+
+    fn peer_files(&self) -> Option<TlsFiles> {
+        Some(TlsFiles {
+            cert: self.peer_tls_cert_file.clone()?,
+            key: self.peer_tls_key_file.clone(),
+            ca: Some(self.peer_tls_ca_file.clone()?),
+            password_file: self.peer_tls_password_file.clone(),
+        })
     }
 
     /// Reads all files. A server does not start with one that is broken.
     pub(super) fn read(&self) -> anyhow::Result<Secured> {
-        let tls = |port| anyhow::Ok(self.pems(port)?.map(|pems| ServerTls::new(port, &pems)).transpose()?);
         let policy = self.acl_policy_file.as_deref().map(read_policy).transpose()?;
-        Ok(Secured { clients: tls(Port::Clients)?, nodes: tls(Port::Nodes)?, policy, args: self.clone() })
+        let mut secured =
+            Secured { clients: None, nodes: None, policy, args: self.clone(), ports: Vec::new() };
+        let is_any_set = |files: &[&Option<PathBuf>]| files.iter().any(|file| file.is_some());
+
+        let usage = "TLS for clients needs --server-tls-cert-file and --server-tls-key-file";
+        let flags = [&self.server_tls_key_file, &self.server_tls_ca_file, &self.server_tls_password_file];
+        if let Some(files) = self.server_files() {
+            secured.clients = Some(secured.add(Port::Clients, files, usage)?);
+        } else if is_any_set(&flags) {
+            return Err(WrongUsage(usage.to_string()).into());
+        }
+
+        let usage =
+            "TLS between nodes needs --peer-tls-cert-file, --peer-tls-key-file and --peer-tls-ca-file";
+        let flags = [
+            &self.peer_tls_cert_file,
+            &self.peer_tls_key_file,
+            &self.peer_tls_ca_file,
+            &self.peer_tls_password_file,
+        ];
+        if let Some(files) = self.peer_files() {
+            secured.nodes = Some(secured.add(Port::Nodes, files, usage)?);
+        } else if is_any_set(&flags) || self.peer_tls_extra_subjects.is_some() {
+            return Err(WrongUsage(usage.to_string()).into());
+        }
+        Ok(secured)
+    }
+}
+
+/// The TLS files of a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct TlsFiles {
+    pub(super) cert: PathBuf,
+    /// `None` if the key is in `cert`.
+    pub(super) key: Option<PathBuf>,
+    pub(super) ca: Option<PathBuf>,
+    pub(super) password_file: Option<PathBuf>,
+}
+
+/// What is in those files.
+#[derive(PartialEq)]
+struct Contents {
+    cert: Pem,
+    key: Option<Pem>,
+    ca: Option<Pem>,
+    passwords: String,
+}
+
+impl Contents {
+    fn decrypt(&self) -> Result<ServerPems, TlsFault> {
+        let (certificate, key) = open_key_store(&self.cert, self.key.as_ref(), &self.passwords)?;
+        let ca = self.ca.as_ref().map(|ca| open_trust_store(ca, &self.passwords)).transpose()?;
+        Ok(ServerPems { certificate, key, ca })
+    }
+}
+
+/// Reads the files of a port. It decrypts them only when they have changed, since that is slow by design.
+struct TlsReader {
+    files: TlsFiles,
+    /// What to say if there is no key.
+    usage: &'static str,
+    last: Mutex<Option<(Contents, Result<ServerPems, TlsFault>)>>,
+}
+
+impl TlsReader {
+    fn read(&self) -> anyhow::Result<ServerPems> {
+        let TlsFiles { cert, key, ca, password_file } = &self.files;
+        let (cert, key) = read_certificate(cert, key.as_deref(), self.usage)?;
+        let ca = ca.as_deref().map(read_pem).transpose()?;
+        let passwords = password_file.as_deref().map(read_secret).transpose()?.unwrap_or_default();
+        let contents = Contents { cert, key, ca, passwords };
+        let last = lock(&self.last).take();
+        let pems = match last {
+            Some((known, pems)) if known == contents => pems,
+            _ => contents.decrypt(),
+        };
+        *lock(&self.last) = Some((contents, pems.clone()));
+        Ok(pems?)
     }
 }
 
@@ -99,16 +187,37 @@ pub(super) struct Secured {
     pub(super) nodes: Option<Arc<ServerTls>>,
     pub(super) policy: Option<Policy>,
     args: SecurityArgs,
+    ports: Vec<(Arc<ServerTls>, Arc<TlsReader>)>,
 }
 
 impl Secured {
+    /// TLS for a named listener. Its files are followed like the others.
+    pub(super) fn add_listener(&mut self, name: &str, files: TlsFiles) -> anyhow::Result<Arc<ServerTls>> {
+        self.add(Port::Clients, files, "TLS needs cert= and key=").with_context(|| format!("listener {name}"))
+    }
+
+    fn add(&mut self, port: Port, files: TlsFiles, usage: &'static str) -> anyhow::Result<Arc<ServerTls>> {
+        if let Some((tls, _)) =
+            self.ports.iter().find(|(tls, reader)| tls.port() == port && reader.files == files)
+        {
+            return Ok(Arc::clone(tls));
+        }
+        let subjects = self.args.peer_tls_extra_subjects.iter().flat_map(|all| all.split(';'));
+        let subjects: Vec<String> = subjects.map(|subject| subject.trim().to_string()).collect();
+        let reader = TlsReader { files, usage, last: Mutex::default() };
+        let tls = server_tls(port, &reader.read()?, &subjects)?;
+        self.ports.push((Arc::clone(&tls), Arc::new(reader)));
+        Ok(tls)
+    }
+
     /// Puts the policy in force, and follows all files from now on.
     pub(super) fn follow(&self, runtime: &Handle, node: &Arc<Node>) {
         let failures = node.metrics().reload_failures.clone();
-        for tls in self.clients.iter().chain(&self.nodes) {
+        node.metrics().all_tls.get_or_init(|| self.ports.iter().map(|(tls, _)| Arc::clone(tls)).collect());
+        for (tls, reader) in &self.ports {
             node.metrics().tls[tls.port() as usize].get_or_init(|| Arc::clone(tls));
-            let (args, port, tls) = (self.args.clone(), tls.port(), Arc::clone(tls));
-            let read = move || args.pems(port)?.context("the port has no TLS");
+            let (reader, tls) = (Arc::clone(reader), Arc::clone(tls));
+            let read = move || reader.read();
             let apply = move |pems| std::future::ready(tls.replace(&pems).map_err(Into::into));
             runtime.spawn(follow(failures.clone(), "certificates", None, read, apply));
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use lsfs_terminal::node;
 use lsfs_terminal::text::{self, FILE_MAX};
 use proglog_kafka::client::{Client, ClientError, Credentials, Security};
-use proglog_wire::tls::{ClientTls, Pem};
+use proglog_wire::tls::{ClientTls, Pem, may_hold_key, open_key_store, open_trust_store};
 
 use super::exit::WrongUsage;
 
@@ -25,11 +25,14 @@ pub(super) struct ServerArg {
     #[arg(long, env = "PROGLOG_TLS_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
     tls_ca_file: Option<PathBuf>,
     /// Show this certificate
-    #[arg(long, env = "PROGLOG_TLS_CERT_FILE", value_name = "FILE", help_heading = SECURITY, requires_all = ["tls_ca_file", "tls_key_file"])]
+    #[arg(long, env = "PROGLOG_TLS_CERT_FILE", value_name = "FILE", help_heading = SECURITY, requires = "tls_ca_file")]
     tls_cert_file: Option<PathBuf>,
-    /// The key of that certificate
+    /// The key of that certificate, unless its file has it, as PKCS#12 does
     #[arg(long, env = "PROGLOG_TLS_KEY_FILE", value_name = "FILE", help_heading = SECURITY, requires = "tls_cert_file")]
     tls_key_file: Option<PathBuf>,
+    /// The passwords of those files if they are encrypted, one on each line
+    #[arg(long, env = "PROGLOG_TLS_PASSWORD_FILE", value_name = "FILE", help_heading = SECURITY, requires = "tls_ca_file")]
+    tls_password_file: Option<PathBuf>,
     /// Log in with the token in this file, instead of that in PROGLOG_TOKEN
     #[arg(long, env = "PROGLOG_TOKEN_FILE", value_name = "FILE", help_heading = SECURITY, conflicts_with = "user")]
     token_file: Option<PathBuf>,
@@ -58,14 +61,29 @@ pub(super) fn read_pem(path: &Path) -> anyhow::Result<Pem> {
     Ok(Pem { bytes: text::read_bytes(path, FILE_MAX)?, name: path.display().to_string() })
 }
 
+/// Reads the files of a certificate and its key. `usage` is the error if the key is in neither.
+pub(super) fn read_certificate(
+    cert: &Path,
+    key: Option<&Path>,
+    usage: &str,
+) -> anyhow::Result<(Pem, Option<Pem>)> {
+    match (read_pem(cert), key) {
+        (read, Some(key)) => Ok((read?, Some(read_pem(key)?))),
+        (Ok(both), None) if may_hold_key(&both) => Ok((both, None)),
+        (Ok(alone), None) => Err(WrongUsage(format!("{usage}, since {} has no key", alone.name)).into()),
+        (Err(error), None) => {
+            Err(WrongUsage(format!("{error:#}; {usage}, or one file with certificate and key")).into())
+        }
+    }
+}
+
 /// A secret is no argument: everybody on the machine can see those.
 fn read_secret(
     file: Option<&Path>,
     read: fn(&Path) -> anyhow::Result<String>,
     variable: &str,
 ) -> anyhow::Result<Option<String>> {
-    let text =
-        file.map(read).transpose()?.or_else(|| std::env::var(variable).ok().filter(|text| !text.is_empty()));
+    let text = file.map(read).transpose()?.or_else(|| lsfs_terminal::variables::text(variable));
     Ok(text.map(|text| text.trim_end_matches(['\r', '\n']).to_string()))
 }
 
@@ -79,15 +97,24 @@ impl ServerArg {
         }
     }
 
+    fn tls(&self, ca: &Path) -> anyhow::Result<ClientTls> {
+        let passwords =
+            self.tls_password_file.as_deref().map(text::read_secret).transpose()?.unwrap_or_default();
+        let mut own = None;
+        if let Some(cert) = &self.tls_cert_file {
+            let (cert, key) =
+                read_certificate(cert, self.tls_key_file.as_deref(), "--tls-cert-file needs --tls-key-file")?;
+            own = Some(open_key_store(&cert, key.as_ref(), &passwords)?);
+        }
+        let ca = open_trust_store(&read_pem(ca)?, &passwords)?;
+        Ok(ClientTls::new(&ca, own.as_ref().map(|(cert, key)| (cert, key)))?)
+    }
+
     pub(super) fn security(&self) -> anyhow::Result<&Security> {
         if let Some(known) = self.security.get() {
             return Ok(known);
         }
-        let read = |path: &Option<PathBuf>| path.as_deref().map(read_pem).transpose();
-        let (certificate, key) = (read(&self.tls_cert_file)?, read(&self.tls_key_file)?);
-        let tls = read(&self.tls_ca_file)?
-            .map(|ca| ClientTls::new(&ca, certificate.as_ref().zip(key.as_ref())))
-            .transpose()?;
+        let tls = self.tls_ca_file.as_deref().map(|ca| self.tls(ca)).transpose()?;
         let credentials = match self.user.clone() {
             Some(user) => {
                 let password = read_secret(

@@ -1,0 +1,98 @@
+//! Certificates of X.509 version 1, which webpki does not parse. pkix-path validates their paths, and webpki all signatures.
+
+use pkix_path::{SignatureVerifier, TrustAnchor, ValidationPolicy, validate_path};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, Error};
+use x509_cert::Certificate;
+use x509_cert::der::asn1::AnyRef;
+use x509_cert::der::{Decode, Encode};
+use x509_cert::spki::{AlgorithmIdentifierRef, SubjectPublicKeyInfoRef};
+use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
+
+use super::explain::reissue;
+use super::pem::provider;
+use super::verify::refusal;
+
+/// Anybody can send a chain, and the parser takes quadratic time for some names.
+const CHAIN_BYTES_MAX: usize = 8 << 10;
+
+/// The key of a certificate, if that is of version 1.
+pub(super) fn public_key(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
+    if ParsedCertificate::try_from(certificate).is_ok() {
+        return None;
+    }
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    (parsed.version() == X509Version::V1).then(|| parsed.public_key().raw.to_vec().into())
+}
+
+/// The trust anchors of a CA file. One that pkix-path cannot read vouches for nothing.
+pub(super) fn anchors(trusted: &[CertificateDer<'_>]) -> Vec<TrustAnchor> {
+    trusted.iter().filter_map(|der| TrustAnchor::try_from(Certificate::from_der(der).ok()?).ok()).collect()
+}
+
+/// Validates a chain that begins with a client's certificate, and ends before the anchor.
+pub(super) fn verify(
+    chain: &[&CertificateDer<'_>],
+    anchors: &[TrustAnchor],
+    now: UnixTime,
+) -> Result<(), Error> {
+    let refuse = |why: &str| {
+        refusal(format!(
+            "is of X.509 version 1, and its chain is invalid ({why}): send only its issuers, in order, or {}",
+            reissue("extendedKeyUsage=clientAuth")
+        ))
+    };
+    if chain.iter().map(|der| der.len()).sum::<usize>() > CHAIN_BYTES_MAX {
+        return Err(refuse(&format!("it has over {CHAIN_BYTES_MAX} bytes")));
+    }
+    let chain: Option<Vec<_>> = chain.iter().map(|der| parse_canonical(der)).collect();
+    let chain = chain.ok_or(CertificateError::BadEncoding)?;
+    match validate_path(&chain, anchors, &ValidationPolicy::new(now.as_secs()), &Webpki) {
+        Ok(_) => Ok(()),
+        Err(pkix_path::Error::NoTrustedPath) => Err(CertificateError::UnknownIssuer.into()),
+        Err(pkix_path::Error::SignatureInvalid { .. }) => Err(CertificateError::BadSignature.into()),
+        Err(pkix_path::Error::ValidityPeriod { .. }) => Err(CertificateError::Expired.into()),
+        Err(other) => Err(refuse(&other.to_string())),
+    }
+}
+
+/// pkix-path verifies what it has encoded again, while the principal comes from the bytes that were sent.
+fn parse_canonical(der: &[u8]) -> Option<Certificate> {
+    Certificate::from_der(der).ok().filter(|parsed| parsed.to_der().is_ok_and(|again| again == der))
+}
+
+/// Whether webpki accepts a signature.
+pub(super) fn is_signed(
+    key: &SubjectPublicKeyInfoDer<'_>,
+    algorithm: &dyn SignatureVerificationAlgorithm,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = webpki::RawPublicKeyEntity::try_from(key);
+    key.and_then(|key| key.verify_signature(algorithm, message, signature)).is_ok()
+}
+
+/// Gives pkix-path the algorithms that all other certificates have.
+struct Webpki;
+
+impl SignatureVerifier for Webpki {
+    fn verify_signature(
+        &self,
+        algorithm: AlgorithmIdentifierRef<'_>,
+        issuer: SubjectPublicKeyInfoRef<'_>,
+        message: &[u8],
+        signed: &[u8],
+    ) -> Result<(), signature::Error> {
+        let invalid = |_: x509_cert::der::Error| signature::Error::new();
+        let key = SubjectPublicKeyInfoDer::from(issuer.to_der().map_err(invalid)?);
+        let algorithm = algorithm.to_der().map_err(invalid)?;
+        let id = AnyRef::from_der(&algorithm).map_err(invalid)?.value();
+        let all = provider().signature_verification_algorithms.all;
+        let is_valid = all
+            .iter()
+            .any(|known| known.signature_alg_id().as_ref() == id && is_signed(&key, *known, message, signed));
+        if is_valid { Ok(()) } else { Err(signature::Error::new()) }
+    }
+}
