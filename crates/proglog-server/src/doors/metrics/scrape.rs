@@ -292,6 +292,12 @@ impl Scrape {
         out.many("proglog_acl_decisions", "Decisions of the ACLs.", decisions)?;
         let unknown = metrics.authentication_failures.clone();
         out.one("proglog_authentication_failures", "Clients that did not prove who they are.", unknown)?;
+        let is_failing = self.context.oidc.as_ref().is_some_and(|oidc| oidc.is_failing());
+        out.one(
+            "proglog_oidc_failing",
+            "1 if the issuer's keys cannot be fetched.",
+            gauge(is_failing.into()),
+        )?;
         let broken = metrics.reload_failures.clone();
         out.one("proglog_reload_failures", "Changed files that could not be used.", broken)?;
         let ports = [[("port", "clients")], [("port", "nodes")]].into_iter().zip(&metrics.tls);
