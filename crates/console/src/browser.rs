@@ -3,11 +3,14 @@
 use std::net::IpAddr;
 
 use axum::http::{HeaderMap, HeaderName, Method, Request, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+/// Browsers drop a cookie of more than 4,096 bytes, so a large JWT takes several.
+const COOKIE_BYTES: usize = 3900;
+const COOKIES_MAX: usize = 4;
 
 pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
@@ -71,8 +74,23 @@ impl Sites {
 }
 
 /// Cookies are kept by host, so servers on one machine need different names for theirs.
-fn cookie_name<B>(request: &Request<B>) -> String {
-    format!("lsfs-token-{}", host_and_port(authority(request)).1)
+fn cookie_name<B>(request: &Request<B>, part: usize) -> String {
+    let (_, port) = host_and_port(authority(request));
+    if part == 0 { format!("lsfs-token-{port}") } else { format!("lsfs-token-{port}-{part}") }
+}
+
+fn cookie<B>(request: &Request<B>, part: usize) -> Option<&str> {
+    let lines = request.headers().get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
+    let mut pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    pairs.find(|(name, _)| *name == cookie_name(request, part)).map(|(_, value)| value)
+}
+
+/// A JWT stays as it is, since encoding it again would add a third. Its dots tell it from base64.
+fn cookie_value(token: &str) -> String {
+    let is_jwt = token.starts_with("eyJ")
+        && token.contains('.')
+        && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if is_jwt { token.to_string() } else { BASE64_URL_SAFE_NO_PAD.encode(token) }
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -86,27 +104,47 @@ pub fn token<B>(request: &Request<B>) -> Option<String> {
     if headers.contains_key(header::AUTHORIZATION) {
         return bearer(headers).map(str::to_string);
     }
-    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-    let mut pairs = cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    let (_, value) = pairs.find(|(name, _)| *name == cookie_name(request))?;
+    let value: String = (0..COOKIES_MAX).map_while(|part| cookie(request, part)).collect();
+    if value.is_empty() {
+        return None;
+    }
+    if value.contains('.') {
+        return Some(value);
+    }
     String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(value).ok()?).ok()
 }
 
 /// `PUT /console/token` puts the token of its `Authorization` into a cookie that no script can read, and `DELETE` removes that. Whether
 /// it is good, the next request shows. No page of another site can send either.
 pub(crate) async fn keep_token(request: axum::extract::Request) -> Response {
-    let (value, seconds) = match (request.method() == Method::PUT, bearer(request.headers())) {
-        (true, Some(token)) => (BASE64_URL_SAFE_NO_PAD.encode(token), 30 * 24 * 60 * 60),
+    let value = match (request.method() == Method::PUT, bearer(request.headers())) {
+        (true, Some(token)) => cookie_value(token),
         (true, None) => return StatusCode::BAD_REQUEST.into_response(),
-        (false, _) => (String::new(), 0),
+        (false, _) => String::new(),
     };
+    if value.len() > COOKIES_MAX * COOKIE_BYTES {
+        return StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE.into_response();
+    }
+    (StatusCode::NO_CONTENT, AppendHeaders(set_cookies(&request, &value))).into_response()
+}
+
+/// The headers that store an ASCII value, and remove what is left of a longer one.
+fn set_cookies<B>(request: &Request<B>, mut value: &str) -> Vec<(HeaderName, String)> {
     // A proxy may have ended TLS, so the browser is asked.
     let secure = if text(request.headers(), header::ORIGIN).starts_with("https:") { "; Secure" } else { "" };
-    let cookie = format!(
-        "{}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}",
-        cookie_name(&request)
-    );
-    (StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response()
+    let mut headers = Vec::new();
+    for part in 0..COOKIES_MAX {
+        let (piece, rest) = value.split_at(value.len().min(COOKIE_BYTES));
+        value = rest;
+        if part == 0 || !piece.is_empty() || cookie(request, part).is_some() {
+            let seconds = if piece.is_empty() { 0 } else { 30 * 24 * 60 * 60 };
+            let name = cookie_name(request, part);
+            let line =
+                format!("{name}={piece}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+            headers.push((header::SET_COOKIE, line));
+        }
+    }
+    headers
 }
 
 #[cfg(test)]
@@ -152,6 +190,18 @@ mod tests {
             Some("x")
         );
         assert_eq!(token("host: a:1|cookie: lsfs-token-1=YWJj|authorization: Basic x"), None);
+    }
+
+    #[test]
+    fn a_large_jwt_takes_several_cookies_which_a_short_token_removes() {
+        let jwt = format!("eyJ.{}.c", "b".repeat(13_000));
+        let set = set_cookies(&request("/", "host: a:1"), &cookie_value(&jwt));
+        assert!(set.iter().all(|(_, line)| line.len() < 4096));
+        let pairs = Vec::from_iter(set.iter().filter_map(|(_, line)| line.split(';').next()));
+        let next = request("/", &format!("host: a:1|cookie: {}", pairs.join("; ")));
+        assert_eq!(token(&next), Some(jwt));
+        let replaced = set_cookies(&next, "YWJj");
+        assert_eq!(replaced.iter().filter(|(_, line)| line.contains("Max-Age=0")).count(), 3);
     }
 
     #[test]
