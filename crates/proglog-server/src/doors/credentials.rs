@@ -13,7 +13,23 @@ pub(super) fn parse_plain(message: &str) -> Option<(&str, &str)> {
 
 /// The token of an OAUTHBEARER message.
 pub(super) fn parse_oauthbearer(message: &str) -> Option<&str> {
-    message.split('\u{1}').find_map(|field| field.strip_prefix("auth=Bearer "))
+    message.split('\u{1}').find_map(|field| {
+        let (scheme, token) = field.strip_prefix("auth=")?.split_once(' ')?;
+        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    })
+}
+
+/// The principal as which an OAUTHBEARER message asks to act, if it names one.
+pub(super) fn parse_authzid(message: &str) -> Option<String> {
+    let (_, rest) = message.split('\u{1}').next()?.split_once(",a=")?;
+    let name = rest.strip_suffix(',').unwrap_or(rest);
+    (!name.is_empty()).then(|| name.replace("=2C", ",").replace("=3D", "="))
+}
+
+/// Whether an `Authorization` header has no credentials. Some clients send such a header when none are configured.
+pub(super) fn is_empty_login(header: &str) -> bool {
+    ["", "basic", "bearer"].iter().any(|bare| header.trim().eq_ignore_ascii_case(bare))
+        || parse_basic(header).is_some_and(|(user, password)| user.is_empty() && password.is_empty())
 }
 
 /// The user and password of an `Authorization` header. `None` if it is malformed, or its scheme is not Basic.
@@ -51,6 +67,17 @@ mod tests {
     }
 
     #[test]
+    fn authorization_ids_and_empty_logins_are_recognized() {
+        assert_eq!(parse_oauthbearer("n,,\u{1}auth=bearer  a\u{1}\u{1}"), Some("a"));
+        assert_eq!(parse_authzid("n,a=CN=3Da=2Cb,\u{1}").as_deref(), Some("CN=a,b"));
+        for message in [OAUTHBEARER, "n,a=,\u{1}", "n,,\u{1}key=,a=b"] {
+            assert_eq!(parse_authzid(message), None);
+        }
+        assert!(["", "Bearer ", "Basic", "Basic Og=="].into_iter().all(is_empty_login));
+        assert!(![BASIC, "Bearer a", "Basic YTo=", "Basic OmE="].into_iter().any(is_empty_login));
+    }
+
+    #[test]
     fn fuzz_credentials() {
         lsfs_proof::fuzz_target(&[PLAIN, OAUTHBEARER, BASIC], |input| {
             let text: &str = &String::from_utf8_lossy(input);
@@ -64,6 +91,10 @@ mod tests {
             if let Some((user, password)) = parse_basic(text) {
                 let encoded = BASE64_STANDARD.encode(format!("{user}:{password}"));
                 assert_eq!(text["Basic ".len()..].trim(), encoded);
+            }
+            if let Some(name) = parse_authzid(&format!("n,a={text}")) {
+                let escaped = name.replace('=', "=3D").replace(',', "=2C");
+                assert_eq!(parse_authzid(&format!("n,a={escaped},\u{1}")), Some(name));
             }
             let header = format!("Basic {}", BASE64_STANDARD.encode(format!("ann:{text}")));
             assert_eq!(parse_basic(&header), Some(("ann".to_string(), text.to_string())));
