@@ -18,6 +18,7 @@ use tonic::Code;
 
 use super::credentials::parse_basic;
 use super::lobby::Seat;
+use super::oidc::{Oidc, log_in_by_bearer};
 
 /// A wrong password is answered after this time, as in Kafka.
 pub(super) const WRONG_PAUSE: Duration = Duration::from_millis(100);
@@ -59,6 +60,12 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ("GET", ["metrics"] | ["v1", "metrics" | "history"] | ["v1", "cluster" | "observers", ..]) => {
             may(Describe, Resource::CLUSTER)
         }
+        ("GET", ["v1", "quotas"]) => {
+            node.authorizer().authorize(caller, Operation::DescribeConfigs, Resource::CLUSTER)
+        }
+        ("PATCH", ["v1", "quotas"]) => {
+            node.authorizer().authorize(caller, Operation::AlterConfigs, Resource::CLUSTER)
+        }
         ("POST", ["v1", "cluster", ..]) => may(Alter, Resource::CLUSTER),
         // The files of `lsfs up`.
         ("GET", ["v1", "files", _]) => may(Consume, Resource(ResourceKind::Namespace, name)),
@@ -77,23 +84,35 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
 /// Who has sent a request: the user that it names, else the caller of its connection.
 async fn identify(
     node: &Node,
+    oidc: Option<&Oidc>,
     connected: Arc<Caller>,
     headers: &HeaderMap,
     token: Option<String>,
-) -> Result<Arc<Caller>, Denied> {
+) -> Result<Arc<Caller>, String> {
     if let Some(token) = token {
-        return node.authorizer().log_in_by_token(&connected, &token);
+        return log_in_by_bearer(node, oidc, &connected, &token).await;
     }
+    let authorizer = node.authorizer();
     let Some(shown) = headers.get(header::AUTHORIZATION) else {
-        node.authorizer().verify(&connected).map_err(|denied| node.authorizer().deny(&connected, denied))?;
+        authorizer.verify(&connected).map_err(|denied| authorizer.deny(&connected, denied).to_string())?;
         return Ok(connected);
     };
-    let is_private = connected.has_tls || connected.address.ip().to_canonical().is_loopback();
+    let is_private = connected.has_tls
+        || connected.allows_plain_passwords
+        || connected.address.ip().to_canonical().is_loopback();
     match shown.to_str().ok().and_then(parse_basic) {
-        Some((user, password)) if is_private => {
-            node.authorizer().log_in_by_password(&connected, &user, &password).await
+        None => Err(authorizer.deny(&connected, Denied::Wrong).to_string()),
+        Some(_) if !connected.logins.plain => {
+            Err(authorizer.deny_login(&connected, "this listener does not accept passwords over HTTP"))
         }
-        _ => Err(node.authorizer().deny(&connected, Denied::Wrong)),
+        Some(_) if !is_private => {
+            let reason = "a password over HTTP needs TLS, a listener with tls=proxy, or --insecure";
+            Err(authorizer.deny_login(&connected, reason))
+        }
+        Some((user, password)) => authorizer
+            .log_in_by_password(&connected, &user, &password)
+            .await
+            .map_err(|denied| denied.to_string()),
     }
 }
 
@@ -158,24 +177,24 @@ async fn pass(
         turn => turn.and_then(Result::ok),
     };
     let token = console::token(&request);
-    let identified = identify(node, connected, request.headers(), token).await;
+    let oidc = request.extensions().get::<Arc<Oidc>>().cloned();
+    let identified = identify(node, oidc.as_deref(), connected, request.headers(), token).await;
     match identified {
         Ok(_) => seat.admit(),
         Err(_) if has_password => tokio::time::sleep(WRONG_PAUSE).await,
         Err(_) => {}
     }
     drop(turn);
+    let caller = match identified {
+        Ok(caller) => caller,
+        Err(reason) => return refusal(request.headers(), codes_of(&Denied::Wrong), reason),
+    };
     let is_change = !request.method().is_safe() && request.uri().path().starts_with("/v1/");
-    if is_change
-        && identified.is_ok()
-        && let Err(error) = node.authorizer().hear_present_rules().await
-    {
+    if is_change && let Err(error) = node.authorizer().hear_present_rules().await {
         return refusal(request.headers(), unavailable, error.to_string());
     }
-    let allowed = identified
-        .and_then(|caller| authorize(node, &caller, request.method(), request.uri(), name).map(|()| caller));
-    match allowed {
-        Ok(caller) => {
+    match authorize(node, &caller, request.method(), request.uri(), name) {
+        Ok(()) => {
             request.extensions_mut().insert(Arc::clone(&caller));
             on_behalf_of(caller, next.run(request)).await
         }

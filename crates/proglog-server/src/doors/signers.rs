@@ -11,7 +11,7 @@ use axum::http::{Extensions, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use console::Sites;
-use proglog_node::access::{Action, Caller, Denied, Resource, ResourceKind};
+use proglog_node::access::{Action, Caller, Denied, Resource, ResourceKind, decode_user};
 use proglog_node::node::Node;
 use proglog_partition::tier::topic_of;
 use seekfs::manifest::Tree;
@@ -44,14 +44,20 @@ impl Signers {
 
     /// The S3 secret of a user. For one that has none it is one that nobody knows, so strangers cannot look for users.
     pub fn secret(&self, user: &str) -> String {
-        self.0.authorizer().s3_secret(user).0
+        self.0.authorizer().s3_secret(&decode_user(user)).0
     }
 
     /// The user that has signed, else the caller of the connection.
     fn caller(&self, request: &Extensions, signer: Option<&str>) -> Result<Arc<Caller>, Denied> {
         request.get::<WasAsked>().inspect(|asked| asked.0.store(true, Ordering::Relaxed));
         let connected = request.get::<Arc<Caller>>().ok_or(Denied::Nameless)?;
-        let caller = match signer {
+        let logins = connected.logins;
+        let caller = match signer.map(decode_user).as_deref() {
+            // An S3 secret stands for a password or a token.
+            Some(_) if !(logins.scram || logins.plain || logins.oauthbearer) => {
+                self.0.authorizer().deny_login(connected, "this listener does not accept S3 signatures");
+                return Err(Denied::Wrong);
+            }
             Some(user) => {
                 self.0.authorizer().log_in(connected, user, self.0.authorizer().s3_secret(user).1)?
             }
