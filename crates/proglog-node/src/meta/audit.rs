@@ -92,7 +92,12 @@ pub(super) fn event_of(
         }
         MetaCommand::Access(AccessChange::AddSecret { user, secret, replaces, .. }) => {
             let (kind, end) = (secret.kind(), secret.expires_ms);
-            json!({"event": "user.add", "user": user, "kind": kind, "expires_ms": end, "replace": replaces})
+            let mut event = json!({"event": "user.add", "user": user, "kind": kind, "expires_ms": end, "replace": replaces});
+            let inherited = access.inherited_by(user);
+            if !inherited.is_empty() {
+                event["inherited_acls"] = inherited.into();
+            }
+            event
         }
         MetaCommand::Access(AccessChange::RemoveUser(user)) => json!({"event": "user.remove", "user": user}),
         MetaCommand::Access(AccessChange::KeepNewest(user)) => {

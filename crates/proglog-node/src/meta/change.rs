@@ -20,8 +20,11 @@ use super::audit::event_of;
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
 use super::id_skip::{IdSkip, RESTORE_LEVEL};
-use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, SCHEMA_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL};
+use super::limits::{
+    ACCESS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SCHEMA_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL,
+};
 use super::partitions::PartitionChange;
+use super::quotas::QuotaChange;
 use super::schemas::{SchemaChange, SchemaEdit};
 use super::state::MetaState;
 use super::stored::Stored;
@@ -34,6 +37,7 @@ const FORGET_PASSWORD: u32 = 26;
 const SCHEMA: u32 = 27;
 const ID_SKIP: u32 = 28;
 const ACTIVATION: u32 = 30;
+const QUOTA: u32 = 31;
 
 /// A command of any table.
 pub(crate) trait Change: Any {
@@ -90,6 +94,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         SCHEMA => decode::<SchemaChange>(bytes),
         ID_SKIP => decode::<IdSkip>(bytes),
         ACTIVATION => decode::<Activation>(bytes),
+        QUOTA => decode::<QuotaChange>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
 }
@@ -393,5 +398,33 @@ impl Change for SchemaChange {
 
     fn encode(&self) -> Vec<u8> {
         encode(SCHEMA, self)
+    }
+}
+
+impl Change for QuotaChange {
+    type Answer = Result<(), Refused>;
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        require_level(QUOTA_LEVEL, level)
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        Some(self.entry.audit_event())
+    }
+
+    fn with_event(&self, event: &str) -> Option<Self> {
+        Some(QuotaChange { entry: self.entry.clone(), event: Some(event.to_string()) })
+    }
+
+    fn adds_to_state(&self) -> bool {
+        self.entry.sets_a_rate()
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        serde_json::to_vec(&state.change_quota(*self))
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(QUOTA, self)
     }
 }

@@ -4,7 +4,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::AccessChange;
 use super::groups::{CommittedOffset, Generation};
-use super::limits::{PLACEMENT_LEVEL, SCHEMA_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL};
+use super::limits::{PLACEMENT_LEVEL, PRINCIPAL_LEVEL, SCHEMA_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::nodes::ClusterNode;
 use super::settings::{Origin, is_of_store, is_of_table};
@@ -205,6 +205,7 @@ impl MetaCommand {
             true => 0,
         };
         let level = match self {
+            MetaCommand::Access(change) if change.needs_principal_level() => Some(PRINCIPAL_LEVEL),
             MetaCommand::Access(AccessChange::ChangeRules { add, remove, .. }) => {
                 add.iter().chain(remove).map(of_rule).max()
             }

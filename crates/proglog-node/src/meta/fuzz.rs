@@ -4,6 +4,7 @@ use proglog_replication::cluster::Contact;
 
 use super::activation::Activation;
 use super::change::{Change, decode_change};
+use super::quotas::QuotaChange;
 use super::schemas::SchemaChange;
 use super::tests::state_of_version_1;
 use super::*;
@@ -84,6 +85,7 @@ fn commands(holder: Holder) -> Vec<Vec<u8>> {
         MetaCommand::Access(user).encode(),
         MetaCommand::Audited { event: "{}".to_string(), command: Some(Box::new(acls)) }.encode(),
         IdSkip::After { rollback: Rollback::Downtime { ms: 1 }, random: 1 }.encode(),
+        QuotaChange { entry: quotas::tests::entry(Some("u"), Some(""), Some(1)), event: None }.encode(),
     ]
 }
 

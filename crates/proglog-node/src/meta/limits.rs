@@ -1,7 +1,11 @@
 //! The levels of formats, and the limits on which all nodes must agree.
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 10;
+pub const LEVEL: u32 = 11;
+/// From this level on there are client quotas.
+pub const QUOTA_LEVEL: u32 = 11;
+/// From this level on principals can be distinguished names, and user names can be all that Kafka accepts.
+pub const PRINCIPAL_LEVEL: u32 = 11;
 /// From this level on topics can have tables.
 pub(super) const TABLE_LEVEL: u32 = 9;
 /// From this level on there are schemas, and ACLs on their subjects.

@@ -1,7 +1,7 @@
 //! What all nodes know of a cluster: its nodes, its topics and who has them, its users and rules, and what consumer groups have read.
 //!
 //! The meta log is a replicated log like that of a partition. Each entry is a [`MetaCommand`], and [`MetaState`] is what
-//! they lead to. Each of its tables has one file: `nodes`, `topics`, `partitions`, `groups`, `transactions`, `schemas`, `access` and `audit`. `change` says how another is added.
+//! they lead to. Each of its tables has one file: `nodes`, `topics`, `partitions`, `groups`, `transactions`, `schemas`, `quotas`, `access` and `audit`. `change` says how another is added.
 //!
 //! **Invariants.** [`MetaState::apply`] depends on nothing but the state and the command. Ids are never used again.
 
@@ -28,6 +28,7 @@ mod log;
 mod nodes;
 mod partitions;
 mod placement;
+mod quotas;
 mod rewind;
 mod rollback;
 mod salvage;
@@ -58,13 +59,14 @@ pub(crate) use groups::{AssignedChange, OFFSET_BYTES};
 pub use groups::{CommittedOffset, Generation, GroupMember, Offsets};
 pub(crate) use id_skip::{IdSkip, RESTORE_LEVEL, Rollback};
 pub(crate) use limits::{EAGER_MAX, GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL, PRODUCER_IDS_IN_BLOCK};
-pub use limits::{LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, TRANSACTION_LEVEL};
+pub use limits::{LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRINCIPAL_LEVEL, QUOTA_LEVEL, TRANSACTION_LEVEL};
 pub(crate) use log::Replayed;
 pub use log::{MetaError, MetaLog};
 pub use nodes::ClusterNode;
 pub(crate) use nodes::FIRST_NODE;
 pub(crate) use partitions::PartitionChange;
 pub use partitions::{Deferred, OFFSETS_TOPIC, Reassignment};
+pub use quotas::{QuotaEntry, QuotaKey, QuotaMatch, QuotaTable, alter_quota};
 pub(crate) use rewind::rewind_commands;
 pub(crate) use salvage::{Evidence, PartitionLogs, PartitionProducers, TopicFolder, salvage};
 pub use schemas::{RegisteredSchema, RegistryMode, SchemaEdit, Schemas, SubjectVersion};

@@ -18,12 +18,13 @@ use super::id_skip::{IdSkip, RESTORE_LEVEL, Rollback, has_jumped, skipped_produc
 use super::leaders::{Eligible, choose_leaders};
 use super::limits::{
     ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK,
-    SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
+    QUOTA_LEVEL, SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
 use super::partitions::{Deferred, OFFSETS_TOPIC, PartitionChange, Reassignment};
 use super::placement::{place, place_replicas, rebalance};
+use super::quotas::{QuotaChange, QuotaTable};
 use super::schemas::{SchemaChange, Schemas};
 use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
@@ -33,7 +34,9 @@ use super::transaction::TransactionFault;
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 9;
+const VERSION: u32 = 10;
+/// It is written until the log needs [`QUOTA_LEVEL`].
+const VERSION_WITHOUT_QUOTAS: u32 = 9;
 /// It is written until the log needs [`ISOLATION_LEVEL`].
 const VERSION_OF_LEVEL_9: u32 = 8;
 /// It is written until the log needs [`TABLE_LEVEL`].
@@ -63,6 +66,7 @@ pub struct MetaState {
     pub(super) events: Events,
     pub(super) transactions: Transactions,
     pub(super) schemas: Arc<Schemas>,
+    pub(super) quotas: Arc<QuotaTable>,
     /// The log has had a command that a node of a lower level would not apply in the same way.
     needed_level: u32,
     has_had_tables: bool,
@@ -224,7 +228,7 @@ impl MetaState {
         self.nodes.skipped.iter().any(|&(first, end)| (first..end).contains(&node))
     }
 
-    /// How often a topic, a node, a user, a rule or a schema was added, changed or removed.
+    /// How often a topic, a node, a user, a rule, a quota or a schema was added, changed or removed.
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -456,6 +460,14 @@ impl MetaState {
         true
     }
 
+    pub(super) fn change_quota(&mut self, QuotaChange { entry, event }: QuotaChange) -> Result<(), Refused> {
+        self.need(QUOTA_LEVEL, true);
+        Arc::make_mut(&mut self.quotas).apply(&entry)?;
+        self.changes += 1;
+        let _never_refused = event.map(|event| self.apply(MetaCommand::Audited { event, command: None }));
+        Ok(())
+    }
+
     pub(super) fn skip_ids(&mut self, skip: IdSkip) {
         self.need(RESTORE_LEVEL, true);
         self.changes += 1;
@@ -593,7 +605,8 @@ impl MetaState {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == ISOLATION_LEVEL => VERSION,
+            _ if self.needed_level == QUOTA_LEVEL => VERSION,
+            _ if self.needed_level == ISOLATION_LEVEL => VERSION_WITHOUT_QUOTAS,
             _ if self.needed_level == TABLE_LEVEL => VERSION_OF_LEVEL_9,
             _ if self.needed_level == SCHEMA_LEVEL => VERSION_WITHOUT_TABLES,
             _ if self.needed_level == PLACEMENT_LEVEL => VERSION_WITHOUT_SCHEMAS,
@@ -633,6 +646,9 @@ impl MetaState {
             self.has_had_tables.put(&mut out);
             self.groups.send_orders.put(&mut out);
             self.nodes.skipped.put(&mut out);
+        }
+        if version > VERSION_WITHOUT_QUOTAS {
+            self.quotas.put(&mut out);
         }
         out.into_bytes()
     }
@@ -685,6 +701,8 @@ impl MetaState {
             groups.send_orders = Stored::take(fields, "order of pending offsets")?;
             nodes.skipped = Stored::take(fields, "skipped node ids")?;
         }
+        let quotas: Arc<QuotaTable> =
+            if version > VERSION_WITHOUT_QUOTAS { Stored::take(fields, "quotas")? } else { Arc::default() };
         fields.end()?;
         let mut state = MetaState {
             topics,
@@ -696,9 +714,11 @@ impl MetaState {
             events,
             transactions,
             schemas: Arc::new(schemas),
+            quotas,
             has_had_tables,
             needed_level: match version {
-                VERSION => ISOLATION_LEVEL,
+                VERSION => QUOTA_LEVEL,
+                VERSION_WITHOUT_QUOTAS => ISOLATION_LEVEL,
                 VERSION_OF_LEVEL_9 => TABLE_LEVEL,
                 VERSION_WITHOUT_TABLES => SCHEMA_LEVEL,
                 VERSION_WITHOUT_SCHEMAS => PLACEMENT_LEVEL,

@@ -9,6 +9,7 @@ use crate::meta::change::{Change, decode_change};
 use crate::meta::command::MetaCommand;
 use crate::meta::groups::AssignedChange;
 use crate::meta::partitions::{OFFSETS_TOPIC, PartitionChange};
+use crate::meta::quotas::QuotaChange;
 use crate::meta::schemas::SchemaChange;
 use crate::meta::state::MetaState;
 use crate::meta::transactions::{Step, TransactionChange};
@@ -20,6 +21,7 @@ pub(super) enum Entry {
     Assigned(AssignedChange),
     Transaction(TransactionChange),
     Schema(SchemaChange),
+    Quota(QuotaChange),
     /// A command that means the same after a gap.
     Other(Box<dyn Change>),
 }
@@ -33,6 +35,7 @@ impl Entry {
             .or_else(|change| change.downcast().map(|it| Entry::Assigned(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Transaction(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Schema(*it)))
+            .or_else(|change| change.downcast().map(|it| Entry::Quota(*it)))
             .or_else(|_| decode_change(bytes).map(Entry::Other))
     }
 
@@ -51,6 +54,7 @@ impl Entry {
             Entry::Assigned(change) => Box::new(change),
             Entry::Transaction(change) => Box::new(change),
             Entry::Schema(change) => Box::new(change),
+            Entry::Quota(change) => Box::new(change),
             Entry::Other(change) => change,
         };
         let _answer = change.apply(state);
@@ -75,6 +79,7 @@ impl Entry {
     pub(super) fn audit_event(&self) -> Option<&str> {
         match (self, self.outer_command()) {
             (Entry::Schema(change), _) => change.event.as_deref(),
+            (Entry::Quota(change), _) => change.event.as_deref(),
             (_, Some(MetaCommand::Audited { event, .. })) => Some(event),
             _ => None,
         }

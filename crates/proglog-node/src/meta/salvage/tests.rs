@@ -12,6 +12,7 @@ use super::{Evidence, LogFragment, PartitionLogs, PartitionProducers, TopicFolde
 use crate::access::{ClusterKey, Policy, Secret};
 use crate::meta::audit::{event_of, sign};
 use crate::meta::change::{Change, decode_change};
+use crate::meta::quotas::QuotaChange;
 use crate::meta::schemas::SchemaChange;
 use crate::meta::*;
 
@@ -482,5 +483,22 @@ mod fuzz {
                 history.without(&[0]);
             }
         });
+    }
+}
+
+#[test]
+fn a_lost_quota_change_is_redone_from_its_audit_event() {
+    let (mut history, mut indexes) = (History::default(), Vec::new());
+    history.token("root", false);
+    for (user, rate) in [("a", Some(1)), ("b", Some(2)), ("a", None), ("b", Some(3))] {
+        let entry = crate::meta::quotas::tests::entry(Some(user), None, rate);
+        let event = sign(entry.audit_event(), 1, history.log.len() as u64);
+        history.audit.insert(history.audit.len() as u64, serde_json::from_str(&event).unwrap());
+        indexes.push(history.write(QuotaChange { entry, event: Some(event) }));
+    }
+    for lost in indexes {
+        let (state, report) = history.without(&[lost]);
+        assert_eq!(state.quotas, history.state.quotas);
+        assert!(report.contains("quota.alter"), "{report}");
     }
 }
