@@ -137,7 +137,13 @@ impl Connection {
         accept(mechanism, chosen, |chosen| (chosen.error_code, None))?;
         let (first, password) = match credentials {
             Credentials::Token(token) => {
-                return self.say(format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}")).await.map(drop);
+                let challenge = self.say(format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}")).await?;
+                if challenge.is_empty() {
+                    return Ok(());
+                }
+                // A challenge is a refusal. The server gives its error once that is acknowledged (RFC 7628).
+                self.say("\u{1}".to_string()).await?;
+                return Err(self.broken("the server has refused the token"));
             }
             Credentials::Password { user, password } => (First::new(user, nonce()), password),
         };

@@ -41,7 +41,7 @@ pub enum Credentials {
         /// Its password. If it begins with a byte-order mark, it is first tried without the mark.
         password: String,
     },
-    /// What `proglog user add` has printed. It is sent by OAUTHBEARER.
+    /// What `proglog user add` has printed, or a JWT. It is sent by OAUTHBEARER.
     Token(String),
 }
 

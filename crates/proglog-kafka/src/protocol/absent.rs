@@ -1,4 +1,4 @@
-//! What the server does not have, but answers: quotas, delegation tokens, more directories, and other levels of features.
+//! What the server does not have, but answers: delegation tokens, more directories, and other levels of features.
 
 use bytes::Bytes;
 
@@ -6,77 +6,6 @@ use super::macros::{messages, requests};
 use super::transactions::{TopicPartitions, TopicResults};
 
 messages! {
-    /// Asks for quotas.
-    struct DescribeClientQuotasRequest {
-        components: Vec<QuotaFilter>,
-        strict: bool,
-    }
-
-    /// Whose.
-    struct QuotaFilter {
-        entity_type: String,
-        match_type: i8,
-        name: Option<String>,
-    }
-
-    /// The quotas.
-    struct DescribeClientQuotasResponse {
-        throttle_time_ms: i32,
-        error_code: i16,
-        error_message: Option<String>,
-        entries: Option<Vec<Quotas>>,
-    }
-
-    /// Those of somebody.
-    struct Quotas {
-        entity: Vec<QuotaEntity>,
-        values: Vec<Quota>,
-    }
-
-    /// A user, a client or an address.
-    struct QuotaEntity {
-        entity_type: String,
-        entity_name: Option<String>,
-    }
-
-    /// A quota, with the bits of a float.
-    struct Quota {
-        key: String,
-        value: i64,
-    }
-
-    /// Sets and removes quotas.
-    struct AlterClientQuotasRequest {
-        entries: Vec<QuotaChanges>,
-        validate_only: bool,
-    }
-
-    /// Those of somebody.
-    struct QuotaChanges {
-        entity: Vec<QuotaEntity>,
-        ops: Vec<QuotaChange>,
-    }
-
-    /// One of them.
-    struct QuotaChange {
-        key: String,
-        value: i64,
-        remove: bool,
-    }
-
-    /// What became of them.
-    struct AlterClientQuotasResponse {
-        throttle_time_ms: i32,
-        entries: Vec<QuotaResult>,
-    }
-
-    /// What became of somebody's.
-    struct QuotaResult {
-        error_code: i16,
-        error_message: Option<String>,
-        entity: Vec<QuotaEntity>,
-    }
-
     /// Asks for a new token.
     struct CreateDelegationTokenRequest {
         owner_type: Option<String> [3..],
@@ -205,7 +134,5 @@ requests! {
     RenewDelegationTokenRequest = 39, 1..=2, flexible 2 => RenewDelegationTokenResponse;
     ExpireDelegationTokenRequest = 40, 1..=2, flexible 2 => RenewDelegationTokenResponse;
     DescribeDelegationTokenRequest = 41, 1..=3, flexible 2 => DescribeDelegationTokenResponse;
-    DescribeClientQuotasRequest = 48, 0..=1, flexible 1 => DescribeClientQuotasResponse;
-    AlterClientQuotasRequest = 49, 0..=1, flexible 1 => AlterClientQuotasResponse;
     UpdateFeaturesRequest = 57, 0..=2, flexible 0 => UpdateFeaturesResponse;
 }

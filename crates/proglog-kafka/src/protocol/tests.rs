@@ -139,8 +139,8 @@ compare_all! {
     absent::RenewDelegationTokenRequest, RenewDelegationTokenResponse;
     absent::ExpireDelegationTokenRequest, ExpireDelegationTokenResponse;
     absent::DescribeDelegationTokenRequest, DescribeDelegationTokenResponse;
-    absent::DescribeClientQuotasRequest, DescribeClientQuotasResponse;
-    absent::AlterClientQuotasRequest, AlterClientQuotasResponse;
+    quotas::DescribeClientQuotasRequest, DescribeClientQuotasResponse;
+    quotas::AlterClientQuotasRequest, AlterClientQuotasResponse;
     absent::UpdateFeaturesRequest, UpdateFeaturesResponse;
 }
 
@@ -152,6 +152,7 @@ fn every_api_is_compared_and_listed_once() {
         access::KEYS,
         cluster::KEYS,
         groups::KEYS,
+        quotas::KEYS,
         records::KEYS,
         topics::KEYS,
         transactions::KEYS,

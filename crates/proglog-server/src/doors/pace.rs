@@ -6,6 +6,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use super::quotas::Mute;
+
 /// With fewer, the requests to one node hold too few buffers, and a distant cluster would only become slower.
 const MANY_BATCHES: usize = 100;
 /// Half of a buffer.
@@ -15,18 +17,22 @@ const SLOW: Duration = Duration::from_millis(100);
 const REQUESTS_IN_FLIGHT: u32 = 5;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The slow requests of a connection since its last quick one.
+/// What slows a Kafka connection down.
 #[derive(Default)]
-pub(super) struct Pace(AtomicU32);
+pub(super) struct Pace {
+    /// The slow requests since its last quick one.
+    slow: AtomicU32,
+    pub(super) mute: Mute,
+}
 
 impl Pace {
     /// Notes a request that has ended, and returns how long its producer should send no other.
     pub(super) fn pause_after(&self, batches: usize, bytes: usize, time: Duration) -> Duration {
         if time < SLOW {
-            self.0.store(0, Ordering::Relaxed);
+            self.slow.store(0, Ordering::Relaxed);
             return Duration::ZERO;
         }
-        let is_lasting = self.0.fetch_add(1, Ordering::Relaxed) >= REQUESTS_IN_FLIGHT;
+        let is_lasting = self.slow.fetch_add(1, Ordering::Relaxed) >= REQUESTS_IN_FLIGHT;
         let is_starved = batches >= MANY_BATCHES && bytes < batches * SMALL_BYTES;
         if is_lasting && is_starved { time.min(PAUSE_MAX) } else { Duration::ZERO }
     }

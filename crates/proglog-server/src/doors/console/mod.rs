@@ -116,6 +116,7 @@ pub(super) fn routes(
         .route("/v1/history", get(history))
         .route("/v1/lags", get(lags))
         .route("/v1/topics/{name}/records", post(records::send).layer(changes))
+        .route_layer(from_fn_with_state(Arc::clone(&watcher.context), super::quotas::enforce))
         .with_state(watcher))
 }
 

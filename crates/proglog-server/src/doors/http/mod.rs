@@ -4,6 +4,7 @@ mod access;
 mod health;
 mod observers;
 mod query;
+mod quotas;
 mod tables;
 mod transactions;
 
@@ -82,6 +83,7 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         // No GET: like a change, it waits for the rules of this moment.
         .route("/v1/users/{name}/s3-key", post(access::s3_key))
         .route("/v1/acls", get(access::rules).patch(access::change_rules))
+        .route("/v1/quotas", get(quotas::list).patch(quotas::alter))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(health::ready))
         .layer(guard)
@@ -239,7 +241,7 @@ async fn cluster(State(context): Shared, Extension(address): Extension<ToldAddre
         cluster_id: identity.cluster_id.clone(),
         version: env!("CARGO_PKG_VERSION").to_string(),
         level: context.node.meta().read(MetaState::level),
-        nodes: context.node.nodes(&address.0),
+        nodes: address.nodes(&context.node),
     }))
 }
 

@@ -4,14 +4,13 @@ use std::path::Path;
 
 use proglog_kafka::protocol::ErrorCode;
 use proglog_kafka::protocol::absent::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, AlterReplicaLogDirsRequest,
-    AlterReplicaLogDirsResponse, CreateDelegationTokenResponse, DescribeClientQuotasRequest,
-    DescribeClientQuotasResponse, DescribeDelegationTokenResponse, FeatureResult, QuotaResult,
-    RenewDelegationTokenResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, CreateDelegationTokenResponse,
+    DescribeDelegationTokenResponse, FeatureResult, RenewDelegationTokenResponse, UpdateFeaturesRequest,
+    UpdateFeaturesResponse,
 };
 use proglog_kafka::protocol::groups::OffsetCommitResponsePartition;
 use proglog_kafka::protocol::transactions::{TopicPartitions, TopicResults};
-use proglog_node::access::{Action, Operation, Resource};
+use proglog_node::access::{Action, Resource};
 
 use super::Context;
 use super::faults::{Because, Failure, code_of};
@@ -30,32 +29,6 @@ pub(super) async fn change_token<R>(_: &Context, _: R) -> RenewDelegationTokenRe
 
 pub(super) async fn describe_tokens<R>(_: &Context, _: R) -> DescribeDelegationTokenResponse {
     DescribeDelegationTokenResponse { error_code: NO_TOKENS, ..Default::default() }
-}
-
-pub(super) async fn describe_quotas(
-    context: &Context,
-    _: DescribeClientQuotasRequest,
-) -> DescribeClientQuotasResponse {
-    let error_code = code_of(&context.may(Operation::DescribeConfigs, Resource::CLUSTER));
-    DescribeClientQuotasResponse { error_code, entries: Some(Vec::new()), ..Default::default() }
-}
-
-/// Removing a quota succeeds.
-pub(super) async fn change_quotas(
-    context: &Context,
-    request: AlterClientQuotasRequest,
-) -> AlterClientQuotasResponse {
-    let allowed = context.may(Operation::AlterConfigs, Resource::CLUSTER);
-    let entries = request.entries.into_iter().map(|entry| {
-        let (error_code, error_message) = Failure::fields(&match allowed {
-            Ok(()) if entry.ops.iter().any(|change| !change.remove) => {
-                Err(ErrorCode::INVALID_REQUEST.because("this server has no quotas"))
-            }
-            allowed => allowed.map_err(Failure::from),
-        });
-        QuotaResult { error_code, error_message, entity: entry.entity }
-    });
-    AlterClientQuotasResponse { throttle_time_ms: 0, entries: entries.collect() }
 }
 
 /// A move into the node's only directory succeeds.

@@ -33,6 +33,8 @@ const ON_THEIR_WAY_MAX: usize = 64;
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// The longest request of a stranger that is not logging in. Its answer can be many times as long.
 const STRANGER_BYTES_MAX: usize = 2 << 10;
+/// The longest request that may carry a JWT.
+const JWT_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// A client counts as stalled when it has taken nothing of its answer for this long.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// What was begun is answered within this time after the client has closed its side.
@@ -109,12 +111,15 @@ async fn read_requests(
         let bytes_max = match is_known {
             true => REQUEST_BYTES_MAX,
             false if begun.reserve_many(ON_THEIR_WAY_MAX).await.is_err() => break,
+            false if login.expects_jwt(&context) => JWT_REQUEST_BYTES_MAX,
             false if login.has_begun() => FREE_BYTES,
             false => STRANGER_BYTES_MAX,
         };
+        // The lobby bounds how many large tokens arrive at once.
+        let unshared = (bytes_max == JWT_REQUEST_BYTES_MAX).then(|| Budget::new(REQUEST_BYTES_MAX));
         // One that was sent in part when the server stops was not begun.
         let next = tokio::select! {
-            next = requests.next(&context.budget, bytes_max) => next?,
+            next = requests.next(unshared.as_ref().unwrap_or(&context.budget), bytes_max, context.pace.mute.wait(&context)) => next?,
             () = stopping(&mut stop) => None,
         };
         let Some((request, taken)) = next else { return Ok(()) };
@@ -210,10 +215,20 @@ struct Requests {
 
 impl Requests {
     /// The next request. `None` if the client has closed its side, or is silent for so long that it is gone.
-    async fn next(&mut self, budget: &Budget, bytes_max: usize) -> Result<Option<(Bytes, Taken)>, Ended> {
+    ///
+    /// Its body takes no memory before `unmuted` ends.
+    async fn next(
+        &mut self,
+        budget: &Budget,
+        bytes_max: usize,
+        unmuted: impl Future<Output = ()>,
+    ) -> Result<Option<(Bytes, Taken)>, Ended> {
         match timeout(IDLE_MAX, self.next_length()).await.unwrap_or(Ok(None)) {
             Ok(Some(length)) if length > bytes_max => Err(Ended::TooLarge(length)),
-            Ok(Some(length)) => self.body(length, budget).await.map(Some),
+            Ok(Some(length)) => {
+                unmuted.await;
+                self.body(length, budget).await.map(Some)
+            }
             Ok(None) | Err(Ended::Io(_)) => Ok(None),
             Err(ended) => Err(ended),
         }
@@ -287,7 +302,7 @@ mod tests {
             let length = sent.get_u32() as usize;
             let is_produce = sent.starts_with(&ProduceRequest::API.key.to_be_bytes());
             let fits = length <= if is_produce { bytes_max } else { PLAIN_REQUEST_BYTES_MAX };
-            match requests.next(&budget, bytes_max).await {
+            match requests.next(&budget, bytes_max, async {}).await {
                 Ok(Some((request, _))) if fits => assert_eq!(&request[..], &sent[..length]),
                 Err(Ended::TooLarge(found)) if !fits && found == length => return,
                 Err(Ended::NotReceived(NotReceived::Io(_))) if fits && sent.len() < length => return,
@@ -295,7 +310,7 @@ mod tests {
             }
             sent = &sent[length..];
         }
-        assert!(requests.next(&budget, bytes_max).await.unwrap().is_none());
+        assert!(requests.next(&budget, bytes_max, async {}).await.unwrap().is_none());
     }
 
     /// The first byte sets how many bytes arrive at a time.

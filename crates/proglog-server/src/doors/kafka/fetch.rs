@@ -9,6 +9,7 @@ use proglog_kafka::protocol::records::{
 };
 use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Resource};
+use proglog_node::meta::QuotaKey;
 use proglog_partition::partition::{FetchError, Isolation, Partition, ReadError, Served};
 use proglog_partition::tier::{Preparation, TierError};
 use proglog_wire::batch::Batches;
@@ -20,6 +21,7 @@ use super::offsets::{check_epoch, isolation_of};
 use super::{Answer, Asked, Context, WAIT_MAX, hints};
 use crate::doors::budget::Taken;
 use crate::doors::context::stopping;
+use crate::doors::quotas::Meter;
 use crate::doors::session::{Session, TopicKey, without_records};
 
 /// The store is asked for so many partitions of a request at the same time. Clients let their partitions take turns.
@@ -74,6 +76,12 @@ enum Source {
 pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchRequest) -> Answer {
     let deadline = Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
     let max_bytes = (request.max_bytes.max(0) as usize).min(context.budget.answer_bytes_max());
+    let meter = Meter::find(context, QuotaKey::ConsumerByteRate, &context.caller, Some(&asked.client_id));
+    let throttle_time_ms = meter.as_ref().map_or(0, |meter| context.pace.mute.admit_fetch(context, meter));
+    if throttle_time_ms > 0 {
+        return throttled(context, asked, request, throttle_time_ms);
+    }
+    let max_bytes = max_bytes.min(meter.as_ref().map_or(usize::MAX, Meter::bytes_per_second));
     let min_bytes = (request.min_bytes.max(0) as usize).min(max_bytes);
     // The requests of a connection act one after the other.
     let session = std::mem::take(&mut *lock(&context.session));
@@ -90,8 +98,26 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
         Err(code) => (FetchResponse { error_code: code.0, ..FetchResponse::default() }, None),
     };
     *lock(&context.session) = fetch.session;
+    if let Some(meter) = meter {
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let bytes: usize = partitions.map(|data| data.records.as_deref().unwrap_or_default().len()).sum();
+        response.throttle_time_ms = context.pace.mute.charge_fetch(context, meter, bytes);
+    }
     hints::for_consumer(context, asked.version, &mut response);
     Answer::holding(encode_response::<FetchRequest>(&response, asked.version, asked.correlation_id), taken)
+}
+
+/// The empty response for a client that is over its quota. As in Kafka, it continues a session, but starts none.
+fn throttled(context: &Context, asked: &Asked, request: FetchRequest, throttle_time_ms: i32) -> Answer {
+    let mut response = FetchResponse { throttle_time_ms, ..FetchResponse::default() };
+    if request.session_epoch > 0 {
+        let mut session = lock(&context.session);
+        match session.begin(request, asked.version >= BY_ID) {
+            Ok(()) => response.session_id = session.answer(Vec::new(), false).session_id,
+            Err(code) => response.error_code = code.0,
+        }
+    }
+    encode_response::<FetchRequest>(&response, asked.version, asked.correlation_id).into()
 }
 
 struct Fetch<'a> {

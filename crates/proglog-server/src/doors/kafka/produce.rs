@@ -54,6 +54,7 @@ pub(super) async fn begin(
     taken: Option<Taken>,
 ) -> Response {
     let deadline = Instant::now() + time_of(&request, false).max(TIME_MIN);
+    context.pace.mute.charge_produce(context, &asked.client_id, frame_bytes);
     name_topics(context, asked.version, &mut request);
     let Some(mut hold) = Hold::of(context, &request) else {
         return append_all(context, asked, request, frame_bytes, taken, deadline).await;
@@ -128,7 +129,8 @@ fn refuse_all(context: &Context, asked: Asked, request: ProduceRequest, failure:
         topic_id: topic.topic_id,
         partition_responses: topic.partition_data.into_iter().map(&mut partition).collect(),
     });
-    let response = ProduceResponse { responses: responses.collect(), ..Default::default() };
+    let throttle_time_ms = context.pace.mute.produce_throttle_ms();
+    let response = ProduceResponse { responses: responses.collect(), throttle_time_ms, ..Default::default() };
     Box::pin(async move { answer(&asked, request.acks != 0, &response) })
 }
 
@@ -208,11 +210,11 @@ async fn append_all(
         drop(taken);
         let batches = responses.iter().flat_map(|topic| &topic.partition_responses);
         let written = batches.filter(|batch| batch.error_code == ErrorCode::NONE.0).count();
-        let throttle_time_ms =
-            context.pace.pause_after(written, frame_bytes, begun_at.elapsed()).as_millis() as i32;
+        let pause_ms = context.pace.pause_after(written, frame_bytes, begun_at.elapsed()).as_millis() as i32;
         let _late =
             timeout_at(deadline.min(Instant::now() + ELECTION_TIME), wait_for_leaders(&context, &responses))
                 .await;
+        let throttle_time_ms = pause_ms.max(context.pace.mute.produce_throttle_ms());
         let mut response = ProduceResponse { responses, throttle_time_ms, node_endpoints: None };
         hints::for_producer(&context, asked.version, &mut response);
         answer(&asked, wants_answer, &response)

@@ -6,8 +6,8 @@ use bytes::{Buf, Bytes};
 use proglog_kafka::protocol::cluster::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, Feature};
 use proglog_kafka::protocol::{Api, ErrorCode, Fault, Request, RequestHeader, encode_response};
 use proglog_kafka::protocol::{
-    absent as n, access as a, cluster as c, consumers as m, groups as g, placement as p, records as r,
-    topics as t, transactions as x,
+    absent as n, access as a, cluster as c, consumers as m, groups as g, placement as p, quotas as q,
+    records as r, topics as t, transactions as x,
 };
 use proglog_node::meta::{TRANSACTION_LEVEL, on_behalf_of};
 use proglog_replication::metrics::{Door, Kind};
@@ -20,7 +20,7 @@ use super::row::{Rights, Row, UNCOUNTED_BYTES, handle, requests, time_of};
 use super::{Answer, Asked, Context, Refused, Response, Taken};
 use super::{
     absent, acls, cluster, commits, consumers, elections, fetch, groups, offsets, pages, placement, produce,
-    producers, quorum, settings, topics, transactions, users,
+    producers, quorum, quotas, settings, topics, transactions, users,
 };
 
 // In the order of their numbers: message, versions, `Rights`, flags of `Row`, and how `handle!` calls which function.
@@ -69,8 +69,8 @@ requests! {
     p::AlterPartitionReassignmentsRequest, 0..=1, Fresh => calls(placement::reassign);
     p::ListPartitionReassignmentsRequest, 0..=0, Fresh, can_repeat => calls(placement::list);
     g::OffsetDeleteRequest, 0..=0, Fresh => calls(commits::delete);
-    n::DescribeClientQuotasRequest, 0..=1, Known => calls(absent::describe_quotas);
-    n::AlterClientQuotasRequest, 0..=1, Known => calls(absent::change_quotas);
+    q::DescribeClientQuotasRequest, 0..=1, Known, can_repeat => calls(quotas::describe);
+    q::AlterClientQuotasRequest, 0..=1, Fresh => calls(quotas::alter);
     a::DescribeUserScramCredentialsRequest, 0..=0, Fresh, can_repeat => calls(users::describe);
     a::AlterUserScramCredentialsRequest, 0..=0, Fresh => calls(users::change);
     p::DescribeQuorumRequest, 0..=2, Known => calls(quorum::describe);
