@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::system::{Result, enter_workspace, run, show};
 
 /// Debian's packages, each with a command that succeeds if it is not needed.
-const DEBIAN: [(&str, &str); 19] = [
+const DEBIAN: [(&str, &str); 20] = [
     ("attr", "command -v getfattr"),
     ("bsdutils", "command -v script"),
     (
@@ -25,6 +25,7 @@ const DEBIAN: [(&str, &str); 19] = [
     ("maven", "command -v mvn"),
     ("mmdebstrap", "command -v mmdebstrap"),
     ("npm", "command -v npm"),
+    ("openssl", "command -v openssl"),
     ("procps", "command -v pgrep"),
     ("python3-venv", "python3 -c 'import ensurepip'"),
     ("rsync", "command -v rsync"),

@@ -2,7 +2,7 @@
 """Sends the same requests to Apache Kafka and to lsfs, and prints the differences that docs/kafka.md does not list.
 
 It fails for such a difference, for a listed one that is gone, and if too few of the core requests agree.
-It needs Python 3.11, Java 17, LSFS (the program) and KAFKA_LIBS (a folder with the jars of bench/kafka/pom.xml),
+It needs Python 3.11, Java 17, OpenSSL 3, LSFS (the program) and KAFKA_LIBS (the jars of bench/kafka/pom.xml),
 and installs nothing. It starts each server on loopback, one after the other, with one node and with three.
 
 In comparison/, scenarios/ has the core requests, which are a fixed measure; new ones go into relatives/.
@@ -49,9 +49,11 @@ def outcomes_of_kafka(runs: list[Run], saved: Saved) -> list[Outcome]:
 def compare(scenarios: list[Scenario], patterns: list[Pattern], arguments: argparse.Namespace) -> list[str]:
     """Prints the differences and the counts, and returns the reasons to fail."""
     played: list[tuple[Run, Outcome, Outcome]] = []
-    for nodes in sorted({one.nodes for one in scenarios}):
-        with started(arguments.other, nodes) as server:
-            runs = plan([one for one in scenarios if one.nodes == nodes], common_versions(server))
+    for setup in sorted({(one.nodes, one.maps_principals) for one in scenarios}):
+        with started(arguments.other, *setup) as server:
+            runs = plan(
+                [one for one in scenarios if (one.nodes, one.maps_principals) == setup], common_versions(server)
+            )
             got = play(server, runs)
         played += zip(runs, outcomes_of_kafka(runs, Saved(arguments.kafka_answers)), got, strict=True)
     other = "lsfs" if arguments.other == "lsfs" else "the other Kafka"

@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import hmac
+import os
 from typing import Any
 
 from .connection import Connection
@@ -29,6 +30,14 @@ def handshake(mechanism: str) -> Request:
 
 def authenticate(message: str) -> Request:
     return request("SaslAuthenticate", AuthBytes=message.encode())
+
+
+def add_user(script: Script, name: str) -> None:
+    for mechanism, digest in enumerate(HASHES.values(), 1):
+        salt, iterations = os.urandom(16), 4096
+        salted = hashlib.pbkdf2_hmac(digest, PASSWORD.encode(), salt, iterations)
+        user = {"Name": name, "Mechanism": mechanism, "Iterations": iterations, "Salt": salt, "SaltedPassword": salted}
+        script.do(request("AlterUserScramCredentials", Upsertions=[user]))
 
 
 def log_in(

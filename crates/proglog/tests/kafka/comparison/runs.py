@@ -15,8 +15,10 @@ class Scenario:
     play: Callable[[Script], None]
     subjects: dict[str, range]
     nodes: int
-    # It runs after all others, since it stops a node.
+    # It runs alone, after the others, since it stops a node or changes what they would see.
     is_last: bool
+    # lsfs gets the mapping rules, which turn its short names off. Kafka always has them; they match no other subjects.
+    maps_principals: bool
 
     @property
     def name(self) -> str:
@@ -47,13 +49,16 @@ class _WatchedVersions(dict[str, int]):
         return self.used.setdefault(request, super().__getitem__(request))
 
 
-def scenario(*subjects: str, nodes: int = 1, is_last: bool = False) -> Callable[[Callable[[Script], None]], Scenario]:
+def scenario(
+    *subjects: str, nodes: int = 1, is_last: bool = False, maps_principals: bool = False
+) -> Callable[[Callable[[Script], None]], Scenario]:
     """Marks a function as a scenario about these requests, each given as "Fetch", "Fetch 9+" or "Fetch 4-8".
 
     Without any, it runs once, in the newest versions.
     """
     parts = [subject.partition(" ") for subject in subjects]
-    return lambda play: Scenario(play, {name: span(versions or "0+") for name, _, versions in parts}, nodes, is_last)
+    spans = {name: span(versions or "0+") for name, _, versions in parts}
+    return lambda play: Scenario(play, spans, nodes, is_last, maps_principals)
 
 
 def plan(scenarios: list[Scenario], common: dict[str, range]) -> list[Run]:

@@ -1,6 +1,5 @@
 """Starts Kafka or lsfs, and brings it into the state that scenarios expect."""
 
-import hashlib
 import os
 import subprocess
 import tempfile
@@ -10,17 +9,22 @@ from pathlib import Path
 
 import brokers
 
-from .access import HASHES, OPERATOR, PASSWORD, USER
+from .access import HASHES, OPERATOR, PASSWORD, USER, add_user
 from .batches import batch
+from .certificates import Authority
 from .requests import Topic, committed, create_topic, find_coordinator, init_producer_id, produce, request
 from .schemas import CHEAP_JVM, request_names, stable_versions
 from .script import MARKS, Script, Server
 
+MAPPING_RULES = "RULE:^CN=([^,]*),OU=Services$/$1/L,RULE:^CN=(.*?),OU=(.*?),O=Staff$/$1@$2/U,DEFAULT"
+SUPER_USERS = "User:CN=root,O=Acme;User:chief"
 KAFKA_SETTINGS = {
     # Clients that do not log in may do everything, and the users nothing.
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-    "super.users": "User:ANONYMOUS",
-    "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT",
+    "super.users": f"User:ANONYMOUS;{SUPER_USERS}",
+    "ssl.client.auth": "required",
+    "ssl.principal.mapping.rules": MAPPING_RULES,
+    "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,SSL:SSL",
     "sasl.enabled.mechanisms": ",".join(HASHES),
     **{
         f"listener.name.sasl_plaintext.{name.lower()}.sasl.jaas.config": (
@@ -41,7 +45,7 @@ LSFS_POLICY = "p, anonymous, *, admin\n"
 
 
 @contextmanager
-def started(kind: str, nodes: int = 1) -> Iterator[Server]:
+def started(kind: str, nodes: int = 1, maps_principals: bool = False) -> Iterator[Server]:
     with tempfile.TemporaryDirectory(prefix="compare.") as name:
         folder = Path(name)
         if kind == "kafka":
@@ -50,7 +54,8 @@ def started(kind: str, nodes: int = 1) -> Iterator[Server]:
             node = brokers.lsfs(folder, nodes)
         else:
             (folder / "policy.csv").write_text(LSFS_POLICY)
-            node = brokers.lsfs(folder, flags=["--rack", "zone-1", "--acl-policy-file", "policy.csv"])
+            rules = ["--ssl-principal-mapping-rules", MAPPING_RULES] if maps_principals else []
+            node = brokers.lsfs(folder, flags=["--rack", "zone-1", "--acl-policy-file", "policy.csv", *rules])
         try:
             yield _prepare(kind, node)
         finally:
@@ -69,7 +74,7 @@ def _prepare(kind: str, node: brokers.Brokers) -> Server:
         node.processes[len(node.ports) - 1].terminate()
         node.processes[len(node.ports) - 1].wait()
 
-    server = Server(node.ports[0], node.ports[0], stop_last_node, node=1)
+    server = Server(node.ports[0], node.ports[0], stop_last_node, Authority(node.folder), node=1)
     versions: dict[str, int] = {}
     script = Script(server, versions, "unused-")
     server.offers = _offers(script)
@@ -82,12 +87,13 @@ def _prepare(kind: str, node: brokers.Brokers) -> Server:
     script.do(produce(topic, batch(3)))
     if kind == "kafka":
         for user in (USER, OPERATOR):
-            _add_kafka_user(script, user)
-        server.login_port = _add_kafka_listener(node)
+            add_user(script, user)
+        _add_kafka_listeners(node, server)
     else:
         for user in (USER, OPERATOR):
             add = [os.environ["LSFS"], "proglog", "user", "add", user, "--password-stdin", "--server", node.address]
             subprocess.run(add, input=PASSWORD.encode(), check=True, capture_output=True)
+        _add_lsfs_listener(node, server)
     script.close()
 
     # A restart is the only way to a second leader epoch on one node.
@@ -111,16 +117,18 @@ def _offers(script: Script) -> dict[str, range]:
     return {names[one["ApiKey"]]: range(one["MinVersion"], one["MaxVersion"] + 1) for one in answer["ApiKeys"]}
 
 
-def _add_kafka_user(script: Script, name: str) -> None:
-    for mechanism, digest in enumerate(HASHES.values(), 1):
-        salt, iterations = os.urandom(16), 4096
-        salted = hashlib.pbkdf2_hmac(digest, PASSWORD.encode(), salt, iterations)
-        user = {"Name": name, "Mechanism": mechanism, "Iterations": iterations, "Salt": salt, "SaltedPassword": salted}
-        script.do(request("AlterUserScramCredentials", Upsertions=[user]))
+def _add_kafka_listeners(node: brokers.Brokers, server: Server) -> None:
+    """After its next start, Kafka asks for a password on one more port, and for a certificate on another."""
+    (server.login_port, server.tls_port), file = brokers.free_ports(2), node.folder / "n1.properties"
+    listeners = f"SASL_PLAINTEXT://127.0.0.1:{server.login_port},SSL://127.0.0.1:{server.tls_port}"
+    text = file.read_text().replace("\nlisteners=", f"\nlisteners={listeners},")
+    for store, pem in {"keystore": server.authority.server("127.0.0.1"), "truststore": server.authority.file}.items():
+        text += f"ssl.{store}.type=PEM\nssl.{store}.location={pem}\n"
+    file.write_text(text)
 
 
-def _add_kafka_listener(node: brokers.Brokers) -> int:
-    """Returns the port on which Kafka will ask for a password after its next start."""
-    (port,), file = brokers.free_ports(1), node.folder / "n1.properties"
-    file.write_text(file.read_text().replace("\nlisteners=", f"\nlisteners=SASL_PLAINTEXT://127.0.0.1:{port},"))
-    return port
+def _add_lsfs_listener(node: brokers.Brokers, server: Server) -> None:
+    (server.tls_port,), pem = brokers.free_ports(1), server.authority.server("127.0.0.1")
+    tls = f"tls=on,cert={pem},key={pem},ca={server.authority.file},auth=mtls"
+    node.commands[0] += ["--listener", f"name=ssl,bind=127.0.0.1:{server.tls_port},{tls}"]
+    node.commands[0] += ["--super-users", SUPER_USERS]

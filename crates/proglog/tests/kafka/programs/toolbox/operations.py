@@ -4,7 +4,7 @@ import json
 import re
 
 from .records import CONSUME, TWO_IN_SYNC
-from .views import FEATURES, FIXED_LEVELS, NO_QUOTAS, READ_ONLY, only, without
+from .views import FEATURES, FIXED_LEVELS, READ_ONLY, only, without
 
 
 def settings(run):
@@ -28,7 +28,9 @@ def settings(run):
     run("configs --group modern --describe")
     run("configs --group modern --alter --add-config consumer.session.timeout.ms=50000", lsfs=READ_ONLY)
     run("configs --entity-type clients --describe")
-    run("configs --client greedy --alter --add-config producer_byte_rate=1024", lsfs=NO_QUOTAS)
+    run("configs --client greedy --alter --add-config producer_byte_rate=1024")
+    run("configs --client greedy --describe")
+    run("configs --client greedy --alter --delete-config producer_byte_rate")
 
 
 def _replicas(text):
@@ -101,13 +103,14 @@ def passwords(run):
     run("configs --entity-type users --describe")
     run(f"{user} --alter --delete-config SCRAM-SHA-512")
     run(f"{user} --describe")
-    run(f"{user} --alter --add-config consumer_byte_rate=1024", lsfs=NO_QUOTAS)
+    run(f"{user} --alter --add-config consumer_byte_rate=1024")
+    run(f"{user} --describe")
 
 
 def acls(run):
     run("acls --list")
     run("acls --add --allow-principal User:ANONYMOUS --operation All --cluster", settle=False)
-    # lsfs has no super users, so the caller needs rules.
+    # These nodes of lsfs have no super users, so the caller needs rules.
     run.call("acls --add --allow-principal User:ANONYMOUS --operation All --topic * --group *")
     others = without(r"(?i).*User:anonymous.*")
     rules = [

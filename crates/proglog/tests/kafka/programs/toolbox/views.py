@@ -7,7 +7,6 @@ from collections import namedtuple
 Design = namedtuple("Design", "reason status pattern")
 
 READ_ONLY = Design("settings of brokers are read-only, and groups have none", 1, "InvalidRequestException")
-NO_QUOTAS = Design("there are no quotas", 1, "InvalidRequestException")
 FEATURES = Design(
     "there are two features, at fixed levels",
     0,
