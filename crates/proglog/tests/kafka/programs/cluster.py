@@ -40,7 +40,9 @@ def wait_for(condition, seconds):
 
 
 def background(function):
-    threading.Thread(target=function, daemon=True).start()
+    thread = threading.Thread(target=function, daemon=True)
+    thread.start()
+    return thread
 
 
 def add_connector(worker, name, settings):
@@ -64,8 +66,11 @@ def add_connector(worker, name, settings):
 class Cluster:
     def __init__(self, folder, flags):
         self.folder, self.children, self.program = folder, [], given("LSFS")
-        self.nodes = brokers.lsfs(folder, 3, flags)
+        self.nodes = self.start_nodes(flags)
         self.address = self.nodes.address
+
+    def start_nodes(self, flags):
+        return brokers.lsfs(self.folder, 3, flags)
 
     def create(self, topic, *settings):
         command = [self.program, "topics", "create", topic, f"-p{len(PARTITIONS)}", "--server", self.address]
@@ -147,11 +152,11 @@ class Cluster:
 
 
 @contextmanager
-def three_nodes(*flags):
+def three_nodes(*flags, kind=Cluster):
     """After a failure, the folder with the logs stays."""
     sys.stdout.reconfigure(line_buffering=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    cluster = Cluster(Path(tempfile.mkdtemp(prefix="lsfs-programs-")), flags)
+    cluster = kind(Path(tempfile.mkdtemp(prefix="lsfs-programs-")), flags)
     try:
         yield cluster
     except BaseException:

@@ -59,6 +59,23 @@ fn each_input_counts_once_through_kills_of_nodes_and_programs() {
 
 #[test]
 #[ignore = "interop, alone"]
+fn clients_authenticate_in_every_way_through_a_balancer_and_a_rolling_restart() {
+    if !lsfs_proof::has_programs(&["ip", "nsenter", "openssl", "unshare"]) {
+        return;
+    }
+    let can_make_networks = ["-n", "-rn"].into_iter().any(|flags| {
+        let probe = command("unshare").args([flags, "ip", "link", "add", "nodes", "type", "bridge"]).output();
+        probe.is_ok_and(|output| output.status.success())
+    });
+    if can_make_networks {
+        run_with_go("programs/logins.py", &[]);
+    } else {
+        lsfs_proof::skip("this needs permission to make network namespaces");
+    }
+}
+
+#[test]
+#[ignore = "interop, alone"]
 fn kafkas_tools_do_the_same_job_and_a_reassignment_loses_nothing_through_kills() {
     run_with_tools("programs/tools.py", &[]);
 }

@@ -26,10 +26,10 @@ var ctx = context.Background()
 func main() {
 	programs := map[string]func(name string, brokers []string){
 		"sarama": runSarama, "sarama-defaults": runSaramaDefaults, "franz-go": runFranz, "kafka-go": runKafkaGo,
-		"franz-once": runFranzOnce,
+		"franz-once": runFranzOnce, "franz-logins": runFranzLogins,
 	}
 	if len(os.Args) != 3 || programs[os.Args[1]] == nil {
-		log.Fatal("usage: clients sarama|sarama-defaults|franz-go|franz-once|kafka-go HOST:PORT,...")
+		log.Fatal("usage: clients sarama|sarama-defaults|franz-go|franz-once|franz-logins|kafka-go HOST:PORT,...")
 	}
 	log.SetFlags(log.Lmicroseconds)
 	go func() {
