@@ -19,15 +19,20 @@ mod group;
 mod healing;
 mod http;
 mod import;
+mod listener_spec;
+mod listeners;
 mod memory_trim;
 mod names;
 mod observer;
 mod observer_config;
+mod oidc;
 mod partition_arg;
 mod port_owner;
+mod principals;
 mod printed;
 mod private_dir;
 mod produce;
+mod quota;
 mod recover;
 mod schema;
 mod security;
@@ -149,6 +154,8 @@ enum AnyCommand {
     Schema(SchemaArgs),
     #[command(alias = "tables")]
     Table(TableArgs),
+    #[command(alias = "quotas")]
+    Quota(quota::QuotaArgs),
 }
 
 /// What the command can do.
@@ -197,6 +204,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         lsfs_terminal::log::install(cli.log_format, cli.log.as_deref(), is_server.then_some(SERVER_LOG));
     match cli.command {
         AnyCommand::Released(command) => run_as(PROGLOG, command),
+        AnyCommand::Quota(args) => report(PROGLOG, quota::run(&args)),
         AnyCommand::Schema(args) => report(PROGLOG, args.run()),
         AnyCommand::Table(args) => report(PROGLOG, args.run()),
         AnyCommand::Transaction(args) => report(PROGLOG, args.run()),
