@@ -2,6 +2,7 @@
 
 use std::any::TypeId;
 use std::fmt::Write;
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
@@ -149,7 +150,8 @@ impl Setting {
             (argument.get_id().as_str(), argument.get_long()?, argument.get_help()?.to_string());
         let typed = |text: &str| {
             let takes = argument.get_value_parser().type_id();
-            let is_number = takes == TypeId::of::<u16>() || takes == TypeId::of::<u32>();
+            let numbers = [TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<NonZeroUsize>()];
+            let is_number = numbers.into_iter().any(|number| takes == number);
             match text.parse::<i64>() {
                 Ok(number) if is_number => number.into(),
                 _ if takes == TypeId::of::<bool>() => (text == "true").into(),
