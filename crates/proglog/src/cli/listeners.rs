@@ -137,8 +137,9 @@ fn read_tls(
     // Without a CA, clients are not asked for a certificate.
     let ca = path(spec.ca).or_else(|| main.as_ref()?.ca.clone()).filter(|_| spec.logins().mtls);
     let files = match (path(spec.cert), main) {
-        (Some(cert), _) => {
-            TlsFiles { cert, key: path(spec.key), ca, password_file: path(spec.password_file) }
+        (Some(cert), main) => {
+            let password_file = path(spec.password_file).or_else(|| main?.password_file);
+            TlsFiles { cert, key: path(spec.key), ca, password_file }
         }
         (None, Some(main)) if main.ca != ca => TlsFiles { ca, ..main },
         (None, _) => return Ok(secured.clients.clone()),

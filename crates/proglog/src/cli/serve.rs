@@ -668,7 +668,7 @@ impl Running {
 
 /// Where other nodes reach this one.
 fn bind_address(args: &ServeArgs) -> anyhow::Result<SocketAddr> {
-    Ok(address::bind("--bind-addr", args.bind_addr.as_deref().unwrap_or("127.0.0.1"), PEER_PORT)?)
+    Ok(address::bind("--bind-addr", args.bind_addr.as_deref().unwrap_or("127.0.0.1:8401"), PEER_PORT)?)
 }
 
 /// How the node takes part in a cluster, with the port for other nodes open.

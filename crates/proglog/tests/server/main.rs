@@ -22,5 +22,6 @@ mod registry;
 mod root_fallback;
 mod running;
 mod secure;
+mod settings;
 mod tables;
 mod tiering;

@@ -202,6 +202,10 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     seen.until("proglog_peer_request_failures_total", &["greet"], |failed| failed > 0.0);
     seen.until("proglog_partitions_under_replicated", &[], |short| short > 0.0);
 
+    pipe(&["quota", "set", "--server", &server, "--default-principal", "--producer-byte-rate", "1"], b"");
+    let _throttled = send(&server, &produce(b"orders", &[7; 100]));
+    seen.until("proglog_quota_throttle_seconds_total", &["producer_byte_rate"], |seconds| seconds > 0.0);
+
     // Without a quorum it is needed most.
     nodes.pop().unwrap().stop().await;
     seen.until("proglog_partitions_leaderless", &[], |leaderless| leaderless >= 2.0);

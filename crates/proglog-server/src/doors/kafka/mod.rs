@@ -22,6 +22,7 @@ mod placement;
 mod produce;
 mod producers;
 mod quorum;
+mod quotas;
 mod repeats;
 mod requests;
 mod row;

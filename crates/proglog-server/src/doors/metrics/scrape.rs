@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use proglog_node::api::{Histogram, NodeFigures, ObserverInfo, ObserverState, TableInfo};
+use proglog_node::meta::QuotaKey;
 use proglog_node::node::PartitionFigures;
 use proglog_replication::metrics::{BOUNDS_US, CompactionMetrics, RefusedConnections};
 use prometheus_client::collector::Collector;
@@ -40,6 +41,7 @@ impl Collector for Scrape {
         let out = &mut Out(encoder);
         self.requests(out)?;
         self.connections(out)?;
+        self.quotas(out)?;
         self.records(out)?;
         self.logs(out)?;
         self.journal(out)?;
@@ -94,6 +96,16 @@ impl Scrape {
         out.many("proglog_in_flight_bytes", "Memory of requests and answers on their way.", taken)?;
         let limits = budget.parts().map(|(part, _, limit)| ([("part", part)], gauge(limit as u64)));
         out.many("proglog_in_flight_limit_bytes", "Memory that there is for them.", limits)
+    }
+
+    fn quotas(&self, out: &mut Out) -> fmt::Result {
+        let quotas = &self.context.quotas;
+        let keys = QuotaKey::ALL.map(|key| ([("quota", key.name())], key as usize));
+        let counts = keys.map(|(labels, at)| (labels, counter(quotas.throttles[at].get())));
+        out.many("proglog_quota_throttles", "Requests that exceeded a quota.", counts)?;
+        let seconds = |at: usize| ConstCounter::new(quotas.throttle_us[at].get() as f64 / 1e6);
+        let times = keys.map(|(labels, at)| (labels, seconds(at)));
+        out.many("proglog_quota_throttle_seconds", "Delays that quotas have imposed.", times)
     }
 
     fn records(&self, out: &mut Out) -> fmt::Result {
@@ -301,10 +313,16 @@ impl Scrape {
         let broken = metrics.reload_failures.clone();
         out.one("proglog_reload_failures", "Changed files that could not be used.", broken)?;
         let ports = [[("port", "clients")], [("port", "nodes")]].into_iter().zip(&metrics.tls);
-        let ports = ports.filter_map(|(port, tls)| Some((port, tls.get()?)));
-        let failures = ports.clone().map(|(port, tls)| (port, ConstCounter::new(tls.failures())));
+        let ports = ports.filter_map(|(port, first)| {
+            let first = first.get()?;
+            let all = metrics.all_tls.get().map_or(std::slice::from_ref(first), Vec::as_slice);
+            let alike = all.iter().filter(|tls| tls.port() == first.port());
+            let failures: u64 = alike.clone().map(|tls| tls.failures()).sum();
+            Some((port, failures, alike.map(|tls| tls.expires_ms()).min()?))
+        });
+        let failures = ports.clone().map(|(port, failures, _)| (port, ConstCounter::new(failures)));
         out.many("proglog_tls_handshake_failures", "TLS handshakes that have failed.", failures)?;
-        let expiries = ports.map(|(port, tls)| (port, ConstGauge::new(tls.expires_ms() / 1000)));
+        let expiries = ports.map(|(port, _, expires_ms)| (port, ConstGauge::new(expires_ms / 1000)));
         out.many("proglog_tls_certificate_expiry_seconds", "When it expires, since 1970.", expiries)
     }
 }

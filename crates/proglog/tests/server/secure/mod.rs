@@ -1,7 +1,12 @@
 //! TLS, users and rules, with the built command.
 
+mod certificates;
 mod cluster;
 mod identities;
+mod issuer;
+mod listeners;
+mod oidc;
+mod principals;
 mod requests;
 mod schemas;
 mod users;

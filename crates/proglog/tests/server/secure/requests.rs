@@ -208,6 +208,8 @@ async fn each_path_of_http_needs_its_rules() {
         ("POST /v1/users", "{}", &["cluster, admin"]),
         ("DELETE /v1/users/u", "", &["cluster, admin"]),
         ("DELETE /v1/users/u/older", "", &["cluster, admin"]),
+        ("GET /v1/quotas", "", &["cluster, describe-configs"]),
+        ("PATCH /v1/quotas", "{}", &["cluster, alter-configs"]),
         ("GET /v1/acls", "", &["cluster, admin"]),
         ("PATCH /v1/acls", "{}", &["cluster, admin"]),
         ("GET /store?ns=a", "", &["cluster, admin"]),
