@@ -26,6 +26,7 @@ mod tables;
 mod tasks;
 mod transactions;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -106,22 +107,30 @@ pub struct Node {
     identity_file: Mutex<Option<IdentityFile>>,
 }
 
+/// [`Node::open`] for a node with named listeners. Its first greeting already has their advertised addresses.
+// An `async fn` is compiled in each crate that awaits it. Behind the box, the node is compiled once.
+#[inline(never)]
+pub fn open_node(
+    options: NodeOptions,
+    listeners: BTreeMap<String, String>,
+) -> BoxFuture<'static, Result<Arc<Node>, NodeError>> {
+    Box::pin(Node::open_inner(options, listeners))
+}
+
 impl Node {
     /// Opens the node in a directory, or makes a new one there. Its partitions are opened in the background.
     ///
     /// # Errors
     /// See [`NodeError`].
     pub async fn open(options: NodeOptions) -> Result<Arc<Node>, NodeError> {
-        // An `async fn` is compiled in each crate that awaits it. Behind the box, the node is compiled once.
-        #[inline(never)]
-        fn boxed(options: NodeOptions) -> BoxFuture<'static, Result<Arc<Node>, NodeError>> {
-            Box::pin(Node::open_inner(options))
-        }
-        boxed(options).await
+        open_node(options, BTreeMap::new()).await
     }
 
-    async fn open_inner(mut options: NodeOptions) -> Result<Arc<Node>, NodeError> {
-        let (identity_file, replicas) = open_replicas(&mut options).await?;
+    async fn open_inner(
+        mut options: NodeOptions,
+        listeners: BTreeMap<String, String>,
+    ) -> Result<Arc<Node>, NodeError> {
+        let (identity_file, replicas) = open_replicas(&mut options, listeners).await?;
         let NodeOptions { env, dir, threads, scrub_days, cluster, .. } = options;
         let replicas = Arc::new(replicas);
         let groups = Coordinator::new(Arc::clone(&replicas.meta), Arc::clone(&env.runtime));

@@ -1,5 +1,6 @@
 //! Opens a node: first who it is, then its meta log, then its replicas.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,10 @@ const MEND_TIME: Duration = Duration::from_secs(30);
 const MEND_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// Takes the directory, and opens the meta log. The partitions are opened in the background.
-pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(IdentityFile, Replicas), NodeError> {
+pub(super) async fn open_replicas(
+    options: &mut NodeOptions,
+    listeners: BTreeMap<String, String>,
+) -> Result<(IdentityFile, Replicas), NodeError> {
     let NodeOptions { env, dir, name, threads, cluster, store, .. } = options;
     let clock = Arc::new(ClusterClock::new(Arc::clone(&env.runtime)));
     env.runtime = clock.clone();
@@ -161,8 +165,9 @@ pub(super) async fn open_replicas(options: &mut NodeOptions) -> Result<(Identity
     if !meta.group().promised().is_damaged() {
         partitions.remove_deleted(&meta.read(Clone::clone));
     }
-    let membership =
+    let mut membership =
         Membership::new((env.clone(), clock), dir.clone(), identity, is_new, meta, peers, local_groups);
+    membership.listeners = listeners;
     membership.learn_nodes();
     let replicas = Replicas::new(Arc::new(membership), metrics, partitions, room, tier);
     replicas.open_partitions();

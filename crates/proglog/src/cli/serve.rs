@@ -16,7 +16,7 @@ use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
 use proglog_node::meta::{LEVEL, PARTITIONS_MAX};
-use proglog_node::node::{ClusterOptions, Defaults, Node, NodeOptions, is_in_use, is_node};
+use proglog_node::node::{ClusterOptions, Defaults, Node, NodeOptions, is_in_use, is_node, open_node};
 use proglog_partition::tier::StoreOptions;
 use proglog_replication::cluster::{Contact, Tcp, accept};
 use proglog_server::doors::{NetworkOptions, OtherDoors, ServerOptions, Signers, start_server};
@@ -330,7 +330,7 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
     let was_there = is_node(&Env::default(), &data_dir)?;
     super::private_dir::prepare(&data_dir, &store.url)?;
     let was_running = data_dir.join(ADDRESS_FILE).exists();
-    let opening = Node::open(NodeOptions {
+    let options = NodeOptions {
         env: Env::default(),
         dir: data_dir.clone(),
         name: args.node_name,
@@ -338,7 +338,8 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         scrub_days: args.scrub_days.unwrap_or(7),
         cluster: Some(cluster),
         store: Some(store.clone()),
-    });
+    };
+    let opening = open_node(options, named.advertised);
     let node = runtime.block_on(async {
         let others = named
             .listeners
@@ -353,7 +354,6 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         }
     });
     let Some(node) = node.transpose()? else { return Ok(()) };
-    node.membership().advertise_listeners(named.advertised);
     node.authorizer().set_principal_options(principals);
     node.admin().set_defaults(defaults);
     if let Some(seconds) = args.replica_wait_seconds {

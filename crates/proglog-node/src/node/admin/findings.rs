@@ -57,6 +57,9 @@ impl Admin {
             findings.push(alarm(text, "lsfs verify DIR"));
         }
         findings.extend(self.membership.clock_warning().map(|text| alarm(text, "timedatectl set-ntp true")));
+        for text in self.membership.listener_warnings() {
+            findings.push(alarm(text, "proglog serve --help"));
+        }
         findings
     }
 }

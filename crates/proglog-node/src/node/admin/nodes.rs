@@ -105,7 +105,7 @@ impl Admin {
             changes,
             has_left: false,
             system_ms: None,
-            listeners: self.membership.own_listeners(),
+            listeners: self.membership.listeners.clone(),
             shared_bytes: self.replicas.shared_bytes(),
             ticks: self.local_groups.ledger.ticks(),
             condition: Some(self.condition()),
@@ -137,8 +137,7 @@ impl Admin {
         let recent = lock(&self.last_greeting).clone().filter(|(at, _)| at.elapsed() < time);
         let own = recent.map_or_else(|| self.greeting(), |(_, own)| own);
         let system_ms = Some(self.membership.clock.system_ms());
-        let listeners = self.membership.own_listeners();
-        Greeting { has_left, system_ms, listeners, ticks: self.local_groups.ledger.ticks(), ..own }
+        Greeting { has_left, system_ms, ticks: self.local_groups.ledger.ticks(), ..own }
     }
 
     /// Greets the other nodes once. `join` are addresses where some of them may be.

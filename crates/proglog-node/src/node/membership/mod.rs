@@ -6,6 +6,7 @@ pub(super) mod greeting;
 pub(super) mod identity;
 pub(super) mod in_sync;
 pub(super) mod joining;
+mod listeners;
 pub(super) mod peer_states;
 mod questions;
 
@@ -45,7 +46,7 @@ pub struct Membership {
     pub(super) greets_early: Notify,
     heard_in_sync: HeardInSync,
     /// The advertised addresses of its named listeners.
-    listeners: OnceLock<BTreeMap<String, String>>,
+    pub(super) listeners: BTreeMap<String, String>,
     /// The addresses that were saved last. It is locked during a save.
     noted_contacts: Arc<tokio::sync::Mutex<BTreeMap<u64, Contact>>>,
     /// How many rounds of `hear_all_together` have begun; and the last that has ended, with its outcome.
@@ -90,7 +91,7 @@ impl Membership {
             peer_states: Arc::default(),
             greets_early: Notify::new(),
             heard_in_sync: HeardInSync::default(),
-            listeners: OnceLock::new(),
+            listeners: BTreeMap::new(),
             noted_contacts: Arc::default(),
             hearing: Default::default(),
             admitting: tokio::sync::Mutex::default(),
@@ -137,22 +138,6 @@ impl Membership {
     pub fn others_known(&self) -> Vec<(u64, Contact)> {
         let contacts = self.peers.as_ref().map(|peers| peers.contacts()).unwrap_or_default();
         contacts.into_iter().filter(|(id, _)| self.peer_states.is_known(*id)).collect()
-    }
-
-    /// Tells the other nodes the addresses of this node's listeners, by name. Only the first call counts.
-    pub fn advertise_listeners(&self, listeners: BTreeMap<String, String>) {
-        if !listeners.is_empty() && self.listeners.set(listeners).is_ok() {
-            self.greets_early.notify_one();
-        }
-    }
-
-    pub(super) fn own_listeners(&self) -> BTreeMap<String, String> {
-        self.listeners.get().cloned().unwrap_or_default()
-    }
-
-    /// The address that another node last advertised for a listener.
-    pub fn listener_address(&self, node: u64, name: &str) -> Option<String> {
-        self.peer_states.listener_address(node, name)
     }
 
     /// How many requests to other nodes have failed, by request and cause.

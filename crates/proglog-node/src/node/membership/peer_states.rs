@@ -244,6 +244,10 @@ impl PeerStates {
         self.heard().get(&node)?.said.listeners.get(name).cloned()
     }
 
+    pub(super) fn lacks_listener(&self, node: u64, name: &str) -> bool {
+        self.is(node, |heard| heard.said.node == node && !heard.said.listeners.contains_key(name))
+    }
+
     pub(crate) fn note(&self, greeting: Greeting) {
         let mut heard = self.heard();
         let state = heard.entry(greeting.node).or_default();
@@ -285,6 +289,19 @@ impl Drop for ConnectionGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_live_node_that_has_greeted_lacks_a_listener() {
+        let others = Arc::<PeerStates>::default();
+        let connection = others.connected(2, 7).unwrap();
+        assert!(!others.lacks_listener(2, "out"));
+        let of_older_node = serde_json::to_string(&Greeting { node: 2, ..Greeting::default() }).unwrap();
+        assert!(!of_older_node.contains("listeners"));
+        others.note(serde_json::from_str(&of_older_node).unwrap());
+        assert!(others.lacks_listener(2, "out"));
+        drop(connection);
+        assert!(!others.lacks_listener(2, "out"));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_one_process_is_a_node() {

@@ -19,7 +19,6 @@ use tokio::time::Instant;
 use super::faults::{Because, Coded, Failure};
 use super::repeats::once;
 use super::{Asked, Context};
-use crate::doors::log_limit;
 
 /// A partition that has lost its leader has another one within this time, unless more is wrong.
 const ELECTION_TIME: Duration = Duration::from_millis(800);
@@ -59,20 +58,19 @@ impl Context {
         id == self.node.identity().id || self.listener.as_deref().is_none_or(has)
     }
 
+    /// Whether it is known if a node has the client's listener. After a start, a leader may be known before its first greeting.
+    fn knows_listeners_of(&self, id: u64) -> bool {
+        let lacks = |name: &str| self.node.membership().lacks_listener(id, name);
+        self.has_listener(id) || self.listener.as_deref().is_some_and(lacks)
+    }
+
     /// Replaces a leader that lacks the client's listener by an error, as Kafka does.
     fn check_listener(&self, version: i16, partition: &mut MetadataResponsePartition) {
-        const CAUSE: &str =
-            "a partition's leader lacks a client's listener: give all nodes the same --listener names";
-        if partition.leader_id < 0 || self.has_listener(partition.leader_id as u64) {
-            return;
+        if partition.leader_id >= 0 && !self.has_listener(partition.leader_id as u64) {
+            partition.leader_id = -1;
+            partition.error_code =
+                if version >= 6 { LISTENER_NOT_FOUND } else { ErrorCode::LEADER_NOT_AVAILABLE.0 };
         }
-        let is_alive = self.node.membership().is_alive(partition.leader_id as u64);
-        if is_alive && log_limit::is_due(CAUSE) {
-            tracing::warn!(node = partition.leader_id, listener = self.listener.as_deref(), "{CAUSE}");
-        }
-        partition.leader_id = -1;
-        partition.error_code =
-            if is_alive && version >= 6 { LISTENER_NOT_FOUND } else { ErrorCode::LEADER_NOT_AVAILABLE.0 };
     }
 
     /// The directory of the node, from the root: tools pass it back.
@@ -107,7 +105,8 @@ impl Context {
 
     fn leader_of(&self, topic: u32, number: u32) -> Option<(u64, u64)> {
         let router = self.node.router();
-        router.leader_of(topic, number).or_else(|| router.waiting_leader(topic, number))
+        let leader = router.leader_of(topic, number).or_else(|| router.waiting_leader(topic, number));
+        leader.filter(|(id, _)| self.knows_listeners_of(*id))
     }
 
     /// Whether a partition that was found without a leader still has none. This takes less from the elections than a new answer.
@@ -303,10 +302,16 @@ pub(super) async fn coordinator(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let deadline = Instant::now() + ELECTION_TIME;
-    while context.coordinator().is_none() && Instant::now() < deadline {
+    while !context.coordinator().is_some_and(|id| context.knows_listeners_of(id as u64))
+        && Instant::now() < deadline
+    {
         tokio::time::sleep(LOOK_AGAIN_AFTER).await;
     }
     let coordinator = context.coordinator();
+    let reason = match coordinator {
+        Some(id) if !context.has_listener(id as u64) => "the coordinator has no address on this listener",
+        _ => "the nodes are choosing who coordinates groups",
+    };
     let coordinator = context.brokers().into_iter().find(|broker| Some(broker.node_id) == coordinator);
     let find = |key: &str| {
         match request.key_type {
@@ -321,9 +326,7 @@ pub(super) async fn coordinator(
                 );
             }
         }
-        coordinator.clone().ok_or_else(|| {
-            ErrorCode::COORDINATOR_NOT_AVAILABLE.because("the nodes are choosing who coordinates groups")
-        })
+        coordinator.clone().ok_or_else(|| ErrorCode::COORDINATOR_NOT_AVAILABLE.because(reason))
     };
     let answer = |key: String| {
         let found = find(&key);

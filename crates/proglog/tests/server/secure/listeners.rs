@@ -4,10 +4,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use kafka_protocol::messages::{DescribeClusterRequest, FindCoordinatorRequest, MetadataRequest};
+use serde_json::json;
 
 use super::{ROOT, Site, TLS, wait};
-use crate::command::Serving;
-use crate::kafka::wire::{call, name};
+use crate::command::{Serving, text};
+use crate::kafka::wire::{ask, call, name};
 use crate::running::{PATIENCE, until};
 
 const OUT: &str = "--listener name=out,bind=127.0.0.1:0";
@@ -34,6 +35,22 @@ fn get(address: &str, proxy_header: &str, path: &str) -> String {
 
 fn proxied(client: u8) -> String {
     format!("PROXY TCP4 192.0.2.{client} 192.0.2.100 5 6\r\n")
+}
+
+/// The response to gRPC's `GetServers`, in which the addresses are plain text.
+fn grpc_servers(address: &str) -> String {
+    let request = "POST /log.v1.Log/GetServers HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+        Content-Type: application/grpc\r\nContent-Length: 5\r\n\r\n\0\0\0\0\0";
+    let mut response = Vec::new();
+    let _may_be_reset = send(address, request).read_to_end(&mut response);
+    text(&response)
+}
+
+/// The leader and the error code of `default/0`.
+async fn leader(address: &str, version: i16) -> Option<(i32, i16)> {
+    let topics = call(address, version, MetadataRequest::default().with_topics(None)).await.topics;
+    let topic = topics.iter().find(|topic| topic.name == Some(name("default")))?;
+    topic.partitions.first().map(|partition| (partition.leader_id.0, partition.error_code))
 }
 
 async fn brokers(address: &str) -> Vec<String> {
@@ -68,6 +85,7 @@ async fn nodes_are_named_by_their_addresses_on_the_listener_of_the_client() {
                     == host
             })
             .await;
+            wait("both nodes by gRPC", || expected.iter().all(|it| grpc_servers(address).contains(it)));
             wait("both nodes by HTTP", || {
                 expected.iter().all(|it| get(address, "", "/v1/cluster").contains(it))
             });
@@ -75,6 +93,62 @@ async fn nodes_are_named_by_their_addresses_on_the_listener_of_the_client() {
     }
     let solo = address(&two, "solo on ");
     assert_eq!(brokers(solo).await, [solo]);
+}
+
+#[tokio::test]
+async fn a_missing_listener_is_reported_until_its_node_restarts_with_it() {
+    const LEADER_NOT_AVAILABLE: i16 = 5;
+    const LISTENER_NOT_FOUND: i16 = 72;
+
+    let site = Site::new();
+    let flags = |port: u8| format!("--bind-addr 127.0.0.1:0 {OUT},advertise=out.invalid:{port}");
+    let reports = |node: &Serving| get(&node.server, "", "/v1/status").contains("out is missing on one");
+    let one = site.serve("one", "--bind-addr 127.0.0.1:0");
+    let two = site.serve("two", &format!("{} --start-join-addrs {}", flags(2), address(&one, "nodes     ")));
+    let out = address(&two, "out on ");
+    wait("the alarm on both nodes", || reports(&one) && reports(&two));
+    for (version, code) in [(5, LEADER_NOT_AVAILABLE), (6, LISTENER_NOT_FOUND)] {
+        until("the error", || async { leader(out, version).await == Some((-1, code)) }).await;
+    }
+    wait("the node with the listener", || grpc_servers(out).contains("out.invalid:2"));
+    assert!(!grpc_servers(out).contains(&one.server));
+
+    drop(one);
+    let one = site.serve("one", &flags(1));
+    wait("the end of the alarm", || !reports(&one) && !reports(&two));
+    until("both nodes", || async { brokers(out).await == ["out.invalid:1", "out.invalid:2"] }).await;
+
+    drop(two);
+    let two = site.serve("two", &flags(3));
+    for out in [&two, &one].map(|node| address(node, "out on ")) {
+        until("a leader, and the new address", || async {
+            let code = leader(out, 9).await.map(|(_, code)| code);
+            assert_ne!(code, Some(LISTENER_NOT_FOUND));
+            code == Some(0) && brokers(out).await == ["out.invalid:1", "out.invalid:3"]
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_full_node_closes_new_kafka_connections_and_answers_probes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = lsfs_proof::command("sh");
+    command.args(["-c", "ulimit -n 200 && exec \"$0\" serve --rpc-port 0", env!("CARGO_BIN_EXE_proglog")]);
+    let node = Serving::spawn(command.current_dir(dir.path()));
+    let connect = || async {
+        let mut stream = tokio::net::TcpStream::connect(&node.server).await.unwrap();
+        let response = tokio::time::timeout(PATIENCE, ask(&mut stream, 9, &MetadataRequest::default())).await;
+        response.expect("it is answered or closed").map(|_| stream)
+    };
+    let mut held = Vec::new();
+    while let Some(stream) = connect().await {
+        held.push(stream);
+    }
+    wait("a ready node", || get(&node.server, "", "/readyz").starts_with("HTTP/1.1 200"));
+    assert!(ask(&mut held[0], 9, &MetadataRequest::default()).await.is_some());
+    drop(held);
+    until("a free connection", || async { connect().await.is_some() }).await;
 }
 
 #[test]
@@ -122,15 +196,20 @@ fn the_address_in_a_proxy_header_counts_for_limits() {
 }
 
 #[test]
-fn the_address_in_a_proxy_header_counts_for_acls() {
+fn the_address_in_a_proxy_header_counts_for_acls_and_the_audit_log() {
     let site = Site::new();
     site.write("policy.csv", "p, root, *, admin\np, anonymous, default, describe@192.0.2.1\n");
-    let mut command = site.server("node", "--acl-policy-file policy.csv");
-    command.env("PROGLOG_LISTENER", "name=a,bind=127.0.0.1:0; name=out,bind=127.0.0.1:0,proxy-protocol=true");
+    let mut command = site.server("node", &format!("{TLS} --acl-policy-file policy.csv"));
+    command.env(
+        "PROGLOG_LISTENER",
+        "name=a,bind=127.0.0.1:0; name=out,bind=127.0.0.1:0,tls=proxy,auth=anonymous,proxy-protocol=true",
+    );
     let node = Serving::spawn(&mut command);
     let describe = |client: u8| get(address(&node, "out on "), &proxied(client), "/v1/topics/default");
     wait("the policy", || describe(1).starts_with("HTTP/1.1 200"));
     assert!(describe(2).starts_with("HTTP/1.1 403"));
+    let root = format!("{ROOT} --server {}", node.server);
+    site.wait_for_event(&root, &json!({"event": "denied", "address": "192.0.2.2"}));
 }
 
 #[tokio::test]
