@@ -33,10 +33,21 @@ fn file(bytes: &[u8]) -> Pem {
     Pem { name: "file".to_string(), bytes: bytes.to_vec() }
 }
 
+/// The extension 2.5.29.`number`, marked as critical.
+fn extension(number: u8, value: &[u8]) -> Vec<u8> {
+    sequence(&[der(6, &[0x55, 29, number]), der(1, &[0xFF]), der(4, value)])
+}
+
+fn ca_flag() -> Vec<u8> {
+    extension(19, &sequence(&[der(1, &[0xFF])]))
+}
+
 /// A name and its key.
 struct Holder {
     name: Vec<u8>,
     key: Vec<u8>,
+    extensions: Vec<Vec<u8>>,
+    has_expired: bool,
 }
 
 impl Holder {
@@ -47,18 +58,37 @@ impl Holder {
     fn with_parts(parts: &[Vec<u8>]) -> Holder {
         let parts: Vec<_> = parts.iter().map(|part| der(0x31, part)).collect();
         let key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
-        Holder { name: sequence(&parts), key: key.as_ref().to_vec() }
+        Holder {
+            name: sequence(&parts),
+            key: key.as_ref().to_vec(),
+            extensions: Vec::new(),
+            has_expired: false,
+        }
     }
 
-    /// Its certificate of version 1, from 2001 to 2200.
+    fn with(self, extensions: &[Vec<u8>]) -> Holder {
+        Holder { extensions: extensions.to_vec(), ..self }
+    }
+
+    fn expired(self) -> Holder {
+        Holder { has_expired: true, ..self }
+    }
+
+    /// Its certificate, valid from 2001. Without extensions, it is of version 1.
     fn signed_by(&self, issuer: &Holder) -> CertificateDer<'static> {
         let pair = |holder: &Holder| Ed25519KeyPair::from_pkcs8(&holder.key).unwrap();
         let bits = |bytes: &[u8]| der(3, &[[0u8].as_slice(), bytes].concat());
         let algorithm = || sequence(&[der(6, &[0x2B, 0x65, 0x70])]);
-        let validity = sequence(&[der(0x17, b"010101000000Z"), der(0x18, b"22000101000000Z")]);
+        let end = if self.has_expired { der(0x17, b"020101000000Z") } else { der(0x18, b"22000101000000Z") };
+        let validity = sequence(&[der(0x17, b"010101000000Z"), end]);
         let key = sequence(&[algorithm(), bits(pair(self).public_key().as_ref())]);
-        let body =
-            sequence(&[der(2, &[1]), algorithm(), issuer.name.clone(), validity, self.name.clone(), key]);
+        let mut fields =
+            vec![der(2, &[1]), algorithm(), issuer.name.clone(), validity, self.name.clone(), key];
+        if !self.extensions.is_empty() {
+            fields.insert(0, der(0xA0, &der(2, &[2])));
+            fields.push(der(0xA3, &sequence(&self.extensions)));
+        }
+        let body = sequence(&fields);
         let signed = bits(pair(issuer).sign(&body).as_ref());
         sequence(&[body, algorithm(), signed]).into()
     }
@@ -107,6 +137,73 @@ fn version_1_needs_a_valid_path_and_is_no_node() {
     }
 }
 
+/// Checks the verdict on a client's chain, in which each is signed by the next, and the last is in the CA file.
+#[track_caller]
+fn expect(holders: &[&Holder], expected: &str) {
+    let verifier = PortVerifier::clients(&holders.last().unwrap().self_signed()).unwrap();
+    let chain: Vec<_> = holders.windows(2).map(|pair| pair[0].signed_by(pair[1])).collect();
+    let verdict = verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
+    let said = verdict.map_or_else(|error| describe(&error, "it"), |_| "admitted".to_string());
+    assert!(said.contains(expected), "{expected}: {said}");
+}
+
+#[test]
+fn an_expired_client_or_intermediate_is_refused() {
+    let (ca, shop, old) = (Holder::new("ca"), Holder::new("shop"), Holder::new("old").expired());
+    let team = Holder::new("team").with(&[ca_flag()]);
+    expect(&[&shop, &team, &ca], "admitted");
+    expect(&[&old, &team, &ca], "has expired");
+    expect(&[&old, &old], "has expired");
+    expect(&[&shop, &team.expired(), &ca], "has expired");
+}
+
+#[test]
+fn an_intermediate_must_be_a_ca_that_may_sign_clients() {
+    let (ca, shop) = (Holder::new("ca"), Holder::new("shop"));
+    let server_auth = sequence(&[der(6, &[0x2B, 6, 1, 5, 5, 7, 3, 1])]);
+    for (extensions, expected) in [
+        (vec![], "not a CA"),
+        (vec![extension(19, &sequence(&[]))], "not a CA"),
+        (vec![ca_flag(), extension(15, &der(3, &[7, 0x80]))], "keyCertSign"),
+        (vec![ca_flag(), extension(37, &server_auth)], "another purpose"),
+        (vec![ca_flag(), extension(99, &sequence(&[]))], "critical extension"),
+    ] {
+        expect(&[&shop, &Holder::new("team").with(&extensions), &ca], expected);
+    }
+    let last = Holder::new("last").with(&[extension(19, &sequence(&[der(1, &[0xFF]), der(2, &[0])]))]);
+    expect(&[&shop, &last, &ca], "admitted");
+    expect(&[&shop, &Holder::new("team").with(&[ca_flag()]), &last, &ca], "path length");
+}
+
+#[test]
+fn name_constraints_hold_in_any_encoding() {
+    let (ca, shop, other) = (Holder::new("ca"), Holder::new("shop"), Holder::new("other"));
+    let [permits, excludes] = [0xA0, 0xA1].map(|tag| {
+        let subtrees = der(tag, &sequence(&[der(0xA4, &shop.name)]));
+        Holder::new("team").with(&[ca_flag(), extension(30, &sequence(&[subtrees]))])
+    });
+    expect(&[&shop, &permits, &ca], "admitted");
+    expect(&[&other, &permits, &ca], "name constraints");
+    expect(&[&other, &permits], "name constraints");
+    for client in [&shop, &Holder::with_parts(&[attribute(CN, 20, b"shop")])] {
+        expect(&[client, &excludes, &ca], "excludes subjects");
+        expect(&[client, &excludes], "not signed by a CA");
+    }
+}
+
+#[test]
+fn the_policy_tree_stays_small() {
+    let (ca, shop) = (Holder::new("ca"), Holder::new("shop"));
+    let policies = |count| extension(32, &sequence(&vec![sequence(&[der(6, &[0x2A, 3, 4])]); count]));
+    let mappings = extension(33, &sequence(&[sequence(&[der(6, &[0x2A, 3, 4]), der(6, &[0x2A, 3, 5])])]));
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| Holder::new(name).with(&[ca_flag(), policies(8)]));
+    expect(&[&shop, &a, &b, &c, &ca], "admitted");
+    expect(&[&shop, &a, &b, &c, &d, &ca], "over 3 intermediate");
+    for costly in [policies(9), mappings] {
+        expect(&[&shop, &Holder::new("team").with(&[ca_flag(), costly]), &ca], "policies");
+    }
+}
+
 /// Whether a server admits a client that shows the certificate of `named`, and has the key of `signer`.
 async fn admits(version: &'static SupportedProtocolVersion, named: &Holder, signer: &Holder) -> bool {
     let ca = Holder::new("localhost");
@@ -131,11 +228,12 @@ async fn admits(version: &'static SupportedProtocolVersion, named: &Holder, sign
 }
 
 #[tokio::test]
-async fn a_client_of_version_1_needs_its_key() {
-    let shop = Holder::new("shop");
-    for &version in rustls::ALL_VERSIONS {
-        assert!(admits(version, &shop, &shop).await, "{version:?}");
-        assert!(!admits(version, &shop, &Holder::new("shop")).await, "{version:?}");
+async fn a_client_of_version_1_or_3_needs_its_key() {
+    for shop in [Holder::new("shop"), Holder::new("shop").with(&[extension(19, &sequence(&[]))])] {
+        for &version in rustls::ALL_VERSIONS {
+            assert!(admits(version, &shop, &shop).await, "{version:?}");
+            assert!(!admits(version, &shop, &Holder::new("shop")).await, "{version:?}");
+        }
     }
 }
 

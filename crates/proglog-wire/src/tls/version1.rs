@@ -7,6 +7,8 @@ use rustls::{CertificateError, Error};
 use x509_cert::Certificate;
 use x509_cert::der::asn1::AnyRef;
 use x509_cert::der::{Decode, Encode};
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{CertificatePolicies, NameConstraints, PolicyMappings};
 use x509_cert::spki::{AlgorithmIdentifierRef, SubjectPublicKeyInfoRef};
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
@@ -17,6 +19,9 @@ use super::verify::refusal;
 
 /// Anybody can send a chain, and the parser takes quadratic time for some names.
 const CHAIN_BYTES_MAX: usize = 8 << 10;
+/// pkix-path does not limit its policy tree, which can grow to the policies of an issuer to the power of the issuers.
+const ISSUERS_MAX: usize = 3;
+const POLICIES_MAX: usize = 8;
 
 /// The key of a certificate, if that is of version 1.
 pub(super) fn public_key(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
@@ -27,9 +32,23 @@ pub(super) fn public_key(certificate: &CertificateDer<'_>) -> Option<SubjectPubl
     (parsed.version() == X509Version::V1).then(|| parsed.public_key().raw.to_vec().into())
 }
 
-/// The trust anchors of a CA file. One that pkix-path cannot read vouches for nothing.
+/// The trust anchors of a CA file. One that pkix-path cannot read or enforce vouches for nothing.
 pub(super) fn anchors(trusted: &[CertificateDer<'_>]) -> Vec<TrustAnchor> {
-    trusted.iter().filter_map(|der| TrustAnchor::try_from(Certificate::from_der(der).ok()?).ok()).collect()
+    let parsed = trusted.iter().filter_map(|der| Certificate::from_der(der).ok());
+    parsed.filter(|ca| !excludes_subjects(ca)).filter_map(|ca| TrustAnchor::try_from(ca).ok()).collect()
+}
+
+/// pkix-path misses an excluded subject that is encoded as a TeletexString. webpki refuses such a CA, too.
+fn excludes_subjects(ca: &Certificate) -> bool {
+    let Ok(constraints) = ca.tbs_certificate.get::<NameConstraints>() else { return true };
+    let excluded = constraints.and_then(|(_, names)| names.excluded_subtrees).unwrap_or_default();
+    excluded.iter().any(|subtree| matches!(subtree.base, GeneralName::DirectoryName(_)))
+}
+
+fn has_simple_policies(ca: &Certificate) -> bool {
+    let policies = ca.tbs_certificate.get::<CertificatePolicies>();
+    policies.is_ok_and(|found| found.is_none_or(|(_, list)| list.0.len() <= POLICIES_MAX))
+        && matches!(ca.tbs_certificate.get::<PolicyMappings>(), Ok(None))
 }
 
 /// Validates a chain that begins with a client's certificate, and ends before the anchor.
@@ -49,6 +68,19 @@ pub(super) fn verify(
     }
     let chain: Option<Vec<_>> = chain.iter().map(|der| parse_canonical(der)).collect();
     let chain = chain.ok_or(CertificateError::BadEncoding)?;
+    let issuers = match chain.split_first() {
+        Some((own, issuers)) if own.tbs_certificate.extensions.is_none() => issuers,
+        _ => return Err(CertificateError::BadEncoding.into()),
+    };
+    if issuers.len() > ISSUERS_MAX {
+        return Err(refuse(&format!("it has over {ISSUERS_MAX} intermediate certificates")));
+    }
+    if !issuers.iter().all(has_simple_policies) {
+        return Err(refuse(&format!("an issuer maps policies, or has over {POLICIES_MAX}")));
+    }
+    if issuers.iter().any(excludes_subjects) {
+        return Err(refuse("an issuer excludes subjects, which is not supported"));
+    }
     match validate_path(&chain, anchors, &ValidationPolicy::new(now.as_secs()), &Webpki) {
         Ok(_) => Ok(()),
         Err(pkix_path::Error::NoTrustedPath) => Err(CertificateError::UnknownIssuer.into()),
