@@ -13,8 +13,7 @@ pub struct Options {
     /// every open.
     pub compression: Compression,
     /// Memory for pages of the index, in bytes. With 12 bytes for each key, all of it stays in memory. The least is 64
-    /// KiB. While a checkpoint is written, its pages take memory besides. The default is 256 MiB, and at most a
-    /// quarter of the memory of the machine or container.
+    /// KiB. While a checkpoint is written, its pages take memory besides.
     pub index_bytes: usize,
     /// Compaction begins when the stale bytes exceed this percentage of the live bytes plus a 64th of `segment_bytes`.
     /// Files beside the log lower that limit a little. A close compacts to a ninth of it, but writes at most an eighth
@@ -59,7 +58,7 @@ impl Default for Options {
         Options {
             durability: Durability::Sync,
             compression: Compression::None,
-            index_bytes: (lsfs::io::memory_bytes() / 4).min(256 << 20) as usize,
+            index_bytes: 256 << 20,
             stale_percent: 68,
             segment_bytes: SEGMENT_BYTES_MAX,
             create: true,

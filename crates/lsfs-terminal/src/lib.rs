@@ -31,6 +31,5 @@ pub mod text;
 pub mod time;
 #[cfg(feature = "opentelemetry")]
 mod traces;
-#[cfg(feature = "commands")]
 pub mod variables;
 pub mod volume;

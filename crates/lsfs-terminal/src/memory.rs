@@ -4,6 +4,9 @@ const BYTES_MIN: u64 = 16 << 20;
 
 /// The default for one cache or budget: the usual size, or an eighth of the memory that the process may use.
 pub fn default_bytes(usual_bytes: u64, limit_bytes: u64) -> u64 {
+    if crate::variables::is_on("PROGLOG_FIXED_MEMORY_DEFAULTS") {
+        return usual_bytes;
+    }
     usual_bytes.min((limit_bytes / 8).max(BYTES_MIN))
 }
 

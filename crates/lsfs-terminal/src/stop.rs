@@ -32,7 +32,7 @@ impl StopRequest {
     /// The same for a server. Outside a terminal it goes on after SIGHUP, which tools send when they have renewed a
     /// certificate or rotated a log.
     pub fn install_for_server() -> anyhow::Result<StopRequest> {
-        if is_in_terminal() || is_ignored(SIGHUP) {
+        if is_in_terminal() || is_ignored(SIGHUP) || crate::variables::is_on("PROGLOG_STOP_ON_SIGHUP") {
             return StopRequest::install();
         }
         flag::register(SIGHUP, Arc::default()).context("could not take over SIGHUP")?;

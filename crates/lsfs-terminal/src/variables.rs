@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 
+#[cfg(feature = "commands")]
 use clap::{Arg, Command};
 
 /// If this is empty, a secret has failed to arrive, and the default would admit everybody. It is passed on to be refused.
@@ -9,8 +10,7 @@ const NEVER_EMPTY: &str = "SEEKFS_API_TOKENS";
 
 /// The variable that supplies the setting `name`, and its value.
 pub fn find(name: &str) -> Option<(String, OsString)> {
-    let alias = name.strip_prefix("PROGLOG_").map(|rest| format!("LSFS_{rest}"));
-    std::iter::once(name.to_string()).chain(alias).find_map(|name| {
+    spellings(name).find_map(|name| {
         let value = std::env::var_os(&name).filter(|value| is_setting(&name, value))?;
         Some((name, value))
     })
@@ -21,11 +21,28 @@ pub fn text(name: &str) -> Option<String> {
     find(name)?.1.into_string().ok()
 }
 
+/// Whether a variable without a flag is `true` or `1`.
+pub fn is_on(name: &str) -> bool {
+    text(name).is_some_and(|text| text == "1" || text.eq_ignore_ascii_case("true"))
+}
+
+/// The variable of the setting `name` that is set but empty, if there is one.
+pub fn find_empty(name: &str) -> Option<String> {
+    spellings(name).find(|name| std::env::var_os(name).is_some_and(|value| value.is_empty()))
+}
+
+fn spellings(name: &str) -> impl Iterator<Item = String> {
+    let alias = name.strip_prefix("PROGLOG_").map(|rest| format!("LSFS_{rest}"));
+    std::iter::once(name.to_string()).chain(alias)
+}
+
 /// Makes the flags of a command and its subcommands read their variables as [`find`] does.
+#[cfg(feature = "commands")]
 pub fn apply(command: Command) -> Command {
     command.mut_args(apply_to_flag).mut_subcommands(apply)
 }
 
+#[cfg(feature = "commands")]
 fn apply_to_flag(flag: Arg) -> Arg {
     let Some(name) = flag.get_env().and_then(OsStr::to_str) else { return flag };
     match find(name) {

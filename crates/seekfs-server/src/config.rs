@@ -239,11 +239,16 @@ pub struct Api {
     pub objects_write: bool,
 }
 
+/// This is the only large cache of its process, so it gets twice the share of one of a node's.
+pub(crate) fn default_memory_bytes() -> u64 {
+    lsfs_terminal::memory::default_bytes(1 << 30, lsfs::io::memory_bytes().saturating_mul(2))
+}
+
 impl Default for Cache {
     fn default() -> Self {
         Cache {
             slab_size_mib: 8,
-            l1_memory_gib: Options::default().memory_bytes as f64 / GIB,
+            l1_memory_gib: default_memory_bytes() as f64 / GIB,
             l2_ssd_gib: 64.0,
             head_ttl: None,
             l2: Disk::default(),

@@ -38,7 +38,7 @@ const STORE_FILE: &str = "store";
 /// Settings of a [`SeekFs`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Memory for extents. The default is 1 GiB, and at most a quarter of the memory of the machine or container.
+    /// Memory for extents.
     pub memory_bytes: u64,
     /// A directory for extents, and how many bytes it may take. It keeps them over restarts.
     pub disk: Option<(PathBuf, u64)>,
@@ -61,7 +61,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Options {
-            memory_bytes: (lsfs::io::memory_bytes() / 4).min(1 << 30),
+            memory_bytes: 1 << 30,
             disk: None,
             store_name: String::new(),
             head_ttl: Duration::from_secs(10),

@@ -442,12 +442,8 @@ fn new_topics_are_tiered_where_that_can_work() {
 #[test]
 fn a_node_needs_no_environment_and_its_directory_can_be_moved() {
     let scratch = Scratch::new();
-    let start = |name| {
-        wait_until_up(
-            lsfs!("up", "--rpc-port", "0", "--data-dir", &scratch.path(name)).without_environment().spawn(),
-        )
-    };
-    let (mut running, address) = start("here");
+    let bare = |name| lsfs!("up", "--rpc-port", "0", "--data-dir", &scratch.path(name)).without_environment();
+    let (mut running, address) = wait_until_up(bare("here").with("PROGLOG_STOP_ON_SIGHUP", "true").spawn());
     let node = |command: Lsfs| command.with("PROGLOG_SERVER", &address);
     node(lsfs!("topics", "create", "t", "-c", "remote.storage.delay.ms=0", "-c", "local.retention.ms=0"))
         .run()
@@ -456,10 +452,10 @@ fn a_node_needs_no_environment_and_its_directory_can_be_moved() {
     wait_until("it has left the node", || {
         get(&address, "/v1/topics/t").contains(r#""local_start_offset":1"#)
     });
-    running.signal(Signal::TERM);
+    running.signal(Signal::HUP);
     assert!(running.wait().success() && !scratch.path("here/address").exists(), "{}", running.said());
     fs::rename(scratch.path("here"), scratch.path("there")).unwrap();
-    let (running, address) = start("there");
+    let (running, address) = wait_until_up(bare("there").spawn());
     assert_eq!(lsfs!("consume", "t", "--server", &address).run().expect(0).text(), "a record\n");
     drop(running);
     lsfs!("status", "--server", &address).run().expect(3).says(&["is the server running?"]);

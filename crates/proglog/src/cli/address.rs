@@ -9,6 +9,22 @@ use super::exit::WrongUsage;
 
 /// The host, without brackets, and the port that others are told. The name is not resolved: it may exist only for them.
 pub(super) fn advertised(flag: &str, text: &str, default_port: u16) -> Result<(String, u16), WrongUsage> {
+    reachable(flag, text, default_port).or_else(|refusal| match text.rsplit_once(':') {
+        _ if !skips_checks() => Err(refusal),
+        Some((host, port)) if text.parse::<Ipv6Addr>().is_err() => match port.parse::<u16>() {
+            Ok(0) | Err(_) => Err(refusal),
+            Ok(port) => Ok((host.trim_matches(['[', ']']).to_string(), port)),
+        },
+        _ => Ok((text.to_string(), default_port)),
+    })
+}
+
+/// Whether any host passes, as in release `189bf7f`.
+fn skips_checks() -> bool {
+    lsfs_terminal::variables::is_on("PROGLOG_SKIP_ADDRESS_CHECKS")
+}
+
+fn reachable(flag: &str, text: &str, default_port: u16) -> Result<(String, u16), WrongUsage> {
     let (host, port) = match text.trim() {
         host if host.parse::<Ipv6Addr>().is_ok() => (host, None),
         _ => split(flag, text)?,
@@ -37,9 +53,10 @@ pub(super) fn bind(flag: &str, text: &str, default_port: u16) -> Result<SocketAd
 pub(super) fn peers(flag: &str, list: &[String], default_port: u16) -> Result<Vec<String>, WrongUsage> {
     let mut peers = Vec::new();
     for text in list.iter().map(|text| text.trim()).filter(|text| !text.is_empty()) {
-        peers.push(match split(flag, text)? {
-            (_, Some(_)) => text.to_string(),
-            (host, None) => socket::address(host, default_port),
+        peers.push(match split(flag, text) {
+            Ok((host, None)) => socket::address(host, default_port),
+            Err(refusal) if !skips_checks() => return Err(refusal),
+            _ => text.to_string(),
         });
     }
     Ok(peers)

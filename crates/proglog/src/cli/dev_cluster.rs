@@ -104,7 +104,7 @@ impl Node {
 }
 
 pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()> {
-    let stop = StopRequest::install_for_server()?;
+    let stop = StopRequest::install()?;
     let runtime = super::runtime()?;
     let cluster = |address: SocketAddr| {
         runtime.block_on(http::get::<Cluster>(&ServerArg::plain(address), "/v1/cluster"))

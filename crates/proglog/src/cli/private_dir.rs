@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use lsfs::Env;
-use lsfs_terminal::volume;
+use lsfs_terminal::{variables, volume};
 use proglog_node::node::{create_closed_dir, is_node};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{geteuid, umask};
@@ -72,7 +72,11 @@ pub(super) fn restrict(dir: &Path) -> io::Result<()> {
 fn unwanted_bits(mode: u32) -> Option<u32> {
     let (group, others) = ((mode >> 3) & 0o7, mode & 0o7);
     let is_for_group = group & !others != 0 || mode & SETGID != 0;
-    (others != 0).then_some(if is_for_group { 0o007 } else { 0o077 })
+    (others != 0 && !variables::is_on("PROGLOG_KEEP_PERMISSIONS")).then_some(if is_for_group {
+        0o007
+    } else {
+        0o077
+    })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use lsfs_terminal::text::read_secret;
+use lsfs_terminal::variables::find_empty;
 use proglog_node::access::Policy;
 use proglog_node::node::Node;
 use proglog_wire::threads::{blocking, lock};
@@ -93,8 +94,30 @@ impl SecurityArgs {
         })
     }
 
+    /// An empty variable is unset, but it may be a value that a template has failed to fill in.
+    fn check_empty_variables(&self) -> Result<(), WrongUsage> {
+        if self.server_files().is_some_and(|files| files.ca.is_none())
+            && let Some(name) = find_empty("PROGLOG_SERVER_TLS_CA_FILE")
+        {
+            return Err(WrongUsage(format!(
+                "{name} is empty, so TLS would not authenticate clients: name the CA file, or remove the variable"
+            )));
+        }
+        for (file, name, effect) in [
+            (&self.server_tls_cert_file, "PROGLOG_SERVER_TLS_CERT_FILE", "the client port has no TLS"),
+            (&self.peer_tls_cert_file, "PROGLOG_PEER_TLS_CERT_FILE", "there is no TLS between nodes"),
+            (&self.acl_policy_file, "PROGLOG_ACL_POLICY_FILE", "no policy file is read"),
+        ] {
+            if let (None, Some(name)) = (file, find_empty(name)) {
+                tracing::warn!("{name} is empty, so {effect}");
+            }
+        }
+        Ok(())
+    }
+
     /// Reads all files. A server does not start with one that is broken.
     pub(super) fn read(&self) -> anyhow::Result<Secured> {
+        self.check_empty_variables()?;
         let policy = self.acl_policy_file.as_deref().map(read_policy).transpose()?;
         let mut secured =
             Secured { clients: None, nodes: None, policy, args: self.clone(), ports: Vec::new() };

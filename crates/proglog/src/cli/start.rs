@@ -39,8 +39,7 @@ fn time_of(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
 
 /// Whether a reader's offset outside the log means the nearest end, as in release `fa46388`. Trimming never clamps.
 pub(super) fn clamps_offsets() -> bool {
-    lsfs_terminal::variables::text("PROGLOG_CLAMP_OFFSETS")
-        .is_some_and(|text| text == "1" || text.eq_ignore_ascii_case("true"))
+    lsfs_terminal::variables::is_on("PROGLOG_CLAMP_OFFSETS")
 }
 
 impl StartArg {

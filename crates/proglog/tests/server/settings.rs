@@ -66,3 +66,30 @@ fn a_service_goes_on_after_sighup() {
     }
     assert_eq!(serving.stop(), Some(0));
 }
+
+#[test]
+fn an_empty_variable_does_not_turn_off_a_part_of_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("file"), "").unwrap();
+    for group in ["PROGLOG_SERVER", "LSFS_SERVER", "PROGLOG_PEER"] {
+        let names = ["CERT", "KEY", "CA"].map(|part| format!("{group}_TLS_{part}_FILE"));
+        for empty in &names {
+            let mut command = proglog(&["serve", "--rpc-port", "0"]);
+            command.envs(names.iter().map(|name| (name, "file"))).env(empty, "");
+            let output = command.current_dir(dir.path()).output().unwrap();
+            let said = text(&output.stderr);
+            assert_eq!(output.status.code(), Some(2), "{empty}: {said}");
+            assert!(said.contains("needs --") || said.contains("would not authenticate"), "{empty}: {said}");
+        }
+    }
+}
+
+#[test]
+fn variables_restore_open_directories_and_unchecked_addresses() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
+    let mut command = proglog(&["serve", "--rpc-port", "0", "--advertise-addr", "0.0.0.0", "--data-dir"]);
+    command.env("LSFS_KEEP_PERMISSIONS", "true").env("LSFS_SKIP_ADDRESS_CHECKS", "true");
+    assert_eq!(Serving::spawn(command.arg(dir.path())).stop(), Some(0));
+    assert_eq!(dir.path().metadata().unwrap().mode() & 0o777, 0o755);
+}

@@ -189,7 +189,7 @@ impl Settings {
         const MEMORY_BYTES: u64 = 256 << 20;
 
         let store = self.store().await?;
-        let memory_bytes = MEMORY_BYTES.min(Options::default().memory_bytes);
+        let memory_bytes = MEMORY_BYTES.min(crate::config::default_memory_bytes());
         let options = Options { memory_bytes, disk: None, ..self.config()?.options() };
         Ok(SeekFs::new(store, &options).with_buckets(&self.other_buckets(true).await?))
     }
