@@ -51,7 +51,8 @@ pub(super) async fn describe(
             let found =
                 find(context, MetadataRequestTopic { topic_id: 0, name: Some(name.clone()) }, false).await;
             let mut rest = found.partitions.into_iter().skip(first as usize);
-            let partitions: Vec<_> = rest.by_ref().take(room).map(described).collect();
+            let partitions: Vec<_> =
+                rest.by_ref().take(room).map(|found| described(context, found)).collect();
             (room, next) = (room - partitions.len(), rest.next().map(|next| next.partition_index));
             page.topics.push(DescribedTopic {
                 error_code: found.error_code,
@@ -70,8 +71,8 @@ pub(super) async fn describe(
     page
 }
 
-/// Here it is no error to have no leader.
-fn described(found: MetadataResponsePartition) -> DescribedPartition {
+/// Here it is no error to have no leader, or one without the client's listener.
+fn described(context: &Context, found: MetadataResponsePartition) -> DescribedPartition {
     let MetadataResponsePartition {
         partition_index,
         leader_id,
@@ -81,6 +82,7 @@ fn described(found: MetadataResponsePartition) -> DescribedPartition {
         offline_replicas,
         ..
     } = found;
+    let leader_id = if context.has_listener(leader_id as u64) { leader_id } else { -1 };
     DescribedPartition {
         partition_index,
         leader_id,

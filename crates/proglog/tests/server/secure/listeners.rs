@@ -3,7 +3,9 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use kafka_protocol::messages::{DescribeClusterRequest, FindCoordinatorRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    DescribeClusterRequest, DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest,
+};
 use serde_json::json;
 
 use super::{ROOT, Site, TLS, wait};
@@ -101,25 +103,30 @@ async fn a_missing_listener_is_reported_until_its_node_restarts_with_it() {
     const LISTENER_NOT_FOUND: i16 = 72;
 
     let site = Site::new();
-    let flags = |port: u8| format!("--bind-addr 127.0.0.1:0 {OUT},advertise=out.invalid:{port}");
+    let flags = |port: u8, other: &Serving| {
+        let join = address(other, "nodes     ");
+        format!("--bind-addr 127.0.0.1:0 {OUT},advertise=out.invalid:{port} --start-join-addrs {join}")
+    };
     let reports = |node: &Serving| get(&node.server, "", "/v1/status").contains("out is missing on one");
     let one = site.serve("one", "--bind-addr 127.0.0.1:0");
-    let two = site.serve("two", &format!("{} --start-join-addrs {}", flags(2), address(&one, "nodes     ")));
+    let two = site.serve("two", &flags(2, &one));
     let out = address(&two, "out on ");
     wait("the alarm on both nodes", || reports(&one) && reports(&two));
     for (version, code) in [(5, LEADER_NOT_AVAILABLE), (6, LISTENER_NOT_FOUND)] {
         until("the error", || async { leader(out, version).await == Some((-1, code)) }).await;
     }
+    let page = call(out, 0, DescribeTopicPartitionsRequest::default()).await;
+    assert_eq!(page.topics[0].partitions[0].leader_id.0, -1);
     wait("the node with the listener", || grpc_servers(out).contains("out.invalid:2"));
     assert!(!grpc_servers(out).contains(&one.server));
 
     drop(one);
-    let one = site.serve("one", &flags(1));
+    let one = site.serve("one", &flags(1, &two));
     wait("the end of the alarm", || !reports(&one) && !reports(&two));
     until("both nodes", || async { brokers(out).await == ["out.invalid:1", "out.invalid:2"] }).await;
 
     drop(two);
-    let two = site.serve("two", &flags(3));
+    let two = site.serve("two", &flags(3, &one));
     for out in [&two, &one].map(|node| address(node, "out on ")) {
         until("a leader, and the new address", || async {
             let code = leader(out, 9).await.map(|(_, code)| code);
