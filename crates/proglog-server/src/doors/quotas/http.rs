@@ -22,6 +22,10 @@ use crate::doors::http::Failed;
 /// An HTTP request that would wait longer gets status 429: unlike a gRPC call, it is not authorized again afterwards.
 const HTTP_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// An extension of a streamed response. It is called before each pause, to free memory that others need.
+#[derive(Clone)]
+pub(in crate::doors) struct OnThrottle(pub(in crate::doors) Arc<dyn Fn() + Send + Sync>);
+
 /// The quota that a request counts against, and whether it is a stream.
 fn classify(method: &Method, path: &str) -> Option<(QuotaKey, bool)> {
     let operation =
@@ -57,10 +61,16 @@ pub(in crate::doors) async fn enforce(
         None if is_stream => {}
         None => return next.run(request).await,
     }
-    let metered = move |body: Body| Body::new(Metered { body, context, caller, key, is_stream, pause: None });
+    let metered = move |body: Body, on_throttle: Option<OnThrottle>| {
+        Body::new(Metered { body, context, caller, key, is_stream, on_throttle, pause: None })
+    };
     match key {
-        QuotaKey::ProducerByteRate => next.run(request.map(metered)).await,
-        QuotaKey::ConsumerByteRate => next.run(request).await.map(metered),
+        QuotaKey::ProducerByteRate => next.run(request.map(|body| metered(body, None))).await,
+        QuotaKey::ConsumerByteRate => {
+            let mut response = next.run(request).await;
+            let on_throttle = response.extensions_mut().remove::<OnThrottle>();
+            response.map(|body| metered(body, on_throttle))
+        }
     }
 }
 
@@ -79,6 +89,7 @@ struct Metered {
     key: QuotaKey,
     /// Other bodies never pause: they hold their memory until they end.
     is_stream: bool,
+    on_throttle: Option<OnThrottle>,
     pause: Option<BoxFuture<'static, ()>>,
 }
 
@@ -102,6 +113,9 @@ impl HttpBody for Metered {
         {
             let delay = meter.charge(&this.context, data.len());
             if this.is_stream && !delay.remaining().is_zero() {
+                if let Some(OnThrottle(free_memory)) = &this.on_throttle {
+                    free_memory();
+                }
                 let context = Arc::clone(&this.context);
                 this.pause = Some(Box::pin(async move { delay.wait(&context).await }));
             }

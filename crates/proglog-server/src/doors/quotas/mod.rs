@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::context::{Context, stopping};
 use buckets::{Buckets, Limit};
 
-pub(super) use self::http::enforce;
+pub(super) use self::http::{OnThrottle, enforce};
 pub(super) use mute::Mute;
 
 /// A throttled client is released within this time after its quota has changed.
