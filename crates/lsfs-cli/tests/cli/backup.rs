@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::damage::flip_bit;
 use crate::lsfs;
 use crate::support::{Lsfs, Running, Scratch, files_with, wait_until};
-use crate::up::{make_node, stop, wait_until_up};
+use crate::up::{get, make_node, stop, wait_until_up};
 
 /// The records of a round, and the keys.
 const KEYS: u64 = 100;
@@ -146,4 +146,21 @@ fn wrong_directories_and_damage_leave_no_backup() {
     lsfs!("verify", &copy).run().expect(3).says(&["unfinished"]);
     let started = lsfs!("up", "--rpc-port", "0", "--bind-addr", "127.0.0.1:0", "--data-dir", &copy).run();
     assert_ne!(started.says(&["unfinished"]).code, Some(0));
+}
+
+#[test]
+fn a_restored_node_enforces_the_quotas_of_its_backup() {
+    let (scratch, data) = Scratch::with_path("data");
+    let ((running, address), copy) = (start(&data), scratch.path("copy"));
+    at(&address, "proglog quota set --default-principal --consumer-byte-rate 1").run().expect(0);
+    at(&address, "produce -q orders").input(&[b'x'; 1000]).expect(0);
+    lsfs!("backup", &data, &copy).run().expect(0);
+    at(&address, "proglog quota delete --default-principal").run().expect(0);
+    stop(running);
+
+    let (running, address) = start(&copy);
+    wait_until("a reader exceeding the quota", || {
+        get(&address, "/v1/topics/orders/records").contains("consumer_byte_rate is exceeded")
+    });
+    stop(running);
 }

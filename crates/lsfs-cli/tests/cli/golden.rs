@@ -196,3 +196,36 @@ fn a_node_of_level_9_and_its_backup_are_read_and_written() {
 fn a_node_of_level_10_and_its_backup_are_read_and_written() {
     read_and_write_node_and_backup("level-10");
 }
+
+/// It is the node of level 10 after an upgrade and a clean stop.
+#[test]
+fn a_node_of_level_11_and_its_backup_are_read_and_written() {
+    read_and_write_node_and_backup("level-11");
+}
+
+#[test]
+fn a_node_of_level_11_and_its_backup_keep_their_quotas_and_principals() {
+    let (_scratch, dir) = copy_of("level-11");
+    let (user, subject) = ("ann@corp.example", format!("CN=shop,{}O=Acme", "OU=Department,".repeat(20)));
+    fs::write(dir.join("password"), "only-for-this-test").unwrap();
+    for name in ["lsfs-data", "backup"] {
+        let up = lsfs!("up", "--data-dir", name, "--rpc-port", "0", "--bind-addr", "127.0.0.1:0");
+        let (running, address) = wait_until_up(up.with("PROGLOG_NODE_NAME", "golden").in_dir(&dir).spawn());
+        let run = |command: Lsfs| -> Finished {
+            command.in_dir(&dir).with("PROGLOG_SERVER", &address).run().expect(0)
+        };
+        let consume = lsfs!("consume", "journaled", "-n", "1", "--user", user, "--password-file", "password");
+        assert_eq!(run(consume).text(), "synced\n");
+        // This fails unless exactly that ACL exists.
+        run(lsfs!("proglog", "acl", "remove", &subject, "orders", "produce", "--deny"));
+
+        run(lsfs!("proglog", "quota", "set", "--client-id", "bulk", "--consumer-byte-rate", "3000"));
+        let quotas = json!([
+            {"user": null, "client_id": "bulk", "rates": {"producer_byte_rate": 1000, "consumer_byte_rate": 3000}},
+            {"user": user, "client_id": "", "rates": {"consumer_byte_rate": 2_000_000}},
+        ]);
+        assert_eq!(run(lsfs!("proglog", "quota", "list", "--json")).json()["quotas"], quotas);
+        stop(running);
+    }
+    verify(&dir);
+}

@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use kafka_protocol::messages::*;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::records::{fetch, from};
 use super::wire::{ask, call, connect, hear, name, one, send, with};
 use super::{batch_at, create, produce, producing, said, start};
 use crate::command::pipe;
@@ -16,6 +19,8 @@ const PRODUCE: &str = "producer_byte_rate";
 const CONSUME: &str = "consumer_byte_rate";
 
 type Entity<'a> = &'a [(&'a str, Option<&'a str>)];
+
+const DEFAULT_USER: Entity<'static> = &[("user", None)];
 
 fn altering(entity: Entity<'_>, key: &str, value: Option<f64>) -> AlterClientQuotasRequest {
     let parts = entity.iter().map(|&(kind, named)| {
@@ -156,4 +161,134 @@ async fn quotas_wait_for_the_last_old_node_and_then_keep_old_ones_out() {
     until("all nodes know it", async || rates(&new.address(), "user", 1, None, true).await == "7").await;
     assert!(join(10, "n3").await.err().unwrap().to_string().contains("level 11"));
     stop_all([first, new]).await;
+}
+
+/// Starts a gRPC call whose body will have `length` bytes, and sends the first of them.
+async fn grpc(running: &Running, method: &str, length: usize, first: &str) -> TcpStream {
+    let head =
+        format!("Host: {}\r\nContent-Type: application/grpc\r\nContent-Length: {length}", running.address());
+    running.send(format!("POST /log.v1.Log/{method} HTTP/1.1\r\n{head}\r\n\r\n{first}").as_bytes()).await
+}
+
+/// Reads on until the values of `count` records of [`batch_at`] have passed.
+async fn read_values(stream: &mut TcpStream, count: usize) {
+    let (mut missing, mut buffer) = (count * 1000, [0u8; 1000]);
+    while missing > 0 {
+        let part = &mut buffer[..missing.min(1000)];
+        timeout(PATIENCE, stream.read_exact(part)).await.unwrap().unwrap();
+        missing -= part.iter().map(|byte| usize::from(*byte == 7)).sum::<usize>();
+    }
+}
+
+/// A stream of 200 records that has used up its quota, and of which less than 50 were read.
+async fn throttled_stream(running: &Running) -> TcpStream {
+    let at = running.address();
+    until("the batch is written", async || {
+        produce(&at, "default", batch_at(&[1; 200])).await.error_code == 0
+    })
+    .await;
+    assert_eq!(alter(&at, DEFAULT_USER, CONSUME, Some(1.0)).await, "ok");
+    let mut stream = grpc(running, "ConsumeStream", 5, "\0\0\0\0\0").await;
+    read_values(&mut stream, 1).await;
+    assert!(timeout(Duration::from_millis(100), read_values(&mut stream, 49)).await.is_err());
+    stream
+}
+
+/// A connection whose second produce request waits for the quota.
+async fn muted_producer(running: &Running) -> TcpStream {
+    create(&running.address(), "t", "").await;
+    assert_eq!(alter(&running.address(), DEFAULT_USER, PRODUCE, Some(1.0)).await, "ok");
+    let (mut stream, request) = (connect(running).await, producing("t", 0, batch_at(&[1])));
+    assert!(ask(&mut stream, 9, &request).await.unwrap().throttle_time_ms > 0);
+    send(&mut stream, 9, &request).await.unwrap();
+    stream
+}
+
+#[tokio::test]
+async fn a_raised_quota_frees_a_producer_and_a_grpc_consumer() {
+    let (_dir, running, at) = start().await;
+    let (mut consumer, mut producer) = (throttled_stream(&running).await, muted_producer(&running).await);
+    for key in [PRODUCE, CONSUME] {
+        assert_eq!(alter(&at, DEFAULT_USER, key, Some(1e9)).await, "ok");
+    }
+    let response = timeout(PATIENCE, hear::<ProduceRequest>(&mut producer, 9)).await.unwrap();
+    assert_eq!(response.unwrap().throttle_time_ms, 0);
+    read_values(&mut consumer, 150).await;
+    drop(consumer);
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn a_stop_ends_the_pauses_of_throttled_clients() {
+    let (_dir, running, _) = start().await;
+    let (mut consumer, _producer) = (throttled_stream(&running).await, muted_producer(&running).await);
+    // A stream that the stop had to wait for would be cut off before these records.
+    let reading = async move {
+        read_values(&mut consumer, 100).await;
+        drop(consumer);
+    };
+    let (stopped, ()) = tokio::join!(timeout(PATIENCE, running.stop()), reading);
+    stopped.unwrap();
+}
+
+#[tokio::test]
+async fn a_grpc_producer_stream_obeys_a_later_quota_until_it_is_removed() {
+    let (_dir, running, at) = start().await;
+    let message = format!("\0\0\0\0\x68\x0a\x66\x0a\x64{}", "v".repeat(100));
+    let end = async || fetch(&at, "default", from(0)).await.high_watermark;
+    let mut stream = grpc(&running, "ProduceStream", 3 * message.len(), &message).await;
+    until("the first record", async || end().await == 1).await;
+    assert_eq!(alter(&at, DEFAULT_USER, PRODUCE, Some(1.0)).await, "ok");
+    stream.write_all(message.as_bytes()).await.unwrap();
+    until("the record that exceeds the quota", async || end().await == 2).await;
+
+    stream.write_all(message.as_bytes()).await.unwrap();
+    let mut third = Box::pin(until("the third record", async || end().await == 3));
+    assert!(timeout(Duration::from_millis(100), &mut third).await.is_err());
+    assert_eq!(alter(&at, DEFAULT_USER, PRODUCE, None).await, "ok");
+    third.await;
+    drop(stream);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consumer_reads_all_batches_though_each_exceeds_its_quota() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    for _ in 0..2 {
+        assert_eq!(produce(&at, "t", batch_at(&[1])).await.error_code, 0);
+    }
+    assert_eq!(alter(&at, DEFAULT_USER, CONSUME, Some(900.0)).await, "ok");
+    assert_eq!(pipe(&["consume", "t", "--format", "{offset} ", "--server", &at], b""), "0 1 ");
+    // This one starts in debt, with an empty response.
+    assert_eq!(pipe(&["consume", "t", "-n", "1", "--format", "{offset} ", "--server", &at], b""), "0 ");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_holds_and_can_be_removed_after_a_failover() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Running::join(&dir.path().join("n1"), "n1", &[]).await;
+    assert_eq!(alter(&first.address(), DEFAULT_USER, PRODUCE, Some(1.0)).await, "ok");
+    let second = Running::join(&dir.path().join("n2"), "n2", &[&first.nodes_address]).await;
+    let third = Running::join(&dir.path().join("n3"), "n3", &[&first.nodes_address]).await;
+    until("one node may fail", async || first.node.cluster_partitions().await.may_fail == 1).await;
+    // Without a handover.
+    first.server.stop().await;
+    first.node.stop().await.unwrap();
+
+    let survivors = [second.address(), third.address()];
+    let leader_throttles = async || {
+        for at in &survivors {
+            let response = call(at, 9, producing("default", 0, batch_at(&[1]))).await;
+            if response.responses[0].partition_responses[0].error_code == 0 {
+                return Some(response.throttle_time_ms > 0);
+            }
+        }
+        None
+    };
+    until("the new leader throttles", async || leader_throttles().await == Some(true)).await;
+    until("the removal", async || alter(&survivors[0], DEFAULT_USER, PRODUCE, None).await == "ok").await;
+    until("the throttling ends", async || leader_throttles().await == Some(false)).await;
+    stop_all([second, third]).await;
 }
