@@ -285,9 +285,12 @@ impl Log for LogDoor {
         let (node, caller) = (Arc::clone(&self.context.node), caller_of(&request)?);
         let offset = i64::try_from(request.into_inner().offset).unwrap_or(i64::MAX);
         let partition = default_partition(&self.context, Some(&caller)).await?;
-        let records =
+        let (records, on_throttle) =
             subscriber::subscribe(self.context.budget.clone(), self.context.stop.clone(), partition, offset);
-        Ok(Response::new(Box::pin(while_permitted(node, caller, Action::Consume, records))))
+        let mut response: Response<Responses<ConsumeResponse>> =
+            Response::new(Box::pin(while_permitted(node, caller, Action::Consume, records)));
+        response.extensions_mut().insert(on_throttle);
+        Ok(response)
     }
 
     type ProduceStreamStream = Responses<ProduceResponse>;

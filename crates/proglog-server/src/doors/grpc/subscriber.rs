@@ -17,6 +17,7 @@ use super::service::{ConsumeResponse, Record};
 use super::{TYPE_HEADER, fetch_status};
 use crate::doors::budget::{Budget, Taken};
 use crate::doors::context::stopping;
+use crate::doors::quotas::OnThrottle;
 
 /// What a stream reads at once.
 const READ_BYTES: usize = 64 << 10;
@@ -65,16 +66,27 @@ pub(super) fn subscribe(
     stop: watch::Receiver<bool>,
     partition: Reader,
     offset: i64,
-) -> impl Stream<Item = Result<ConsumeResponse, Status>> + Send {
+) -> (impl Stream<Item = Result<ConsumeResponse, Status>> + Send, OnThrottle) {
     let ahead = Arc::new(Mutex::new(Ahead::default()));
     tokio::spawn(drop_untaken(budget.clone(), Arc::downgrade(&ahead)));
+    let on_throttle = drop_when_throttled(budget.clone(), Arc::downgrade(&ahead));
     let subscriber = Subscriber { budget, stop, partition, next: offset, ahead };
-    stream::unfold(Some(subscriber), |subscriber| async {
+    let records = stream::unfold(Some(subscriber), |subscriber| async {
         let mut subscriber = subscriber?;
         let record = subscriber.record().await;
         let goes_on = record.is_ok().then_some(subscriber);
         Some((record, goes_on))
-    })
+    });
+    (records, on_throttle)
+}
+
+/// A throttled reader may never stand still for [`PAUSE_MAX`], and yet keep its records for long.
+fn drop_when_throttled(budget: Budget, ahead: Weak<Mutex<Ahead>>) -> OnThrottle {
+    OnThrottle(Arc::new(move || {
+        if let Some(ahead) = ahead.upgrade().filter(|_| budget.is_short_of_streams()) {
+            *lock(&ahead) = Ahead::default();
+        }
+    }))
 }
 
 /// A reader that stands still holds no memory that others need.
@@ -237,16 +249,21 @@ mod tests {
         tokio::time::pause();
         let budget = Budget::new(8 * RECORDS_BYTES);
         let (_stop, stopping) = watch::channel(false);
-        let mut readers: Vec<_> = (0..30)
-            .map(|_| {
-                Box::pin(subscribe(
-                    budget.clone(),
-                    stopping.clone(),
-                    Reader::Local(Arc::clone(&partition)),
-                    0,
-                ))
-            })
-            .collect();
+        let open = || subscribe(budget.clone(), stopping.clone(), Reader::Local(Arc::clone(&partition)), 0);
+
+        // A throttled reader gives its memory back at once, and continues where it was.
+        let (records, OnThrottle(throttle)) = open();
+        let mut throttled = Box::pin(records);
+        assert!(throttled.next().await.unwrap().is_ok());
+        let others = budget.take_for_stream(RECORDS_BYTES / 2).await;
+        assert!(budget.is_short_of_streams());
+        throttle();
+        assert!(!budget.is_short_of_streams());
+        drop(others);
+        assert_eq!(throttled.next().await.unwrap().unwrap().record.unwrap().offset, 1);
+        drop(throttled);
+
+        let mut readers: Vec<_> = (0..30).map(|_| Box::pin(open().0)).collect();
         for reader in &mut readers {
             assert!(reader.next().await.unwrap().is_ok());
         }
