@@ -232,8 +232,12 @@ impl<'a> FromIterator<&'a Rule> for Rules {
 impl Rules {
     /// Whether a caller without a name can be allowed anything.
     pub(crate) fn admit_strangers(&self) -> bool {
-        self.0.is_empty()
-            || self.0.get(ANONYMOUS).is_some_and(|rules| rules.values().flatten().any(|rule| !rule.denies))
+        self.0.is_empty() || self.have_allow_for(ANONYMOUS)
+    }
+
+    /// Whether a rule allows this principal something by name.
+    pub(crate) fn have_allow_for(&self, principal: &str) -> bool {
+        self.0.get(principal).is_some_and(|rules| rules.values().flatten().any(|rule| !rule.denies))
     }
 
     /// Whether a rule names this principal.

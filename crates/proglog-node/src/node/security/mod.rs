@@ -128,6 +128,9 @@ impl Authorizer {
     /// # Errors
     /// If the meta log refuses it.
     pub async fn change_access(&self, change: AccessChange) -> Result<(), MetaError> {
+        if let AccessChange::RemoveUser(user) = &change {
+            self.meta.prepare_user_removal(user).await?;
+        }
         self.meta.write(&MetaCommand::Access(change)).await?;
         // The first change makes the topic for events.
         self.replicas.open_partitions();
@@ -168,6 +171,9 @@ impl Authorizer {
         });
         if is_last && caller.principal == user && matches!(caller.proof, Proof::Secret(_)) {
             return Err(MetaError::Refused(AccessRefused::OwnUser(user).into()));
+        }
+        if is_last {
+            self.meta.prepare_user_removal(&user).await?;
         }
         self.meta.change(&ForgetPassword { user, hash }).await
     }

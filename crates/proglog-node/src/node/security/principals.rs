@@ -10,11 +10,22 @@ use crate::access::{
     ANONYMOUS, Asking, Caller, ClusterKey, Denied, PrincipalOptions, Proof, Rule, Secret,
     is_distinguished_name, is_short_name,
 };
+use crate::api::StatusFinding;
 use crate::meta::{AccessChange, MetaError, PRINCIPAL_LEVEL, Refused};
 use crate::node::clock::now_ms;
 
-/// A warning lists this many of the ACLs that a new user inherits.
+/// A warning lists this many ACLs or users.
 const LISTED_MAX: usize = 10;
+/// How long the status names a user that has inherited a removed user's ACLs.
+const HEIR_NOTICE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+
+fn shortened(mut items: Vec<String>) -> Vec<String> {
+    if items.len() > LISTED_MAX {
+        let more = items.split_off(LISTED_MAX).len();
+        items.push(format!("{more} more"));
+    }
+    items
+}
 
 impl Authorizer {
     /// Sets the mapping rules and super users, before the node serves. Only the first call counts.
@@ -104,6 +115,17 @@ impl Authorizer {
         Ok(())
     }
 
+    /// The status's note on inherited ACLs. Kafka's admin clients hide the warning of [`Self::add_secret`].
+    pub fn inheritance_finding(&self) -> Option<StatusFinding> {
+        let since_ms = now_ms(&self.env) - HEIR_NOTICE_MS;
+        let heirs = shortened(self.meta.read(|state| state.heirs_since(since_ms))).join(", ");
+        (!heirs.is_empty()).then(|| StatusFinding {
+            text: format!("New users have the ACLs of removed users with the same names: {heirs}"),
+            is_alarm: false,
+            command: "proglog acl list".to_string(),
+        })
+    }
+
     /// Gives a user a password or token. If that creates a user whose name has rights already, it logs and returns a warning.
     pub async fn add_secret(
         &self,
@@ -111,13 +133,9 @@ impl Authorizer {
         secret: Secret,
         replaces: bool,
     ) -> Result<Option<String>, MetaError> {
-        let (is_new, mut rights) = self
-            .meta
-            .read(|state| (state.access().secrets(&user).is_empty(), state.access().inherited_by(&user)));
-        if rights.len() > LISTED_MAX {
-            let more = rights.split_off(LISTED_MAX).len();
-            rights.push(format!("{more} more ACLs"));
-        }
+        let (is_new, mut rights) = self.meta.read(|state| {
+            (state.access().secrets(&user).is_empty(), shortened(state.access().inherited_by(&user)))
+        });
         if is_new && self.options().is_super_user(&user) {
             rights.push("all rights of a super user".to_string());
         }

@@ -223,6 +223,7 @@ impl Watcher {
         survey.topics = self.count_topics().await;
         survey.damaged_places = node.replicas().count_findings();
         survey.health.findings.extend(super::registry::capacity_finding(node));
+        survey.health.findings.extend(node.authorizer().inheritance_finding());
         Arc::clone(last.insert(Arc::new(survey)))
     }
 

@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 
 use super::identities::issue;
-use super::{ADMIN, ROOT, Site, TLS};
+use super::{ADMIN, ROOT, Site, TLS, wait};
 use crate::command::text;
+use crate::kafka::operators::{SALTED, set_password};
 
 #[test]
 fn an_acl_on_a_subject_holds_and_no_common_name_poses_as_another_principal() {
@@ -84,4 +85,27 @@ fn any_user_name_logs_in_and_inherited_acls_are_reported() {
     for user in ["*", "User:root"] {
         site.fails(&format!("user add {user} {server}"), "the name of a user");
     }
+}
+
+#[tokio::test]
+async fn the_status_names_a_user_that_inherits_acls_over_kafkas_protocol() {
+    let site = Site::new();
+    site.write("policy.csv", "p, anonymous, *, admin\n");
+    let is_reported = |server: &str| {
+        text(&site.run(&format!("status --server {server}")).stdout).contains("the same names: app")
+    };
+    let serving = site.serve("one", "--acl-policy-file policy.csv");
+    site.ok(&format!("acl add app default produce --server {}", serving.server));
+    assert_eq!(set_password(&serving.server, Some(SALTED)).await, "ok");
+    assert!(!is_reported(&serving.server), "ACLs may come before their first user");
+    assert_eq!(set_password(&serving.server, None).await, "ok");
+    drop(serving);
+
+    let serving = site.serve("one", "--acl-policy-file policy.csv");
+    let server = serving.server.as_str();
+    assert_eq!(set_password(server, Some(SALTED)).await, "ok");
+    site.wait_for_log("one", "the new user app inherits");
+    wait("the note", || is_reported(server));
+    site.ok(&format!("acl remove app default produce --server {server}"));
+    wait("the end of the note", || !is_reported(server));
 }
