@@ -1,7 +1,7 @@
 //! SASL: a client says who it is. It sees each request of a connection first, and keeps those of strangers out.
 //!
-//! A client may authenticate again at any time, with the same mechanism and as the same principal (KIP-368). If its credentials have
-//! expired, any other request ends the connection.
+//! A client may authenticate again at any time. If either login has a JWT, mechanism and principal must stay (KIP-368). If its
+//! credentials have expired, any other request ends the connection.
 
 use std::sync::Arc;
 
@@ -166,9 +166,6 @@ impl Login {
         let fits = mechanism == Mechanism::Token || message.len() <= MESSAGE_BYTES_MAX;
         let message = std::str::from_utf8(message).ok().filter(|_| fits).unwrap_or_default();
         let (authorizer, caller) = (context.node.authorizer(), &context.caller);
-        if self.completed.is_some_and(|earlier| earlier != mechanism) {
-            return Err(authorizer.deny_login(caller, "re-authentication cannot change the SASL mechanism"));
-        }
         let explain = |denied: Denied| denied.to_string();
         let malformed = || explain(authorizer.deny(caller, Denied::Wrong));
         let mut last = String::new();
@@ -216,10 +213,23 @@ impl Login {
             tokio::time::sleep(WRONG_PAUSE).await;
         }
         let named = named?;
-        if self.completed.is_some() && named.principal != caller.principal {
-            return Err(authorizer.deny_login(caller, "re-authentication cannot change the principal"));
+        if let Some(earlier) = self.completed
+            && (has_jwt(caller) || has_jwt(&named))
+            && (earlier != mechanism || named.principal != caller.principal)
+        {
+            let reason = "with a JWT, re-authentication cannot change the principal or the SASL mechanism";
+            return Err(authorizer.deny_login(caller, reason));
         }
         (context.caller, self.chosen, self.completed) = (named, None, Some(mechanism));
         Ok(last)
     }
+}
+
+fn has_jwt(caller: &Caller) -> bool {
+    matches!(caller.proof, Proof::Jwt { .. })
+}
+
+/// Whether a request was denied because its JWT expired while it was being served.
+pub(super) fn is_expired_jwt(caller: &Caller, denied: &Denied) -> bool {
+    has_jwt(caller) && matches!(denied, Denied::Expired)
 }

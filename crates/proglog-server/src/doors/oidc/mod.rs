@@ -11,11 +11,13 @@ mod token;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proglog_node::access::Caller;
+use proglog_node::access::{Action, Caller, Resource};
 use proglog_node::node::Node;
+use proglog_wire::tls::ServerTls;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Listener;
 use issuer::Issuer;
 use jwks::Key;
 use token::{Identity, Rejection};
@@ -194,4 +196,27 @@ pub(super) async fn log_in_by_bearer(
         }
     };
     named.map_err(|denied| denied.to_string())
+}
+
+/// Warns, once the node knows its ACLs, of listeners on which a client needs no token to be an admin.
+pub(super) async fn warn_if_open(node: Arc<Node>, listeners: Vec<Arc<Listener>>) {
+    // For a caller with TLS, a node does not answer from a state that may be outdated.
+    let anonymous = Caller { has_tls: true, ..Caller::anonymous(([0, 0, 0, 0], 0).into()) };
+    while !node.authorizer().knows_rules(&anonymous).await {}
+    if !node.authorizer().permits(&anonymous, Action::Admin, Resource::CLUSTER) {
+        return;
+    }
+    for listener in listeners {
+        if !listener.requires_login.unwrap_or_else(|| listener.tls.as_deref().is_some_and(ServerTls::has_ca))
+        {
+            let port = listener
+                .name
+                .as_ref()
+                .map_or_else(|| "the main port".to_string(), |name| format!("the listener {name}"));
+            tracing::warn!(
+                "despite --oidc-issuer, anonymous clients may do everything on {port}: add ACLs with \
+                 --acl-policy-file or `acl add`, and allow `anonymous` nothing"
+            );
+        }
+    }
 }

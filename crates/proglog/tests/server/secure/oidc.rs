@@ -1,6 +1,7 @@
 //! JWTs of an OIDC issuer, re-authentication, and the logins that a listener allows.
 
-use std::io::Write;
+use std::fs::File;
+use std::io::{Read, Write};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kafka_protocol::messages::{
@@ -12,6 +13,7 @@ use tokio::net::TcpStream;
 
 use super::issuer::{Behavior, Issuer, now};
 use super::{Site, wait};
+use crate::command::Serving;
 use crate::kafka::wire::{ask, call, name, with};
 
 fn get(server: &str, path: &str, authorization: &str) -> String {
@@ -82,6 +84,7 @@ async fn a_jwt_names_a_principal_or_is_refused_with_its_cause() {
         site.fails(&produce, cause);
     }
     assert!(list_topics(server, &issuer.token(2, json!({"kid": "1"}))).contains("signature"));
+    assert!(!site.read("one.log").contains("anonymous clients may do everything"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -113,6 +116,14 @@ async fn a_session_ends_with_its_token_unless_the_same_principal_renews_it() {
     let other = bearer(&issuer.token(1, json!({"sub": "root"})));
     assert_eq!(log_in(&mut renewed, "OAUTHBEARER", other).await.error_code, 58);
     assert!(!is_served(&mut renewed).await);
+
+    let local = serving.call("user add ann", "").trim().to_string();
+    for (first, second) in [(&local, &long), (&long, &local)] {
+        let mut stream = connect().await;
+        assert_eq!(log_in(&mut stream, "OAUTHBEARER", bearer(first)).await.error_code, 0);
+        assert_eq!(log_in(&mut stream, "OAUTHBEARER", bearer(second)).await.error_code, 58);
+    }
+    site.wait_for_log("one", "anonymous clients may do everything on the main port");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -170,7 +181,9 @@ async fn plain_works_with_insecure_and_harmless_headers_reach_the_registry() {
     let token = printed.trim();
     let mut stream = TcpStream::connect(server).await.unwrap();
     assert_eq!(log_in(&mut stream, "PLAIN", format!("\0shop\0{token}")).await.error_code, 0);
-    assert_eq!(log_in(&mut stream, "OAUTHBEARER", bearer(token)).await.error_code, 58, "another mechanism");
+    let other = bearer(serving.call("user add ann", "").trim());
+    assert_eq!(log_in(&mut stream, "OAUTHBEARER", other).await.error_code, 0, "local users may take turns");
+    assert!(is_served(&mut stream).await);
 
     assert!(get(server, "/v1/registry/subjects", "Basic Og==").ends_with("[]"));
     assert!(get(server, "/subjects?deleted=true", &format!("Bearer {token}")).ends_with("[]"));
@@ -197,4 +210,50 @@ async fn a_listener_accepts_only_its_own_logins() {
         let answer = call(server, 1, with!(SaslHandshakeRequest, mechanism: name("GSSAPI"))).await;
         assert_eq!(Vec::from_iter(answer.mechanisms.iter().map(|name| name.as_str())).join(" "), mechanisms);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn grpc_takes_a_jwt_and_applies_the_acls_of_its_principal() {
+    let (site, issuer) = (Site::new(), Issuer::start(Behavior::Publishes(1), None).await);
+    site.write("policy.csv", "p, shop, *, admin\n");
+    let serving = site.serve("one", &format!("{} --acl-policy-file policy.csv", issuer.flags()));
+    let (server, valid) = (serving.server.as_str(), issuer.token(1, json!({})));
+    let produce = |token: &str| {
+        let request = format!(
+            "POST /log.v1.Log/Produce HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\nAuthorization: Bearer {token}\r\n\
+             Content-Type: application/grpc\r\nContent-Length: 10\r\n\r\n\0\0\0\0\x05\x0a\x03\x0a\x01v"
+        );
+        let (mut socket, mut answer) = (std::net::TcpStream::connect(server).unwrap(), Vec::new());
+        socket.write_all(request.as_bytes()).unwrap();
+        socket.read_to_end(&mut answer).unwrap();
+        String::from_utf8_lossy(&answer).into_owned()
+    };
+    wait("the keys", || accepts(server, &valid));
+    assert!(produce(&issuer.token(1, json!({"exp": now() - 1}))).contains("grpc-status: 16"));
+    assert!(produce(&issuer.token(1, json!({"sub": "ann"}))).contains("grpc-status: 7"));
+    produce(&valid);
+    site.write("jwt", &valid);
+    assert_eq!(site.ok(&format!("consume default --token-file jwt --server {server}")), "v\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_consumer_outlives_its_jwt_if_the_token_file_is_renewed() {
+    let (site, issuer) = (Site::new(), Issuer::start(Behavior::Publishes(1), None).await);
+    let serving = site.serve("one", &issuer.flags());
+    let (server, long) = (serving.server.as_str(), issuer.token(1, json!({})));
+    wait("the keys", || accepts(server, &long));
+    let produce = format!("produce default --server {server}");
+    site.ok(&produce);
+    let short = issuer.token(1, json!({"exp": now() + 5}));
+    site.write("jwt", &short);
+    let mut follow = site.command(&format!("consume default --follow --token-file jwt --server {server}"));
+    follow.stdout(File::create(site.path("printed")).unwrap());
+    let _killed_on_drop =
+        Serving { process: follow.spawn().unwrap(), server: String::new(), said: String::new() };
+    wait("the first record", || site.read("printed") == "a line\n");
+
+    site.write("jwt", &long);
+    wait("the expiry", || !accepts(server, &short));
+    site.ok(&produce);
+    wait("the second record", || site.read("printed") == "a line\na line\n");
 }
