@@ -342,6 +342,41 @@ fn a_user_of_the_node_signs_for_s3_until_its_secret_is_replaced() {
 }
 
 #[test]
+fn s3_signatures_need_a_listener_that_takes_passwords_or_tokens() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let listeners = "name=open,bind=127.0.0.1:0,auth=anonymous;name=users,bind=127.0.0.1:0,auth=scram";
+    let mut running = lsfs!("up", "--rpc-port", "0", "--data-dir", &data, "--listener", listeners).spawn();
+    let mut said = String::new();
+    while !said.contains("Ctrl-C") {
+        said += &String::from_utf8(running.next_line().unwrap()).unwrap();
+    }
+    let [open, users] =
+        ["open on ", "users on "].map(|lead| said.split_once(lead).unwrap().1.split(',').next().unwrap());
+    publish(&data, &["docs"]);
+    let json = "Content-Type: application/json\r\n";
+    ask(open, "POST /v1/users", json, r#"{"name": "ann@example.test"}"#);
+    let answer = ask(open, "POST /v1/users/ann@example.test/s3-key", json, "");
+    let key: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let [key_id, secret_key] =
+        ["access_key_id", "secret_access_key"].map(|field| key[field].as_str().unwrap().to_string());
+    let keys = AwsCredential { key_id, secret_key, token: None };
+    let mut request = HttpRequest::new(HttpRequestBody::empty());
+    *request.uri_mut() = "http://x/docs/a".parse().unwrap();
+    AwsAuthorizer::new(&keys, "s3", "us-east-1").try_authorize(&mut request, None).unwrap();
+    let headers =
+        request.headers().iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
+    let signed: String = headers.collect();
+
+    for (address, headers, status) in
+        [(users, signed.as_str(), 200), (users, "", 403), (open, signed.as_str(), 403), (open, "", 200)]
+    {
+        let answer = ask(address, "GET /docs/a", headers, "");
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
+    }
+    stop(running);
+}
+
+#[test]
 fn damage_in_a_node_is_found_and_led_to_its_repair() {
     let (_scratch, dir) = Scratch::with_path("node");
     make_node(&dir);
