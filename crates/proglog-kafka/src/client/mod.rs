@@ -47,6 +47,7 @@ use tokio::time::timeout;
 use crate::protocol::cluster::{FindCoordinatorRequest, MetadataRequest, MetadataRequestTopic};
 use crate::protocol::topics::{DescribeConfigsRequest, DescribeConfigsResource};
 use crate::protocol::{ErrorCode, Request};
+use crate::token_source::TokenSource;
 use connection::Connection;
 
 pub use consumer::{Consumer, Fetched, FetchedRecord};
@@ -197,6 +198,7 @@ impl ClientError {
 pub struct Client {
     shared: Arc<Shared>,
     patience: Duration,
+    pub(crate) token_source: Option<Arc<TokenSource>>,
 }
 
 /// The connection to an address, once there is one. It is locked while it is opened.
@@ -248,7 +250,7 @@ impl Client {
             connections: std::sync::Mutex::default(),
             known: std::sync::Mutex::default(),
         };
-        Client { shared: Arc::new(shared), patience: PATIENCE }
+        Client { shared: Arc::new(shared), patience: PATIENCE, token_source: None }
     }
 
     /// Tries calls again for this long; 30 seconds otherwise.
@@ -265,7 +267,15 @@ impl Client {
     fn separate(&self) -> Client {
         let separate = Client::new(self.shared.bootstrap.clone(), self.shared.security.clone());
         separate.known().nodes = self.known().nodes.clone();
-        separate
+        Client { token_source: self.token_source.clone(), ..separate }
+    }
+
+    async fn open_connection(&self, address: &str) -> Result<Connection, ClientError> {
+        let mut security = self.shared.security.clone();
+        if let Some(token) = self.token_source.as_deref().and_then(TokenSource::token) {
+            security.credentials = Some(Credentials::Token(token));
+        }
+        Connection::open(address, &security).await
     }
 
     /// A connection to the node that has answered last, or to any other if that one is gone.
@@ -316,14 +326,14 @@ impl Client {
         if let Some(connection) = known.as_ref().filter(|connection| connection.is_whole()) {
             return Ok(Arc::clone(connection));
         }
-        let connection = Arc::new(Connection::open(address, &self.shared.security).await?);
+        let connection = Arc::new(self.open_connection(address).await?);
         *known = Some(Arc::clone(&connection));
         Ok(connection)
     }
 
     /// A connection of its own to a node: one that waits for records must not hold up other calls.
     async fn own_connection(&self, node: i32) -> Result<Connection, ClientError> {
-        Connection::open(&self.address_of(node)?, &self.shared.security).await
+        self.open_connection(&self.address_of(node)?).await
     }
 
     /// Where a node is. Partitions without a leader are said to be on node -1.

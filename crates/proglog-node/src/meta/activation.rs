@@ -11,11 +11,23 @@ pub(super) const ISOLATION_LEVEL: u32 = 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Activation {
     Level10,
+    /// From here on, removed users are remembered.
+    Level11,
 }
 
 stored!(enum Activation {
     10 => Level10 {},
+    11 => Level11 {},
 });
+
+impl Activation {
+    pub(super) fn level(&self) -> u32 {
+        match self {
+            Activation::Level10 => ISOLATION_LEVEL,
+            Activation::Level11 => super::PRINCIPAL_LEVEL,
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Semantics {

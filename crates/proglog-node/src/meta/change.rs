@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::access::ForgetPassword;
-use super::activation::{Activation, ISOLATION_LEVEL};
+use super::activation::Activation;
 use super::answer::{MetaAnswer, Refused};
 use super::assigned::Unclaimed;
 use super::audit::event_of;
@@ -126,7 +126,7 @@ impl Change for Activation {
     type Answer = ();
 
     fn check_level(&self, level: u32) -> Result<(), Refused> {
-        require_level(ISOLATION_LEVEL, level)
+        require_level(self.level(), level)
     }
 
     fn audit_event(&self, _state: &MetaState) -> Option<Value> {
@@ -138,7 +138,10 @@ impl Change for Activation {
     }
 
     fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
-        state.activate();
+        match *self {
+            Activation::Level10 => state.activate(),
+            Activation::Level11 => state.need(self.level(), true),
+        }
         serde_json::to_vec(&())
     }
 

@@ -29,6 +29,7 @@ mod nodes;
 mod partitions;
 mod placement;
 mod quotas;
+mod removed_users;
 mod rewind;
 mod rollback;
 mod salvage;

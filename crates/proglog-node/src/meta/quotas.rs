@@ -266,6 +266,8 @@ pub(super) mod tests {
         // The version, and the count of changes.
         (expected[0], expected[16]) = (10, 1);
         expected.extend(table);
+        // No removed users.
+        expected.extend([0_u8; 4]);
 
         change.apply(&mut state).unwrap();
         assert_eq!(state.quotas.entries(), [entry(Some("shop"), Some(""), Some(1000))]);

@@ -25,6 +25,7 @@ use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
 use super::partitions::{Deferred, OFFSETS_TOPIC, PartitionChange, Reassignment};
 use super::placement::{place, place_replicas, rebalance};
 use super::quotas::{QuotaChange, QuotaTable};
+use super::removed_users::{RemovedUsers, Turnover};
 use super::schemas::{SchemaChange, Schemas};
 use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
@@ -63,6 +64,7 @@ pub struct MetaState {
     pub(super) next_producer_id: i64,
     changes: u64,
     pub(super) access: Access,
+    pub(super) removed_users: RemovedUsers,
     pub(super) events: Events,
     pub(super) transactions: Transactions,
     pub(super) schemas: Arc<Schemas>,
@@ -361,7 +363,9 @@ impl MetaState {
                 self.changes += 1;
             }
             MetaCommand::Access(change) => {
+                let turnover = Turnover::of(&change);
                 self.access.apply(change)?;
+                self.note_turnover(turnover);
                 self.changes += 1;
             }
             MetaCommand::Audited { event, command } => {
@@ -505,7 +509,14 @@ impl MetaState {
     pub(super) fn forget_password(&mut self, change: &ForgetPassword) {
         self.need(PLACEMENT_LEVEL, true);
         self.access.forget_password(change);
+        self.note_turnover(Some(Turnover::Revoked(change.user.clone())));
         self.changes += 1;
+    }
+
+    fn note_turnover(&mut self, turnover: Option<Turnover>) {
+        if self.needed_level >= super::PRINCIPAL_LEVEL {
+            self.removed_users.update(&self.access, turnover);
+        }
     }
 
     pub(super) fn change_assigned(&mut self, mut change: AssignedChange) -> Result<(), Unclaimed> {
@@ -649,6 +660,7 @@ impl MetaState {
         }
         if version > VERSION_WITHOUT_QUOTAS {
             self.quotas.put(&mut out);
+            self.removed_users.put(&mut out);
         }
         out.into_bytes()
     }
@@ -703,6 +715,10 @@ impl MetaState {
         }
         let quotas: Arc<QuotaTable> =
             if version > VERSION_WITHOUT_QUOTAS { Stored::take(fields, "quotas")? } else { Arc::default() };
+        let mut removed_users = RemovedUsers::default();
+        if version > VERSION_WITHOUT_QUOTAS {
+            removed_users = Stored::take(fields, "removed users")?;
+        }
         fields.end()?;
         let mut state = MetaState {
             topics,
@@ -711,6 +727,7 @@ impl MetaState {
             next_producer_id,
             changes,
             access,
+            removed_users,
             events,
             transactions,
             schemas: Arc::new(schemas),

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use lsfs_terminal::node;
 use lsfs_terminal::text::{self, FILE_MAX};
 use proglog_kafka::client::{Client, ClientError, Credentials, Security};
+use proglog_kafka::token_source::with_token_file;
 use proglog_wire::tls::{ClientTls, Pem, may_hold_key, open_key_store, open_trust_store};
 
 use super::exit::WrongUsage;
@@ -141,7 +142,10 @@ impl ServerArg {
                 {
                     tokio::time::sleep(START_TIME / 40).await
                 }
-                connected => return Ok(connected?),
+                connected => {
+                    let file = self.token_file.clone().filter(|_| self.user.is_none());
+                    return Ok(with_token_file(connected?, file, |path| text::read_secret(path).ok()));
+                }
             }
         }
     }

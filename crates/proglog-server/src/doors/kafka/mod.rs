@@ -57,7 +57,16 @@ impl Context {
 
     /// Decides whether the client may do something.
     fn may(&self, action: impl Into<Operation>, resource: Resource<'_>) -> Result<(), ErrorCode> {
-        self.node.authorizer().authorize(&self.caller, action, resource).map_err(|_| match resource.0 {
+        self.node.authorizer().authorize(&self.caller, action, resource).map_err(|denied| match resource.0 {
+            // Clients give up after an authorization error. After these, they retry with a new token.
+            ResourceKind::Topic if login::is_expired_jwt(&self.caller, &denied) => {
+                ErrorCode::NOT_LEADER_OR_FOLLOWER
+            }
+            ResourceKind::Group | ResourceKind::TransactionalId
+                if login::is_expired_jwt(&self.caller, &denied) =>
+            {
+                ErrorCode::COORDINATOR_NOT_AVAILABLE
+            }
             ResourceKind::TransactionalId => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
             ResourceKind::Topic => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             ResourceKind::Group => ErrorCode::GROUP_AUTHORIZATION_FAILED,

@@ -145,7 +145,10 @@ impl Server {
             handshakes = Some(threads);
         }
         if let Some(oidc) = network.oidc.clone() {
-            let (refreshing, mut stop) = (oidc.refresh_keys(Arc::clone(&node)), stopping.clone());
+            let all = listeners.iter().map(|(_, listener)| Arc::clone(listener)).collect();
+            let warning = super::oidc::warn_if_open(Arc::clone(&node), all);
+            let refreshing = futures_util::future::join(oidc.refresh_keys(Arc::clone(&node)), warning);
+            let mut stop = stopping.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     _never = refreshing => {}
