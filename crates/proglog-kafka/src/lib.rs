@@ -9,4 +9,5 @@
 
 pub mod client;
 pub mod protocol;
-pub mod token_source;
+pub mod token_file;
+mod token_source;

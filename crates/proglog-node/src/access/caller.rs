@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 
 use super::action::Action;
-use super::rule::{ANONYMOUS, Asking};
+use super::names::ANONYMOUS;
+use super::rule::Asking;
 use super::secret::Salt;
 
 /// Who has sent a request.

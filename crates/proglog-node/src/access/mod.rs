@@ -21,7 +21,7 @@ pub use action::{Action, Operation};
 pub use caller::Caller;
 pub use caller::Denied;
 pub use caller::{Logins, Proof};
-pub use names::{KAFKA_ANONYMOUS, decode_user, encode_user, spelling_warning};
+pub use names::{ANONYMOUS, KAFKA_ANONYMOUS, decode_user, encode_user, spelling_warning};
 pub(crate) use names::{
     USER_BYTES_MAX, is_distinguished_name, is_extended_user_name, is_short_name, is_user_name,
 };
@@ -29,6 +29,6 @@ pub use policy::{Policy, PolicyFault};
 pub use principals::PrincipalOptions;
 pub use resource::{Resource, ResourceKind};
 pub(crate) use rule::Asking;
-pub use rule::{ANONYMOUS, RULES_MAX, Rule, RuleFault, Rules};
+pub use rule::{RULES_MAX, Rule, RuleFault, Rules};
 pub(crate) use secret::user_of_token;
 pub use secret::{ClusterKey, Secret};

@@ -2,8 +2,8 @@
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 
-use super::rule::ANONYMOUS;
-
+/// The principal of callers that have not said who they are.
+pub const ANONYMOUS: &str = "anonymous";
 /// Kafka's spelling of [`ANONYMOUS`].
 pub const KAFKA_ANONYMOUS: &str = "ANONYMOUS";
 pub(super) const PRINCIPAL_BYTES_MAX: usize = 1024;

@@ -6,8 +6,7 @@ use proglog_wire::tls::CertificateIdentity;
 
 use super::caller::{Caller, Proof};
 use super::mapping::MappingRules;
-use super::names::{KAFKA_ANONYMOUS, is_claimable, is_short_name, spelling_warning};
-use super::rule::ANONYMOUS;
+use super::names::{ANONYMOUS, KAFKA_ANONYMOUS, is_claimable, is_short_name, spelling_warning};
 
 /// Kafka's `ssl.principal.mapping.rules` and `super.users`.
 #[derive(Clone, Debug, Default)]

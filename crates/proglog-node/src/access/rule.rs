@@ -6,11 +6,9 @@ use std::net::IpAddr;
 
 use super::action::{Action, Operation};
 use super::deprecated;
-use super::names::PRINCIPAL_BYTES_MAX;
+use super::names::{ANONYMOUS, PRINCIPAL_BYTES_MAX};
 use super::resource::{NAME_BYTES_MAX, Resource, ResourceKind};
 
-/// The principal of callers that have not said who they are.
-pub const ANONYMOUS: &str = "anonymous";
 /// The most rules of a policy file, and the most others.
 pub const RULES_MAX: usize = 10_000;
 

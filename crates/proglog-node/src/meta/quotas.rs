@@ -1,14 +1,11 @@
 //! The table of client quotas: byte rates by user and client id (KIP-13, KIP-55).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::answer::Refused;
-use super::change::Change;
-use super::log::{MetaError, MetaLog};
 use super::stored::stored;
 
 const ENTITIES_MAX: usize = 10_000;
@@ -98,11 +95,6 @@ stored!(enum QuotaKey {
 });
 
 impl QuotaTable {
-    /// The quotas that a node knows. `None` if there are none.
-    pub fn of(meta: &MetaLog) -> Option<Arc<QuotaTable>> {
-        meta.read(|state| (!state.quotas.by_entity.is_empty()).then(|| Arc::clone(&state.quotas)))
-    }
-
     /// All entities with their rates.
     pub fn entries(&self) -> Vec<QuotaEntry> {
         let entries = self.by_entity.iter().map(|((user, client_id), rates)| QuotaEntry {
@@ -136,7 +128,15 @@ impl QuotaTable {
         None
     }
 
-    fn check(&self, entry: &QuotaEntry) -> Result<(), Refused> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_entity.is_empty()
+    }
+
+    pub(super) fn has_entity_of(&self, entry: &QuotaEntry) -> bool {
+        self.by_entity.contains_key(&entry.entity())
+    }
+
+    pub(super) fn check(&self, entry: &QuotaEntry) -> Result<(), Refused> {
         let refuse = |reason: String| Err(Refused::Setting(reason));
         if entry.user.is_none() && entry.client_id.is_none() {
             return refuse("a quota needs a user, a client id or both".to_string());
@@ -152,7 +152,7 @@ impl QuotaTable {
                 return refuse(format!("{} must be between 1 and {}", key.name(), i64::MAX));
             }
         }
-        if self.by_entity.len() >= ENTITIES_MAX && !self.by_entity.contains_key(&entry.entity()) {
+        if self.by_entity.len() >= ENTITIES_MAX && !self.has_entity_of(entry) {
             return refuse(format!("{ENTITIES_MAX} entities have quotas: delete some, or use a default"));
         }
         Ok(())
@@ -172,24 +172,6 @@ impl QuotaTable {
         }
         Ok(())
     }
-}
-
-/// Sets and removes the rates of one entity. The node must have caught up with the metadata log.
-///
-/// # Errors
-/// If the entry is invalid, a node is too old to enforce it, or the log does not take it.
-pub async fn alter_quota(meta: &MetaLog, entry: QuotaEntry, validate_only: bool) -> Result<(), MetaError> {
-    meta.read(|state| state.quotas.check(&entry))?;
-    // Removing nothing also succeeds beside older nodes, and does not lock them out.
-    if !entry.sets_a_rate() && !meta.read(|state| state.quotas.by_entity.contains_key(&entry.entity())) {
-        return Ok(());
-    }
-    let change = QuotaChange { entry, event: None };
-    match validate_only {
-        true => meta.read(|state| change.check_level(state.level()))?,
-        false => meta.change(&change).await??,
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use super::Oidc;
 use super::budget::Budget;
 use super::pace::Pace;
-use super::quotas::Quotas;
+use super::quota_state::Quotas;
 use super::session::Session;
 use crate::observers::LogEventPublisher;
 

@@ -27,6 +27,7 @@ mod oidc;
 mod pace;
 mod pool;
 mod proxy_protocol;
+mod quota_state;
 mod quotas;
 mod receive;
 mod registry;

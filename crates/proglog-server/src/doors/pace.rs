@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use super::quotas::Mute;
+use super::quota_state::Mute;
 
 /// With fewer, the requests to one node hold too few buffers, and a distant cluster would only become slower.
 const MANY_BATCHES: usize = 100;

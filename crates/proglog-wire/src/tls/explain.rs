@@ -4,6 +4,12 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
+/// Refuses a certificate with the rest of a sentence that begins with it.
+#[cfg(feature = "server")]
+pub(super) fn refusal(words: String) -> Error {
+    CertificateError::Other(rustls::OtherError(std::sync::Arc::new(io::Error::other(words)))).into()
+}
+
 /// How to issue a certificate again, with an extension.
 pub(super) fn reissue(extension: &str) -> String {
     format!(

@@ -2,10 +2,9 @@
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::asn1_rs::{Tag, ToDer};
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::AttributeTypeAndValue;
-
-use super::server::certified_name;
 
 /// The attributes that RFC 2253 has a keyword for.
 const KEYWORDS: [(&str, &str); 9] = [
@@ -51,6 +50,37 @@ impl CertificateIdentity {
             expires_ms: parsed.validity().not_after.timestamp() * 1000,
         })
     }
+}
+
+/// Whom a certificate names, and when it expires: its common name, else its first alternative name.
+pub fn certified_name(certificate: &CertificateDer<'_>) -> Option<(String, i64)> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let name = match parsed.subject().iter_common_name().next() {
+        Some(common) => common.as_str().ok()?.to_string(),
+        None => text_of(parsed.subject_alternative_name().ok()??.value.general_names.first()?)?,
+    };
+    Some((name, parsed.validity().not_after.timestamp() * 1000))
+}
+
+/// The hosts that a certificate names.
+#[cfg(feature = "cli")]
+pub fn alternative_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return Vec::new() };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    names.iter().flat_map(|names| &names.value.general_names).filter_map(text_of).collect()
+}
+
+fn text_of(name: &GeneralName<'_>) -> Option<String> {
+    Some(match name {
+        GeneralName::DNSName(name) | GeneralName::RFC822Name(name) | GeneralName::URI(name) => {
+            name.to_string()
+        }
+        GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
+            Ok(short) => std::net::IpAddr::from(short).to_string(),
+            Err(_) => std::net::IpAddr::from(<[u8; 16]>::try_from(*bytes).ok()?).to_string(),
+        },
+        _ => return None,
+    })
 }
 
 fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {

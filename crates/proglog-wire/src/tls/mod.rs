@@ -20,12 +20,12 @@ mod version1;
 
 pub use client::{ALERT, ClientTls};
 pub use explain::explain;
-#[cfg(feature = "server")]
-pub use identity::CertificateIdentity;
-pub use pem::{Pem, TlsFault};
 #[cfg(feature = "cli")]
-pub use server::alternative_names;
+pub use identity::alternative_names;
 #[cfg(feature = "server")]
-pub use server::{Port, ServerPems, ServerTls, accept_from, certified_name, server_tls};
+pub use identity::{CertificateIdentity, certified_name};
+pub use pem::{Pem, TlsFault};
+#[cfg(feature = "server")]
+pub use server::{Port, ServerPems, ServerTls, accept_from, server_tls};
 #[cfg(feature = "cli")]
 pub use stores::{may_hold_key, open_key_store, open_trust_store};

@@ -14,22 +14,16 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
 };
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
 
-use super::explain::reissue;
+use super::explain::{refusal, reissue};
 use super::identity::CertificateIdentity;
 use super::pem::{Pem, TlsFault, provider};
 use super::version1;
-
-/// Refuses a certificate with the rest of a sentence that begins with it.
-pub(super) fn refusal(words: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(std::io::Error::other(words)))).into()
-}
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     parse_x509_certificate(der).map(|(_, parsed)| parsed).map_err(|_| CertificateError::BadEncoding)

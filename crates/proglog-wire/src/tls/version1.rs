@@ -13,9 +13,8 @@ use x509_cert::spki::{AlgorithmIdentifierRef, SubjectPublicKeyInfoRef};
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
-use super::explain::reissue;
+use super::explain::{refusal, reissue};
 use super::pem::provider;
-use super::verify::refusal;
 
 /// Anybody can send a chain, and the parser takes quadratic time for some names.
 const CHAIN_BYTES_MAX: usize = 8 << 10;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use lsfs_terminal::node;
 use lsfs_terminal::text::{self, FILE_MAX};
 use proglog_kafka::client::{Client, ClientError, Credentials, Security};
-use proglog_kafka::token_source::with_token_file;
+use proglog_kafka::token_file::with_token_file;
 use proglog_wire::tls::{ClientTls, Pem, may_hold_key, open_key_store, open_trust_store};
 
 use super::exit::WrongUsage;

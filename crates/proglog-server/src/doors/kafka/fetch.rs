@@ -21,7 +21,7 @@ use super::offsets::{check_epoch, isolation_of};
 use super::{Answer, Asked, Context, WAIT_MAX, hints};
 use crate::doors::budget::Taken;
 use crate::doors::context::stopping;
-use crate::doors::quotas::Meter;
+use crate::doors::quota_state::Meter;
 use crate::doors::session::{Session, TopicKey, without_records};
 
 /// The store is asked for so many partitions of a request at the same time. Clients let their partitions take turns.

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Doors;
-use super::link::{Accepted, serve};
+use super::connection::{Accepted, serve};
 use crate::doors::context::stopping;
 use crate::doors::lobby::Lobby;
 use crate::doors::network::Listener;

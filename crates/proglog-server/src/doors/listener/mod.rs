@@ -1,6 +1,7 @@
 //! Starts and stops a server: its listeners, and the routes that they share.
 
 mod accept;
+mod connection;
 mod http_connection;
 mod link;
 

@@ -3,48 +3,25 @@
 //! Bytes are charged when they pass. A client that has overdrawn its token bucket then waits until that debt is repaid, before its next
 //! request takes any memory. `mute` does so for Kafka's protocol, and `http` for HTTP and gRPC.
 
-mod buckets;
 mod http;
 mod mute;
 
-use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex};
+use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proglog_node::access::{ANONYMOUS, Caller, KAFKA_ANONYMOUS};
 use proglog_node::meta::{QuotaKey, QuotaTable};
 use proglog_wire::threads::lock;
-use prometheus_client::metrics::counter::Counter;
 use tokio::time::{Instant, timeout};
 
 use super::context::{Context, stopping};
-use buckets::{Buckets, Limit};
+use super::quota_state::{Delay, Limit, Meter};
 
 pub(super) use self::http::{OnThrottle, enforce};
-pub(super) use mute::Mute;
 
 /// A throttled client is released within this time after its quota has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// What the clients of one server have used of their quotas.
-#[derive(Default)]
-pub(super) struct Quotas {
-    buckets: Mutex<Buckets>,
-    hasher: RandomState,
-    /// How often a client has exceeded its quota, by [`QuotaKey`].
-    pub(super) throttles: [Counter; 2],
-    /// The sum of the resulting delays.
-    pub(super) throttle_us: [Counter; 2],
-}
-
-/// A client that has a quota.
-#[derive(Clone)]
-pub(super) struct Meter {
-    key: QuotaKey,
-    caller: Arc<Caller>,
-    client_id: Option<String>,
-    limit: Limit,
-}
 
 impl Meter {
     /// `None` if no quota applies. Only Kafka's protocol has a `client_id`.
@@ -83,13 +60,6 @@ impl Meter {
         Meter::find(context, self.key, &self.caller, self.client_id.as_deref())
             .is_some_and(|current| current.limit == self.limit)
     }
-}
-
-/// When a client may go on. Later charges do not extend it, so clients that share a quota take turns.
-#[derive(Clone)]
-struct Delay {
-    meter: Meter,
-    until: Instant,
 }
 
 impl Delay {

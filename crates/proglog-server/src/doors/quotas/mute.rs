@@ -1,28 +1,16 @@
 //! Throttles a Kafka connection as in KIP-219: the response names the delay at once, and the next request is read after it.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use proglog_node::meta::QuotaKey;
 use proglog_wire::threads::lock;
 use tokio::time::Instant;
 
-use super::{Context, Delay, Meter};
+use crate::doors::context::Context;
+use crate::doors::quota_state::{Delay, Meter, Mute};
 
 /// A consumer with a longer delay gets empty responses in between, so that neither its fetches nor its heartbeats time out.
 const FETCH_MUTE_MAX: Duration = Duration::from_secs(3);
-
-/// The delays of one connection.
-#[derive(Default)]
-pub(in crate::doors) struct Mute(Mutex<Option<Box<Delays>>>);
-
-#[derive(Default)]
-struct Delays {
-    after_produce: Option<Delay>,
-    after_fetch: Option<Delay>,
-    /// Fetches get no records before this ends.
-    next_records: Option<Delay>,
-}
 
 fn throttle_time_ms(delay: &Delay) -> i32 {
     delay.remaining().as_nanos().div_ceil(1_000_000) as i32

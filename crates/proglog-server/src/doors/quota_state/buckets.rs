@@ -14,11 +14,11 @@ const BUCKETS_MAX: usize = 50_000;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Limit {
+pub(in crate::doors) struct Limit {
     /// A hash of the quota key and of the names that share the rate.
-    pub(super) bucket: u64,
+    pub(in crate::doors) bucket: u64,
     /// Bytes a second, at least 1.
-    pub(super) rate: u64,
+    pub(in crate::doors) rate: u64,
 }
 
 struct Bucket {
@@ -35,14 +35,14 @@ impl Bucket {
 }
 
 #[derive(Default)]
-pub(super) struct Buckets {
+pub(in crate::doors) struct Buckets {
     by_id: HashMap<u64, Bucket>,
     swept: Option<Instant>,
 }
 
 impl Buckets {
     /// Charges bytes, and returns the time until the bucket is out of debt.
-    pub(super) fn charge(&mut self, limit: Limit, bytes: usize, now: Instant) -> Duration {
+    pub(in crate::doors) fn charge(&mut self, limit: Limit, bytes: usize, now: Instant) -> Duration {
         if self.swept.is_none_or(|swept| now >= swept + SWEEP_INTERVAL) {
             self.by_id.retain(|_, bucket| bucket.used_at(now) > 0.0);
             self.swept = Some(now);
