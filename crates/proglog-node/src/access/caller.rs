@@ -16,6 +16,8 @@ pub struct Caller {
     pub subject: Option<String>,
     /// Other names in its certificate. Others may share them, so only a deny applies.
     pub deny_only_names: Vec<String>,
+    /// Its certificate's subject before any mapping, for the log of denials.
+    pub logged_subject: Option<String>,
     pub is_super_user: bool,
     pub proof: Proof,
     pub address: SocketAddr,
@@ -65,6 +67,7 @@ impl Caller {
             principal: ANONYMOUS.to_string(),
             subject: None,
             deny_only_names: Vec::new(),
+            logged_subject: None,
             is_super_user: false,
             proof: Proof::Unneeded,
             address,
@@ -96,6 +99,7 @@ impl Caller {
             principal: principal.to_string(),
             subject: None,
             deny_only_names: Vec::new(),
+            logged_subject: None,
             is_super_user: false,
             proof,
             ..*self

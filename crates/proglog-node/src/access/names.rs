@@ -48,11 +48,16 @@ pub fn spelling_warning(principal: &str) -> Option<String> {
     let name = principal.trim_start_matches("User:");
     let mut starts = unescaped(name).filter(|(_, letter)| *letter == ',').map(|(at, _)| at + 1).chain([0]);
     let is_exact = starts.all(|at| is_distinguished_name(&name[at..]));
-    let is_subject = name.to_ascii_uppercase().replace(' ', "").split([',', '/']).any(is_distinguished_name);
+    let is_subject = name
+        .to_ascii_uppercase()
+        .replace(' ', "")
+        .split([',', '/'])
+        .any(|part| is_distinguished_name(part) || part.starts_with("EMAILADDRESS="));
     (is_subject && !is_exact).then(|| {
         format!(
             "{name:?} matches no certificate's subject: write it as in RFC 2253, such as CN=shop,O=Example Inc, \
-             with object identifiers for all types but {}",
+             with object identifiers for all types but {}. To get the exact spelling, copy `subject` from \
+             the node's log after a request with that certificate is denied",
             KEYWORDS.join(", ")
         )
     })
@@ -102,7 +107,8 @@ mod tests {
         {
             assert_eq!(spelling_warning(name), None);
         }
-        for name in ["CN=a, O=b", "cn=a", "CN = a", "/O=b/CN=a", "EMAILADDRESS=a@b,CN=a"] {
+        for name in ["CN=a, O=b", "cn=a", "CN = a", "/O=b/CN=a", "EMAILADDRESS=a@b,CN=a", "emailAddress=a@b"]
+        {
             assert!(spelling_warning(name).is_some(), "{name}");
         }
     }

@@ -65,11 +65,17 @@ impl PrincipalOptions {
             ),
         };
         let mut kafka_name = Some(kafka_name).filter(|name| is_claimable(name));
+        // Subjects of other organizations may have the same common name.
+        let whole_name = short_name.as_deref().filter(|name| subject.strip_prefix("CN=") == Some(*name));
+        let is_super_user =
+            kafka_name.as_deref().into_iter().chain(whole_name).any(|name| self.is_super_user(name));
         let principal = short_name
             .or_else(|| kafka_name.take())
             .ok_or("the certificate's principal is empty, too long or reserved, or has control characters")?;
         let mut named = caller.named(&principal, Proof::Certificate { expires_ms: *expires_ms });
         named.subject = kafka_name;
+        named.logged_subject = Some(format!("{subject:.1024}"));
+        named.is_super_user = is_super_user;
         let others: BTreeSet<&String> = common_names
             .iter()
             .chain(legacy_name)
@@ -113,7 +119,10 @@ mod tests {
             expires_ms: 0,
         };
         let caller = Caller::anonymous(([127, 0, 0, 1], 1).into());
-        PrincipalOptions::parse(rules, "").unwrap().identify(&caller, &certificate).ok()
+        PrincipalOptions::parse(rules, "User:root;User:san.test;User:CN=ops,O=A")
+            .unwrap()
+            .identify(&caller, &certificate)
+            .ok()
     }
 
     #[test]
@@ -169,5 +178,20 @@ mod tests {
             let options = PrincipalOptions::parse("", &String::from_utf8_lossy(input)).unwrap_or_default();
             assert!(!options.is_super_user("") && !options.is_super_user("*"));
         });
+    }
+
+    #[test]
+    fn a_short_name_makes_a_super_user_only_if_it_is_the_whole_subject() {
+        let cases: [(&str, &str, &[&str], bool); 6] = [
+            ("", "CN=root", &["root"], true),
+            ("", "CN=root,O=Other", &["root"], false),
+            ("", "CN=ops,O=A", &["ops"], true),
+            ("", "", &[], false),
+            (BY_UNIT, "CN=Root,OU=Apps", &["Root"], true),
+            (BY_UNIT, "CN=root", &["root"], false),
+        ];
+        for (rules, subject, common_names, expected) in cases {
+            assert_eq!(identify(rules, subject, common_names).unwrap().is_super_user, expected, "{subject}");
+        }
     }
 }

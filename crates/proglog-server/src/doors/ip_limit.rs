@@ -10,6 +10,7 @@ use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::Response;
 use proglog_wire::threads::lock;
+use tokio::time::Instant;
 use tonic::Code;
 
 use super::guard::refusal;
@@ -17,6 +18,8 @@ use super::guard::refusal;
 /// An address may have this many connections over its limit, each for this long.
 const PROBES_MAX: usize = 8;
 pub(super) const PROBE_TIME: Duration = Duration::from_secs(10);
+/// How long the status names the address that was refused last.
+const NOTICE_TIME: Duration = Duration::from_secs(60);
 
 pub(super) const EXCEEDED: &str = "this address has too many connections: see --max-connections-per-ip";
 
@@ -24,6 +27,7 @@ pub(super) struct IpLimit {
     max: usize,
     /// Open connections, by address and by whether they are for probes only.
     counts: Mutex<BTreeMap<(IpAddr, bool), usize>>,
+    last_refusal: Mutex<Option<(IpAddr, Instant)>>,
 }
 
 /// Counts a connection until it is dropped.
@@ -35,7 +39,22 @@ pub(super) struct Permit<'a> {
 
 impl IpLimit {
     pub(super) fn new(max: Option<NonZeroUsize>) -> IpLimit {
-        IpLimit { max: max.map_or(usize::MAX, NonZeroUsize::get), counts: Mutex::default() }
+        IpLimit {
+            max: max.map_or(usize::MAX, NonZeroUsize::get),
+            counts: Mutex::default(),
+            last_refusal: Mutex::default(),
+        }
+    }
+
+    pub(super) fn note_refusal(&self, ip: IpAddr) {
+        *lock(&self.last_refusal) = Some((ip.to_canonical(), Instant::now()));
+    }
+
+    /// What the status says after a refusal.
+    pub(super) fn problem(&self) -> Option<String> {
+        let (ip, at) = (*lock(&self.last_refusal))?;
+        (at.elapsed() < NOTICE_TIME)
+            .then(|| format!("--max-connections-per-ip {} has refused {ip} in the last minute", self.max))
     }
 
     pub(super) fn acquire(&self, ip: IpAddr) -> Option<Permit<'_>> {
@@ -91,5 +110,14 @@ mod tests {
         assert!(!acquire("192.0.2.1").unwrap().is_probe_only);
         permits.clear();
         assert!(lock(&limit.counts).is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_is_reported_for_a_minute() {
+        let limit = IpLimit::new(NonZeroUsize::new(2));
+        limit.note_refusal(IpAddr::from([192, 0, 2, 1]));
+        assert!(limit.problem().unwrap().contains("192.0.2.1"));
+        tokio::time::sleep(NOTICE_TIME).await;
+        assert_eq!(limit.problem(), None);
     }
 }

@@ -24,7 +24,9 @@ impl MappedPorts {
     pub(super) fn learn<B>(&self, ends: Endpoints, request: &Request<B>) {
         let Some((host, port)) = probed_address(request) else { return };
         // The image's own health check does not pass the mapping, but may come from the same address as the host's clients.
-        if port == ends.server.port() && host.parse::<IpAddr>() == Ok(ends.server.ip().to_canonical()) {
+        let is_own_host = host.parse::<IpAddr>() == Ok(ends.server.ip().to_canonical())
+            || host.eq_ignore_ascii_case("localhost") && ends.client.ip().to_canonical().is_loopback();
+        if port == ends.server.port() && is_own_host {
             return;
         }
         let mut known = lock(&self.0);
@@ -64,5 +66,17 @@ mod tests {
             assert_eq!(ports.address_for(ends.client.ip()), Some(("::1".to_string(), 7)));
         }
         assert_eq!(ports.address_for(ends.server.ip()), None);
+    }
+
+    #[test]
+    fn a_health_check_from_loopback_keeps_the_learned_address() {
+        for (client, port) in [("127.0.0.1:5", 7), ("[::1]:5", 7), ("192.0.2.1:5", 6)] {
+            let ports = MappedPorts::default();
+            let ends = Endpoints { client: client.parse().unwrap(), server: "127.0.0.1:6".parse().unwrap() };
+            for host in ["localhost:7", "localhost:6"] {
+                ports.learn(ends, &Request::get("/readyz").header(header::HOST, host).body(()).unwrap());
+            }
+            assert_eq!(ports.address_for(ends.client.ip()), Some(("localhost".to_string(), port)));
+        }
     }
 }

@@ -173,8 +173,12 @@ pub(super) fn bind(runtime: &Handle, listeners: Vec<(SocketAddr, Listener)>) -> 
             Some((host, port)) => socket::address(host, port),
             None => SocketAddr::new(reachable_ip(local.ip()), local.port()).to_string(),
         };
-        let tls = if listener.has_tls() { "with" } else { "without" };
-        bound.lines.push(format!("{name} on {local}, advertised as {advertised}, {tls} TLS"));
+        let tls = match &listener.tls {
+            Some(_) => "with TLS",
+            None if listener.is_behind_tls_proxy => "behind a TLS proxy",
+            None => "without TLS",
+        };
+        bound.lines.push(format!("{name} on {local}, advertised as {advertised}, {tls}"));
         bound.advertised.insert(name, advertised);
         bound.listeners.push((opened, listener));
     }

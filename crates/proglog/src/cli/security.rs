@@ -237,12 +237,13 @@ impl Secured {
     pub(super) fn follow(&self, runtime: &Handle, node: &Arc<Node>) {
         let failures = node.metrics().reload_failures.clone();
         node.metrics().all_tls.get_or_init(|| self.ports.iter().map(|(tls, _)| Arc::clone(tls)).collect());
-        for (tls, reader) in &self.ports {
+        for (index, (tls, reader)) in self.ports.iter().enumerate() {
             node.metrics().tls[tls.port() as usize].get_or_init(|| Arc::clone(tls));
             let (reader, tls) = (Arc::clone(reader), Arc::clone(tls));
             let read = move || reader.read();
             let apply = move |pems| std::future::ready(tls.replace(&pems).map_err(Into::into));
-            runtime.spawn(follow(failures.clone(), "certificates", None, read, apply));
+            let fault = watch_fault(node, &format!("certificates {index}"));
+            runtime.spawn(follow(failures.clone(), fault, "certificates", None, read, apply));
         }
         if let Some((path, first)) = self.args.acl_policy_file.clone().zip(self.policy.clone()) {
             node.expect_policy();
@@ -251,21 +252,37 @@ impl Secured {
                 let node = Arc::clone(&ruled);
                 async move { Ok(node.set_policy(policy).await?) }
             };
-            runtime.spawn(follow(failures, "policy", Some(first), move || read_policy(&path), apply));
+            let fault = watch_fault(node, "policy");
+            runtime.spawn(follow(failures, fault, "policy", Some(first), move || read_policy(&path), apply));
         }
     }
+}
+
+/// Why changed files cannot be used, while that lasts.
+type Fault = Arc<Mutex<Option<String>>>;
+
+/// A fault that the status shows.
+fn watch_fault(node: &Node, name: &str) -> Fault {
+    let fault = Fault::default();
+    let watched = Arc::clone(&fault);
+    node.admin().watch_setting(name, move || {
+        let fault = lock(&watched).clone()?;
+        Some(format!("Changed files cannot be used ({fault:.400}), so the old ones stay in force"))
+    });
+    fault
 }
 
 /// Applies what files say, again and again: a certificate may become valid, a cluster get a leader, and a write that seemed to fail
 /// come through later. So `apply` must do nothing with what is in force. Each fault is logged once.
 async fn follow<T: Clone + PartialEq + Send + 'static, F: Future<Output = anyhow::Result<()>>>(
     failures: Counter,
+    reported: Fault,
     what: &'static str,
     first: Option<T>,
     read: impl Fn() -> anyhow::Result<T> + Clone + Send + 'static,
     apply: impl Fn(T) -> F,
 ) {
-    let (mut seen, mut in_force, mut logged) = (first.clone().map(Ok), None, None);
+    let (mut seen, mut in_force) = (first.clone().map(Ok), None);
     loop {
         let now = blocking(read.clone()).await.map_err(|error| format!("{error:#}"));
         // Nobody is served until something is in force, and the file may have broken since the start.
@@ -283,11 +300,11 @@ async fn follow<T: Clone + PartialEq + Send + 'static, F: Future<Output = anyhow
                 },
                 Err(fault) => Some(fault),
             };
-            if fault.is_some() && fault != logged {
+            if fault.is_some() && fault != *lock(&reported) {
                 failures.inc();
                 tracing::error!(what, fault, "changed files cannot be used; the old ones stay in force");
             }
-            logged = fault;
+            *lock(&reported) = fault;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -305,7 +322,7 @@ mod tests {
             applying.send_replace(text);
             std::future::ready(Ok(()))
         };
-        tokio::spawn(follow(Counter::default(), "policy", None, || Ok("the file"), apply));
+        tokio::spawn(follow(Counter::default(), Fault::default(), "policy", None, || Ok("the file"), apply));
         for _ in 0..2 {
             let applied = tokio::time::timeout(10 * LOOK_EVERY, seen.wait_for(|text| *text == "the file"));
             applied.await.unwrap().unwrap();

@@ -17,7 +17,15 @@ fn alarm(text: String, command: &str) -> StatusFinding {
 /// The checks of parts that `Admin` does not hold, by the command that tells more.
 pub(super) type PartChecks = Mutex<BTreeMap<&'static str, Box<dyn Fn() -> Option<String> + Send>>>;
 
+/// The checks of settings, by a name of their own.
+pub(super) type SettingChecks = Mutex<BTreeMap<String, Box<dyn Fn() -> Option<String> + Send>>>;
+
 impl Admin {
+    /// Like [`Self::watch_part`], for a problem with a setting of `serve` that is no alarm.
+    pub fn watch_setting(&self, name: &str, check: impl Fn() -> Option<String> + Send + 'static) {
+        lock(&self.setting_checks).insert(name.to_string(), Box::new(check));
+    }
+
     /// Raises an alarm while `check` returns a problem. It must be quick, and hold its part weakly.
     pub fn watch_part(&self, command: &'static str, check: impl Fn() -> Option<String> + Send + 'static) {
         lock(&self.part_checks).insert(command, Box::new(check));
@@ -30,6 +38,13 @@ impl Admin {
         let mut findings = Vec::new();
         for (command, check) in lock(&self.part_checks).iter() {
             findings.extend(check().map(|problem| alarm(problem + &on_node, command)));
+        }
+        for check in lock(&self.setting_checks).values() {
+            findings.extend(check().map(|problem| StatusFinding {
+                text: problem + &on_node,
+                is_alarm: false,
+                command: "proglog serve --help".to_string(),
+            }));
         }
         if self.meta.is_full() {
             let text = "The metadata log is full: delete consumer groups or topics";

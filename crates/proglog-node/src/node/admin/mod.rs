@@ -45,6 +45,7 @@ pub struct Admin {
     lag_timers: Mutex<lagging::LagTimers>,
     readiness: readiness::Readiness,
     part_checks: findings::PartChecks,
+    setting_checks: findings::SettingChecks,
     last_greeting: Mutex<Option<(Instant, Greeting)>>,
     defaults: OnceLock<Defaults>,
 }
@@ -64,6 +65,7 @@ impl Admin {
             lag_timers: Mutex::default(),
             readiness: readiness::Readiness::default(),
             part_checks: Mutex::default(),
+            setting_checks: Mutex::default(),
             last_greeting: Mutex::default(),
             defaults: OnceLock::new(),
         }

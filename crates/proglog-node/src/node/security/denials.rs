@@ -38,10 +38,10 @@ struct Tally {
 pub(super) struct Denials(Mutex<BTreeMap<Denial, Tally>>);
 
 impl Denial {
-    fn log(&self, count: u64) {
+    fn log(&self, count: u64, subject: Option<&str>) {
         let Denial { principal, address, action, resource, reason } = self;
         let (address, action) = (address.map(tracing::field::display), action.map(tracing::field::display));
-        tracing::warn!(principal, address, action, resource, reason, count, "access is denied");
+        tracing::warn!(principal, address, action, resource, reason, count, subject, "access is denied");
     }
 }
 
@@ -79,7 +79,7 @@ impl Denials {
         let mut kinds = [(whole, if has_many { 0 } else { DENIALS_MAX }), (who, 2 * DENIALS_MAX)].into_iter();
         let kind = kinds.find(|(denial, most)| all.len() < *most || all.contains_key(denial));
         let tally = all.entry(kind.unwrap_or_default().0).or_insert_with_key(|denial| {
-            denial.log(1);
+            denial.log(1, caller.logged_subject.as_deref());
             Tally::default()
         });
         tally.count += 1;
@@ -102,7 +102,7 @@ impl Denials {
             let is_first = tally.reported_at.replace(Instant::now()).is_none();
             let unlogged = count - u64::from(is_first);
             if unlogged > 0 {
-                denial.log(unlogged);
+                denial.log(unlogged, None);
             }
         }
     }

@@ -27,6 +27,14 @@ fn shortened(mut items: Vec<String>) -> Vec<String> {
     items
 }
 
+/// Why a deny for this principal does not hold on every node, if it does not.
+fn deny_warning(options: &PrincipalOptions, level: u32, principal: &str) -> Option<String> {
+    options.spelling_warning(principal).or_else(|| {
+        (level < PRINCIPAL_LEVEL && is_distinguished_name(principal))
+            .then(|| format!("{principal:?} is ignored by nodes below level {PRINCIPAL_LEVEL}: upgrade them"))
+    })
+}
+
 impl Authorizer {
     /// Sets the mapping rules and super users, before the node serves. Only the first call counts.
     pub fn set_principal_options(&self, options: PrincipalOptions) {
@@ -56,7 +64,10 @@ impl Authorizer {
     /// The last step of every login.
     pub(super) fn admit(&self, caller: Caller) -> Result<Caller, Denied> {
         self.verify(&caller).map_err(|denied| self.deny(&caller, denied))?;
-        let is_super_user = caller.names().any(|name| self.options().is_super_user(name));
+        let is_super_user = match caller.proof {
+            Proof::Certificate { .. } => caller.is_super_user,
+            _ => self.options().is_super_user(&caller.principal),
+        };
         Ok(Caller { is_super_user, ..caller })
     }
 
@@ -115,6 +126,24 @@ impl Authorizer {
         Ok(())
     }
 
+    /// The status's notes on denies that do not take effect.
+    pub fn deny_findings(&self) -> Vec<StatusFinding> {
+        self.meta.read(|state| {
+            let denies = state.access().listed().filter(|(rule, _)| rule.denies);
+            let principals: BTreeSet<&str> = denies.map(|(rule, _)| rule.principal.as_str()).collect();
+            principals
+                .into_iter()
+                .filter_map(|principal| deny_warning(self.options(), state.level(), principal))
+                .take(LISTED_MAX)
+                .map(|warning| StatusFinding {
+                    text: format!("The deny for {warning}"),
+                    is_alarm: false,
+                    command: "proglog acl list".to_string(),
+                })
+                .collect()
+        })
+    }
+
     /// The status's note on inherited ACLs. Kafka's admin clients hide the warning of [`Self::add_secret`].
     pub fn inheritance_finding(&self) -> Option<StatusFinding> {
         let since_ms = now_ms(&self.env) - HEIR_NOTICE_MS;
@@ -145,5 +174,18 @@ impl Authorizer {
         let (time_ms, key) = (now_ms(&self.env), ClusterKey::random());
         self.change_access(AccessChange::AddSecret { user, secret, replaces, time_ms, key }).await?;
         Ok(warning.inspect(|warning| tracing::warn!("{warning}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deny_on_a_subject_is_reported_while_a_node_ignores_it() {
+        let options = PrincipalOptions::default();
+        assert!(deny_warning(&options, PRINCIPAL_LEVEL - 1, "CN=a,O=b").unwrap().contains("upgrade"));
+        assert_eq!(deny_warning(&options, PRINCIPAL_LEVEL - 1, "a"), None);
+        assert_eq!(deny_warning(&options, PRINCIPAL_LEVEL, "CN=a,O=b"), None);
     }
 }

@@ -224,6 +224,7 @@ impl Watcher {
         survey.damaged_places = node.replicas().count_findings();
         survey.health.findings.extend(super::registry::capacity_finding(node));
         survey.health.findings.extend(node.authorizer().inheritance_finding());
+        survey.health.findings.extend(node.authorizer().deny_findings());
         Arc::clone(last.insert(Arc::new(survey)))
     }
 

@@ -53,7 +53,7 @@ pub(super) async fn serve(doors: Arc<Doors>, seat: Arc<Seat>, accepted: Accepted
     let is_probe_only = permit.as_ref().is_none_or(|permit| permit.is_probe_only);
     let link = Link { doors: Arc::clone(&doors), seat, listener, ends, is_probe_only };
     if permit.is_none() {
-        link.note_limit(ip_limit::EXCEEDED);
+        link.note_ip_limit();
     } else if is_probe_only {
         let _cut_off = timeout(ip_limit::PROBE_TIME, serve_link(&link, socket)).await;
     } else {
@@ -79,7 +79,7 @@ async fn serve_link(link: &Link, socket: TcpStream) {
     if first.is_ascii_alphabetic() {
         Box::pin(serve_http(link, ToldAddress::of(&address, listener.name.clone()), stream, caller)).await;
     } else if link.is_probe_only {
-        link.note_limit(ip_limit::EXCEEDED);
+        link.note_ip_limit();
     } else if seat.is_in_reserve() {
         link.note_limit("the node has too many connections: raise its limit of open files");
     } else if doors.context.node.authorizer().knows_rules(&caller).await {

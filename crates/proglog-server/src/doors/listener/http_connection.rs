@@ -48,7 +48,7 @@ pub(super) async fn serve_http(link: &Link, address: ToldAddress, stream: BoxStr
             ports.learn(link.ends, &request);
         }
         let routes = if link.is_probe_only && !ip_limit::is_probe(request.uri().path()) {
-            link.note_limit(ip_limit::EXCEEDED);
+            link.note_ip_limit();
             &over_limit
         } else {
             &routes

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Doors;
 use crate::doors::handshake::note_refusal;
+use crate::doors::ip_limit::EXCEEDED;
 use crate::doors::lobby::Seat;
 use crate::doors::mapped_ports::MappedPorts;
 use crate::doors::network::Listener;
@@ -23,6 +24,11 @@ pub(super) struct Link {
 impl Link {
     pub(super) fn mapped_ports(&self) -> Option<&MappedPorts> {
         self.doors.mapped_ports.as_deref().filter(|_| self.listener.name.is_none())
+    }
+
+    pub(super) fn note_ip_limit(&self) {
+        self.doors.ip_limit.note_refusal(self.ends.client.ip());
+        self.note_limit(EXCEEDED);
     }
 
     pub(super) fn note_limit(&self, cause: &'static str) {

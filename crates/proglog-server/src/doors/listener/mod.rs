@@ -190,6 +190,8 @@ impl Server {
             .route_layer(middleware::from_fn_with_state(guarding.clone(), guard))
             .route_layer(middleware::map_response(registry::reword));
         let ip_limit = Arc::new(IpLimit::new(network.connections_per_ip_max));
+        let watched = Arc::downgrade(&ip_limit);
+        context.node.admin().watch_setting("connections per IP", move || watched.upgrade()?.problem());
         let mapped_ports = network.advertises_from_probe.then(Arc::<MappedPorts>::default);
         let mut threads = Vec::new();
         for thread in context.node.threads().all() {

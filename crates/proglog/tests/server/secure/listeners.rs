@@ -193,6 +193,10 @@ fn the_address_in_a_proxy_header_counts_for_limits() {
     assert!(get(out, &proxied(1), "/healthz").starts_with("HTTP/1.1 200"));
     assert!(get(out, &proxied(2), "/v1/cluster").contains("192.0.2.100:6"));
     site.wait_for_log("node", "192.0.2.1:5");
+    wait("the finding", || {
+        get(out, &proxied(1), "/v1/topics");
+        get(out, &proxied(3), "/v1/status").contains("has refused 192.0.2.1")
+    });
     drop(held);
     wait("a free connection", || get(out, &proxied(1), "/v1/topics").starts_with("HTTP/1.1 200"));
 
@@ -212,6 +216,7 @@ fn the_address_in_a_proxy_header_counts_for_acls_and_the_audit_log() {
         "name=a,bind=127.0.0.1:0; name=out,bind=127.0.0.1:0,tls=proxy,auth=anonymous,proxy-protocol=true",
     );
     let node = Serving::spawn(&mut command);
+    assert!(node.said.contains("behind a TLS proxy"), "{}", node.said);
     let describe = |client: u8| get(address(&node, "out on "), &proxied(client), "/v1/topics/default");
     wait("the policy", || describe(1).starts_with("HTTP/1.1 200"));
     assert!(describe(2).starts_with("HTTP/1.1 403"));

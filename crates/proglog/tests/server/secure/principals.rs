@@ -109,3 +109,38 @@ async fn the_status_names_a_user_that_inherits_acls_over_kafkas_protocol() {
     site.ok(&format!("acl remove app default produce --server {server}"));
     wait("the end of the note", || !is_reported(server));
 }
+
+#[test]
+fn a_namesake_of_a_super_user_is_denied_and_the_log_has_its_subject() {
+    let site = Site::new();
+    site.write("policy.csv", "p, root, *, admin, deny\np, shop, *, admin");
+    let serving = site.serve("one", &format!("{TLS} --acl-policy-file policy.csv --super-users User:root"));
+    let produce = format!("produce default {ROOT} --server {}", serving.server);
+    site.ok(&produce);
+    issue(&site, "client", Some("root"), (2001, 2202));
+    site.fails(&produce.replace("root", "client"), "TOPIC_AUTHORIZATION_FAILED");
+    site.wait_for_log("one", "CN=root,O=shop");
+}
+
+#[test]
+fn the_status_reports_misspelt_denies_and_unusable_files_while_they_last() {
+    let site = Site::new();
+    site.write("policy.csv", ADMIN);
+    let serving = site.serve("one", &format!("{TLS} --acl-policy-file policy.csv"));
+    let status = format!("status {ROOT} --server {}", serving.server);
+    site.ok(&format!("topic list {ROOT} --server {}", serving.server));
+    for (file, contents, finding) in [
+        ("policy.csv", "p, root, *, admin\np, \"emailAddress=a@b,CN=a\", t, produce, deny", "The deny for"),
+        ("policy.csv", "broken", "Changed files"),
+        ("node.pem", "broken", "Changed files"),
+    ] {
+        let good = site.read(file);
+        for (contents, is_reported) in [(contents, true), (good.as_str(), false)] {
+            site.write(file, contents);
+            wait(finding, || {
+                let output = site.run(&status);
+                output.status.success() && text(&output.stdout).contains(finding) == is_reported
+            });
+        }
+    }
+}
