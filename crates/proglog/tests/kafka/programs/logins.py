@@ -21,6 +21,7 @@ from functools import partial
 import issuer
 from cluster import HERE, PARTITIONS, Cluster, background, brokers, given, three_nodes, wait_for
 from confluent_kafka import Consumer, KafkaError, TopicPartition
+from confluent_kafka.admin import AdminClient, ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 from network import Host, add_bridge, balance, enter_own_network
 
 sys.path.append(str(HERE.parent))
@@ -62,9 +63,9 @@ class BalancedCluster(Cluster):
             nodes.start(node)
         return nodes
 
-    def lsfs(self, *words, stdin=""):
+    def lsfs(self, *words):
         command = [self.program, *words, "--server", self.address]
-        done = subprocess.run(command, input=stdin, text=True, capture_output=True, timeout=2 * PATIENCE)
+        done = subprocess.run(command, text=True, capture_output=True, timeout=2 * PATIENCE)
         assert done.returncode == 0, f"{' '.join(words)}: {done.stdout}{done.stderr}"
 
     def wait_until_in_sync(self):
@@ -77,7 +78,10 @@ class BalancedCluster(Cluster):
             self.authority.client(client, f"/O=Acme/CN={client}")
             principal = f"CN={client},O=Acme"
         elif not client.endswith("oauthbearer"):
-            self.lsfs("proglog", "user", "add", client, "--password-stdin", stdin=PASSWORD)
+            mechanism = ScramMechanism["SCRAM_SHA_512" if client.endswith("512") else "SCRAM_SHA_256"]
+            user = UserScramCredentialUpsertion(client, ScramCredentialInfo(mechanism, 4096), PASSWORD.encode())
+            admin = AdminClient({"bootstrap.servers": self.address})
+            admin.alter_user_scram_credentials([user])[client].result(PATIENCE)
         self.lsfs("proglog", "acl", "add", principal, client, f"produce@{OUTSIDER},consume")
         self.lsfs("proglog", "acl", "add", principal, f"group:{client}", "consume")
 

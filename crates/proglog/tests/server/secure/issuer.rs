@@ -3,11 +3,15 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use proglog::tls::ServerTls;
 use proglog_wire::socket::BoxStream;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -49,26 +53,30 @@ impl Issuer {
     }
 
     async fn answer(self, socket: TcpStream) -> Option<()> {
-        let mut stream = match &self.tls {
+        let stream = match &self.tls {
             Some(tls) => tls.accept(socket).await? as BoxStream,
             None => Box::new(socket) as BoxStream,
         };
-        let mut head: Vec<u8> = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") {
-            head.push(stream.read_u8().await.ok()?);
-        }
+        let service = service_fn(move |request: Request<Incoming>| {
+            let document = self.clone().document(request.uri().path().to_string());
+            async move {
+                document.await.map(Response::new).ok_or_else(|| std::io::Error::other("the issuer is down"))
+            }
+        });
+        auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await.ok()
+    }
+
+    async fn document(self, path: String) -> Option<String> {
         let mut changes = self.behavior.subscribe();
         let behavior = *changes.wait_for(|behavior| *behavior != Behavior::Hangs).await.ok()?;
         let Behavior::Publishes(number) = behavior else { return None };
-        let body = if head.starts_with(b"GET /.well-known/openid-configuration ") {
+        let body = if path == "/.well-known/openid-configuration" {
             json!({"issuer": self.url, "jwks_uri": format!("{}/keys", self.url)}).to_string()
         } else {
             let x = BASE64_URL_SAFE_NO_PAD.encode(key(number).public_key());
             json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": number.to_string(), "x": x}]}).to_string()
         };
-        let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        stream.write_all(answer.as_bytes()).await.ok()?;
-        stream.shutdown().await.ok()
+        Some(body)
     }
 
     pub(super) fn set(&self, behavior: Behavior) {
