@@ -59,7 +59,7 @@ pub(crate) fn is_vacant(dir: &Path) -> anyhow::Result<bool> {
     }
     let mut entries = dir.read_dir().with_context(cannot_look)?;
     // A writer creates its lock before it takes it.
-    let is_no_data = |name: std::ffi::OsString| name == "lock" || lsfs_terminal::volume::is_system_dir(name);
+    let is_no_data = |name: std::ffi::OsString| name == "lock" || lsfs::io::volume::is_system_dir(name);
     let is_empty = entries.all(|entry| entry.is_ok_and(|entry| is_no_data(entry.file_name())));
     Ok(is_empty || kinds::writer_of(dir)?.is_some())
 }

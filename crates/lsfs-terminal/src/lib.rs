@@ -32,4 +32,3 @@ pub mod time;
 #[cfg(feature = "opentelemetry")]
 mod traces;
 pub mod variables;
-pub mod volume;

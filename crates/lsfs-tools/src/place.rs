@@ -36,7 +36,7 @@ pub fn look(path: &Path) -> anyhow::Result<Place> {
     if let Some(kind) = kinds::of(path)? {
         return Ok(Place::Directory(kind));
     }
-    match lsfs_terminal::volume::first_entry(path).with_context(|| format!("could not list {shown}"))? {
+    match lsfs::io::volume::first_entry(path).with_context(|| format!("could not list {shown}"))? {
         Some(entry) => bail!(
             "{shown} holds {}, and nothing that lsfs, kvs or a Raft log has written; name their directory itself",
             entry.display()

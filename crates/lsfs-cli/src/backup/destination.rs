@@ -32,9 +32,7 @@ impl Destination {
             let reason = format!("{shown} lies inside {}; choose a directory outside it", source.display());
             return Err(WrongUsage(reason).into());
         }
-        if dir.exists()
-            && (!dir.is_dir() || !plain::list(&dir)?.iter().all(lsfs_terminal::volume::is_harmless))
-        {
+        if dir.exists() && (!dir.is_dir() || !plain::list(&dir)?.iter().all(lsfs::io::volume::is_harmless)) {
             return Err(WrongUsage(format!("{shown} is not an empty directory; choose a new one")).into());
         }
         Env::default().disk.create_dir_all(&dir).with_context(failed)?;

@@ -179,7 +179,7 @@ fn verify(from: &Path, copy: &Path) -> anyhow::Result<()> {
 fn copy_aside(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<()> {
     let mut names = plain::list(from)?;
     names.retain(|name| !name.as_encoded_bytes().ends_with(REPLACED_LOG_SUFFIX.as_bytes()));
-    names.retain(|name| !lsfs_terminal::volume::is_system_dir(name));
+    names.retain(|name| !lsfs::io::volume::is_system_dir(name));
     if names.is_empty() {
         return Ok(());
     }

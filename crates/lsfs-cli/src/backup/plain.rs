@@ -45,7 +45,7 @@ pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
 /// The space that the files below a folder take, as far as they can be read.
 pub(super) fn allocated_bytes(dir: &Path) -> u64 {
     let of_entry = |entry: fs::DirEntry| match entry.metadata() {
-        _ if lsfs_terminal::volume::is_system_dir(entry.file_name()) => 0,
+        _ if lsfs::io::volume::is_system_dir(entry.file_name()) => 0,
         Ok(about) if about.is_dir() => allocated_bytes(&entry.path()),
         about => about.map_or(0, |about| about.blocks() * 512),
     };
@@ -58,7 +58,7 @@ pub(super) fn copy_volume(from: &Path, to: &Path, progress: Progress<'_>) -> any
         return copy(from, to, progress);
     }
     fs::create_dir(to).with_context(|| format!("could not create {}", to.display()))?;
-    for name in list(from)?.into_iter().filter(|name| !lsfs_terminal::volume::is_system_dir(name)) {
+    for name in list(from)?.into_iter().filter(|name| !lsfs::io::volume::is_system_dir(name)) {
         copy(&from.join(&name), &to.join(&name), progress)?;
     }
     sync(to)

@@ -6,7 +6,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use lsfs::Env;
-use lsfs_terminal::{variables, volume};
+use lsfs::io::volume;
+use lsfs_terminal::variables;
 use proglog_node::node::{create_closed_dir, is_node};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{geteuid, umask};

@@ -165,7 +165,7 @@ impl MountPoint {
             return Err(busy());
         }
         match entries.find_map(|entry| {
-            Some(entry.ok()?.file_name()).filter(|name| !lsfs_terminal::volume::is_harmless(name))
+            Some(entry.ok()?.file_name()).filter(|name| !lsfs::io::volume::is_harmless(name))
         }) {
             Some(name) => {
                 Err(self.refused(format!("a mount would hide {name:?}; choose an empty directory")))

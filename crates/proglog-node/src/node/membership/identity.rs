@@ -166,7 +166,7 @@ fn foreign_entry(env: &Env, dir: &Path) -> std::io::Result<Option<String>> {
         return Ok(None);
     }
     let files = env.disk.list(dir)?.into_iter().map(|entry| entry.name);
-    Ok(files.chain(env.disk.list_dirs(dir)?).find(|name| !lsfs_terminal::volume::is_harmless(name)))
+    Ok(files.chain(env.disk.list_dirs(dir)?).find(|name| !lsfs::io::volume::is_harmless(name)))
 }
 
 fn machine_name() -> String {

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use lsfs::io::volume::is_system_dir;
 use lsfs::{Env, FinalData, RecordStream};
-use lsfs_terminal::volume::is_system_dir;
 use proglog_partition::partition::PartitionState;
 use proglog_partition::tier::OnlyStored;
 use proglog_replication::raft::{

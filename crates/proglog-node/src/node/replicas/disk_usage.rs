@@ -13,7 +13,7 @@ use crate::node::layout::JOURNAL_DIR;
 /// The space of the files below a folder. Files that are removed meanwhile count as empty.
 fn allocated_bytes(dir: &Path) -> u64 {
     let of_entry = |entry: fs::DirEntry| match entry.metadata() {
-        _ if lsfs_terminal::volume::is_system_dir(entry.file_name()) => 0,
+        _ if lsfs::io::volume::is_system_dir(entry.file_name()) => 0,
         Ok(about) if about.is_dir() => allocated_bytes(&entry.path()),
         about => about.map_or(0, |about| about.blocks() * 512),
     };

@@ -341,7 +341,7 @@ impl Partitions {
                 Some(id) if state.has_deleted(id) => {
                     tokio::spawn(remove_topic(self.storage.env.clone(), dir, Vec::new()));
                 }
-                None if lsfs_terminal::volume::is_system_dir(&name) => {}
+                None if lsfs::io::volume::is_system_dir(&name) => {}
                 _ => tracing::warn!(dir = %dir.display(), "no topic has this directory; it is left alone"),
             }
         }

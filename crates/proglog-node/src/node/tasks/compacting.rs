@@ -18,6 +18,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(64);
 /// Memory for the keys of a pass: 3.6 million of them.
 const KEYS_BYTES: u64 = 160 << 20;
+/// A small container takes less, and more passes.
+const KEYS_BYTES_MIN: u64 = 16 << 20;
 /// While records arrive, a pass rests this many times as long as it has worked.
 const REST_FACTOR: u32 = 3;
 
@@ -118,7 +120,7 @@ impl Compactor {
             segment_ms: settings.segment_ms(),
             segment_bytes: settings.segment_bytes(),
             delete_retention_ms: settings.delete_retention_ms(),
-            memory_bytes: lsfs_terminal::memory::default_bytes(KEYS_BYTES, lsfs::io::memory_bytes()) as usize,
+            memory_bytes: (lsfs::io::memory_bytes() / 8).clamp(KEYS_BYTES_MIN, KEYS_BYTES) as usize,
             // A new leader compares the last upload with its log.
             end_offset: if is_tiered {
                 partition.group().with_state(PartitionState::tiered).offset
