@@ -4,12 +4,13 @@
     LSFS=target/release/lsfs bench/kafka/quotas.py DIR --before OLD/lsfs
 
 It prints a line of JSON for each goal, and exits with 1 if one is missed; stderr has the single rounds. It needs the
-package confluent-kafka, and takes about three minutes. Run it alone.
+package confluent-kafka, and takes about five minutes. Run it alone.
 """
 
 import argparse
 import ctypes
 import json
+import mmap
 import multiprocessing
 import os
 import socket
@@ -35,7 +36,7 @@ BULK, BULK_VALUE = "bulk", os.urandom(10_000)
 # A quota allows a burst at first, which is not measured.
 BURST_SECONDS, QUOTA_SECONDS = 4, 20
 QUIET_RATE, QUIET_SECONDS = 200, 10
-ROUNDS, ROUND_SECONDS = 8, 2
+ROUNDS, ROUND_SECONDS = 14, 2
 UNLIMITED_LOADS = {"single records": ["--producers", "16"], "batches": ["--producers", "1", "--batched"]}
 
 
@@ -121,6 +122,39 @@ def quiet_latencies(node: Brokers, seconds: int) -> list[float]:
     return latencies
 
 
+def device_latencies(folder: Path, size: int, rate: float) -> list[float]:
+    """Milliseconds for direct, synced writes over a file's existing blocks."""
+    block, count = mmap.mmap(-1, size), int(rate * QUIET_SECONDS)
+    block.write(os.urandom(size))
+    with tempfile.NamedTemporaryFile(dir=folder) as file:
+        direct = os.open(file.name, os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)
+        os.write(direct, block)
+        latencies, first = [], time.monotonic()
+        for number in range(count):
+            time.sleep(max(0, first + number / rate - time.monotonic()))
+            began = time.monotonic()
+            os.pwrite(direct, block, 0)
+            latencies.append((time.monotonic() - began) * 1000)
+        os.close(direct)
+    return latencies
+
+
+def raw_device(folder: Path) -> None:
+    """The same two loads without a node."""
+    alone = device_latencies(folder, 4096, QUIET_RATE)
+    with multiprocessing.Pool(1) as pool:
+        bulk = pool.apply_async(device_latencies, (folder, 1 << 20, QUOTAS["producer_byte_rate"] / (1 << 20)))
+        beside = device_latencies(folder, 4096, QUIET_RATE)
+        bulk.get()
+    describe("the raw device", alone, beside)
+
+
+def describe(what: str, alone: list[float], beside: list[float]) -> None:
+    for load, each in ("alone", alone), ("beside", beside):
+        figures = {f"p{rank}": round(statistics.quantiles(each, n=100)[rank - 1], 2) for rank in (50, 95, 99)}
+        print(json.dumps({"ms of": what, "load": load, **figures, "max": round(max(each), 2)}), flush=True)
+
+
 def judge(goal: str, measured: float, reference: float, least: float = 0, most: float = float("inf")) -> bool:
     ratio = measured / reference
     figures = {"measured": round(measured, 2), "reference": round(reference, 2), "ratio": round(ratio, 3)}
@@ -143,6 +177,8 @@ def with_quotas(folder: Path) -> Iterator[bool]:
             time.sleep(QUOTA_SECONDS)
             yield judge("fetched bytes/s within 10 % of the quota", rate(), QUOTAS["consumer_byte_rate"], 0.9, 1.1)
         alone += quiet_latencies(node, QUIET_SECONDS)
+    describe("a quiet producer", alone, beside)
+    raw_device(folder)
     p99_beside, p99_alone = (statistics.quantiles(each, n=100)[-1] for each in (beside, alone))
     yield judge("p99 in ms beside a throttled producer within 2x of alone", p99_beside, p99_alone, most=2)
 
