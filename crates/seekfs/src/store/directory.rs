@@ -21,6 +21,7 @@ use object_store::{
     ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
+use super::large_file;
 use crate::chance::blocking;
 use crate::layout::{FileHash, is_of_file};
 
@@ -143,6 +144,26 @@ impl Directory {
         whole.bytes().await.map(Some)
     }
 
+    async fn put_large(&self, location: &Path, payload: PutPayload, mode: PutMode) -> Result<PutResult> {
+        let (path, depth) = (self.files()?.path_to_filesystem(location)?, location.parts().count());
+        let written = blocking(move || large_file::write(&path, depth, &payload, &mode)).await;
+        let failed = |error: std::io::Error| {
+            let source = std::io::Error::new(error.kind(), format!("could not write {location}: {error}"));
+            Error::Generic { store: STORE, source: source.into() }
+        };
+        if !written.map_err(failed)? {
+            return Err(Error::AlreadyExists {
+                path: location.to_string(),
+                source: "the file exists".into(),
+            });
+        }
+        Ok(PutResult {
+            e_tag: self.head(location).await?.e_tag,
+            version: None,
+            extensions: Default::default(),
+        })
+    }
+
     /// Replaces an object if it still is what the caller has seen.
     async fn update(
         &self,
@@ -200,6 +221,9 @@ impl ObjectStore for Directory {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         if let PutMode::Update(seen) = options.mode {
             return self.update(location, payload, seen.e_tag).await;
+        }
+        if payload.content_length() >= large_file::BYTES_MIN && options.attributes.is_empty() {
+            return self.put_large(location, payload, options.mode).await;
         }
         let bytes = (payload.content_length() as u64 <= SMALL_BYTES).then(|| payload.clone());
         let put = self.files()?.put_opts(location, payload, options).await?;
@@ -283,6 +307,26 @@ mod tests {
     async fn swap(store: &Directory, seen: &Option<String>, text: String) -> Result<PutResult> {
         let mode = PutMode::Update(UpdateVersion { e_tag: seen.clone(), version: None });
         store.put_opts(&head(), text.into(), mode.into()).await
+    }
+
+    #[tokio::test]
+    async fn a_large_object_is_published_whole_or_leaves_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, folder) = (Directory::new(dir.path()), dir.path().join("namespaces/ns"));
+        let large =
+            |byte: u8| PutPayload::from_iter([Bytes::from("odd"), vec![byte; large_file::BYTES_MIN].into()]);
+        let holds = |byte| std::fs::read(folder.join("HEAD")).unwrap() == Bytes::from(large(byte));
+        store.put_opts(&head(), large(1), PutMode::Create.into()).await.unwrap();
+        std::fs::write(folder.join("HEAD#1"), "of another writer").unwrap();
+        let again = store.put_opts(&head(), large(2), PutMode::Create.into()).await;
+        assert!(matches!(again, Err(Error::AlreadyExists { .. })) && holds(1));
+        let put = store.put(&head(), large(3)).await.unwrap();
+        assert!(holds(3));
+        assert_eq!(put.e_tag, store.head(&head()).await.unwrap().e_tag);
+        let over_a_folder = store.put(&Path::from("namespaces/ns"), large(4)).await;
+        assert!(matches!(over_a_folder, Err(Error::Generic { .. })));
+        assert_eq!(std::fs::read(folder.join("HEAD#1")).unwrap(), b"of another writer");
+        assert_eq!(store.remove_unfinished("namespaces", Duration::ZERO).unwrap(), 1);
     }
 
     #[tokio::test]

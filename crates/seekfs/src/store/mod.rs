@@ -10,6 +10,7 @@ mod credentials;
 #[cfg(feature = "crt")]
 mod crt;
 mod directory;
+mod large_file;
 mod listing;
 mod profile;
 mod root_fallback;
