@@ -16,11 +16,12 @@ const STEP_BYTES: usize = 1 << 20;
 /// Returns false if it exists, and `mode` is `Create`.
 pub(super) fn write(path: &Path, depth: usize, payload: &PutPayload, mode: &PutMode) -> io::Result<bool> {
     let dirs: Vec<&Path> = path.ancestors().skip(1).take(depth).collect();
-    // The root is never created.
-    for dir in dirs.iter().rev().skip(1) {
-        unless_exists(fs::create_dir(dir))?;
-    }
-    let (file, staged) = stage(path)?;
+    let prepare = || create_dirs(&dirs).and_then(|()| stage(path));
+    let (file, staged) = match prepare() {
+        // Garbage collection removes old empty folders, but no new one.
+        Err(error) if error.kind() == ErrorKind::NotFound => prepare()?,
+        prepared => prepared?,
+    };
     let published = fill(file, payload).and_then(|()| match mode {
         PutMode::Create => Ok(unless_exists(fs::hard_link(&staged, path))?.is_some()),
         _ => fs::rename(&staged, path).map(|()| true),
@@ -30,8 +31,23 @@ pub(super) fn write(path: &Path, depth: usize, payload: &PutPayload, mode: &PutM
         let _left_to_remove_unfinished = fs::remove_file(&staged);
     }
     let is_published = published?;
-    dirs.iter().try_for_each(|dir| File::open(dir)?.sync_all())?;
+    dirs.iter().try_for_each(|dir| sync_dir(dir))?;
     Ok(is_published)
+}
+
+/// Creates all but the last, which is the root. Each is durable at once, since other writers trust a folder that exists.
+fn create_dirs(dirs: &[&Path]) -> io::Result<()> {
+    for pair in dirs.windows(2).rev() {
+        let (dir, parent) = (pair[0], pair[1]);
+        if unless_exists(fs::create_dir(dir))?.is_some() {
+            sync_dir(parent)?;
+        }
+    }
+    Ok(())
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 fn unless_exists<T>(created: io::Result<T>) -> io::Result<Option<T>> {
