@@ -49,9 +49,17 @@ impl Pem {
 
     /// Its certificates as those that are trusted.
     pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, TlsFault> {
+        self.roots_of(&self.certificates()?)
+    }
+
+    /// Some of its certificates as those that are trusted.
+    pub(super) fn roots_of(
+        &self,
+        certificates: &[CertificateDer<'_>],
+    ) -> Result<Arc<RootCertStore>, TlsFault> {
         let mut roots = RootCertStore::empty();
-        for certificate in self.certificates()? {
-            roots.add(certificate).map_err(|error| self.fault(describe(&error, "a certificate")))?;
+        for certificate in certificates {
+            roots.add(certificate.clone()).map_err(|error| self.fault(describe(&error, "a certificate")))?;
         }
         Ok(Arc::new(roots))
     }

@@ -176,6 +176,42 @@ fn an_intermediate_must_be_a_ca_that_may_sign_clients() {
 }
 
 #[test]
+fn a_trusted_certificate_that_is_no_ca_vouches_only_for_itself() {
+    let server_auth = extension(37, &sequence(&[der(6, &[0x2B, 6, 1, 5, 5, 7, 3, 1])]));
+    let (not_ca, signs_only_data) = (extension(19, &sequence(&[])), extension(15, &der(3, &[7, 0x80])));
+    let (ca, now) = (Holder::new("ca").with(&[ca_flag()]), UnixTime::now());
+    // keytool's certificates have no basicConstraints, like the second one.
+    for extensions in [vec![not_ca.clone()], vec![signs_only_data.clone()], vec![ca_flag(), signs_only_data]]
+    {
+        let shop = Holder::new("shop").with(&extensions);
+        let (version_1, version_3) =
+            (Holder::new("root"), Holder::new("root").with(std::slice::from_ref(&not_ca)));
+        expect(&[&shop, &shop], "admitted");
+        expect(&[&version_1, &shop], "is not a CA");
+        expect(&[&version_3, &shop], "is not a CA");
+        expect(&[&version_3, &Holder::new("team").with(&[ca_flag()]), &shop], "is not a CA");
+
+        let both = file(&[ca.self_signed().bytes, shop.self_signed().bytes].concat());
+        let (clients, nodes) =
+            (PortVerifier::clients(&both).unwrap(), PortVerifier::nodes(&both, &[]).unwrap());
+        assert_eq!(clients.root_hint_subjects().len(), 2);
+        for (verifier, holder) in
+            [(clients, version_3), (nodes, Holder::new("node").with(std::slice::from_ref(&server_auth)))]
+        {
+            verifier.verify_client_cert(&holder.signed_by(&ca), &[], now).unwrap();
+            let refused = verifier.verify_client_cert(&holder.signed_by(&shop), &[], now).unwrap_err();
+            assert!(describe(&refused, "it").contains("is not a CA"), "{refused}");
+        }
+    }
+}
+
+#[test]
+fn a_damaged_certificate_in_a_ca_file_is_an_error() {
+    let damaged = encode(&file(b""), "CERTIFICATE", &[sequence(&[]).as_slice()]);
+    assert!(Trust::new(&file(&[Holder::new("ca").self_signed().bytes, damaged.bytes].concat())).is_err());
+}
+
+#[test]
 fn name_constraints_hold_in_any_encoding() {
     let (ca, shop, other) = (Holder::new("ca"), Holder::new("shop"), Holder::new("other"));
     let [permits, excludes] = [0xA0, 0xA1].map(|tag| {

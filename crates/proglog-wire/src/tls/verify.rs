@@ -2,8 +2,8 @@
 //!
 //! webpki validates paths, and pkix-path those of clients of version 1. A certificate that is itself in the CA file has no path.
 //!
-//! **Invariant.** Clients may have the same CA file as nodes. So a node's certificate says `serverAuth`, or else the operator has
-//! named its subject.
+//! **Invariants.** Clients may have the same CA file as nodes. So a node's certificate says `serverAuth`, or else the operator has
+//! named its subject. A certificate in the CA file that is not a CA vouches only for itself.
 
 use std::sync::Arc;
 
@@ -19,11 +19,22 @@ use rustls::{
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
+use x509_parser::x509::X509Version;
 
 use super::explain::{refusal, reissue};
 use super::identity::CertificateIdentity;
 use super::pem::{Pem, TlsFault, provider};
 use super::version1;
+
+/// Lets every certificate in a CA file sign others, like Java's `jdk.security.allowNonCaAnchor`.
+const ALLOW_NON_CA_ISSUERS: &str = "PROGLOG_ALLOW_NON_CA_ISSUERS";
+
+/// It reads the variable as `lsfs_terminal::variables` does, on which a client library must not depend.
+fn allows_non_ca_issuers() -> bool {
+    let names = [ALLOW_NON_CA_ISSUERS.to_string(), ALLOW_NON_CA_ISSUERS.replacen("PROGLOG", "LSFS", 1)];
+    let value = names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()));
+    value.is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("true"))
+}
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     parse_x509_certificate(der).map(|(_, parsed)| parsed).map_err(|_| CertificateError::BadEncoding)
@@ -63,10 +74,25 @@ fn has_only_common_name(der: &[u8], host: &str) -> bool {
         && name.is_some_and(|name| name.eq_ignore_ascii_case(host))
 }
 
+/// Whether a trusted certificate may sign others, by Java's rule. webpki takes any anchor for a CA.
+fn is_ca(der: &[u8]) -> bool {
+    parse(der).is_ok_and(|parsed| {
+        let signs =
+            parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
+        // Version 1 has no extension that could say it.
+        parsed.version() == X509Version::V1 || parsed.is_ca() && signs
+    })
+}
+
 /// A CA file. It verifies servers.
 #[derive(Debug)]
 pub(super) struct Trust {
-    listed: Vec<CertificateDer<'static>>,
+    /// The certificates that may sign others.
+    issuers: Vec<CertificateDer<'static>>,
+    /// The others.
+    end_entities: Vec<CertificateDer<'static>>,
+    /// The subjects of both. Java chooses its certificate by them.
+    subjects: Vec<DistinguishedName>,
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -74,11 +100,33 @@ pub(super) struct Trust {
 impl Trust {
     pub(super) fn new(ca: &Pem) -> Result<Trust, TlsFault> {
         let algorithms = provider().signature_verification_algorithms;
-        Ok(Trust { listed: ca.certificates()?, roots: ca.roots()?, algorithms })
+        let (subjects, allows_any) = (ca.roots()?.subjects(), allows_non_ca_issuers());
+        let (issuers, end_entities): (Vec<_>, _) =
+            ca.certificates()?.into_iter().partition(|der| allows_any || is_ca(der));
+        Ok(Trust { roots: ca.roots_of(&issuers)?, issuers, end_entities, subjects, algorithms })
     }
 
     fn lists(&self, der: &[u8]) -> bool {
-        self.listed.iter().any(|listed| listed.as_ref() == der)
+        self.issuers.iter().chain(&self.end_entities).any(|listed| listed.as_ref() == der)
+    }
+
+    /// Names the cause if a chain has no known issuer because that is not a CA.
+    fn explain(&self, error: Error, shown: &CertificateDer<'_>, between: &[CertificateDer<'_>]) -> Error {
+        if error != CertificateError::UnknownIssuer.into() {
+            return error;
+        }
+        let chain: Vec<_> = between.iter().chain([shown]).filter_map(|der| parse(der).ok()).collect();
+        let mut listed = self.end_entities.iter().filter_map(|der| parse(der).ok());
+        match listed.find(|listed| chain.iter().any(|signed| signed.issuer() == listed.subject())) {
+            None => error,
+            Some(issuer) => refusal(format!(
+                "is not in the CA file, and its issuer '{}' is there but is not a CA: add the certificate itself, \
+                 or mark a real CA as one with the lines `basicConstraints=critical,CA:TRUE` and `keyUsage=keyCertSign` \
+                 in ext.cnf and `openssl x509 -in ca.pem -key ca-key.pem -days 3650 -extfile ext.cnf -out new-ca.pem`, \
+                 or set {ALLOW_NON_CA_ISSUERS}=true",
+                issuer.subject()
+            )),
+        }
     }
 
     fn check_server(
@@ -92,6 +140,7 @@ impl Trust {
         }
         let parsed = ParsedCertificate::try_from(shown)?;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, self.algorithms.all)
+            .map_err(|error| self.explain(error, shown, between))
     }
 }
 
@@ -155,16 +204,23 @@ pub(super) struct PortVerifier {
 
 #[derive(Debug)]
 enum Admits {
-    Clients { standard: Arc<dyn ClientCertVerifier>, anchors: Vec<pkix_path::TrustAnchor> },
-    Nodes { extra_subjects: Vec<String> },
+    Clients {
+        /// `None` if the CA file has no CA.
+        standard: Option<Arc<dyn ClientCertVerifier>>,
+        anchors: Vec<pkix_path::TrustAnchor>,
+    },
+    Nodes {
+        extra_subjects: Vec<String>,
+    },
 }
 
 impl PortVerifier {
     pub(super) fn clients(ca: &Pem) -> Result<PortVerifier, TlsFault> {
         let trust = Trust::new(ca)?;
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&trust.roots), provider());
-        let standard = builder.build().map_err(|error| ca.fault(error))?;
-        let anchors = version1::anchors(&trust.listed);
+        let standard = (!trust.roots.is_empty()).then(|| builder.build());
+        let standard = standard.transpose().map_err(|error| ca.fault(error))?;
+        let anchors = version1::anchors(&trust.issuers);
         Ok(PortVerifier { trust, admits: Admits::Clients { standard, anchors } })
     }
 
@@ -196,7 +252,7 @@ impl ClientCertVerifier for PortVerifier {
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         match &self.admits {
-            Admits::Clients { standard, .. } => standard.root_hint_subjects(),
+            Admits::Clients { .. } => &self.trust.subjects,
             Admits::Nodes { .. } => &[],
         }
     }
@@ -207,6 +263,7 @@ impl ClientCertVerifier for PortVerifier {
         between: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        let explain = |error| self.trust.explain(error, shown, between);
         match &self.admits {
             Admits::Nodes { extra_subjects } => {
                 self.trust.check_server(shown, between, now)?;
@@ -216,12 +273,17 @@ impl ClientCertVerifier for PortVerifier {
             Admits::Clients { anchors, .. } if version1::public_key(shown).is_some() => {
                 let mut chain = vec![shown];
                 chain.extend(between.iter().take_while(|issuer| !self.trust.lists(issuer)));
-                version1::verify(&chain, anchors, now)?;
+                version1::verify(&chain, anchors, now).map_err(explain)?;
                 for certificate in chain {
                     states(certificate, Purpose::Client)?;
                 }
             }
-            Admits::Clients { standard, .. } => return standard.verify_client_cert(shown, between, now),
+            Admits::Clients { standard: Some(standard), .. } => {
+                return standard.verify_client_cert(shown, between, now).map_err(explain);
+            }
+            Admits::Clients { standard: None, .. } => {
+                return Err(explain(CertificateError::UnknownIssuer.into()));
+            }
         }
         Ok(ClientCertVerified::assertion())
     }

@@ -4,7 +4,7 @@ use lsfs_proof::has_programs;
 
 use super::identities::issue;
 use super::{ROOT, Site, TLS, wait};
-use crate::command::text;
+use crate::command::{Serving, text};
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
 
@@ -117,6 +117,28 @@ fn self_signed_certificates_count_if_they_are_in_the_ca_file() {
     site.ok(&list);
     assert!(!site.works(&list.replace("root", "shop")));
     site.wait_for_log("one", "add that very certificate to the CA file");
+}
+
+#[test]
+fn a_trusted_client_cannot_sign_others_unless_a_variable_allows_it() {
+    let Some(site) = site() else { return };
+    let own = "-subj /CN=shop -addext basicConstraints=CA:FALSE -keyout shop-key.pem -out shop.pem";
+    run(&site, &format!("openssl req -x509 {NEW_KEY} -nodes {own}"));
+    run(&site, "openssl req -new -key shop-key.pem -subj /CN=root -out forged.csr");
+    run(
+        &site,
+        "openssl x509 -req -in forged.csr -CA shop.pem -CAkey shop-key.pem -set_serial 1 -out forged.pem",
+    );
+    let flags = TLS.replace("ca.pem", "shop.pem");
+    let list = |serving: &Serving, name: &str| {
+        let files = format!("--tls-ca-file ca.pem --tls-cert-file {name}.pem --tls-key-file shop-key.pem");
+        site.works(&format!("topic list --server {} {files}", serving.server))
+    };
+    let strict = site.serve("strict", &flags);
+    assert!(list(&strict, "shop") && !list(&strict, "forged"));
+    site.wait_for_log("strict", "is not a CA");
+    let lenient = Serving::spawn(site.server("lenient", &flags).env("LSFS_ALLOW_NON_CA_ISSUERS", "true"));
+    assert!(list(&lenient, "forged"));
 }
 
 #[test]
