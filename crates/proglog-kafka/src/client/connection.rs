@@ -11,11 +11,12 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use proglog_wire::scram::{First, Hash, nonce};
 use proglog_wire::socket::BoxStream;
+use proglog_wire::threads::lock;
 use proglog_wire::tls::{ALERT, ClientTls, explain};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{CLIENT_ID, ClientError, Credentials, Security, accept};
 use crate::protocol::access::{SaslAuthenticateRequest, SaslHandshakeRequest};
@@ -45,6 +46,10 @@ pub(super) struct Connection {
     writer: Mutex<(WriteHalf<BoxStream>, mpsc::UnboundedSender<Answer>)>,
     next_id: AtomicI32,
     is_broken: Arc<AtomicBool>,
+    /// The server reads no request before this time (KIP-219), so its silence until then is no failure.
+    throttled_until: std::sync::Mutex<Instant>,
+    /// The time and result of the last probe, which all waiting requests share.
+    last_probe: Mutex<Option<(Instant, bool)>>,
     /// The versions of requests that the server understands.
     versions: HashMap<i16, (i16, i16)>,
     /// It returns the error of TLS that has ended the connection, if one has.
@@ -83,19 +88,7 @@ impl Connection {
         };
         let stream = timeout(CONNECT_TIME, security.connect(address)).await;
         let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
-        let (read_half, write_half) = tokio::io::split(stream);
-        let (sender, answers) = mpsc::unbounded_channel();
-        let is_broken = Arc::new(AtomicBool::new(false));
-        let reader = tokio::spawn(read_answers(read_half, answers, Arc::clone(&is_broken)));
-        let mut connection = Connection {
-            address: address.to_string(),
-            tls: security.tls.clone(),
-            writer: Mutex::new((write_half, sender)),
-            next_id: AtomicI32::new(0),
-            is_broken,
-            versions: HashMap::new(),
-            reader,
-        };
+        let mut connection = Connection::over(stream, address, security.tls.clone());
         let request = ApiVersionsRequest {
             client_software_name: CLIENT_ID.to_string(),
             client_software_version: env!("CARGO_PKG_VERSION").to_string(),
@@ -119,6 +112,44 @@ impl Connection {
             connection.log_in(credentials).await?;
         }
         Ok(connection)
+    }
+
+    fn over(stream: BoxStream, address: &str, tls: Option<ClientTls>) -> Connection {
+        let (read_half, write_half) = tokio::io::split(stream);
+        let (sender, answers) = mpsc::unbounded_channel();
+        let is_broken = Arc::new(AtomicBool::new(false));
+        let reader = tokio::spawn(read_answers(read_half, answers, Arc::clone(&is_broken)));
+        Connection {
+            address: address.to_string(),
+            tls,
+            writer: Mutex::new((write_half, sender)),
+            next_id: AtomicI32::new(0),
+            is_broken,
+            throttled_until: Instant::now().into(),
+            last_probe: Mutex::default(),
+            versions: HashMap::new(),
+            reader,
+        }
+    }
+
+    /// Extends the timeouts of this connection by a response's `throttle_time_ms`.
+    pub(super) fn note_throttle(&self, throttle_time_ms: i32) {
+        if let Ok(ms @ 1..) = u64::try_from(throttle_time_ms) {
+            let mut until = lock(&self.throttled_until);
+            *until = (*until).max(Instant::now() + Duration::from_millis(ms));
+        }
+    }
+
+    /// Returns when the server is taken to be gone: if a probe fails, or after [`ANSWER_TIME`] without a throttle.
+    async fn server_lost(&self) {
+        let begun = Instant::now();
+        loop {
+            sleep(SILENT_AFTER).await;
+            let unthrottled_since = begun.max(*lock(&self.throttled_until));
+            if unthrottled_since.elapsed() > ANSWER_TIME || !self.is_there().await {
+                return;
+            }
+        }
     }
 
     /// Sends a request that every server answers at once.
@@ -208,38 +239,38 @@ impl Connection {
             writer.0.write_all_buf(&mut frame).await?;
             writer.0.flush().await
         };
-        let sent = timeout(ANSWER_TIME, sending).await;
+        let sent = tokio::select! {
+            biased;
+            sent = sending => sent,
+            () = self.server_lost() => Err(io::ErrorKind::TimedOut.into()),
+        };
         std::mem::forget(unfinished);
-        sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| self.broken(error))?;
+        sent.map_err(|error| self.broken(error))?;
         Ok(Asked { answer, id, version, _request: PhantomData })
     }
 
     /// Waits for the answer to a request that was sent here. Who gives up can wait again later.
     pub(super) async fn answer<R: Request>(&self, asked: &mut Asked<R>) -> Result<R::Response, ClientError> {
-        let begun = Instant::now();
-        loop {
-            if let Ok(answer) = timeout(SILENT_AFTER, &mut asked.answer).await {
-                return self.read(asked, answer.ok());
-            }
-            // It may take its time, or be gone without a word.
-            tokio::select! {
-                biased;
-                answer = &mut asked.answer => return self.read(asked, answer.ok()),
-                is_there = self.is_there() => {
-                    if !is_there || begun.elapsed() > ANSWER_TIME {
-                        return Err(self.broken("the server does not answer"));
-                    }
-                }
-            }
+        tokio::select! {
+            biased;
+            answer = &mut asked.answer => self.read(asked, answer.ok()),
+            () = self.server_lost() => Err(self.broken("the server does not answer")),
         }
     }
 
     /// Whether the server answers on another connection.
-    async fn is_there(&self) -> bool {
-        let nameless = Security { tls: self.tls.clone(), credentials: None };
-        timeout(SILENT_AFTER, Connection::open(&self.address, &nameless))
-            .await
-            .is_ok_and(|opened| opened.is_ok())
+    fn is_there(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let mut last = self.last_probe.lock().await;
+            if let Some((_, is_there)) = last.filter(|(at, _)| at.elapsed() < SILENT_AFTER) {
+                return is_there;
+            }
+            let nameless = Security { tls: self.tls.clone(), credentials: None };
+            let opened = timeout(SILENT_AFTER, Connection::open(&self.address, &nameless)).await;
+            let is_there = opened.is_ok_and(|opened| opened.is_ok());
+            *last = Some((Instant::now(), is_there));
+            is_there
+        })
     }
 
     /// Takes an answer apart. There is none if the connection has ended.
@@ -294,5 +325,48 @@ async fn read_answers(
         }
         // Whoever asked may have given up.
         let _gone = answers.try_recv().ok()?.send(frame.freeze());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends a request to a server that reads nothing for five minutes.
+    async fn call_muted_server(
+        buffer_bytes: usize,
+        throttle_time_ms: i32,
+        is_up: bool,
+    ) -> Result<(), ClientError> {
+        let (near, mut far) = tokio::io::duplex(buffer_bytes);
+        tokio::spawn(async move {
+            sleep(Duration::from_secs(300)).await;
+            let mut request = vec![0; far.read_u32().await? as usize];
+            far.read_exact(&mut request).await?;
+            // The length, then zeros for the correlation id, the error code and the count of APIs.
+            far.write_all(&[&10u32.to_be_bytes()[..], &[0; 10]].concat()).await
+        });
+        let connection = Connection::over(Box::new(near), "", None);
+        *connection.last_probe.lock().await = Some((Instant::now() + Duration::from_secs(3600), is_up));
+        connection.note_throttle(throttle_time_ms);
+        // A response that is handled late does not shorten it.
+        connection.note_throttle(1);
+        let mut asked = connection.ask_in(&ApiVersionsRequest::default(), 0).await?;
+        connection.answer(&mut asked).await.map(drop)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttle_extends_the_timeouts_while_the_server_is_up() {
+        // The first makes the write wait, and the second the read.
+        for buffer_bytes in [1, 1024] {
+            call_muted_server(buffer_bytes, 300_000, true).await.unwrap();
+            for (ms, is_up) in [(-1, true), (0, true), (100_000, true), (300_000, false)] {
+                let failed = call_muted_server(buffer_bytes, ms, is_up).await;
+                assert!(
+                    matches!(failed, Err(ClientError::Broken { .. })),
+                    "{buffer_bytes}, {ms}: {failed:?}"
+                );
+            }
+        }
     }
 }

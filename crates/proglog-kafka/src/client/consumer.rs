@@ -520,6 +520,7 @@ impl Consumer {
         let ((leader, response), ..) = select_all(waiting).await;
         if let Some(lane) = self.lanes.get_mut(&leader) {
             lane.asked = None;
+            lane.connection.note_throttle(response.as_ref().map_or(0, |response| response.throttle_time_ms));
         }
         Ok((leader, response?))
     }

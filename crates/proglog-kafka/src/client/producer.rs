@@ -457,12 +457,16 @@ impl Sending {
                 partition_data: vec![PartitionProduceData { index: self.partition, records: Some(batch) }],
             }],
         };
-        let (begun, mut is_told) = (Instant::now(), false);
+        let (begun, mut first_failure, mut is_told) = (Instant::now(), None, false);
         loop {
             let error = match self.try_append(&request).await {
-                Err(error) if error.is_passing() && begun.elapsed() < self.patience => error,
+                Err(error) if error.is_passing() => error,
                 result => return result,
             };
+            // The first attempt may have waited long for a quota.
+            if first_failure.get_or_insert_with(Instant::now).elapsed() >= self.patience {
+                return Err(error);
+            }
             if !is_told && begun.elapsed() > TOLD_AFTER {
                 is_told = true;
                 tracing::warn!(%error, "the server does not take records; trying again");
@@ -478,6 +482,7 @@ impl Sending {
     async fn try_append(&self, request: &ProduceRequest) -> Result<i64, ClientError> {
         let connection = self.client.connection(&self.client.address_of(self.leader)?).await?;
         let response = connection.call(request).await?;
+        connection.note_throttle(response.throttle_time_ms);
         let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partition_responses);
         let what = || format!("{} partition {}", self.topic, self.partition);
         match partitions.next() {
