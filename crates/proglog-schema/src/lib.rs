@@ -17,8 +17,10 @@ mod shape;
 mod source;
 mod varint;
 mod walk;
+mod warnings;
 
 pub use decoder::{Decoder, id_of};
 pub use schema::{Encoder, Schema};
 pub use shape::{ColumnType, PRECISION_MAX, Shape, Spelling};
 pub use source::{Compatibility, Format, Reference, SCHEMA_BYTES_MAX, Source};
+pub use warnings::Warnings;

@@ -10,6 +10,7 @@ use crate::protobuf;
 use crate::shape::Shape;
 use crate::source::{Format, Imports, Reference, Source};
 use crate::walk::{Outcome, require};
+use crate::warnings::Warnings;
 
 pub struct Schema {
     /// What a registry keeps: JSON without white space, or the text of a `.proto` file.
@@ -136,17 +137,27 @@ impl Encoder {
 
     /// A key is a string without quotes where that fits, and else JSON.
     pub fn encode_key(&self, key: &[u8]) -> Outcome<Vec<u8>> {
+        self.encode_key_with(key, &mut Warnings::default())
+    }
+
+    /// Like [`Encoder::encode_key`], and reports values that are rounded or ambiguous.
+    pub fn encode_key_with(&self, key: &[u8], warnings: &mut Warnings) -> Outcome<Vec<u8>> {
         let quoted = serde_json::Value::from(text_of(key)?).to_string();
-        self.encode(quoted.as_bytes(), false)
-            .or_else(|_| self.encode(of_cell(text_of(key)?).as_bytes(), false))
+        self.encode_with(quoted.as_bytes(), false, warnings)
+            .or_else(|_| self.encode_with(of_cell(text_of(key)?).as_bytes(), false, warnings))
     }
 
     /// A row is an object of strings, which get the types of their fields.
     pub fn encode(&self, json: &[u8], is_row: bool) -> Outcome<Vec<u8>> {
+        self.encode_with(json, is_row, &mut Warnings::default())
+    }
+
+    /// Like [`Encoder::encode`], and reports values that are rounded or ambiguous.
+    pub fn encode_with(&self, json: &[u8], is_row: bool, warnings: &mut Warnings) -> Outcome<Vec<u8>> {
         let (text, mut out) = (text_of(json)?, self.head.clone());
         match &self.target {
-            Target::Avro(schema) => avro::encode(schema, text, is_row, &mut out)?,
-            Target::Protobuf(message) => out.extend(protobuf::encode(message, text, is_row)?),
+            Target::Avro(schema) => avro::encode(schema, text, is_row, &mut out, warnings)?,
+            Target::Protobuf(message) => out.extend(protobuf::encode(message, text, is_row, warnings)?),
             Target::Json(schema) => out.extend(json::encode(schema, text, is_row)?.as_bytes()),
         }
         Ok(out)

@@ -6,10 +6,11 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::graph::{Avro, Field, Kind, Type, split};
-use super::logical::Logical;
+use super::logical::{Clock, Logical};
 use crate::document::{Fields, of_cell, read};
 use crate::varint;
 use crate::walk::{Outcome, Walk, require, within};
+use crate::warnings::{Warnings, rounding};
 
 /// Where JSON comes from.
 #[derive(Clone, Copy, PartialEq)]
@@ -26,15 +27,26 @@ enum Origin {
 struct Encoding<'a> {
     types: &'a [Type],
     out: &'a mut Vec<u8>,
+    warnings: &'a mut Warnings,
+    /// The name of the innermost field that is being written.
+    field: &'a str,
 }
 
-pub(crate) fn encode(schema: &Avro, json: &str, is_row: bool, out: &mut Vec<u8>) -> Outcome {
+pub(crate) fn encode(
+    schema: &Avro,
+    json: &str,
+    is_row: bool,
+    out: &mut Vec<u8>,
+    warnings: &mut Warnings,
+) -> Outcome {
     let (json, origin) =
         (read::<&RawValue>(json)?.get(), if is_row { Origin::Row } else { Origin::Document });
     if schema.is_bare() {
         return bytes_of(json).map(|bytes| out.extend(bytes));
     }
-    Walk::run(|walk| Encoding { types: &schema.types, out }.value(schema.root, json, origin, walk))
+    Walk::run(|walk| {
+        Encoding { types: &schema.types, out, warnings, field: "" }.value(schema.root, json, origin, walk)
+    })
 }
 
 pub(crate) fn check_defaults(schema: &Avro) -> Outcome {
@@ -44,7 +56,8 @@ pub(crate) fn check_defaults(schema: &Avro) -> Outcome {
         .flat_map(|it| if let Kind::Record(fields) = &it.kind { &fields[..] } else { &[] });
     Walk::run(|walk| {
         fields.try_for_each(|Field { name, of, default, .. }| {
-            let mut encoding = Encoding { types: &schema.types, out: &mut Vec::new() };
+            let (out, warnings) = (&mut Vec::new(), &mut Warnings::default());
+            let mut encoding = Encoding { types: &schema.types, out, warnings, field: name };
             let checked =
                 default.as_ref().map_or(Ok(()), |json| encoding.value(*of, json, Origin::Default, walk));
             checked.map_err(|reason| format!("the default of {name}: {reason}"))
@@ -73,21 +86,31 @@ fn fraction<T: FromStr + Into<f64> + Copy>(name: &str, json: &str) -> Outcome<T>
     number.ok_or_else(|| unexpected(name, json))
 }
 
-impl Encoding<'_> {
+impl<'s> Encoding<'s> {
     fn sized(&mut self, bytes: &[u8]) {
         varint::put(bytes.len() as i64, self.out);
         self.out.extend(bytes);
     }
 
     fn value(&mut self, of: usize, json: &str, origin: Origin, walk: &mut Walk) -> Outcome {
-        let of_type @ Type { name, kind, logical, .. } = &self.types[of];
+        let types = self.types;
+        let of_type @ Type { name, kind, logical, .. } = &types[of];
         let is_text = matches!(kind, Kind::String | Kind::Bytes | Kind::Fixed(_) | Kind::Enum { .. });
         let inner = if origin == Origin::Row { Origin::Cell } else { origin };
         walk.spend(json.len() / 16)?;
         walk.deeper(|walk| match kind {
             Kind::Union(branches) => self.union(branches, json, origin, walk),
             _ if origin == Origin::Cell && !is_text => {
-                self.value(of, &of_cell(&expect::<String>("a cell", json)?), Origin::Document, walk)
+                let mut json = of_cell(&expect::<String>("a cell", json)?);
+                // As a count of days, eight digits would lie beyond the year 29000.
+                let digits = json.strip_suffix(".0").unwrap_or(&json);
+                if matches!(logical, Some(Logical::Clock(Clock::Date)))
+                    && digits.len() == 8
+                    && digits.parse::<u32>().is_ok()
+                {
+                    json = format!("\"{digits}\"");
+                }
+                self.value(of, &json, Origin::Document, walk)
             }
             Kind::Record(fields) => self.record(fields, expect(name, json)?, inner, walk),
             Kind::Array(items) => {
@@ -134,10 +157,21 @@ impl Encoding<'_> {
                     matches!(kind, Kind::Long) || i32::try_from(number).is_ok(),
                     "{json} is out of the range of an int"
                 );
+                if let Some(Logical::Clock(clock)) = logical {
+                    self.warnings.check(self.field, || clock.warning(json, number));
+                }
                 varint::put(number, self.out);
             }
-            Kind::Float => self.out.extend(fraction::<f32>(name, json)?.to_le_bytes()),
-            Kind::Double => self.out.extend(fraction::<f64>(name, json)?.to_le_bytes()),
+            Kind::Float => {
+                let number = fraction::<f32>(name, json)?;
+                self.warnings.check(self.field, || rounding(json, number, f32::DIGITS as usize));
+                self.out.extend(number.to_le_bytes());
+            }
+            Kind::Double => {
+                let number = fraction::<f64>(name, json)?;
+                self.warnings.check(self.field, || rounding(json, number, f64::DIGITS as usize));
+                self.out.extend(number.to_le_bytes());
+            }
             Kind::String => self.sized(expect::<String>(name, json)?.as_bytes()),
             Kind::Bytes => self.sized(&bytes(0)?),
             Kind::Fixed(size) => {
@@ -176,7 +210,7 @@ impl Encoding<'_> {
 
     fn record(
         &mut self,
-        fields: &[Field],
+        fields: &'s [Field],
         mut given: Fields<'_>,
         origin: Origin,
         walk: &mut Walk,
@@ -187,6 +221,7 @@ impl Encoding<'_> {
             return Err(format!("{name:.80}: the schema has no field of this name"));
         }
         for (Field { name, of, default, .. }, value) in fields.iter().zip(values) {
+            let outer = std::mem::replace(&mut self.field, name.as_str());
             let mut write = |json, origin| self.attempt(|own| own.value(*of, json, origin, walk));
             let written = match (value, default) {
                 (Some(empty @ r#""""#), Some(default)) if origin == Origin::Cell => {
@@ -197,6 +232,7 @@ impl Encoding<'_> {
                 (None, None) => write("null", Origin::Default)
                     .map_err(|_| "this field is missing, and has no default".to_string()),
             };
+            self.field = outer;
             written.map_err(within(name))?;
         }
         Ok(())

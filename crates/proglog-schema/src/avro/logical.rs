@@ -1,6 +1,7 @@
 //! The logical types whose values people write in another way than Avro stores them.
 
 use jiff::civil::{Date, DateTime, Time};
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use num_bigint::{BigInt, Sign};
 use serde_json::Value;
@@ -9,6 +10,8 @@ use crate::walk::{Outcome, require};
 
 const DIGITS_MAX: usize = 1000;
 const DAY_NANOS: i128 = 86_400_000_000_000;
+/// From 1980 to 2070. A count outside these is probably in another unit, or digits such as 260131 or a spreadsheet's day number.
+const PLAUSIBLE_DAYS: std::ops::Range<i128> = 3652..36_525;
 
 #[derive(Clone, Copy)]
 pub(super) enum Logical {
@@ -77,6 +80,49 @@ impl Clock {
             nanos.map_err(|_| format!("expected a number or a text like {example}, found {text:.60}"))?;
         require!(nanos % unit == 0, "{text:.60} is more precise than the unit of its type");
         i64::try_from(nanos / unit).map_err(|_| format!("{text:.60} is out of the range of its type"))
+    }
+
+    /// A warning if `json`, which is stored as `count`, loses a part or was probably meant otherwise.
+    pub(super) fn warning(self, json: &str, count: i64) -> Option<String> {
+        if let Some(text) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            let is_cut = match self {
+                Clock::Timestamp(_) => false,
+                Clock::Time(_) => {
+                    text.contains(['+', '-', '['])
+                        || text.parse::<Date>().is_ok() && text.contains(['T', 't', ' '])
+                }
+                Clock::Date | Clock::LocalTimestamp(_) => Pieces::parse(text)
+                    .is_ok_and(|pieces| pieces.offset().is_some() || pieces.time_zone_annotation().is_some()),
+            };
+            let part = if matches!(self, Clock::Time(_)) { "date or time zone" } else { "time zone" };
+            return is_cut.then(|| format!("the {part} of {text:.60} is dropped, since its type has none"));
+        }
+        let (unit, example) = match self {
+            Clock::Date => (DAY_NANOS, "2026-01-31"),
+            Clock::Time(unit) => (unit.into(), "11:40:00"),
+            Clock::Timestamp(unit) => (unit.into(), "2026-01-31T11:40:00Z"),
+            Clock::LocalTimestamp(unit) => (unit.into(), "2026-01-31T11:40:00"),
+        };
+        let nanos = i128::from(count) * unit;
+        let is_plausible = match self {
+            // Smaller numbers can be digits such as 114000, or seconds.
+            Clock::Time(_) => count > 235_959 && nanos < DAY_NANOS,
+            _ => PLAUSIBLE_DAYS.contains(&(nanos / DAY_NANOS)),
+        };
+        if count == 0 || is_plausible {
+            return None;
+        }
+        let seconds = i64::try_from(nanos.div_euclid(1_000_000_000)).ok();
+        let meaning = match (self, seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok())) {
+            (Clock::Time(_), Some(time)) if (0..DAY_NANOS).contains(&nanos) => {
+                Offset::UTC.to_datetime(time).time().to_string()
+            }
+            (Clock::Time(_), _) | (_, None) => "out of range".to_string(),
+            (_, Some(time)) => format!("on {}", Offset::UTC.to_datetime(time).date()),
+        };
+        Some(format!(
+            "{json:.60} is stored as a count of its type's unit, which is {meaning}; otherwise write it like {example}"
+        ))
     }
 }
 

@@ -8,10 +8,12 @@ use prost_reflect::{
     DynamicMessage, FileDescriptor, Kind, MessageDescriptor, ReflectMessage, SerializeOptions, Value,
 };
 use serde_json::ser::{Formatter, Serializer};
+use serde_json::value::RawValue;
 
-use crate::document::{DECODED_BYTES_MAX, of_cell, read, read_exactly};
+use crate::document::{DECODED_BYTES_MAX, Fields, of_cell, read, read_exactly};
 use crate::varint::{self, CUT_SHORT};
 use crate::walk::{Outcome, require, within};
+use crate::warnings::{Warnings, rounding};
 
 /// A record becomes a tree of values, which takes many times its size.
 const RECORD_BYTES_MAX: usize = 2 << 20;
@@ -85,7 +87,12 @@ pub(crate) fn decode(file: &FileDescriptor, payload: &[u8]) -> Outcome<String> {
     Ok(String::from_utf8(json.into_inner().0).expect("JSON is text"))
 }
 
-pub(crate) fn encode(descriptor: &MessageDescriptor, json: &str, is_row: bool) -> Outcome<Vec<u8>> {
+pub(crate) fn encode(
+    descriptor: &MessageDescriptor,
+    json: &str,
+    is_row: bool,
+    warnings: &mut Warnings,
+) -> Outcome<Vec<u8>> {
     let value = if is_row { typed_row(descriptor, json)? } else { read_exactly(json)? };
     let convert = |value: &serde_json::Value| {
         let (mut quoted, convert) =
@@ -105,7 +112,41 @@ pub(crate) fn encode(descriptor: &MessageDescriptor, json: &str, is_row: bool) -
         value.as_object().and_then(|fields| fields.iter().find_map(alone)).unwrap_or(reason)
     })?;
     check_whole(&message, true)?;
+    check_rounding(descriptor, json, warnings);
     Ok(message.encode_to_vec())
+}
+
+/// Warns of floats and doubles that lose digits. The JSON has been accepted, so its depth is bounded.
+fn check_rounding(descriptor: &MessageDescriptor, json: &str, warnings: &mut Warnings) {
+    let may_round = |kind: Kind| matches!(kind, Kind::Float | Kind::Double | Kind::Message(_));
+    if !descriptor.fields().any(|field| may_round(field.kind())) {
+        return;
+    }
+    for (name, value) in read::<Fields<'_>>(json).unwrap_or_default() {
+        let field = descriptor.get_field_by_name(&name).or_else(|| descriptor.get_field_by_json_name(&name));
+        let Some(field) = field.filter(|field| may_round(field.kind())) else { continue };
+        let (kind, values) = match field.kind() {
+            Kind::Message(entry) if field.is_map() => {
+                let values = read::<Fields<'_>>(value.get()).unwrap_or_default().into_values();
+                (entry.map_entry_value_field().kind(), values.collect())
+            }
+            kind if field.is_list() => (kind, read::<Vec<&RawValue>>(value.get()).unwrap_or_default()),
+            kind => (kind, vec![value]),
+        };
+        for json in values.into_iter().map(RawValue::get) {
+            let text = json.trim_matches(['"', ' ']);
+            match &kind {
+                Kind::Message(inner) => check_rounding(inner, json, warnings),
+                Kind::Float => {
+                    warnings.check(&name, || rounding(text, text.parse::<f32>().ok()?, f32::DIGITS as usize))
+                }
+                Kind::Double => {
+                    warnings.check(&name, || rounding(text, text.parse::<f64>().ok()?, f64::DIGITS as usize))
+                }
+                _ => {}
+            }
+        }
+    }
 }
 
 /// Makes strings of large numbers that were rounded, and returns whether there are any. An integer field refuses only those.

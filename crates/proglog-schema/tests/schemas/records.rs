@@ -1,7 +1,7 @@
 //! JSON and rows become records, and records JSON.
 
 use proglog_schema::Format::{self, Avro, Json, Protobuf};
-use proglog_schema::{Reference, Schema, Source};
+use proglog_schema::{Reference, Schema, Source, Warnings};
 
 use crate::{assert_fails, schema};
 
@@ -109,6 +109,44 @@ fn a_value_that_does_not_fit_is_refused_and_never_rounded() {
         (Json, r#"{"not":{"pattern":"(?=a)"}}"#, r#""a""#, "unsupported syntax"),
     ] {
         assert_fails(encode(format, text, json, false), expected);
+    }
+}
+
+#[test]
+fn a_cell_of_eight_digits_is_a_date() {
+    let text = r#"fields {"name":"a","type":["null",{"type":"int","logicalType":"date"}]}"#;
+    for cell in ["20260131", "20260131.0", "2026-01-31", "20484"] {
+        let decoded = there_and_back(Avro, text, &format!(r#"{{"a":"{cell}"}}"#), true);
+        assert_eq!(decoded.as_deref(), Ok(r#"{"a":20484}"#), "{cell}");
+    }
+    assert_fails(encode(Avro, text, r#"{"a":"31012026"}"#, true), "like 2026-01-31");
+}
+
+#[test]
+fn a_rounded_or_ambiguous_value_gets_one_warning() {
+    let avro = |of: &str| (Avro, format!(r#"fields {{"name":"a","type":{of}}}"#));
+    let clock = |name: &str, of: &str| avro(&format!(r#"{{"type":"{of}","logicalType":"{name}"}}"#));
+    for ((format, text), exact, doubtful, expected) in [
+        (clock("date", "int"), "20484", "260131", "on 2682-"),
+        (clock("date", "int"), "2026-01-31", "2026-01-31T00:00+05:00", "time zone"),
+        (clock("time-millis", "int"), "42000000", "114000", "00:01:54"),
+        (clock("time-millis", "int"), "11:40:00", "2026-01-31T11:40:00", "date or time zone"),
+        (clock("timestamp-millis", "long"), "1769817600000", "1769817600", "on 1970-01-21"),
+        (clock("timestamp-millis", "long"), "2026-01-31T11:40+01:00", "20260131114000", "on 2612-"),
+        (clock("local-timestamp-millis", "long"), "2026-01-31T11:40", "2026-01-31T11:40+01:00", "dropped"),
+        (avro(r#""float""#), "0.100000000", "16777217", "rounded to 1.6777216e7"),
+        (avro(r#""float""#), "16777216", "1e-60", "rounded to 0"),
+        (avro(r#""double""#), "0.10000000000000001", "9007199254740993", "rounded"),
+        ((Protobuf, "proto3 float a = 1;".to_string()), "0.1", "0.123456789", "rounded"),
+    ] {
+        let (encoder, mut warnings) =
+            (schema(format, &text).into_encoder(1, None).unwrap(), Warnings::default());
+        let [before, warned, again] = [exact, doubtful, doubtful].map(|cell| {
+            encoder.encode_with(format!(r#"{{"a":"{cell}"}}"#).as_bytes(), true, &mut warnings).unwrap();
+            warnings.take_new().concat()
+        });
+        assert_eq!([before, again], ["", ""], "{text}");
+        assert!(warned.starts_with("field a: ") && warned.contains(expected), "{text}: {warned}");
     }
 }
 

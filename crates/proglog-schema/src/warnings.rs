@@ -1,0 +1,50 @@
+//! Warnings about values that fit their schema, but may not be stored as they were meant.
+
+use std::collections::BTreeSet;
+use std::fmt::LowerExp;
+
+/// Collects at most one warning for each field, over any number of records.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Warnings {
+    fields: BTreeSet<String>,
+    new: Vec<String>,
+}
+
+impl Warnings {
+    /// The warnings since the last call.
+    pub fn take_new(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.new)
+    }
+
+    /// Runs `find` unless the field has a warning already.
+    pub(crate) fn check(&mut self, field: &str, find: impl FnOnce() -> Option<String>) {
+        if !self.fields.contains(field)
+            && let Some(warning) = find()
+        {
+            self.fields.insert(field.to_string());
+            self.new.push(if field.is_empty() { warning } else { format!("field {field:.80}: {warning}") });
+        }
+    }
+}
+
+/// A warning if `stored` does not have all digits of the decimal `text` from which it was parsed.
+/// Its type keeps any number of `exact_digits`.
+pub(crate) fn rounding(
+    text: &str,
+    stored: impl LowerExp + Into<f64> + Copy,
+    exact_digits: usize,
+) -> Option<String> {
+    fn digits(number: &str) -> impl Iterator<Item = u8> {
+        let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.trim_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit)
+    }
+    let count = digits(text).count();
+    if count == 0 || count <= exact_digits && stored.into() != 0.0 {
+        return None;
+    }
+    // The shortest form need not be the nearest one of its length. A double has fewer than 800 digits.
+    let is_kept = digits(text).eq(digits(&format!("{stored:e}")))
+        || digits(text).eq(digits(&format!("{stored:.*e}", count.min(800) - 1)));
+    (!is_kept).then(|| format!("{text:.60} is rounded to {stored:e}, since its type has too few digits"))
+}
