@@ -18,13 +18,14 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::ValueEnum;
 use lsfs::{RecordStream, StreamOptions};
 use lsfs_log::{Log, LogOptions, LogRecords, StoreKind};
+use lsfs_terminal::exit::WrongUsage;
 use lsfs_terminal::input::{CANNOT_READ, Input, Readiness, Wait};
 use lsfs_terminal::lines::LineReader;
 use lsfs_terminal::output::{self, Output};
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
 use lsfs_terminal::summary::{Stopwatch, SummaryArgs, bytes_in_time, counted};
-use lsfs_terminal::text::{TextReader, bare_line, doubt_about};
+use lsfs_terminal::text::{Charset, TextReader, bare_line, doubt_about};
 use lsfs_tools::kinds::{MAPPED_LOG, RECORD_STREAM};
 use lsfs_tools::place::{self, Place};
 use serde::Serialize;
@@ -40,11 +41,11 @@ const RECORD_LIMIT_DEFAULT: &str = "256MiB";
 /// Appends to the record stream (or mapped log) in DIR and creates it if it is missing. Lines are bytes: only `\n` ends one, and a last
 /// line without it is a record too (`lsfs cat` prints a `\n` after every record).
 ///
-/// Ctrl-C, SIGTERM and SIGHUP end the recording in good order: what was recorded is made durable and acknowledged, a
+/// Ctrl-C, SIGTERM and SIGHUP stop the recording cleanly: what was recorded is made durable and acknowledged, a
 /// line that was not complete is left out, and the exit code is 0. A second signal ends the process at once.
 ///
-/// To record a file that grows, give it from its first line with --resume, each time: what is recorded already is passed
-/// over, so that no line is lost or doubled, however the command ended. After a rotation, give the old files first.
+/// To record a file that grows, give it from its first line with --resume, each time: lines that are already recorded are
+/// skipped, so that no line is lost or duplicated, however the command ended. After a rotation, give the old files first.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -55,7 +56,7 @@ Examples:
 pub(crate) struct RecordArgs {
     /// The stream's directory
     dir: PathBuf,
-    /// How a new log keeps its records; a directory that holds one keeps its own [default: block]
+    /// The storage backend of a new log; an existing log keeps its backend [default: block]
     #[arg(long, value_enum, ignore_case = true)]
     store: Option<StoreArg>,
     /// Type code of the records, any 64-bit number
@@ -64,17 +65,20 @@ pub(crate) struct RecordArgs {
     /// When records are made durable
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     sync: SyncMode,
-    /// What the input is: lines are stored byte for byte, and text may have CRLF, a byte-order mark or UTF-16
+    /// The input format: lines are stored byte for byte, and text may have CRLF, a byte-order mark or UTF-16
     #[arg(long, value_name = "FORMAT", value_parser = ["lines", "text"], ignore_case = true, default_value = "lines")]
     input_format: String,
+    /// With --input-format text: the character encoding of the input, such as windows-1252 or shift_jis
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<Charset>,
     /// Print the index of each record once it is durable, one a line
     #[arg(long)]
     ack: bool,
-    /// Pass over the lines that are recorded already: the input begins with them. A last line without `\n` is left out,
-    /// since it may come whole the next time. Needs all records, so it does not go with --keep
+    /// Skip the lines that are already recorded, with which the input must begin. A last line without `\n` is left out,
+    /// since it may be incomplete. Cannot be combined with --keep
     #[arg(long, conflicts_with = "keep")]
     resume: bool,
-    /// Keep at least the newest N records: older ones go as it records, in whole segments
+    /// Keep at least the newest N records: older records are deleted while recording, in whole segments
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     keep: Option<u64>,
     /// Largest record of a new stream, at most 1 GiB; a stream that exists keeps its own limit
@@ -96,7 +100,7 @@ enum StoreArg {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum SyncMode {
-    /// Each record before the next line is looked at
+    /// After each record
     Each,
     /// Whenever the input pauses, and after 1 to 2 MiB without a pause
     #[default]
@@ -112,7 +116,11 @@ pub(crate) fn run(args: &RecordArgs) -> anyhow::Result<()> {
     let record_limit_bytes = u32::try_from(args.record_limit.0).unwrap_or(u32::MAX);
     let options = StreamOptions { record_limit_bytes, ..args.stream.options() };
     let is_text = args.input_format.eq_ignore_ascii_case("text");
-    let input = TextReader::new(Input::open()?, is_text);
+    ensure!(
+        is_text || args.encoding.is_none(),
+        WrongUsage("--encoding needs --input-format text".to_string())
+    );
+    let input = TextReader::new(Input::open()?, is_text).with_charset(args.encoding);
     let (stream, limit_bytes) = match store {
         StoreArg::Block => {
             let stream = RecordStream::open(&args.dir, options)?;
@@ -374,6 +382,10 @@ impl Recording {
                 return Ok(());
             }
             lines.read_more().context(CANNOT_READ)?;
+            if let Some(warning) = lines.input().warning().filter(|_| !self.has_doubted) {
+                self.has_doubted = true;
+                tracing::warn!("{warning}");
+            }
             if self.only_whole_lines && lines.is_at_end() {
                 return self.expect_all_recorded(lines);
             }

@@ -1,11 +1,13 @@
-//! Text as editors and shells save it: UTF-8 with or without a byte-order mark, or UTF-16.
+//! Text as editors and shells save it: UTF-8 with or without a byte-order mark, UTF-16, or a [`Charset`] that the user names.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
+use std::str::FromStr;
 
 use anyhow::{Context, anyhow, ensure};
+use encoding_rs::{Decoder, DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 
 use crate::size::ByteSize;
 
@@ -15,14 +17,51 @@ pub const SECRET_MAX: ByteSize = ByteSize(64 << 10);
 pub const FILE_MAX: ByteSize = ByteSize(16 << 20);
 
 pub(crate) const MARK: &[u8] = "\u{feff}".as_bytes();
-pub(crate) const NOT_UTF8: &str =
+const NOT_UTF8: &str =
     "it is not UTF-8: save it as UTF-8, or convert it, as with `iconv -f windows-1252 -t utf-8`";
+
+/// The same for commands that have the flag.
+pub(crate) const NEEDS_ENCODING: &str = "it is not UTF-8: name its encoding, as with --encoding windows-1252";
+
+/// A character encoding of the WHATWG Encoding Standard, parsed from one of its names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Charset(&'static encoding_rs::Encoding);
+
+impl FromStr for Charset {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Charset, String> {
+        // Python and Windows have spellings that the standard lacks.
+        let bare = name.to_ascii_lowercase().replace(['-', '_'], "");
+        let alias = match bare.as_str() {
+            "utf8sig" => "utf-8",
+            "cp932" => "shift_jis",
+            "cp936" => "gbk",
+            "cp949" => "euc-kr",
+            "cp950" => "big5",
+            "macroman" => "macintosh",
+            "utf16" | "utf16le" => "utf-16le",
+            "utf16be" => "utf-16be",
+            other => other,
+        };
+        [name, &name.replace('_', "-"), alias]
+            .iter()
+            .find_map(|label| encoding_rs::Encoding::for_label_no_replacement(label.as_bytes()))
+            .map(Charset)
+            .ok_or_else(|| {
+                "expected a name such as windows-1252, iso-8859-2, shift_jis, gbk or utf-16le; \
+                 convert other encodings with `iconv`"
+                    .to_string()
+            })
+    }
+}
 
 /// What the first bytes of an input say of it.
 #[derive(Clone, Copy, Debug)]
 enum Encoding {
     Utf8,
-    Utf16(fn([u8; 2]) -> u16),
+    Utf16(&'static encoding_rs::Encoding),
     /// What it is instead of text, and what to do.
     Other(&'static str),
 }
@@ -36,10 +75,10 @@ impl Encoding {
             [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => {
                 other("UTF-32: pipe it through `iconv -f utf-32 -t utf-8`")
             }
-            [0xFF, 0xFE, ..] => (Encoding::Utf16(u16::from_le_bytes), 2),
-            [0xFE, 0xFF, ..] => (Encoding::Utf16(u16::from_be_bytes), 2),
-            [1..=0x7F, 0, 1..=0x7F, 0, ..] => (Encoding::Utf16(u16::from_le_bytes), 0),
-            [0, 1..=0x7F, 0, 1..=0x7F, ..] => (Encoding::Utf16(u16::from_be_bytes), 0),
+            [0xFF, 0xFE, ..] => (Encoding::Utf16(UTF_16LE), 2),
+            [0xFE, 0xFF, ..] => (Encoding::Utf16(UTF_16BE), 2),
+            [1..=0x7F, 0, 1..=0x7F, 0, ..] => (Encoding::Utf16(UTF_16LE), 0),
+            [0, 1..=0x7F, 0, 1..=0x7F, ..] => (Encoding::Utf16(UTF_16BE), 0),
             [0x1F, 0x8B, ..] => other("compressed with gzip: pipe it through `zcat`"),
             [0x28, 0xB5, 0x2F, 0xFD, ..] => other("compressed with zstd: pipe it through `zstdcat`"),
             [0xFD, b'7', b'z', b'X', ..] => other("compressed with xz: pipe it through `xzcat`"),
@@ -63,17 +102,43 @@ impl Encoding {
 pub struct TextReader<R> {
     input: R,
     encoding: Option<Encoding>,
+    charset: Option<Charset>,
+    /// `None` for UTF-8.
+    decoder: Option<Decoder>,
     undecoded: Vec<u8>,
     decoded: VecDeque<u8>,
-    /// UTF-16 is invalid after what is decoded.
+    /// The input is invalid after what is decoded.
     is_broken: bool,
+    /// Whether the input has shown if it could be UTF-8 instead of `charset`.
+    is_charset_checked: bool,
+    warning: Option<String>,
 }
 
 impl<R: Read> TextReader<R> {
     /// Unless it `is_text`, the input passes as it is.
     pub fn new(input: R, is_text: bool) -> TextReader<R> {
-        let encoding = (!is_text).then_some(Encoding::Utf8);
-        TextReader { input, encoding, undecoded: Vec::new(), decoded: VecDeque::new(), is_broken: false }
+        TextReader {
+            input,
+            encoding: (!is_text).then_some(Encoding::Utf8),
+            charset: None,
+            decoder: None,
+            undecoded: Vec::new(),
+            decoded: VecDeque::new(),
+            is_broken: false,
+            is_charset_checked: false,
+            warning: None,
+        }
+    }
+
+    /// Decodes text from this encoding, unless it begins with a byte-order mark or as UTF-16.
+    #[must_use]
+    pub fn with_charset(self, charset: Option<Charset>) -> TextReader<R> {
+        TextReader { charset: charset.filter(|charset| charset.0 != UTF_8), ..self }
+    }
+
+    /// A warning, once the input has shown that the encoding is probably wrong.
+    pub fn warning(&self) -> Option<&str> {
+        self.warning.as_deref()
     }
 
     /// The input, if the next read asks it.
@@ -88,22 +153,60 @@ impl<R: Read> TextReader<R> {
             let (encoding, mark) = Encoding::of(&self.undecoded);
             self.encoding = Some(encoding);
             self.undecoded.drain(..mark);
+            self.charset = self.charset.filter(|_| matches!((encoding, mark), (Encoding::Utf8, 0)));
+            let source = match encoding {
+                Encoding::Utf16(order) => Some(order),
+                _ => self.charset.map(|charset| charset.0),
+            };
+            self.decoder = source.map(encoding_rs::Encoding::new_decoder_without_bom_handling);
         }
         match self.encoding {
-            None => {}
+            None => return Ok(()),
             Some(Encoding::Other(what)) => {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, format!("it is {what}")));
             }
-            Some(Encoding::Utf8) => self.decoded = std::mem::take(&mut self.undecoded).into(),
-            Some(Encoding::Utf16(unit)) => {
-                let units = self.undecoded.as_chunks().0.iter().copied().map(unit);
-                let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
-                self.undecoded.drain(..2 * text.encode_utf16().count());
-                self.decoded = text.into_bytes().into();
-                self.is_broken = self.undecoded.len() >= if has_ended { 1 } else { 4 };
-            }
+            Some(Encoding::Utf8 | Encoding::Utf16(_)) => self.check_charset(),
         }
+        let bytes = std::mem::take(&mut self.undecoded);
+        let Some(decoder) = &mut self.decoder else {
+            self.decoded = bytes.into();
+            return Ok(());
+        };
+        let capacity = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+        let mut text = String::with_capacity(capacity.ok_or(io::ErrorKind::OutOfMemory)?);
+        let (result, _) = decoder.decode_to_string_without_replacement(&bytes, &mut text, has_ended);
+        self.is_broken = result != DecoderResult::InputEmpty;
+        self.decoded = text.into_bytes().into();
+        // A decoder must not be used after the end of its input.
+        self.decoder.take_if(|_| has_ended);
         Ok(())
+    }
+
+    /// Almost any bytes are valid in a legacy encoding, so UTF-8 that is read as one would be garbled without an error.
+    fn check_charset(&mut self) {
+        let Some(Charset(charset)) = self.charset.filter(|_| !self.is_charset_checked) else { return };
+        let is_utf16 = charset == UTF_16LE || charset == UTF_16BE;
+        let Some(first) = self.undecoded.utf8_chunks().next() else { return };
+        // The last character may be cut off.
+        let is_utf8 = first.valid().len() + first.invalid().len() == self.undecoded.len();
+        if is_utf8 && first.valid().is_ascii() && !is_utf16 {
+            return;
+        }
+        self.is_charset_checked = true;
+        self.warning = (is_utf8 && !self.undecoded.contains(&0)).then(|| {
+            format!(
+                "the input looks like UTF-8, which reading it as {} garbles; if so, leave out --encoding",
+                charset.name()
+            )
+        });
+    }
+
+    fn invalid_data(&self) -> io::Error {
+        let reason = match self.charset {
+            Some(Charset(charset)) => format!("it is not valid {}: check --encoding", charset.name()),
+            None => "it begins as UTF-16, but has half a character".to_string(),
+        };
+        io::Error::new(io::ErrorKind::InvalidData, reason)
     }
 }
 
@@ -112,17 +215,14 @@ impl<R: Read> Read for TextReader<R> {
         let mut count = 0;
         if self.awaited().is_some() {
             count = self.input.read(buf)?;
-            if buf.is_empty() || matches!(self.encoding, Some(Encoding::Utf8)) {
+            if buf.is_empty() || matches!(self.encoding, Some(Encoding::Utf8)) && self.decoder.is_none() {
                 return Ok(count);
             }
             self.undecoded.extend(&buf[..count]);
             self.decode(count == 0)?;
         }
         match self.decoded.is_empty() {
-            true if self.is_broken => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "it begins as UTF-16, but has half a character",
-            )),
+            true if self.is_broken => Err(self.invalid_data()),
             true if count > 0 => Err(io::ErrorKind::Interrupted.into()),
             _ => self.decoded.read(buf),
         }
@@ -132,7 +232,7 @@ impl<R: Read> Read for TextReader<R> {
 /// A line of text without its carriage return, and without the byte-order mark of a file that was appended.
 pub fn bare_line(line: &[u8]) -> anyhow::Result<&[u8]> {
     let line = line.strip_prefix(MARK).unwrap_or(line);
-    let line = str::from_utf8(line).map_err(|_| anyhow!(NOT_UTF8))?.trim_end_matches('\r');
+    let line = str::from_utf8(line).map_err(|_| anyhow!(NEEDS_ENCODING))?.trim_end_matches('\r');
     ensure!(
         !line.contains('\r'),
         "it has a carriage return without a line feed: if those end lines, pipe it through `tr '\\r' '\\n'`"

@@ -66,7 +66,7 @@ fn a_refusal_names_the_line_and_the_way_on() {
         site.lsfs("produce t --input-format json").input(input.as_bytes()).expect(3).says(&[
             "line 3: ",
             cause,
-            "--skip 1 goes on from there\n",
+            "--skip 1 resumes from there\n",
         ]);
     }
     assert_eq!(site.text("consume t"), "1\n".repeat(4));
@@ -81,6 +81,114 @@ fn a_refusal_names_the_line_and_the_way_on() {
         site.save("b.csv", "n;id\nb;2\nc;3\n");
         site.text(&format!("{load} --skip 2"));
         assert_eq!(site.text(list), "1\ta\n2\tb\n3\tc\n");
+    }
+}
+
+#[test]
+fn a_dry_run_reports_each_invalid_record_and_stores_nothing() {
+    let site = Site::new();
+    site.save("good.csv", b"id,n\n1,Zo\xeb\n");
+    site.save("bad.csv", "id,n\n1,a\n2\n3,c\n,d\n");
+    for (load, code) in [("produce t", 3), ("kvs --dir s load", 2), ("kvs --dir s batch", 2)] {
+        let run = |file: &str, flags: &str| {
+            let line = format!("{load} --input-format csv --key-field id --dry-run{flags}");
+            site.lsfs(&line).input_file(&site.scratch.path(file))
+        };
+        run("good.csv", "").expect(code).says(&["line 2: it is not UTF-8", "--encoding"]);
+        run("good.csv", " --encoding windows-1252")
+            .expect(0)
+            .prints(&[r#"line 2: key 1, value {"id":"1","n":"Zoë"}"#])
+            .says(&["1 valid record", "nothing was stored"]);
+        run("bad.csv", "").expect(code).says(&[
+            "line 3: it has 1 cell",
+            "line 5: its cell",
+            "2 of 4 records",
+        ]);
+    }
+    site.lsfs("topics describe t").run().expect(1);
+    assert!(!site.scratch.path("s").exists());
+
+    site.text("topics create c -p 2 -c cleanup.policy=compact -c max.message.bytes=1Ki");
+    let large = format!("k:{:2000}\n", "");
+    site.lsfs("produce c --dry-run").input(b"a\n").expect(3).says(&["no key"]);
+    site.lsfs("produce c --dry-run -K :").input(large.as_bytes()).expect(3).says(&["too large"]);
+    site.lsfs("produce c --dry-run -K : -z zstd").input(large.as_bytes()).expect(0);
+    site.lsfs("produce c --dry-run -p 2").input(b"").expect(1).says(&["no partition 2"]);
+    assert_eq!(site.text("consume c"), "");
+}
+
+#[test]
+fn rejected_records_are_set_aside_and_count_for_skip() {
+    let site = Site::new();
+    site.text("topics create t -p 1 -c cleanup.policy=compact");
+    let rejected = || {
+        let lines = fs::read_to_string(site.scratch.path("rejects")).unwrap();
+        Vec::from_iter(lines.lines().map(|line| {
+            let record: serde_json::Value = serde_json::from_str(line).unwrap();
+            assert!(record["file"] == "in" && record["error"].is_string(), "{record}");
+            let text = record["text"].as_str().or(record["text_base64"].as_str()).unwrap();
+            format!("{} {text}", record["line"])
+        }))
+    };
+    for (load, code, list) in [
+        ("produce t", 3, r"consume t --format {key}\t{value}\n"),
+        ("kvs --dir s load", 2, "kvs --dir s list"),
+    ] {
+        let load = format!("{load} in --input-format json --rejects rejects");
+        // The parser rejects line 2, and the topic or store line 3. The broken array ends the load.
+        let start = b"{\"key\":1,\"value\":1}\n{\"key\":\n{\"value\":3}\n{\"key\":4,\"value\":4}\n";
+        site.save("in", [&start[..], b"[{,"].concat());
+        site.lsfs(&load).run().expect(code).says(&["stored 2 records and rejected 2; --skip 4 "]);
+        site.save("in", [&start[..], b"\xff\n{\"key\":6,\"value\":6}\n"].concat());
+        site.lsfs(&format!("{load} --skip 4"))
+            .run()
+            .expect(0)
+            .says(&["rejected 1 of 2 records: see rejects"]);
+        assert_eq!(site.text(list), "1\t1\n4\t4\n6\t6\n");
+        assert_eq!(rejected(), [r#"2 {"key":"#, r#"3 {"value":3}"#, "5 /w=="]);
+    }
+    let before = fs::read(site.scratch.path("in")).unwrap();
+    site.lsfs("produce t in --rejects in").run().expect(2).says(&["also the input"]);
+    site.lsfs("produce t --rejects in").input(b"").expect(2).says(&["would overwrite"]);
+    assert_eq!(fs::read(site.scratch.path("in")).unwrap(), before);
+    site.lsfs("produce t --rejects /dev/full").input(b"a\n").expect(3).says(&["could not write rejected"]);
+}
+
+#[test]
+fn what_a_store_cannot_keep_is_reported() {
+    let scratch = Scratch::new();
+    let lsfs =
+        |line: &str| Lsfs::new(&Vec::from_iter(line.split(' ').map(OsStr::new))).in_dir(&scratch.path(""));
+    let table = "kvs --dir s load --input-format csv --key-field id";
+    lsfs(table).input(b"id,n\n1,a\n1,b\n").expect(0).says(&["only 1 of the 2 records"]);
+    lsfs(table).input(b"id,n\n1,c\n").expect(0).quietly();
+    let timed = br#"{"key":"k","value":1,"timestamp":5}"#;
+    lsfs("kvs --dir s load").input(timed).expect(0).says(&[r#"drops "timestamp""#]);
+    lsfs("record r --input-format text --encoding koi8-r").input(b"\xc4\xc1\r\n").expect(0);
+    assert_eq!(lsfs("cat r").run().text(), "да\n");
+    lsfs("record r --encoding koi8-r").input(b"").expect(2).says(&["--input-format text"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn endless_input_is_refused_within_a_memory_limit() {
+    let scratch = Scratch::new();
+    for (input, command, expected) in [
+        (
+            r#"printf 'id,n\n1,"'; yes 2,some name"#,
+            "load --input-format csv --key-field id",
+            "line 2: it is over",
+        ),
+        (r#"yes "$(printf %01000d 0)" | cat -n"#, r"batch -K '\t'", "the batch is over the limit"),
+    ] {
+        let script = format!("ulimit -c 0 -v 1000000; {{ {input}; }} | \"$0\" kvs --dir s {command}");
+        let mut shell = lsfs_proof::command("bash");
+        shell.args(["-c", &script, env!("CARGO_BIN_EXE_lsfs")]).current_dir(scratch.path(""));
+        let ended = shell.output().unwrap();
+        assert!(
+            ended.status.code() == Some(2) && String::from_utf8_lossy(&ended.stderr).contains(expected),
+            "{ended:?}"
+        );
     }
 }
 

@@ -20,10 +20,11 @@ pub(super) fn is_same_name(one: &str, other: &str) -> bool {
     one.trim().to_lowercase() == other.trim().to_lowercase()
 }
 
-fn shapes(sample: &[u8], delimiter: u8, name: Option<&String>) -> Vec<Shape> {
-    let (mut rows, mut shapes) = (Rows::new(delimiter), Vec::new());
+fn shapes(sample: &[u8], delimiter: u8, args: &InputArgs) -> Vec<Shape> {
+    let name = args.key_field.as_ref().or(args.value_field.as_ref());
+    let (mut rows, mut shapes) = (Rows::new(delimiter, args.quoting), Vec::new());
     let (mut start, mut follows_gap) = (line_ends(sample), false);
-    while let Ok(Some(row)) = rows.next(&sample[start..]) {
+    while let Ok(Some(row)) = rows.next(&sample[start..], false) {
         let filled = row.cells().filter(|cell| !cell.trim_ascii().is_empty()).count();
         let is_named = name
             .is_some_and(|name| row.cells().any(|cell| is_same_name(&String::from_utf8_lossy(cell), name)));
@@ -59,9 +60,8 @@ fn usual_width(shapes: &[Shape]) -> (usize, usize) {
 
 /// The delimiter, where the header begins, and another delimiter that fits as many rows. Of equally good ones, the last wins.
 pub(super) fn find(sample: &[u8], delimiters: &[u8], args: &InputArgs) -> (u8, usize, Option<u8>) {
-    let name = args.key_field.as_ref().or(args.value_field.as_ref());
     let mut tried =
-        Vec::from_iter(delimiters.iter().map(|delimiter| (*delimiter, shapes(sample, *delimiter, name))));
+        Vec::from_iter(delimiters.iter().map(|delimiter| (*delimiter, shapes(sample, *delimiter, args))));
     let fit = |shapes: &[Shape]| {
         (shapes.iter().filter(|row| row.is_named).map(|row| row.width).max(), usual_width(shapes).0)
     };
@@ -91,7 +91,7 @@ pub(super) fn find(sample: &[u8], delimiters: &[u8], args: &InputArgs) -> (u8, u
         .find(|row| row.filled > 1)
         .or(named().next())
         .or_else(|| Some(&shapes[(0..shapes.len()).find(|at| !is_title(*at))?]));
-    let is_told = args.header_line.is_some() || !args.columns.is_empty();
+    let is_told = args.locates_header();
     (
         delimiter,
         header.filter(|header| !is_told && header.start > shapes[0].start).map_or(0, |header| header.start),

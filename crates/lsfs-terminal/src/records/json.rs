@@ -6,8 +6,9 @@ use anyhow::ensure;
 use serde::de::IgnoredAny;
 
 use super::fields::Meaning;
-use super::{Flow, Format, InputArgs, Out, Parser, bad};
-use crate::text::{MARK, NOT_UTF8};
+use super::out::Warning;
+use super::{Flow, Format, InputArgs, Out, Parser, bad, export};
+use crate::text::{MARK, NEEDS_ENCODING};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
@@ -76,15 +77,26 @@ pub(super) struct Json<'a> {
     search: Search,
     /// The first document decides.
     meaning: Option<Meaning>,
+    has_read_array: bool,
 }
 
 impl Json<'_> {
     pub(super) fn new(args: &InputArgs, format: Format) -> Json<'_> {
-        Json { args, format, place: Place::Outside, search: Search::default(), meaning: None }
+        Json {
+            args,
+            format,
+            place: Place::Outside,
+            search: Search::default(),
+            meaning: None,
+            has_read_array: false,
+        }
     }
 
-    fn give(&mut self, document: &[u8], out: &mut Out<'_>) -> anyhow::Result<()> {
-        let text = str::from_utf8(document.trim_ascii_end()).map_err(|_| bad(NOT_UTF8))?;
+    fn may_be_export(&self) -> bool {
+        self.format == Format::Json && !self.args.names_fields() && !self.args.has_no_exports
+    }
+
+    fn check_syntax(&self, text: &str, out: &Out<'_>) -> anyhow::Result<()> {
         if let Err(error) = serde_json::from_str::<IgnoredAny>(text) {
             let (reason, later) = (error.to_string(), error.line().saturating_sub(1) as u64);
             let reason = reason.split(" at line ").next().unwrap_or_default();
@@ -102,14 +114,71 @@ impl Json<'_> {
             };
             return Err(bad(format!("it is not JSON ({reason} {place}){advice}")));
         }
+        Ok(())
+    }
+
+    /// Takes a document that is valid JSON.
+    fn give(&mut self, text: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
         if self.meaning.is_none() && self.format == Format::Jsonl && text.starts_with('[') {
             out.target
                 .warn("a whole array is one record; --input-format json-array makes one of each element");
         }
         let text = in_one_line(text);
-        self.meaning
-            .get_or_insert_with(|| Meaning::of(&text, self.args, self.format))
-            .give(&text, self.args, out)
+        let meaning = match self.meaning {
+            Some(meaning) => meaning,
+            None if self.may_be_export() && export::is_export(&text, out) => Meaning::Export,
+            None => Meaning::Value,
+        };
+        self.meaning.insert(meaning).give(&text, self.args, out)
+    }
+
+    /// Takes a document that is not UTF-8.
+    fn give_binary(&mut self, document: &[u8], out: &mut Out<'_>) -> anyhow::Result<()> {
+        let may_be_export = self.may_be_export() && !matches!(self.meaning, Some(Meaning::Value));
+        let given = may_be_export.then(|| export::give_binary(document, out)).flatten();
+        self.meaning = self.meaning.or(given.is_some().then_some(Meaning::Export));
+        given.unwrap_or_else(|| Err(bad(NEEDS_ENCODING)))
+    }
+
+    /// Loads or rejects the document in the first `length` bytes. Returns how many bytes it is done with, or `None` if it needs more.
+    fn take(
+        &mut self,
+        rest: &[u8],
+        length: usize,
+        flow: Flow,
+        out: &mut Out<'_>,
+    ) -> anyhow::Result<Option<usize>> {
+        let document = rest[..length].trim_ascii_end();
+        let given = match str::from_utf8(document) {
+            Ok(text) => match self.check_syntax(text, out) {
+                Ok(()) => self.give(text, out),
+                Err(error) => return self.reject_line(rest, flow, error, out),
+            },
+            Err(_) => self.give_binary(document, out),
+        };
+        given.or_else(|error| out.reject(document, error)).map(|()| Some(length))
+    }
+
+    /// After a syntax error, reading can resume only at the next line of JSON Lines. Inside an array or an indented
+    /// document, it would take fragments for records.
+    fn reject_line(
+        &self,
+        rest: &[u8],
+        flow: Flow,
+        error: anyhow::Error,
+        out: &mut Out<'_>,
+    ) -> anyhow::Result<Option<usize>> {
+        if self.place != Place::Outside || !out.tolerates_errors() {
+            return Err(error);
+        }
+        let Some(end) = memchr::memchr(b'\n', rest) else { return Ok(None) };
+        let line = rest[..end].trim_ascii_end();
+        match rest.get(end + 1) {
+            None if flow != Flow::Ended => Ok(None),
+            Some(b' ' | b'\t') => Err(error),
+            _ if matches!(line, b"{" | b"[") => Err(error),
+            _ => out.reject(line, error).map(|()| Some(end)),
+        }
     }
 }
 
@@ -117,10 +186,13 @@ fn in_one_line(text: &str) -> Cow<'_, str> {
     if !text.contains(['\n', '\r']) {
         return text.into();
     }
-    let mut quotes = Quotes::default();
-    text.chars()
-        .filter(|letter| !letter.is_ascii() || quotes.pass(*letter as u8) || !letter.is_ascii_whitespace())
-        .collect()
+    let (mut quotes, mut line) = (Quotes::default(), String::with_capacity(text.len()));
+    line.extend(
+        text.chars().filter(|letter| {
+            !letter.is_ascii() || quotes.pass(*letter as u8) || !letter.is_ascii_whitespace()
+        }),
+    );
+    line.into()
 }
 
 impl Parser for Json<'_> {
@@ -132,7 +204,15 @@ impl Parser for Json<'_> {
                 (b' ' | b'\t' | b'\r' | b'\n', _) => {}
                 _ if rest.starts_with(MARK) => length = MARK.len(),
                 _ if MARK.starts_with(rest) => break,
-                (b'[', Place::Outside) if self.format != Format::Jsonl => self.place = Place::BeforeElement,
+                (b'[', Place::Outside) if self.format != Format::Jsonl => {
+                    if std::mem::replace(&mut self.has_read_array, true) && self.format == Format::Json {
+                        out.warn_once(Warning::FlattenedArrays, || {
+                            "the elements of several arrays become records; --input-format jsonl keeps each array whole"
+                                .into()
+                        });
+                    }
+                    self.place = Place::BeforeElement;
+                }
                 (b']', Place::BeforeElement | Place::AfterElement) => self.place = Place::Outside,
                 (b',', Place::AfterElement) => self.place = Place::BeforeElement,
                 (_, Place::AfterElement) => return Err(bad("expected , or ] after an element of the array")),
@@ -146,8 +226,9 @@ impl Parser for Json<'_> {
                     // A number at the end of an open array may have lost digits.
                     let last = (flow == Flow::Ended && !is_element).then_some(rest.len());
                     let Some(found) = self.search.length(rest, is_element).or(last) else { break };
-                    (length, self.search) = (found, Search::default());
-                    self.give(&rest[..length], out)?;
+                    self.search = Search::default();
+                    let Some(taken) = self.take(rest, found, flow, out)? else { break };
+                    length = taken;
                     self.place = if is_element { Place::AfterElement } else { place };
                 }
             }

@@ -56,7 +56,8 @@ impl Parser for Lines<'_> {
     fn parse(&mut self, held: &[u8], flow: Flow, out: &mut Out<'_>) -> anyhow::Result<usize> {
         let (mut done, searched) = (0, self.searched);
         for end in memchr::memchr_iter(b'\n', &held[searched..]).map(|at| searched + at) {
-            self.give(&held[done..end], out)?;
+            let line = &held[done..end];
+            self.give(line, out).or_else(|error| out.reject(line, error))?;
             (done, out.line) = (end + 1, out.line + 1);
         }
         self.searched = held.len() - done;

@@ -3,10 +3,14 @@
 //! A parser does no I/O. It is given what was read, takes the whole records from it, and gets the rest again with what follows.
 
 mod args;
+mod columns;
+mod export;
 mod fields;
 mod header;
 mod json;
 mod lines;
+mod out;
+mod rejects;
 mod rows;
 mod sources;
 mod table;
@@ -18,10 +22,10 @@ use std::io::{self, Read};
 use anyhow::ensure;
 
 use crate::input::{Input, is_no_input_yet};
-use crate::size::ByteSize;
 use crate::summary::counted;
 
 pub use args::{Format, InputArgs};
+use out::Out;
 pub use sources::Sources;
 
 const READ_BYTES: usize = 256 << 10;
@@ -49,6 +53,14 @@ pub struct Record<'a> {
 pub trait Target {
     /// Takes the next record. A [`BadInput`] gets its line added.
     fn take(&mut self, record: Record<'_>) -> anyhow::Result<()>;
+    /// Takes the place of [`Target::take`] in a dry run: fails as that would, and stores nothing.
+    fn check(&mut self, _record: Record<'_>) -> anyhow::Result<()> {
+        Ok(())
+    }
+    /// The JSON fields of an exported record that this target has no use for, such as `headers`.
+    fn unsupported_fields(&self) -> &'static [&'static str] {
+        &[]
+    }
     /// Comes before each read, and returns whether to go on.
     fn before_read(&mut self, input: &Input) -> anyhow::Result<bool>;
     /// Tells the user of something doubtful.
@@ -73,14 +85,14 @@ pub fn bad(reason: impl ToString) -> anyhow::Error {
     BadInput(reason.to_string()).into()
 }
 
-/// Says how far a command has come, and how to go on.
+/// Says how far a command has come, and how to resume.
 pub fn way_on(skipped: u64, stored: u64) -> String {
     let (records, next) = (counted(stored, "record"), skipped + stored);
     match (skipped, stored) {
         (_, 0) => "nothing was stored".to_string(),
-        (0, 1) => "stored the first record; --skip 1 goes on from there".to_string(),
-        (0, _) => format!("stored the first {records}; --skip {next} goes on from there"),
-        _ => format!("stored {records} after the skipped ones; --skip {next} goes on from there"),
+        (0, 1) => "stored the first record; --skip 1 resumes from there".to_string(),
+        (0, _) => format!("stored the first {records}; --skip {next} resumes from there"),
+        _ => format!("stored {records} after the skipped ones; --skip {next} resumes from there"),
     }
 }
 
@@ -103,31 +115,6 @@ trait Parser {
     }
 }
 
-/// What parsers give records to.
-struct Out<'a> {
-    target: &'a mut dyn Target,
-    /// Where the present record begins.
-    line: u64,
-    to_skip: u64,
-    limit: ByteSize,
-    /// Whether the user was warned of something that every record may have.
-    has_doubted: bool,
-}
-
-impl Out<'_> {
-    fn give(&mut self, record: Record<'_>) -> anyhow::Result<()> {
-        if self.to_skip == 0 {
-            return self.target.take(record);
-        }
-        self.to_skip -= 1;
-        Ok(())
-    }
-
-    fn count_lines(&mut self, line_end: u8, bytes: &[u8]) {
-        self.line += memchr::memchr_iter(line_end, bytes).count() as u64;
-    }
-}
-
 /// One input on its way through a parser.
 struct Parsing<'a> {
     parser: Box<dyn Parser + 'a>,
@@ -147,7 +134,7 @@ impl Parsing<'_> {
 
     /// Reads once. Returns the number of bytes, or `None` at the end.
     fn read(&mut self, input: &mut impl Read, out: &mut Out<'_>) -> anyhow::Result<Option<usize>> {
-        self.buffer.resize(self.buffer.len().max(self.held + READ_BYTES / 2), 0);
+        grow(&mut self.buffer, self.held + READ_BYTES / 2);
         match input.read(&mut self.buffer[self.held..]) {
             Ok(0) => {
                 self.buffer[self.held] = b'\n';
@@ -181,6 +168,14 @@ impl Parsing<'_> {
         );
         Ok(())
     }
+}
+
+/// Makes a buffer at least this long. It grows by a quarter, since doubling one near the record limit can exhaust the memory.
+fn grow(buffer: &mut Vec<u8>, length: usize) {
+    if length > buffer.capacity() {
+        buffer.reserve_exact(length + length / 4 - buffer.len());
+    }
+    buffer.resize(length.max(buffer.len()), 0);
 }
 
 /// Names for a message, which the input has chosen.

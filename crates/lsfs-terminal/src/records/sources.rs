@@ -1,15 +1,18 @@
 //! The files of a command, or its standard input, one after the other.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use indicatif::ProgressBar;
 
-use super::{BadInput, Flow, Format, InputArgs, Out, Parsing, Target, bad};
+use super::rejects::RejectsFile;
+use super::{BadInput, Flow, Format, InputArgs, Out, Parsing, Target, bad, way_on};
 use crate::input::Input;
 use crate::progress;
 use crate::size::ByteSize;
+use crate::summary::counted;
 use crate::text::TextReader;
 
 const STANDARD_INPUT: &str = "-";
@@ -26,6 +29,10 @@ pub struct Sources<'a> {
     format: Format,
     paths: Vec<PathBuf>,
     bytes: Option<u64>,
+    rejects: Option<RejectsFile>,
+    /// The counts of the last read, without skipped records.
+    accepted: AtomicU64,
+    rejected: AtomicU64,
 }
 
 fn open(path: &Path) -> anyhow::Result<Input> {
@@ -46,7 +53,45 @@ impl<'a> Sources<'a> {
             let length = if path.exists() && !path.is_file() { None } else { open(path)?.remaining_bytes() };
             bytes = bytes.zip(length).map(|(before, length)| before + length);
         }
-        Ok(Sources { args, format, paths, bytes })
+        let inputs = paths.iter().map(|path| {
+            if path == Path::new(STANDARD_INPUT) { Path::new("/dev/stdin") } else { path.as_path() }
+        });
+        let rejects = args.rejects.as_deref().map(|path| RejectsFile::open(path, inputs)).transpose()?;
+        Ok(Sources {
+            args,
+            format,
+            paths,
+            bytes,
+            rejects,
+            accepted: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
+        })
+    }
+
+    /// The format that the flags give.
+    pub fn format(&self) -> Format {
+        self.format
+    }
+
+    /// How many records the target has accepted.
+    pub fn accepted(&self) -> u64 {
+        self.accepted.load(Ordering::Relaxed)
+    }
+
+    /// How many records were invalid.
+    pub fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
+    }
+
+    /// Like [`way_on`], for a target that has stored the first `stored` of the accepted records.
+    pub fn resume_hint(&self, stored: u64) -> String {
+        let (skipped, rejected) = (self.args.skip, self.rejected());
+        // If some accepted records are missing, it is unknown how many rejected ones came before them. Too small a --skip loses nothing.
+        if rejected == 0 || stored == 0 || stored != self.accepted() {
+            return way_on(skipped, stored);
+        }
+        let (records, next) = (counted(stored, "record"), skipped + stored + rejected);
+        format!("stored {records} and rejected {rejected}; --skip {next} resumes from there")
     }
 
     /// Whether there is a pipe or a terminal among them.
@@ -60,27 +105,43 @@ impl<'a> Sources<'a> {
             path.extension()
                 .is_some_and(|end| end.eq_ignore_ascii_case("csv") || end.eq_ignore_ascii_case("tsv"))
         };
-        if self.args.input_format.is_none() && self.format == Format::Lines && self.paths.iter().any(is_table)
+        if self.args.input_format.is_none()
+            && matches!(self.format, Format::Lines | Format::Text)
+            && self.paths.iter().any(is_table)
         {
             target.warn("each line becomes a record, also a header; --input-format csv reads a table");
         }
+        // A resumed load adds to the rejected records of the first attempt.
+        self.rejects.as_ref().filter(|_| self.args.skip == 0).map(RejectsFile::truncate).transpose()?;
+        let mut out = Out::new(target, self.args, limit, self.rejects.as_ref());
+        let read = self.read_all(&mut out);
+        self.accepted.store(out.accepted, Ordering::Relaxed);
+        self.rejected.store(out.rejected, Ordering::Relaxed);
+        let Some(first) = out.first_rejected.take() else { return read };
+        let count = format!("{} of {}", out.rejected, counted(out.accepted + out.rejected, "record"));
+        match &self.rejects {
+            Some(rejects) => {
+                let synced = rejects.sync();
+                out.target.warn(&format!("rejected {count}: see {}", rejects.path.display()));
+                read.and_then(|is_complete| synced.map(|()| is_complete))
+            }
+            None => read.and(Err(bad(format!(
+                "the dry run refused {count}, so a load would stop at {first}; --rejects FILE loads the others"
+            )))),
+        }
+    }
+
+    fn read_all(&self, out: &mut Out<'_>) -> anyhow::Result<bool> {
+        let what = if self.args.dry_run { "checking" } else { "loading" };
         let bar = self
             .bytes
             .filter(|bytes| *bytes > BAR_BYTES_MIN)
-            .map_or_else(ProgressBar::hidden, |bytes| progress::bar("loading", bytes));
-        let mut out = Out { target, line: 1, to_skip: self.args.skip, limit, has_doubted: false };
+            .map_or_else(ProgressBar::hidden, |bytes| progress::bar(what, bytes));
         for path in &self.paths {
-            out.line = 1;
-            match self.read(path, &mut out, &bar) {
+            out.begin_file((path != Path::new(STANDARD_INPUT)).then(|| path.display().to_string()));
+            match self.read(path, out, &bar) {
                 Ok(true) => {}
-                Err(error) if error.is::<BadInput>() => {
-                    let name = if path == Path::new(STANDARD_INPUT) {
-                        String::new()
-                    } else {
-                        format!("{}, ", path.display())
-                    };
-                    return Err(error).context(format!("{name}line {}", out.line));
-                }
+                Err(error) if error.is::<BadInput>() => return Err(error).context(out.position()),
                 ended => return ended,
             }
         }
@@ -95,8 +156,10 @@ impl<'a> Sources<'a> {
     }
 
     fn read(&self, path: &Path, out: &mut Out<'_>, bar: &ProgressBar) -> anyhow::Result<bool> {
-        let mut text = TextReader::new(open(path)?, self.format != Format::Lines);
+        let mut text =
+            TextReader::new(open(path)?, self.format != Format::Lines).with_charset(self.args.encoding);
         let mut parsing = Parsing::new(self.args, self.format);
+        let mut has_warned = false;
         loop {
             if let Some(input) = text.awaited() {
                 if parsing.parser.looks_ahead() && input.pauses_for(PAUSE) {
@@ -106,7 +169,12 @@ impl<'a> Sources<'a> {
                     return parsing.parse(Flow::Paused, out).map(|()| false);
                 }
             }
-            let Some(count) = parsing.read(&mut text, out)? else { return Ok(true) };
+            let read = parsing.read(&mut text, out);
+            if let Some(warning) = text.warning().filter(|_| !has_warned) {
+                has_warned = true;
+                out.target.warn(warning);
+            }
+            let Some(count) = read? else { return Ok(true) };
             bar.inc(count as u64);
         }
     }

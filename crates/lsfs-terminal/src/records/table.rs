@@ -1,14 +1,13 @@
 //! A record in each row of CSV or TSV.
 
-use std::collections::BTreeSet;
-
 use anyhow::ensure;
 
-use super::header::{self, SAMPLE_LINES, is_same_name};
-use super::rows::{Row, Rows, line_ends};
-use super::{Flow, Format, InputArgs, Out, Parser, Record, bad, listed};
-use crate::summary::counted;
-use crate::text::{MARK, NOT_UTF8};
+use super::columns::Columns;
+use super::header::{self, SAMPLE_LINES};
+use super::out::Warning;
+use super::rows::{Row, Rows, are_separate_rows, line_ends};
+use super::{Flow, Format, InputArgs, Out, Parser, bad};
+use crate::text::NEEDS_ENCODING;
 
 /// Long rows are looked at in smaller numbers.
 const SAMPLE_BYTES: usize = 1 << 20;
@@ -19,15 +18,35 @@ pub(super) struct Table<'a> {
     /// What lines are counted by.
     line_end: u8,
     has_title: bool,
+    delimiter: u8,
+    /// The line in which the previous row ended.
+    last_line: u64,
     rows: Option<Rows>,
-    columns: Option<Columns>,
+    body: Option<Body<'a>>,
+}
+
+/// The rows below the header.
+struct Body<'a> {
+    columns: Columns<'a>,
+    delimiter: u8,
+    /// Neither `--quoting` nor a quoted header says whether quotes enclose cells.
+    is_quoting_unknown: bool,
 }
 
 impl Table<'_> {
     pub(super) fn new(args: &InputArgs, format: Format) -> Table<'_> {
         let usual: &[u8] = if format == Format::Tsv { b"\t" } else { b"|,;\t" };
         let delimiters = args.delimiter.as_ref().map_or(usual, std::slice::from_ref);
-        Table { args, delimiters, line_end: b'\n', has_title: false, rows: None, columns: None }
+        Table {
+            args,
+            delimiters,
+            line_end: b'\n',
+            has_title: false,
+            delimiter: b',',
+            last_line: 0,
+            rows: None,
+            body: None,
+        }
     }
 
     /// Passes what is above the header, and sets `rows` once there is enough to tell.
@@ -69,10 +88,7 @@ impl Table<'_> {
         if self.has_title {
             out.target.warn(&format!("line {} is taken for the header, and the title above it is left out; --header-line names another", out.line));
         }
-        self.rows = Some(Rows::new(delimiter));
-        if !self.args.columns.is_empty() {
-            self.columns = Some(Columns::new(self.args, &self.args.columns, "--columns".to_string())?);
-        }
+        (self.delimiter, self.rows) = (delimiter, Some(Rows::new(delimiter, self.args.quoting)));
         Ok(done + title)
     }
 }
@@ -84,163 +100,99 @@ impl Parser for Table<'_> {
 
     fn parse(&mut self, held: &[u8], flow: Flow, out: &mut Out<'_>) -> anyhow::Result<usize> {
         let mut done = if self.rows.is_none() { self.begin(held, flow, out)? } else { 0 };
+        let args = self.args;
         while let Some(rows) = &mut self.rows {
             let empty = line_ends(&held[done..]);
             out.count_lines(self.line_end, &held[done..done + empty]);
             done += empty;
-            let Some(row) = rows.next(&held[done..])? else { break };
+            rows.header_width =
+                self.body.as_ref().filter(|body| body.is_quoting_unknown).map(|body| body.columns.width);
+            let Some(row) = rows.next(&held[done..], flow == Flow::Ended)? else { break };
             let raw = &held[done..done + row.length];
-            ensure!(str::from_utf8(raw).is_ok(), bad(NOT_UTF8));
-            ensure!(
-                row.is_well_quoted,
-                bad(
-                    "a quoted cell goes on after its closing quote: close it, or double the quotes inside it"
-                )
-            );
-            match &mut self.columns {
-                _ if row.text.trim_ascii().is_empty() => {}
-                Some(columns) => columns.give(&row, out)?,
-                None => self.columns = Some(Columns::of_header(self.args, &row, self.has_title, out)?),
+            let (text, line_end) = raw.split_at(raw.len() - 1);
+            let is_empty = row.is_well_quoted && row.text.trim_ascii().is_empty();
+            let is_header = self.body.is_none()
+                && !is_empty
+                && (args.header_line.is_some() || !args.no_header && args.columns.is_empty());
+            if self.body.is_none() && !is_empty {
+                if is_header {
+                    check_syntax(&row, text)?;
+                }
+                let columns = match args.columns.is_empty() {
+                    true if is_header => Columns::of_header(args, &row, self.has_title, out)?,
+                    true => Columns::numbered(args, row.width())?,
+                    false => Columns::of_flag(args)?,
+                };
+                let is_quoting_unknown = args.quoting.is_none() && !(is_header && row.was_quoted());
+                self.body = Some(Body { columns, delimiter: self.delimiter, is_quoting_unknown });
+                self.last_line = out.line;
             }
-            out.count_lines(self.line_end, raw);
+            if let Some(body) = self.body.as_mut().filter(|_| !is_header) {
+                // With one column, an empty line between rows may be a missing value.
+                if is_empty && (row.width() > 1 || row.was_quoted())
+                    || body.columns.width == 1 && out.line > self.last_line + 1
+                {
+                    out.warn_once(Warning::EmptyRow, || "rows whose cells are all empty are skipped".into());
+                }
+                if !is_empty {
+                    body.give(&row, raw, out).or_else(|error| out.reject(text, error))?;
+                }
+            }
+            out.count_lines(self.line_end, text);
+            self.last_line = out.line;
+            out.count_lines(self.line_end, line_end);
             done += row.length;
         }
         if flow == Flow::Ended {
             ensure!(
-                self.columns.is_some() || self.args.header_line.is_none(),
+                self.body.is_some() || args.header_line.is_none(),
                 bad("the input ends before --header-line")
             );
-            ensure!(done == held.len(), bad("a quote is never closed"));
+            ensure!(done == held.len(), bad("a quote is never closed: close it, or give --quoting none"));
         }
         Ok(done)
     }
 }
 
-struct Columns {
-    /// What comes before each cell in JSON.
-    labels: Vec<String>,
-    /// Columns after these have no name, and are left out where they are empty.
-    named: usize,
-    /// Where the names are from, and all of them as they were written.
-    origin: String,
-    written: String,
-    /// The header has a space after each delimiter, as people type it.
-    is_padded: bool,
-    /// That is also so in a title with a comma, which only the next row can tell.
-    may_be_title: bool,
-    key: Option<usize>,
-    value: Option<usize>,
-    object: Vec<u8>,
+fn check_syntax(row: &Row<'_>, raw: &[u8]) -> anyhow::Result<()> {
+    ensure!(str::from_utf8(raw).is_ok(), bad(NEEDS_ENCODING));
+    ensure!(
+        row.is_well_quoted,
+        bad(
+            "a quoted cell continues after its closing quote: double the quotes inside it, check --delimiter, or give --quoting none"
+        )
+    );
+    Ok(())
 }
 
-impl Columns {
-    fn of_header(
-        args: &InputArgs,
-        row: &Row<'_>,
-        has_title: bool,
-        out: &mut Out<'_>,
-    ) -> anyhow::Result<Columns> {
-        let cells = Vec::from_iter(row.cells().map(|cell| String::from_utf8_lossy(cell).into_owned()));
-        let is_number =
-            |cell: &String| cell.contains(char::is_numeric) && !cell.contains(char::is_alphabetic);
-        let is_unsplit = cells.len() == 1 && cells[0].contains([',', ';', '\t', '{']);
-        if (is_unsplit || cells.iter().any(is_number)) && args.guesses_header() {
-            let doubt = format!(
-                "the header {} looks like data: give --header-line, --columns or --delimiter",
-                listed(cells.iter())
-            );
-            // One guess must not rest on another.
-            ensure!(!has_title, bad(doubt));
-            out.target.warn(&doubt);
+impl Body<'_> {
+    fn give(&mut self, row: &Row<'_>, raw: &[u8], out: &mut Out<'_>) -> anyhow::Result<()> {
+        check_syntax(row, raw)?;
+        if row.has_stray_quote {
+            out.warn_once(Warning::StrayQuote, || {
+                "an unclosed quote is kept as a character, since the line has all its cells; \
+                 --quoting none keeps all quotes, and --quoting csv joins the lines"
+                    .into()
+            });
+        } else if self.is_quoting_unknown && row.was_quoted() {
+            self.warn_about_quotes(row, raw, out);
         }
-        Columns::new(args, &cells, format!("the header in line {}", out.line))
+        self.columns.give(row, out)
     }
 
-    fn new(args: &InputArgs, cells: &[String], origin: String) -> anyhow::Result<Columns> {
-        let width = cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(1, |last| last + 1);
-        // A title has empty cells above the last columns, too.
-        let usable = if args.guesses_header() { width } else { cells.len() };
-        let is_padded = width > 1 && cells[1..width].iter().all(|cell| cell.starts_with(' '));
-        let name = |(number, cell): (usize, &String)| match cell.trim() {
-            "" => format!("column{number}"),
-            name => name.to_string(),
-        };
-        let (names, mut seen) = (Vec::from_iter((1..).zip(&cells[..usable]).map(name)), BTreeSet::new());
-        if let Some(name) = names.iter().find(|name| !seen.insert(*name)) {
-            return Err(bad(format!("two columns are named {}: rename one", listed([name].into_iter()))));
+    /// Warns if a row whose quotes were removed is as plausible with them.
+    fn warn_about_quotes(&self, row: &Row<'_>, raw: &[u8], out: &mut Out<'_>) {
+        if are_separate_rows(raw, self.delimiter, self.columns.width, false) {
+            out.warn_once(Warning::JoinedRows, || {
+                "a quote joins lines that each have all their cells into one row; --quoting none keeps them apart"
+                    .into()
+            });
+        } else if self.delimiter == b'\t' && memchr::memchr2(b'"', b'\t', row.text).is_none() {
+            // A doubled quote or a quoted tab shows that the writer quotes cells.
+            out.warn_once(Warning::AmbiguousQuotes, || {
+                "quotes around cells are removed; --quoting none keeps them, and --quoting csv confirms this"
+                    .into()
+            });
         }
-        let find = |wanted: &String| {
-            let found = names
-                .iter()
-                .position(|name| name == wanted)
-                .or_else(|| names.iter().position(|name| is_same_name(name, wanted)));
-            found
-                .filter(|at| *at < width)
-                .ok_or_else(|| bad(format!("there is no column {wanted:?}, but {}", listed(names.iter()))))
-        };
-        let label = |(at, name): (usize, &String)| {
-            format!("{}{}:", if at == 0 { '{' } else { ',' }, serde_json::Value::from(name.as_str()))
-        };
-        Ok(Columns {
-            labels: names.iter().enumerate().map(label).collect(),
-            origin,
-            written: cells.concat(),
-            is_padded,
-            may_be_title: is_padded && args.guesses_header(),
-            named: width,
-            key: args.key_field.as_ref().map(find).transpose()?,
-            value: args.value_field.as_ref().map(find).transpose()?,
-            object: Vec::new(),
-        })
-    }
-
-    fn give(&mut self, row: &Row<'_>, out: &mut Out<'_>) -> anyhow::Result<()> {
-        let width = (self.named..row.width())
-            .rfind(|number| !row.cell(*number).trim_ascii().is_empty())
-            .map_or(self.named, |last| last + 1);
-        if row.width() < width || width > self.labels.len() {
-            let advice = match row.cells().any(|cell| cell.starts_with(b" \"")) {
-                true => "remove the space before its quote",
-                false => "correct the row, or give --delimiter or --header-line",
-            };
-            let (cells, columns) =
-                (counted(row.width() as u64, "cell"), counted(self.named as u64, "column"));
-            return Err(bad(format!("it has {cells}, but {} names {columns}: {advice}", self.origin)));
-        }
-        if std::mem::take(&mut self.may_be_title) && !row.cell(1).starts_with(b" ") {
-            out.target
-                .warn(&format!("{} may be a title; if so, give --header-line {}", self.origin, out.line));
-        }
-        if row.text.strip_prefix(MARK).unwrap_or(row.text) == self.written.as_bytes() {
-            self.written.clear();
-            out.target.warn(&format!(
-                "line {} repeats the header, and is stored as a row; give several files as arguments",
-                out.line
-            ));
-        }
-        let cell = |number| if self.is_padded { row.cell(number).trim_ascii() } else { row.cell(number) };
-        let key = self.key.map(cell);
-        ensure!(key.is_none_or(|key| !key.is_empty()), bad("its cell for --key-field is empty"));
-        if let Some(number) = self.value {
-            return out.give(Record { key, value: Some(cell(number)), ..Record::default() });
-        }
-        // Without a branch, this looks at many bytes at once.
-        let needs_escapes = row
-            .text
-            .iter()
-            .fold(false, |found, byte| found | (*byte < b' ') | (*byte == b'"') | (*byte == b'\\'));
-        self.object.clear();
-        for (number, label) in self.labels[..width].iter().enumerate() {
-            self.object.extend_from_slice(label.as_bytes());
-            if needs_escapes {
-                serde_json::to_writer(&mut self.object, str::from_utf8(cell(number))?)?;
-            } else {
-                self.object.push(b'"');
-                self.object.extend_from_slice(cell(number));
-                self.object.push(b'"');
-            }
-        }
-        self.object.push(b'}');
-        out.give(Record { key, value: Some(&self.object), ..Record::default() })
     }
 }

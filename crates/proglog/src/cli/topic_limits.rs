@@ -4,10 +4,12 @@ use std::ops::RangeInclusive;
 
 use proglog_kafka::client::{Client, ClientError};
 use proglog_kafka::protocol::ErrorCode;
-use proglog_wire::batch::NewRecord;
+use proglog_node::meta::Setting;
+use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer};
 
 /// More than a batch, a record and a header take beside their contents.
 const FRAME_BYTES: usize = 128;
+const TOO_LARGE: &str = "it is too large for the topic";
 
 pub(super) struct TopicLimits {
     needs_keys: bool,
@@ -34,6 +36,40 @@ impl TopicLimits {
         }
     }
 
+    /// The limits of a topic with the default settings.
+    pub(super) fn of_new_topic() -> TopicLimits {
+        let number = |name| Setting::of(name).ok().and_then(|it| it.default.parse().ok()).unwrap_or(i64::MAX);
+        TopicLimits {
+            needs_keys: false,
+            bytes: number("max.message.bytes") as usize,
+            ahead_ms: -number("message.timestamp.before.max.ms")..=number("message.timestamp.after.max.ms"),
+        }
+    }
+
+    /// Decides without the server whether the topic refuses a record.
+    pub(super) fn check(
+        &self,
+        record: &NewRecord<'_>,
+        now_ms: i64,
+        compression: Compression,
+    ) -> Result<(), &'static str> {
+        match self.doubt_about(record, now_ms) {
+            // The estimate of the size is an upper bound.
+            Some(TOO_LARGE) if self.fits_alone(record, compression) => {
+                let without_content =
+                    NewRecord { key: Some(b""), timestamp: record.timestamp, ..NewRecord::default() };
+                self.doubt_about(&without_content, now_ms).map_or(Ok(()), Err)
+            }
+            doubt => doubt.map_or(Ok(()), Err),
+        }
+    }
+
+    fn fits_alone(&self, record: &NewRecord<'_>, compression: Compression) -> bool {
+        let mut batch = BatchBuilder::new(compression, usize::MAX);
+        batch.push(record).is_ok()
+            && batch.finish(Producer::NONE).is_some_and(|bytes| bytes.len() <= self.bytes)
+    }
+
     pub(super) fn doubt_about(&self, record: &NewRecord<'_>, now_ms: i64) -> Option<&'static str> {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let headers: usize =
@@ -41,7 +77,7 @@ impl TopicLimits {
         if self.needs_keys && record.key.is_none() {
             Some("it has no key, which a compacted topic needs")
         } else if FRAME_BYTES + length(record.key) + length(record.value) + headers > self.bytes {
-            Some("it is too large for the topic")
+            Some(TOO_LARGE)
         } else {
             // -1 is Kafka's word for no timestamp.
             (record.timestamp != -1 && !self.ahead_ms.contains(&record.timestamp.saturating_sub(now_ms)))
