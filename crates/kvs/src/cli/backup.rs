@@ -9,21 +9,21 @@ use super::exit::Outcome;
 use super::store_dir::StoreDir;
 use super::{CommandResult, output};
 
-/// Copy the store, as it is at one moment, into an empty or new directory
+/// Back up a snapshot of the store into an empty or new directory
 ///
-/// Takes no lock: other processes go on writing. The copy is verified and durable when the command ends with 0; one
-/// that was cut short cannot be opened, remove it and begin again. The copy is a store itself: `kvs --dir COPY get KEY`
-/// reads it.
+/// Takes no lock: other processes can keep writing. Exit code 0 means that the backup is verified and durable. An
+/// interrupted backup cannot be opened: delete it and start again. A backup is itself a store, so
+/// `kvs --dir BACKUP get KEY` reads it.
 ///
-/// Prints how many keys it has, and the position from which `kvs watch --from` has all later changes.
+/// Prints the number of keys, and the position from which `kvs watch --from` has all later changes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kvs backup /backups/monday
   kvs --dir /srv/store backup --json /backups/monday")]
 pub(crate) struct BackupArgs {
-    /// Where the copy is made
+    /// The directory for the backup
     target: PathBuf,
-    /// As one line of JSON
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }

@@ -14,22 +14,22 @@ use super::exit::Outcome;
 use super::store_dir::StoreDir;
 use super::{CommandResult, output};
 
-/// Measure what a store reaches on this disk
+/// Measure a store's throughput and latency on this disk
 ///
-/// Makes a store of its own in a new directory inside of the one given with --dir, and removes it at the end, also
-/// after Ctrl-C. Keys have 16 bytes. Figures mean something on a machine that does nothing else; run it several times.
+/// Creates a temporary store inside --dir, and deletes it at the end, also after Ctrl-C. Keys have 16 bytes.
+/// Run the benchmark several times, on an idle machine.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kvs --dir /srv bench
   kvs --dir /srv bench --seconds 20 --value-bytes 4096 --json")]
 pub(crate) struct BenchArgs {
-    /// How long it takes in all, in seconds
+    /// The total duration in seconds
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Bytes of each value
+    /// The size of each value in bytes
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=1 << 20))]
     value_bytes: u32,
-    /// As one line of JSON
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }

@@ -10,11 +10,11 @@ use super::exit::Outcome;
 use super::store_dir::StoreDir;
 use super::{KEY_NOT_FOUND, output};
 
-/// Change a key only if its value is as expected
+/// Compare and swap: change a key only if it has the expected value
 ///
-/// Prints nothing if that was so. Otherwise prints the key's value (or `Key not found`), and ends with 1.
+/// Prints nothing on success. Otherwise prints the key's value (or `Key not found`), and exits with 1.
 ///
-/// Values are compared byte for byte. One that `kvs set KEY -` has read from a pipe usually ends with a line end, which
+/// Values are compared byte for byte. A value that `kvs set KEY -` read from a pipe usually ends with a line end, which
 /// $(...) drops: give it as $'me\n', or pipe the value without one, as `printf %s me` does.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -29,13 +29,13 @@ pub(crate) struct CasArgs {
     /// The value that the key must have
     #[arg(long, value_name = "VALUE", group = "expected", allow_hyphen_values = true)]
     expect: Option<OsString>,
-    /// The key must not be there
+    /// The key must not exist
     #[arg(long, group = "expected")]
     expect_missing: bool,
-    /// The value that it gets
+    /// The new value
     #[arg(long, value_name = "VALUE", group = "new", allow_hyphen_values = true)]
     set: Option<OsString>,
-    /// The key is removed
+    /// Delete the key
     #[arg(long, group = "new")]
     rm: bool,
 }

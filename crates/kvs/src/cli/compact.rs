@@ -8,7 +8,7 @@ use super::exit::Outcome;
 use super::store_dir::StoreDir;
 use super::{CommandResult, output};
 
-/// Give back the space of what no key needs any more
+/// Reclaim the disk space of overwritten and deleted values
 ///
 /// Prints the bytes of the log before and after.
 #[derive(Debug, clap::Args)]
@@ -19,7 +19,7 @@ pub(crate) struct CompactArgs {
     /// Show no progress
     #[arg(short, long)]
     quiet: bool,
-    /// As one line of JSON
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }

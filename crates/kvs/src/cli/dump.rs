@@ -13,8 +13,8 @@ use super::{CommandResult, output};
 /// Print all keys and values as lines of JSON, in the order of the keys
 ///
 /// Takes no lock: it works while another process writes, and prints the store as it was at one moment. If the writer
-/// gives back space that this needs, it ends with 3: start it again. What is damaged is left out and named on standard
-/// error, and the command ends with 4.
+/// compacts data that the dump still needs, the exit code is 3: run it again. Corrupt values are skipped and reported on
+/// standard error, and the exit code is 4.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kvs dump > store.jsonl

@@ -10,7 +10,7 @@ use super::{KEY_NOT_FOUND, output};
 
 /// Print the value of a key
 ///
-/// Takes no lock: it works while another process writes. If the key is not there, it prints `Key not found` and ends
+/// Takes no lock: it works while another process writes. For a missing key, prints `Key not found` and exits
 /// with 0, or with 1 if -e is given.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -20,7 +20,7 @@ use super::{KEY_NOT_FOUND, output};
 pub(crate) struct GetArgs {
     /// The key
     key: OsString,
-    /// End with 1 if the key is not there
+    /// Exit with 1 if the key does not exist
     #[arg(short, long)]
     exit_code: bool,
     /// Print no line end after the value

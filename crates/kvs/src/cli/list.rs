@@ -17,8 +17,8 @@ use super::{CommandResult, output};
 /// Print keys and values in the order of the keys
 ///
 /// A line for each key: the key, a tab, the value. Keys are compared as bytes. Takes no lock: it works while another
-/// process writes, and shows the store as it was at the start; if the writer gives back space meanwhile, the rest may
-/// be as it was a little later. A value that is damaged is named on standard error, and the command ends with 4.
+/// process writes, and shows the store as it was at the start; if the writer compacts meanwhile, later keys may
+/// show a newer state. A corrupt value is reported on standard error, and the exit code is 4.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kvs list user/                                     keys that begin with it
@@ -26,18 +26,18 @@ use super::{CommandResult, output};
   kvs list --reverse -n 10                           the last ten
   kvs list -0 --keys | xargs -0 -n 1 kvs rm")]
 pub(crate) struct ListArgs {
-    /// Only keys that begin with this
+    /// Only keys with this prefix
     prefix: Option<OsString>,
-    /// Only this key and those after it
+    /// Start at this key (inclusive)
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     from: Option<OsString>,
-    /// Only keys before this one
+    /// Stop before this key (exclusive)
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     to: Option<OsString>,
-    /// At most this many
+    /// The maximum number of keys
     #[arg(short = 'n', long, value_name = "COUNT")]
     limit: Option<u64>,
-    /// The last key first
+    /// List in descending key order
     #[arg(short, long)]
     reverse: bool,
     /// Only keys, no values

@@ -18,10 +18,10 @@ use super::{CommandResult, output};
   kvs repair --dry-run
   cp -a store copy && kvs --dir copy repair")]
 pub(crate) struct RepairArgs {
-    /// Only print what is damaged and what would be done; end with 4 if there is anything
+    /// Only print the damage and the planned repair; exit with 4 if there is damage
     #[arg(long, short = 'n')]
     dry_run: bool,
-    /// As one line of JSON
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }

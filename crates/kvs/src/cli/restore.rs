@@ -7,19 +7,19 @@ use super::exit::Outcome;
 use super::store_dir::StoreDir;
 use super::{CommandResult, output};
 
-/// Make the store from a backup; its directory must be empty or not there
+/// Restore the store from a backup, into an empty or new directory
 ///
-/// The backup is only read. The store is verified and durable when the command ends with 0; one that was cut short
-/// cannot be opened, remove it and begin again.
+/// The backup is only read. Exit code 0 means that the store is verified and durable. An interrupted restore
+/// cannot be opened: delete it and start again.
 ///
-/// Prints how many keys it has, and the position from which `kvs watch --from` has all changes made after the restore.
+/// Prints the number of keys, and the position from which `kvs watch --from` has all changes made after the restore.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   kvs --dir /srv/store restore /backups/monday")]
 pub(crate) struct RestoreArgs {
     /// The backup
     backup: PathBuf,
-    /// As one line of JSON
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }

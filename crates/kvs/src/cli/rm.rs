@@ -10,7 +10,7 @@ use super::{KEY_NOT_FOUND, output};
 
 /// Remove a key
 ///
-/// Prints nothing; or `Key not found`, and ends with 1, if it is not there.
+/// For a missing key, prints `Key not found` and exits with 1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kvs rm user/7

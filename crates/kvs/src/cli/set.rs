@@ -15,7 +15,7 @@ use super::store_dir::StoreDir;
 
 /// Set a key to a value
 ///
-/// Prints nothing. The pair is durable when the command ends with 0.
+/// Prints nothing. Exit code 0 means that the value is durable.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kvs set user/7 Ada
@@ -30,7 +30,7 @@ pub(crate) struct SetArgs {
     /// Take the value from a file
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
     file: Option<PathBuf>,
-    /// Compress the value, if that makes it shorter
+    /// The compression codec for the value: none, lz4 or zstd
     #[arg(long, value_name = "KIND", default_value = "none", value_parser = parse_compression)]
     compression: Compression,
 }

@@ -6,7 +6,7 @@ use super::exit::Outcome;
 use super::store_dir::StoreDir;
 use super::{CommandResult, output};
 
-/// Print what the store holds
+/// Print the store's key count and sizes
 ///
 /// The last line is the position from which `kvs watch --from` has all later changes.
 #[derive(Debug, clap::Args)]
@@ -14,7 +14,7 @@ use super::{CommandResult, output};
   kvs stats
   kvs stats --json | jq .keys")]
 pub(crate) struct StatsArgs {
-    /// As one line of JSON
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }

@@ -9,14 +9,14 @@ use super::exit::Outcome;
 use super::store_dir::StoreDir;
 use super::{CommandResult, output};
 
-/// Read everything and check it
+/// Read the whole store and verify its checksums
 ///
-/// Prints what is damaged, one line each, and ends with 4 if anything is.
+/// Prints one line for each corruption, and exits with 4 if there is any.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   kvs verify || echo damaged")]
 pub(crate) struct VerifyArgs {
-    /// As one line of JSON
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }

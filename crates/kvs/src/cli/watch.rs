@@ -24,7 +24,7 @@ const LOOK: Duration = Duration::from_millis(200);
 /// {"key":"k","value":"v","position":"..."}, with `null` for a remove, and `key_base64` or `value_base64` for other
 /// bytes than UTF-8. `kvs load` and `kvs batch` read such lines. Takes no lock.
 ///
-/// Ends with 1 if compaction has given back changes after the position: begin again from a backup or a dump.
+/// Exits with 1 if compaction has removed changes after the position: start again from a backup or a dump.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kvs watch                                  from now on, until Ctrl-C
@@ -34,13 +34,13 @@ pub(crate) struct WatchArgs {
     /// Begin after a position of an earlier line, or at `first`, the first change ever made, or `now`
     #[arg(long, value_name = "POSITION", default_value = "now", value_parser = parse_start)]
     from: FeedStart,
-    /// Only keys that begin with this
+    /// Only keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// End after this many lines
+    /// Exit after this many changes
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// End when there are no more changes, instead of waiting for them
+    /// Exit after the last change instead of waiting for more
     #[arg(long)]
     no_wait: bool,
 }
