@@ -18,6 +18,7 @@ enum Part {
     Value,
     Key,
     Offset,
+    Topic,
     Partition,
     Timestamp,
     Headers,
@@ -40,12 +41,13 @@ impl std::str::FromStr for Template {
                         "value" => Part::Value,
                         "key" => Part::Key,
                         "offset" => Part::Offset,
+                        "topic" => Part::Topic,
                         "partition" => Part::Partition,
                         "timestamp" => Part::Timestamp,
                         "headers" => Part::Headers,
                         other => {
                             return Err(format!(
-                                "there is no {{{other}}}, but {{value}}, {{key}}, {{offset}}, {{partition}}, {{timestamp}} and \
+                                "there is no {{{other}}}, but {{value}}, {{key}}, {{offset}}, {{topic}}, {{partition}}, {{timestamp}} and \
                              {{headers}}"
                             ));
                         }
@@ -53,14 +55,8 @@ impl std::str::FromStr for Template {
                     (part, end + 1)
                 }
                 '\\' => {
-                    let escaped = rest[1..].chars().next().ok_or("a \\ at the end stands for nothing")?;
-                    let text = match escaped {
-                        'n' => "\n".to_string(),
-                        't' => "\t".to_string(),
-                        '0' => "\0".to_string(),
-                        other => other.to_string(),
-                    };
-                    (Part::Text(text.into_bytes()), 1 + escaped.len_utf8())
+                    let (bytes, length) = unescape(&rest[1..])?;
+                    (Part::Text(bytes), 1 + length)
                 }
                 _ => {
                     let end = rest.find(['{', '\\']).unwrap_or(rest.len());
@@ -74,19 +70,48 @@ impl std::str::FromStr for Template {
     }
 }
 
+/// The bytes that the text after a backslash stands for, and the length of that text.
+fn unescape(text: &str) -> Result<(Vec<u8>, usize), String> {
+    let letter = text.chars().next().ok_or("a \\ at the end stands for nothing")?;
+    let number = |digits: std::ops::Range<usize>, radix: u32| {
+        text.get(digits)?.chars().try_fold(0, |number, digit| Some(number * radix + digit.to_digit(radix)?))
+    };
+    let byte = |number: u32| u8::try_from(number).ok().map(|byte| vec![byte]);
+    let utf8 = |letter: char| letter.to_string().into_bytes();
+    let unescaped = match letter {
+        'a' => Some((vec![0x07], 1)),
+        'b' => Some((vec![0x08], 1)),
+        'e' => Some((vec![0x1B], 1)),
+        'f' => Some((vec![0x0C], 1)),
+        'n' => Some((vec![b'\n'], 1)),
+        'r' => Some((vec![b'\r'], 1)),
+        't' => Some((vec![b'\t'], 1)),
+        'v' => Some((vec![0x0B], 1)),
+        'x' => number(1..3, 16).and_then(byte).zip(Some(3)),
+        'u' => number(1..5, 16).and_then(char::from_u32).map(utf8).zip(Some(5)),
+        '0'..='3' => number(0..3, 8).and_then(byte).zip(Some(3)).or((letter == '0').then(|| (vec![0], 1))),
+        _ if letter.is_alphanumeric() => None,
+        _ => Some((utf8(letter), letter.len_utf8())),
+    };
+    unescaped.ok_or_else(|| {
+        format!(r"invalid escape \{letter}: expected \n, \r, \t, \0, \x1f, \037, \u00e9, \{{ or \\")
+    })
+}
+
 impl Template {
     pub(super) fn has_fields(&self) -> bool {
         self.0.iter().any(|part| !matches!(part, Part::Text(_)))
     }
 
     /// The template's own text is not escaped.
-    pub(super) fn write(&self, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
+    pub(super) fn write(&self, topic: &str, record: &FetchedRecord, out: &mut impl Write) -> io::Result<()> {
         for part in &self.0 {
             match part {
                 Part::Text(text) => out.write_all(text)?,
                 Part::Value => shown(&mut *out).write_all(record.value.as_deref().unwrap_or_default())?,
                 Part::Key => shown(&mut *out).write_all(record.key.as_deref().unwrap_or_default())?,
                 Part::Offset => write!(out, "{}", record.offset)?,
+                Part::Topic => out.write_all(topic.as_bytes())?,
                 Part::Partition => write!(out, "{}", record.partition)?,
                 Part::Timestamp => write!(out, "{}", record.timestamp)?,
                 Part::Headers => {
@@ -203,7 +228,7 @@ pub(super) fn write_json(
 pub(super) const CSV_HEADER: &[u8] = b"partition,offset,timestamp,key,value,headers,base64\n";
 
 /// Writes text so that a spreadsheet takes it for no formula.
-fn write_cell(text: &str, out: &mut impl Write) -> io::Result<()> {
+pub(super) fn write_cell(text: &str, out: &mut impl Write) -> io::Result<()> {
     let is_formula = text.starts_with(['\t', '\r', '\n'])
         || text
             .trim_start_matches(|letter: char| letter.is_whitespace() || letter.is_control())
@@ -258,10 +283,21 @@ mod tests {
     fn templates_say_what_is_printed() {
         let template: Template = "{partition}/{offset}\\t{key} {headers} {timestamp}\\{x\\n".parse().unwrap();
         let mut out = Vec::new();
-        template.write(&record(), &mut out).unwrap();
+        template.write("t", &record(), &mut out).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "1/7\tk a=1,b= 1000{x\n");
         for (text, hint) in [("{valeu}", "{value}"), ("{value", "no }"), ("x\\", "at the end")] {
             assert!(text.parse::<Template>().unwrap_err().contains(hint), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_escape_has_its_usual_meaning_or_is_refused() {
+        let template: Template = r"\r\a\b\e\f\v\x1F\xff\001\033\0|\01\u00e9\\\}\ ".parse().unwrap();
+        let mut out = Vec::new();
+        template.write("t", &record(), &mut out).unwrap();
+        assert_eq!(out, b"\r\x07\x08\x1b\x0c\x0b\x1f\xff\x01\x1b\0|\x001\xc3\xa9\\} ");
+        for text in [r"\q", r"\N", r"\1", r"\400", r"\x1", r"\x+1", r"\ud800", r"\é"] {
+            assert!(text.parse::<Template>().unwrap_err().contains("invalid escape"), "{text}");
         }
     }
 
@@ -294,7 +330,7 @@ mod tests {
 
     #[test]
     fn fuzz_templates() {
-        let seeds = [r"{key}\t{value}\n", r"é \{ {partition}/{offset} {timestamp} {headers}"];
+        let seeds = [r"{key}\t{value}\r\n\x1f\033\u00e9", r"é \{ {partition}/{offset} {timestamp} {headers}"];
         lsfs_proof::fuzz_target(&seeds, |input| {
             let text = String::from_utf8_lossy(input);
             let Ok(Template(parts)) = text.parse::<Template>() else { return };
