@@ -2,6 +2,10 @@
 //!
 //! **Invariants.** A filter runs no code of its author's. On one record it takes bounded memory, and bounded time.
 
+mod compare;
+mod escapes;
+mod words;
+
 use std::collections::HashMap;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +21,12 @@ use cel::parser::PrattParser;
 use cel::{Context, ExecutionError, IdedExpr, Value};
 use regex::bytes::{Regex, RegexBuilder};
 
+use compare::{Number, texts_equal};
+use escapes::spellings;
+use words::Words;
+
+pub(crate) use compare::binary_integer;
+
 const TEXT_BYTES_MAX: usize = 1000;
 const DEPTH_MAX: u16 = 48;
 /// Each `+` may add a copy of the value.
@@ -25,7 +35,6 @@ const SUMS_MAX: usize = 4;
 const RECORD_BYTES_MAX: usize = 8 << 20;
 /// Nor the fields of a value that may have more parts: each takes up to 700 bytes.
 const JSON_PARTS_MAX: usize = 20_000;
-const WORDS_MAX: usize = 16;
 /// The size of a compiled pattern. A match cannot be stopped, and at worst takes as long as that size times the length of the text.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 const MATCH_WORK_MAX: usize = 1 << 31;
@@ -36,6 +45,8 @@ const TIME_MAX: Duration = Duration::from_millis(250);
 const JSON: &str = "@json";
 const KEY_JSON: &str = "@key";
 const IN_TIME: &str = "@in_time";
+/// The key where it is compared with a number.
+const NUMERIC_KEY: &str = "@numeric_key";
 
 /// A record, as a filter sees it.
 #[derive(Clone, Debug, Default)]
@@ -81,8 +92,28 @@ impl TryFrom<String> for Filter {
 #[derive(Clone, Debug)]
 enum Kind {
     /// Each must be somewhere in the record.
-    Words(Vec<Regex>),
+    Words(Words),
+    /// `key == CONSTANT`, the most common expression, needs no interpreter.
+    KeyText(String),
+    KeyNumber(Number),
     Expression(Arc<Expression>),
+}
+
+impl Kind {
+    fn of(expression: Expression) -> Kind {
+        if let Expr::Call(CallExpr { func_name, args, .. }) = &expression.tree.expr
+            && compare::replacement_of(operators::EQUALS) == Some(func_name.as_str())
+            && let [left, right] = &args[..]
+            && let (Expr::Ident(name), Expr::Literal(constant)) = (&left.expr, &right.expr)
+        {
+            match (name.as_str(), constant) {
+                ("key", LiteralValue::String(text)) => return Kind::KeyText(text.inner().to_string()),
+                (NUMERIC_KEY, LiteralValue::Int(number)) => return Kind::KeyNumber(Number::Int(*number)),
+                _ => {}
+            }
+        }
+        Kind::Expression(Arc::new(expression))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -125,16 +156,11 @@ impl FromStr for Filter {
         let words = match phrase.filter(|phrase| !phrase.contains('"')) {
             Some(phrase) => vec![phrase],
             None if text.contains(['=', '<', '>', '(', '[', '&', '|']) || text.trim().starts_with('!') => {
-                return Ok(Filter(Kind::Expression(Arc::new(Expression::parse(text)?))));
+                return Ok(Filter(Kind::of(Expression::parse(text)?)));
             }
             None => text.split_whitespace().collect(),
         };
-        if words.len() > WORDS_MAX {
-            return Err(format!("a filter may have {WORDS_MAX} words; put a longer text in double quotes"));
-        }
-        let pattern = |word| RegexBuilder::new(&regex::escape(word)).case_insensitive(true).build();
-        let words = words.into_iter().map(pattern).collect::<Result<_, _>>();
-        Ok(Filter(Kind::Words(words.map_err(|error| error.to_string())?)))
+        Ok(Filter(Kind::Words(Words::new(&words)?)))
     }
 }
 
@@ -147,7 +173,14 @@ impl Filter {
         let headers = record.headers.iter().flat_map(|(name, value)| [Some(*name), *value]);
         let parts = [record.value, record.key].into_iter().chain(headers).flatten();
         match &self.0 {
-            Kind::Words(words) => Ok(words.iter().all(|word| parts.clone().any(|part| word.is_match(part)))),
+            Kind::Words(words) => Ok(words.occur_in(parts)),
+            Kind::KeyText(text) => {
+                Ok(record.key.is_some_and(|key| texts_equal(&String::from_utf8_lossy(key), text)))
+            }
+            Kind::KeyNumber(number) => Ok(record
+                .key
+                .and_then(Number::of_key)
+                .is_some_and(|key| key.as_val().equals(number.as_val()))),
             Kind::Expression(_) if parts.clone().map(<[u8]>::len).sum::<usize>() > RECORD_BYTES_MAX => {
                 Err(FilterFault::Unfit(format!(
                     "expressions are tried on records of at most {RECORD_BYTES_MAX} bytes"
@@ -157,7 +190,12 @@ impl Filter {
         }
     }
 
-    /// The same with the JSON that a schema has made of key and value. A plain string loses its quotes, as text without a schema has none.
+    /// Whether a record's value need not be decoded for the filter.
+    pub(crate) fn reads_only_key(&self) -> bool {
+        matches!(self.0, Kind::KeyText(_) | Kind::KeyNumber(_))
+    }
+
+    /// Like [`Filter::matches`], with the JSON that a schema has made of key and value. A plain string loses its quotes, as text without a schema has none.
     #[doc(hidden)]
     pub fn matches_decoded(
         &self,
@@ -195,7 +233,7 @@ impl Checked {
         let inner: Vec<&mut IdedExpr> = match &mut node.expr {
             Expr::Literal(_) => Vec::new(),
             Expr::Ident(name) => {
-                if self.hides_key && name == KEY_JSON {
+                if self.hides_key && (name == KEY_JSON || name == NUMERIC_KEY) {
                     *name = "key".to_string();
                 }
                 self.names.push(name.clone());
@@ -204,6 +242,7 @@ impl Checked {
             Expr::Select(select) => vec![as_json(&mut select.operand)],
             Expr::Call(call) => {
                 self.note(call)?;
+                loosen(call);
                 call.target.as_deref_mut().into_iter().chain(&mut call.args).collect()
             }
             Expr::List(list) if list.elements.iter().all(is_constant) => list.elements.iter_mut().collect(),
@@ -259,6 +298,36 @@ impl Checked {
     }
 }
 
+/// Replaces CEL's strict comparisons with those of `compare`.
+fn loosen(call: &mut CallExpr) {
+    let is_variable =
+        |node: &IdedExpr, wanted: &str| matches!(&node.expr, Expr::Ident(name) if name == wanted);
+    let is_number = |node: &IdedExpr| {
+        matches!(
+            node.expr,
+            Expr::Literal(LiteralValue::Int(_) | LiteralValue::UInt(_) | LiteralValue::Double(_))
+        )
+    };
+    let is_numeric = |node: &IdedExpr| match &node.expr {
+        Expr::List(list) => list.elements.iter().all(is_number),
+        _ => is_number(node),
+    };
+    if let Some(replacement) = compare::replacement_of(&call.func_name) {
+        call.func_name = replacement.to_string();
+        if call.args.iter().any(is_numeric)
+            && let Some(key) = call.args.iter_mut().find(|node| is_variable(node, "key"))
+        {
+            *key = name(NUMERIC_KEY);
+        }
+    } else if call.func_name == "contains"
+        && call.args.len() == 1
+        && let Some(whole) = call.target.take_if(|it| is_variable(it, "key") || is_variable(it, "value"))
+    {
+        call.func_name = compare::CONTAINS.to_string();
+        call.args.insert(0, *whole);
+    }
+}
+
 fn name(name: &str) -> IdedExpr {
     IdedExpr { id: 0, expr: Expr::Ident(name.to_string()) }
 }
@@ -305,12 +374,14 @@ impl Expression {
         checked.walk(&mut tree, 0)?;
         checked.names.sort();
         checked.names.dedup();
-        checked.names.retain(|name| name == JSON || name == KEY_JSON || !name.starts_with('@'));
+        checked
+            .names
+            .retain(|name| [JSON, KEY_JSON, NUMERIC_KEY].contains(&name.as_str()) || !name.starts_with('@'));
         Ok(Expression { tree, names: checked.names, patterns: Arc::new(checked.patterns) })
     }
 
     fn matches(&self, record: &Candidate<'_>) -> Result<bool, FilterFault> {
-        static FUNCTIONS: LazyLock<Arc<cel::Env>> = LazyLock::new(|| Arc::new(cel::Env::stdlib()));
+        static FUNCTIONS: LazyLock<Arc<cel::Env>> = LazyLock::new(|| Arc::new(compare::environment()));
 
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let parse = |part: Option<&[u8]>| {
@@ -334,7 +405,9 @@ impl Expression {
                             format!("this pattern is tried on at most {most} bytes"),
                         ))
                     }
-                    Some(pattern) if clock.is_in_time() => Ok(pattern.regex.is_match(text.as_bytes())),
+                    Some(pattern) if clock.is_in_time() => {
+                        Ok(spellings(text.as_bytes()).any(|text| pattern.regex.is_match(&text)))
+                    }
                     _ => Ok(false),
                 };
             context
@@ -352,6 +425,11 @@ impl Expression {
                     let pairs = record.headers.iter().map(|(name, value)| (text(name), value.map(text)));
                     Some(pairs.collect::<HashMap<_, _>>().into())
                 }
+                NUMERIC_KEY => Some(match record.key.and_then(Number::of_key) {
+                    Some(Number::Int(number)) => Value::Int(*number.inner()),
+                    Some(Number::Double(number)) => Value::Float(*number.inner()),
+                    None => record.key.map(text).into(),
+                }),
                 KEY_JSON => parse(record.key).as_ref().map(value_of),
                 JSON => json.as_ref().map(value_of),
                 field => json.as_ref().and_then(|json| json.get(field)).map(value_of),
@@ -373,6 +451,9 @@ impl Expression {
             }
             Err(ExecutionError::UndeclaredReference(name) | ExecutionError::NoSuchKey(name)) => {
                 unfit(format!("there is no field or function {name}; text needs quotes"))
+            }
+            Err(ExecutionError::FunctionError { function, message }) if function.starts_with('@') => {
+                unfit(message)
             }
             Err(error) => unfit(error.to_string()),
         }
@@ -440,6 +521,65 @@ mod tests {
         ] {
             assert_eq!(apply(filter, ORDER), Ok(is_wanted), "{filter}");
         }
+    }
+
+    #[test]
+    fn cells_are_compared_as_what_they_spell() {
+        let row = r#"{"id": "1002", "price": " 9.50", "cost": "10", "paid": "TRUE", "n": 7, "day": "2027-01-03", "ids": ["4"]}"#;
+        for (filter, is_wanted) in [
+            ("id == 1002 && 1002.0 == id && id in [1, 1002] && 4 in ids", true),
+            ("id != 1002 || id == 100 || id == '01002' || day == 2027", false),
+            ("id > 999 && price <= 9.5 && price < cost && cost > '9'", true),
+            ("paid == true && paid != false && n == '7' && n < '10'", true),
+            ("day > '2027' && day < '2027-02' && type(id) == string", true),
+        ] {
+            assert_eq!(apply(filter, row), Ok(is_wanted), "{filter}");
+        }
+        assert_eq!(
+            apply("day > 5", row).unwrap_err(),
+            r#"the text "2027-01-03" cannot be compared with int"#
+        );
+    }
+
+    #[test]
+    fn escapes_hide_no_text() {
+        let value =
+            r#"{"city": "Z\u00fcrich \ud83d\ude00", "url": "a\/b", "inner": "{\"to\": \"K\\u00f6ln\"}"}"#;
+        for filter in [
+            "zürich 😀 a/b Köln",
+            "u00fc",
+            r#""Zürich 😀""#,
+            "value.contains('Köln')",
+            "value.matches('Zür+')",
+        ] {
+            assert_eq!(apply(filter, value), Ok(true), "{filter}");
+        }
+        assert_eq!(apply("Zurich", value), Ok(false));
+    }
+
+    #[test]
+    fn keys_match_in_each_spelling_with_and_without_the_interpreter() {
+        let cases: [(&str, Option<&[u8]>, bool); 10] = [
+            ("key == 77", Some(b"77"), true),
+            ("key == 77", Some(br#""77""#), true),
+            ("key == 77", Some(&[0, 0, 0, 77]), true),
+            ("key == -2", Some(&(-2i64).to_be_bytes()), true),
+            ("key in [5, 77]", Some(&77i64.to_be_bytes()), true),
+            ("key == 1633771873", Some(b"aaaa"), false),
+            ("key == 77", None, false),
+            ("key == '77'", Some(b"077"), false),
+            ("key == 'ü'", Some(br#""\u00fc""#), true),
+            ("key == ''", None, false),
+        ];
+        for (text, key, is_wanted) in cases {
+            for text in [text.to_string(), format!("{text} && true")] {
+                let record = Candidate { key, ..Candidate::default() };
+                assert_eq!(text.parse::<Filter>().unwrap().matches(&record), Ok(is_wanted), "{text} {key:?}");
+            }
+        }
+        assert!(
+            ["key == 77", "key == 'a'"].iter().all(|text| text.parse::<Filter>().unwrap().reads_only_key())
+        );
     }
 
     #[test]
