@@ -53,6 +53,8 @@ use connection::Connection;
 pub use consumer::{Consumer, Fetched, FetchedRecord};
 #[doc(hidden)]
 pub use producer::ProducerIdentity;
+#[doc(hidden)]
+pub use producer::partition_for_key;
 pub use producer::{Place, Producer, ProducerOptions};
 pub use proglog_wire::start::Start;
 pub use security::{Credentials, Security};

@@ -287,7 +287,7 @@ impl Producer {
         }
         let lane = match (partition, record.key) {
             (Some(partition), _) => partition,
-            (None, Some(key)) => (murmur2(key) & 0x7FFF_FFFF) as usize % self.lanes.len(),
+            (None, Some(key)) => partition_for_key(key, self.lanes.len()),
             (None, None) => {
                 if self.lanes[self.present].taken() != self.present_taken {
                     self.next_lane();
@@ -492,6 +492,11 @@ impl Sending {
             None => Err(ClientError::refused(what(), ErrorCode::UNKNOWN_SERVER_ERROR.0, None)),
         }
     }
+}
+
+/// The partition in which Kafka's Java producer puts a key.
+pub fn partition_for_key(key: &[u8], partitions: usize) -> usize {
+    (murmur2(key) & 0x7FFF_FFFF) as usize % partitions
 }
 
 /// The hash by which Kafka's clients choose the partition of a key.

@@ -280,7 +280,8 @@ impl TopicSettings {
     }
 
     /// What becomes of a batch that comes now.
-    pub(crate) fn intake(&self, now_ms: i64) -> Intake {
+    #[doc(hidden)]
+    pub fn intake(&self, now_ms: i64) -> Intake {
         Intake {
             now_ms,
             stamps: self.text(TIMESTAMP_TYPE) == "LogAppendTime",

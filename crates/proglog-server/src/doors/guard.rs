@@ -46,14 +46,18 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
             "GET",
             ["v1", "topics", _] | ["v1", "topics", _, "explain" | "storage" | "timeline" | "offsets"],
         ) => may(Describe, topic),
-        ("GET", ["v1", "topics", _, "records" | "tail", ..]) => may(Consume, topic),
-        ("POST", ["v1", "topics", _, "records"]) => may(Produce, topic),
+        ("GET", ["v1", "topics", _, "records" | "tail" | "search" | "export", ..]) => may(Consume, topic),
+        ("POST", ["v1", "topics", _, "records" | "webhook"]) => may(Produce, topic),
         ("GET", ["v1", "tables", _]) | ("POST", ["v1", "tables", _, "sync"]) => may(Consume, topic),
         ("PATCH", ["v1", "topics", _]) | ("POST", ["v1", "tables", _, "rebuild"]) => may(Alter, topic)
             .and_then(|()| node.authorizer().authorize(caller, Operation::AlterConfigs, topic)),
         ("DELETE", ["v1", "topics", _]) | ("POST", ["v1", "topics", _, "trim"]) => may(Delete, topic),
+        ("GET", ["v1", "tables", _, "misfits"]) => may(Consume, topic),
+        ("GET", ["v1", "topic-settings"]) | ("POST", ["console", "session"]) => Ok(()),
         ("GET", ["v1", "groups", _]) => may(Describe, group),
         ("PATCH", ["v1", "groups", _]) => may(Consume, group),
+        // The body says whether it is a dry run, so the handler checks the rest.
+        ("POST", ["v1", "groups", _, "reset" | "delete-offsets"]) => may(Describe, group),
         ("DELETE", ["v1", "groups", _]) => may(Delete, group),
         ("GET", ["v1", "transactions", _]) => may(Describe, Resource::transactional_id(name)),
         ("POST", ["v1", "transactions", _, "abort"]) => may(Produce, Resource::transactional_id(name)),
@@ -90,6 +94,9 @@ async fn identify(
     token: Option<String>,
 ) -> Result<Arc<Caller>, String> {
     if let Some(token) = token {
+        if node.authorizer().is_session(&token) {
+            return node.authorizer().log_in_by_session(&connected, &token);
+        }
         return log_in_by_bearer(node, oidc, &connected, &token).await;
     }
     let authorizer = node.authorizer();
@@ -176,6 +183,10 @@ async fn pass(
         Some(Err(_)) => Some(seat.guessing.lock().await),
         turn => turn.and_then(Result::ok),
     };
+    // Any form can post to a webhook, so the console's cookie must not count there, even if the browser hides the form's origin.
+    if request.method() == Method::POST && is_webhook(request.uri().path()) {
+        request.headers_mut().remove(header::COOKIE);
+    }
     let token = console::token(&request);
     let oidc = request.extensions().get::<Arc<Oidc>>().cloned();
     let identified = identify(node, oidc.as_deref(), connected, request.headers(), token).await;
@@ -200,6 +211,10 @@ async fn pass(
         }
         Err(denied) => refusal(request.headers(), codes_of(&denied), denied.to_string()),
     }
+}
+
+fn is_webhook(path: &str) -> bool {
+    path.strip_prefix("/v1/topics/").is_some_and(|rest| rest.split('/').nth(1) == Some("webhook"))
 }
 
 /// What HTTP and gRPC call a denial.

@@ -27,6 +27,21 @@ pub(crate) async fn call(
 
 pub(crate) const JSON: &str = "Content-Type: application/json\r\n";
 
+/// Creates the admin `root`, and `ana` with these resources and actions. Returns the headers of their requests.
+pub(crate) async fn sign_up(running: &Running, rights: &[(&str, &str)]) -> [String; 2] {
+    let add_user = async |name: &str| {
+        let (_, added) = call(running, "POST", "/v1/users", JSON, &json!({"name": name})).await;
+        format!("{JSON}Authorization: Bearer {}\r\n", added["token"].as_str().unwrap())
+    };
+    let headers = [add_user("root").await, add_user("ana").await];
+    let acl =
+        |principal, resource, action| json!({"principal": principal, "resource": resource, "action": action});
+    let mut acls = vec![acl("root", "cluster", "admin"), acl("root", "topic:*", "admin")];
+    acls.extend(rights.iter().map(|(resource, action)| acl("ana", *resource, *action)));
+    assert!(call(running, "PATCH", "/v1/acls", &headers[0], &json!({"add": acls})).await.0 < 300);
+    headers
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_are_made_changed_and_deleted() {
     let dir = tempfile::tempdir().unwrap();

@@ -185,6 +185,8 @@ impl Server {
         };
         let guarding = (Arc::clone(&context.node), Arc::new(sites));
         let watching = super::console::routes(Arc::clone(&shared), options.program, options.others.parts)?;
+        let audit = Arc::new(super::produce::ProduceAudit::default());
+        let producing = super::produce::routes(Arc::clone(&shared), Arc::clone(&audit));
         let others = options.others.routes.layer(Extension(Stopping(stopping.clone())));
         let registry = registry::routes(Arc::clone(&shared))
             .route_layer(middleware::from_fn_with_state(guarding.clone(), guard))
@@ -205,6 +207,7 @@ impl Server {
                 }
                 None => Router::new().fallback(unknown).layer(guard.clone()),
             };
+            let own = own.merge(producing.clone());
             let routes =
                 own.merge(watching.clone()).merge(others.clone()).layer(guard).merge(registry.clone());
             let routes = routes.merge(console::router(rest.clone())).fallback_service(rest);
@@ -219,8 +222,10 @@ impl Server {
             threads.push((thread.clone(), Arc::new(doors)));
         }
         let lobby = Lobby::new((options.memory_bytes / BYTES_FOR_A_SEAT).max(SEATS_MIN));
-        let accepting =
-            tokio::spawn(supervisor.watch("client listener", accept(listeners, lobby, threads, stopping)));
+        let serving = async move {
+            audit.summarize_during(&shared.node, accept(listeners, lobby, threads, stopping)).await;
+        };
+        let accepting = tokio::spawn(supervisor.watch("client listener", serving));
         Ok(Server { address, stop, accepting })
     }
 

@@ -31,7 +31,7 @@ fn classify(method: &Method, path: &str) -> Option<(QuotaKey, bool)> {
     let operation =
         path.strip_prefix("/log.v1.Log/").or_else(|| path.strip_prefix("/v1/topics/")?.split('/').nth(1))?;
     match operation {
-        "records" if method == Method::POST => Some((QuotaKey::ProducerByteRate, false)),
+        "records" | "webhook" if method == Method::POST => Some((QuotaKey::ProducerByteRate, false)),
         "Produce" => Some((QuotaKey::ProducerByteRate, false)),
         "ProduceStream" => Some((QuotaKey::ProducerByteRate, true)),
         "Consume" | "records" => Some((QuotaKey::ConsumerByteRate, false)),

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use proglog_node::access::{Action, Caller, Resource};
 use proglog_node::meta::{RegisteredSchema, RegistryMode, Schemas, SubjectVersion};
 use proglog_node::node::Node;
-use proglog_schema::{Compatibility, Reference, Schema, Source};
+use proglog_schema::{Compatibility, Encoder, Reference, Schema, Source};
 
 use super::fault::{Fault, Outcome, refuse};
+use crate::doors::http::Failed;
 
 /// As a version's number.
 pub(super) const LATEST: i32 = -1;
@@ -31,6 +32,22 @@ impl View {
             true => self.parse(&registered.source).map_err(|fault| fault.1),
             false => Err(format!("{} is not allowed `consume` on its subject", self.caller.principal)),
         })
+    }
+
+    /// Encodes records by a version of a subject, by default the latest.
+    pub(in crate::doors) fn encoder(
+        &self,
+        subject: &str,
+        version: Option<u32>,
+        message: Option<&str>,
+    ) -> Result<Encoder, Failed> {
+        let number = version.map_or(LATEST, |number| i32::try_from(number).unwrap_or(i32::MAX));
+        let find = || -> Outcome<Encoder> {
+            self.authorize_read(subject)?;
+            let (_, SubjectVersion { id, .. }) = self.version(subject, number, false)?;
+            self.parse(&self.by_id(id)?.source)?.into_encoder(id, message).map_err(Fault::invalid)
+        };
+        find().map_err(|fault| Failed(fault.status(), format!("cannot encode by {subject}: {}", fault.1)))
     }
 
     pub(super) fn parse(&self, source: &Source) -> Outcome<Schema> {

@@ -1,0 +1,176 @@
+//! The JSON of `POST /v1/topics/NAME/records`.
+
+use std::fmt;
+
+use axum::http::StatusCode;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use crate::doors::http::Failed;
+
+const RECORDS_MAX: usize = 10_000;
+
+pub(super) struct ProduceRequest {
+    pub(super) records: Vec<PostedRecord>,
+    /// Whether the records came as a list, and are answered as one.
+    pub(super) is_list: bool,
+    pub(super) key_schema: Option<SchemaChoice>,
+    pub(super) value_schema: Option<SchemaChoice>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a record, such as {\"value\": {\"text\": \"hello\"}}")]
+pub(super) struct PostedRecord {
+    pub(super) partition: Option<i32>,
+    pub(super) time_ms: Option<i64>,
+    pub(super) key: Option<Payload>,
+    pub(super) value: Option<Payload>,
+    #[serde(default)]
+    pub(super) headers: Vec<(Payload, Option<Payload>)>,
+}
+
+/// The registered schema that encodes keys or values.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a schema, such as {\"subject\": \"orders-value\"}")]
+pub(super) struct SchemaChoice {
+    pub(super) subject: String,
+    pub(super) version: Option<u32>,
+    pub(super) message: Option<String>,
+}
+
+/// The bytes of a key, value or header. An error is kept until the record's index can be named with it.
+#[derive(Deserialize)]
+#[serde(from = "PayloadJson")]
+pub(super) struct Payload(pub(super) Result<Vec<u8>, PayloadError>);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PayloadError {
+    #[error("only a part of {0} bytes was sent")]
+    Truncated(usize),
+    #[error("invalid base64: {0}")]
+    Base64(base64::DecodeError),
+    #[error("expected exactly one of \"text\", \"base64\" and \"json\"")]
+    Ambiguous,
+}
+
+/// It has `bytes` and `is_cut` so that a record can be posted as it was read.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "{\"text\": …}, {\"base64\": …} or {\"json\": …}")]
+struct PayloadJson {
+    text: Option<String>,
+    base64: Option<String>,
+    #[serde(deserialize_with = "including_null")]
+    json: Option<Box<RawValue>>,
+    bytes: usize,
+    is_cut: bool,
+}
+
+fn including_null<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Box::<RawValue>::deserialize(json).map(Some)
+}
+
+impl From<PayloadJson> for Payload {
+    fn from(sent: PayloadJson) -> Payload {
+        Payload(match (sent.text, sent.base64, sent.json) {
+            _ if sent.is_cut => Err(PayloadError::Truncated(sent.bytes)),
+            (Some(text), None, None) => Ok(text.into_bytes()),
+            (None, Some(base64), None) => BASE64_STANDARD.decode(base64).map_err(PayloadError::Base64),
+            (None, None, Some(json)) => Ok(Box::<str>::from(json).into_string().into_bytes()),
+            _ => Err(PayloadError::Ambiguous),
+        })
+    }
+}
+
+/// A list whose length is checked while it is parsed: `{}` takes far more memory than two bytes.
+struct RecordList(Vec<PostedRecord>);
+
+impl<'de> Deserialize<'de> for RecordList {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<RecordList, D::Error> {
+        json.deserialize_seq(RecordList(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for RecordList {
+    type Value = RecordList;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a list of records")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<RecordList, A::Error> {
+        while let Some(record) = items.next_element()? {
+            if self.0.len() == RECORDS_MAX {
+                return Err(A::Error::custom(format!("a list has at most {RECORDS_MAX} records")));
+            }
+            self.0.push(record);
+        }
+        Ok(self)
+    }
+}
+
+/// One record, or `records`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a record or a list of records")]
+struct BodyJson {
+    partition: Option<i32>,
+    time_ms: Option<i64>,
+    key: Option<Payload>,
+    value: Option<Payload>,
+    headers: Vec<(Payload, Option<Payload>)>,
+    records: Option<RecordList>,
+    key_schema: Option<SchemaChoice>,
+    value_schema: Option<SchemaChoice>,
+}
+
+impl ProduceRequest {
+    pub(super) fn parse(body: &[u8]) -> Result<ProduceRequest, Failed> {
+        let parsed = if body.trim_ascii_start().starts_with(b"[") {
+            serde_json::from_slice(body).map(|list| BodyJson { records: Some(list), ..BodyJson::default() })
+        } else {
+            serde_json::from_slice(body)
+        };
+        let BodyJson { partition, time_ms, key, value, headers, records, key_schema, value_schema } = parsed
+            .map_err(|error| {
+                let status =
+                    if error.is_data() { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::BAD_REQUEST };
+                Failed(status, format!("invalid request: {:.500}", error.to_string()))
+            })?;
+        let has_record_fields = partition.is_some()
+            || time_ms.is_some()
+            || key.is_some()
+            || value.is_some()
+            || !headers.is_empty();
+        let (records, is_list) = match records {
+            None => (vec![PostedRecord { partition, time_ms, key, value, headers }], false),
+            Some(RecordList(records)) if !has_record_fields => (records, true),
+            Some(_) => {
+                let reason =
+                    "with \"records\", put partition, time_ms, key, value and headers into each record";
+                return Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, reason.to_string()));
+            }
+        };
+        Ok(ProduceRequest { records, is_list, key_schema, value_schema })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_a_request_has_the_records_of_its_json() {
+        let seeds = [
+            r#"{"partition": 1, "key": {"base64": "/w=="}, "headers": [[{"text": "a"}, null]]}"#,
+            r#"{"records": [{"value": {"json": [1e3, null]}}, {}], "value_schema": {"subject": "s"}}"#,
+            r#"[{"time_ms": 7, "value": {"text": "a", "bytes": 9, "is_cut": true}}]"#,
+        ];
+        lsfs_proof::fuzz_target(&seeds, |input| {
+            let Ok(request) = ProduceRequest::parse(input) else { return };
+            let Ok(json) = serde_json::from_slice::<serde_json::Value>(input) else { return };
+            let list = json.as_array().or(json["records"].as_array());
+            assert_eq!((request.is_list, request.records.len()), (list.is_some(), list.map_or(1, Vec::len)));
+        });
+    }
+}
