@@ -53,6 +53,7 @@ def topics(tour: Tour, node: Server) -> None:
     tour.run("proglog topic create", "orders --json")
     tour.run("proglog topic create", "orders")
     tour.run("proglog produce", "orders -K : --json", RECORDS)
+    tour.run("proglog produce", "orders -K : --dry-run --json", RECORDS)
     tour.run("proglog consume", "orders --group billing --count 2 --json")
     tour.run("proglog group reset", "billing --topic orders --to 1 --json")
     node.ask("POST /v1/topics", {"name": "spare", "partitions": 1, "settings": {"retention.ms": "86400000"}})
@@ -68,6 +69,11 @@ def topics(tour: Tour, node: Server) -> None:
     node.ask("GET /v1/topics/<spare>/records/<0>/<0>")
     node.ask("GET /v1/topics/<spare>/records/<0>/<0>/value")
     node.ask("POST /v1/topics/<spare>/trim", {"partition": 0, "before": 1})
+    node.ask("POST /v1/topics/<spare>/records", {"records": [{"key": {"text": "k"}, "value": {"json": 1}}]})
+    node.ask("POST /v1/topics/<spare>/webhook?key=k", {"any": "body"})
+    node.ask("GET /v1/topics/<spare>/search?limit=1", until='"is_done":true')
+    node.ask("GET /v1/topics/<spare>/export")
+    tour.run("proglog topic trim", "spare --all --dry-run --json")
     tour.run("proglog topic trim", "spare --all --json")
     tour.run("proglog topic alter", "orders --config retention.ms=1d --json")
     tour.run("proglog import", "events spare --json")
@@ -76,7 +82,11 @@ def topics(tour: Tour, node: Server) -> None:
     node.ask("GET /v1/topics/<nothing>")
     tour.run("proglog topic describe", "nothing")
     node.ask("PATCH /v1/groups/<billing>", {"offsets": [{"topic": "orders", "partition": 0, "offset": 2}]})
+    tour.run("proglog group reset", "billing --topic orders:0 --shift-by -1 --dry-run --json")
+    tour.run("proglog group delete-offsets", "billing --topic orders --dry-run --json")
     tour.run("proglog consume", "orders --group spare --format {offset}")
+    node.ask("POST /v1/groups/<spare>/reset", {"topic": "orders", "partitions": [0], "shift_by": -1})
+    node.ask("POST /v1/groups/<spare>/delete-offsets", {"topic": "orders"})
     node.ask("DELETE /v1/groups/<spare>")
 
 
@@ -96,6 +106,8 @@ def topic_tables(tour: Tour, node: Server) -> None:
         tour.run(f"proglog table {action}", "orders --json")
     node.ask("GET /v1/tables")
     node.ask("GET /v1/tables/<orders>")
+    node.ask("GET /v1/tables/<orders>/misfits")
+    node.ask("GET /v1/topic-settings")
     tour.run("proglog table", "--json")
     tour.run("proglog table list", "--json")
     tour.run("proglog table describe", "orders --json")
@@ -158,6 +170,11 @@ def watching(tour: Tour, node: Server) -> None:
 
 
 def access(tour: Tour, node: Server) -> None:
+    tour.environment["XDG_CONFIG_HOME"] = str(tour.folder / "config")
+    tour.run("proglog profile create", "spare --server 127.0.0.1:1")
+    tour.run("proglog profile describe", "spare --json")
+    for name in ("profile", "profile list"):
+        tour.run(f"proglog {name}", "--json")
     tour.run("proglog user add", "shop --valid-for 1h --json")
     node.ask("POST /v1/users", {"name": "shop", "valid_for_ms": 3_600_000})
     tour.run("proglog user s3-key", "shop --json")
@@ -171,6 +188,7 @@ def access(tour: Tour, node: Server) -> None:
     tour.run("proglog acl list", "--json")
     tour.run("proglog acl remove", "shop orders produce --json")
     node.ask("DELETE /v1/users/<shop>")
+    node.ask("POST /console/session")
     node.ask("PUT /console/token")
     node.ask("DELETE /console/token")
 

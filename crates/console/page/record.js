@@ -21,10 +21,11 @@ function sendAgain(topic, record) {
     : shown?.base64 == null ? { text } : { base64: text.replace(/\s/g, '') }
   confirm(`Send a new record to ${topic}?`, 'Send', () => ({
     content: [field('key', 'Key', 1), field('value', 'Value', 10),
-      h('label', 'Partition. It does not follow the key: the records of another key may be in another one', h('input', { name: 'partition', type: 'number', min: 0, required: true, value: record.partition })),
-      note(`It goes to the end, with ${plural(record.headers.length, 'header')} as before. Every consumer of the topic will read it.`)],
+      h('label', `Partition (default: ${record.partition}, or that of the new key if you change the key)`, h('input', { name: 'partition', type: 'number', min: 0 })),
+      note(`The record is appended with the same ${plural(record.headers.length, 'header')}. Every consumer of the topic will read it.`)],
   }), async ({ key, value, partition }) => {
-    const sent = await change('POST', url(['topics', topic, 'records']), { partition: +partition, headers: record.headers, key: edited(record.key, key), value: edited(record.value, value) })
+    const newKey = edited(record.key, key), chosen = partition ? +partition : newKey === record.key ? record.partition : undefined
+    const sent = await change('POST', url(['topics', topic, 'records']), { partition: chosen, headers: record.headers, key: newKey, value: edited(record.value, value) })
     say(`Sent: it is record ${sent.offset} of partition ${sent.partition}.`)
     step({ record: `${sent.partition}/${sent.offset}` })
   })

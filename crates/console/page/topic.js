@@ -1,20 +1,20 @@
-// One topic: the records that arrive, or those of any moment.
+// One topic: the records that arrive, those from any moment on, or those that a search finds.
 
 import { lagTable } from './consumers.js'
 import { h } from './dom.js'
-import { count, day, exactClock, iso, local, moment, plural, size, spaced, span } from './format.js'
-import { changed, command, facts, from, go, liveButton, motion, named, note, pages, pause, problem, select, sheet, step, table } from './frame.js'
+import { count, day, iso, local, moment, plural, size, spaced, span, visible } from './format.js'
+import { command, facts, from, go, liveButton, motion, named, note, pages, pause, problem, select, sheet, table } from './frame.js'
+import { topicActions } from './manage-topic.js'
 import { life } from './plot.js'
+import { recordList } from './record-list.js'
 import { recordSheet } from './record.js'
+import { keyFilter, search, searchResults, startSearch } from './search.js'
 import { follow, get, now, polled, url, use } from './sources.js'
 import { bytesOf } from './strips.js'
-import { inLine, readable, wordsOf } from './value.js'
 
 const ROWS = 100, PARTITION_ROWS = 16
-/** What the server reads together. */
+/** The most partitions that time travel merges. */
 const PARTITIONS_MAX = 128
-
-const placeOf = record => `${record.partition}/${record.offset}`
 
 /** The moment that `40s` or `11:41` stands for, as on the command line. */
 function timeOf(text) {
@@ -26,7 +26,7 @@ function timeOf(text) {
 
 /** The newest records, the newest first. */
 function tail(name, { where, partition }) {
-  const address = url(['topics', name, 'tail'], { where, partition })
+  const address = url(['topics', name, 'tail'], { where, partition: partition ?? 'all' })
   // After a pause the stream begins again, and so brings the last of those that were not shown.
   return use('records', `${address.replace('?', ' ')}?${motion.resumes}`, async (source, publish) => {
     const written = []
@@ -36,7 +36,7 @@ function tail(name, { where, partition }) {
       written.push([at, event.written])
       while (at - written[0][0] > 4000) written.shift()
       const rate = Math.max(0, (event.written - written[0][1]) / (at - written[0][0] || 1) * 1000)
-      const state = { rate, hint: event.hint, fault: event.fault }
+      const state = { rate, hint: event.hint, fault: event.fault, unread: isFirst ? event.skipped_partitions : source.data?.unread }
       if (motion.isPaused && source.data) return publish({ ...state, records, passed: passed + event.passed + (isFirst ? 0 : event.records.length) })
       // Each stream begins with the last ones.
       publish({ ...state, records: [...event.records.reverse(), ...isFirst ? [] : records].slice(0, ROWS), passed: (isFirst ? 0 : passed) + event.passed })
@@ -58,42 +58,60 @@ function scan(name, { where, partition, at, offset, next }) {
   })
 }
 
-function list({ records }, query, isLive) {
-  const words = wordsOf(query.where)
-  const open = (event, record) => {
-    event.preventDefault()
-    // It would move away under the pointer.
-    if (isLive) pause(true)
-    step({ record: placeOf(record) })
-  }
-  return records.length > 0 && h('div.list', h('table.records',
-    h('thead', h('tr', h('th.time', isLive ? 'newest first' : 'oldest first'), h('th.place', 'partition / offset'), h('th.name', 'key'), h('th', 'value'))),
-    h('tbody', records.map((record, at) => h('tr', { key: placeOf(record), 'aria-current': placeOf(record) === query.record && 'true', onclick: event => open(event, record) },
-      h('td.soft', h('a', { href: changed({ record: placeOf(record) }), title: moment(record.time_ms), tabindex: at === 0 || placeOf(record) === query.record ? 0 : -1 }, exactClock(record.time_ms))),
-      h('td.soft.place', `${record.partition} / ${record.offset}`),
-      h('td.name', record.key && inLine(readable(record, 'key'), words)),
-      h('td', inLine(readable(record, 'value'), words)))))))
+/** @type {(data: Record<string, any>, query: Record<string, string>) => any[]} */
+function liveRecords({ records, passed, unread, fault, hint }, query) {
+  const waiting = query.where ? `${records.length ? 'These are only' : 'Nothing matches among'} the newest records. ` : records.length ? '' : 'Waiting for records. '
+  const skipped = passed ? `${plural(passed, 'record')} skipped${motion.isPaused ? '' : ': at most 100 a second are shown'}. ` : ''
+  return [
+    problem(fault), problem(hint && `the filter applies to no record so far: ${hint}`), recordList(records, query, 'live'),
+    h('div.tools.pages', (query.where || unread > 0) && h('button', { onclick: () => startSearch() }, query.where ? 'Search all records' : 'Show the newest of all partitions'),
+      h('span.soft', waiting, motion.isPaused && 'Paused; press space to resume. ', skipped, unread > 0 && `Of ${plural(unread, 'partition')}, only new records are shown.`)),
+  ]
 }
 
-function progress({ records, passed, scanned, reached_ms: reached, is_at_end: isAtEnd, next }, query, isLive) {
-  if (isLive) {
-    const waiting = query.where ? `${records.length ? 'These are only' : 'Nothing matches among'} the newest records. ` : records.length ? '' : 'Waiting for records. '
-    const skipped = passed ? `${plural(passed, 'record')} passed over${motion.isPaused ? '' : ': at most 100 a second are shown'}.` : ''
-    return h('div.tools.pages', query.where && h('button', { onclick: () => go({ offset: 0, record: null }) }, 'Search all records'),
-      h('span.soft', waiting, motion.isPaused && 'Paused; space goes on. ', skipped))
-  }
+/** @type {(data: Record<string, any>, query: Record<string, string>, partitions: number) => any[]} */
+function replayedRecords({ records, scanned, reached_ms: reached, is_at_end: isAtEnd, next, fault, hint, omitted_partitions: omitted }, query, partitions) {
   const looked = query.where ? `${records.length ? spaced(records.length) : 'None'} found; ${plural(scanned, 'record')} looked at` : plural(records.length, 'record')
-  if (isAtEnd) return note(`${looked}, up to the newest.`)
-  if (records.length < ROWS) return note(`Searching: ${looked}${reached == null ? '' : `, up to ${moment(reached)}`}…`)
-  return h('div.tools.pages', h('button', { onclick: () => go({ next, record: null }) }, 'Later records'), h('span.soft', `${looked}.`))
+  const progress = isAtEnd ? note(`${looked}, up to the newest.`)
+    : records.length < ROWS ? note(`Searching: ${looked}${reached == null ? '' : `, up to ${moment(reached)}`}…`)
+    : h('div.tools.pages', h('button', { onclick: () => go({ next, record: null }) }, 'Later records'), h('span.soft', `${looked}.`))
+  return [
+    problem(fault), problem(hint && !omitted && `the filter applies to no record so far: ${hint}`),
+    omitted > 0 && note(`These are from partitions 0 to ${PARTITIONS_MAX - 1} of ${spaced(partitions)}. Choose other partitions above, or search all of them.`),
+    recordList(records, query, 'replay'), progress,
+    (query.where || omitted > 0) && h('div.tools.pages', h('button', { onclick: () => startSearch() }, `Search all records${query.at == null ? '' : ' since then'}`)),
+  ]
 }
 
-function partitionChoice(partitions, chosen) {
+/** @type {(partitions: number, chosen: string | undefined, offersAll: boolean) => any} */
+function partitionChoice(partitions, chosen, offersAll) {
   const range = first => [`${first}-${Math.min(partitions, first + PARTITIONS_MAX) - 1}`, `Partitions ${first} to ${Math.min(partitions, first + PARTITIONS_MAX) - 1}`]
-  const all = partitions <= PARTITIONS_MAX ? [['', 'All partitions']] : Array.from({ length: Math.ceil(partitions / PARTITIONS_MAX) }, (_, at) => range(at * PARTITIONS_MAX))
+  const ranges = partitions <= PARTITIONS_MAX ? [] : Array.from({ length: Math.ceil(partitions / PARTITIONS_MAX) }, (_, at) => range(at * PARTITIONS_MAX))
+  const groups = offersAll || !ranges.length ? [['', 'All partitions'], ...ranges] : ranges
   const first = Math.floor((parseInt(chosen) || 0) / PARTITIONS_MAX) * PARTITIONS_MAX
   const single = Array.from({ length: Math.max(0, Math.min(PARTITIONS_MAX, partitions - first)) }, (_, at) => [first + at, `Partition ${first + at}`])
-  return partitions > 1 && select('Partitions', [...all, ...single], chosen ?? all[0][0], partition => go({ partition, next: null }))
+  return partitions > 1 && select('Partitions', [...groups, ...single], chosen ?? groups[0][0], partition => go({ partition, next: null }))
+}
+
+/** @type {(partition: ?string, offset: string, query: Record<string, string>, partitions: number) => Record<string, any>} The address of an offset. */
+function atOffset(partition, offset, query, partitions) {
+  const only = partition ?? (partitions === 1 ? 0 : /^\d+$/.test(query.partition) ? query.partition : null)
+  return { offset, partition: partition ?? query.partition, at: null, next: null, where: null, search: null, record: only == null ? null : `${only}/${offset}` }
+}
+
+/** @type {(text: string, changes?: Record<string, any>) => void} */
+const searchKey = (text, changes) => startSearch({ where: keyFilter(text), at: null, typed: text, ...changes })
+
+/** @type {(query: Record<string, string>, partitions: number) => any} A key can look like an offset or a time, so the other readings are offered. */
+function otherReadings(query, partitions) {
+  const { typed } = query
+  if (!typed) return null
+  const button = (label, onclick) => h('button', { onclick }, label), shown = visible(typed.slice(0, 40)), digits = typed.replaceAll(/\s/g, '')
+  const isKey = query.where === keyFilter(typed)
+  return h('div.tools', { key: 'readings' }, h('span.soft', 'Or:'),
+    !isKey && button(`Search for the key ${shown}`, () => searchKey(typed, { partition: null })),
+    isKey && /^\d+$/.test(digits) && button(`Go to offset ${digits}`, () => go(atOffset(null, digits, query, partitions))),
+    isKey && !typed.includes('"') && button(`Search keys, values and headers for ${shown}`, () => startSearch({ where: `"${typed}"` })))
 }
 
 function partitionTable({ partitions }, total) {
@@ -104,43 +122,60 @@ function partitionTable({ partitions }, total) {
 
 /** @param {import('./frame.js').View} view */
 export function topic({ path: [, name], query, parts }) {
-  const isLive = query.at == null && query.offset == null, atMs = query.at == null ? null : +query.at
   const info = polled('info', url(['topics', name], { skip: query.skip, limit: PARTITION_ROWS }), 5000)
-  const whole = polled('whole', url(['storage'], { topic: name }), 2000).data?.rows[0]
-  const timeline = polled('timeline', url(['topics', name, 'timeline'], { partition: query.partition }), 5000)
-  const records = isLive ? tail(name, query) : scan(name, query)
-  const travel = at => { pause(false); go({ at, offset: null, next: null, record: null }) }
+  const whole = polled('whole', url(['storage'], { topic: name }), 2000).data?.rows[0], partitions = whole?.partitions ?? 0
+  const timeline = polled('timeline', url(['topics', name, 'timeline'], { partition: query.partition ?? 'all' }), 5000)
+  const hasStart = query.at != null || query.offset != null, atMs = query.at == null ? null : +query.at
+  // A filter covers all partitions unless some were chosen, which time travel cannot do in a wide topic.
+  const isSearch = query.search != null || !!query.where && hasStart && !+query.offset && query.partition == null && partitions > PARTITIONS_MAX
+  const isLive = !isSearch && !hasStart
+  const records = isSearch ? search(name, query) : isLive ? tail(name, query) : scan(name, query)
+  const travel = (at, typed) => { pause(false); go({ at, typed, offset: null, next: null, record: null, search: null }) }
   const find = text => {
-    if (timeOf(text) != null) return travel(timeOf(text))
-    const [, partition, offset] = text.replaceAll(/\s/g, '').match(/^(?:(\d+)\/)?(\d+)$/) ?? []
-    if (offset == null) return go({ where: text && `key == ${JSON.stringify(text)}`, at: null, offset: text ? 0 : null, next: null, record: null })
-    const only = partition ?? (whole?.partitions === 1 ? 0 : /^\d+$/.test(query.partition) ? query.partition : null)
-    go({ offset, partition: partition ?? query.partition, at: null, next: null, where: null, record: only == null ? null : `${only}/${offset}` })
+    if (!text) return go({ where: null, at: null, offset: null, next: null, record: null, search: null, typed: null })
+    if (timeOf(text) != null) return travel(timeOf(text), text)
+    const [, partition, offset] = text.replaceAll(/\s/g, '').match(/^(\d+)\/(\d+)$/) ?? []
+    if (offset != null && +partition < (partitions || Infinity)) return go({ ...atOffset(partition, offset, query, partitions), typed: text })
+    // Where a number is also an offset of the only partition in view, that record opens beside the matches.
+    const only = info.data?.partitions.find(one => partitions === 1 || String(one.partition) === query.partition)
+    const isOffset = /^\d+$/.test(text) && only && only.start_offset <= +text && +text < only.next_offset
+    searchKey(text, { record: isOffset ? `${only.partition}/${+text}` : null })
   }
-  const onsubmit = event => { event.preventDefault(); pause(false); go({ where: event.target.where.value.trim(), next: null, record: null }) }
+  const onsubmit = event => {
+    event.preventDefault()
+    const changes = { where: event.target.where.value.trim(), next: null, record: null, typed: null }
+    if (isSearch || event.submitter?.name === 'search') return startSearch(changes)
+    pause(false)
+    go(changes)
+  }
   const firstMs = timeline.data?.first_ms, bar = timeline.data && (timeline.data.to_ms - timeline.data.from_ms) / timeline.data.bars.length
   const settings = Object.entries(info.data?.settings ?? {})
-  const start = isLive ? ['--from', query.where ? '-10000' : '-100', '--follow'] : ['--from', query.offset ?? iso(atMs)]
+  const start = isLive ? ['--from', query.where ? '-10000' : '-100', '--follow'] : ['--from', atMs == null ? query.offset ?? 'beginning' : iso(atMs)]
   if (info.error && !info.data) return { title: name, sheets: [sheet(12, 'Topic', problem(info.error))] }
   return {
     title: name,
     detail: whole && [
-      `${plural(whole.partitions, 'partition')}, ${plural(whole.copies, 'copy', 'copies')}, ${size(bytesOf(whole.blocks))}, ${plural(whole.records, 'record')}`,
+      `${plural(whole.partitions, 'partition')}, ${plural(whole.copies, 'replica')}, ${size(bytesOf(whole.blocks))}, ${plural(whole.records, 'record')}`,
       firstMs != null && ` since ${day(firstMs)}`, '. ', records.data?.rate != null && `${count(records.data.rate)} records/s`,
     ],
     find: { label: 'Key, offset, 11:41 or 40s', onenter: find },
-    tools: liveButton(isLive && !motion.isPaused, !isLive ? 'Back to live' : motion.isPaused ? 'Paused' : 'Live', () => isLive ? pause() : travel(null)),
+    tools: [
+      liveButton(isLive && !motion.isPaused, !isLive ? 'Back to live' : motion.isPaused ? 'Paused' : 'Live', () => isLive ? pause() : travel(null)),
+      topicActions(name),
+    ],
     sheets: [
       sheet(12, ['Time travel', `records${bar ? ` per ${span(bar)}` : ''}; drag to any moment since the topic began`, atMs == null ? '' : moment(atMs)],
-        from(timeline, data => life(data, atMs, travel))),
+        from(timeline, data => life(data, atMs, at => travel(at)))),
       h('section', { style: { '--w': query.record ? 8 : 12 }, key: 'records', 'aria-label': 'Records' },
         h('form.tools', { onsubmit },
           h('input.grow', { name: 'where', value: query.where ?? '', 'aria-label': 'Filter', autocomplete: 'off', spellcheck: 'false', placeholder: 'Words, or status == "failed" && amount > 100' }),
-          h('button', 'Filter'), whole && partitionChoice(whole.partitions, query.partition),
+          !isSearch && h('button', 'Filter'), h('button', { key: 'search', name: 'search', title: 'Search the whole topic, newest first' }, 'Search'),
+          partitionChoice(partitions, query.partition, isLive || isSearch),
           h('input', { type: 'datetime-local', step: 1, 'aria-label': 'Go to a time', value: atMs == null ? '' : local(atMs), form: 'none', onchange: ({ target }) => { if (target.value) travel(+new Date(target.value)) } })),
-        from(records, data => [problem(data.fault), problem(data.hint && `the filter fits no record so far: ${data.hint}`), list(data, query, isLive), progress(data, query, isLive)])),
+        otherReadings(query, partitions),
+        isSearch ? searchResults(name, records, query) : from(records, data => isLive ? liveRecords(data, query) : replayedRecords(data, query, partitions))),
       query.record && recordSheet(name, query.record),
-      sheet(7, 'Partitions', from(info, data => partitionTable(data, whole?.partitions ?? 0))),
+      sheet(7, 'Partitions', from(info, data => partitionTable(data, partitions))),
       sheet(5, ['Configuration', 'what differs from the defaults'], from(info, () => settings.length ? facts(settings) : note('All settings are at their defaults.'))),
       sheet(12, 'Consumers', from(polled('lags', url(['lags'], { topic: name }), 2000), ({ lags }) => lagTable(lags))),
     ],

@@ -15,6 +15,12 @@ const bytesOf = shown => Uint8Array.from(atob(shown.base64), letter => letter.ch
 const hex = bytes => Array.from(bytes, byte => byte.toString(16).padStart(2, '0')).join(' ')
 const isName = token => token.startsWith('"') && token.endsWith(':')
 
+/** @type {(token: string) => string} The content of a JSON string, or of a field's name, without its escapes. */
+function bare(token) {
+  const content = token.replace(/^"|"\s*:?$/g, '')
+  try { return JSON.parse(`"${content}"`).replaceAll('\n', '\u240a') } catch { return content }
+}
+
 /** Text, with the words that were looked for marked. */
 function marked(text, words) {
   const lower = text.toLowerCase(), word = lower.length === text.length && words.find(word => lower.includes(word))
@@ -38,7 +44,6 @@ export function inLine(shown, words = []) {
   if (!/^\s*\{\s*"/.test(shown.text)) return marked(shown.text.replaceAll('\n', '\u240a'), words)
   const tokens = shown.text.match(TOKEN).slice(1, 80)
   if (tokens.at(-1) === '}' && !shown.is_cut) tokens.pop()
-  const bare = token => token.replace(/^"|"\s*:?$/g, '')
   return h('span.json', tokens.filter(token => token !== ',').map(token =>
     [isName(token) ? h('b', marked(bare(token), words)) : /^-?\d/.test(token) ? h('strong', marked(token, words)) : marked(bare(token) || token, words), ' ']))
 }

@@ -18,13 +18,13 @@ pub(crate) async fn get(running: &Running, path: &str) -> Value {
     said
 }
 
-async fn create(running: &Running, name: &str, partitions: u32, settings: &[(&str, &str)]) {
+pub(crate) async fn create(running: &Running, name: &str, partitions: u32, settings: &[(&str, &str)]) {
     let settings = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     running.node.create_topic(name, partitions, settings, false).await.unwrap();
 }
 
 /// Appends one batch of records, each with its timestamp.
-async fn append(
+pub(crate) async fn append(
     running: &Running,
     topic: &str,
     partition: i32,
@@ -49,15 +49,15 @@ fn times(records: &Value) -> Vec<i64> {
     records["records"].as_array().unwrap().iter().map(|record| record["time_ms"].as_i64().unwrap()).collect()
 }
 
-struct Events(Lines<BufReader<TcpStream>>);
+pub(crate) struct Events(Lines<BufReader<TcpStream>>);
 
 impl Events {
-    async fn open(running: &Running, path: &str, headers: &str) -> Events {
+    pub(crate) async fn open(running: &Running, path: &str, headers: &str) -> Events {
         let socket = running.send(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).await;
         Events(BufReader::new(socket).lines())
     }
 
-    async fn next(&mut self) -> Option<Value> {
+    pub(crate) async fn next(&mut self) -> Option<Value> {
         loop {
             let line = timeout(PATIENCE, self.0.next_line()).await.unwrap().unwrap()?;
             if let Some(event) = line.strip_prefix("data: ") {

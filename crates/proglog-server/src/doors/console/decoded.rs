@@ -9,7 +9,7 @@ use proglog_schema::{Decoder, id_of};
 use serde::Serialize;
 
 use crate::doors::registry::View;
-use crate::filter::Candidate;
+use crate::filter::{Candidate, binary_integer};
 
 /// The schemas that one request has met.
 pub(super) struct Decoding {
@@ -35,17 +35,23 @@ impl Decoding {
         Decoding { caller: Arc::clone(caller), decoder: Decoder::default() }
     }
 
-    pub(super) fn of<'a>(&mut self, node: &Arc<Node>, stored: Candidate<'a>) -> Decoded<'a> {
-        let parts = [stored.key, stored.value].map(|bytes| {
-            let id = id_of(bytes?)?;
-            if !self.decoder.knows(id)
-                && let Some(schema) = View::new(node, &self.caller).load(id)
-            {
-                self.decoder.learn(id, schema);
-            }
-            Some((id, self.decoder.decode(bytes?)))
-        });
-        Decoded { stored, parts }
+    /// Decodes the key. The value is decoded by [`Decoding::add_value`], which a search for a key can often skip.
+    pub(super) fn with_key<'a>(&mut self, node: &Arc<Node>, stored: Candidate<'a>) -> Decoded<'a> {
+        Decoded { parts: [self.decode(node, stored.key), None], stored }
+    }
+
+    pub(super) fn add_value(&mut self, node: &Arc<Node>, record: &mut Decoded<'_>) {
+        record.parts[1] = self.decode(node, record.stored.value);
+    }
+
+    fn decode(&mut self, node: &Arc<Node>, bytes: Option<&[u8]>) -> Option<(i32, Result<String, String>)> {
+        let id = id_of(bytes?)?;
+        if !self.decoder.knows(id)
+            && let Some(schema) = View::new(node, &self.caller).load(id)
+        {
+            self.decoder.learn(id, schema);
+        }
+        Some((id, self.decoder.decode(bytes?)))
     }
 }
 
@@ -53,6 +59,25 @@ impl Decoded<'_> {
     /// Key and value, as far as they were decoded.
     pub(super) fn json(&self) -> [Option<&str>; 2] {
         self.parts.each_ref().map(|part| part.as_ref()?.1.as_deref().ok())
+    }
+
+    /// The same, each with the id of its schema.
+    pub(super) fn with_schema_ids(&self) -> [Option<(i32, &str)>; 2] {
+        self.parts
+            .each_ref()
+            .map(|part| part.as_ref().and_then(|(id, json)| Some((*id, json.as_deref().ok()?))))
+    }
+
+    /// The part that names a schema and could not be decoded, and why.
+    pub(super) fn failure(&self) -> Option<(&'static str, &str)> {
+        match &self.parts {
+            [_, Some((_, Err(reason)))] => Some(("value", reason)),
+            // A 64-bit integer often begins like a schema's id.
+            [Some((_, Err(reason))), _] if self.stored.key.and_then(binary_integer).is_none() => {
+                Some(("key", reason))
+            }
+            _ => None,
+        }
     }
 
     /// Key and value, each with at most so many bytes.

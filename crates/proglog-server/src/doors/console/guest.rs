@@ -37,13 +37,29 @@ pub(super) struct Guest {
     paid_until: Mutex<Instant>,
     turns: Semaphore,
     streams: Arc<Semaphore>,
+    too_many_streams: String,
     held: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
 }
 
 impl Guest {
     pub(super) fn start(stop: watch::Receiver<bool>) -> io::Result<Guest> {
-        let thread = Threads::start_named("proglog-console", 1)?;
+        Guest::start_named(
+            "proglog-console",
+            STREAMS_MAX,
+            "streams are open on this node: close some pages",
+            stop,
+        )
+    }
+
+    /// `too_many` follows the number of streams in the error for one more.
+    pub(super) fn start_named(
+        name: &str,
+        streams_max: usize,
+        too_many: &str,
+        stop: watch::Receiver<bool>,
+    ) -> io::Result<Guest> {
+        let thread = Threads::start_named(name, 1)?;
         // On Linux this is about the thread alone, and those that it starts to read the disk.
         thread.next().spawn(async { rustix::process::nice(NICENESS) });
         let paid_until = Mutex::new(Instant::now().checked_sub(SAVED).unwrap_or_else(Instant::now));
@@ -51,7 +67,8 @@ impl Guest {
             thread,
             paid_until,
             turns: Semaphore::new(TURNS),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            streams: Arc::new(Semaphore::new(streams_max)),
+            too_many_streams: format!("{streams_max} {too_many}"),
             held: Arc::new(Semaphore::new(HELD_BYTES)),
             stop,
         })
@@ -89,13 +106,18 @@ impl Guest {
         &self,
         send: impl FnOnce(mpsc::Sender<T>) -> F,
     ) -> Result<Response, Failed> {
-        let seat = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| {
-            Failed(
-                StatusCode::TOO_MANY_REQUESTS,
-                format!("{STREAMS_MAX} streams are open on this node: close some pages"),
-            )
-        })?;
-        let (sender, mut events) = mpsc::channel(1);
+        let mut events = self.channel(send)?;
+        Ok(console::events(stream::poll_fn(move |context| events.poll_recv(context))))
+    }
+
+    /// Runs `send` as one of the streams, until the receiver is dropped.
+    pub(super) fn channel<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
+        &self,
+        send: impl FnOnce(mpsc::Sender<T>) -> F,
+    ) -> Result<mpsc::Receiver<T>, Failed> {
+        let seat = Arc::clone(&self.streams).try_acquire_owned();
+        let seat = seat.map_err(|_| Failed(StatusCode::TOO_MANY_REQUESTS, self.too_many_streams.clone()))?;
+        let (sender, receiver) = mpsc::channel(1);
         let sending = send(sender.clone());
         self.spawn(async move {
             let _seat = seat;
@@ -104,7 +126,7 @@ impl Guest {
                 () = sender.closed() => {}
             }
         });
-        Ok(console::events(stream::poll_fn(move |context| events.poll_recv(context))))
+        Ok(receiver)
     }
 
     /// Takes memory for an answer. Nobody waits for it: a client may never read what it has asked for.
@@ -113,7 +135,7 @@ impl Guest {
         taken.map_err(|_| {
             Failed(
                 StatusCode::TOO_MANY_REQUESTS,
-                "other values are being saved: try again when they are".to_string(),
+                "too many values are being downloaded: try again later".to_string(),
             )
         })
     }

@@ -1,7 +1,7 @@
 //! What the console reads, and scripts may: docs/http.md. `guard` has checked what each path needs.
 //!
 //! `status` says in words whether all is well, `history` and `lags` remember, `storage` says where records lie, and `records` shows
-//! them. All of it runs as a `guest`.
+//! them, `tail` as they arrive. All of it runs as a `guest`. `search` reads whole topics, and so has a thread of its own.
 //!
 //! **Invariants.** Nothing here is counted a second time, or as a consumer's read. Work ends when its client has gone. A stream checks
 //! its caller's rights before each event.
@@ -12,8 +12,10 @@ mod history;
 mod lags;
 mod records;
 mod scan;
+mod search;
 mod status;
 mod storage;
+mod tail;
 
 use std::io;
 use std::ops::Range;
@@ -24,10 +26,10 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use axum::{Json, Router};
 use console::Parts;
-use proglog_node::access::{ANONYMOUS, Action, Caller, Resource};
+use proglog_node::access::{ANONYMOUS, Action, Caller, Operation, Resource};
 use proglog_node::api::{PartitionNodes, ReplicaReport, Status};
 use proglog_node::meta::{MetaError, Refused, Topic};
 use proglog_node::node::{DEFAULT_TOPIC, Glance, HISTORY_DIR};
@@ -37,14 +39,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::context::Context;
-use super::http::{Asked, Called, Failed, Page, check_change};
+use super::http::{Asked, Called, Failed, Page};
 use guest::Guest;
 use history::{History, Sample, Samples};
 use lags::{Lag, Lags, PartitionLag};
 use status::{Survey, add_outages, status_of};
 
-/// Partitions that one request reads together.
+/// The partitions of a request that names none, and the most that a listing merges.
 const PARTITIONS_MAX: u32 = 128;
+const ALL_PARTITIONS: &str = "all";
 /// All who ask within this time get the same survey of the cluster.
 const SURVEY_EVERY: Duration = Duration::from_millis(500);
 const LAG_ROWS: usize = 50;
@@ -54,6 +57,7 @@ const MAP_PARTITIONS: usize = 1000;
 struct Watcher {
     context: Arc<Context>,
     guest: Guest,
+    searches: Guest,
     /// What the program is called, and the parts that it adds.
     program: &'static str,
     other_parts: Vec<&'static str>,
@@ -72,13 +76,18 @@ pub(super) fn routes(
     program: &'static str,
     other_parts: Vec<&'static str>,
 ) -> io::Result<Router> {
-    let changes = from_fn_with_state(Arc::clone(&context), check_change);
     let observers = Arc::downgrade(&context.observers);
-    context.node.admin().watch_part("proglog observer list", move || {
+    context.node.admin().watch_part("lsfs proglog observer list", move || {
         Some(format!("The observer {} fails", observers.upgrade()?.failing().first()?))
     });
     let watcher = Arc::new(Watcher {
         guest: Guest::start(context.stop.clone())?,
+        searches: Guest::start_named(
+            "proglog-search",
+            search::SEARCHES_MAX,
+            "searches are running on this node: cancel one, or try again later",
+            context.stop.clone(),
+        )?,
         program,
         other_parts,
         started_ms: context.node.now_ms(),
@@ -104,7 +113,7 @@ pub(super) fn routes(
         .route("/v1/topics/{name}/records", get(records::records))
         .route("/v1/topics/{name}/records/{partition}/{offset}", get(records::record))
         .route("/v1/topics/{name}/records/{partition}/{offset}/value", get(records::value))
-        .route("/v1/topics/{name}/tail", get(records::tail))
+        .route("/v1/topics/{name}/tail", get(tail::tail))
         .route_layer(from_fn_with_state(Arc::clone(&watcher), as_guest))
         // These do not wait for their turn: they say what is wrong.
         .route("/v1/parts", get(parts))
@@ -115,29 +124,32 @@ pub(super) fn routes(
         .route("/v1/live", get(live))
         .route("/v1/history", get(history))
         .route("/v1/lags", get(lags))
-        .route("/v1/topics/{name}/records", post(records::send).layer(changes))
+        .route("/v1/topics/{name}/search", get(search::search))
+        .route("/v1/topics/{name}/export", get(search::export))
         .route_layer(from_fn_with_state(Arc::clone(&watcher.context), super::quotas::enforce))
         .with_state(watcher))
 }
 
-/// The partitions that a request names: one, `FIRST-LAST`, or the first ones.
-fn chosen(name: &str, topic: &Topic, named: Option<&str>) -> Result<Range<u32>, Failed> {
+/// The partitions that a request names, up to `most`: one, `FIRST-LAST`, `all`, or by default the first ones.
+fn chosen(name: &str, topic: &Topic, named: Option<&str>, most: u32) -> Result<Range<u32>, Failed> {
     let Some(named) = named else { return Ok(0..topic.partitions.min(PARTITIONS_MAX)) };
-    let (first, last) = named.split_once('-').unwrap_or((named, named));
-    match (first.parse::<u32>(), last.parse::<u32>()) {
-        (Ok(first), Ok(last))
-            if first <= last && last < topic.partitions && last - first < PARTITIONS_MAX =>
-        {
-            Ok(first..last + 1)
-        }
-        _ => {
-            let last = topic.partitions - 1;
-            let reason = format!(
-                "topic {name} has the partitions 0 to {last}; name one of them, or up to {PARTITIONS_MAX} as FIRST-LAST"
-            );
-            Err(Failed(StatusCode::BAD_REQUEST, reason))
-        }
-    }
+    let ((first, last), last_of_topic) =
+        (named.split_once('-').unwrap_or((named, named)), topic.partitions - 1);
+    let bounds = match named {
+        ALL_PARTITIONS => Some((0, last_of_topic)),
+        _ => first.parse::<u32>().ok().zip(last.parse::<u32>().ok()),
+    };
+    let reason = match bounds.filter(|(first, last)| first <= last && *last <= last_of_topic) {
+        Some((first, last)) if last - first < most => return Ok(first..last + 1),
+        Some(_) => format!("a listing merges up to {most} partitions; /v1/topics/{name}/search covers all"),
+        None => format!("topic {name} has the partitions 0 to {last_of_topic}; name one, FIRST-LAST or all"),
+    };
+    Err(Failed(StatusCode::BAD_REQUEST, reason))
+}
+
+/// The number of partitions that are left out because a request has named none.
+fn omitted_partitions(topic: &Topic, named: Option<&str>) -> u32 {
+    if named.is_some() { 0 } else { topic.partitions.saturating_sub(PARTITIONS_MAX) }
 }
 
 /// An event of `GET /v1/live`.
@@ -186,7 +198,7 @@ impl Watcher {
         let (env_there, dir_there) = (env.clone(), dir.clone());
         match blocking(move || history::load(&env_there, &dir_there)).await {
             Ok(minutes) => self.history().restore(minutes),
-            Err(error) => tracing::warn!(%error, "the console's history begins again"),
+            Err(error) => tracing::warn!(%error, "cannot load the console's history, so it starts empty"),
         }
         let (mut ticks, mut noted_at, mut is_said) =
             (interval(Duration::from_secs(1)), Instant::now(), false);
@@ -201,7 +213,7 @@ impl Watcher {
             let (env, dir) = (env.clone(), dir.clone());
             let saved = blocking(move || history::save(&env, &dir, &minute)).await;
             if let Some(error) = saved.as_ref().err().filter(|_| !is_said) {
-                tracing::warn!(%error, "the console's history is not saved");
+                tracing::warn!(%error, "cannot save the console's history");
             }
             is_said = saved.is_err();
         }
@@ -263,9 +275,11 @@ impl Watcher {
 
 async fn parts(State(watcher): Shared, caller: Called) -> Json<Parts> {
     let node = &watcher.context.node;
-    let mut parts = [&["topics", "groups", "cluster"], &watcher.other_parts[..]].concat();
+    let mut parts =
+        [&["topics", "groups", "cluster"], &watcher.other_parts[..], &["access", "quotas"]].concat();
     parts.retain(|part| match *part {
         "topics" | "groups" | "files" => true,
+        "quotas" => node.authorizer().permits(&caller, Operation::DescribeConfigs, Resource::CLUSTER),
         "cluster" => watcher.sees(&caller, Resource::CLUSTER),
         _ => node.authorizer().permits(&caller, Action::Admin, Resource::CLUSTER),
     });
@@ -394,18 +408,18 @@ mod tests {
     #[test]
     fn fuzz_partition_ranges_and_positions() {
         let topic = Topic { partitions: 200, ..Topic::default() };
-        lsfs_proof::fuzz_target(&["7", "0-127", "100-199", "0:12,7:9223372036854775807"], |input| {
+        lsfs_proof::fuzz_target(&["7", "all", "0-127", "100-199", "0:12,7:9223372036854775807"], |input| {
             let text: &str = &String::from_utf8_lossy(input);
             if let Some(positions) = parse_positions(text) {
                 let pairs: Vec<String> =
                     positions.iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect();
                 assert_eq!(parse_positions(&pairs.join(",")), Some(positions));
             }
-            let Ok(range) = chosen("orders", &topic, Some(text)) else { return };
+            let Ok(range) = chosen("orders", &topic, Some(text), PARTITIONS_MAX) else { return };
             assert!(range.end <= topic.partitions);
             assert!((1..=PARTITIONS_MAX as usize).contains(&range.len()));
             let printed = format!("{}-{}", range.start, range.end - 1);
-            assert_eq!(chosen("orders", &topic, Some(printed.as_str())).ok(), Some(range));
+            assert_eq!(chosen("orders", &topic, Some(printed.as_str()), PARTITIONS_MAX).ok(), Some(range));
         });
     }
 }

@@ -1,66 +1,64 @@
-//! Records as JSON: those from a moment on, those that arrive, a single one, and one that is sent.
+//! Records as JSON: those from a moment on, and a single one.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use bytes::BytesMut;
-use console::Shown;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use proglog_node::access::{Action, Caller, Resource};
+use proglog_node::access::Caller;
+use proglog_node::api::PartitionInfo;
 use proglog_node::meta::Topic;
-use proglog_node::node::{AppendError, ENDS_AT_ONCE, Glance, TopicFault};
+use proglog_node::node::{ENDS_AT_ONCE, Glance};
 use proglog_partition::partition::Home;
-use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer, RecordHeader};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
 
 use super::decoded::Decoded;
 use super::guest::{GLANCE_BYTES, SEARCH_BYTES};
 use super::scan::{Record, Scan, Sieve};
-use super::{Shared, Watcher, chosen};
+use super::{PARTITIONS_MAX, Shared, Watcher, chosen, omitted_partitions};
 use crate::doors::http::{Answer, Asked, Called, Failed};
 
 /// Records of one answer, and of a tail in a second.
-const RECORDS_MAX: usize = 100;
+pub(super) const RECORDS_MAX: usize = 100;
 /// One answer looks through no more, and for no longer. It says where the next one goes on.
 const ANSWER_BYTES: u64 = 8 << 20;
-const ANSWER_TIME: Duration = Duration::from_millis(500);
+pub(super) const ANSWER_TIME: Duration = Duration::from_millis(500);
 /// What is read of a partition at once: at first, and where a filter has found too little.
 const FIRST_STEP_BYTES: usize = 32 << 10;
-const STEP_BYTES: usize = 1 << 20;
+pub(super) const STEP_BYTES: usize = 1 << 20;
 /// What is shown of a record that was opened.
 const OPENED_BYTES: usize = 256 << 10;
-/// A tail looks for news this many times a second.
-const TICKS: usize = 5;
-/// A filter that does not keep up looks at this many of the newest records of a partition.
-const FILTERED_MAX: i64 = 10_000;
-/// A tail that passes over records shows at least this many of a partition in one go, and then those of another.
-const RUN_MIN: usize = 25;
 /// How long a leader may take to confirm the end of its partition.
 const CONFIRM_TIME: Duration = Duration::from_secs(2);
 
 /// Why a partition may not end where this node sees it end.
-enum Stale {
+pub(super) enum Stale {
     /// No leader answers.
     Unconfirmed(String),
     /// The leader has more.
     Behind(String),
 }
 
+impl Stale {
+    pub(super) fn into_reason(self) -> String {
+        let (Stale::Unconfirmed(reason) | Stale::Behind(reason)) = self;
+        reason
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RecordsQuery {
-    partition: Option<String>,
+    pub(super) partition: Option<String>,
     #[serde(rename = "where")]
-    filter: Option<String>,
+    pub(super) filter: Option<String>,
     /// Where to begin: at a time, at an offset, or where an earlier answer has ended.
     time: Option<i64>,
     offset: Option<i64>,
@@ -73,8 +71,8 @@ fn wrong(reason: impl ToString) -> Failed {
 }
 
 impl Watcher {
-    /// Waits briefly until this node can read all that is committed. It takes a quorum read.
-    async fn catch_up(&self, topic: &Topic, number: u32) -> Result<(), Stale> {
+    /// Waits briefly until this node can read all that is committed, and returns the leader's view. It takes a quorum read.
+    pub(super) async fn catch_up(&self, topic: &Topic, number: u32) -> Result<PartitionInfo, Stale> {
         let router = self.context.node.router();
         let Ok(Ok(known)) = timeout(CONFIRM_TIME, router.describe(topic, number)).await else {
             return Err(Stale::Unconfirmed(format!(
@@ -82,10 +80,15 @@ impl Watcher {
             )));
         };
         let reached = router.wait_for_replica((topic.id, number), known.next_offset).await;
-        reached.map_err(|reason| Stale::Behind(format!("partition {number}: {reason}")))
+        reached.map(|()| known).map_err(|reason| Stale::Behind(format!("partition {number}: {reason}")))
     }
 
-    async fn ends(&self, topic: &Topic, number: u32) -> Result<(i64, i64), Failed> {
+    async fn catch_up_all(&self, topic: &Topic, numbers: Range<u32>) -> Result<(), Stale> {
+        let checks = stream::iter(numbers).map(|number| self.catch_up(topic, number));
+        checks.buffered(ENDS_AT_ONCE).map_ok(drop).try_collect().await
+    }
+
+    pub(super) async fn ends(&self, topic: &Topic, number: u32) -> Result<(i64, i64), Failed> {
         self.guest.charge(GLANCE_BYTES / 4, Duration::ZERO);
         self.glance(topic, number, Glance::Ends).await
     }
@@ -109,6 +112,7 @@ impl Watcher {
 #[derive(Serialize)]
 pub(super) struct Offsets {
     offsets: Vec<PartitionOffset>,
+    omitted_partitions: u32,
 }
 
 #[derive(Serialize)]
@@ -124,18 +128,15 @@ pub(super) async fn offsets(
     Asked(query): Asked<RecordsQuery>,
 ) -> Answer<Offsets> {
     let (topic, mut offsets) = (watcher.topic(&name)?, Vec::new());
-    let numbers = chosen(&name, &topic, query.partition.as_deref())?;
+    let numbers = chosen(&name, &topic, query.partition.as_deref(), u32::MAX)?;
     // Consumer groups are reset to these offsets, so they must not be stale.
-    let checks = stream::iter(numbers.clone()).map(|number| watcher.catch_up(&topic, number));
-    let caught_up: Result<(), Stale> = checks.buffered(ENDS_AT_ONCE).try_collect().await;
-    if let Err(Stale::Unconfirmed(reason) | Stale::Behind(reason)) = caught_up {
-        return Err(Failed::unavailable(reason));
-    }
+    let caught_up = watcher.catch_up_all(&topic, numbers.clone()).await;
+    caught_up.map_err(|stale| Failed::unavailable(stale.into_reason()))?;
     for partition in numbers {
         let (offset, next_offset) = watcher.start_of(&topic, partition, &query).await?;
         offsets.push(PartitionOffset { partition, offset, next_offset });
     }
-    Ok(Json(Offsets { offsets }))
+    Ok(Json(Offsets { offsets, omitted_partitions: omitted_partitions(&topic, query.partition.as_deref()) }))
 }
 
 /// `GET /v1/topics/NAME/records`
@@ -151,6 +152,7 @@ pub(super) struct Records {
     reached_ms: Option<i64>,
     hint: Option<String>,
     fault: Option<String>,
+    omitted_partitions: u32,
 }
 
 /// Parses `PARTITION:OFFSET,…`, the positions at which a listing continues.
@@ -171,14 +173,14 @@ pub(super) async fn records(
     let (topic, mut sieve) = (watcher.topic(&name)?, Sieve::new(&caller, query.filter.as_deref())?);
     let limit = query.limit.unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
     let known = query.next.as_deref().map_or(Some(BTreeMap::new()), parse_positions);
-    let known = known.ok_or_else(|| wrong("next is what an earlier answer has said: PARTITION:OFFSET,…"))?;
+    let known =
+        known.ok_or_else(|| wrong("invalid next: expected PARTITION:OFFSET,… from an earlier response"))?;
     let take = |found: &mut VecDeque<Record>, record: &Decoded<'_>| {
         found.push_back(Record::listed(record));
         found.len() < limit
     };
-    let numbers = chosen(&name, &topic, query.partition.as_deref())?;
-    let checks = stream::iter(numbers.clone()).map(|number| watcher.catch_up(&topic, number));
-    let caught_up: Result<(), Stale> = checks.buffered(ENDS_AT_ONCE).try_collect().await;
+    let numbers = chosen(&name, &topic, query.partition.as_deref(), PARTITIONS_MAX)?;
+    let caught_up = watcher.catch_up_all(&topic, numbers.clone()).await;
     let mut scans = Vec::new();
     for number in numbers {
         let next = match known.get(&number) {
@@ -231,159 +233,20 @@ pub(super) async fn records(
     let next = scans.iter().map(|scan| {
         format!("{}:{}", scan.partition, scan.found.front().map_or(scan.next, |record| record.offset))
     });
+    let omitted_partitions = omitted_partitions(&topic, query.partition.as_deref());
+    let omission = (omitted_partitions > 0).then(|| {
+        format!("only the first {PARTITIONS_MAX} partitions were read; /v1/topics/{name}/search covers all")
+    });
     Ok(Json(Records {
+        omitted_partitions,
         records,
         next: next.collect::<Vec<_>>().join(","),
         is_at_end,
         scanned: sieve.records.saturating_sub(again as u64),
         reached_ms: reached_ms.filter(|time| *time != i64::MIN),
-        hint: sieve.hint(),
+        hint: sieve.hint().or(omission),
         fault: sieve.damage.or(warning),
     }))
-}
-
-/// An event of `GET /v1/topics/NAME/tail`.
-#[derive(Default, Serialize)]
-struct News {
-    records: Vec<Record>,
-    /// Records since the last event that were not shown, or not looked at, because there were too many.
-    passed: u64,
-    /// All records that the partitions ever got.
-    written: i64,
-    hint: Option<String>,
-    /// Why records are missing for now.
-    fault: Option<String>,
-    /// Why the stream ends.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    status: Option<u16>,
-}
-
-struct Tail {
-    watcher: Arc<Watcher>,
-    caller: Arc<Caller>,
-    name: String,
-    topic: Topic,
-    sieve: Sieve,
-    /// In the order of their turns. Each has a scan once it has answered.
-    partitions: VecDeque<(u32, Option<Scan>)>,
-}
-
-pub(super) async fn tail(
-    State(watcher): Shared,
-    caller: Called,
-    Path(name): Path<String>,
-    Asked(query): Asked<RecordsQuery>,
-) -> Result<Response, Failed> {
-    let (topic, sieve) = (watcher.topic(&name)?, Sieve::new(&caller, query.filter.as_deref())?);
-    let partitions =
-        chosen(&name, &topic, query.partition.as_deref())?.map(|number| (number, None)).collect();
-    let tail = Tail { watcher: Arc::clone(&watcher), caller: caller.0, name, topic, sieve, partitions };
-    watcher.guest.stream(|events| tail.send(events))
-}
-
-impl Tail {
-    async fn send(mut self, events: mpsc::Sender<News>) {
-        // What the other ticks of the last second have shown.
-        let mut shown = VecDeque::from([0; TICKS - 1]);
-        for tick in 0.. {
-            let allowed = RECORDS_MAX - shown.iter().sum::<usize>();
-            let news = self.look(allowed, tick == 0).await;
-            let news = news.unwrap_or_else(|Failed(status, error)| News {
-                error: Some(error),
-                status: Some(status.as_u16()),
-                ..News::default()
-            });
-            shown.pop_front();
-            // What was there before does not hold up what comes.
-            shown.push_back(if tick == 0 { 0 } else { news.records.len() });
-            let is_last = news.error.is_some();
-            let is_due = is_last || !news.records.is_empty() || news.passed > 0 || tick % TICKS == 0;
-            if is_due && events.send(news).await.is_err() || is_last {
-                return;
-            }
-            sleep(Duration::from_secs(1) / TICKS as u32).await;
-        }
-    }
-
-    /// Up to `allowed` of the records that have come.
-    async fn look(&mut self, allowed: usize, is_first: bool) -> Result<News, Failed> {
-        let Tail { watcher, caller, name, topic, sieve, partitions } = self;
-        watcher.context.node.authorizer().authorize(caller, Action::Consume, Resource::topic(name))?;
-        if watcher.topic(name)?.id != topic.id {
-            return Err(Failed(StatusCode::GONE, format!("{name} was deleted and created again")));
-        }
-        let (mut news, mut waiting) = (News::default(), Vec::new());
-        for (at, (number, scan)) in partitions.iter().enumerate() {
-            match watcher.ends(topic, *number).await {
-                Ok((start, end)) => {
-                    news.written += end;
-                    waiting.extend(
-                        (scan.as_ref().map_or(start, |scan| scan.next) < end).then_some((at, start, end)),
-                    );
-                }
-                Err(Failed(_, fault)) => news.fault = Some(fault),
-            }
-        }
-        // At first each partition shows its last ones, and the newest of all stay.
-        let run = (allowed / waiting.len().max(1)).max(RUN_MIN);
-        let (mut turns, bytes_before, begun) = (0, sieve.bytes, Instant::now());
-        let is_filtered = sieve.filter.is_some();
-        for (at, start, end) in waiting {
-            let (number, scan) = &mut partitions[at];
-            let scan = scan.get_or_insert_with(|| Scan::new(name, *number, start));
-            let room = if is_first { run } else { run.min(allowed - news.records.len()) };
-            if is_first && begun.elapsed() > ANSWER_TIME {
-                // Its last ones would come late, and look new.
-                scan.next = end;
-                continue;
-            }
-            if room == 0
-                || !is_first
-                    && (sieve.bytes - bytes_before > STEP_BYTES as u64 || begun.elapsed() > ANSWER_TIME)
-            {
-                break;
-            }
-            turns = at + 1;
-            let most = match is_filtered {
-                true => FILTERED_MAX,
-                // A short burst is shown whole, and a little later if need be.
-                false if !is_first && end - scan.next <= RECORDS_MAX as i64 => RECORDS_MAX as i64,
-                false => room as i64,
-            };
-            if end - scan.next > most {
-                watcher.guest.charge(SEARCH_BYTES, Duration::ZERO);
-                news.passed += (end - most - std::mem::replace(&mut scan.next, end - most)) as u64;
-            }
-            let take = |found: &mut VecDeque<Record>, record: &Decoded<'_>| {
-                news.passed += u64::from(found.len() == room && found.pop_front().is_some());
-                found.push_back(Record::listed(record));
-                is_filtered || found.len() < room
-            };
-            let stepped =
-                scan.step(watcher, sieve, if is_filtered { STEP_BYTES } else { STEP_BYTES / 4 }, take).await;
-            news.records.extend(scan.found.drain(..));
-            if let Some(damage) = sieve.damage.take() {
-                // What comes is sound.
-                news.passed += (end - std::mem::replace(&mut scan.next, end)).max(0) as u64;
-                news.fault = Some(damage);
-            }
-            match stepped {
-                Err(Failed(StatusCode::SERVICE_UNAVAILABLE, fault)) => news.fault = Some(fault),
-                Ok(()) if scan.is_at_end && scan.next < end => {
-                    news.fault = Some(format!("partition {number}: this node is behind the leader"));
-                }
-                stepped => stepped?,
-            }
-        }
-        partitions.rotate_left(turns);
-        if partitions.len() > 1 {
-            news.records.sort_by_key(|record| record.time_ms);
-        }
-        news.records.drain(..news.records.len().saturating_sub(allowed));
-        Ok(News { passed: if is_first { 0 } else { news.passed }, hint: sieve.hint(), ..news })
-    }
 }
 
 /// `GET /v1/topics/NAME/records/PARTITION/OFFSET`
@@ -474,52 +337,5 @@ struct Held {
 impl AsRef<[u8]> for Held {
     fn as_ref(&self) -> &[u8] {
         &self.value
-    }
-}
-
-/// `POST /v1/topics/NAME/records`
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Sent {
-    #[serde(default)]
-    partition: i32,
-    key: Option<Shown>,
-    value: Option<Shown>,
-    #[serde(default)]
-    headers: Vec<(Shown, Option<Shown>)>,
-}
-
-pub(super) async fn send(
-    State(watcher): Shared,
-    Path(name): Path<String>,
-    sent: Result<Json<Sent>, JsonRejection>,
-) -> Result<(StatusCode, Json<serde_json::Value>), Failed> {
-    let (Json(Sent { partition, key, value, headers }), node) = (sent?, &watcher.context.node);
-    let bytes = |shown: Option<Shown>| shown.map(Shown::into_bytes).transpose().map_err(wrong);
-    let headers =
-        headers.into_iter().map(|(name, value)| Ok((name.into_bytes().map_err(wrong)?, bytes(value)?)));
-    let (key, value, headers) = (bytes(key)?, bytes(value)?, headers.collect::<Result<Vec<_>, Failed>>()?);
-    let headers: Vec<_> =
-        headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect();
-    chosen(&name, &watcher.topic(&name)?, Some(&partition.to_string()))?;
-    node.replicas().check_clock(&name).map_err(Failed::unavailable)?;
-    let mut builder = BatchBuilder::new(Compression::None, node.replicas().batch_bytes_max(&name));
-    let record = NewRecord {
-        timestamp: node.now_ms(),
-        key: key.as_deref(),
-        value: value.as_deref(),
-        headers: &headers,
-    };
-    builder.push(&record).map_err(|full| Failed(StatusCode::PAYLOAD_TOO_LARGE, full.to_string()))?;
-    let batch = BytesMut::from(builder.finish(Producer::NONE).unwrap_or_default());
-    // First the event: a record that is there must not be missing in the audit log.
-    node.meta().write_event(json!({"event": "record.send", "topic": name, "partition": partition})).await?;
-    match node.router().append_at_leader(&name, partition, batch).await {
-        Ok(offset) => Ok((StatusCode::CREATED, Json(json!({"partition": partition, "offset": offset})))),
-        Err(AppendError::Partition(fault)) => Err(TopicFault::from(fault).into()),
-        Err(fault @ AppendError::DiskFull) => {
-            Err(Failed(StatusCode::INSUFFICIENT_STORAGE, fault.to_string()))
-        }
-        Err(fault) => Err(Failed::unavailable(fault)),
     }
 }

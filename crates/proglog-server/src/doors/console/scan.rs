@@ -7,9 +7,9 @@ use std::time::Instant;
 use axum::http::StatusCode;
 use console::Shown;
 use proglog_node::access::Caller;
-use proglog_node::node::TopicFault;
+use proglog_node::node::{Node, TopicFault};
 use proglog_partition::partition::{DECOMPRESSED_BYTES_MAX, FetchError};
-use proglog_wire::batch::Batches;
+use proglog_wire::batch::{self, BatchHeader, Batches};
 use serde::Serialize;
 
 use super::Watcher;
@@ -21,6 +21,8 @@ use crate::filter::{Candidate, Filter, FilterFault};
 /// What a list shows of a value. Keys and each header get a quarter.
 const LISTED_BYTES: usize = 512;
 const HEADERS_MAX: usize = 100;
+/// A filter sees no more headers of a record.
+pub(super) const CANDIDATE_HEADERS_MAX: usize = 10_000;
 /// One step ends after the record with which it has worked this long.
 const STEP_MS: u128 = 50;
 
@@ -78,6 +80,41 @@ impl Record {
     }
 }
 
+pub(super) fn candidate<'a>(
+    partition: u32,
+    header: &BatchHeader,
+    record: batch::Record<'a>,
+) -> Candidate<'a> {
+    Candidate {
+        partition: partition as i32,
+        offset: header.offset_of(&record),
+        timestamp: header.timestamp_of(&record),
+        key: record.key,
+        value: record.value,
+        headers: record
+            .headers
+            .take(CANDIDATE_HEADERS_MAX)
+            .map(|header| (header.key, header.value))
+            .collect(),
+    }
+}
+
+/// Records that might have matched, had the filter been able to read them.
+#[derive(Clone, Default, Serialize)]
+pub(super) struct Untested {
+    #[serde(rename = "untested")]
+    count: u64,
+    /// The reason for the first of them.
+    hint: Option<String>,
+}
+
+impl Untested {
+    fn add(&mut self, reason: impl FnOnce() -> String) {
+        self.count += 1;
+        self.hint.get_or_insert_with(reason);
+    }
+}
+
 /// The filter of a request, and how it has fared.
 pub(super) struct Sieve {
     decoding: Decoding,
@@ -87,8 +124,7 @@ pub(super) struct Sieve {
     pub(super) bytes: u64,
     /// The damage at which a partition has ended.
     pub(super) damage: Option<String>,
-    fitted: bool,
-    unfit: Option<String>,
+    pub(super) untested: Untested,
 }
 
 impl Sieve {
@@ -100,33 +136,46 @@ impl Sieve {
             records: 0,
             bytes: 0,
             damage: None,
-            fitted: false,
-            unfit: None,
+            untested: Untested::default(),
         })
     }
 
     /// Why the filter has fitted no record so far. A wrong name would else look like a rare one.
     pub(super) fn hint(&self) -> Option<String> {
-        self.unfit.clone().filter(|_| !self.fitted)
+        self.untested.hint.clone().filter(|_| self.untested.count == self.records)
     }
 
-    fn passes(&mut self, record: &Decoded<'_>) -> Result<bool, Failed> {
+    /// The record, decoded, if it passes the filter.
+    pub(super) fn apply<'a>(
+        &mut self,
+        node: &Arc<Node>,
+        stored: Candidate<'a>,
+    ) -> Result<Option<Decoded<'a>>, Failed> {
         self.records += 1;
-        match self
-            .filter
-            .as_ref()
-            .map_or(Ok(true), |filter| filter.matches_decoded(&record.stored, record.json()))
-        {
-            Ok(matches) => {
-                self.fitted = true;
-                Ok(matches)
-            }
-            Err(FilterFault::Unfit(reason)) => {
-                self.unfit = Some(reason);
-                Ok(false)
-            }
-            Err(fault) => Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, fault.to_string())),
+        let mut record = self.decoding.with_key(node, stored);
+        let needs_value = self.filter.as_ref().is_some_and(|filter| !filter.reads_only_key());
+        if needs_value {
+            self.decoding.add_value(node, &mut record);
         }
+        let verdict =
+            self.filter.as_ref().map_or(Ok(true), |it| it.matches_decoded(&record.stored, record.json()));
+        if verdict == Ok(true) {
+            if !needs_value {
+                self.decoding.add_value(node, &mut record);
+            }
+            return Ok(Some(record));
+        }
+        match (verdict, record.failure()) {
+            (Err(fault @ FilterFault::TooSlow), _) => {
+                return Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, fault.to_string()));
+            }
+            (_, Some((part, reason))) => {
+                self.untested.add(|| format!("the {part} cannot be decoded: {reason}"))
+            }
+            (Err(FilterFault::Unfit(reason)), None) => self.untested.add(|| reason),
+            (Ok(_), None) => {}
+        }
+        Ok(None)
     }
 }
 
@@ -209,26 +258,14 @@ impl Scan {
                     records.map_err(|fault| unreadable(fault.to_string()))?.filter(|_| !header.control)
                 {
                     let record = record.map_err(|fault| unreadable(fault.to_string()))?;
-                    let (offset, timestamp) = (header.offset_of(&record), header.timestamp_of(&record));
-                    if offset < self.next {
+                    let record = candidate(partition, &header, record);
+                    if record.offset < self.next {
                         continue;
                     }
-                    let headers = record
-                        .headers
-                        .take(100 * HEADERS_MAX)
-                        .map(|header| (header.key, header.value))
-                        .collect();
-                    let record = Candidate {
-                        partition: partition as i32,
-                        offset,
-                        timestamp,
-                        key: record.key,
-                        value: record.value,
-                        headers,
-                    };
-                    let record = sieve.decoding.of(&watcher.context.node, record);
-                    (self.next, self.reached_ms) = (offset + 1, self.reached_ms.max(timestamp));
-                    if sieve.passes(&record)? && !take(&mut self.found, &record)
+                    (self.next, self.reached_ms) = (record.offset + 1, self.reached_ms.max(record.timestamp));
+                    if sieve
+                        .apply(&watcher.context.node, record)?
+                        .is_some_and(|it| !take(&mut self.found, &it))
                         || begun.elapsed().as_millis() > STEP_MS
                     {
                         return Ok(());

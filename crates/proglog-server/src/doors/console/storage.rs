@@ -11,7 +11,7 @@ use proglog_partition::partition::{Block, Home, Moment, Outline, merge_blocks};
 use serde::{Deserialize, Serialize};
 
 use super::guest::{GLANCE_BYTES, SEARCH_BYTES};
-use super::{Shared, Watcher, chosen};
+use super::{Shared, Watcher, chosen, omitted_partitions};
 use crate::doors::http::{Answer, Asked, Called, Page, topics_for};
 
 const ROWS: usize = 20;
@@ -152,6 +152,7 @@ pub(super) struct Timeline {
     /// The time of the oldest record.
     first_ms: Option<i64>,
     bars: Vec<Bar>,
+    omitted_partitions: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -183,7 +184,7 @@ fn bars(partitions: &[Vec<Moment>], now_ms: i64) -> Timeline {
             bar.home = Some(bar.home.map_or(pair[1].home, |home| home.min(pair[1].home)));
         }
     }
-    Timeline { from_ms, to_ms, first_ms, bars }
+    Timeline { from_ms, to_ms, first_ms, bars, omitted_partitions: 0 }
 }
 
 pub(super) async fn timeline(
@@ -193,7 +194,7 @@ pub(super) async fn timeline(
 ) -> Answer<Timeline> {
     let (topic, node) = (watcher.topic(&name)?, &watcher.context.node);
     let (mut partitions, mut left) = (Vec::new(), TIMELINE_BYTES);
-    for number in chosen(&name, &topic, query.partition.as_deref())? {
+    for number in chosen(&name, &topic, query.partition.as_deref(), u32::MAX)? {
         watcher.guest.wait().await;
         // One that does not answer is left out, and the list of records says so.
         let (moments, read_bytes): (_, u64) = node
@@ -201,11 +202,13 @@ pub(super) async fn timeline(
             .glance((topic.id, number), Glance::Timeline { read_bytes: left })
             .await
             .unwrap_or_default();
-        watcher.guest.charge(read_bytes + SEARCH_BYTES / 4, Duration::ZERO);
+        let overhead = if read_bytes > 0 { SEARCH_BYTES / 4 } else { GLANCE_BYTES };
+        watcher.guest.charge(read_bytes + overhead, Duration::ZERO);
         left = left.saturating_sub(read_bytes);
         partitions.push(moments);
     }
-    Ok(Json(bars(&partitions, node.now_ms())))
+    let omitted_partitions = omitted_partitions(&topic, query.partition.as_deref());
+    Ok(Json(Timeline { omitted_partitions, ..bars(&partitions, node.now_ms()) }))
 }
 
 #[cfg(test)]

@@ -23,6 +23,13 @@ pub(super) use self::http::{OnThrottle, enforce};
 /// A throttled client is released within this time after its quota has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Charges bytes that the server has read for a caller, as a search does, and waits until its consumer quota allows more.
+pub(super) async fn throttle_reader(context: &Context, caller: &Arc<Caller>, bytes: usize) {
+    if let Some(meter) = Meter::find(context, QuotaKey::ConsumerByteRate, caller, None) {
+        meter.charge(context, bytes).wait(context).await;
+    }
+}
+
 impl Meter {
     /// `None` if no quota applies. Only Kafka's protocol has a `client_id`.
     pub(super) fn find(
