@@ -4,14 +4,21 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+mod groups;
 mod health;
 mod tables;
+mod topics;
 mod transactions;
 
+pub use groups::{
+    ClusterMetrics, DeleteOffsets, DeletedOffsets, GroupDescription, GroupList, GroupOverview,
+    GroupPartition, OffsetChange, OffsetChanges, ResetOffsets,
+};
 pub use health::{Health, LostRecords, PartitionRecovery, RecoverPartition, ReplicaReport};
 pub use proglog_partition::reports::{Finding, RecordPlace, StoreTrouble, StoredPlace};
 pub use proglog_replication::metrics::Histogram;
 pub use tables::{TableColumn, TableInfo, TableList};
+pub use topics::{PartitionDescription, TopicDescription};
 pub use transactions::{TransactionInfo, Transactions};
 
 /// `GET /v1/cluster`
@@ -246,7 +253,7 @@ pub struct GroupSummary {
     pub state: String,
     /// How many members it has.
     pub members: u32,
-    /// Records that it has not read yet, of the partitions for which it has committed an offset.
+    /// Records that it has yet to read, in the partitions that it reads and whose leaders answer.
     pub lag: u64,
 }
 
@@ -285,7 +292,7 @@ pub struct GroupOffset {
     pub partition: u32,
     /// The next offset that it reads.
     pub offset: i64,
-    /// Records after it.
+    /// Records after it. It is also 0 if the partition's leader does not answer: the JSON list `partitions` tells these apart.
     #[serde(default)]
     pub lag: u64,
 }

@@ -15,11 +15,12 @@ mod group;
 mod heartbeats;
 mod reconciling;
 pub(crate) mod records;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -27,7 +28,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use lsfs::io::Runtime;
 use proglog_replication::raft::{deadline_after, waiting_until};
-use proglog_wire::codec::{Field, Reader};
 use proglog_wire::threads::lock;
 use tokio::sync::{Notify, oneshot};
 
@@ -41,6 +41,8 @@ pub use assignors::ASSIGNORS;
 pub use group::{Assigned, Joined, Joining};
 pub use heartbeats::{Heard, whole_pattern};
 pub use reconciling::{Heartbeat, JOINS, LEAVES, PAUSES};
+pub use subscriptions::subscribed_topics;
+pub(crate) use subscriptions::{may_subscribe_to, partitions_read};
 pub use view::by_topic;
 
 /// What all groups that are in use can take. Beyond that, nobody new can join.
@@ -52,13 +54,6 @@ const SHARES_BYTES: usize = 4 << 10;
 
 /// The type of groups whose members read topics.
 pub const CONSUMER: &str = "consumer";
-
-/// The topics that a member reads. `None` if it is no consumer, or does not say.
-pub fn subscribed_topics(protocol_type: &str, says: &[u8]) -> Option<BTreeSet<String>> {
-    let said = &mut Reader::new(Bytes::copy_from_slice(says), 0, false);
-    let _version = i16::read(said).ok().filter(|_| protocol_type == CONSUMER)?;
-    Vec::<String>::read(said).ok().map(BTreeSet::from_iter)
-}
 
 /// Why a member is not served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -73,10 +68,10 @@ pub enum GroupFault {
     #[error("a newer member has the same instance id")]
     Fenced,
     /// Partitions were shared out anew since the member was told its own.
-    #[error("the generation is not the present one")]
+    #[error("the generation is not the current one")]
     Generation,
     /// Partitions are being shared out.
-    #[error("the group is sharing its partitions out")]
+    #[error("the group is rebalancing")]
     Rebalancing,
     /// The members have no way to share partitions out that all understand.
     #[error("the members have no protocol in common")]
@@ -88,7 +83,7 @@ pub enum GroupFault {
     #[error("this node does not coordinate groups")]
     Elsewhere,
     /// The meta log did not take it.
-    #[error("the meta log is not available")]
+    #[error("the metadata log is unavailable")]
     Unavailable,
     #[error("the group has members of the classic protocol: stop them first")]
     Classic,

@@ -51,8 +51,10 @@ use membership::identity::IdentityFile;
 use opening::open_replicas;
 
 pub use admin::Admin;
+pub use admin::consumer_lag::{LAG_REQUEST_TIME, PartitionBacklog, TopicLag};
 pub use admin::defaults::Defaults;
 pub use admin::figures::PartitionFigures;
+pub use admin::group_offsets::OffsetError;
 pub use admin::reviving::NotRecovered;
 pub use admin::topics::TopicFault;
 pub use deprecated::AppendFault;
@@ -140,7 +142,7 @@ impl Node {
         let admin = Arc::new(Admin::new(&replicas, &router, Arc::clone(&groups)));
         let tables = Arc::new(Tables::new(&replicas, &router, &admin));
         let watched = Arc::downgrade(&tables);
-        admin.watch_part("proglog table list", move || {
+        admin.watch_part("lsfs tables list", move || {
             Some(format!("The table {} is not updated", watched.upgrade()?.failing_here()?))
         });
         let tasks = tasks::start(

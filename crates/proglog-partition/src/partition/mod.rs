@@ -18,6 +18,7 @@
 
 mod aborted;
 mod arrivals;
+mod backlog;
 mod command;
 mod compaction;
 mod digests;
@@ -30,6 +31,7 @@ mod outline;
 mod places;
 mod producers;
 mod reading;
+mod recent_markers;
 mod search;
 mod sequencer;
 mod serving;
@@ -63,6 +65,7 @@ use fetch::ReadEnds;
 use search::{end_of_epoch, find_newest, find_time, locate};
 use sequencer::{Admission, Admitted, OffsetSequencer};
 
+pub use backlog::Backlog;
 pub use command::{CONTROL_BYTES, Command, CommandFault, Control, Refusal, Tiered};
 pub use compaction::Reupload;
 pub use compaction::{Compacted, CompactionError, CompactionOptions, Pass};
@@ -91,6 +94,7 @@ pub struct Partition {
     sequencer: Mutex<Option<Arc<OffsetSequencer>>>,
     /// Where the last reads ended.
     read_ends: Mutex<ReadEnds>,
+    record_counts: Mutex<backlog::CountCache>,
     metrics: Arc<PartitionMetrics>,
     /// Its files in the store, if the node has one.
     folder: Option<Folder>,
@@ -292,6 +296,7 @@ impl Partition {
             group,
             sequencer: Mutex::default(),
             read_ends: Mutex::default(),
+            record_counts: Mutex::default(),
             metrics,
             folder: None,
             findings: Mutex::default(),

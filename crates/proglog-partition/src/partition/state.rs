@@ -8,6 +8,7 @@ use super::command::{Command, CommandFault, Control, Tiered};
 use super::digests::{Digests, RoundSums};
 use super::places::{Place, Places};
 use super::producers::Producers;
+use super::recent_markers::RecentMarkers;
 use super::transactions::Transactions;
 
 /// The layout of an encoded state.
@@ -32,6 +33,7 @@ pub struct PartitionState {
     /// Entries before this index were not all applied as they were written. 0 if all were.
     pub(super) compacted_before: u64,
     round_sums: RoundSums,
+    pub(super) recent_markers: RecentMarkers,
 }
 
 /// Why an entry does not follow the ones before it.
@@ -68,6 +70,7 @@ impl Default for PartitionState {
             transactions: Transactions::default(),
             aborted: Aborted::default(),
             compacted_before: 0,
+            recent_markers: RecentMarkers::default(),
             round_sums: RoundSums::default(),
         }
     }
@@ -218,6 +221,7 @@ impl PartitionState {
                 if header.base_offset > self.end.offset || header.is_compacted() {
                     self.compacted_before = index + 1;
                     self.transactions.note_gap();
+                    self.recent_markers = RecentMarkers::starting_at(header.next_offset());
                 }
                 self.note(index, header, marker);
             }
@@ -263,7 +267,8 @@ impl PartitionState {
             Command::Control(Control::Trim { start_offset }) if *start_offset >= self.end.offset => {}
             // The log was recovered from the store, and goes on where that ends.
             Command::Control(Control::Tiered(tiered)) if tiered.offset > self.end.offset => {
-                self.end.offset = tiered.offset
+                self.end.offset = tiered.offset;
+                self.recent_markers = RecentMarkers::starting_at(tiered.offset);
             }
             // So a quiet partition has a place up to which its records can go.
             Command::Control(Control::Tiered(_)) => return self.places.note_records(self.end),
@@ -277,7 +282,12 @@ impl PartitionState {
     fn note(&mut self, index: u64, header: &BatchHeader, marker: Option<Marker>) {
         let ended = self.transactions.note(index, header, marker);
         if let Some(marker) = marker {
+            let aborted_before = self.aborted.len();
             self.aborted.note(marker, header.base_offset, ended.map(|open| open.first.offset));
+            match self.aborted.len() == aborted_before {
+                true => self.recent_markers.push(header.base_offset),
+                false => self.recent_markers = RecentMarkers::starting_at(header.next_offset()),
+            }
         }
         self.end.offset = header.next_offset();
         self.end.note_timestamp(header.max_timestamp);
@@ -303,6 +313,7 @@ impl PartitionState {
             // Their markers follow, and say where they begin.
             aborted: Aborted::default(),
             compacted_before: self.compacted_before.min(first.index),
+            recent_markers: RecentMarkers::starting_at(first.offset),
             round_sums: RoundSums::default(),
         }
     }
@@ -354,10 +365,12 @@ impl PartitionState {
             VERSION_WITHOUT_STORE => Tiered::default(),
             found => return Err(StateFault::Version { found, known: VERSION }),
         };
+        let (start_offset, end) = (fields.u64("start offset")? as i64, Place::decode(&mut fields)?);
         let state = PartitionState {
             tiered,
-            start_offset: fields.u64("start offset")? as i64,
-            end: Place::decode(&mut fields)?,
+            start_offset,
+            end,
+            recent_markers: RecentMarkers::starting_at(end.offset),
             places: Places::decode(&mut fields)?,
             producers: Producers::decode(&mut fields)?,
             transactions: if version == VERSION {

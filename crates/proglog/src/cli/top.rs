@@ -9,9 +9,10 @@ use anyhow::anyhow;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
-use proglog_node::api::{ClusterFigures, Histogram, LogFigures, NodeFigures};
+use proglog_node::api::{ClusterFigures, ClusterMetrics, Histogram, LogFigures, NodeFigures};
 use tokio::time::{sleep, timeout};
 
+use super::group::total_lag;
 use super::topic::{Out, in_line, table};
 use super::{http, runtime, stopped};
 
@@ -26,10 +27,10 @@ const USUAL_LINES: usize = 24;
 /// Old figures stay on the screen no longer than this.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
 
-/// Watch the rates, lags and latencies of a cluster
+/// Watch a cluster's throughput, consumer lag and latencies
 ///
-/// In a terminal it goes on until Ctrl-C. Elsewhere it prints one interval. With --json it prints the counters from which
-/// rates are made.
+/// In a terminal, the page refreshes until Ctrl-C. Otherwise one interval is printed. --json prints the counters from which the
+/// rates are computed.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -37,10 +38,10 @@ Examples:
   proglog top --once --interval 10
   proglog top --json | jq '.nodes[].group_lags'")]
 pub struct TopArgs {
-    /// The time over which rates and latencies are taken
+    /// The interval over which rates and latencies are measured
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = interval)]
     interval: Duration,
-    /// Print one interval, with all its lines, and end
+    /// Print one interval in full, and exit
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -73,13 +74,13 @@ pub(super) fn run(args: &TopArgs) -> anyhow::Result<()> {
     })
 }
 
-async fn figures(out: &Out) -> anyhow::Result<ClusterFigures> {
+async fn figures(out: &Out) -> anyhow::Result<ClusterMetrics> {
     let answer = timeout(ANSWER_TIME, http::get(&out.server, "/v1/metrics")).await;
     answer.map_err(|_| anyhow!("the server does not answer"))?
 }
 
 /// Draws a page after each interval. A server that has gone may come back, so that is no reason to end.
-async fn watch(args: &TopArgs, mut before: ClusterFigures) -> anyhow::Result<()> {
+async fn watch(args: &TopArgs, mut before: ClusterMetrics) -> anyhow::Result<()> {
     draw(&page(&before, &before, height()))?;
     loop {
         sleep(args.interval).await;
@@ -123,13 +124,14 @@ impl Interval<'_> {
 }
 
 /// All tables. Topics and groups share the lines that the others leave.
-fn page(before: &ClusterFigures, now: &ClusterFigures, height: usize) -> String {
+fn page(before: &ClusterMetrics, now: &ClusterMetrics, height: usize) -> String {
+    let (groups, before, now) = (groups(now), &before.figures, &now.figures);
     let earlier = |id| before.nodes.iter().find(|node| node.id == id);
     let intervals = now.nodes.iter().map(|now| Interval { before: earlier(now.id).unwrap_or(now), now });
     let intervals: Vec<Interval> = intervals.collect();
     let mut page =
         format!("{}{}\n{}", nodes(&intervals), troubles(now), latencies(&intervals, &now.bounds_ms));
-    let (topics, groups) = (topics(&intervals), groups(now));
+    let topics = topics(&intervals);
     let left = height.saturating_sub(page.lines().count());
     page += &cut(&topics, left - groups.lines().count().min(left / 2));
     page += &cut(&groups, height.saturating_sub(page.lines().count()));
@@ -241,18 +243,20 @@ fn topics(intervals: &[Interval]) -> String {
         vec![short(name), sum.produced_records.to_string(), produced, consumed, stored]
     };
     let rows = topics.into_iter().map(row);
-    format!("\n{}", table(&["topic", "records/s", "in/s", "out/s", "all copies"], rows))
+    format!("\n{}", table(&["topic", "records/s", "in/s", "out/s", "all replicas"], rows))
 }
 
 /// The one that lags most first.
-fn groups(cluster: &ClusterFigures) -> String {
-    let mut lags = BTreeMap::<&str, u64>::new();
+fn groups(ClusterMetrics { figures: cluster, unknown_group_lags: unknown }: &ClusterMetrics) -> String {
+    let mut lags: BTreeMap<&str, u64> = unknown.keys().map(|name| (name.as_str(), 0)).collect();
     for (name, lag) in cluster.nodes.iter().flat_map(|node| &node.group_lags) {
         *lags.entry(name).or_default() += lag;
     }
     let mut lags: Vec<_> = lags.into_iter().collect();
     lags.sort_by_key(|(_, lag)| Reverse(*lag));
-    let rows: Vec<_> = lags.into_iter().map(|(name, lag)| vec![short(name), lag.to_string()]).collect();
+    let row =
+        |(name, lag): (&str, u64)| vec![short(name), total_lag(lag, unknown.get(name).copied().unwrap_or(0))];
+    let rows: Vec<_> = lags.into_iter().map(row).collect();
     if rows.is_empty() { String::new() } else { format!("\n{}", table(&["group", "lag"], rows)) }
 }
 

@@ -1,19 +1,22 @@
 //! The figures of a node at one moment. They come from its memory: no leader is asked, so they are there without a quorum.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use proglog_partition::partition::Partition;
 use proglog_replication::metrics::{BOUNDS_US, Door, Kind};
 use proglog_wire::threads::blocking;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use super::Admin;
+use super::consumer_lag::{Backlogs, TopicLag, unmeasured_lags};
 use super::report::is_damaged;
 use crate::api::{ClusterFigures, DoorFigures, LogFigures, NodeFigures};
-use crate::meta::ConsumerGroup;
+use crate::meta::Place;
 use crate::node::clock::now_ms;
 use crate::node::layout::META_GROUP;
 use crate::node::rpc::FiguresRpc;
@@ -22,6 +25,8 @@ use crate::node::rpc::FiguresRpc;
 const GROUPS_MAX: usize = 100;
 /// The most characters that are shown of a group's name.
 const NAME_CHARS_MAX: usize = 128;
+/// How long one scrape reads logs for exact consumer lags. The next one continues from there.
+const LAG_COUNT_TIME: Duration = Duration::from_millis(100);
 
 /// A partition that is open on this node.
 pub struct PartitionFigures {
@@ -65,13 +70,37 @@ impl Admin {
         static TURNS: Semaphore = Semaphore::const_new(2);
 
         let (turn, node) = (TURNS.acquire().await, Arc::clone(self));
+        let (lags, backlogs) = self.local_lags().await;
         blocking(move || {
             // Also if who asked has gone.
             let _turn = turn;
-            let partitions = node.partition_figures();
+            let partitions = node.partition_figures(&lags, &backlogs);
             look(node.sum_up(&partitions), partitions)
         })
         .await
+    }
+
+    /// The partitions that all groups read, and the backlogs of those that this node leads.
+    fn local_lags(self: &Arc<Self>) -> BoxFuture<'_, (Vec<TopicLag>, Backlogs)> {
+        Box::pin(async move {
+            let meta = Arc::clone(&self.meta);
+            let (lags, positions) = blocking(move || {
+                let lags = meta.read(|state| unmeasured_lags(state, None));
+                let positions = BTreeSet::from_iter(lags.iter().flat_map(TopicLag::positions));
+                (lags, Vec::from_iter(positions))
+            })
+            .await;
+            (lags, self.local_backlogs(&positions, Instant::now() + LAG_COUNT_TIME).await)
+        })
+    }
+
+    /// By group, the partitions that are missing from `group_lags` on all nodes but the `silent` ones. Call it off the async threads.
+    pub fn unknown_group_lags(&self, silent: &[String]) -> BTreeMap<String, u64> {
+        let mut unknown = BTreeMap::<String, u64>::new();
+        for (name, partitions) in self.leaderless_by_group(silent).into_iter().take(GROUPS_MAX) {
+            *unknown.entry(shown(&name)).or_default() += partitions;
+        }
+        unknown
     }
 
     fn sum_up(&self, partitions: &[PartitionFigures]) -> NodeFigures {
@@ -112,28 +141,34 @@ impl Admin {
         node
     }
 
-    fn partition_figures(&self) -> Vec<PartitionFigures> {
+    fn partition_figures(&self, lags: &[TopicLag], backlogs: &Backlogs) -> Vec<PartitionFigures> {
         let names: BTreeMap<u32, String> = self
             .meta
             .read(|state| state.topics().map(|(name, topic)| (topic.id, name.to_string())).collect());
         let open = self.replicas.partitions.all().into_iter().filter_map(|(place, partition)| {
             Some((place, self.figures_of(names.get(&place.0)?, place, &partition)))
         });
-        let mut partitions: BTreeMap<_, _> = open.collect();
-        self.meta.read(|state| {
-            let mut groups: Vec<_> = state.groups().collect();
-            let sum = |group| lags(group, &partitions).map(|(_, lag)| lag).reduce(u64::saturating_add);
-            groups.sort_by_cached_key(|(_, group)| Reverse(sum(group)));
-            for (name, group) in groups.into_iter().take(GROUPS_MAX) {
-                let name: Arc<str> = shown(name).into();
-                for (place, lag) in lags(group, &partitions).collect::<Vec<_>>() {
-                    // Two names may look the same.
-                    partitions.entry(place).and_modify(|partition| {
-                        *partition.group_lags.entry(Arc::clone(&name)).or_default() += lag;
-                    });
+        let mut partitions: BTreeMap<Place, PartitionFigures> = open.collect();
+        let mut groups = BTreeMap::<&str, Vec<(Place, u64)>>::new();
+        for lag in lags {
+            for position in lag.positions() {
+                let is_led = partitions.get(&position.place()).is_some_and(|partition| partition.log.led > 0);
+                if let Some(backlog) = backlogs.get(&position).filter(|_| is_led) {
+                    groups.entry(lag.group.as_str()).or_default().push((position.place(), backlog.records));
                 }
             }
-        });
+        }
+        let mut groups = Vec::from_iter(groups);
+        groups.sort_by_cached_key(|(_, lags)| Reverse(lags.iter().map(|(_, lag)| lag).sum::<u64>()));
+        for (name, lags) in groups.into_iter().take(GROUPS_MAX) {
+            let name: Arc<str> = shown(name).into();
+            for (place, lag) in lags {
+                // Two names may look the same.
+                partitions.entry(place).and_modify(|partition| {
+                    *partition.group_lags.entry(Arc::clone(&name)).or_default() += lag;
+                });
+            }
+        }
         partitions.into_values().collect()
     }
 
@@ -172,18 +207,6 @@ impl Admin {
             group_lags: BTreeMap::new(),
         }
     }
-}
-
-/// Records that a group can still read, in each of its partitions that this node leads.
-fn lags(
-    group: &ConsumerGroup,
-    partitions: &BTreeMap<(u32, u32), PartitionFigures>,
-) -> impl Iterator<Item = ((u32, u32), u64)> {
-    group.offsets.iter().filter_map(|(place, committed)| {
-        let partition = partitions.get(place).filter(|partition| partition.log.led > 0)?;
-        let lag = partition.next_offset - committed.offset.max(partition.start_offset);
-        Some((*place, lag.max(0) as u64))
-    })
 }
 
 /// A name that somebody else has chosen: short, and without codes for terminals.

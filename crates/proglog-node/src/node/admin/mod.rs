@@ -1,10 +1,12 @@
 //! What operators ask of a cluster: its topics, nodes, health and figures.
 
 mod admitting;
+pub(super) mod consumer_lag;
 pub(super) mod defaults;
 pub(super) mod figures;
 mod findings;
 mod glance;
+pub(super) mod group_offsets;
 pub(super) mod health;
 mod lagging;
 mod nodes;

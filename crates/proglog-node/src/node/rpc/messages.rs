@@ -78,6 +78,27 @@ pub enum Glance {
     Home { offset: i64 },
 }
 
+/// The next offset that a consumer reads in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ReadPosition {
+    pub(crate) topic_id: u32,
+    pub(crate) partition: u32,
+    pub(crate) offset: i64,
+}
+
+impl ReadPosition {
+    pub(crate) fn place(&self) -> Place {
+        (self.topic_id, self.partition)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BacklogRequest {
+    pub(crate) positions: Vec<ReadPosition>,
+    /// How long the leader may read its logs for exact counts.
+    pub(crate) time_ms: u64,
+}
+
 /// The counters of a node that its history is made of.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Pulse {

@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proglog_partition::partition::Backlog;
 use proglog_replication::raft::Order;
 use proglog_wire::batch::Marker;
 use serde_json::Value;
@@ -25,8 +26,8 @@ use crate::api::{NodeFigures, PartitionInfo, RecordPlace, TableInfo};
 use crate::meta::Changed;
 use codec::{Binary, BodyCodec, Json, MalformedBody};
 use messages::{
-    ForwardedAppend, Glance, Joined, Joining, Pulse, Question, Quorum, ReadRequest, ReadResponse, Rebuild,
-    Report,
+    BacklogRequest, ForwardedAppend, Glance, Joined, Joining, Pulse, Question, Quorum, ReadRequest,
+    ReadResponse, Rebuild, Report,
 };
 
 /// One kind of request. Its frame names the log that it is about.
@@ -174,4 +175,7 @@ rpcs! {
     /// The label of the backup that a node is being restored from.
     BackupLabelRpc: Binary(()) => Json(Option<BackupLabel>),
         kind 58, name "backup_label", level 10, timeout QUICK;
+    /// The backlog at each position, for the partitions that the node leads.
+    BacklogRpc: Json(BacklogRequest) => Json(Vec<Option<Backlog>>),
+        kind 59, name "backlog", level 11, timeout millis(3_000);
 }

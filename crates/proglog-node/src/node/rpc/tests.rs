@@ -133,6 +133,11 @@ pub(super) fn golden_rpcs() -> Vec<GoldenRpc> {
         ),
         golden::<ReadIndexRpc>(57, &[b""], &[b"7"]),
         golden::<BackupLabelRpc>(58, &[b""], &[b"null", br#"{"caught_up":true,"transactions":[1,2]}"#]),
+        golden::<BacklogRpc>(
+            59,
+            &[br#"{"positions":[{"topic_id":1,"partition":2,"offset":3}],"time_ms":4}"#],
+            &[br#"[null,{"start_offset":1,"end_offset":5,"records":2,"is_exact":true,"newest_ms":6}]"#],
+        ),
     ]
 }
 

@@ -26,10 +26,10 @@ use crate::node::replicas::fault::PartitionFault;
 use crate::node::routing::Router;
 use crate::node::rpc::messages::ForwardedAppend;
 use crate::node::rpc::{
-    BackupLabelRpc, ChangesRpc, CleanEverywhereRpc, CleanRpc, ClearLossesRpc, DecidedRpc, DescribeRpc,
-    ExplainRpc, FiguresRpc, GlanceRpc, GreetRpc, JoinRpc, MarkRpc, MembersRpc, ProduceRpc, PulseRpc,
-    QuorumRpc, ReadIndexRpc, ReadRpc, RecoverRpc, ReportRpc, Rpc, TablesRpc, TransactionRpc, UpdateTableRpc,
-    WaitRpc,
+    BacklogRpc, BackupLabelRpc, ChangesRpc, CleanEverywhereRpc, CleanRpc, ClearLossesRpc, DecidedRpc,
+    DescribeRpc, ExplainRpc, FiguresRpc, GlanceRpc, GreetRpc, JoinRpc, MarkRpc, MembersRpc, ProduceRpc,
+    PulseRpc, QuorumRpc, ReadIndexRpc, ReadRpc, RecoverRpc, ReportRpc, Rpc, TablesRpc, TransactionRpc,
+    UpdateTableRpc, WaitRpc,
 };
 use crate::node::tables::Tables;
 use crate::node::transactions::Transactions;
@@ -231,6 +231,10 @@ impl Requests {
             }
             BackupLabelRpc::KIND => {
                 BackupLabelRpc::encode_response(super::mixed_backups::own_label(&self.membership).await)
+            }
+            BacklogRpc::KIND => {
+                let request = BacklogRpc::decode_request(body).ok()?;
+                BacklogRpc::encode_response(self.admin.backlogs_for_peer(request).await)
             }
             _ => return None,
         })

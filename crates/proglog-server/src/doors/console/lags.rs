@@ -1,19 +1,21 @@
 //! How far consumer groups lag: the age of the oldest record that each has not committed, and where that goes.
 
+mod rebalances;
+
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proglog_node::groups::subscribed_topics;
-use proglog_node::meta::{ConsumerGroup, MetaState};
-use proglog_node::node::{Glance, Node};
+use proglog_node::meta::Place;
+use proglog_node::node::{Glance, Node, PartitionBacklog, TopicLag};
 use proglog_partition::partition::Age;
 use serde::Serialize;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::guest::{GLANCE_BYTES, Guest, SEARCH_BYTES};
+use rebalances::Rebalances;
 
 /// The status reports a lag from here on.
 pub(super) const LAG_MS: i64 = 30_000;
@@ -27,6 +29,10 @@ const SURVEY_TIME: Duration = Duration::from_millis(300);
 const READS_MAX: usize = 8;
 /// Only this many of the worst have a history.
 const HISTORIES_MAX: usize = 1000;
+/// How long one survey reads logs for exact counts. The next one continues from there.
+const COUNT_TIME: Duration = Duration::from_millis(100);
+/// `kafka-console-consumer.sh` makes up such a group for each run, and never commits.
+const THROWAWAY_PREFIX: &str = "console-consumer-";
 
 /// A group on one topic.
 #[derive(Clone, Debug, Serialize)]
@@ -39,10 +45,17 @@ pub(super) struct Lag {
     pub(super) is_unsubscribed: bool,
     /// That of its worst partition.
     pub(super) lag_ms: i64,
+    /// The part of `lag_ms` that is due to records which the members may have skipped on purpose: see `rebalances`.
+    #[serde(skip)]
+    pub(super) unconfirmed_ms: i64,
+    /// Whether the status reports it as an alarm.
+    pub(super) is_alarm: bool,
     pub(super) records: u64,
     pub(super) trend: Trend,
     /// Partitions that do not answer.
     pub(super) unknown: usize,
+    /// Partitions that have records, but no committed offset.
+    pub(super) uncommitted: usize,
     /// Times and lags in milliseconds, one a minute once there are many.
     #[serde(skip)]
     pub(super) hour: Vec<(i64, i64)>,
@@ -53,6 +66,7 @@ pub(super) struct Lag {
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct PartitionLag {
     partition: u32,
+    /// -1 if none is committed, as in Kafka.
     offset: i64,
     lag_ms: Option<i64>,
     records: Option<u64>,
@@ -79,22 +93,25 @@ fn trend(hour: &VecDeque<(i64, i64)>, now_ms: i64, lag_ms: i64) -> Trend {
     }
 }
 
-/// The topics that the members of a group subscribe to. `None` if it has no members, or one of them does not say.
-fn subscriptions(state: &MetaState, name: &str, group: &ConsumerGroup) -> Option<BTreeSet<String>> {
-    let assigned = state.assigned_groups().get(name).into_iter().flat_map(|group| group.members.values());
-    let mut topics: BTreeSet<String> =
-        assigned.flat_map(|member| member.subscription.names().cloned()).collect();
-    for member in &group.generation.members {
-        topics.extend(subscribed_topics(&group.generation.protocol_type, &member.metadata)?);
-    }
-    (state.members_of(name) > 0).then_some(topics)
-}
-
 /// The last survey, the worst first.
 #[derive(Default)]
 pub(super) struct Lags {
     surveyed: watch::Sender<Option<(Instant, Arc<Vec<Lag>>)>>,
     wanted: Notify,
+    rebalances: Rebalances,
+}
+
+type RecordTimes = HashMap<(u32, u32, i64), (i64, Option<i64>)>;
+
+/// The progress of one survey through the ages of all partitions.
+struct AgeRound<'a> {
+    node: &'a Node,
+    guest: &'a Guest,
+    /// What the survey before has left.
+    known: RecordTimes,
+    first_read: usize,
+    asked: usize,
+    reads: usize,
 }
 
 /// What a survey keeps for the next.
@@ -102,7 +119,9 @@ pub(super) struct Lags {
 struct Surveyor {
     /// How far the search for the next record has come, and that record's timestamp if it was found, by topic, partition and committed
     /// offset. A group that stands still costs one read.
-    times: HashMap<(u32, u32, i64), (i64, Option<i64>)>,
+    times: RecordTimes,
+    /// By group and partition without a commit, the time of the first record that was seen to arrive after a rebalance.
+    arrivals: HashMap<(String, Place), i64>,
     hours: HashMap<(String, String), VecDeque<(i64, i64)>>,
     /// Reading begins with this one of all offsets, so that each gets its turn.
     first_read: usize,
@@ -119,10 +138,14 @@ impl Lags {
     }
 
     pub(super) async fn keep_surveying(&self, node: &Node, guest: &Guest) {
+        tokio::join!(self.rebalances.keep_watching(node), self.repeat_surveys(node, guest));
+    }
+
+    async fn repeat_surveys(&self, node: &Node, guest: &Guest) {
         let mut surveyor = Surveyor::default();
         loop {
             let begun = Instant::now();
-            let lags = surveyor.survey(node, guest).await;
+            let lags = surveyor.survey(node, guest, &self.rebalances).await;
             self.surveyed.send_replace(Some((Instant::now(), Arc::new(lags))));
             // Thousands of partitions are looked at more rarely.
             sleep(WATCHED_EVERY.max(begun.elapsed() * 4).min(STEP)).await;
@@ -132,84 +155,98 @@ impl Lags {
 }
 
 impl Surveyor {
-    async fn survey(&mut self, node: &Node, guest: &Guest) -> Vec<Lag> {
-        let mut lags: Vec<(u32, Lag)> = Vec::new();
-        node.meta().read(|state| {
-            for (name, group) in state.groups() {
-                let subscribed = subscriptions(state, name, group);
-                for (&(id, partition), committed) in &group.offsets {
-                    let Some(topic) = state.name_of(id) else { continue };
-                    if lags.last().is_none_or(|(last_id, last)| *last_id != id || last.group != *name) {
-                        let is_unsubscribed =
-                            subscribed.as_ref().is_some_and(|topics| !topics.contains(topic));
-                        lags.push((
-                            id,
-                            Lag { is_unsubscribed, ..Lag::new(name, topic, state.members_of(name)) },
-                        ));
-                    }
-                    let last = lags.len() - 1;
-                    lags[last].1.partitions.push(PartitionLag {
-                        partition,
-                        offset: committed.offset,
-                        lag_ms: None,
-                        records: None,
-                    });
-                }
-            }
-        });
+    async fn survey(&mut self, node: &Node, guest: &Guest, rebalances: &Rebalances) -> Vec<Lag> {
         let (known, first_read) = (std::mem::take(&mut self.times), std::mem::take(&mut self.first_read));
-        let (mut number, mut reads) = (0, 0);
-        for (id, lag) in &mut lags {
-            for one in &mut lag.partitions {
-                let key = (*id, one.partition, one.offset);
-                let (from, read_ms) =
-                    known.get(&key).or(self.times.get(&key)).copied().unwrap_or((one.offset, None));
-                let may_read = read_ms.is_none() && number >= first_read && reads < READS_MAX;
-                number += 1;
-                // Searches must not make lags old, so it waits for them only now and then.
-                if number % 256 == 0 {
-                    guest.wait().await;
-                }
-                let partition = (*id, one.partition);
-                let ask =
-                    |may_read| node.admin().glance::<Age>(partition, Glance::Age { offset: from, may_read });
-                let mut age = ask(may_read).await;
-                // Retention may have deleted the record that was read.
-                let read_ms = read_ms.filter(|_| age.as_ref().is_ok_and(|age| age.offset == from));
-                // No group is reported on an estimate alone, which may be that of a transaction marker.
-                let seems_late = |age: &Age| {
-                    !age.is_read && age.time_ms.is_some_and(|ms| ms <= node.now_ms() - LAG_MS + 1000)
+        let mut round = AgeRound { node, guest, known, first_read, asked: 0, reads: 0 };
+        let (mut arrivals, mut lags) = (std::mem::take(&mut self.arrivals), Vec::new());
+        for measured in node.admin().consumer_lags(None, COUNT_TIME).await {
+            let TopicLag { group, topic, topic_id, members, is_unsubscribed, partitions } = measured;
+            let mut lag = Lag { is_unsubscribed, ..Lag::new(&group, &topic, members) };
+            let rebalanced_ms = rebalances.last_ms(&group).filter(|_| !group.starts_with(THROWAWAY_PREFIX));
+            let mut confirmed_ms = 0;
+            for PartitionBacklog { partition, committed, backlog } in partitions {
+                let (place, records) = ((topic_id, partition), backlog.map(|backlog| backlog.records));
+                let age = match records {
+                    None => None,
+                    Some(0) => Some(Some(0)),
+                    Some(_) => {
+                        let is_late = lag.lag_ms >= LAG_MS;
+                        self.age_ms(&mut round, place, committed.unwrap_or(0), is_late).await.ok()
+                    }
                 };
-                if lag.lag_ms < LAG_MS && read_ms.is_none() && age.as_ref().is_ok_and(seems_late) {
-                    guest.wait().await;
-                    age = ask(true).await;
+                let (lag_ms, is_uncommitted) = (age.flatten(), committed.is_none() && records > Some(0));
+                let mut partition_confirmed_ms = lag_ms.unwrap_or(0);
+                if is_uncommitted && members > 0 {
+                    let (key, now_ms) = ((group.clone(), place), node.now_ms());
+                    let newest_ms = backlog.and_then(|backlog| backlog.newest_ms);
+                    let new_ms =
+                        newest_ms.filter(|newest| rebalanced_ms.is_some_and(|since| *newest >= since));
+                    let arrived_ms = arrivals.remove(&key).or(new_ms).map(|arrived| arrived.min(now_ms));
+                    self.arrivals.extend(arrived_ms.map(|arrived| (key, arrived)));
+                    partition_confirmed_ms =
+                        partition_confirmed_ms.min(now_ms - arrived_ms.unwrap_or(now_ms));
                 }
-                let Ok(Age { offset, records, time_ms, is_read, is_exact }) = age else {
-                    lag.unknown += 1;
-                    continue;
-                };
-                guest.charge(if is_read { SEARCH_BYTES } else { GLANCE_BYTES }, Duration::ZERO);
-                reads += usize::from(is_read);
-                if is_read && reads == READS_MAX {
-                    self.first_read = number;
-                }
-                let read_ms = read_ms.or(time_ms.filter(|_| is_exact));
-                // A replica that is behind answers with an earlier offset.
-                self.times.extend((offset >= one.offset).then_some((key, (offset, read_ms))));
-                // A record without a time has -1.
-                let time_ms = read_ms.or(time_ms).filter(|time_ms| *time_ms >= 0);
-                let lag_ms = match records {
-                    0 => Some(0),
-                    _ => time_ms.map(|time_ms| node.now_ms().saturating_sub(time_ms).max(0)),
-                };
-                (one.records, one.lag_ms) = (Some(records), lag_ms);
-                (lag.records, lag.lag_ms) = (lag.records + records, lag.lag_ms.max(lag_ms.unwrap_or(0)));
+                confirmed_ms = partition_confirmed_ms.max(confirmed_ms);
+                lag.lag_ms = lag.lag_ms.max(lag_ms.unwrap_or(0));
+                lag.records += records.unwrap_or(0);
+                lag.unknown += usize::from(age.is_none());
+                lag.uncommitted += usize::from(is_uncommitted);
+                lag.partitions.push(PartitionLag {
+                    partition,
+                    offset: committed.unwrap_or(-1),
+                    lag_ms,
+                    records,
+                });
             }
+            lags.push(Lag { unconfirmed_ms: lag.lag_ms - confirmed_ms, ..lag });
         }
-        let mut lags: Vec<Lag> = lags.into_iter().map(|(_, lag)| lag).collect();
         lags.sort_by_key(|lag| Reverse((lag.lag_ms, lag.records)));
         self.follow(&mut lags, node.now_ms());
         lags
+    }
+
+    /// The age of the first record from an offset on, or `None` if it has no timestamp. An estimate will do if the group `is_late` anyway.
+    async fn age_ms(
+        &mut self,
+        round: &mut AgeRound<'_>,
+        place: Place,
+        committed: i64,
+        is_late: bool,
+    ) -> Result<Option<i64>, String> {
+        let (node, guest, key) = (round.node, round.guest, (place.0, place.1, committed));
+        let (from, read_ms) =
+            round.known.get(&key).or(self.times.get(&key)).copied().unwrap_or((committed, None));
+        let may_read = read_ms.is_none() && round.asked >= round.first_read && round.reads < READS_MAX;
+        round.asked += 1;
+        // Searches must not make lags old, so it waits for them only now and then.
+        if round.asked.is_multiple_of(256) {
+            guest.wait().await;
+        }
+        let ask = |may_read| node.admin().glance::<Age>(place, Glance::Age { offset: from, may_read });
+        let mut age = ask(may_read).await?;
+        // Retention may have deleted the record that was read.
+        let read_ms = read_ms.filter(|_| age.offset == from);
+        // No group is reported on an estimate alone, which may be that of a transaction marker.
+        let seems_late = !age.is_read && age.time_ms.is_some_and(|ms| ms <= node.now_ms() - LAG_MS + 1000);
+        if !is_late && read_ms.is_none() && seems_late {
+            guest.wait().await;
+            age = ask(true).await?;
+        }
+        let Age { offset, records, time_ms, is_read, is_exact } = age;
+        guest.charge(if is_read { SEARCH_BYTES } else { GLANCE_BYTES }, Duration::ZERO);
+        round.reads += usize::from(is_read);
+        if is_read && round.reads == READS_MAX {
+            self.first_read = round.asked;
+        }
+        let read_ms = read_ms.or(time_ms.filter(|_| is_exact));
+        // A replica that is behind answers with an earlier offset.
+        self.times.extend((offset >= committed).then_some((key, (offset, read_ms))));
+        // A record without a time has -1.
+        let time_ms = read_ms.or(time_ms).filter(|time_ms| *time_ms >= 0);
+        Ok(match records {
+            0 => Some(0),
+            _ => time_ms.map(|time_ms| node.now_ms().saturating_sub(time_ms).max(0)),
+        })
     }
 
     /// Adds to the histories, and gives each lag its own.
@@ -219,17 +256,18 @@ impl Surveyor {
             let key = (lag.group.clone(), lag.topic.clone());
             let mut hour = known.remove(&key).unwrap_or_default();
             hour.retain(|(time_ms, _)| (now_ms - HOUR_MS..=now_ms).contains(time_ms));
-            lag.trend = trend(&hour, now_ms, lag.lag_ms);
+            lag.trend = trend(&hour, now_ms, lag.confirmed_ms());
+            lag.is_alarm = lag.falls_behind();
             if lag.unknown == 0
                 && hour.back().is_none_or(|(time_ms, _)| now_ms - time_ms >= STEP.as_millis() as i64 - 1000)
             {
-                hour.push_back((now_ms, lag.lag_ms));
+                hour.push_back((now_ms, lag.confirmed_ms()));
             }
             lag.hour = hour
                 .iter()
                 .copied()
                 .step_by(hour.len().div_ceil(60).max(1))
-                .chain([(now_ms, lag.lag_ms)])
+                .chain([(now_ms, lag.confirmed_ms())])
                 .collect();
             self.hours.insert(key, hour);
         }
@@ -237,10 +275,24 @@ impl Surveyor {
 }
 
 impl Lag {
+    /// The age of the oldest record that the group is certain to owe.
+    pub(super) fn confirmed_ms(&self) -> i64 {
+        self.lag_ms - self.unconfirmed_ms
+    }
+
+    /// Whether running members are late and getting later.
+    pub(super) fn falls_behind(&self) -> bool {
+        self.members > 0
+            && !self.is_unsubscribed
+            && self.trend == Trend::Growing
+            && self.confirmed_ms() >= LAG_MS
+    }
+
     /// Without its history and its partitions.
     pub(super) fn in_short(&self) -> Lag {
         Lag {
             lag_ms: self.lag_ms,
+            unconfirmed_ms: self.unconfirmed_ms,
             trend: self.trend,
             is_unsubscribed: self.is_unsubscribed,
             ..Lag::new(&self.group, &self.topic, self.members)
@@ -255,9 +307,12 @@ impl Lag {
             members,
             is_unsubscribed: false,
             lag_ms: 0,
+            unconfirmed_ms: 0,
+            is_alarm: false,
             records: 0,
             trend: Trend::Steady,
             unknown: 0,
+            uncommitted: 0,
             hour: Vec::new(),
             partitions: Vec::new(),
         }

@@ -91,18 +91,18 @@ impl Survey {
         let mut say = |is_alarm, text: String, command: &str| {
             found.push(StatusFinding { text, is_alarm, command: command.to_string() })
         };
-        let (away, cluster) = (self.away(), "proglog cluster status");
+        let (away, cluster) = (self.away(), "lsfs cluster status");
         if now_ms < SET_CLOCK_MS {
             let text = "The clock of this node is not set, so it refuses records with the time of today";
             say(true, text.to_string(), "timedatectl set-ntp true");
         }
         if !away.is_empty() {
-            let who = format!("{} {} away", away.join(" and "), if away.len() == 1 { "is" } else { "are" });
+            let who = format!("{} {} down", away.join(" and "), if away.len() == 1 { "is" } else { "are" });
             // Not every member votes: after a rescue, one node is the quorum.
             let has_majority = !self.health.is_metadata_down || 2 * away.len() < self.nodes.len();
             say(
                 true,
-                if has_majority { who } else { format!("{who}, and the rest is no majority") },
+                if has_majority { who } else { format!("{who}, and the others are not a majority") },
                 cluster,
             );
         }
@@ -111,7 +111,7 @@ impl Survey {
         if let Some(first) = down.first() {
             let count = counted(down.len() as u64, "partition");
             let recover =
-                format!("proglog cluster recover {}{first}", if first.starts_with('-') { "-- " } else { "" });
+                format!("lsfs cluster recover {}{first}", if first.starts_with('-') { "-- " } else { "" });
             let command = if away.is_empty() && !is_metadata_down { &recover } else { cluster };
             say(
                 true,
@@ -122,25 +122,25 @@ impl Survey {
         if *is_metadata_down {
             say(
                 true,
-                "The cluster's log has no leader, so topics and groups cannot change".to_string(),
+                "The metadata log has no leader, so topics and groups cannot change".to_string(),
                 cluster,
             );
             if away.is_empty() && self.nodes.len() > 1 {
                 let text = "If most nodes were restored from backups, they may elect no leader: \
                             stop all nodes, and rescue the one with the newest backup";
-                say(false, text.to_string(), "proglog cluster rescue DIR");
+                say(false, text.to_string(), "lsfs cluster rescue DIR");
             }
         }
         for loss in losses.iter().take(NAMED_MAX) {
-            say(true, loss.to_string(), "proglog cluster losses");
+            say(true, loss.to_string(), "lsfs cluster losses");
         }
         for (before, names, after) in [
             (
-                "Too few copies of",
+                "Too few replicas of",
                 below_min_insync,
                 "are in sync for min.insync.replicas, so writes are refused",
             ),
-            ("The copies of", differing, "differ"),
+            ("The replicas of", differing, "differ"),
             ("The disk of", slow_disks, "is slow: writes take over a second"),
         ] {
             if !names.is_empty() {
@@ -154,16 +154,12 @@ impl Survey {
                     "The disk of {} is nearly full: it has less than 96 MiB free, plus 1 MiB a partition, and refuses records from 48 MiB below that",
                     node.name
                 ),
-                "proglog topic list",
+                "lsfs topics list",
             );
         }
         for node @ NodeFigures { name, stopped_logs, .. } in &self.figures.nodes {
             if *stopped_logs > 0 {
-                say(
-                    true,
-                    format!("{name} cannot use {}", counted(*stopped_logs, "log")),
-                    "proglog topic list",
-                );
+                say(true, format!("{name} cannot use {}", counted(*stopped_logs, "log")), "lsfs topics list");
             }
             if let damaged @ 1.. = node.logs().damaged {
                 let repair = if self.figures.nodes.len() > 1 {
@@ -174,7 +170,7 @@ impl Survey {
                 say(
                     true,
                     format!("{name} has lost records of {}{repair}", counted(damaged, "partition")),
-                    "proglog fsck DIR",
+                    "lsfs proglog fsck DIR",
                 );
             }
         }
@@ -194,17 +190,21 @@ impl Survey {
         match trouble {
             // A node that began alone has tiered topics. Others could join only since it had all their records.
             Some(_) if self.nodes.len() > 1 && stores().all(|store| store.is_own) => {
-                say(false, "Old records stay on the nodes, since these share no store".to_string(), cluster);
+                say(
+                    false,
+                    "Tiered storage is off, since the nodes share no object store".to_string(),
+                    cluster,
+                );
             }
             Some(trouble) => {
                 let time = in_words(now_ms - trouble.since_ms);
-                say(true, format!("Work with the object store has failed for {time}"), cluster);
+                say(true, format!("Requests to the object store have failed for {time}"), cluster);
             }
             None if stores().any(|store| store.is_used && store.is_paused) => {
                 say(
                     false,
                     "Uploads pause, since the disk has less than 512 MiB free".to_string(),
-                    "proglog topic list",
+                    "lsfs topics list",
                 );
             }
             None => {}
@@ -247,8 +247,8 @@ impl Survey {
         let (count, there) = (self.nodes.len(), self.nodes.len() - self.away().len());
         let has_lost = self.figures.nodes.iter().any(|node| node.logs().damaged > 0);
         match (count, self.size().disks) {
-            _ if has_lost => "The page Storage of that node shows where.".to_string(),
-            _ if self.damaged_places > 0 => "The page Storage shows those in topics.".to_string(),
+            _ if has_lost => "The Storage page of that node shows where.".to_string(),
+            _ if self.damaged_places > 0 => "The Storage page shows those in topics.".to_string(),
             _ if !self.health.losses.is_empty() => {
                 "This stays until the list of losses is cleared.".to_string()
             }
@@ -277,7 +277,7 @@ pub(super) fn add_outages(status: &mut Status, health: &Health, sees_topic: impl
     (status.is_well, status.headline) = (false, text.clone());
     status
         .findings
-        .insert(0, StatusFinding { text, is_alarm: true, command: "proglog topic list".to_string() });
+        .insert(0, StatusFinding { text, is_alarm: true, command: "lsfs topics list".to_string() });
 }
 
 /// `cluster` is `None` for who may not see it. `lags` have the worst first.
@@ -290,22 +290,23 @@ pub(super) fn status_of<'a>(
     let mut findings = cluster.map(|cluster| cluster.findings(now_ms)).unwrap_or_default();
     // A group that was left long ago must not hide one that runs.
     let mut lags: Vec<_> = lags.take_while(|lag| lag.lag_ms >= LAG_MS).collect();
-    lags.sort_by_key(|lag| (lag.members == 0 || lag.is_unsubscribed, lag.trend != Trend::Growing));
-    for Lag { group, topic, members, lag_ms, trend, is_unsubscribed, .. } in lags.into_iter().take(NAMED_MAX)
-    {
-        let (is_alarm, outlook) = match (members, trend) {
-            (_, Trend::Shrinking) => (false, ", and catching up"),
-            (0, _) => (false, ", and has no members"),
-            _ if *is_unsubscribed => (false, ", which it no longer subscribes to"),
-            (_, Trend::Growing) => (true, ", and losing ground"),
-            (_, Trend::Steady) => (false, ""),
+    lags.sort_by_key(|lag| (!lag.falls_behind(), lag.members == 0 || lag.is_unsubscribed));
+    for lag in lags.into_iter().take(NAMED_MAX) {
+        let (Lag { group, topic, lag_ms, .. }, is_alarm) = (lag, lag.falls_behind());
+        let outlook = match (lag.members, lag.trend) {
+            (_, Trend::Shrinking) => ", and catching up",
+            (0, _) => ", and has no members",
+            _ if lag.is_unsubscribed => ", which it no longer subscribes to",
+            _ if lag.confirmed_ms() < LAG_MS => ", in partitions where it has committed no offset",
+            (_, Trend::Growing) => ", and losing ground",
+            (_, Trend::Steady) => "",
         };
         let text = format!("{group:.100} is {} behind {topic}{outlook}", in_words(*lag_ms));
         findings.push(StatusFinding {
             text,
             is_alarm,
             command: format!(
-                "proglog group describe {}{}",
+                "lsfs groups describe {}{}",
                 if group.starts_with('-') { "-- " } else { "" },
                 quoted(group)
             ),
@@ -322,7 +323,8 @@ pub(super) fn status_of<'a>(
             format!("All is well, and {} thousand records arrive each second", rate / 1000)
         }
     };
-    let detail = cluster.map_or_else(|| "You have no right to see the cluster.".to_string(), Survey::detail);
+    let detail =
+        cluster.map_or_else(|| "You have no permission to describe the cluster.".to_string(), Survey::detail);
     let is_well = findings.iter().all(|finding| !finding.is_alarm);
     Status { is_well, headline, detail, findings, cluster: cluster.map(Survey::size) }
 }
@@ -363,6 +365,18 @@ mod tests {
         lags.extend(vec![lag(Trend::Shrinking, false); NAMED_MAX]);
         lags.push(lag(Trend::Growing, false));
         assert!(!status_of(None, lags.iter(), 0.0, 0).is_well);
+    }
+
+    #[test]
+    fn records_from_before_a_group_joined_raise_no_alarm() {
+        for (unconfirmed_ms, is_well, outlook) in
+            [(0, false, "losing ground"), (LAG_MS + 1, true, "has committed no offset")]
+        {
+            let lag =
+                Lag { lag_ms: 2 * LAG_MS, unconfirmed_ms, trend: Trend::Growing, ..Lag::new("g", "t", 1) };
+            let status = status_of(None, [lag].iter(), 0.0, 0);
+            assert!(status.is_well == is_well && status.headline.ends_with(outlook), "{status:?}");
+        }
     }
 
     #[test]
@@ -419,17 +433,27 @@ mod tests {
             ),
             (&well, &lags, false, "fraud-check is 9 minutes behind payments, and losing ground"),
             (&well, &lags[..1], true, "old is 2 hours behind payments, and has no members"),
-            (&survey(&[2, 3], NodeFigures::default(), None), &[], false, "n2 and n3 are away"),
-            (&leaderless(&[3]), &lags, false, "n3 is away"),
-            (&leaderless(&[2, 3]), &[], false, "n2 and n3 are away, and the rest is no majority"),
+            (&survey(&[2, 3], NodeFigures::default(), None), &[], false, "n2 and n3 are down"),
+            (&leaderless(&[3]), &lags, false, "n3 is down"),
+            (&leaderless(&[2, 3]), &[], false, "n2 and n3 are down, and the others are not a majority"),
             (
                 &leaderless(&[]),
                 &[],
                 false,
                 "No records can be written to 2 partitions without a leader: t/0, t/1",
             ),
-            (&survey(&[], own, None), &[], true, "Old records stay on the nodes, since these share no store"),
-            (&survey(&[], store, None), &lags, false, "Work with the object store has failed for 10 minutes"),
+            (
+                &survey(&[], own, None),
+                &[],
+                true,
+                "Tiered storage is off, since the nodes share no object store",
+            ),
+            (
+                &survey(&[], store, None),
+                &lags,
+                false,
+                "Requests to the object store have failed for 10 minutes",
+            ),
             (
                 &survey(&[], lacking(4000), Some(&before)),
                 &[],

@@ -1,14 +1,17 @@
 //! The door for HTTP: what there is, as JSON, and changes to it. `guard` has checked what each path needs.
 
 mod access;
+mod groups;
 mod health;
 mod observers;
 mod query;
 mod quotas;
+mod sessions;
 mod tables;
+mod topic_settings;
 mod transactions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,18 +23,13 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
-use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use proglog_kafka::protocol::groups::{ConsumerProtocolAssignment, decode_said};
 use proglog_node::access::{Action, Caller, Denied, Resource};
 use proglog_node::api::{
-    ApiError, Cluster, Explained, Findings, GroupChange, GroupInfo, GroupOffset, GroupSummary, Groups,
-    MemberInfo, NewTopic, PartitionInfo, Rebalanced, RemoveNode, ReplicaReport, TopicChange, TopicInfo,
-    TopicSummary, Topics, Transfer, Trim, Trimmed,
+    ApiError, Cluster, Explained, Findings, NewTopic, PartitionDescription, PartitionInfo, Rebalanced,
+    RemoveNode, ReplicaReport, TopicChange, TopicDescription, TopicSummary, Topics, Transfer, Trim, Trimmed,
 };
-use proglog_node::meta::{
-    AccessRefused, CommittedOffset, ConsumerGroup, MetaCommand, MetaError, MetaState, Refused, Topic,
-};
+use proglog_node::meta::{AccessRefused, MetaError, MetaState, Refused, SETTINGS, Topic};
 use proglog_node::node::{ENDS_AT_ONCE, PartitionFault, TopicFault, info};
 
 use super::budget::{Budget, Taken};
@@ -63,10 +61,14 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/topics/{name}", get(topic).patch(change_topic).delete(delete_topic))
         .route("/v1/topics/{name}/trim", post(trim))
         .route("/v1/topics/{name}/explain", get(explain))
-        .route("/v1/groups", get(groups))
-        .route("/v1/groups/{name}", get(group).patch(change_group).delete(delete_group))
+        .route("/v1/topic-settings", get(topic_settings::list))
+        .route("/v1/groups", get(groups::list))
+        .route("/v1/groups/{name}", get(groups::describe).patch(groups::set_offsets).delete(groups::delete))
+        .route("/v1/groups/{name}/reset", post(groups::reset))
+        .route("/v1/groups/{name}/delete-offsets", post(groups::delete_offsets))
         .route("/v1/tables", get(tables::list))
         .route("/v1/tables/{name}", get(tables::describe))
+        .route("/v1/tables/{name}/misfits", get(tables::misfits))
         .route("/v1/tables/{name}/rebuild", post(tables::rebuild))
         .route("/v1/tables/{name}/sync", post(tables::sync))
         .route("/v1/transactions", get(transactions::list))
@@ -84,6 +86,8 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/users/{name}/s3-key", post(access::s3_key))
         .route("/v1/acls", get(access::rules).patch(access::change_rules))
         .route("/v1/quotas", get(quotas::list).patch(quotas::alter))
+        // Outside `/v1`, where each change waits for the metadata log's leader.
+        .route("/console/session", post(sessions::create))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(health::ready))
         .layer(guard)
@@ -361,19 +365,28 @@ async fn topics(
     Json(Topics { topics, total })
 }
 
-async fn describe(context: &Context, name: String, page: &Page) -> Answer<TopicInfo> {
+async fn describe(context: &Context, name: String, page: &Page) -> Answer<TopicDescription> {
     let topic = context.node.meta().read(|state| state.topic(&name).cloned());
     let topic = topic.ok_or_else(|| MetaError::Refused(Refused::NoTopic(name.clone())))?;
     let settings = topic.settings.explicit().map(|(name, value)| (name.to_string(), value.to_string()));
-    let (settings, partitions) = (settings.collect(), partitions(context, &name, &topic, page).await);
-    Ok(Json(TopicInfo { name, id: topic.id, partitions, settings }))
+    let settings: BTreeMap<String, String> = settings.collect();
+    let defaults = SETTINGS.iter().filter(|setting| !settings.contains_key(setting.name));
+    let defaults = defaults.map(|setting| (setting.name.to_string(), setting.default.to_string())).collect();
+    let partitions = partitions(context, &name, &topic, page).await;
+    let (router, name_of) = (context.node.router(), |node: u64| context.node.membership().name_of(node));
+    let partitions = partitions.into_iter().map(|info| {
+        let leader = router.leader_of(topic.id, info.partition).map(|(node, _)| node);
+        let in_sync = router.in_sync(&topic, info.partition, leader).into_iter().map(name_of);
+        PartitionDescription { info, leader: leader.map(name_of), in_sync_replicas: Some(in_sync.collect()) }
+    });
+    Ok(Json(TopicDescription { name, id: topic.id, partitions: partitions.collect(), settings, defaults }))
 }
 
 async fn topic(
     State(context): Shared,
     Path(name): Path<String>,
     Asked(page): Asked<Page>,
-) -> Answer<TopicInfo> {
+) -> Answer<TopicDescription> {
     describe(&context, name, &page).await
 }
 
@@ -381,7 +394,7 @@ async fn create_topic(
     State(context): Shared,
     Extension(caller): Called,
     new: Result<Json<NewTopic>, JsonRejection>,
-) -> Result<(StatusCode, Json<TopicInfo>), Failed> {
+) -> Result<(StatusCode, Json<TopicDescription>), Failed> {
     let Json(NewTopic { name, partitions, settings }) = new?;
     context.node.authorizer().authorize(&caller, Action::Create, Resource::topic(&name))?;
     context.node.create_topic(&name, partitions, settings.into_iter().collect(), false).await?;
@@ -392,7 +405,7 @@ async fn change_topic(
     State(context): Shared,
     Path(name): Path<String>,
     change: Result<Json<TopicChange>, JsonRejection>,
-) -> Answer<TopicInfo> {
+) -> Answer<TopicDescription> {
     let Json(TopicChange { partitions, settings }) = change?;
     let settings: Vec<_> = settings.into_iter().collect();
     let has = context.node.meta().read(|state| state.topic(&name).map(|topic| topic.partitions));
@@ -424,110 +437,6 @@ async fn trim(
     let number = i32::try_from(partition).unwrap_or(i32::MAX);
     let start_offset = context.node.trim(&name, number, before.unwrap_or(-1)).await?;
     Ok(Json(Trimmed { partition, start_offset }))
-}
-
-/// How far a group has read, with what is left.
-async fn offsets(context: &Context, topics: &[(String, Topic)], group: &ConsumerGroup) -> Vec<GroupOffset> {
-    let offset = async |(&(id, partition), committed): (&(u32, u32), &CommittedOffset)| {
-        let (name, topic) = topics.iter().find(|(_, topic)| topic.id == id)?;
-        let next = context
-            .node
-            .router()
-            .describe(topic, partition)
-            .await
-            .map_or(committed.offset, |seen| seen.next_offset);
-        Some(GroupOffset {
-            topic: name.clone(),
-            partition,
-            offset: committed.offset,
-            lag: u64::try_from(next.saturating_sub(committed.offset)).unwrap_or(0),
-        })
-    };
-    join_all(group.offsets.iter().map(offset)).await.into_iter().flatten().collect()
-}
-
-async fn groups(State(context): Shared, Extension(caller): Called) -> Json<Groups> {
-    let mut groups = context.node.groups().look_at_all();
-    groups.retain(|(name, ..)| {
-        context.node.authorizer().permits(&caller, Action::Describe, Resource::group(name))
-    });
-    let topics = topics_for(&context, &caller);
-    let groups = groups.into_iter().map(async |(name, group, state)| GroupSummary {
-        state: state.to_string(),
-        members: group.generation.members.len() as u32,
-        lag: offsets(&context, &topics, &group).await.iter().map(|offset| offset.lag).sum(),
-        name,
-    });
-    Json(Groups { groups: join_all(groups).await })
-}
-
-async fn group(
-    State(context): Shared,
-    Extension(caller): Called,
-    Path(name): Path<String>,
-) -> Answer<GroupInfo> {
-    let found = context.node.groups().look(&name);
-    let (group, state) = found.ok_or_else(|| MetaError::Refused(Refused::NoGroup(name.clone())))?;
-    let members = group.generation.members.iter().map(|member| MemberInfo {
-        id: member.id.clone(),
-        client_id: member.client_id.clone(),
-        host: member.host.trim_start_matches('/').to_string(),
-        partitions: decode_said::<ConsumerProtocolAssignment>(member.assignment.clone().into())
-            .assigned_partitions
-            .iter()
-            .flat_map(|of_topic| {
-                of_topic.partitions.iter().map(|partition| format!("{}/{partition}", of_topic.topic))
-            })
-            .collect(),
-    });
-    Ok(Json(GroupInfo {
-        state: state.to_string(),
-        members: members.collect(),
-        offsets: offsets(&context, &topics_for(&context, &caller), &group).await,
-        name,
-    }))
-}
-
-async fn change_group(
-    State(context): Shared,
-    Extension(caller): Called,
-    Path(name): Path<String>,
-    change: Result<Json<GroupChange>, JsonRejection>,
-) -> Answer<GroupInfo> {
-    let Json(GroupChange { offsets }) = change?;
-    for offset in &offsets {
-        context.node.authorizer().authorize(&caller, Action::Consume, Resource::topic(&offset.topic))?;
-    }
-    let topics: BTreeSet<&String> = offsets.iter().map(|offset| &offset.topic).collect();
-    let event = serde_json::json!({"event": "group.reset", "group": name, "topics": topics});
-    let known: BTreeMap<String, Topic> = context.node.replicas().topics().into_iter().collect();
-    let offsets =
-        offsets.into_iter().map(|GroupOffset { topic, partition, offset, .. }| match known.get(&topic) {
-            Some(found) if partition < found.partitions => {
-                let offset = CommittedOffset { offset, leader_epoch: -1, metadata: String::new() };
-                Ok((found.id, partition, offset))
-            }
-            Some(found) => {
-                let (partitions, partition) = (found.partitions, partition as i32);
-                Err(TopicFault::Partition(PartitionFault::NoPartition { topic, partition, partitions }))
-            }
-            None => Err(TopicFault::Meta(MetaError::Refused(Refused::NoTopic(topic)))),
-        });
-    let offsets = offsets.collect::<Result<_, _>>()?;
-    let time_ms = context.node.now_ms();
-    let command = MetaCommand::CommitOffsets { group: name.clone(), generation: None, time_ms, offsets };
-    match context.node.meta().write_with_event(&command, event).await {
-        Err(MetaError::Refused(Refused::Generation { .. })) => {
-            return Err(MetaError::Refused(Refused::GroupInUse(name)).into());
-        }
-        other => other?,
-    };
-    group(State(context), Extension(caller), Path(name)).await
-}
-
-async fn delete_group(State(context): Shared, Path(name): Path<String>) -> Result<StatusCode, Failed> {
-    context.node.admin().delete_group(&name).await?;
-    Ok(StatusCode::NO_CONTENT)
 }
 
 #[cfg(test)]

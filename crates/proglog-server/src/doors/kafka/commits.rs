@@ -11,7 +11,7 @@ use proglog_kafka::protocol::groups::{
 };
 use proglog_node::access::{Action, Resource};
 use proglog_node::groups::{CONSUMER, Caller, GroupFault, subscribed_topics};
-use proglog_node::meta::{CommittedOffset, MetaCommand, MetaState};
+use proglog_node::meta::{CommittedOffset, MetaState};
 
 use super::faults::{Coded, code_of};
 use super::groups::{ID_BYTES_MAX, check_group};
@@ -268,8 +268,8 @@ async fn delete_unread(
     }
     // The meta log may not know a group whose first members are joining.
     if !partitions.is_empty() || members.is_empty() {
-        let command = MetaCommand::DeleteOffsets { group: request.group_id, partitions };
-        context.node.meta().write(&command).await.map_err(|error| error.code())?;
+        let deleted = context.node.admin().delete_offsets(&request.group_id, partitions).await;
+        deleted.map_err(|error| error.code())?;
     }
     Ok(topics)
 }

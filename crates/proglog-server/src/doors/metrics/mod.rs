@@ -12,7 +12,8 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
-use proglog_node::api::ClusterFigures;
+use proglog_node::api::ClusterMetrics;
+use proglog_wire::threads::blocking;
 use serde::Deserialize;
 
 use super::context::Context;
@@ -41,12 +42,18 @@ async fn of_node(State(context): State<Arc<Context>>, Query(wanted): Query<Wante
     let (node, observers) = (Arc::clone(&context.node), context.observers.list().await);
     let tables = node.tables().list_here().await;
     let text = node.admin().with_figures(move |figures, partitions| {
-        Scrape { context, figures, observers, tables, partitions: wanted.by.map(|By::Partition| partitions) }
-            .into_text()
+        let unknown_group_lags = context.node.admin().unknown_group_lags(&[]);
+        let partitions = wanted.by.map(|By::Partition| partitions);
+        Scrape { context, figures, unknown_group_lags, observers, tables, partitions }.into_text()
     });
     ([(header::CONTENT_TYPE, OPEN_METRICS)], text.await)
 }
 
-async fn of_cluster(State(context): State<Arc<Context>>) -> Json<ClusterFigures> {
-    Json(context.node.cluster_figures().await)
+async fn of_cluster(State(context): State<Arc<Context>>) -> Json<ClusterMetrics> {
+    let figures = context.node.cluster_figures().await;
+    let metrics = blocking(move || {
+        let unknown_group_lags = context.node.admin().unknown_group_lags(&figures.silent);
+        ClusterMetrics { figures, unknown_group_lags }
+    });
+    Json(metrics.await)
 }

@@ -1,5 +1,6 @@
 //! The names of all metrics. A test compares them with `docs/metrics.md` and the dashboard.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,6 +25,7 @@ use crate::doors::context::Context;
 pub(super) struct Scrape {
     pub(super) context: Arc<Context>,
     pub(super) figures: NodeFigures,
+    pub(super) unknown_group_lags: BTreeMap<String, u64>,
     pub(super) observers: Vec<ObserverInfo>,
     pub(super) tables: Vec<TableInfo>,
     /// `None` unless they were asked for.
@@ -73,11 +75,11 @@ impl Scrape {
         let counts = kinds.clone().map(|(labels, times)| (labels, counter(times.counts.iter().sum())));
         out.many("proglog_requests", "Requests that have ended.", counts)?;
         let times = kinds.map(|(labels, times)| (labels, Seconds(times)));
-        out.many("proglog_request_seconds", "From a request until its answer is ready.", times)?;
+        out.many("proglog_request_seconds", "Time from a request until its response is ready.", times)?;
         let received = doors().map(|(labels, door)| (labels, counter(door.received_bytes)));
         out.many("proglog_received_bytes", "Bytes of requests.", received)?;
         let sent = doors().map(|(labels, door)| (labels, counter(door.sent_bytes)));
-        out.many("proglog_sent_bytes", "Bytes of answers.", sent)
+        out.many("proglog_sent_bytes", "Bytes of responses.", sent)
     }
 
     fn connections(&self, out: &mut Out) -> fmt::Result {
@@ -85,7 +87,7 @@ impl Scrape {
         out.one("proglog_connections", "Open connections of clients.", gauge(self.figures.connections))?;
         out.one(
             "proglog_connections_limit",
-            "More connections wait.",
+            "The limit of client connections.",
             gauge(node.replicas().connections_max() as u64),
         )?;
         let RefusedConnections { invalid, slow, busy } = &node.metrics().refused;
@@ -93,9 +95,9 @@ impl Scrape {
         let refused = refused.map(|(reason, count)| ([("reason", reason)], count.clone()));
         out.many("proglog_connections_refused", "Connections that were ended or not taken.", refused)?;
         let taken = budget.parts().map(|(part, taken, _)| ([("part", part)], gauge(taken as u64)));
-        out.many("proglog_in_flight_bytes", "Memory of requests and answers on their way.", taken)?;
+        out.many("proglog_in_flight_bytes", "Memory of requests and responses in flight.", taken)?;
         let limits = budget.parts().map(|(part, _, limit)| ([("part", part)], gauge(limit as u64)));
-        out.many("proglog_in_flight_limit_bytes", "Memory that there is for them.", limits)
+        out.many("proglog_in_flight_limit_bytes", "The limit of memory in flight.", limits)
     }
 
     fn quotas(&self, out: &mut Out) -> fmt::Result {
@@ -118,7 +120,10 @@ impl Scrape {
         out.one("proglog_commit_seconds", "Until a batch is on the disks of a quorum.", Seconds(commit))?;
         out.one("proglog_end_to_end_seconds", "Age of records when they are read.", Seconds(end_to_end))?;
         let lags = group_lags.iter().map(|(group, lag)| ([("group", group)], gauge(*lag)));
-        out.many("proglog_group_lag_records", "Unread records of partitions led here.", lags)
+        out.many("proglog_group_lag_records", "Consumer lag in the partitions that this node leads.", lags)?;
+        let unknown =
+            self.unknown_group_lags.iter().map(|(group, count)| ([("group", group)], gauge(*count)));
+        out.many("proglog_group_lag_unknown_partitions", "Partitions of a group without a leader.", unknown)
     }
 
     fn journal(&self, out: &mut Out) -> fmt::Result {
@@ -131,10 +136,10 @@ impl Scrape {
         )?;
         out.one(
             "proglog_journal_writes",
-            "Writes of partitions that it has taken.",
+            "Partition writes that the journal has taken.",
             counter(stats.appended_records),
         )?;
-        out.one("proglog_journal_syncs", "Syncs that they have shared.", counter(stats.writes))
+        out.one("proglog_journal_syncs", "Syncs of the journal.", counter(stats.writes))
     }
 
     fn transactions(&self, out: &mut Out) -> fmt::Result {
@@ -150,7 +155,7 @@ impl Scrape {
         out.one("proglog_transactions_open", "Transactions that have not ended.", gauge(begun.len() as u64))?;
         out.one(
             "proglog_transaction_oldest_seconds",
-            "Age of the oldest of them.",
+            "Age of the oldest open transaction.",
             gauge(oldest_ms as u64 / 1000),
         )?;
         let aborted =
@@ -170,11 +175,15 @@ impl Scrape {
             ("proglog_partitions", "Partitions that are open here.", logs.partitions),
             ("proglog_partitions_led", "Partitions that this node leads.", logs.led),
             ("proglog_partitions_leaderless", "Partitions without a known leader.", logs.leaderless),
-            ("proglog_partitions_under_replicated", "Led here and short of a copy.", logs.under_replicated),
+            (
+                "proglog_partitions_under_replicated",
+                "Partitions led here with a replica out of sync.",
+                logs.under_replicated,
+            ),
             ("proglog_logs_stopped", "Logs that have failed or cannot be opened.", figures.stopped_logs),
             ("proglog_log_bytes", "What partitions take on the disk.", logs.stored_bytes),
             ("proglog_log_segments", "Segment files of partitions.", logs.segments),
-            ("proglog_log_places", "Places where a search can begin.", logs.places),
+            ("proglog_log_places", "Entries of the sparse index.", logs.places),
         ] {
             out.one(name, help, gauge(value))?;
         }
@@ -182,14 +191,18 @@ impl Scrape {
             out.one("proglog_disk_free_bytes", "Free space of the disk.", gauge(free))?;
         }
         let away = self.context.node.nodes("").iter().filter(|node| !node.is_alive).count();
-        out.one("proglog_nodes_away", "Members that this node does not hear.", gauge(away as u64))?;
+        out.one("proglog_nodes_away", "Nodes that this node cannot reach.", gauge(away as u64))?;
         let failures = self.context.node.membership().rpc_failures().into_iter();
         let failures = failures
             .map(|((request, cause), count)| ([("request", request), ("cause", cause)], counter(count)));
         out.many("proglog_peer_request_failures", "Requests to other nodes that have failed.", failures)?;
         out.one("proglog_elections", "Elections that this node has won.", counter(figures.elections))?;
         let lags = figures.replica_lags.iter().map(|(node, lag)| ([("replica", node)], gauge(*lag)));
-        out.many("proglog_replica_lag_entries", "What a node lacks of partitions led here.", lags)
+        out.many(
+            "proglog_replica_lag_entries",
+            "Raft entries that a replica lacks of partitions led here.",
+            lags,
+        )
     }
 
     fn health(&self, out: &mut Out) -> fmt::Result {
@@ -199,7 +212,7 @@ impl Scrape {
             ("proglog_cluster_works", "1 if every partition takes records.", health.works().into()),
             (
                 "proglog_cluster_partitions_down",
-                "Partitions of the cluster that take none.",
+                "Partitions of the cluster that accept no records.",
                 health.down.len() + health.below_min_insync.len(),
             ),
             ("proglog_cluster_losses", "Losses of records that nobody has cleared.", health.losses.len()),
@@ -233,24 +246,24 @@ impl Scrape {
 
     fn compaction(&self, out: &mut Out) -> fmt::Result {
         let CompactionMetrics { passes, failures, read_bytes } = &self.context.node.metrics().compaction;
-        out.one("proglog_compaction_passes", "Passes that have come to their end.", passes.clone())?;
-        out.one("proglog_compaction_failures", "Passes that have failed.", failures.clone())?;
-        out.one("proglog_compaction_read_bytes", "Bytes that passes have read.", read_bytes.clone())
+        out.one("proglog_compaction_passes", "Completed compaction runs.", passes.clone())?;
+        out.one("proglog_compaction_failures", "Failed compaction runs.", failures.clone())?;
+        out.one("proglog_compaction_read_bytes", "Bytes read by compaction.", read_bytes.clone())
     }
 
     fn observers(&self, out: &mut Out) -> fmt::Result {
         let all = || self.observers.iter().map(|one| ([("observer", &one.name)], one));
         let lags = all().filter_map(|(name, one)| Some((name, gauge(one.lag?))));
-        out.many("proglog_observer_lag_records", "Offsets after its saved cursor.", lags)?;
+        out.many("proglog_observer_lag_records", "Offsets after the observer's saved cursor.", lags)?;
         let failing = all().map(|(name, one)| (name, gauge((one.state == ObserverState::Failing).into())));
         out.many("proglog_observer_failing", "1 if it has failed, and not worked since.", failing)?;
         out.many(
             "proglog_observer_restarts",
-            "Its failures.",
+            "Failures of the observer.",
             all().map(|(name, one)| (name, counter(one.restarts))),
         )?;
         let skipped = all().map(|(name, one)| (name, counter(one.skipped)));
-        out.many("proglog_observer_skipped_records", "Offsets that it was not shown.", skipped)?;
+        out.many("proglog_observer_skipped_records", "Offsets that the observer has skipped.", skipped)?;
         let series = self.context.observers.series();
         let counts = series.iter().flat_map(|(name, counts)| {
             counts.iter().map(move |(value, count)| ([("observer", name), ("value", value)], counter(*count)))
@@ -261,9 +274,13 @@ impl Scrape {
     fn store(&self, out: &mut Out) -> fmt::Result {
         let store = self.figures.store.clone().unwrap_or_default();
         out.one("proglog_store_uploaded_bytes", "Bytes of files uploaded.", counter(store.uploaded_bytes))?;
-        out.one("proglog_store_waiting_records", "Led here and not uploaded.", gauge(store.waiting_records))?;
-        out.one("proglog_store_reads", "Ranges requested of the store.", counter(store.reads))?;
-        out.one("proglog_store_read_bytes", "Bytes that came from the store.", counter(store.read_bytes))?;
+        out.one(
+            "proglog_store_waiting_records",
+            "Records led here that await their upload.",
+            gauge(store.waiting_records),
+        )?;
+        out.one("proglog_store_reads", "Range reads from the object store.", counter(store.reads))?;
+        out.one("proglog_store_read_bytes", "Bytes read from the object store.", counter(store.read_bytes))?;
         let since = store.trouble.map_or(0, |trouble| trouble.since_ms / 1000);
         out.one(
             "proglog_store_failing_since_seconds",
@@ -276,14 +293,14 @@ impl Scrape {
         type Figure = fn(&TableInfo) -> Option<u64>;
 
         let gauges: [(&str, &str, Figure); 5] = [
-            ("proglog_table_rows", "Its rows.", |one| one.updated_ms.and(Some(one.rows))),
-            ("proglog_table_misfit_rows", "Rows that do not fit its columns.", |one| {
+            ("proglog_table_rows", "Rows of the table.", |one| one.updated_ms.and(Some(one.rows))),
+            ("proglog_table_misfit_rows", "Rows that do not fit the table's columns.", |one| {
                 one.updated_ms.and(Some(one.misfits))
             }),
-            ("proglog_table_bytes", "The size of its Parquet files.", |one| {
+            ("proglog_table_bytes", "Size of the table's Parquet files.", |one| {
                 one.updated_ms.and(Some(one.bytes))
             }),
-            ("proglog_table_lag_records", "Offsets that it has not reached.", |one| one.lag),
+            ("proglog_table_lag_records", "Offsets that the table has not reached.", |one| one.lag),
             ("proglog_table_failing", "1 if its last update has failed.", |one| {
                 Some(one.error.is_some().into())
             }),
@@ -303,7 +320,7 @@ impl Scrape {
         let decisions = decisions.map(|(decision, count)| ([("decision", decision)], count.clone()));
         out.many("proglog_acl_decisions", "Decisions of the ACLs.", decisions)?;
         let unknown = metrics.authentication_failures.clone();
-        out.one("proglog_authentication_failures", "Clients that did not prove who they are.", unknown)?;
+        out.one("proglog_authentication_failures", "Failed authentications.", unknown)?;
         let is_failing = self.context.oidc.as_ref().is_some_and(|oidc| oidc.is_failing());
         out.one(
             "proglog_oidc_failing",
@@ -345,11 +362,11 @@ fn by_partition(out: &mut Out, partitions: &[PartitionFigures]) -> fmt::Result {
     let all = || partitions.iter().map(|one| (([("topic", &one.topic)], [("partition", one.number)]), one));
     let gauges: [(&str, &str, Figure); 6] = [
         ("proglog_partition_leader", "1 if this node leads it.", |one| one.log.led),
-        ("proglog_partition_start_offset", "Its first offset.", |one| one.start_offset as u64),
-        ("proglog_partition_next_offset", "The offset of its next record.", |one| one.next_offset as u64),
-        ("proglog_partition_log_bytes", "What it takes on the disk.", |one| one.log.stored_bytes),
-        ("proglog_partition_log_segments", "Its segment files.", |one| one.log.segments),
-        ("proglog_partition_log_places", "Places where a search can begin.", |one| one.log.places),
+        ("proglog_partition_start_offset", "The log start offset.", |one| one.start_offset as u64),
+        ("proglog_partition_next_offset", "The high watermark.", |one| one.next_offset as u64),
+        ("proglog_partition_log_bytes", "Size of the partition on disk.", |one| one.log.stored_bytes),
+        ("proglog_partition_log_segments", "Segment files of the partition.", |one| one.log.segments),
+        ("proglog_partition_log_places", "Entries of the sparse index.", |one| one.log.places),
     ];
     for (name, help, figure) in gauges {
         out.many(name, help, all().map(|(labels, one)| (labels, gauge(figure(one)))))?;

@@ -198,7 +198,12 @@ async fn a_member_outlasts_a_restart_but_not_its_time_to_give_up_partitions() {
     let epoch = call(&at, 1, joining("deaf", 1)).await.member_epoch;
     running.stop().await;
     let running = Running::start(dir.path()).await;
-    assert!(http(&running, "GET /v1/groups/members").await.contains(r#"["t/0","t/1"]"#));
+    let described = http(&running, "GET /v1/groups/members").await;
+    assert!(described.contains(r#"["t/0","t/1"]"#), "{described}");
+    assert!(
+        described.contains(r#"{"topic":"t","partition":1,"offset":null,"#),
+        "its lag counts: {described}"
+    );
     let granted = async || {
         call(&running.address(), 1, joining("new", 60_000)).await.assignment.unwrap().topic_partitions
     };

@@ -1,0 +1,132 @@
+//! Which partitions a consumer group reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use proglog_wire::codec::{Fault, Field, Reader};
+
+use super::CONSUMER;
+use crate::meta::{ConsumerGroup, Generation, MetaState, Place};
+
+/// The topics that a member reads. `None` if it is no consumer, or does not say.
+pub fn subscribed_topics(protocol_type: &str, says: &[u8]) -> Option<BTreeSet<String>> {
+    let said = &mut Reader::new(Bytes::copy_from_slice(says), 0, false);
+    let _version = i16::read(said).ok().filter(|_| protocol_type == CONSUMER)?;
+    Vec::<String>::read(said).ok().map(BTreeSet::from_iter)
+}
+
+/// Decodes the assignment of a classic consumer into topics and their partitions.
+fn decode_assignment(assignment: &[u8]) -> Result<Vec<(String, Vec<i32>)>, Fault> {
+    let fields = &mut Reader::new(Bytes::copy_from_slice(assignment), 0, false);
+    let _version = i16::read(fields)?;
+    (0..i32::read(fields)?).map(|_| Ok((String::read(fields)?, Vec::<i32>::read(fields)?))).collect()
+}
+
+/// Whether a member subscribes to a topic, or does not say to which ones.
+pub(crate) fn may_subscribe_to(generation: &Generation, topic: &str) -> bool {
+    generation.members.iter().any(|member| {
+        subscribed_topics(&generation.protocol_type, &member.metadata).is_none_or(|all| all.contains(topic))
+    })
+}
+
+/// The partitions that count for a group's lag.
+pub(crate) struct ReadPartitions {
+    /// Each has its committed offset, if there is one.
+    pub(crate) offsets: BTreeMap<Place, Option<i64>>,
+    /// The ids of topics that have committed offsets, but that the current members are known not to read.
+    pub(crate) unsubscribed: BTreeSet<u32>,
+}
+
+/// The partitions that a group has committed, is assigned, or subscribes to.
+///
+/// A group whose members have left keeps all partitions of its committed topics, since it will read them when it returns. A group that
+/// never had members belongs to consumers that choose their own partitions, so only its commits count.
+pub(crate) fn partitions_read(state: &MetaState, name: &str, group: &ConsumerGroup) -> ReadPartitions {
+    let (generation, server_assigned) = (&group.generation, state.assigned_groups().get(name));
+    let (mut topics, mut partitions) = (BTreeSet::<String>::new(), BTreeSet::<Place>::new());
+    for member in server_assigned.into_iter().flat_map(|group| group.members.values()) {
+        topics.extend(member.subscription.names().cloned());
+        partitions.extend(member.granted.keys());
+    }
+    let mut is_known = true;
+    for member in &generation.members {
+        let Some(subscribed) = subscribed_topics(&generation.protocol_type, &member.metadata) else {
+            is_known = false;
+            continue;
+        };
+        topics.extend(subscribed);
+        // A custom assignor may hand out partitions of other topics, or use a format of its own.
+        for (topic, numbers) in decode_assignment(&member.assignment).unwrap_or_default() {
+            let Some(topic) = state.topic(&topic) else { continue };
+            let numbers = numbers.into_iter().filter_map(|number| u32::try_from(number).ok());
+            partitions.extend(numbers.filter(|number| *number < topic.partitions).map(|it| (topic.id, it)));
+        }
+    }
+    let mut committed: BTreeSet<u32> = group.offsets.keys().map(|(topic, _)| *topic).collect();
+    let has_members = state.members_of(name) > 0;
+    if !has_members && (generation.number > 0 || server_assigned.is_some()) {
+        topics.extend(committed.iter().filter_map(|id| state.name_of(*id)).map(str::to_string));
+    }
+    for topic in topics.iter().filter_map(|name| state.topic(name)) {
+        partitions.extend((0..topic.partitions).map(|number| (topic.id, number)));
+    }
+    let is_read = |id: u32| partitions.range((id, 0)..=(id, u32::MAX)).next().is_some();
+    committed.retain(|id| has_members && is_known && !is_read(*id));
+    let mut offsets: BTreeMap<_, _> = partitions.into_iter().map(|place| (place, None)).collect();
+    offsets.extend(group.offsets.iter().map(|(place, committed)| (*place, Some(committed.offset))));
+    ReadPartitions { offsets, unsubscribed: committed }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::{CommittedOffset, GroupMember, MetaCommand};
+
+    const SUBSCRIBES_TO_A: &[u8] = b"\0\0\0\0\0\x01\0\x01a\xff\xff\xff\xff";
+    /// Partitions 1 and 9 of topic `b`.
+    const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x01b\0\0\0\x02\0\0\0\x01\0\0\0\x09\xff\xff\xff\xff";
+
+    #[test]
+    fn a_group_reads_what_it_subscribes_to_is_assigned_or_has_committed() {
+        let mut state = MetaState::default();
+        for name in ["a", "b", "c"] {
+            let (name, settings) = (name.to_string(), Vec::new());
+            state.apply(MetaCommand::CreateTopic { name, partitions: 2, settings }).unwrap();
+        }
+        let [a, b, c] = ["a", "b", "c"].map(|name| state.topic(name).unwrap().id);
+        let read_after = |state: &mut MetaState, command| {
+            state.apply(command).unwrap();
+            let read = partitions_read(state, "g", state.group("g").unwrap());
+            (Vec::from_iter(read.offsets), Vec::from_iter(read.unsubscribed))
+        };
+        let offsets = vec![(c, 0, CommittedOffset { offset: 5, ..CommittedOffset::default() })];
+        let commit = MetaCommand::CommitOffsets { group: "g".into(), generation: None, time_ms: 0, offsets };
+        assert_eq!(read_after(&mut state, commit), (vec![((c, 0), Some(5))], vec![]));
+
+        let generation = |number, members| MetaCommand::SetGeneration {
+            group: "g".into(),
+            generation: Generation {
+                number,
+                protocol_type: CONSUMER.into(),
+                members,
+                ..Generation::default()
+            },
+        };
+        let (metadata, assignment) = (SUBSCRIBES_TO_A.to_vec(), ASSIGNMENT.to_vec());
+        let joined = generation(1, vec![GroupMember { metadata, assignment, ..GroupMember::default() }]);
+        let expected = vec![((a, 0), None), ((a, 1), None), ((b, 1), None), ((c, 0), Some(5))];
+        assert_eq!(read_after(&mut state, joined), (expected, vec![c]));
+        let expected = vec![((c, 0), Some(5)), ((c, 1), None)];
+        assert_eq!(read_after(&mut state, generation(2, Vec::new())), (expected, vec![]));
+    }
+
+    #[test]
+    fn fuzz_subscriptions_and_assignments() {
+        lsfs_proof::fuzz_target(&[SUBSCRIBES_TO_A, ASSIGNMENT], |input| {
+            assert!(subscribed_topics(CONSUMER, input).unwrap_or_default().len() <= input.len());
+            let assigned = decode_assignment(input).unwrap_or_default();
+            let bytes = assigned.iter().map(|(_, numbers)| 6 + 4 * numbers.len());
+            assert!(bytes.sum::<usize>() <= input.len());
+        });
+    }
+}
