@@ -76,7 +76,7 @@ impl fmt::Display for LostRecords {
         let LostRecords { node, topic, partition, first_offset: first, cause, .. } = self;
         match self.next_offset {
             _ if topic.is_empty() => {
-                write!(f, "The cluster's log has lost changes of topics, users or groups")?
+                write!(f, "The metadata log has lost changes to topics, users or groups")?
             }
             Some(next) => {
                 write!(f, "{topic}/{partition} has lost the records {first} to {}", next.saturating_sub(1))?

@@ -88,30 +88,30 @@ pub enum AccessRefused {
     #[error("there is no user {0}")]
     NoUser(String),
     /// There is no such rule.
-    #[error("there is no rule `{0}`")]
+    #[error("there is no ACL `{0}`")]
     NoRule(String),
     /// Only a file takes back what a file has said.
-    #[error("the rule `{0}` is of the policy file: remove it there")]
+    #[error("the ACL `{0}` is of the policy file: remove it there")]
     OfFile(String),
     /// Nobody might be left to undo it.
     #[error(
-        "after this, {0} could not change rules any more: first run `proglog acl add {0} '*' admin`, or let another admin do it"
+        "after this, {0} could not change rules any more: first run `lsfs acl add {0} '*' admin`, or let another admin do it"
     )]
     LockOut(String),
     /// The same for a caller without a name, who should not be made an admin.
     #[error(
-        "after this, you could not change rules any more, since you have no name: run `proglog user add root > root.token`, and then \
-         `proglog acl add root '*' admin --token-file root.token`"
+        "after this, you could not change rules any more, since you have no name: run `lsfs user add root > root.token`, and then \
+         `lsfs acl add root '*' admin --token-file root.token`"
     )]
     Nameless,
     /// Its secrets may be the last way in.
     #[error(
-        "{0} cannot remove itself: let another admin do it, or run `proglog user add {0} --replace` for a new secret"
+        "{0} cannot remove itself: let another admin do it, or run `lsfs user add {0} --replace` for a new secret"
     )]
     OwnUser(String),
     /// A limit is reached.
     #[error(
-        "there can be {USERS_MAX} users with {SECRETS_MAX} secrets each, and {RULES_MAX} rules: remove or replace some"
+        "there can be {USERS_MAX} users with {SECRETS_MAX} secrets each, and {RULES_MAX} ACLs: remove or replace some"
     )]
     TooMany,
 }

@@ -49,7 +49,7 @@ pub enum Refused {
     Setting(String),
     /// Another node has this name.
     #[error(
-        "node {id} is called {name:?}: if its directory is lost for good, run `proglog cluster remove {id}` first; else choose another name"
+        "node {id} is called {name:?}: if its directory is lost for good, run `lsfs cluster remove {id}` first; else choose another name"
     )]
     NodeName {
         /// The name.
@@ -58,11 +58,11 @@ pub enum Refused {
         id: u64,
     },
     /// There is no such node.
-    #[error("there is no node {0}; `proglog cluster status` names them")]
+    #[error("there is no node {0}; `lsfs cluster status` names them")]
     NoNode(String),
     /// The partition is on other nodes.
     #[error(
-        "node {node} does not have {topic}/{partition}; `proglog cluster rebalance` gives copies to new nodes"
+        "node {node} does not have {topic}/{partition}; `lsfs cluster rebalance` moves replicas to new nodes"
     )]
     NotThere {
         /// The node.
@@ -79,17 +79,17 @@ pub enum Refused {
     #[error(transparent)]
     Access(#[from] AccessRefused),
     /// A node would not understand the log.
-    #[error("users and rules need level {ACCESS_LEVEL}, and a node has level {0}: upgrade all nodes first")]
+    #[error("users and ACLs need level {ACCESS_LEVEL}, and a node has level {0}: upgrade all nodes first")]
     Level(u32),
     /// A node would not understand the logs of partitions.
-    #[error("a store needs level {STORE_LEVEL}, and a node has level {0}: upgrade all nodes first")]
+    #[error("tiered storage needs level {STORE_LEVEL}, and a node has level {0}: upgrade all nodes first")]
     StoreLevel(u32),
     /// There is no such group.
     #[error("there is no group {0}")]
     NoGroup(String),
     /// No group can be forgotten for a new one.
     #[error(
-        "there are {GROUPS_MAX} groups, and all were used within a week: delete some with `proglog group delete`"
+        "there are {GROUPS_MAX} groups, and all were used within a week: delete some with `lsfs groups delete`"
     )]
     TooManyGroups,
     /// The group has members.

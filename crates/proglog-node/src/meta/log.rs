@@ -59,17 +59,17 @@ pub enum MetaError {
     #[error(transparent)]
     Refused(#[from] Refused),
     /// It would make the state too large.
-    #[error("the meta log is full: delete consumer groups or topics")]
+    #[error("the metadata log is full: delete consumer groups or topics")]
     Full,
     /// The change would have no room for its event.
     #[error(
-        "too many events wait for the topic _audit, so only admins can change anything: try again, or see `proglog cluster status`"
+        "too many events wait for the topic _audit, so only admins can change anything: try again, or see `lsfs cluster status`"
     )]
     EventsWait,
     /// Nobody leads the log.
     #[error(
-        "the cluster has no leader, so topics and groups cannot change: start the nodes that are away. If most are lost for good, stop \
-         one that is left, and run `proglog cluster rescue` on its directory"
+        "the cluster has no leader, so topics and groups cannot change: start the nodes that are down. If most are lost for good, stop \
+         one that is left, and run `lsfs cluster rescue` on its directory"
     )]
     NoLeader,
     /// The log did not take it.

@@ -303,7 +303,7 @@ impl MetaState {
                 let is_harmless = |key: &str| key.starts_with("retention.") || key == "replication.factor";
                 if name == AUDIT_TOPIC && !settings.iter().all(|(key, _)| is_harmless(Origin::of(key).1)) {
                     return Err(Refused::Setting(format!(
-                        "only the retention and the copies of {name} can be changed"
+                        "only the retention and the replication factor of {name} can be changed"
                     )));
                 }
                 self.topics.set(&name, &settings)?;

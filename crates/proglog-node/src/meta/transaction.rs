@@ -79,9 +79,7 @@ pub enum TransactionFault {
     TooMany,
     #[error("the transaction has too many partitions, groups or offsets")]
     TooLarge,
-    #[error(
-        "the partition has too many aborted transactions: delete old records, or let them move to a store"
-    )]
+    #[error("the partition has too many aborted transactions: delete old records, or enable tiered storage")]
     TooManyAborted,
     #[error(transparent)]
     Group(#[from] Unclaimed),
@@ -90,7 +88,7 @@ pub enum TransactionFault {
     #[error("this node does not coordinate transactions")]
     Elsewhere,
     /// The request may have had its effect.
-    #[error("the meta log is not available")]
+    #[error("the metadata log is unavailable")]
     Unavailable,
 }
 

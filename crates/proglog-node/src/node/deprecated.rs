@@ -32,7 +32,7 @@ pub enum AppendFault {
         limit_ms: i64,
     },
     /// There is hardly any space left.
-    #[error("the disk is nearly full: delete records, or make room")]
+    #[error("the disk is nearly full: delete records, or free disk space")]
     DiskFull,
     /// The leader of the partition refuses it.
     #[error("{0}")]

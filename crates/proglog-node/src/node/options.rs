@@ -83,6 +83,6 @@ pub enum NodeError {
     #[error(transparent)]
     Store(#[from] TierError),
     /// The meta log did not take what a new node writes.
-    #[error("the meta log is not available: {0}")]
+    #[error("the metadata log is unavailable: {0}")]
     Meta(#[from] MetaError),
 }

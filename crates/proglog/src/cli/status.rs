@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use hyper::Method;
+use lsfs_terminal::commands::spelled_for;
 use lsfs_terminal::exit::NO;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
@@ -11,9 +12,9 @@ use proglog_node::api::{ClusterSize, Status, StatusFinding};
 use super::exit::No;
 use super::http::{Answer, Unavailable, call};
 use super::topic::{Out, in_line};
-use super::{Program, report, runtime};
+use super::{Program, ServerArg, report, runtime};
 
-/// Say whether the cluster is healthy
+/// Check whether the cluster is healthy
 ///
 /// Each problem is listed with the command that fixes it or tells more. The exit code is 0 if the cluster is healthy, 1 if not,
 /// and 3 if no node answers.
@@ -37,7 +38,7 @@ pub(super) fn run(program: Program, StatusArgs { ready, out }: &StatusArgs) -> E
     let ask = || {
         let answer = runtime()?.block_on(call(&out.server, Method::GET, "/v1/status", None::<&()>))?;
         let status: Status = answer.read()?;
-        out.print(&answer, || Ok(in_words(program, &out.server.server, &status)))?;
+        out.print(&answer, || Ok(in_words(program, &out.server, &status)))?;
         anyhow::Ok(status.is_well)
     };
     match ask() {
@@ -56,7 +57,7 @@ fn check_ready(out: &Out) -> anyhow::Result<()> {
     }
 }
 
-fn in_words(program: Program, server: &str, status: &Status) -> String {
+fn in_words(program: Program, server: &ServerArg, status: &Status) -> String {
     let mut text = match &status.cluster {
         _ if !status.is_well => format!("not well: {}\n", in_line(&status.headline)),
         Some(ClusterSize { nodes, topics, stored_bytes, disks, uses_store }) => {
@@ -67,7 +68,7 @@ fn in_words(program: Program, server: &str, status: &Status) -> String {
                 "well: {nodes}, {topics}, {size}; every acknowledged record is on {disks} ({nodes}){store}\n"
             )
         }
-        None => "well, as far as you may see: you have no right to see the cluster\n".to_string(),
+        None => "well, as far as you may see: you have no permission to describe the cluster\n".to_string(),
     };
     for StatusFinding { text: found, command, .. } in &status.findings {
         text += &format!("\n  {}\n    {}\n", in_line(found), in_line(&to_copy(program, server, command)));
@@ -76,9 +77,9 @@ fn in_words(program: Program, server: &str, status: &Status) -> String {
 }
 
 /// A command of the server's, as it works here.
-fn to_copy(program: Program, server: &str, command: &str) -> String {
-    let Some(words) = command.strip_prefix("proglog ") else { return command.to_string() };
-    let is_usual = server == lsfs_terminal::node::address(None);
-    let named = if is_usual { String::new() } else { format!("PROGLOG_SERVER={server} ") };
-    format!("{named}{}", program.command(words))
+fn to_copy(program: Program, server: &ServerArg, command: &str) -> String {
+    match spelled_for("proglog", command).starts_with("proglog ") {
+        true => server.hint_prefix() + &program.command(command),
+        false => command.to_string(),
+    }
 }

@@ -55,7 +55,7 @@ pub enum TopicFault {
     },
     /// There is hardly any space left.
     #[error(
-        "the disk is nearly full: {asked} more partitions have no room; delete records or topics, or make room"
+        "the disk is nearly full: {asked} more partitions do not fit; delete records or topics, or free disk space"
     )]
     DiskFull {
         /// How many were asked for.
@@ -63,8 +63,8 @@ pub enum TopicFault {
     },
     /// Most nodes are away, or would be.
     #[error(
-        "the cluster's log has no leader while {node} is away: bring most nodes back first. If they are lost for good, stop one that is left, \
-         and run `proglog cluster rescue` on its directory"
+        "the metadata log has no leader while {node} is down: bring most nodes back first. If they are lost for good, stop one that is left, \
+         and run `lsfs cluster rescue` on its directory"
     )]
     NoMajority {
         /// The node that should go.
@@ -72,8 +72,8 @@ pub enum TopicFault {
     },
     /// A node that is away may have the last copy of something.
     #[error(
-        "{partition} has no leader while {node} is away, which may have the last copy of its records: bring the node back first, go on \
-         without it by `proglog cluster recover {partition}`, or delete the topic"
+        "{partition} has no leader while {node} is down, which may have its last replica: bring the node back first, continue \
+         without it by `lsfs cluster recover {partition}`, or delete the topic"
     )]
     Needed {
         /// The node.

@@ -43,7 +43,7 @@ pub enum AppendError {
     )]
     ClockBehind { behind_ms: i64 },
     /// There is hardly any space left.
-    #[error("the disk is nearly full: delete records, or make room")]
+    #[error("the disk is nearly full: delete records, or free disk space")]
     DiskFull,
     /// Another node leads the partition, and has refused the forwarded batch.
     #[error("{0}")]

@@ -60,7 +60,7 @@ impl Replicas {
     pub(crate) fn check_reach(&self, tier: &Tier) -> Result<(), TierError> {
         match tier.options().is_own && !self.membership.is_only_one() {
             true => Err(TierError::Refused(
-                "records stay on the nodes, since this one has only its own directory as a store: start all of them with the same --store"
+                "records stay on the nodes, since this one has only its own directory as an object store: start all of them with the same --store"
                     .to_string(),
             )),
             false => Ok(()),
@@ -72,8 +72,9 @@ impl Replicas {
         let Some(tier) = &self.tier else { return Some(Ok(())) };
         let StoreOptions { url, is_own, .. } = tier.options();
         if !is_own {
-            let reason =
-                format!("the cluster has records in a store: start this node with --store {url}, too");
+            let reason = format!(
+                "the cluster has records in an object store: start this node with --store {url}, too"
+            );
             let has_table =
                 self.meta.read(|state| state.topics().any(|(_, topic)| topic.settings.has_table()));
             return Some(if has_store || !has_table && !self.has_tiered_topic() && tier.known(0).is_none() {

@@ -44,12 +44,12 @@ pub(super) async fn look_out(
                 && remove_after.is_some_and(|limit| time >= limit)
                 && admin.remove_away(id).await.is_ok()
             {
-                tracing::warn!(node = name, minutes, "a node was away for too long, and is removed");
+                tracing::warn!(node = name, minutes, "a node was down for too long, and is removed");
             } else if is_due && minutes > 0 {
                 tracing::warn!(
                     node = name,
                     minutes,
-                    "a node is away: start it, or use `proglog cluster remove`"
+                    "a node is down: start it, or use `lsfs cluster remove`"
                 );
             }
         }

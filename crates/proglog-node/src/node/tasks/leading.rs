@@ -86,7 +86,7 @@ impl Leader {
         let mut is_done = match step(self.meta.group(), is_current, &voters, &learners).await {
             Ok(is_done) => is_done,
             Err(error) => {
-                tracing::debug!(%error, "the members of the meta log were not changed");
+                tracing::debug!(%error, "the members of the metadata log were not changed");
                 false
             }
         };
