@@ -97,7 +97,14 @@ def kcat_and_grep(node: Brokers, key: str) -> None:
     """Like the search, it reads to the end of each partition, since a key may occur again."""
     consume = ["kcat", "-b", node.address, "-C", "-t", "wide", "-o", "beginning", "-e", "-q", "-K", ":"]
     # By default, librdkafka pauses for a second whenever its queue is full.
-    tuned = ["-X", "queued.min.messages=10000000", "-X", "queued.max.messages.kbytes=1048576", "-X", "fetch.wait.max.ms=10"]
+    tuned = [
+        "-X",
+        "queued.min.messages=10000000",
+        "-X",
+        "queued.max.messages.kbytes=1048576",
+        "-X",
+        "fetch.wait.max.ms=10",
+    ]
     with subprocess.Popen(consume + tuned, stdout=subprocess.PIPE) as kcat:
         found = subprocess.check_output(["grep", "-F", f"{key}:"], stdin=kcat.stdout)
     if kcat.returncode or len(found.splitlines()) != 1:
@@ -157,7 +164,9 @@ def post_lists(node: Brokers, bodies: list[bytes]) -> None:
 def producing(folder: Path, records: int, connections: int, rounds: int) -> Iterator[bool]:
     def body(first: int) -> bytes:
         pairs = map(record, range(first, min(records, first + LIST_RECORDS)))
-        return json.dumps({"records": [{"key": {"text": key}, "value": {"text": value}} for key, value in pairs]}).encode()
+        return json.dumps(
+            {"records": [{"key": {"text": key}, "value": {"text": value}} for key, value in pairs]}
+        ).encode()
 
     bodies = [body(first) for first in range(0, records, LIST_RECORDS)]
     with started(folder) as (node, own), ThreadPoolExecutor(connections) as pool:

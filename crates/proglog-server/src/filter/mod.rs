@@ -271,10 +271,12 @@ impl Checked {
             Expr::List(_) => return Err("a list in a filter can have only constants".to_string()),
             Expr::Comprehension(_) => {
                 return Err(
-                    "a filter has no map() and filter(), but exists(), exists_one() and all()".to_string()
+                    "a filter has no map() or filter(); use exists(), exists_one() or all()".to_string()
                 );
             }
-            Expr::Struct(_) | Expr::Unspecified => return Err("a filter has no messages".to_string()),
+            Expr::Struct(_) | Expr::Unspecified => {
+                return Err("a filter cannot construct messages".to_string());
+            }
         };
         inner.into_iter().try_for_each(|node| self.walk(node, depth + 1))?;
         self.hides_key = was_hidden;
@@ -444,10 +446,10 @@ impl Expression {
             Ok(Value::Bool(matches)) => Ok(matches),
             Ok(other) => unfit(format!("the filter gives {}, not true or false", other.type_of())),
             Err(ExecutionError::UndeclaredReference(name)) if name.starts_with(JSON) => {
-                unfit("the value is no JSON".to_string())
+                unfit("the value is not JSON".to_string())
             }
             Err(ExecutionError::UndeclaredReference(name)) if name.starts_with(KEY_JSON) => {
-                unfit("the key is no JSON".to_string())
+                unfit("the key is not JSON".to_string())
             }
             Err(ExecutionError::UndeclaredReference(name) | ExecutionError::NoSuchKey(name)) => {
                 unfit(format!("there is no field or function {name}; text needs quotes"))
@@ -590,7 +592,7 @@ mod tests {
             ("status = 1", ORDER, "at character 8"),
             ("status == ", ORDER, "at character"),
             ("state == 1", ORDER, "no field or function state"),
-            ("value.status == 1", "[[[", "no JSON"),
+            ("value.status == 1", "[[[", "not JSON"),
             ("size(items)", ORDER, "gives int"),
             ("value.matches('(')", ORDER, "unclosed"),
             ("value.matches(key)", ORDER, "in quotes"),

@@ -236,7 +236,7 @@ impl Scan {
             Ok(Ok(batches)) => batches,
             Ok(Err(error)) => {
                 sieve.damage = Some(format!(
-                    "partition {partition} is damaged at offset {}, and can be read from a later one: {error}",
+                    "partition {partition} is damaged at offset {}; start at a later offset: {error}",
                     self.next
                 ));
                 bytes::Bytes::new()
