@@ -1,6 +1,7 @@
 //! Browsers send the requests of any page to any address, and add cookies by themselves.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, Method, Request, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
@@ -11,6 +12,7 @@ const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 /// Browsers drop a cookie of more than 4,096 bytes, so a large JWT takes several.
 const COOKIE_BYTES: usize = 3900;
 const COOKIES_MAX: usize = 4;
+const TOKEN_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
@@ -125,11 +127,17 @@ pub(crate) async fn keep_token(request: axum::extract::Request) -> Response {
     if value.len() > COOKIES_MAX * COOKIE_BYTES {
         return StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE.into_response();
     }
-    (StatusCode::NO_CONTENT, AppendHeaders(set_cookies(&request, &value))).into_response()
+    (StatusCode::NO_CONTENT, AppendHeaders(set_cookies(&request, &value, TOKEN_LIFETIME))).into_response()
+}
+
+/// The response to a sign-in: it puts a session's token into the cookie that [`token`] reads.
+pub fn keep_session<B>(request: &Request<B>, token: &str, lifetime: Duration) -> Response {
+    let cookies = set_cookies(request, &cookie_value(token), lifetime);
+    (StatusCode::NO_CONTENT, AppendHeaders(cookies)).into_response()
 }
 
 /// The headers that store an ASCII value, and remove what is left of a longer one.
-fn set_cookies<B>(request: &Request<B>, mut value: &str) -> Vec<(HeaderName, String)> {
+fn set_cookies<B>(request: &Request<B>, mut value: &str, lifetime: Duration) -> Vec<(HeaderName, String)> {
     // A proxy may have ended TLS, so the browser is asked.
     let secure = if text(request.headers(), header::ORIGIN).starts_with("https:") { "; Secure" } else { "" };
     let mut headers = Vec::new();
@@ -137,7 +145,7 @@ fn set_cookies<B>(request: &Request<B>, mut value: &str) -> Vec<(HeaderName, Str
         let (piece, rest) = value.split_at(value.len().min(COOKIE_BYTES));
         value = rest;
         if part == 0 || !piece.is_empty() || cookie(request, part).is_some() {
-            let seconds = if piece.is_empty() { 0 } else { 30 * 24 * 60 * 60 };
+            let seconds = if piece.is_empty() { 0 } else { lifetime.as_secs() };
             let name = cookie_name(request, part);
             let line =
                 format!("{name}={piece}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
@@ -195,12 +203,12 @@ mod tests {
     #[test]
     fn a_large_jwt_takes_several_cookies_which_a_short_token_removes() {
         let jwt = format!("eyJ.{}.c", "b".repeat(13_000));
-        let set = set_cookies(&request("/", "host: a:1"), &cookie_value(&jwt));
+        let set = set_cookies(&request("/", "host: a:1"), &cookie_value(&jwt), TOKEN_LIFETIME);
         assert!(set.iter().all(|(_, line)| line.len() < 4096));
         let pairs = Vec::from_iter(set.iter().filter_map(|(_, line)| line.split(';').next()));
         let next = request("/", &format!("host: a:1|cookie: {}", pairs.join("; ")));
         assert_eq!(token(&next), Some(jwt));
-        let replaced = set_cookies(&next, "YWJj");
+        let replaced = set_cookies(&next, "YWJj", TOKEN_LIFETIME);
         assert_eq!(replaced.iter().filter(|(_, line)| line.contains("Max-Age=0")).count(), 3);
     }
 

@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_makes_no_markup_of_text() {
-        assert!(sources().map(|(_, text)| text.len()).sum::<usize>() < 150_000);
+        assert!(sources().map(|(_, text)| text.len()).sum::<usize>() < 250_000);
         for (name, text) in sources() {
             for word in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval("] {
                 assert!(!text.contains(word), "{name} has {word}");

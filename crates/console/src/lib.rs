@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, StreamExt};
 use serde::Serialize;
 
-pub use browser::{Sites, token};
+pub use browser::{Sites, keep_session, token};
 pub use files::router;
 pub use shown::Shown;
 
@@ -37,7 +37,7 @@ pub struct Parts {
     pub started_ms: i64,
     /// Its clock.
     pub time_ms: i64,
-    /// Some of `topics`, `groups`, `cluster`, `files` and `keys`.
+    /// Some of `topics`, `groups`, `cluster`, `access`, `quotas`, `files` and `keys`.
     pub parts: Vec<&'static str>,
 }
 

@@ -63,7 +63,7 @@ pub enum TierError {
     },
     /// A file is not what was uploaded.
     #[error(
-        "{path} is damaged in the store, in the object {object} from byte {position}: {reason}; put the object back, or give its records up with `proglog topic trim`"
+        "{path} is damaged in the store, in the object {object} from byte {position}: {reason}; put the object back, or give its records up with `lsfs topics trim`"
     )]
     Damaged {
         /// The file.
@@ -78,7 +78,7 @@ pub enum TierError {
     /// It has no file for records that were moved.
     #[error(
         "the store {url} lacks offset {offset} of {partition}, which was moved to a store: name the right one with --store, or copy \
-         all of it there. If it is lost for good, give the records up with `proglog topic trim`"
+         all of it there. If it is lost for good, give the records up with `lsfs topics trim`"
     )]
     Lacks {
         /// The store.
@@ -432,7 +432,12 @@ impl Tier {
     }
 
     /// A range of a file, through the cache.
-    async fn read(&self, file: &seekfs::OpenFile, range: std::ops::Range<u64>) -> Result<Bytes, TierError> {
+    #[doc(hidden)]
+    pub async fn read(
+        &self,
+        file: &seekfs::OpenFile,
+        range: std::ops::Range<u64>,
+    ) -> Result<Bytes, TierError> {
         self.blame(file, self.join(self.spawn_read(file.clone(), range)).await?).await
     }
 

@@ -3,6 +3,7 @@
 mod audit;
 pub(super) mod denials;
 mod principals;
+mod sessions;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

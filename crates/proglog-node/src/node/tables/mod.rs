@@ -3,6 +3,7 @@
 //! The leader of a topic's first partition writes its table. `tasks/tables.rs` decides when, `update` makes one publication, and
 //! `writing` its files. This file has what clients and other nodes ask.
 
+mod misfits;
 mod progress;
 mod update;
 mod workshop;
@@ -75,6 +76,8 @@ pub struct Tables {
     tier: OnceLock<Result<Arc<Tier>, String>>,
     /// Whoever holds it may have a file in memory.
     workshop: tokio::sync::Mutex<Workshop>,
+    /// Whoever holds it may have a row group in memory. Readers of misfits do not hold up updates.
+    misfit_decoder: tokio::sync::Mutex<Workshop>,
     state_bytes: Semaphore,
     /// Of the tables that this node writes, by the ids of their topics.
     pub(super) progress: Mutex<BTreeMap<u32, Progress>>,
@@ -97,6 +100,7 @@ impl Tables {
             namespace,
             tier,
             workshop,
+            misfit_decoder: Default::default(),
             state_bytes: Semaphore::new(STATE_BYTES),
             progress,
             wishes,
