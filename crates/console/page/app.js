@@ -1,21 +1,25 @@
 // Draws the page that the address names, whenever there is something new. The address and the last answers are all the state.
 
+import { acls } from './acls.js'
 import { cluster } from './cluster.js'
 import { consumers } from './consumers.js'
 import { h, morph } from './dom.js'
 import { files } from './files.js'
 import { clock, spaced, span } from './format.js'
-import { copyButton, link, motion, note, notice, pause, problem, route, sentence, sheet } from './frame.js'
+import { copyButton, link, motion, notice, pause, problem, route } from './frame.js'
 import { keys } from './keys.js'
 import { overview } from './overview.js'
+import { quotas } from './quotas.js'
 import { schemas } from './schemas.js'
+import { signIn, signOut } from './sign-in.js'
 import { drawing, follow, heartbeat, now, polled, repeat, server, stopAll, url, within } from './sources.js'
 import { storage } from './storage.js'
 import { tables } from './tables.js'
 import { topic } from './topic.js'
 import { topics } from './topics.js'
+import { users } from './users.js'
 
-/** Each with the part of the server that it needs, and what stands beside its name. */
+/** Each with the part of the server that it needs, and what stands beside its name. Without its `right`, a page is left out of the menu. */
 const PAGES = [
   { path: '', name: 'Overview', part: 'topics', draw: overview },
   { path: 'topics', name: 'Topics', part: 'topics', beside: live => live?.topics, draw: view => (view.path[1] ? topic : topics)(view) },
@@ -26,35 +30,20 @@ const PAGES = [
   { path: 'storage', name: 'Storage', part: 'topics', draw: storage },
   { path: 'files', name: 'Files', part: 'files', beside: () => 'seekfs', draw: files },
   { path: 'keys', name: 'Keys', part: 'keys', beside: () => 'kvs', draw: keys },
+  { path: 'users', name: 'Users', part: 'topics', right: 'access', draw: users },
+  { path: 'acls', name: 'ACLs', part: 'topics', right: 'access', draw: acls },
+  { path: 'quotas', name: 'Quotas', part: 'topics', right: 'quotas', draw: quotas },
 ]
 
 let isSigningIn = false, parts = null
-
-async function keepToken(token) {
-  const headers = token && { authorization: `Bearer ${token.trim().replace(/[^ -~]/g, '?')}` }
-  await fetch('/console/token', token ? { method: 'PUT', headers } : { method: 'DELETE' })
-  location.reload()
-}
-
-function signIn() {
-  const onsubmit = event => { event.preventDefault(); keepToken(event.target.token.value) }
-  return {
-    title: 'This server wants to know who you are',
-    detail: server.refusal && sentence(server.refusal),
-    sheets: [sheet(6, 'Sign in', h('form', { onsubmit },
-      h('label', 'Token', h('input', { name: 'token', type: 'password', required: true, autocomplete: 'current-password' })),
-      h('div.tools', h('button', 'Sign in'), h('button', { type: 'button', onclick: () => keepToken(null) }, 'Go on without a token'))),
-    note('The browser keeps it in a cookie that no script can read.'))],
-  }
-}
 
 function navigation(shown, current, live) {
   const beside = value => value != null && h('span', typeof value === 'number' ? spaced(value) : value)
   return h('nav', { 'aria-label': 'Pages' },
     h('a.mark', { href: '#/' }, h('img', { src: '/console/icon.svg', alt: '', width: 26, height: 16 }), parts?.program ?? 'lsfs'),
-    shown.map(page => h('a', { href: link([page.path]), 'aria-current': page === current && 'page' }, page.name, beside(page.beside?.(live)))),
-    parts && h('footer', h('div', [parts.node, parts.version].filter(Boolean).join(', ')), h('div', `up ${span((server.lostAt ?? now()) - parts.started_ms)}`),
-      parts.user ? h('button', { onclick: () => keepToken(null) }, `Sign out ${parts.user}`) : h('button', { onclick: () => { isSigningIn = true; redraw() } }, 'Sign in')))
+    shown.filter(page => !page.right || parts.parts.includes(page.right)).map(page => h('a', { href: link([page.path]), 'aria-current': page === current && 'page' }, page.name, beside(page.beside?.(live)))),
+    parts && !server.refusal && h('footer', h('div', [parts.node, parts.version].filter(Boolean).join(', ')), h('div', `up ${span((server.lostAt ?? now()) - parts.started_ms)}`),
+      parts.user ? h('button', { onclick: signOut }, `Sign out ${parts.user}`) : h('button', { onclick: () => { isSigningIn = true; redraw() } }, 'Sign in')))
 }
 
 function head({ title, isAlarm, detail, find, tools }) {
@@ -73,14 +62,15 @@ function screen() {
     : heartbeat('parts', (signal, take) => repeat(url(['parts']), signal, said => { parts = said; take(said) }))
   // A node that has started again may be another program.
   if (isNode && !server.refusal) parts = polled('parts', url(['parts']), 10_000).data ?? parts
+  server.program = parts?.program ?? server.program
   const live = beat.data?.status && beat.data, shown = server.refusal ? [] : PAGES.filter(page => parts?.parts.includes(page.part))
   const current = path.length ? shown.find(page => page.path === path[0]) : shown[0]
   const page = server.refusal || isSigningIn ? signIn()
     : current ? within(`/${path.join('/')}`, () => current.draw({ path, query, parts, live }))
-    : { title: parts ? 'This server has no such page' : beat.error ? 'The server refuses this page' : '', find: false, sheets: [] }
+    : { title: parts ? 'This server has no such page' : beat.error ? 'The server has refused the request' : '', find: false, sheets: [] }
   document.title = `${page.isAlarm ? '! ' : ''}${path[1] ?? current?.name ?? 'Console'} · ${parts?.node ?? parts?.program ?? 'lsfs'}`
   return h('div', navigation(shown, current, live), h('main', { class: server.lostAt && 'away' },
-    h('p.lost', { role: 'alert' }, server.lostAt && `${parts?.node ?? 'The server'} has not answered since ${clock(server.lostAt)}. This is what it said last; the page goes on when it is back.`),
+    h('p.lost', { role: 'alert' }, server.lostAt && `${parts?.node ?? 'The server'} has not answered since ${clock(server.lostAt)}. The page shows its last data, and resumes when it is back.`),
     h('p.notice', { role: 'status' }, notice.text), head(page), problem(!server.lostAt && beat.error), h('div.grid', { key: path.join('/') }, page.sheets),
     page.command && h('div.command', h('code', page.command), copyButton('Copy command', page.command))))
 }

@@ -6,9 +6,9 @@ import { command, confirm, from, link, note, pages, say, searching, sheet, step,
 import { change, now, polled, url } from './sources.js'
 
 const PARTITIONS = 300
-const STATES = { leader: 'leader', follower: 'in step', late: 'catching up', missing: 'missing' }
+const STATES = { leader: 'leader', follower: 'in sync', late: 'catching up', missing: 'missing' }
 
-const nameOf = partition => partition.topic ? `${partition.topic}/${partition.partition}` : 'the log of the cluster'
+const nameOf = partition => partition.topic ? `${partition.topic}/${partition.partition}` : 'the metadata log'
 const idOf = partition => `${partition.topic}/${partition.partition}`
 
 function stateOf(partition, node) {
@@ -36,7 +36,7 @@ export function nodeMap(page, chosen) {
   const cluster = polled('nodes', url(['cluster']), 700), all = polled('partitions', url(['cluster', 'map'], page), 700)
   const isLarge = chosen != null, nodes = cluster.data?.nodes ?? [], partitions = all.data?.partitions ?? []
   const row = node => {
-    const trouble = !node.is_alive ? 'away' : node.is_full && 'disk full', late = timeLeft(node, partitions)
+    const trouble = !node.is_alive ? 'down' : node.is_full && 'disk full', late = timeLeft(node, partitions)
     const states = partitions.map(partition => stateOf(partition, node))
     const said = Object.entries(STATES).map(([state, name]) => `${states.filter(one => one === state).length} ${name}`).join(', ')
     const first = Math.max(states.findIndex(state => state !== 'none'), partitions.findIndex((partition, at) => idOf(partition) === chosen && states[at] !== 'none'))
@@ -46,7 +46,7 @@ export function nodeMap(page, chosen) {
       next?.click()
     }
     const part = (partition, at) => {
-      const title = `${nameOf(partition)}: ${STATES[states[at]] ?? 'not here'}`, kind = states[at] + (idOf(partition) === chosen ? ' same' : '')
+      const title = `${nameOf(partition)}: ${STATES[states[at]] ?? 'no replica'}`, kind = states[at] + (idOf(partition) === chosen ? ' same' : '')
       return isLarge && states[at] !== 'none'
         ? h('button.part', { class: kind, title, 'aria-label': title, tabindex: at === first ? 0 : -1, onkeydown, onclick: () => step({ partition: idOf(partition) }) })
         : h('i.part', { class: kind, title })
@@ -62,7 +62,7 @@ export function nodeMap(page, chosen) {
 
 function move(partition, node) {
   const words = ['proglog', 'cluster', 'transfer', idOf(partition), node.name]
-  confirm(`Let ${node.name} lead ${nameOf(partition)}?`, 'Move the leader', () => ({
+  confirm(`Transfer the leadership of ${nameOf(partition)} to ${node.name}?`, 'Transfer', () => ({
     content: [h('p', 'Producers of this partition wait for a moment. No record is lost.'), note(h('code', command(words)))],
   }), () => change('POST', url(['cluster', 'transfer']), { topic: partition.topic, partition: partition.partition, node: String(node.id) })
     .then(() => say(`${node.name} will lead ${nameOf(partition)}.`)))
@@ -73,10 +73,10 @@ function copies(partition, nodes) {
     const replica = partition.replicas.find(replica => replica.node === node.id), state = stateOf(partition, node)
     const said = replica.fault ?? (replica.differs ? 'differs from the leader' : STATES[state])
     return [node.id, node.name, h('span', { class: state === 'missing' && 'alarm', title: said }, said), replica.lag == null ? '' : spaced(replica.lag), size(replica.stored_bytes),
-      state === 'follower' && partition.topic !== '' && h('button', { onclick: () => move(partition, node) }, 'Let it lead…')]
+      state === 'follower' && partition.topic !== '' && h('button', { onclick: () => move(partition, node) }, 'Make leader')]
   }
-  return sheet(12, [`Copies of ${nameOf(partition)}`, partition.leader == null ? 'it has no leader' : `term ${partition.term}`],
-    table(['node', 'state', ['entries lacking', 'n more'], ['on disk', 'n more'], ['', 'n']], nodes.filter(node => stateOf(partition, node) !== 'none').map(row)))
+  return sheet(12, [`Replicas of ${nameOf(partition)}`, partition.leader == null ? 'no leader' : `term ${partition.term}`],
+    table(['node', 'state', ['lag in entries', 'n more'], ['on disk', 'n more'], ['', 'n']], nodes.filter(node => stateOf(partition, node) !== 'none').map(row)))
 }
 
 /** @param {import('./frame.js').View} view */
@@ -86,13 +86,13 @@ export function cluster({ query: { search, skip, partition = '' }, live }) {
   const spare = all && (all.may_fail ? `${plural(all.may_fail, 'node')} may fail` : 'no node may fail')
   const legend = h('span.legend', Object.entries(STATES).map(([state, name]) => [h('i.part', { class: state }), name]))
   return {
-    title: !all || !nodes.length ? 'Cluster' : away.length ? `${away.join(' and ')} ${away.length > 1 ? 'are' : 'is'} away`
-      : nodes.length === 1 ? 'One node has everything' : `All ${nodes.length} nodes are there, and ${spare}`,
+    title: !all || !nodes.length ? 'Cluster' : away.length ? `${away.join(' and ')} ${away.length > 1 ? 'are' : 'is'} down`
+      : nodes.length === 1 ? 'The cluster has one node' : `All ${nodes.length} nodes are up, and ${spare}`,
     isAlarm: away.length > 0,
     detail: [live?.status.detail, away.length > 0 && all && ` Now ${spare}.`],
     find: searching('Find partitions by topic'),
     sheets: [
-      sheet(12, ['Partitions on each node', legend], map, all && pages(all.total, PARTITIONS), !chosen && note('Choose a partition to see its copies, or to move its leader.')),
+      sheet(12, ['Partitions on each node', legend], map, all && pages(all.total, PARTITIONS), !chosen && note('Choose a partition to see its replicas, or to transfer its leadership.')),
       chosen && copies(chosen, nodes),
     ],
     command: command('proglog', 'cluster', 'status'),

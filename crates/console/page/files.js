@@ -2,7 +2,7 @@
 
 import { h } from './dom.js'
 import { brief, plural, quoted, size, spaced, visible } from './format.js'
-import { changed, facts, from, link, note, pagesAfter, searching, sheet, table } from './frame.js'
+import { changed, command, facts, from, link, note, pagesAfter, searching, sheet, table } from './frame.js'
 import { polled, url } from './sources.js'
 import { heat, heatLegend, keys } from './strips.js'
 
@@ -32,8 +32,8 @@ function namespace(name, { v, prefix, after }) {
     find: searching('Paths that begin with', 'prefix'),
     sheets: [
       sheet(9, ['Files', 'from the first byte to the last', keys(heatLegend)], from(listing, ({ files, next }) => [
-        files.length ? heat(files, file => `/blob?${query({ v: data.version, path: file.path })}`, true) : note('There is none.'), pagesAfter(next)])),
-      sheet(3, 'Versions', from(versions, data => table(['version', 'pins'], data.versions.map(version))), v && note(h('a', { href: changed({ v: null }) }, 'Follow the newest'))),
+        files.length ? heat(files, file => `/blob?${query({ v: data.version, path: file.path })}`, true) : note('There are no files.'), pagesAfter(next)])),
+      sheet(3, 'Versions', from(versions, data => table(['version', 'pins'], data.versions.map(version))), v && note(h('a', { href: changed({ v: null }) }, 'Follow the latest version'))),
     ],
     command: `curl ${quoted(`${location.origin}/list?${query(prefix && { prefix })}`)}`,
   }
@@ -43,7 +43,7 @@ function namespace(name, { v, prefix, after }) {
 export function files({ path: [, name], query }) {
   if (name) return namespace(name, query)
   const now = figures(), names = polled('namespaces', url(['files'], { namespaces: true }), 30_000), search = (query.search ?? '').toLowerCase()
-  const list = ({ namespaces }) => namespaces.length === 0 ? note('Nothing is published yet. ', h('code', 'seekfs publish --help'))
+  const list = ({ namespaces }) => namespaces.length === 0 ? note('Nothing is published yet. ', h('code', command('seekfs', 'publish', '--help')))
     : table(['name'], namespaces.filter(name => name.toLowerCase().includes(search)).slice(0, 100).map(name => [name, h('a', { href: link(['files', name]) }, name)]))
   const [title, detail] = now.data ? saved(now.data).split(/(?<=cache)\. /) : ['Files']
   return {
@@ -55,9 +55,9 @@ export function files({ path: [, name], query }) {
         from(now, data => data.reading.length ? heat(data.reading, linkTo, true) : note('Files appear here when somebody reads them.'))),
       sheet(3, 'Namespaces', from(names, list)),
       sheet(12, ['Since the start'], from(now, data => facts([
-        ['readers asked for', `${size(data.read_bytes)} in ${plural(data.reads, 'read')}`],
-        ['pieces that a cache had', `${spaced(data.hits)} of ${spaced(data.hits + data.misses)}`],
-        ['the store was asked for', `${size(data.store_bytes)} in ${plural(data.store_requests, 'request')}`],
+        ['read by clients', `${size(data.read_bytes)} in ${plural(data.reads, 'read')}`],
+        ['cache hits', `${spaced(data.hits)} of ${spaced(data.hits + data.misses)}`],
+        ['read from the object store', `${size(data.store_bytes)} in ${plural(data.store_requests, 'request')}`],
       ]))),
     ],
     command: `curl ${quoted(`${location.origin}/v1/files?namespaces=true`)}`,

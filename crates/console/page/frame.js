@@ -72,6 +72,15 @@ export function pages(total, limit, name = 'skip') {
     h('span.soft', `${spaced(Math.min(total, skip + 1))} to ${spaced(Math.min(total, skip + limit))} of ${spaced(total)}`))
 }
 
+const PAGE_ROWS = 50
+
+/** One page of a list that the browser has whole, with only the items whose `textOf` contains the search. */
+export function pagedTable(columns, items, textOf, row, emptyText) {
+  const { search = '', skip } = route().query, found = items.filter(item => textOf(item).toLowerCase().includes(search.toLowerCase()))
+  const shown = found.slice(+skip || 0, (+skip || 0) + PAGE_ROWS)
+  return [found.length ? table(columns, shown.map(row)) : note(items.length ? 'Nothing matches the search.' : emptyText), pages(found.length, PAGE_ROWS)]
+}
+
 /** The same for lists that say what their next page comes after. */
 export const pagesAfter = next => (next || route().query.after) && h('div.tools.pages',
   h('button', { disabled: !route().query.after, onclick: () => go({ after: null }) }, 'First'),
@@ -99,23 +108,35 @@ export function close(parameter) {
 
 let copied = null
 export function copyButton(label, text) {
-  const onclick = async () => {
+  const onclick = async ({ target }) => {
     // Without TLS, only pages of this machine have a clipboard.
     if (navigator.clipboard) await navigator.clipboard.writeText(text).catch(() => prompt('Copy this:', text))
     else prompt('Copy this:', text)
     copied = text
+    // A dialog is not redrawn with the page.
+    target.textContent = 'Copied'
     setTimeout(() => { copied = null; server.onchange() }, 1500)
     server.onchange()
   }
   return h('button', { type: 'button', onclick }, copied === text ? 'Copied' : label)
 }
 
-/** Adds where the server is to a command of `proglog` or `lsfs`. */
-export function reaching(command) {
+/** The subcommands of `proglog` that `lsfs` has, with their names there. It runs the others as `lsfs proglog`. */
+const IN_LSFS = {
+  topic: 'topics', group: 'groups', table: 'tables', schema: 'schemas', transaction: 'transactions',
+  cluster: 'cluster', status: 'status', produce: 'produce', consume: 'consume', acl: 'acl', user: 'user', quota: 'quota', top: 'top',
+}
+
+/** Spells a command for the program that serves this page, and adds the server's address. */
+export function reaching(text) {
+  const inLsfs = (whole, product, name) => `lsfs ${product === 'proglog' && IN_LSFS[name] || whole}`
+  const command = server.program === 'lsfs' ? text.replace(/^(proglog|seekfs|kvs) ([\w-]+)/, inLsfs) : text
+  const [program, name, next] = command.split(' ')
+  const isClient = program === 'proglog' ? name !== 'fsck' : program === 'lsfs' && (name === 'proglog' ? next !== 'fsck' : Object.values(IN_LSFS).includes(name))
+  if (!isClient) return command
   const address = `${location.hostname}:${location.port || (location.protocol === 'https:' ? 443 : 80)}`
-  if (!/^(proglog|lsfs (consume|produce))\b/.test(command) || command.startsWith('proglog fsck')) return command
-  const server = (/^(127\.0\.0\.1|localhost):8400$/.test(address) ? '' : ` --server ${quoted(address)}`) + (location.protocol === 'https:' ? ' --tls-ca-file CA' : '')
-  return command.replace(/( -- ('([^']|'\\'')*'|[^\s']+))?$/, name => server + name)
+  const flags = (/^(127\.0\.0\.1|localhost):8400$/.test(address) ? '' : ` --server ${quoted(address)}`) + (location.protocol === 'https:' ? ' --tls-ca-file CA' : '')
+  return command.replace(/( -- ('([^']|'\\'')*'|[^\s']+))?$/, last => flags + last)
 }
 
 export const command = (...words) => reaching(words.flat(Infinity).filter(word => word || word === 0).map(quoted).join(' '))
@@ -123,33 +144,55 @@ export const command = (...words) => reaching(words.flat(Infinity).filter(word =
 /** The words for a name and flags. A name that somebody has chosen must not become a flag. */
 export const named = (name, ...flags) => name.startsWith('-') ? [flags, '--', name] : [name, flags]
 
+function createDialog(title) {
+  const dialog = document.body.appendChild(h('dialog', { 'aria-label': title }))
+  dialog.onclose = () => dialog.remove()
+  return dialog
+}
+
 /**
- * Asks before a change. `draw(redraw)` gives what is shown and whether it may be confirmed; if `act` fails, the question stays.
- * @param {(redraw: () => void) => { content: any, isReady?: boolean }} draw
+ * Asks before a change, and returns the dialog. If `act` fails, the dialog stays open; a RangeError says that its input is invalid.
+ * `summary` and `buttons` stay in view when `content` scrolls.
+ * @param {(redraw: () => void) => { content: any, summary?: any, buttons?: any, isReady?: boolean, isDestructive?: boolean }} draw
  */
 export function confirm(title, label, draw, act) {
-  const dialog = document.body.appendChild(h('dialog', { 'aria-label': title }))
+  const dialog = createDialog(title)
   let error = null, isBusy = false
   const onsubmit = async event => {
     event.preventDefault()
+    const fields = Object.fromEntries(new FormData(event.target))
+    error = null
     isBusy = true
     redraw()
     try {
-      await act(Object.fromEntries(new FormData(event.target)))
-      dialog.close()
+      await act(fields)
+      return dialog.close()
     } catch (failure) {
-      error = failure.status ? failure.message : `${failure.message}; it may have been done all the same`
+      error = failure.status || failure instanceof RangeError ? failure.message : `${failure.message}; the change may still have been applied`
     }
     isBusy = false
     redraw()
     dialog.querySelector('[type=submit]').focus()
   }
+  const oninput = () => { if (error) { error = null; redraw() } }
   function redraw() {
-    const { content, isReady = true } = draw(redraw)
-    morph(dialog, h('div', h('form', { onsubmit }, h('h2', title), h('div', content), problem(error), h('div.tools',
-      h('button', { type: 'submit', disabled: isBusy || !isReady }, label), h('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel')))))
+    const { content, summary, buttons, isReady = true, isDestructive } = draw(redraw)
+    morph(dialog, h('div', h('form', { onsubmit, oninput }, h('h2', title), h('div.content', content),
+      h('footer', h('div.summary', summary, problem(error)), h('div.tools',
+        h('button', { type: 'submit', class: isDestructive ? 'destructive' : 'primary', disabled: isBusy || !isReady }, label), buttons,
+        h('button', { type: 'button', key: 'cancel', onclick: () => dialog.close() }, 'Cancel'))))))
   }
-  dialog.onclose = () => dialog.remove()
   redraw()
+  dialog.showModal()
+  // Pressing Enter twice must not delete anything.
+  if (document.activeElement.matches('.destructive')) dialog.querySelector('footer button:last-child').focus()
+  return dialog
+}
+
+/** Shows the result of a change until it is closed. */
+export function inform(title, content, buttons) {
+  const dialog = createDialog(title)
+  dialog.append(h('form', h('h2', title), h('div.content', content),
+    h('footer', h('div.tools', buttons, h('button', { type: 'button', onclick: () => dialog.close() }, 'Close')))))
   dialog.showModal()
 }

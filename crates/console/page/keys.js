@@ -1,8 +1,8 @@
 // Stores of kvs: keys by prefix, a value, and changes as they are made.
 
 import { h } from './dom.js'
-import { clock, quoted, size } from './format.js'
-import { changed, close, copyButton, facts, from, link, liveButton, motion, note, pagesAfter, pause, searching, select, sheet, step } from './frame.js'
+import { clock, size } from './format.js'
+import { changed, close, command, copyButton, facts, from, link, liveButton, motion, note, pagesAfter, pause, searching, select, sheet, step } from './frame.js'
 import { follow, now, polled, url, use } from './sources.js'
 import { inFull, inLine } from './value.js'
 
@@ -36,18 +36,18 @@ export function keys({ path, query: { prefix, after, key } }) {
   const listed = polled('keys', url(['keys', name], { prefix, after }), 3000)
   return {
     title: prefix ? `Keys of ${name} that begin with “${prefix}”` : `Keys of ${name}`,
-    detail: dir && `In ${dir}. The console only reads.`,
+    detail: dir && `In ${dir}. The console cannot change keys.`,
     find: searching('Keys that begin with', 'prefix'),
     tools: [
-      stores.length > 1 && select('Store', stores.map(store => [store.name, store.name]), name, other => { location.hash = link(['keys', other]) }),
+      stores.length > 1 && select('Key-value store', stores.map(store => [store.name, store.name]), name, other => { location.hash = link(['keys', other]) }),
       liveButton(!motion.isPaused, motion.isPaused ? 'Paused' : 'Live', () => pause()),
     ],
     sheets: [
-      sheet(key ? 7 : 12, ['Keys', 'in their order'], from(listed, ({ keys, next }) => [keys.length ? rows(keys, key) : note('There is none.'), pagesAfter(next)])),
+      sheet(key ? 7 : 12, ['Keys', 'sorted'], from(listed, ({ keys, next }) => [keys.length ? rows(keys, key) : note('There are no keys.'), pagesAfter(next)])),
       key && Object.assign(opened(name, key), { className: 'opened' }),
-      sheet(12, ['Changes', 'as they are made, the newest first'], from(changes(name, prefix), ({ list, hasPassed }) =>
-        [list.length ? rows(list, key, true) : note('None since this page was opened.'), hasPassed && note('Some were passed over.')])),
+      sheet(12, ['Changes', 'live, newest first'], from(changes(name, prefix), ({ list, hasPassed }) =>
+        [list.length ? rows(list, key, true) : note('None since this page was opened.'), hasPassed && note('Some changes were skipped.')])),
     ],
-    command: dir && ['kvs', '--dir', dir, 'list', ...prefix ? ['--', prefix] : []].map(quoted).join(' '),
+    command: dir && command('kvs', '--dir', dir, 'list', prefix && ['--', prefix]),
   }
 }

@@ -31,7 +31,7 @@ function charts({ query, live }) {
       { name: 'out', colour: 'ink', of: sample => sample.consumed_bytes / 1024 ** power },
       { name: 'in', colour: 'writing', isFilled: true, of: sample => sample.produced_bytes / 1024 ** power },
     ], time))),
-    sheet(4, ['Time until a record is durable', 'ms'], from(history, () => plot('Milliseconds until a record is durable', samples, [
+    sheet(4, ['Commit latency', 'ms'], from(history, () => plot('Commit latency in milliseconds', samples, [
       { name: 'p99', colour: 'ink', isFilled: true, of: sample => sample.commit_p99_ms || null },
       { name: 'p50', colour: 'soft', of: sample => sample.commit_p50_ms || null },
     ], time))),
@@ -39,7 +39,7 @@ function charts({ query, live }) {
 }
 
 /** What is not well, each with the command that tells more. */
-export const findings = status => status?.findings.length > 0 && sheet(12, 'What needs a look', h('ul.findings', status.findings.map(finding =>
+export const findings = status => status?.findings.length > 0 && sheet(12, 'Findings', h('ul.findings', status.findings.map(finding =>
   h('li', h('span', { class: finding.is_alarm && 'alarm' }, visible(finding.text)), h('code', reaching(finding.command))))))
 
 /** The topics to show: if not all fit, half of the rows are for the busiest ones, and the rest for the largest. */
@@ -61,7 +61,7 @@ function places({ total, rows }, program) {
     h('div.strip', rows.map(row => [h('a', { href: link(['topics', row.topic]) }, row.topic), segments(row.blocks), h('em', size(bytesOf(row.blocks)))]),
       h('span'), h('div.axis', h('span', 'older'), h('span', 'now')), h('span')),
     total > TOPICS && note('These are the busiest and the largest. ', h('a', { href: link(['storage']) }, `All ${plural(total, 'topic')}`)),
-    isEmpty && note('There are no records yet. This sends one: ', h('code', `echo '{"hello": "world"}' | ${command(program, 'produce', 'greetings')}`)),
+    isEmpty && note('There are no records yet. To produce one: ', h('code', `echo '{"hello": "world"}' | ${command(program, 'produce', 'greetings')}`)),
   ]
 }
 
@@ -74,17 +74,17 @@ export function overview(view) {
   return {
     title: visible(status?.headline ?? 'Overview'),
     isAlarm: status && !status.is_well,
-    detail: status && `${status.findings.length === 1 ? 'All else is well. ' : ''}${status.detail}`,
+    detail: status && `${status.findings.length === 1 ? 'Everything else is healthy. ' : ''}${status.detail}`,
     tools: hasCluster && [
-      select('Time that the charts show', SPANS.map(([seconds, name]) => [seconds, `Last ${name}`]), query.span ?? 300, span => go({ span })),
+      select('Time range', SPANS.map(([seconds, name]) => [seconds, `Last ${name}`]), query.span ?? 300, span => go({ span })),
       liveButton(!motion.isPaused, motion.isPaused ? 'Paused' : 'Live', () => pause()),
     ],
     sheets: [
       status?.findings.length > 1 && findings(status),
       hasCluster && charts(view),
-      sheet(12, ['Where your data lives', keys(legend), 'one block is one segment, or a few'],
+      sheet(12, ['Storage by topic', keys(legend), 'one block is one segment, or a few'],
         from(leading(), storage => places(storage, program))),
-      sheet(widths[0], ['Consumers', 'behind the newest record'], from(lags, ({ lags }) => lagTable(lags, true))),
+      sheet(widths[0], ['Consumers', 'consumer lag'], from(lags, ({ lags }) => lagTable(lags, true))),
       hasCluster && sheet(widths[1], ['Cluster', 'filled: leader'], nodeMap({ limit: PARTITIONS }).map),
       hasFiles && sheet(widths[2], ['Files being read', 'from the first byte to the last'], reading(7)),
     ],

@@ -1,8 +1,10 @@
 // The subjects of the schema registry, and what differs between two versions.
 
 import { h } from './dom.js'
+import { action } from './form.js'
 import { plural, visible } from './format.js'
 import { command, facts, from, go, link, named, note, pages, searching, select, sheet, table } from './frame.js'
+import { registerSchema, subjectActions } from './manage-schema.js'
 import { polled, url } from './sources.js'
 import { indented } from './value.js'
 
@@ -55,13 +57,19 @@ function subject(name, query) {
       h('pre.schema', { tabindex: 0, 'aria-label': 'Schema' }, lines.slice(0, LINES_MAX).map(([tag, line]) => h(tag, line))),
       lines.length > LINES_MAX && note(`These are the first of ${plural(lines.length, 'line')}.`)]
   }
+  // Indenting must not change the text, so a schema with invisible characters is edited as it is stored.
+  const editable = ({ schema }) => visible(schema) === schema ? linesOf(schema).join('\n') : schema
+  const source = shown.data?.schema ? { ...shown.data, schema: editable(shown.data) } : undefined
   return {
     title: name,
     detail: listed.data && level && `${plural(numbers.length, 'version')}. The compatibility level is ${level}.`,
     find: false,
-    tools: numbers.length > 1 && [
-      select('Version', numbers.map(it => [it, `Version ${it}`]), number, version => go({ version, against: null })),
-      select('Compare with', [[0, 'by itself'], ...numbers.filter(it => it !== number).map(it => [it, `against version ${it}`])], against, it => go({ against: it })),
+    tools: [
+      numbers.length > 1 && [
+        select('Version', numbers.map(it => [it, `Version ${it}`]), number, version => go({ version, against: null })),
+        select('Compare with', [[0, 'No comparison'], ...numbers.filter(it => it !== number).map(it => [it, `Compare with version ${it}`])], against, it => go({ against: it })),
+      ],
+      subjectActions(name, { number, source, level }),
     ],
     sheets: [sheet(12, against ? `Changes from version ${against} to ${number}` : 'Schema', from(shown, version => from(other, base => compared(version, base))))],
     command: command('proglog', 'schema', 'get', named(name), !name.startsWith('-') && number),
@@ -79,8 +87,9 @@ export function schemas({ path, query }) {
     title: id ? `Schema ${id}` : rows ? plural(rows.length, 'subject') : 'Schemas',
     detail: `Clients find the schema registry at ${location.origin}/v1/registry.`,
     find: searching('Find a subject'),
+    tools: action('Register schema', () => registerSchema()),
     sheets: [sheet(12, 'Subjects', from(found, () =>
-      [rows.length ? table(['subject'], rows.slice(+skip, +skip + ROWS).map(cells)) : note('There is none.'), pages(rows.length, ROWS)]))],
+      [rows.length ? table(['subject'], rows.slice(+skip, +skip + ROWS).map(cells)) : note(search ? 'No subject matches the search.' : 'There are no subjects.'), pages(rows.length, ROWS)]))],
     command: command('proglog', 'schema', 'list'),
   }
 }

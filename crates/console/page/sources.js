@@ -11,6 +11,8 @@ export const server = {
   lostAt: null,
   /** Why it wants a token. */
   refusal: null,
+  /** The command that runs it, which the commands on the page must fit. */
+  program: 'lsfs',
   /** Is called when there is something new to draw. */
   onchange: () => {},
 }
@@ -37,19 +39,26 @@ async function ask(address, options) {
   let said = text
   try { const { error, message } = JSON.parse(text); said = error ?? message } catch { /* It is a sentence already. */ }
   if (answer.status === 401) Object.assign(server, { refusal: said, lostAt: null })
-  throw new Refused(answer.status, said || `the server answers ${answer.status}`)
+  throw new Refused(answer.status, said || `the server responded with ${answer.status}`)
 }
 
 export const get = async (address, signal) => (await ask(address, { signal })).json()
 
+/** Counts this page's changes. Each wakes the sources that wait for their next poll. */
+const changes = { count: 0, waiting: new Set() }
+
 export async function change(method, address, body) {
   const answer = await ask(address, { method, headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) })
+  changes.count++
+  for (const wake of changes.waiting) wake()
   return answer.json().catch(() => null)
 }
 
+/** Ends early when this page changes something. */
 const sleep = (ms, signal) => new Promise(wake => {
-  const end = () => { clearTimeout(timer); signal.removeEventListener('abort', end); wake() }
+  const end = () => { clearTimeout(timer); signal.removeEventListener('abort', end); changes.waiting.delete(end); wake() }
   const timer = setTimeout(end, ms)
+  changes.waiting.add(end)
   signal.addEventListener('abort', end)
 })
 
@@ -109,10 +118,10 @@ export const stopAll = () => running.forEach(source => source.stop.abort())
 /** An answer, asked for again after `everyMs`. One that takes long is asked for more rarely. */
 export const polled = (slot, address, everyMs = Infinity) => use(slot, address, async ({ signal }, publish) => {
   while (!signal.aborted) {
-    const begun = performance.now()
+    const begun = performance.now(), { count } = changes
     publish(await get(address, signal))
     if (everyMs === Infinity) return
-    await sleep(Math.max(everyMs, Math.min(10_000, 5 * (performance.now() - begun))), signal)
+    if (count === changes.count) await sleep(Math.max(everyMs, Math.min(10_000, 5 * (performance.now() - begun))), signal)
   }
 })
 

@@ -14,8 +14,8 @@ function due(blocks, limitMs, limitBytes, partitions) {
   const leftBytes = limitBytes * partitions - bytesOf(blocks)
   return [
     limitMs != null && (oldest === Infinity ? `after ${span(limitMs)}` : leftMs > 0 ? `in ${span(leftMs)}` : 'now'),
-    limitBytes != null && (leftBytes > 0 ? `when ${size(leftBytes)} more have come` : 'now'),
-  ].filter(Boolean).sort((one, other) => (other === 'now') - (one === 'now')).slice(0, 2).join(' or ').replace(/^now.*/, 'as new ones come')
+    limitBytes != null && (leftBytes > 0 ? `after another ${size(leftBytes)}` : 'now'),
+  ].filter(Boolean).sort((one, other) => (other === 'now') - (one === 'now')).slice(0, 2).join(' or ').replace(/^now.*/, 'as new records arrive')
 }
 
 function outlook({ blocks, retention, local_records: waiting, partition, partitions }) {
@@ -23,7 +23,7 @@ function outlook({ blocks, retention, local_records: waiting, partition, partiti
   const deleted = due(blocks, retention.ms, retention.bytes, count), left = due(local, retention.local_ms, retention.local_bytes, count)
   return [
     retention.is_tiered && (waiting ? `${plural(waiting, 'record')} will be uploaded within ${span(retention.upload_after_ms)}.` : 'All records are in the object store.'),
-    retention.is_tiered && (left ? `The oldest on the disk leave it ${left}.` : 'They also stay on the disk.'),
+    retention.is_tiered && (left ? `The oldest local records are removed from the disk ${left}.` : 'They also stay on the disk.'),
     deleted ? `The oldest are deleted ${deleted}.` : 'Nothing is deleted.',
   ].filter(Boolean).join(' ')
 }
@@ -44,9 +44,9 @@ export function storage({ path: [, name], query: { search, skip } }) {
     title: !found.data ? 'Storage' : damaged.length ? `Records of ${damaged[0]} are damaged`
       : `${name ? `${name} has ` : ''}${size(local)} on the disk${stored ? `, and ${size(stored)} only in the object store` : ''}`,
     isAlarm: damaged.length > 0,
-    detail: `Sizes are those of one copy${total > rows.length ? ', and the sums those of this page' : ''}. Files take more: each log prepares some space ahead.`,
+    detail: `Sizes count one replica${total > rows.length ? ', and totals only this page' : ''}. Files are larger, because each log preallocates space.`,
     find: !name ? searching('Find a topic') : undefined,
-    sheets: [sheet(12, ['Segments from cold to hot', keys(legend)], from(found, () => [h('div.strip', rows.map(row)), total === 0 && note('There is no such topic.'), pages(total, ROWS)]))],
+    sheets: [sheet(12, ['Segments from cold to hot', keys(legend)], from(found, () => [h('div.strip', rows.map(row)), total === 0 && note('No topic matches the search.'), pages(total, ROWS)]))],
     command: name ? command('proglog', 'topic', 'describe', named(name)) : command('proglog', 'topic', 'list'),
   }
 }

@@ -3,7 +3,7 @@
 import { h } from './dom.js'
 import { moment, plural, size, visible } from './format.js'
 
-export const HOMES = { store: 'object store', cached: 'cached from there', disk: 'local disk', writing: 'being written' }
+export const HOMES = { store: 'object store', cached: 'cached', disk: 'local disk', writing: 'being written' }
 const PARTS = { s: ['store', 'object store'], m: ['cached', 'in memory'], d: ['disk', 'local disk'] }
 
 export const legend = Object.entries(HOMES)

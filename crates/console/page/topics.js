@@ -1,8 +1,10 @@
 // All topics, a page at a time.
 
 import { h } from './dom.js'
+import { action } from './form.js'
 import { plural, size, spaced, span } from './format.js'
 import { command, from, link, note, pages, searching, sheet, table } from './frame.js'
+import { createTopic } from './manage-topic.js'
 import { now, polled, url } from './sources.js'
 import { bytesOf } from './strips.js'
 
@@ -16,13 +18,14 @@ export function topics({ query: { search, skip } }) {
     return [topic, h('a', { href: link(['topics', topic]) }, topic), spaced(partitions), copies, spaced(records), size(bytesOf(blocks)),
       fault ? h('span.alarm', { title: fault }, fault) : records ? `${span(now() - newest)} ago` : '']
   }
-  const columns = ['topic', ['partitions', 'n more'], ['copies', 'n more'], ['records', 'n'], ['size', 'n'], ['newest record', 'n']]
+  const columns = ['topic', ['partitions', 'n more'], ['replicas', 'n more'], ['records', 'n'], ['size', 'n'], ['newest record', 'n']]
   return {
     title: !data ? 'Topics' : search ? `${plural(data.total, 'topic')} with “${search}” in the name` : plural(data.total, 'topic'),
-    detail: 'Open one to see its records arrive, or to go back in time.',
+    detail: 'Open a topic to browse and search its records, to produce, or to configure it.',
     find: { ...searching('Find a topic'), onenter: () => { if (data?.rows.length) location.hash = link(['topics', data.rows[0].topic]) } },
-    sheets: [sheet(12, ['Topics', 'sizes are those of one copy'], from(found, ({ rows, total }) =>
-      [rows.length ? table(columns, rows.map(row)) : note('There is none.'), pages(total, ROWS)]))],
+    tools: action('Create topic', createTopic),
+    sheets: [sheet(12, ['Topics', 'sizes count one replica'], from(found, ({ rows, total }) =>
+      [rows.length ? table(columns, rows.map(row)) : note(search ? 'No topic matches the search.' : 'There are no topics.'), pages(total, ROWS)]))],
     command: command('proglog', 'topic', 'list'),
   }
 }
