@@ -2,7 +2,15 @@
 
 #![allow(clippy::print_stdout, reason = "figures are printed, and never decide")]
 
+mod access;
 mod browser;
+mod forms;
+mod groups;
+mod schemas;
+mod search;
+mod secured;
+mod sign_in;
+mod topics;
 
 use std::fs;
 use std::io::{Read, Write};
@@ -151,7 +159,7 @@ async fn records_arrive_are_found_again_and_stay_text_and_the_page_outlives_the_
     tab.sees(ROWS, "order \\d+ status").await;
     println!("records were in the tail after {:?}", produced.elapsed());
     tab.sees(ROWS, "order 999 ").await;
-    tab.sees("main", "records passed over").await;
+    tab.sees("main", "records skipped").await;
 
     tab.sees("header", "1 000 records since").await;
     let ten_seconds = "(({ ariaValueMin: from, ariaValueMax: to }) => 1e4 / (to - from))(document.querySelector('[role=slider]'))";
@@ -217,7 +225,7 @@ async fn records_arrive_are_found_again_and_stay_text_and_the_page_outlives_the_
     tab.ask("document.activeElement.blur()").await;
     tab.press(" ").await;
     node.produce("orders", (2000..2003).map(order));
-    tab.sees("main", "Paused; space goes on. 3 records passed over").await;
+    tab.sees("main", "Paused; press space to resume. 3 records skipped").await;
     tab.press(" ").await;
     tab.sees(&format!("{ROWS}:first-child"), "order 2002 ").await;
 
@@ -325,7 +333,7 @@ async fn all_pages_show_three_nodes_and_then_that_one_was_killed() {
     )
     .await;
     tab.go("#/topics/clicks?offset=70000&record=0/70000").await;
-    tab.sees("dl", "lives in (object store|cached from there) segment clicks/0/0+\\d+.log").await;
+    tab.sees("dl", "lives in (object store|cached) segment clicks/0/0+\\d+.log").await;
     tab.sees(ROWS, "order 70000 ").await;
     tab.picture("topic-tiered").await;
     tab.go("#/").await;
@@ -340,7 +348,7 @@ async fn all_pages_show_three_nodes_and_then_that_one_was_killed() {
         ("#/storage", "storage", "All records are in the object store.*The oldest are deleted in 7 days"),
         ("#/files", "files", "labels.arrow.*training"),
         ("#/files/training", "namespace", "training, version 1.*<b>tokens.bin"),
-        ("#/cluster?partition=payments/1", "cluster", "All 3 nodes are there, and 1 node may fail.*in step"),
+        ("#/cluster?partition=payments/1", "cluster", "All 3 nodes are up, and 1 node may fail.*in sync"),
     ] {
         tab.go(place).await;
         tab.sees("main", pattern).await;
@@ -348,8 +356,8 @@ async fn all_pages_show_three_nodes_and_then_that_one_was_killed() {
     }
     let leader = "[...document.querySelectorAll('tr')].find(row => row.cells[1].innerText === 'leader')?.cells[0].innerText";
     let wanted = tab.ask("document.querySelector('td button').closest('tr').cells[0].innerText").await;
-    tab.click("button", "Let it lead").await;
-    tab.click("dialog button", "Move the leader").await;
+    tab.click("button", "Make leader").await;
+    tab.click("dialog button", "Transfer").await;
     tab.until(&format!("{leader} === {wanted}")).await;
 
     tab.click("nav a", "Keys").await;
@@ -369,7 +377,7 @@ async fn all_pages_show_three_nodes_and_then_that_one_was_killed() {
     tab.until("document.querySelector('.node:last-child .leader')").await;
     drop(third);
     let killed = Instant::now();
-    tab.sees("h1.alarm", "^node-3 is away$").await;
+    tab.sees("h1.alarm", "^node-3 is down$").await;
     let counts =
         "[...document.querySelectorAll('.node')].map(node => node.querySelectorAll('.leader').length)";
     tab.until(&format!("(([a, b, c]) => a + b === 9 && c === 0)({counts}) && document.querySelectorAll('.node:last-child .missing').length === 9")).await;
@@ -394,7 +402,7 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
     let rules = [("root", "cluster", "admin"), ("ana", "topic:orders", "consume")];
     node.ask_with("PATCH /v1/acls", &format!("Authorization: Bearer {}\r\n", root.as_str().unwrap()), json!({"add": rules.map(|(principal, resource, action)| json!({"principal": principal, "resource": resource, "action": action}))}));
     tab.open(&node.address).await;
-    tab.sees("h1", "who you are").await;
+    tab.sees("h1", "^Sign in$").await;
     tab.picture("sign-in").await;
     tab.write("[name=token]", token.as_str().unwrap()).await;
     tab.press("Enter").await;
@@ -414,7 +422,7 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
     tab.sees("dialog [role=alert]", "[Aa]na .*produce").await;
     tab.press("Escape").await;
     tab.click("nav button", "Sign out").await;
-    tab.sees("h1", "who you are").await;
+    tab.sees("h1", "^Sign in$").await;
 
     // A token that is taken back is no outage.
     tab.write("[name=token]", token.as_str().unwrap()).await;
@@ -425,7 +433,7 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
         &format!("Authorization: Bearer {}\r\n", root.as_str().unwrap()),
         Value::Null,
     );
-    tab.sees("main:not(.away) h1", "who you are").await;
+    tab.sees("main:not(.away) h1", "^Sign in$").await;
     tab.close().await;
 }
 
@@ -475,7 +483,7 @@ async fn what_verify_finds_is_marked_where_it_lies_until_it_finds_nothing() {
     tab.sees("h1.alarm", "^lsfs verify has found damage in 2 places$").await;
     tab.go("#/storage").await;
     tab.sees("h1.alarm", "Records of clicks are damaged").await;
-    tab.sees("main", "verify has found damage in \\S+objects.*deletes all \\d+ records.*topic trim clicks.*verify has found damage in \\S+topics.*lsfs repair /\\S+/1 ").await;
+    tab.sees("main", "verify has found damage in \\S+objects.*deletes all \\d+ records.*lsfs topics trim clicks.*verify has found damage in \\S+topics.*lsfs repair /\\S+/1 ").await;
     tab.picture("storage-damaged").await;
     let marks = |blocks: Value| {
         blocks.as_array().unwrap().iter().map(|block| block["damage"].is_object()).collect::<Vec<_>>()
@@ -513,7 +521,7 @@ async fn records_are_shown_once_and_sent_again_as_they_were_and_a_link_runs_no_c
     tab.ask("document.activeElement.blur()").await;
     tab.press(" ").await;
     node.produce("orders", [order(77)].into_iter());
-    tab.sees("main", "1 record passed over").await;
+    tab.sees("main", "1 record skipped").await;
     tab.press(" ").await;
     tab.sees(ROWS, "order 77 ").await;
     assert_eq!(tab.ask(&format!("document.querySelectorAll('{ROWS}').length")).await, 6);
