@@ -1,29 +1,32 @@
-//! Reads the partitions of a topic.
+//! Reads the partitions of topics.
+
+mod cursor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::select_all;
+use futures_util::future::{join_all, select_all};
 use proglog_wire::batch::{BatchHeader, Batches};
 use proglog_wire::start::Start;
 use tokio::time::{Instant, timeout};
 
 use super::aborted::without_aborted;
 use super::connection::{Asked, Connection};
-use super::member::Member;
-use super::{Client, ClientError, LOOK_EVERY, PATIENCE, RETRY_AFTER, TOLD_AFTER};
+use super::member::{Member, Offsets};
+use super::{Client, ClientError, LOOK_EVERY, Leaders, PATIENCE, RETRY_AFTER, TOLD_AFTER};
 use crate::protocol::ErrorCode;
 use crate::protocol::records::{
-    FetchPartition, FetchRequest, FetchResponse, FetchTopic, ListOffsetsPartition, ListOffsetsRequest,
-    ListOffsetsTopic, READ_COMMITTED,
+    FetchRequest, FetchResponse, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, READ_COMMITTED,
 };
+use cursor::TopicCursor;
 
 /// The server answers within this time, with or without records.
 const WAIT_MS: i32 = 500;
-/// What one answer has at most, and of each partition.
+/// What one answer has at most.
 const ANSWER_BYTES: i32 = 8 << 20;
-const PARTITION_BYTES: i32 = 2 << 20;
+/// How often a consumer looks for a topic that it waits for.
+const LOOK_FOR_TOPIC_EVERY: Duration = Duration::from_millis(500);
 /// What follows when a group does not take how far a member has read.
 const READ_AGAIN: &str = "others read again what was read since the last commit";
 /// What the records of a batch can take when they are decompressed.
@@ -46,30 +49,17 @@ const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 /// ```
 pub struct Consumer {
     client: Client,
-    topic: String,
-    topic_id: u128,
-    start: Start,
-    /// The next offset to read, by partition.
-    positions: BTreeMap<i32, i64>,
-    /// Partitions that the group has given to this member and that were not begun, with the offsets that it has committed.
-    assigned: BTreeMap<i32, i64>,
-    /// The number of the answer that last had records of each partition. They take turns, since an answer may have no room for all.
-    served: BTreeMap<i32, u64>,
-    /// The node of each partition.
-    leaders: BTreeMap<i32, i32>,
-    /// The ways to these nodes.
+    /// Never empty. The documented methods work on the first.
+    topics: Vec<TopicCursor>,
+    /// The only partition that is read of each topic.
+    only: Option<i32>,
+    /// Whether a topic that does not exist is waited for, instead of being an error.
+    waits_for_topics: bool,
+    /// The ways to the leaders.
     lanes: BTreeMap<i32, Lane>,
     member: Option<Member>,
     patience: Duration,
-    /// How many partitions the topic had when it was last looked at.
-    partitions: usize,
     looked_at: Instant,
-    /// Partitions that cannot be read for now.
-    failing: BTreeSet<i32>,
-    /// Whether partitions that are new are read, too.
-    reads_all: bool,
-    /// A partition is not asked for more once it is read up to here.
-    stops_at: BTreeMap<i32, i64>,
 }
 
 /// The way to one node.
@@ -87,6 +77,8 @@ pub struct Fetched {
 
 #[derive(Clone, Debug)]
 struct Part {
+    /// An index into the consumer's topics.
+    topic: usize,
     partition: i32,
     from: i64,
     batches: Bytes,
@@ -112,7 +104,7 @@ pub struct FetchedRecord {
 impl Fetched {
     /// The records of these batches, from an offset on.
     pub fn of(partition: i32, from: i64, batches: Bytes) -> Fetched {
-        Fetched { parts: vec![Part { partition, from, batches }] }
+        Fetched { parts: vec![Part { topic: 0, partition, from, batches }] }
     }
 
     /// Whether nothing has come.
@@ -151,6 +143,12 @@ impl Fetched {
     /// # Errors
     /// If a batch is damaged.
     pub fn each(&self, mut take: impl FnMut(FetchedRecord)) -> Result<(), ClientError> {
+        self.each_with_topic(|_, record| take(record))
+    }
+
+    /// Like [`Fetched::each`], with the index of each record's topic in the list of [`Consumer::of_topics`].
+    #[doc(hidden)]
+    pub fn each_with_topic(&self, mut take: impl FnMut(usize, FetchedRecord)) -> Result<(), ClientError> {
         let mut buffer = Vec::new();
         for part in &self.parts {
             for batch in Batches::new(&part.batches, usize::MAX).allow_cut() {
@@ -173,14 +171,17 @@ impl Fetched {
                     let headers = record.headers.clone().map(|header| {
                         (String::from_utf8_lossy(header.key).into_owned(), header.value.map(<[u8]>::to_vec))
                     });
-                    take(FetchedRecord {
-                        partition: part.partition,
-                        offset,
-                        timestamp: header.timestamp_of(&record),
-                        key: record.key.map(<[u8]>::to_vec),
-                        value: record.value.map(<[u8]>::to_vec),
-                        headers: headers.collect(),
-                    });
+                    take(
+                        part.topic,
+                        FetchedRecord {
+                            partition: part.partition,
+                            offset,
+                            timestamp: header.timestamp_of(&record),
+                            key: record.key.map(<[u8]>::to_vec),
+                            value: record.value.map(<[u8]>::to_vec),
+                            headers: headers.collect(),
+                        },
+                    );
                 }
             }
         }
@@ -195,45 +196,7 @@ impl Consumer {
         only: Option<i32>,
         start: Start,
     ) -> Result<Consumer, ClientError> {
-        let (topic_id, leaders) = client.look_up(topic, false).await?;
-        if let Some(only) = only.filter(|only| !leaders.contains_key(only)) {
-            let what = format!("{topic}/{only}");
-            return Err(ClientError::refused(what, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.0, None));
-        }
-        let partitions: Vec<i32> = only.map_or_else(|| leaders.keys().copied().collect(), |only| vec![only]);
-        let mut consumer = Consumer::new(client, (topic, topic_id), start, leaders);
-        consumer.reads_all = only.is_none();
-        for partition in partitions {
-            let position = consumer.find(partition, start).await?;
-            consumer.positions.insert(partition, position);
-        }
-        Ok(consumer)
-    }
-
-    fn new(
-        client: Client,
-        (topic, topic_id): (&str, u128),
-        start: Start,
-        leaders: BTreeMap<i32, i32>,
-    ) -> Consumer {
-        Consumer {
-            client,
-            topic: topic.to_string(),
-            topic_id,
-            start,
-            positions: BTreeMap::new(),
-            assigned: BTreeMap::new(),
-            served: BTreeMap::new(),
-            lanes: BTreeMap::new(),
-            member: None,
-            patience: PATIENCE,
-            partitions: leaders.len(),
-            leaders,
-            looked_at: Instant::now(),
-            failing: BTreeSet::new(),
-            reads_all: true,
-            stops_at: BTreeMap::new(),
-        }
+        Consumer::of_topics(client, &[topic], start).with_partition(only).begin().await
     }
 
     pub(super) async fn open_in_group(
@@ -242,15 +205,84 @@ impl Consumer {
         group: &str,
         start: Start,
     ) -> Result<Consumer, ClientError> {
-        let (topic_id, leaders) = client.look_up(topic, false).await?;
-        let member = Member::new(client.separate(), group, topic);
-        let consumer = Consumer::new(client, (topic, topic_id), start, leaders);
-        Ok(Consumer { member: Some(member), ..consumer })
+        Consumer::of_topics(client, &[topic], start).with_group(Some(group)).begin().await
+    }
+
+    /// A consumer of one or more distinct topics, to be configured and then started with [`Consumer::begin`]. Methods name a topic by
+    /// its index in this list.
+    #[doc(hidden)]
+    pub fn of_topics(client: Client, topics: &[&str], start: Start) -> Consumer {
+        assert!(!topics.is_empty(), "a consumer needs a topic");
+        Consumer {
+            client,
+            topics: topics.iter().map(|name| TopicCursor::new(name, start)).collect(),
+            only: None,
+            waits_for_topics: false,
+            lanes: BTreeMap::new(),
+            member: None,
+            patience: PATIENCE,
+            looked_at: Instant::now(),
+        }
+    }
+
+    /// Reads only this partition of each topic.
+    #[doc(hidden)]
+    pub fn with_partition(self, only: Option<i32>) -> Consumer {
+        Consumer { only, ..self }
+    }
+
+    /// Reads as one member of this group, which subscribes to all the topics.
+    #[doc(hidden)]
+    pub fn with_group(self, group: Option<&str>) -> Consumer {
+        Consumer { member: group.map(|group| Member::new(self.client.separate(), group)), ..self }
+    }
+
+    /// Waits without end for unreachable nodes, and for topics that do not exist yet or are deleted. The other topics are read meanwhile.
+    #[doc(hidden)]
+    pub fn following(mut self) -> Consumer {
+        self.set_patience(Duration::MAX);
+        Consumer { waits_for_topics: true, ..self }
+    }
+
+    /// Looks the topics up and, without a group, finds the first positions.
+    #[doc(hidden)]
+    pub async fn begin(mut self) -> Result<Consumer, ClientError> {
+        for topic in &mut self.topics {
+            let (id, leaders) = match self.client.look_up(&topic.name, false).await {
+                Err(error) if self.waits_for_topics && error.is_not_found() => {
+                    tracing::warn!("there is no topic {} yet; waiting for it", topic.name);
+                    topic.start = Start::Beginning;
+                    continue;
+                }
+                found => found?,
+            };
+            if let Some(only) = self.only.filter(|only| !leaders.contains_key(only)) {
+                let what = format!("{}/{only}", topic.name);
+                if !self.waits_for_topics {
+                    return Err(ClientError::refused(what, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.0, None));
+                }
+                tracing::warn!("there is no partition {what} yet; waiting for it");
+            }
+            if self.member.is_none() {
+                let read =
+                    leaders.keys().filter(|partition| self.only.is_none_or(|only| only == **partition));
+                topic.assigned = read.map(|partition| (*partition, -1)).collect();
+            }
+            (topic.id, topic.partitions, topic.leaders) = (Some(id), leaders.len(), leaders);
+        }
+        self.begin_assigned().await?;
+        Ok(self)
     }
 
     /// The next offset of each partition that is read.
     pub fn positions(&self) -> &BTreeMap<i32, i64> {
-        &self.positions
+        self.positions_in(0)
+    }
+
+    /// [`Consumer::positions`] for any of the topics.
+    #[doc(hidden)]
+    pub fn positions_in(&self, topic: usize) -> &BTreeMap<i32, i64> {
+        &self.topics[topic].positions
     }
 
     /// Sets how long a server that is away is waited for; 30 seconds otherwise.
@@ -264,17 +296,39 @@ impl Consumer {
     /// Goes on with another offset. One that the partition has not got is taken for one of an earlier topic with this name, and reading
     /// begins with the first record.
     pub fn seek(&mut self, partition: i32, offset: i64) {
-        self.positions.insert(partition, offset);
+        self.seek_in(0, partition, offset);
+    }
+
+    /// [`Consumer::seek`] for any of the topics.
+    #[doc(hidden)]
+    pub fn seek_in(&mut self, topic: usize, partition: i32, offset: i64) {
+        self.topics[topic].positions.insert(partition, offset);
         self.forget_questions();
     }
 
     /// Asks for no more records of a partition once it is read up to its offset here. The last fetch may bring some later ones.
     pub fn stop_at(&mut self, ends: BTreeMap<i32, i64>) {
-        self.stops_at = ends;
+        self.stop_in(0, ends);
     }
 
-    fn wants_more(&self, (partition, position): (&i32, &i64)) -> bool {
-        self.stops_at.get(partition).is_none_or(|end| position < end)
+    /// [`Consumer::stop_at`] for any of the topics.
+    #[doc(hidden)]
+    pub fn stop_in(&mut self, topic: usize, ends: BTreeMap<i32, i64>) {
+        self.topics[topic].stops_at = ends;
+    }
+
+    fn wants_more(&self) -> bool {
+        self.topics.iter().any(|topic| topic.unfinished().next().is_some())
+    }
+
+    /// The positions in all topics, as a group commits them.
+    fn offsets(&self) -> Offsets {
+        self.topics.iter().map(|topic| (topic.name.clone(), topic.positions.clone())).collect()
+    }
+
+    /// The topics, for an error that concerns all of them.
+    fn names(&self) -> String {
+        Vec::from_iter(self.topics.iter().map(|topic| topic.name.as_str())).join(", ")
     }
 
     /// Asks anew: positions have changed. Nobody waits for the answers that are on their way.
@@ -283,14 +337,16 @@ impl Consumer {
     }
 
     /// Where reading a partition begins.
-    async fn find(&self, partition: i32, start: Start) -> Result<i64, ClientError> {
+    async fn find(&self, topic: &str, partition: i32, start: Start) -> Result<i64, ClientError> {
         Ok(match start {
             // A partition that has no such offset begins as near to it as it can.
             Start::Offset(offset) => {
-                let (first, end) = (self.look_up(partition, -2).await?, self.look_up(partition, -1).await?);
+                let (first, end) =
+                    (self.look_up(topic, partition, -2).await?, self.look_up(topic, partition, -1).await?);
                 if offset < first {
                     let lost = first - offset;
                     tracing::warn!(
+                        topic,
                         partition,
                         offset,
                         first,
@@ -299,15 +355,16 @@ impl Consumer {
                 }
                 offset.clamp(first, end.max(first))
             }
-            Start::Beginning => self.look_up(partition, -2).await?,
-            Start::End => self.look_up(partition, -1).await?,
+            Start::Beginning => self.look_up(topic, partition, -2).await?,
+            Start::End => self.look_up(topic, partition, -1).await?,
             Start::Last(count) => {
-                let (first, end) = (self.look_up(partition, -2).await?, self.look_up(partition, -1).await?);
+                let (first, end) =
+                    (self.look_up(topic, partition, -2).await?, self.look_up(topic, partition, -1).await?);
                 first.max(end.saturating_sub(count))
             }
-            Start::Time(time) => match self.look_up(partition, time.max(0)).await? {
+            Start::Time(time) => match self.look_up(topic, partition, time.max(0)).await? {
                 // Nothing is as new as that yet.
-                -1 => self.look_up(partition, -1).await?,
+                -1 => self.look_up(topic, partition, -1).await?,
                 offset => offset,
             },
         })
@@ -318,17 +375,23 @@ impl Consumer {
     /// # Errors
     /// If the server does not say.
     pub async fn ends(&self) -> Result<BTreeMap<i32, i64>, ClientError> {
-        let mut ends = BTreeMap::new();
-        for partition in self.positions.keys() {
-            ends.insert(*partition, self.look_up(*partition, -1).await?);
+        self.ends_in(0).await
+    }
+
+    /// [`Consumer::ends`] for any of the topics.
+    #[doc(hidden)]
+    pub async fn ends_in(&self, topic: usize) -> Result<BTreeMap<i32, i64>, ClientError> {
+        let (topic, mut ends) = (&self.topics[topic], BTreeMap::new());
+        for partition in topic.positions.keys() {
+            ends.insert(*partition, self.look_up(&topic.name, *partition, -1).await?);
         }
         Ok(ends)
     }
 
-    async fn look_up(&self, partition_index: i32, timestamp: i64) -> Result<i64, ClientError> {
+    async fn look_up(&self, name: &str, partition_index: i32, timestamp: i64) -> Result<i64, ClientError> {
         let partition =
             ListOffsetsPartition { partition_index, timestamp, ..ListOffsetsPartition::default() };
-        let topic = ListOffsetsTopic { name: self.topic.clone(), partitions: vec![partition] };
+        let topic = ListOffsetsTopic { name: name.to_string(), partitions: vec![partition] };
         let request = ListOffsetsRequest {
             isolation_level: READ_COMMITTED,
             topics: vec![topic],
@@ -338,7 +401,7 @@ impl Consumer {
             response.topics.first().and_then(|topic| topic.partitions.first().cloned()).unwrap_or_default()
         };
         let refusal = |response: &_| of_partition(response).error_code;
-        let response = self.client.ask_leader((&self.topic, partition_index), &request, refusal).await?;
+        let response = self.client.ask_leader((name, partition_index), &request, refusal).await?;
         Ok(of_partition(&response).offset)
     }
 
@@ -348,122 +411,130 @@ impl Consumer {
     /// # Errors
     /// If there is no such offset, or the server does not answer for long.
     pub async fn fetch(&mut self) -> Result<Fetched, ClientError> {
-        if self.looked_at.elapsed() > LOOK_EVERY {
+        match self.fetch_once().await {
+            // A topic was deleted since the last metadata refresh.
+            Err(error) if self.waits_for_topics && error.is_not_found() => {
+                tokio::time::sleep(RETRY_AFTER).await;
+                let _heard = self.look_for_partitions().await;
+                Ok(Fetched::default())
+            }
+            fetched => fetched,
+        }
+    }
+
+    async fn fetch_once(&mut self) -> Result<Fetched, ClientError> {
+        let lacks_topic = self.topics.iter().any(|topic| topic.id.is_none());
+        if self.looked_at.elapsed() > if lacks_topic { LOOK_FOR_TOPIC_EVERY } else { LOOK_EVERY } {
             // Whoever reads next hears what is wrong.
             let _heard = self.look_for_partitions().await;
         }
-        if let Some(member) = &mut self.member {
-            match member.commit(&self.positions).await {
-                Err(error) if member.must_join(&error) => tracing::warn!(%error, "{READ_AGAIN}"),
-                committed => committed?,
-            }
-            if let Some(partitions) = member.take_part().await? {
-                self.positions.clear();
-                self.forget_questions();
-                self.assigned = partitions;
-            }
-            self.begin_assigned().await?;
-        }
-        if !self.positions.iter().any(|at| self.wants_more(at)) {
+        self.sync_with_group().await?;
+        if !self.wants_more() {
             // Others have all partitions, or all are read.
             tokio::time::sleep(Duration::from_millis(WAIT_MS as u64)).await;
             return Ok(Fetched::default());
         }
-        let (leader, response) = self.next_response().await?;
-        let (mut parts, mut moved) = (Vec::new(), Vec::new());
-        for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
-            let (partition, batches) = (data.partition_index, data.records.unwrap_or_default());
-            let Some(&from) = self.positions.get(&partition) else { continue };
-            let mut next = from;
-            for batch in Batches::new(&batches, usize::MAX).allow_cut() {
-                next = batch?.header().next_offset();
-            }
-            if next > from {
-                let batches = without_aborted(batches, data.aborted_transactions.unwrap_or_default());
-                parts.push(Part { partition, from, batches });
-                moved.push((partition, next));
+        let Some((leader, response)) = self.next_response().await? else { return Ok(Fetched::default()) };
+        // The positions move in a copy: nothing is skipped if a batch is damaged.
+        let (mut topics, mut parts) = (self.topics.clone(), Vec::new());
+        let turn = topics.iter().map(TopicCursor::last_served).max().unwrap_or(0) + 1;
+        for of_topic in response.responses {
+            let Some(topic) = topics.iter().position(|topic| topic.matches(&of_topic)) else { continue };
+            for data in of_topic.partitions {
+                let (partition, batches) = (data.partition_index, data.records.unwrap_or_default());
+                let Some(&from) = topics[topic].positions.get(&partition) else { continue };
+                let mut next = from;
+                for batch in Batches::new(&batches, usize::MAX).allow_cut() {
+                    next = batch?.header().next_offset();
+                }
+                if next > from {
+                    let batches = without_aborted(batches, data.aborted_transactions.unwrap_or_default());
+                    parts.push(Part { topic, partition, from, batches });
+                    topics[topic].positions.insert(partition, next);
+                    topics[topic].served.insert(partition, turn);
+                }
             }
         }
-        // Only now: nothing is skipped if one of them is damaged.
-        let mut positions = self.positions.clone();
-        positions.extend(moved);
-        let (mut served, turn) = (self.served.clone(), self.served.values().max().map_or(1, |last| last + 1));
-        served.extend(parts.iter().map(|part| (part.partition, turn)));
         if !parts.is_empty() && self.member.is_none() {
             // The next records come while the caller looks at these.
             // If it cannot be asked, the next call says why.
-            let _asked = self.ask(leader, &self.question(&positions, &served, leader)).await;
+            let _asked = self.ask(leader, &fetch_request(&topics, leader)).await;
         }
         // After the last wait: a caller that gives up there gets these records the next time.
-        (self.positions, self.served) = (positions, served);
+        self.topics = topics;
         Ok(Fetched { parts })
     }
 
-    /// Begins with partitions that the topic has got since the last look, and with all if it was created again.
+    /// Commits the positions, and takes part in a rebalance if there is one.
+    async fn sync_with_group(&mut self) -> Result<(), ClientError> {
+        let offsets = self.member.is_some().then(|| self.offsets());
+        let Some((member, offsets)) = self.member.as_mut().zip(offsets) else { return Ok(()) };
+        match member.commit(offsets).await {
+            Err(error) if member.must_join(&error) => tracing::warn!(%error, "{READ_AGAIN}"),
+            committed => committed?,
+        }
+        let existing = self.topics.iter().filter(|topic| topic.id.is_some());
+        member.subscribe(existing.map(|topic| topic.name.clone()).collect());
+        if let Some(mut assignment) = member.take_part().await? {
+            for topic in &mut self.topics {
+                topic.positions.clear();
+                topic.assigned = assignment.remove(&topic.name).unwrap_or_default();
+            }
+            self.forget_questions();
+        }
+        self.begin_assigned().await
+    }
+
+    /// Refreshes the metadata of all topics.
     async fn look_for_partitions(&mut self) -> Result<(), ClientError> {
         self.looked_at = Instant::now();
-        let found = timeout(TOLD_AFTER, self.client.look_up(&self.topic, false)).await;
-        let Ok(found) = found else {
-            return Err(ClientError::refused(&self.topic, ErrorCode::REQUEST_TIMED_OUT.0, None));
+        let asked = join_all(self.topics.iter().map(|topic| self.client.look_up(&topic.name, false)));
+        let Ok(answers) = timeout(TOLD_AFTER, asked).await else {
+            return Err(ClientError::refused(self.names(), ErrorCode::REQUEST_TIMED_OUT.0, None));
         };
-        let (topic_id, leaders) = found?;
-        if std::mem::replace(&mut self.topic_id, topic_id) != topic_id {
-            tracing::warn!("{} was created again; reading goes on with its first records", self.topic);
-            self.positions.retain(|partition, _| leaders.contains_key(partition));
-            self.positions.values_mut().for_each(|position| *position = 0);
-            self.forget_questions();
-        }
-        if leaders.len() > self.partitions {
-            match &mut self.member {
-                Some(member) if member.is_leader() => member.join_anew(),
-                None if self.reads_all => {
-                    let new = leaders.keys().filter(|partition| !self.positions.contains_key(partition));
-                    // All of its records came after reading has begun.
-                    self.positions.extend(new.map(|partition| (*partition, 0)).collect::<Vec<_>>());
+        let mut outcome = Ok(());
+        for (topic, answer) in answers.into_iter().enumerate() {
+            match answer {
+                Ok((id, leaders)) => self.update_topic(topic, Some(id), leaders),
+                Err(error) if self.waits_for_topics && error.is_not_found() => {
+                    self.update_topic(topic, None, Leaders::new());
                 }
-                _ => {}
+                Err(error) => outcome = Err(error),
             }
         }
-        self.partitions = leaders.len();
-        if self.leaders != leaders {
-            self.leaders = leaders;
-            self.forget_questions();
+        outcome
+    }
+
+    /// Begins with partitions that a topic has got since the last look, and with all if it was created again.
+    fn update_topic(&mut self, topic: usize, id: Option<u128>, leaders: Leaders) {
+        let topic = &mut self.topics[topic];
+        let has_changed = topic.id != id || topic.leaders != leaders;
+        if topic.id != id {
+            if id.is_none() {
+                tracing::warn!("topic {} was deleted; waiting for it to be created again", topic.name);
+                topic.start = Start::Beginning;
+            } else if topic.id.is_some() {
+                tracing::warn!("{} was created again; reading continues with its first records", topic.name);
+            }
+            topic.assigned.retain(|partition, _| leaders.contains_key(partition));
+            topic.positions.retain(|partition, _| leaders.contains_key(partition));
+            topic.positions.values_mut().for_each(|position| *position = 0);
         }
-        Ok(())
-    }
-
-    fn leader_of(&self, partition: i32) -> i32 {
-        self.leaders.get(&partition).copied().unwrap_or(-1)
-    }
-
-    /// What asks a node for records from these positions on. Those that have waited longest come first.
-    fn question(
-        &self,
-        positions: &BTreeMap<i32, i64>,
-        served: &BTreeMap<i32, u64>,
-        leader: i32,
-    ) -> FetchRequest {
-        let fetch_partition = |(partition, fetch_offset): (&i32, &i64)| FetchPartition {
-            partition: *partition,
-            fetch_offset: *fetch_offset,
-            partition_max_bytes: PARTITION_BYTES,
-            ..FetchPartition::default()
-        };
-        let mut in_turn: Vec<_> =
-            positions.iter().filter(|at| self.leader_of(*at.0) == leader && self.wants_more(*at)).collect();
-        in_turn.sort_by_key(|(partition, _)| served.get(partition));
-        let topic = FetchTopic {
-            topic: self.topic.clone(),
-            topic_id: self.topic_id,
-            partitions: in_turn.into_iter().map(fetch_partition).collect(),
-        };
-        FetchRequest {
-            max_wait_ms: WAIT_MS,
-            min_bytes: 1,
-            max_bytes: ANSWER_BYTES,
-            isolation_level: READ_COMMITTED,
-            topics: vec![topic],
-            ..FetchRequest::default()
+        if leaders.len() > topic.partitions {
+            match &mut self.member {
+                Some(member) if member.is_leader() => member.join_anew(),
+                Some(_) => {}
+                None => {
+                    for partition in leaders.keys().filter(|at| self.only.is_none_or(|only| only == **at)) {
+                        // All records of a new partition came after reading has begun.
+                        topic.positions.entry(*partition).or_insert(0);
+                    }
+                }
+            }
+        }
+        (topic.id, topic.partitions, topic.leaders) = (id, leaders.len(), leaders);
+        if has_changed {
+            self.forget_questions();
         }
     }
 
@@ -480,10 +551,9 @@ impl Consumer {
     /// Asks each node that was not asked yet.
     async fn ask_all(&mut self) -> Result<(), ClientError> {
         let leaders: BTreeSet<i32> = self
-            .positions
+            .topics
             .iter()
-            .filter(|at| self.wants_more(*at))
-            .map(|(partition, _)| self.leader_of(*partition))
+            .flat_map(|topic| topic.unfinished().map(move |(partition, _)| topic.leader_of(partition)))
             .collect();
         self.lanes.retain(|leader, _| leaders.contains(leader));
         let mut failed = None;
@@ -491,8 +561,7 @@ impl Consumer {
             if self.lanes.get(&leader).is_some_and(|lane| lane.asked.is_some()) {
                 continue;
             }
-            if let Err(error) = self.ask(leader, &self.question(&self.positions, &self.served, leader)).await
-            {
+            if let Err(error) = self.ask(leader, &fetch_request(&self.topics, leader)).await {
                 failed = Some(error);
             }
         }
@@ -515,7 +584,8 @@ impl Consumer {
         });
         let waiting: Vec<_> = waiting.collect();
         if waiting.is_empty() {
-            return Err(ClientError::refused(&self.topic, ErrorCode::LEADER_NOT_AVAILABLE.0, None));
+            drop(waiting);
+            return Err(ClientError::refused(self.names(), ErrorCode::LEADER_NOT_AVAILABLE.0, None));
         }
         let ((leader, response), ..) = select_all(waiting).await;
         if let Some(lane) = self.lanes.get_mut(&leader) {
@@ -525,10 +595,10 @@ impl Consumer {
         Ok((leader, response?))
     }
 
-    /// The answer to the last question, or to a new one, as often as it takes.
-    async fn next_response(&mut self) -> Result<(i32, FetchResponse), ClientError> {
+    /// The answer to the last question, or to a new one, as often as it takes. `None` if no partition is left to read.
+    async fn next_response(&mut self) -> Result<Option<(i32, FetchResponse)>, ClientError> {
         let (begun, mut is_told) = (Instant::now(), false);
-        loop {
+        while self.wants_more() {
             let error = match self.try_response().await {
                 // What is damaged on the server's disk stays so.
                 Err(error)
@@ -536,7 +606,7 @@ impl Consumer {
                 {
                     error
                 }
-                result => return result,
+                result => return result.map(Some),
             };
             if !is_told && begun.elapsed() > TOLD_AFTER {
                 is_told = true;
@@ -545,72 +615,49 @@ impl Consumer {
             tokio::time::sleep(RETRY_AFTER).await;
             self.find_leaders().await;
         }
+        Ok(None)
     }
 
     /// Other nodes may lead the partitions now. Without an answer it goes on with those that it knows.
     async fn find_leaders(&mut self) {
-        if let Ok(Ok(leaders)) = timeout(TOLD_AFTER, self.client.leaders(&self.topic, false)).await {
-            self.leaders = leaders;
-        }
+        let client = &self.client;
+        let existing = self.topics.iter_mut().filter(|topic| topic.id.is_some());
+        let refreshes = existing.map(|topic| async move {
+            if let Ok(leaders) = client.leaders(&topic.name, false).await {
+                topic.leaders = leaders;
+            }
+        });
+        let _late = timeout(TOLD_AFTER, join_all(refreshes.collect::<Vec<_>>())).await;
     }
 
     async fn try_response(&mut self) -> Result<(i32, FetchResponse), ClientError> {
         self.ask_all().await?;
         let (leader, response) = self.first_answer().await?;
-        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        if let Some(gone) = partitions.find(|data| data.error_code == ErrorCode::UNKNOWN_TOPIC_ID.0) {
-            // Its positions mean nothing in one that was created since.
-            self.look_for_partitions().await?;
-            return Err(ClientError::refused(&self.topic, gone.error_code, None));
-        }
         let (mut has_records, mut failure) = (false, None);
-        for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
-            let (partition, code) = (data.partition_index, data.error_code);
-            if code == ErrorCode::NONE.0 {
-                has_records |= data.records.as_ref().is_some_and(|records| !records.is_empty());
-                self.failing.remove(&partition);
-                continue;
-            }
-            let what = format!("{} partition {partition}", self.topic);
-            let (is_outside, first) = (code == ErrorCode::OFFSET_OUT_OF_RANGE.0, data.log_start_offset);
-            match self.positions.get_mut(&partition) {
-                Some(position) if is_outside && *position != first => {
-                    match *position < first {
-                        true => tracing::warn!(
-                            "{what}: the records from {position} to {first} were deleted before they were read"
-                        ),
-                        false => tracing::warn!(
-                            "{what}: it ends before offset {position}, so it was created again; reading goes on with its first record"
-                        ),
-                    }
-                    *position = first;
+        for of_topic in &response.responses {
+            let Some(topic) = self.topics.iter().position(|topic| topic.matches(of_topic)) else { continue };
+            for data in &of_topic.partitions {
+                if data.error_code == ErrorCode::UNKNOWN_TOPIC_ID.0 {
+                    // Its positions mean nothing in one that was created since.
+                    self.look_for_partitions().await?;
+                    return Err(ClientError::refused(&self.topics[topic].name, data.error_code, None));
                 }
-                _ => {
-                    let position = self.positions.get(&partition).copied().unwrap_or_default();
-                    let reason = match ErrorCode(code) {
-                        ErrorCode::OFFSET_OUT_OF_RANGE => {
-                            Some(format!("the partition begins with offset {first}"))
-                        }
-                        ErrorCode::CORRUPT_MESSAGE => Some(format!(
-                            "the records from offset {position} on are damaged on the server; read on after them with a \
-                             greater offset"
-                        )),
-                        _ => None,
-                    };
-                    failure = Some((partition, ClientError::refused(what, code, reason)));
+                match self.topics[topic].check(data) {
+                    Ok(()) => has_records |= data.records.as_ref().is_some_and(|records| !records.is_empty()),
+                    Err(error) => failure = Some((topic, data.partition_index, error)),
                 }
             }
         }
         match failure {
             // The others are read meanwhile.
-            Some((partition, error)) if has_records && error.is_passing() => {
-                if self.failing.insert(partition) {
+            Some((topic, partition, error)) if has_records && error.is_passing() => {
+                if self.topics[topic].failing.insert(partition) {
                     tracing::debug!(%error, "a partition cannot be read; trying again");
                 }
                 self.find_leaders().await;
                 Ok((leader, response))
             }
-            Some((_, error)) => Err(error),
+            Some((.., error)) => Err(error),
             None => Ok((leader, response)),
         }
     }
@@ -618,12 +665,14 @@ impl Consumer {
     /// Finds out where reading the assigned partitions begins. If it fails, or its caller gives up, the next call goes on with the
     /// others.
     async fn begin_assigned(&mut self) -> Result<(), ClientError> {
-        while let Some((&partition, &offset)) = self.assigned.first_key_value() {
+        while let Some(index) = self.topics.iter().position(|topic| !topic.assigned.is_empty()) {
+            let topic = &self.topics[index];
+            let (&partition, &offset) = topic.assigned.first_key_value().expect("it is not empty");
             // What the group has committed may be deleted by now.
-            let start = if offset < 0 { self.start } else { Start::Offset(offset) };
-            let position = self.find(partition, start).await?;
-            self.assigned.remove(&partition);
-            self.positions.insert(partition, position);
+            let start = if offset < 0 { topic.start } else { Start::Offset(offset) };
+            let position = self.find(&topic.name, partition, start).await?;
+            self.topics[index].assigned.remove(&partition);
+            self.topics[index].positions.insert(partition, position);
         }
         Ok(())
     }
@@ -637,8 +686,9 @@ impl Consumer {
             // What was read may be of an earlier topic with this name.
             let _heard = self.look_for_partitions().await;
         }
+        let offsets = self.offsets();
         let Some(member) = &mut self.member else { return Ok(()) };
-        let committed = member.commit(&self.positions).await;
+        let committed = member.commit(offsets).await;
         member.leave().await?;
         committed
     }
@@ -652,5 +702,19 @@ impl Consumer {
             Some(member) => member.leave().await,
             None => Ok(()),
         }
+    }
+}
+
+/// The request to a node for the records of the partitions that it leads. The topics that have waited longest come first.
+fn fetch_request(topics: &[TopicCursor], leader: i32) -> FetchRequest {
+    let mut in_turn: Vec<&TopicCursor> = topics.iter().collect();
+    in_turn.sort_by_cached_key(|topic| topic.last_served());
+    FetchRequest {
+        max_wait_ms: WAIT_MS,
+        min_bytes: 1,
+        max_bytes: ANSWER_BYTES,
+        isolation_level: READ_COMMITTED,
+        topics: in_turn.into_iter().filter_map(|topic| topic.request(leader)).collect(),
+        ..FetchRequest::default()
     }
 }

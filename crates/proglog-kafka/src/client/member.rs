@@ -1,4 +1,4 @@
-//! A member of a consumer group, for one topic.
+//! A member of a consumer group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,29 +22,36 @@ const HEARTBEAT_EVERY: Duration = Duration::from_secs(2);
 /// Each member gets a run of neighbouring partitions. Every client knows this way to share.
 const PROTOCOL: &str = "range";
 
+/// Offsets by topic and partition.
+pub(super) type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;
+
 /// A member of a consumer group.
 pub(super) struct Member {
     client: Client,
     group: String,
-    topic: String,
+    /// The subscription.
+    topics: Vec<String>,
     id: String,
     generation: i32,
     is_leader: bool,
+    /// Whether the member starts a rebalance. Until then it can still commit.
+    wants_rebalance: bool,
     /// Says that the member lives, also while its records are handled. Ends when the group no longer takes that.
     heartbeats: JoinSet<ClientError>,
     /// What the group knows of this member's partitions.
-    committed: BTreeMap<i32, i64>,
+    committed: Offsets,
 }
 
 impl Member {
-    pub(super) fn new(client: Client, group: &str, topic: &str) -> Member {
+    pub(super) fn new(client: Client, group: &str) -> Member {
         Member {
             client,
             group: group.to_string(),
-            topic: topic.to_string(),
+            topics: Vec::new(),
             id: String::new(),
             generation: -1,
             is_leader: false,
+            wants_rebalance: false,
             heartbeats: JoinSet::new(),
             committed: BTreeMap::new(),
         }
@@ -56,8 +63,12 @@ impl Member {
 
     /// If partitions are shared out anew, takes part in that, and returns the member's own with the offsets that the group has
     /// committed; -1 where it has none.
-    pub(super) async fn take_part(&mut self) -> Result<Option<BTreeMap<i32, i64>>, ClientError> {
-        if self.generation >= 0 {
+    pub(super) async fn take_part(&mut self) -> Result<Option<Offsets>, ClientError> {
+        // A consumer that still waits for its first topic does not create the group.
+        if self.topics.is_empty() && self.id.is_empty() {
+            return Ok(None);
+        }
+        if self.generation >= 0 && !self.wants_rebalance {
             match self.heartbeats.try_join_next() {
                 None => return Ok(None),
                 Some(Ok(error)) if self.must_join(&error) => {}
@@ -80,7 +91,13 @@ impl Member {
 
     /// Joins the group anew the next time. If the member is the leader, all partitions are shared out then.
     pub(super) fn join_anew(&mut self) {
-        self.generation = -1;
+        self.wants_rebalance = true;
+    }
+
+    /// Sets the subscription. A change takes a rebalance.
+    pub(super) fn subscribe(&mut self, topics: Vec<String>) {
+        self.wants_rebalance |= self.topics != topics;
+        self.topics = topics;
     }
 
     /// Whether this member shares the partitions out.
@@ -102,10 +119,11 @@ impl Member {
         }
     }
 
-    async fn join(&mut self) -> Result<BTreeMap<i32, i64>, ClientError> {
+    async fn join(&mut self) -> Result<Offsets, ClientError> {
+        (self.generation, self.wants_rebalance) = (-1, false);
         self.heartbeats.abort_all();
         let joined = loop {
-            let subscription = ConsumerProtocolSubscription { version: 0, topics: vec![self.topic.clone()] };
+            let subscription = ConsumerProtocolSubscription { version: 0, topics: self.topics.clone() };
             let protocol =
                 JoinGroupRequestProtocol { name: PROTOCOL.to_string(), metadata: encode_said(&subscription) };
             let request = JoinGroupRequest {
@@ -151,9 +169,9 @@ impl Member {
             self.client.ask_coordinator(&self.group, &request, |response| response.error_code).await?;
         self.begin_heartbeats(joined.generation_id);
         let assignment: ConsumerProtocolAssignment = decode_said(response.assignment);
-        let own = assignment.assigned_partitions.into_iter().filter(|assigned| assigned.topic == self.topic);
-        let partitions = own.flat_map(|assigned| assigned.partitions).collect();
-        self.committed = self.committed_offsets(partitions).await?;
+        let mut own = assignment.assigned_partitions;
+        own.retain(|assigned| self.topics.contains(&assigned.topic) && !assigned.partitions.is_empty());
+        self.committed = self.committed_offsets(own).await?;
         self.generation = joined.generation_id;
         Ok(self.committed.clone())
     }
@@ -212,15 +230,18 @@ impl Member {
         Ok(assignments.collect())
     }
 
-    async fn committed_offsets(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, ClientError> {
-        if partitions.is_empty() {
-            return Ok(BTreeMap::new());
+    async fn committed_offsets(
+        &self,
+        assigned: Vec<ConsumerProtocolPartitions>,
+    ) -> Result<Offsets, ClientError> {
+        if assigned.is_empty() {
+            return Ok(Offsets::new());
         }
-        let topics = vec![OffsetFetchRequestTopic {
+        let topics = Vec::from_iter(assigned.into_iter().map(|assigned| OffsetFetchRequestTopic {
             topic_id: 0,
-            name: self.topic.clone(),
-            partition_indexes: partitions,
-        }];
+            name: assigned.topic,
+            partition_indexes: assigned.partitions,
+        }));
         let group = OffsetFetchRequestGroup {
             group_id: self.group.clone(),
             topics: Some(topics.clone()),
@@ -237,27 +258,34 @@ impl Member {
         // The version decides which of the two is there.
         let topics =
             response.topics.into_iter().chain(response.groups.into_iter().flat_map(|group| group.topics));
-        let partitions = topics.flat_map(|topic| topic.partitions);
-        Ok(partitions.map(|partition| (partition.partition_index, partition.committed_offset)).collect())
+        let mut offsets = Offsets::new();
+        for topic in topics {
+            let committed = topic.partitions.iter().map(|it| (it.partition_index, it.committed_offset));
+            offsets.entry(topic.name).or_default().extend(committed);
+        }
+        Ok(offsets)
     }
 
     /// Tells the group how far this member has read.
     ///
     /// # Errors
     /// Also if others have its partitions now: they read on from the last commit.
-    pub(super) async fn commit(&mut self, positions: &BTreeMap<i32, i64>) -> Result<(), ClientError> {
-        let is_new = |(partition, offset): &(&i32, &i64)| self.committed.get(*partition) != Some(*offset);
-        let partitions: Vec<_> = positions
-            .iter()
-            .filter(is_new)
-            .map(|(partition, offset)| OffsetCommitRequestPartition {
+    pub(super) async fn commit(&mut self, offsets: Offsets) -> Result<(), ClientError> {
+        let mut topics = Vec::new();
+        for (name, positions) in &offsets {
+            let committed = |partition: &i32| self.committed.get(name)?.get(partition);
+            let moved = positions.iter().filter(|(partition, offset)| committed(partition) != Some(*offset));
+            let partitions = Vec::from_iter(moved.map(|(partition, offset)| OffsetCommitRequestPartition {
                 partition_index: *partition,
                 committed_offset: *offset,
                 committed_leader_epoch: -1,
                 committed_metadata: Some(String::new()),
-            })
-            .collect();
-        if partitions.is_empty() {
+            }));
+            if !partitions.is_empty() {
+                topics.push(OffsetCommitRequestTopic { topic_id: 0, name: name.clone(), partitions });
+            }
+        }
+        if topics.is_empty() {
             return Ok(());
         }
         if self.generation < 0 {
@@ -267,7 +295,7 @@ impl Member {
             group_id: self.group.clone(),
             generation_id: self.generation,
             member_id: self.id.clone(),
-            topics: vec![OffsetCommitRequestTopic { topic_id: 0, name: self.topic.clone(), partitions }],
+            topics,
             ..OffsetCommitRequest::default()
         };
         let refusal = |response: &crate::protocol::groups::OffsetCommitResponse| {
@@ -279,7 +307,7 @@ impl Member {
             codes.into_iter().find(|code| *code != 0).unwrap_or(0)
         };
         self.client.ask_coordinator(&self.group, &request, refusal).await?;
-        self.committed.clone_from(positions);
+        self.committed = offsets;
         Ok(())
     }
 
