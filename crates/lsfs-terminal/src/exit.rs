@@ -3,7 +3,6 @@
 use std::error::Error as StdError;
 use std::fmt;
 use std::io::{self, Write};
-use std::path::Path;
 use std::process::ExitCode;
 
 /// The answer is no: not found, or different.
@@ -74,12 +73,9 @@ pub fn report(
     error.chain().find_map(code_of).unwrap_or(FAILURE).into()
 }
 
-/// Advice names the commands of the products. Who has started `lsfs` may have no links of those names.
+/// Spells the commands that a message has in backticks for the program that is running.
 pub fn with_own_commands(message: String) -> String {
-    match std::env::args_os().next().is_some_and(|path| Path::new(&path).ends_with("lsfs")) {
-        true => message.replace("`proglog ", "`lsfs proglog ").replace("`seekfs ", "`lsfs seekfs "),
-        false => message,
-    }
+    crate::commands::spelled_after("`", crate::commands::running(), &message)
 }
 
 /// Whether a pipe was closed by its reader.

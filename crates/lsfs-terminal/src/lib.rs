@@ -8,6 +8,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod commands;
 pub mod escape;
 pub mod exit;
 #[cfg(feature = "commands")]

@@ -50,7 +50,7 @@ pub enum Error {
     Deleted,
     /// The store took the last request, and did not say what became of it.
     #[error(
-        "{version} may be published or not, look for it with `seekfs versions`: the store does not answer: {source}"
+        "{version} may be published or not, look for it with `lsfs seekfs versions`: the store does not answer: {source}"
     )]
     Unclear {
         /// The new version.
@@ -60,7 +60,7 @@ pub enum Error {
     },
     /// Nothing can be published until that is done.
     #[error(
-        "the namespace is being deleted, or that was interrupted: finish it with `seekfs delete`, and publish again"
+        "the namespace is being deleted, or that was interrupted: finish it with `lsfs seekfs delete`, and publish again"
     )]
     Deleting,
     /// A path cannot be a file and a folder.

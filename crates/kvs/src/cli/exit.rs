@@ -39,14 +39,14 @@ fn advice(error: &anyhow::Error) -> String {
     let shown = path.display();
     match path.read_dir().map(|mut entries| entries.next().is_some()) {
         Ok(true) => format!("; choose another directory, or look at it with: lsfs inspect {shown}"),
-        _ => format!("; begin one with: kvs --dir {shown} set KEY VALUE"),
+        _ => format!("; begin one with: `kvs --dir {shown} set KEY VALUE`"),
     }
 }
 
 /// Says on standard error what is wrong.
 pub(crate) fn say(what: &dyn std::fmt::Display) {
     // Nothing is left to do when standard error is closed too.
-    let _closed = writeln!(io::stderr(), "kvs: {what}");
+    let _closed = writeln!(io::stderr(), "kvs: {}", lsfs_terminal::exit::with_own_commands(what.to_string()));
 }
 
 fn is_closed_export(error: &anyhow::Error) -> bool {

@@ -80,7 +80,8 @@ pub fn command() -> clap::Command {
 
 /// Runs the command with these arguments, of which the first is its name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let matches = variables::apply(Cli::command()).get_matches_from(arguments);
+    let command = lsfs_terminal::commands::help_for(lsfs_terminal::commands::running(), Cli::command());
+    let matches = variables::apply(command).get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // Errors are said by the command itself, so the store logs only for who asks.
     let _logging = variables::find("RUST_LOG").map(|_| log::install(log::Format::Text, None, None));

@@ -180,7 +180,7 @@ impl Partition {
                 Damage {
                     reason: format!("{reason}. The last way out deletes all {records} records up to there, intact ones too:"),
                     command: format!(
-                        "proglog topic trim {topic} --partition {number} --before {}",
+                        "lsfs topics trim {topic} --partition {number} --before {}",
                         file.offsets.end
                     ),
                 }

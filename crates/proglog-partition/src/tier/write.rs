@@ -158,7 +158,7 @@ impl Tier {
             };
             return Err(TierError::Refused(format!(
                 "records of {partition} have left this node for version v-{version} of a store, and {found}: name the right one with \
-                 --store, or copy all of it there. If it is lost for good, give them up with `proglog topic trim`"
+                 --store, or copy all of it there. If it is lost for good, give them up with `lsfs topics trim`"
             )));
         }
         Ok(view)

@@ -34,7 +34,7 @@ pub enum RepairError {
     Log(#[from] lsfs_raft::Error),
     /// No node that answers has them.
     #[error(
-        "{lost}: no other node that can be reached has them now; start any node that is down, or see `proglog cluster recover --help`"
+        "{lost}: no other node that can be reached has them now; start any node that is down, or see `lsfs cluster recover --help`"
     )]
     Missing {
         /// What is lost.
@@ -48,7 +48,7 @@ pub enum RepairError {
     },
     /// The log may be lost, so the node has to begin anew, and no leader agrees now.
     #[error(
-        "this node has lost a log, and needs the log's leader to take it in again: start the other nodes, or see `proglog cluster rescue --help` if most of them are damaged"
+        "this node has lost a log, and needs the log's leader to take it in again: start the other nodes, or see `lsfs cluster rescue --help` if most of them are damaged"
     )]
     NotReadmitted,
     /// They were never committed: the others have written something else there.

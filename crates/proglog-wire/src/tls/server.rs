@@ -93,7 +93,7 @@ impl InForce {
         if is_for_servers(&chain[0]) == Some(false) {
             return Err(certificate.fault(format!(
                 "this is a client's certificate, without serverAuth; \
-                 `proglog cert server` makes a server's, or {}",
+                 `lsfs cert server` makes a server's, or {}",
                 reissue("extendedKeyUsage=serverAuth")
             )));
         }

@@ -375,10 +375,10 @@ async fn a_node_that_has_lost_everything_begins_no_second_cluster() {
     std::fs::remove_dir_all(&own).unwrap();
     let refused =
         Running::join_at(&at, &own, "stranger", &[]).await.err().expect("the others miss n1").to_string();
-    assert!(refused.contains("proglog cluster remove 1"), "{refused}");
+    assert!(refused.contains("lsfs cluster remove 1"), "{refused}");
     let refused = Running::join_at("127.0.0.1:0", &own, "n3", &[&nodes[0].nodes_address]).await;
     let refused = refused.err().expect("two have one name").to_string();
-    assert!(refused.contains("run `proglog cluster remove 3` first"), "{refused}");
+    assert!(refused.contains("run `lsfs cluster remove 3` first"), "{refused}");
     // With its old name and address, it finds them by their calls.
     nodes.push(Running::join_at(&at, &own, "n1", &[]).await.unwrap());
     ready(&nodes).await;
@@ -401,7 +401,7 @@ async fn a_node_in_the_wrong_cluster_says_so() {
     std::fs::remove_dir_all(dir.path().join("1")).unwrap();
     let first = Running::join_at(&at, &dir.path().join("1"), "n1", &[]).await.unwrap();
     let second = Running::join(&dir.path().join("2"), "n2", &[]).await;
-    assert!(fault(&first).await.contains("proglog cluster remove 1"));
+    assert!(fault(&first).await.contains("lsfs cluster remove 1"));
     second.stop().await;
     first.stop().await;
 

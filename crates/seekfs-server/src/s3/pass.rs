@@ -131,7 +131,7 @@ impl Door {
         let Some(target) = self.target(request.uri()).filter(|_| self.buckets.is_writable) else {
             return Err(s3_error!(
                 AccessDenied,
-                "this server only reads. Change a namespace with `seekfs publish`, and write other objects to the store itself; with \
+                "this server only reads. Change a namespace with `lsfs publish`, and write other objects to the store itself; with \
                  api.objects_write, writes to the buckets in api.objects are passed on"
             ));
         };
@@ -171,7 +171,7 @@ impl Door {
         } else if let Some(name) = unsigned_header(request).filter(|_| self.gate.checks_signatures()) {
             format!("{name} is not signed")
         } else if is_in_namespace {
-            "this could change the namespaces in the bucket; change them with `seekfs publish`, and delete others one by one".to_string()
+            "this could change the namespaces in the bucket; change them with `lsfs publish`, and delete others one by one".to_string()
         } else if headers.contains_key(header::ORIGIN) && !self.gate.checks_signatures() {
             "web pages may not write without api.tokens".to_string()
         } else {

@@ -149,7 +149,7 @@ fn writes_are_refused_before_their_body_is_read() {
             // The body never comes.
             let answer = server.ask(request, &[headers[0], headers[1], "Content-Length: 5000000000"], b"");
             assert_eq!((answer.status, answer.all("Code")), (403, vec!["AccessDenied".into()]), "{request}");
-            assert!(answer.text().contains("seekfs publish"));
+            assert!(answer.text().contains("lsfs publish"));
         }
     }
 }

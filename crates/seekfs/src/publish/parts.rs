@@ -33,7 +33,7 @@ impl Drop for Unfinished {
         if let (Some((mut upload, open)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             runtime.spawn(async move {
                 if let Err(error) = upload.abort().await.map_err(Error::store("a multipart upload")) {
-                    tracing::warn!("{error}; `seekfs gc` will abort it");
+                    tracing::warn!("{error}; `lsfs seekfs gc` will abort it");
                 }
                 drop(open);
             });

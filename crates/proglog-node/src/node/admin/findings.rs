@@ -43,12 +43,12 @@ impl Admin {
             findings.extend(check().map(|problem| StatusFinding {
                 text: problem + &on_node,
                 is_alarm: false,
-                command: "proglog serve --help".to_string(),
+                command: "lsfs up --help".to_string(),
             }));
         }
         if self.meta.is_full() {
             let text = "The metadata log is full: delete consumer groups or topics";
-            findings.push(alarm(text.to_string(), "proglog group list"));
+            findings.push(alarm(text.to_string(), "lsfs groups list"));
         }
         let mut partitions = self.replicas.partitions.all().into_iter();
         if let Some((full, _)) =
@@ -58,7 +58,7 @@ impl Admin {
             let text = format!(
                 "{name} refuses transactions until some of its {ABORTED_MAX} aborted ones are deleted"
             );
-            findings.push(alarm(text, "proglog topic trim --help"));
+            findings.push(alarm(text, "lsfs topics trim --help"));
         }
         if let Some(lost) = self.meta.group().log().lost().unwrap_or_default().first() {
             findings.push(alarm(
@@ -73,7 +73,7 @@ impl Admin {
         }
         findings.extend(self.membership.clock_warning().map(|text| alarm(text, "timedatectl set-ntp true")));
         for text in self.membership.listener_warnings() {
-            findings.push(alarm(text, "proglog serve --help"));
+            findings.push(alarm(text, "lsfs up --help"));
         }
         findings
     }

@@ -137,7 +137,7 @@ impl Admin {
         }
         match health.down.len() + health.below_min_insync.len() {
             0 => Ok(()),
-            count => Err(format!("{count} of the partitions cannot take records: see `proglog status`")),
+            count => Err(format!("{count} of the partitions cannot take records: see `lsfs status`")),
         }
     }
 

@@ -73,7 +73,7 @@ fn lagging_in<S: State>(id: u64, group: &Group<S>, isr: &[u64]) -> Vec<(ReplicaI
 }
 
 fn alarm(text: String) -> StatusFinding {
-    StatusFinding { text, is_alarm: true, command: "proglog cluster status".to_string() }
+    StatusFinding { text, is_alarm: true, command: "lsfs cluster status".to_string() }
 }
 
 impl Admin {

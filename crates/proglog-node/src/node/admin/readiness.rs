@@ -62,7 +62,7 @@ impl Admin {
             } else if lock(&self.replicas.stalls).is_hanging {
                 "the disk of this node does not answer".to_string()
             } else if !self.is_current() {
-                "this node is catching up: see `proglog cluster status`".to_string()
+                "this node is catching up: see `lsfs cluster status`".to_string()
             } else {
                 return Ok(());
             };

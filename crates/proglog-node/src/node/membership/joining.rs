@@ -79,7 +79,7 @@ pub(crate) async fn find_callers(options: &mut ClusterOptions) -> Result<Option<
 pub(crate) fn missed_by(Hello { cluster, from, to, .. }: &Hello) -> String {
     let (was, remove) = match to {
         0 => ("a node".to_string(), String::new()),
-        _ => (format!("node {to}"), format!("run `proglog cluster remove {to}` on another node, then ")),
+        _ => (format!("node {to}"), format!("run `lsfs cluster remove {to}` on another node, then ")),
     };
     format!(
         "node {from} of cluster {cluster} looks for {was} at this address, and this directory is new. If the old one is lost, {remove}start \

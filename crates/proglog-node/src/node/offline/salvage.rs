@@ -55,7 +55,7 @@ impl StoppedNode<'_> {
             }
             if found.is_snapshot_lost {
                 let reason = "the snapshot of the metadata log is lost, and no checkpoint replaces it: restore a backup, or run \
-                              `proglog cluster rescue` to keep the records without the older settings, ACLs, schemas and offsets";
+                              `lsfs cluster rescue` to keep the records without the older settings, ACLs, schemas and offsets";
                 return Err(lsfs::Error::corrupt(&log_dir, 0, None, reason).into());
             }
             rollback = self.rebuild(&log, found)?;

@@ -125,7 +125,7 @@ impl Moving {
             Some(Ends { topic_id, .. }) if !meta.read(|state| state.has_deleted(topic_id)) => {
                 let name = self.folder.name();
                 let reason = format!(
-                    "the store has {name} of a later topic; if this node was put back from a copy, use `proglog cluster rescue`"
+                    "the store has {name} of a later topic; if this node was put back from a copy, use `lsfs cluster rescue`"
                 );
                 return Err(TierError::Refused(reason).into());
             }

@@ -138,7 +138,7 @@ impl Authorizer {
                 .map(|warning| StatusFinding {
                     text: format!("The deny for {warning}"),
                     is_alarm: false,
-                    command: "proglog acl list".to_string(),
+                    command: "lsfs acl list".to_string(),
                 })
                 .collect()
         })
@@ -151,7 +151,7 @@ impl Authorizer {
         (!heirs.is_empty()).then(|| StatusFinding {
             text: format!("New users have the ACLs of removed users with the same names: {heirs}"),
             is_alarm: false,
-            command: "proglog acl list".to_string(),
+            command: "lsfs acl list".to_string(),
         })
     }
 

@@ -90,7 +90,7 @@ pub(super) async fn s3_key(
     let (secret_access_key, Some(Secret { expires_ms, .. })) = context.node.authorizer().s3_secret(&name)
     else {
         let reason = format!(
-            "there is no user {name} with a valid token or password; add one with `proglog user add {name}`"
+            "there is no user {name} with a valid token or password; add one with `lsfs user add {name}`"
         );
         return Err(Failed(StatusCode::NOT_FOUND, reason));
     };

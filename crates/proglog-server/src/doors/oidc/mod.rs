@@ -94,7 +94,7 @@ impl Oidc {
     /// Keeps the keys current, and reports in the node's status when it cannot. It never returns.
     pub async fn refresh_keys(self: Arc<Self>, node: Arc<Node>) {
         let watched = Arc::downgrade(&self);
-        node.admin().watch_part("proglog serve --help", move || watched.upgrade()?.problem());
+        node.admin().watch_part("lsfs up --help", move || watched.upgrade()?.problem());
         drop(node);
         loop {
             let begun = Instant::now();

@@ -235,7 +235,7 @@ pub(in crate::doors) fn capacity_finding(node: &Node) -> Option<StatusFinding> {
     (percent >= 80).then(|| StatusFinding {
         text: format!("The schema registry is {percent} % full: delete unused subjects permanently"),
         is_alarm: percent >= 95,
-        command: "proglog schema list".to_string(),
+        command: "lsfs schemas list".to_string(),
     })
 }
 
