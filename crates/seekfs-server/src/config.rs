@@ -92,7 +92,7 @@ impl MountOptions {
             _ if is_url && self.bucket().is_none_or(|url| url.endpoint.is_some()) => {
                 "a bucket is mounted as s3://BUCKET/PREFIX"
             }
-            Some(_) if is_url => "a bucket has no versions; `seekfs publish --adopt` makes one",
+            Some(_) if is_url => "a bucket has no versions; `lsfs publish --adopt` makes one",
             Some(_) if self.follow => "a mount has a version or follows, not both",
             Some(_) if self.ns.is_none() => "a version is of one namespace; name that, too",
             _ if self.deadline.is_zero() => "no read could wait for the store; set a deadline such as 30s",
@@ -189,15 +189,15 @@ pub struct Store {
     pub access_key_id: Option<String>,
     /// And proves it.
     pub secret_access_key: Option<String>,
-    /// Requests a second for each namespace.
+    /// Requests per second for each namespace.
     pub get_budget_per_sec: Option<u32>,
     /// And MiB a second.
     pub get_mib_per_sec: Option<u64>,
     /// The most bytes of one request.
     pub range_coalesce_max_mib: u64,
-    /// Requests of a namespace at the same time.
+    /// Concurrent requests for each namespace.
     pub max_inflight_gets: u32,
-    /// How often a request is sent at most.
+    /// The maximum number of attempts of a request.
     pub retry_max_attempts: u32,
     /// The wait before the second time.
     pub retry_initial_backoff_ms: u64,
@@ -292,18 +292,21 @@ impl Default for Api {
 
 /// All keys, as the file has them, with what they are.
 pub const KEYS: [(&str, &str); 26] = [
-    ("cache.slab_size_mib", "Page size of what is published, in MiB [default: 8]"),
+    ("cache.slab_size_mib", "The page size of published files, in MiB [default: 8]"),
     (
         "cache.l1_memory_gib",
-        "Memory for what was read, in GiB. The default is at most a quarter of the memory limit [default: 1]",
+        "The size of the memory cache, in GiB. The default is at most a quarter of the memory limit [default: 1]",
     ),
-    ("cache.l2_ssd_gib", "Disk for what was read, in GiB [default: 64]"),
-    ("cache.head_ttl", "How long the present version counts as fresh [default: 10s, for a directory 1s]"),
+    ("cache.l2_ssd_gib", "The size of the disk cache, in GiB [default: 64]"),
+    (
+        "cache.head_ttl",
+        "How long the lookup of the current version is cached [default: 10s, for a directory 1s]",
+    ),
     ("cache.l2.backend", "segmentstore, or mem to keep nothing on a disk [default: segmentstore]"),
-    ("cache.l2.segment_path", "Where that is on the disk. Without it, nothing is kept there"),
-    ("cache.passthrough_gib", "Disk beside it for each mount's copies of hot files, in GiB [default: 8]"),
+    ("cache.l2.segment_path", "The directory of the disk cache. Without this, there is no disk cache"),
+    ("cache.passthrough_gib", "Further disk space for each mount's copies of hot files, in GiB [default: 8]"),
     ("cache.peers", "Servers that share their caches, as http://node-1:7070,http://node-2:7070"),
-    ("cache.peer_token", "What they show each other; it opens all namespaces"),
+    ("cache.peer_token", "The token between peers, which grants access to all namespaces"),
     (
         "s3.engine",
         "sdk for S3 and compatibles, crt for Amazon's own client, fs for a directory [default: what the endpoint is]",
@@ -318,27 +321,33 @@ pub const KEYS: [(&str, &str); 26] = [
         "s3.access_key_id",
         "The access key [default: what the environment, the AWS profile or the machine has]",
     ),
-    ("s3.secret_access_key", "Its secret; better in the environment than on the command line"),
+    ("s3.secret_access_key", "The secret access key; safer in the environment than on the command line"),
     (
         "s3.get_budget_per_sec",
-        "Requests a second for each namespace [default: 200; 5000 for `mount s3://`; for a directory no limit]",
+        "Requests per second for each namespace [default: 200; 5000 for `mount s3://`; for a directory no limit]",
     ),
-    ("s3.get_mib_per_sec", "MiB a second for each namespace [default: no limit]"),
+    ("s3.get_mib_per_sec", "MiB per second for each namespace [default: no limit]"),
     ("s3.range_coalesce_max_mib", "The longest range of one request, in MiB [default: 32]"),
-    ("s3.max_inflight_gets", "Requests of a namespace at the same time [default: 128]"),
-    ("s3.retry_max_attempts", "How often a request is sent at most [default: 3]"),
+    ("s3.max_inflight_gets", "Concurrent requests for each namespace [default: 128]"),
+    ("s3.retry_max_attempts", "The maximum number of attempts of a request [default: 3]"),
     (
         "s3.retry_initial_backoff_ms",
-        "The wait before the second time, doubled for each further one [default: 100]",
+        "The backoff before the first retry, doubled for each further retry [default: 100]",
     ),
-    ("api.listen", "Where a server is reached [default: 127.0.0.1:7070]"),
+    ("api.listen", "The address that the server listens on [default: 127.0.0.1:7070]"),
     (
         "api.tokens",
         "Who may read which namespace, as '{training = \"secret\"}'; * for all [default: everybody]",
     ),
-    ("api.objects", "Buckets of the store that S3 clients read as they are, through the cache: raw,logs"),
-    ("api.objects_write", "true passes uploads and deletes in those buckets on [default: false]"),
-    ("api.development", "Whether /test_head and /test_stream show any object of the store [default: false]"),
+    (
+        "api.objects",
+        "Buckets of the object store that S3 clients read as they are, through the cache: raw,logs",
+    ),
+    ("api.objects_write", "true forwards uploads and deletes in the buckets of api.objects [default: false]"),
+    (
+        "api.development",
+        "Whether /test_head and /test_stream show any object of the object store [default: false]",
+    ),
 ];
 
 /// Why a configuration cannot be used.

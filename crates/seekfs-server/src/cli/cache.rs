@@ -12,7 +12,7 @@ use seekfs::CACHE_SEGMENTS;
 use super::exit::{DamageFound, No, WrongUsage};
 use super::settings::Settings;
 
-/// Look at the cache on the disk, check or remove it
+/// Show, verify or clear the disk cache
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -25,15 +25,15 @@ pub(super) struct CacheArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum CacheCommand {
-    /// Show how much it has
+    /// Show the size of the cache
     Stats {
-        /// As one JSON object
+        /// Print the result as one JSON object
         #[arg(long)]
         json: bool,
     },
-    /// Read all of it, and compare checksums. Readers never see what is damaged; it is fetched again
+    /// Verify the checksums of the cache. Readers never see corrupt data, which is fetched again
     Verify,
-    /// Remove all of it. The server must not run
+    /// Delete the whole cache. The server must be stopped
     Clear,
 }
 

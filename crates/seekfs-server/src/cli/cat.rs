@@ -9,7 +9,7 @@ use lsfs_terminal::output;
 use super::ViewArgs;
 use super::settings::Settings;
 
-/// Print a file, or a part of it
+/// Print a file or a byte range
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -20,10 +20,10 @@ pub(super) struct CatArgs {
     path: String,
     #[command(flatten)]
     view: ViewArgs,
-    /// The first byte
+    /// The offset of the first byte
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     off: u64,
-    /// How many bytes [default: up to the end]
+    /// The number of bytes [default: up to the end]
     #[arg(long, value_name = "BYTES")]
     len: Option<u64>,
 }

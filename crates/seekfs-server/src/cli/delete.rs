@@ -13,7 +13,7 @@ use super::uploading::abort_left;
 
 /// Delete a namespace: all versions, their files, and pins
 ///
-/// Who reads it from a cache may do so for a while.
+/// Caches may still serve the files for a while.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -22,10 +22,10 @@ Examples:
 pub(super) struct DeleteArgs {
     #[command(flatten)]
     namespace: NamespaceArg,
-    /// Do it. Otherwise it is only said how much would go
+    /// Apply the change (default: dry run)
     #[arg(long, short)]
     yes: bool,
-    /// Also if it holds the tiered records of a cluster. They may have no other copy
+    /// Also delete a namespace with a cluster's tiered records, which may exist nowhere else
     #[arg(long)]
     of_cluster: bool,
 }

@@ -13,7 +13,7 @@ use super::view;
 
 /// Show what changed between two versions
 ///
-/// + is new, - is gone, ~ has other bytes or permissions. The exit code is 1 if there is a difference.
+/// + marks an added path, - a deleted path, and ~ changed contents or permissions. The exit code is 1 if there is a difference.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -21,11 +21,11 @@ Examples:
 pub(super) struct DiffArgs {
     /// The older version
     from: String,
-    /// The newer one [default: the present one]
+    /// The newer version [default: the current version]
     to: Option<String>,
     #[command(flatten)]
     namespace: NamespaceArg,
-    /// One JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
 }

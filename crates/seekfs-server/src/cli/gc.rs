@@ -15,10 +15,10 @@ use super::settings::Settings;
 use super::uploading::abort_left;
 use crate::config::duration;
 
-/// Remove old versions, and what only they needed
+/// Delete old versions and unreferenced objects
 ///
-/// Run it from time to time. What is not needed is noted first, and removed by a later run when the grace time is over: readers
-/// of an old version, and publishers at work, have so long. Pins keep their versions. Multipart uploads that are older are aborted.
+/// Run this regularly. An unreferenced object is marked first, and deleted by a run after the grace period, which protects readers of
+/// old versions and running publishers. Pinned versions are kept. Multipart uploads older than the grace period are aborted.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -27,13 +27,13 @@ Examples:
 pub(super) struct GcArgs {
     #[command(flatten)]
     namespace: NamespaceArg,
-    /// How long something must be unneeded
+    /// The grace period before an unreferenced object is deleted
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration)]
     grace: Duration,
-    /// Versions before the present one that are kept
+    /// The number of versions to keep before the current version
     #[arg(long, value_name = "N", default_value_t = GcOptions::default().versions)]
     versions: usize,
-    /// As one JSON object
+    /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
 }

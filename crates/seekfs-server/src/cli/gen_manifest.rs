@@ -13,10 +13,10 @@ use super::exit::No;
 use super::settings::Settings;
 use super::uploading::unless_stopped;
 
-/// Make a version with objects that are in the store already
+/// Create a version from objects that are already in the object store
 ///
 /// Each path is looked for as namespaces/NAME/files/PATH, and else as a file of this machine, which is uploaded. The other files
-/// of the namespace stay. `seekfs publish --adopt` takes all objects below a prefix.
+/// of the namespace stay. `lsfs publish --adopt` takes all objects below a prefix.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_version_flag = true,
@@ -28,16 +28,16 @@ Examples:
 pub(super) struct GenManifestArgs {
     #[command(flatten)]
     namespace: NamespaceArg,
-    /// The path in the namespace. It can be given several times
+    /// The path in the namespace; may be repeated
     #[arg(long = "path", value_name = "PATH", required = true)]
     paths: Vec<String>,
-    /// Where the bytes of the only path are in the bucket
+    /// The object key, for a single --path
     #[arg(long, value_name = "KEY")]
     object: Option<String>,
     /// Page size [default: that of the configuration]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=64))]
     slab_size_mib: Option<u32>,
-    /// What the number of the version must be, or nothing is done
+    /// The expected number of the new version; otherwise nothing is changed
     #[arg(long, value_name = "VERSION")]
     version: Option<Version>,
 }

@@ -26,9 +26,9 @@ Examples:
   seekfs get --ns models model.bin
   seekfs get --ns training images/ ./images")]
 pub(super) struct GetArgs {
-    /// A file, or a folder with all that is in it. `/` is everything
+    /// A file, or a folder with its contents. `/` is everything
     path: String,
-    /// Where to: the name of the file, or the directory for the folder [default: here]
+    /// The destination: a file name, or the directory for a folder [default: the working directory]
     to: Option<PathBuf>,
     #[command(flatten)]
     view: ViewArgs,

@@ -21,16 +21,16 @@ Examples:
   seekfs ls --ns training --at v-3 --json | jq -r .path"
 )]
 pub(super) struct LsArgs {
-    /// Only paths that begin with this
+    /// Only paths with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// The namespace. Without one, all are listed
+    /// The namespace [default: list all namespaces]
     #[arg(long, short, env = "SEEKFS_NS", value_name = "NAME")]
     ns: Option<String>,
-    /// The version, such as v-12, or the name of a pin [default: the present one]
+    /// The version, such as v-12, or the name of a pin [default: the current version]
     #[arg(long, visible_alias = "version", value_name = "VERSION", requires = "ns")]
     at: Option<String>,
-    /// One JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
 }

@@ -32,6 +32,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use lsfs_terminal::commands;
 use seekfs::layout::Version;
 use seekfs::{Namespace, View};
 
@@ -42,14 +43,14 @@ const TIDY_EVERY: Duration = Duration::from_secs(30);
 
 /// Versions of files in object storage, read through a cache.
 ///
-/// Without settings, it works on the node that runs on this machine: start one with `lsfs up`. `seekfs serve --help` lists all
-/// settings, which every command understands.
+/// Without settings, the commands use the object store of the node on this machine, which `lsfs up` starts. `lsfs seekfs serve --help`
+/// lists the settings, which all commands accept.
 ///
 /// Exit codes: 0 done, 1 the answer is no, 2 wrong usage, 3 error, 4 corruption, 5 locked by another process.
 #[derive(Debug, Parser)]
 #[command(name = "seekfs", version, propagate_version = true, max_term_width = 100)]
 struct Cli {
-    /// What to log on standard error, as in RUST_LOG: `info`, `seekfs=debug`. Without it and RUST_LOG: warnings
+    /// The log filter for standard error, as in RUST_LOG: `info`, `seekfs=debug` [default: RUST_LOG, else warnings]
     #[arg(long, global = true, value_name = "FILTER", value_parser = lsfs_terminal::log::parse_filter)]
     log: Option<String>,
     #[command(flatten)]
@@ -95,7 +96,7 @@ struct NamespaceArg {
 struct ViewArgs {
     #[command(flatten)]
     namespace: NamespaceArg,
-    /// The version, such as v-12, or the name of a pin [default: the present one]
+    /// The version, such as v-12, or the name of a pin [default: the current version]
     #[arg(long, visible_alias = "version", value_name = "VERSION")]
     at: Option<String>,
 }
@@ -148,14 +149,15 @@ pub fn run_as(program: &str, arguments: impl IntoIterator<Item = OsString>) -> E
     }
     let command =
         if arguments.iter().any(|argument| argument == "serve") { Cli::command() } else { command() };
-    let command = lsfs_terminal::variables::apply(command);
+    let command = lsfs_terminal::variables::apply(commands::help_for(commands::running(), command));
     let parse = |arguments: &[OsString]| {
         let parsed = command.clone().try_get_matches_from(arguments);
         parsed.and_then(|matches| Cli::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit())
     };
     let mut cli = parse(&arguments);
     if let Command::Mount(args) = &cli.command {
-        arguments.extend(args.flags(is_helper));
+        let end = arguments.iter().position(|word| word == "--").unwrap_or(arguments.len());
+        arguments.splice(end..end, args.flags(is_helper));
         cli = parse(&arguments);
     }
     let _logging =

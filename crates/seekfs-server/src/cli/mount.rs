@@ -36,16 +36,15 @@ const BUCKET_REQUESTS: u32 = 5000;
 const OF_OTHERS: &str = "_netdev async atime auto default_permissions defaults dev diratime exec group lazytime noatime noauto \
     nodev nodiratime nofail norelatime nosuid nouser owner relatime remount ro rw strictatime suid sync user users";
 
-/// Show a version or a bucket as a read-only file system
+/// Mount a version or a bucket as a read-only file system
 ///
-/// It stays until Ctrl-C, SIGTERM or `fusermount3 -u MOUNTPOINT`. Root needs nothing else, other users need fusermount3. What
-/// was read stays in memory, and on a disk if --cache-l2-segment-path names a directory. If a server has that, it is asked.
+/// The mount stays until Ctrl-C, SIGTERM or `fusermount3 -u MOUNTPOINT`. Users other than root need fusermount3. Data is cached in
+/// memory, and on disk if --cache-l2-segment-path names a directory. If a server uses that directory, reads go through the server.
 ///
 /// A link to seekfs that is named /sbin/mount.seekfs lets `mount -t seekfs NS MOUNTPOINT` and fstab do the same.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_version_flag = true,
-    allow_missing_positional = true,
     after_long_help = "\
 Examples:
   seekfs mount s3://lake/orders /mnt/orders
@@ -56,38 +55,40 @@ Examples:
 )]
 pub(super) struct MountArgs {
     /// A namespace, NAMESPACE/FOLDER, or any bucket as s3://BUCKET/PREFIX [default: each namespace is a folder]
+    // A single operand is the mount point. clap's `allow_missing_positional` would refuse flags between the two.
     #[arg(value_name = "NS")]
-    namespace: Option<String>,
-    /// An empty directory
-    mountpoint: PathBuf,
-    /// The version, such as 12, or the name of a pin [default: the present one, and it stays]
+    first: Option<PathBuf>,
+    /// An empty directory; required
+    #[arg(value_name = "MOUNTPOINT", required_unless_present = "first")]
+    second: Option<PathBuf>,
+    /// The version, such as 12, or the name of a pin [default: the version that is current at mount time]
     #[arg(long, visible_alias = "at", value_name = "VERSION", conflicts_with = "follow")]
     version: Option<String>,
-    /// Go to each next version; open files keep their bytes
+    /// Switch to each new version; open files keep their contents
     #[arg(long)]
     follow: bool,
-    /// Return when the tree is there, and go on in the background
+    /// Return once mounted, and continue in the background
     #[arg(long)]
     detach: bool,
-    /// Where it logs after --detach [default: syslog]
+    /// The log file after --detach [default: syslog]
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
-    /// Let other users in, as far as the permissions of the files allow
+    /// Allow access by other users, subject to the files' permissions
     #[arg(long)]
     allow_other: bool,
-    /// The user that has all files [default: who mounts]
+    /// The owner of all files [default: the user who mounts]
     #[arg(long)]
     uid: Option<u32>,
-    /// Their group
+    /// The group of all files
     #[arg(long)]
     gid: Option<u32>,
-    /// Let no file be run as a program
+    /// Do not allow files to be executed
     #[arg(long)]
     noexec: bool,
-    /// How long a read waits for the store before it fails with EIO [default: 30s]
+    /// How long a read waits for the object store before it fails with EIO [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     deadline: Option<Duration>,
-    /// Any flag as fstab has it: follow,allow_other,config=FILE
+    /// Flags as mount options, as in fstab: follow,allow_other,config=FILE
     #[arg(short, value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
     // mount(8) passes them on.
@@ -124,14 +125,17 @@ impl MountArgs {
     }
 
     fn mount_options(&self) -> MountOptions {
+        let mut operands = self.first.iter().chain(&self.second).rev();
+        let path = operands.next().cloned().unwrap_or_default();
+        let namespace = operands.next().map(|name| name.to_string_lossy().into_owned());
         // mount(8) makes a path of a name if the working directory has something of that name.
         let name = |named: &String| match named.starts_with('/') && !self.options.is_empty() {
             true => named.rsplit('/').next().unwrap_or_default().to_string(),
             false => named.clone(),
         };
         MountOptions {
-            ns: self.namespace.as_ref().map(name).filter(|name| name != ALL),
-            path: self.mountpoint.clone(),
+            ns: namespace.as_ref().map(name).filter(|name| name != ALL),
+            path,
             version: self.version.clone(),
             follow: self.follow,
             allow_other: self.allow_other,
@@ -274,4 +278,31 @@ fn detach() -> anyhow::Result<()> {
     // The exit code says whether it is mounted.
     let _unheard = output::print(&said);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::cli::{Cli, Command};
+
+    #[test]
+    fn flags_stand_before_between_and_after_the_operands() {
+        let parse = |line: &str| match Cli::try_parse_from(format!("seekfs mount {line}").split(' ')) {
+            Ok(Cli { command: Command::Mount(args), .. }) => Some(args.mount_options()),
+            _ => None,
+        };
+        for (line, namespace) in [
+            ("--follow ns mnt", Some("ns")),
+            ("ns --follow mnt", Some("ns")),
+            ("ns --store dir mnt --follow", Some("ns")),
+            ("--follow mnt", None),
+            ("mnt --follow", None),
+        ] {
+            let options = parse(line).unwrap();
+            assert_eq!((options.ns.as_deref(), options.path.to_str()), (namespace, Some("mnt")), "{line}");
+            assert!(options.follow, "{line}");
+        }
+        assert!(parse("--follow").is_none() && parse("a b c").is_none());
+    }
 }

@@ -11,7 +11,8 @@ use crate::node::NodeStore;
 
 /// The directory or the bucket with the objects of the first of these nodes that answers.
 pub(super) async fn objects(servers: &str) -> anyhow::Result<String> {
-    let addresses = servers.split(',').map(parse_address).collect::<Result<Vec<_>, _>>();
+    let addresses = servers.trim_end().trim_end_matches(',').split(',');
+    let addresses = addresses.map(parse_address).collect::<Result<Vec<_>, _>>();
     let addresses = addresses.map_err(|reason| WrongUsage(format!("--server {servers}: {reason}")))?;
     seekfs::store::install_cryptography();
     // It speaks no TLS, so it must work on a system without certificates.
@@ -40,7 +41,7 @@ pub(super) async fn objects(servers: &str) -> anyhow::Result<String> {
     };
     if matches!(answer.status().as_u16(), 400 | 401 | 403) {
         anyhow::bail!(
-            "the node on {address} has TLS or rules, and does not say where its objects are: name its store, or the folder `objects` in its \
+            "the node on {address} has TLS or ACLs, and does not say where its objects are: name its store, or the folder `objects` in its \
              data directory, with --s3-endpoint. Without TLS, an admin's token in PROGLOG_TOKEN works, too"
         );
     }

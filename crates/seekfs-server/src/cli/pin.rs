@@ -7,7 +7,7 @@ use lsfs_terminal::output;
 use super::ViewArgs;
 use super::settings::Settings;
 
-/// Keep a version under a name, or show what is kept
+/// Pin a version under a name, or list the pins
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -15,14 +15,14 @@ Examples:
   seekfs pin --ns training run-7 --at v-12
   seekfs pin --ns training run-7 --remove")]
 pub(super) struct PinArgs {
-    /// The name. Without one, all are shown
+    /// The pin's name [default: list all pins]
     name: Option<String>,
     #[command(flatten)]
     view: ViewArgs,
-    /// Let the version go
+    /// Delete the pin
     #[arg(long, requires = "name", conflicts_with = "at")]
     remove: bool,
-    /// What is kept, as one JSON object
+    /// Print the pins as one JSON object
     #[arg(long, conflicts_with = "name")]
     json: bool,
 }

@@ -10,7 +10,7 @@ use super::{NamespaceArg, version_of};
 
 /// Publish the files of an older version again
 ///
-/// The new version has the same files, and nothing is sent. Those between them stay as they are.
+/// The new version has the same files, and nothing is uploaded. The versions in between stay.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_version_flag = true,

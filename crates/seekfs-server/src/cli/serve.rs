@@ -41,11 +41,11 @@ const STOP_TIME: Duration = Duration::from_secs(10);
 
 /// Serve the files of all namespaces over HTTP, and as buckets of S3
 ///
-/// S3 clients name its address as their endpoint. A bucket is a namespace, and NS.v12 one of its versions; --api-objects adds buckets
-/// of the store as they are. With --api-tokens, the access key names a token and the secret is it.
+/// S3 clients use the server's address as their endpoint. A bucket is a namespace, and NS.v12 one of its versions; --api-objects adds
+/// plain buckets of the object store. With --api-tokens, the access key is a token's name, and the secret key is the token.
 ///
-/// A browser finds the console at the same address. What was read stays in memory, and on a disk if --cache-l2-segment-path names a directory. Ctrl-C and SIGTERM stop it in good
-/// order.
+/// The web console has the same address. Data is cached in memory, and on disk if --cache-l2-segment-path names a directory. Ctrl-C and
+/// SIGTERM shut the server down gracefully.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -126,7 +126,7 @@ pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyh
     };
     let place = runtime.block_on(settings.place())?;
     if let Some(directory) = config.store_directory().filter(|directory| !directory.exists()) {
-        tracing::warn!("{} is not there yet; seekfs publish makes it", directory.display());
+        tracing::warn!("{} does not exist yet; `lsfs publish` creates it", directory.display());
     }
     let (store, buckets) = (runtime.block_on(settings.store_for_cache())?, config.open_buckets()?);
     let listener = runtime.block_on(listen(&config))?;

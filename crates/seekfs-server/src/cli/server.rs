@@ -17,7 +17,7 @@ use crate::config::Config;
 /// Files that are read at the same time.
 const AT_ONCE: usize = 8;
 
-/// Ask whether the server runs, and whether its store answers
+/// Check that the server runs and its object store responds
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -25,7 +25,7 @@ Examples:
   seekfs health --api-listen 10.0.0.5:7070")]
 pub(super) struct HealthArgs {}
 
-/// Let the server read files, so that they are in its cache
+/// Prefetch files into the server's cache
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -33,7 +33,7 @@ Examples:
   seekfs warm --ns training images/ --at v-12
   seekfs warm --ns training --config /etc/seekfs.toml")]
 pub(super) struct WarmArgs {
-    /// Only paths that begin with this
+    /// Only paths with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     #[command(flatten)]
@@ -88,7 +88,7 @@ impl Server {
 pub(super) async fn health(settings: &Settings, _: &HealthArgs) -> anyhow::Result<()> {
     let server = Server::new(settings)?;
     server.get("/healthz", &[]).await?;
-    server.get("/readyz", &[]).await.context("the server runs, but its store does not answer")?;
+    server.get("/readyz", &[]).await.context("the server runs, but its object store does not answer")?;
     output::print(b"ok\n")
 }
 

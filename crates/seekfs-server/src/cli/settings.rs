@@ -42,7 +42,7 @@ impl Args for Settings {
             .long("server")
             .env("PROGLOG_SERVER")
             .value_name("HOST:PORT")
-            .help("The node on this machine whose store is used, if none is named [default: that of the file, else 127.0.0.1:8400]");
+            .help("The node on this machine whose object store is used, if none is named [default: the node of the configuration file, else 127.0.0.1:8400]");
         let store = Arg::new("store")
             .long("store")
             .env("SEEKFS_STORE")
@@ -176,8 +176,8 @@ impl Settings {
         let namespace = self.namespace(name).await?;
         if namespace.is_of_cluster().await? {
             return Err(WrongUsage(format!(
-                "the namespace {name} holds the old records of a cluster, and only its nodes may change it; choose another --ns. If that \
-                 cluster is gone for good, `seekfs delete --of-cluster` removes them"
+                "the namespace {name} holds the tiered records of a cluster, and only its nodes may change it; choose another --ns. If that \
+                 cluster is gone for good, `lsfs seekfs delete --of-cluster` removes them"
             ))
             .into());
         }

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::ViewArgs;
 use super::settings::Settings;
 
-/// Show a version, or a file of it
+/// Show the metadata of a version or of a file
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -21,7 +21,7 @@ pub(super) struct StatArgs {
     path: Option<String>,
     #[command(flatten)]
     view: ViewArgs,
-    /// As one JSON object
+    /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
 }

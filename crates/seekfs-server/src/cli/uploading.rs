@@ -29,7 +29,7 @@ pub(super) async fn unless_stopped<T>(
         () = stopped => Err(anyhow!("stopped before anything was published; the same command reuses the files that have arrived")),
     };
     if timeout(ABORT_TIME, publisher.settle()).await.is_err() {
-        tracing::warn!("multipart uploads are left in the object store; `seekfs gc` aborts them");
+        tracing::warn!("multipart uploads are left in the object store; `lsfs seekfs gc` aborts them");
     }
     done
 }

@@ -22,7 +22,7 @@ Examples:
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     view: ViewArgs,
-    /// One JSON object: the version, the number of files, and the damage
+    /// Print one JSON object: the version, the number of files, and the corruption found
     #[arg(long)]
     json: bool,
 }
@@ -61,7 +61,7 @@ pub(super) async fn run(settings: &Settings, args: &VerifyArgs) -> anyhow::Resul
     } else {
         output::show((faults.join("\n") + "\n").as_bytes())?;
     }
-    let advice = "`seekfs publish --again` uploads or adopts everything again";
+    let advice = "`lsfs publish --again` uploads or adopts everything again";
     match faults.len() {
         0 => Ok(()),
         count => {

@@ -20,10 +20,10 @@ Examples:
 pub(super) struct VersionsArgs {
     #[command(flatten)]
     namespace: NamespaceArg,
-    /// At most this many
+    /// List at most this many versions
     #[arg(long, value_name = "N", default_value_t = 20)]
     count: usize,
-    /// One JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
 }

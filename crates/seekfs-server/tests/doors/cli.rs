@@ -374,7 +374,7 @@ fn without_a_store_files_go_to_the_node_on_this_machine() {
     let secured = listener.local_addr().unwrap().to_string();
     let refusing = axum::Router::new().fallback(async || axum::http::StatusCode::UNAUTHORIZED);
     runtime.spawn(async move { axum::serve(listener, refusing).await });
-    assert!(String::from_utf8_lossy(&run("ls", &secured).2).contains("has TLS or rules"));
+    assert!(String::from_utf8_lossy(&run("ls", &secured).2).contains("has TLS or ACLs"));
     let (code, _, err) = run("ls", "127.0.0.1:1");
     assert!(code == 2 && String::from_utf8(err).unwrap().contains("lsfs up"));
 }

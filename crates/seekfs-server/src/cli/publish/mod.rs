@@ -38,9 +38,9 @@ const LARGE_BYTES: u64 = 1 << 20;
 /// Publish a directory or a file
 ///
 /// The new version has the files and folders of the directory, and no others. Readers see it all at once. Unchanged files are not read
-/// again, and bytes that the namespace has are not sent again. Earlier versions stay as they are, until `seekfs gc` removes them.
+/// again, and bytes that the namespace has are not sent again. Earlier versions stay as they are, until `lsfs seekfs gc` removes them.
 ///
-/// A link becomes what it leads to. If anything cannot be published, such as a socket or a file that keeps changing, nothing is.
+/// Symbolic links are followed. If anything cannot be published, such as a socket or a file that keeps changing, nothing is published.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -50,20 +50,20 @@ Examples:
   seekfs publish . --ns site --exclude .git --exclude '*.tmp'
   seekfs publish --adopt s3://lake/orders --ns orders")]
 pub(super) struct PublishArgs {
-    /// The directory. A single file is added to the others
+    /// The directory. A single file is added to the files of the current version
     path: PathBuf,
-    /// PATH is s3://BUCKET/PREFIX: name its objects where they are. They are read once, and not copied
+    /// PATH is s3://BUCKET/PREFIX: reference its objects in place. They are read once, and not copied
     #[arg(long)]
     adopt: bool,
     #[command(flatten)]
     namespace: NamespaceArg,
-    /// The folder in the namespace. Only what is in it is replaced
+    /// The folder in the namespace; only its contents are replaced
     #[arg(long, value_name = "FOLDER")]
     to: Option<String>,
     /// Keep files that are not in the directory
     #[arg(long)]
     keep: bool,
-    /// Leave out what matches, as in .gitignore: `*.tmp`, `cache/`, `/logs/**/*.gz`. It can be given several times
+    /// Exclude matching paths, as in .gitignore: `*.tmp`, `cache/`, `/logs/**/*.gz`; may be repeated
     #[arg(long, value_name = "PATTERN", value_parser = Exclusion::parse)]
     exclude: Vec<Exclusion>,
     /// Leave out broken links, links to parent folders, special files and node directories, with a warning
@@ -72,7 +72,7 @@ pub(super) struct PublishArgs {
     /// Read all files, also those whose size, times and inode are as at the last publish
     #[arg(long)]
     checksum: bool,
-    /// Upload everything, also what did not change: for a store that has lost or damaged files
+    /// Upload unchanged files too, for an object store that has lost or corrupted files
     #[arg(long)]
     again: bool,
     #[command(flatten)]

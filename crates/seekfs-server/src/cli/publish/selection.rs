@@ -116,7 +116,7 @@ impl<'a, T> Selection<'a, T> {
         );
         if self.files.is_empty() {
             return Err(WrongUsage(format!(
-                "there are no files in {source}; if the whole namespace is meant to go, use `seekfs delete`"
+                "there are no files in {source}; if the whole namespace is meant to go, use `lsfs seekfs delete`"
             ))
             .into());
         }
