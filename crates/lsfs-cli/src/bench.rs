@@ -14,10 +14,10 @@ use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::stop::StopRequest;
 use serde::Serialize;
 
-/// Measure this disk and the engine on it, side by side
+/// Benchmark a disk, and the storage engine on that disk
 ///
-/// Writes into a new directory inside of DIR and removes it at the end, also after Ctrl-C. Figures mean something on a
-/// machine that does nothing else; run it several times.
+/// The command writes into a new directory inside DIR and removes it at the end, also after Ctrl-C. Run it several times, on an idle
+/// machine.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -26,16 +26,16 @@ Examples:
 pub(crate) struct BenchArgs {
     /// A directory on the disk to measure
     dir: PathBuf,
-    /// How long it takes in all, in seconds
+    /// The total duration, in seconds
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// The largest file it writes; twice as much must be free
+    /// The size of the largest test file; twice as much must be free
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = parse_size)]
     size: ByteSize,
-    /// Threads of the many-writers case
+    /// The number of threads in the concurrent test
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1024))]
     threads: u32,
-    /// One JSON object
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }

@@ -20,11 +20,10 @@ use crate::exit::{DamageFound, WrongUsage};
 use crate::log_reader::{LogReader, OpenDirectory};
 use crate::wait_for_log::{Waited, is_vacant, wait_for_log};
 
-/// Print records, one a line
+/// Print the records of a record stream, one per line
 ///
-/// Reads beside a writer, on a read-only file system, and what is intact of a damaged stream. Prints durable records
-/// only; of a mapped log, also records that are not durable yet. A payload that holds `\n` takes several lines; --json
-/// keeps them apart.
+/// The command works while a writer runs, on a read-only file system, and on the intact part of a corrupt stream. It prints only
+/// durable records, except for a memory-mapped log. A payload that contains `\n` takes several lines; --json keeps records apart.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -36,22 +35,22 @@ pub(crate) struct CatArgs {
     /// Index of the first record printed [default: the oldest; with --reverse the newest]
     #[arg(long, value_name = "N")]
     from: Option<u64>,
-    /// Only the newest N records; with --follow, go on from there
+    /// Print only the newest N records; with --follow, continue from there
     #[arg(long, short = 'n', value_name = "N", conflicts_with = "from")]
     last: Option<u64>,
     /// Print at most this many records
     #[arg(long, value_name = "N", default_value_t = u64::MAX, hide_default_value = true)]
     count: u64,
-    /// From the newest to the oldest
+    /// Print from the newest record to the oldest
     #[arg(long)]
     reverse: bool,
-    /// Wait for new records at the end, until Ctrl-C; also for the stream, if there is none yet
+    /// Wait for new records until Ctrl-C, also if the stream does not exist yet
     #[arg(long, short, conflicts_with = "reverse")]
     follow: bool,
-    /// Go on after lost records, and name them on standard error; exit code 4 if no repair has named them yet
+    /// Continue after lost records, and list them on standard error; exit with 4 if no repair has recorded them yet
     #[arg(long, conflicts_with = "reverse")]
     skip_lost: bool,
-    /// One JSON object a line: index, type, and payload, or payload_base64 if it is not UTF-8
+    /// Print one JSON object per line: index, type, and payload, or payload_base64 if the payload is not UTF-8
     #[arg(long)]
     json: bool,
 }
@@ -162,7 +161,10 @@ fn follow(args: &CatArgs, printer: &mut Printer) -> anyhow::Result<bool> {
         if ended? == Ended::Asked {
             return Ok(has_new_damage);
         }
-        say(printer, &format!("{} was removed or replaced; going on with the new one", args.dir.display()))?;
+        say(
+            printer,
+            &format!("{} was removed or replaced; continuing with the new one", args.dir.display()),
+        )?;
         is_first = false;
     }
 }

@@ -18,13 +18,13 @@ use crate::exit::DamageFound;
 /// How often the clerks are asked whether they are well.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Keep the indexes and statistics of streams, beside their writers
+/// Maintain the indexes and statistics of streams while their writers run
 ///
-/// Follows each stream and writes, beside each segment, where its records begin (`.idx`) and what it holds (`.stats`).
-/// Readers are faster with them and right without them: a clerk may be killed, restarted or never run. Takes no lock that
-/// a writer or reader minds; one clerk for a stream at a time.
+/// The command follows each stream, and writes an index (`.idx`) and statistics (`.stats`) for each segment. They only speed up
+/// readers, so the command may be killed, restarted or never run. It blocks no writer or reader. A stream has at most one clerk at a
+/// time.
 ///
-/// Ctrl-C, SIGTERM and SIGHUP end it in good order; the exit code is 0, or 4 if it met damage.
+/// Ctrl-C, SIGTERM and SIGHUP stop it gracefully. The exit code is 0, or 4 if it found corruption.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -34,7 +34,7 @@ pub(crate) struct ClerkArgs {
     /// The directories of the streams
     #[arg(required = true, value_name = "DIR")]
     dirs: Vec<PathBuf>,
-    /// Index what is durable now, and end
+    /// Index the records that are durable now, and exit
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -43,9 +43,8 @@ pub(crate) struct ClerkArgs {
 
 /// Rebuild the index and statistics of a stream
 ///
-/// For when `lsfs verify --index` finds them wrong. What is there is removed first; nothing else is changed, and the
-/// stream may be written and read meanwhile. Exit code 4 if the stream is damaged: then the records before the damage are
-/// indexed.
+/// Use this when `lsfs verify --index` reports errors. The old index files are deleted first and nothing else is changed, so the stream
+/// may be written and read meanwhile. If the stream is corrupt, the records before the corruption are indexed, and the exit code is 4.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

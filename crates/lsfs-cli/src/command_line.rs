@@ -1,7 +1,7 @@
 //! All subcommands of `lsfs`, also those that products define. Help, completions and man pages come from here.
 
 use clap::{CommandFactory, Parser, Subcommand};
-use lsfs_terminal::log;
+use lsfs_terminal::{commands, log};
 
 use crate::products::PRODUCTS;
 use crate::{
@@ -17,33 +17,35 @@ const HELP: &str = "{about}\n\n{usage-heading} {usage}{after-help}\n\nOptions:\n
 /// In groups, which clap cannot make. A test checks that none is missing.
 const COMMANDS: &str = "\
 A running node:
-  up        Start one: records, files and a console, on one port
-  status    Say whether the cluster is healthy
-  produce   Append lines to a topic
-  consume   Print the records of a topic
-  topics    Show, make and change topics
-  groups    Show and move consumer groups
-  schemas   Show, register and check schemas
-  cluster   Show and change which node has what
-  publish   Make a directory the next version of a namespace
-  mount     Show published files and old records as a file system
-  backup    Copy its directory
-  config    Print all settings, and where each comes from
-  And: tables, transactions
+  up            Start a node (a Kafka broker)
+  status, top   Check the cluster's health; watch its rates and lag
+  produce       Write lines, CSV or JSON to a topic
+  consume       Print the records of topics
+  topics        List, create, alter and delete topics
+  groups        Show consumer groups and reset their offsets
+  schemas       List, register and check schemas
+  tables        Show and update the Iceberg tables of topics
+  transactions  List and abort transactions
+  cluster       Show and change nodes, replicas and leaders
+  user, acl     Manage users and ACLs
+  cert, quota   Create TLS certificates; limit byte rates
+  profile       Save connection settings, and switch between clusters
+  publish       Publish a directory as the next version of a namespace
+  mount         Mount published files and tiered storage, read-only
+  backup        Back up a node's data directory
+  config        Print all settings, with the source of each
 
 Directories, without a node:
-  inspect   Say what a directory is
-  verify    Read every byte, and name what is damaged
-  repair    Repair it
-  recover   Make a node from the store of a cluster that is lost
-  record    Append lines to a record stream
-  cat       Print them
-  And: data, state, dump, truncate, purge, index, clerk, bench
+  inspect       Show the kind, size and health of a directory
+  verify        Verify all checksums, and report corruption
+  repair        Repair a corrupt directory
+  recover       Restore a lost cluster from its object store
+  And: record, cat, data, state, dump, truncate, purge, index, clerk, bench
 
 Products, also under their own names:
-  kvs       A key-value store
-  proglog   Users, ACLs, certificates and observers
-  seekfs    Versions of files, caches and S3
+  kvs           An embedded key-value store
+  proglog       More broker commands, such as observer and fsck
+  seekfs        Versioned files, caches and S3
 
 For your shell: completions, man. `lsfs COMMAND --help` has examples.
 Exit codes: 0 done, 1 the answer is no, 2 wrong usage, 3 error, 4 corruption,
@@ -54,10 +56,10 @@ Exit codes: 0 done, 1 the answer is no, 2 wrong usage, 3 error, 4 corruption,
 #[command(name = "lsfs", version, propagate_version = true, max_term_width = 100)]
 #[command(long_version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("LSFS_BUILT_COMMIT"), ")"))]
 pub(crate) struct Cli {
-    /// What to log on standard error, as in RUST_LOG: `info`, `lsfs=debug`. Without it and RUST_LOG: warnings.
+    /// The log filter for standard error, as in RUST_LOG: `info`, `lsfs=debug` [default: RUST_LOG, else warnings]
     #[arg(long, global = true, value_name = "FILTER", value_parser = log::parse_filter)]
     pub(crate) log: Option<String>,
-    /// The form of the log: lines of text, or one JSON object a line.
+    /// The log format: text, or one JSON object per line
     #[arg(long, global = true, env = "LSFS_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
     pub(crate) log_format: log::Format,
     #[command(subcommand)]
@@ -66,13 +68,13 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Start a node, with everything at its default
+    /// Start a node (a Kafka broker)
     ///
-    /// Every Kafka and gRPC client can use it, and so can `lsfs produce` and `lsfs consume`. A browser finds the console on the same port.
-    /// That also serves what `lsfs publish` has published, and the files of old records, over HTTP and to S3 clients.
+    /// One port serves Kafka and gRPC clients, HTTP and the web console. It also serves published files and the files of tiered
+    /// storage, over HTTP and to S3 clients.
     ///
-    /// The data is in ./lsfs-data. A setting comes from the command line, else from the environment, else from the configuration
-    /// file: `lsfs config` shows all. Ctrl-C and SIGTERM stop it in good order.
+    /// The data directory is ./lsfs-data. A flag overrides its environment variable, which overrides the configuration file; `lsfs
+    /// config` shows all settings. Ctrl-C and SIGTERM shut the node down gracefully.
     #[command(after_long_help = "\
 Examples:
   lsfs up
@@ -95,11 +97,22 @@ Examples:
     #[command(alias = "table")]
     Tables(proglog::cli::TableArgs),
     Cluster(proglog::cli::ClusterArgs),
+    Top(proglog::cli::TopArgs),
+    #[command(alias = "users")]
+    User(proglog::cli::UserArgs),
+    #[command(alias = "acls")]
+    Acl(proglog::cli::AclArgs),
+    #[command(alias = "certs")]
+    Cert(proglog::cli::CertArgs),
+    #[command(alias = "quotas")]
+    Quota(proglog::cli::QuotaArgs),
+    #[command(alias = "profiles")]
+    Profile(proglog::cli::ProfileArgs),
     Recover(proglog::cli::RecoverArgs),
-    /// Print all settings, and where each comes from
+    /// Print all settings, with the source of each
     ///
-    /// It takes the flags of `lsfs up`, and shows what that would use. What it prints is a configuration file in which all defaults are
-    /// comments. Secrets are hidden: fill them in, or the file is refused.
+    /// The command takes the flags of `lsfs up`, and shows the settings that the node would use. The output is a configuration file in
+    /// which the defaults are comments. Secrets are hidden: fill them in, or the file is refused.
     #[command(after_long_help = "\
 Examples:
   lsfs config
@@ -131,29 +144,10 @@ pub(crate) fn command() -> clap::Command {
     let of_files = seekfs.get_subcommands().filter(|command| OF_FILES.contains(&command.get_name()));
     Cli::command()
         .subcommands(of_files.map(|command| command.clone().args(settings())))
-        .mut_subcommands(with_own_examples)
+        .mut_subcommands(|command| commands::help_for("lsfs", command))
         .subcommands(PRODUCTS.iter().map(|product| (product.command)()))
         .help_template(HELP)
         .after_help(COMMANDS)
-}
-
-/// Products write their own name into their examples.
-fn with_own_examples(command: clap::Command) -> clap::Command {
-    const NAMES: [(&str, &str); 8] = [
-        ("/var/lib/proglog", "/var/lib/lsfs"),
-        ("proglog topic", "lsfs topics"),
-        ("proglog group", "lsfs groups"),
-        ("proglog transaction", "lsfs transactions"),
-        ("proglog schema", "lsfs schemas"),
-        ("proglog table", "lsfs tables"),
-        ("proglog ", "lsfs "),
-        ("seekfs ", "lsfs "),
-    ];
-    let Some(examples) = command.get_after_long_help().map(ToString::to_string) else {
-        return command.mut_subcommands(with_own_examples);
-    };
-    let examples = NAMES.iter().fold(examples, |text, (theirs, ours)| text.replace(theirs, ours));
-    command.after_long_help(examples).mut_subcommands(with_own_examples)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use clap_complete::env::Shells;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate};
 use kvs::KvReader;
 use lsfs_terminal::output;
-use proglog::cli::{group_names, topic_names};
+use proglog::cli::{group_names_in, profile_names, topic_names_in};
 
 /// The shell sets it when it asks.
 const VARIABLE: &str = "LSFS_COMPLETE";
@@ -18,7 +18,7 @@ const KEYS_MAX: usize = 200;
 
 /// Print a completion script for a shell
 ///
-/// It also completes the topics and groups of the node that runs, and the keys of a store.
+/// The script also completes topics, consumer groups, profiles, and the keys of a key-value store.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -29,7 +29,7 @@ pub(crate) struct CompletionsArgs {
     /// The shell
     #[arg(value_parser = PossibleValuesParser::new(Shells::builtins().names()))]
     shell: String,
-    /// The command: this one, or a link to it
+    /// The command to complete: lsfs, or a link to lsfs
     #[arg(default_value = "lsfs", value_parser = ["lsfs", "kvs", "proglog", "seekfs"])]
     command: String,
 }
@@ -54,9 +54,13 @@ fn with_names(command: Command, above: &str) -> Command {
         let names: fn(&OsStr) -> Vec<String> = match (above.trim_end_matches('s'), argument.get_id().as_str())
         {
             (_, "topic") | ("topic", "name") if name != "create" => {
-                |_| topic_names(flag("--server").as_deref())
+                |_| topic_names_in(flag("--server").as_deref(), flag("--profile").as_deref())
             }
-            (_, "group") | ("group", "name") => |_| group_names(flag("--server").as_deref()),
+            (_, "group") | ("group", "name") => {
+                |_| group_names_in(flag("--server").as_deref(), flag("--profile").as_deref())
+            }
+            (_, "profile") => |_| profile_names(),
+            ("profile", "name") if name != "create" => |_| profile_names(),
             (_, "key" | "prefix") if above == "kvs" => |prefix| keys(prefix).unwrap_or_default(),
             _ => return argument,
         };

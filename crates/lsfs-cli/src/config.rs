@@ -22,7 +22,7 @@ const HIDDEN: &str = "(hidden)";
 pub(crate) struct ConfigArgs {
     #[command(flatten)]
     up: UpArgs,
-    /// One JSON object for each setting
+    /// Print one JSON object per setting
     #[arg(long, help_heading = None)]
     json: bool,
 }
@@ -84,7 +84,7 @@ pub(crate) fn run(ConfigArgs { up, json }: ConfigArgs, matches: &ArgMatches) -> 
                 "keys",
                 Some(Value::Table(stores.collect())),
                 source,
-                "Stores of kvs that the console shows: [keys] NAME = DIR",
+                "Key-value stores that the console shows: [keys] NAME = DIR",
             ),
             (
                 "observers",

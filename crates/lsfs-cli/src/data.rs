@@ -54,15 +54,15 @@ Examples:
   lsfs data write film < film.mkv
   lsfs data write --resume film < film.mkv   after an interruption")]
 struct WriteArgs {
-    /// The data stream's directory; created if it is missing
+    /// The data stream's directory; created if missing
     dir: PathBuf,
     /// Continue an interrupted write: skip as much of the input as is already durable
     #[arg(long)]
     resume: bool,
-    /// Write the input after what is there
+    /// Append the input to the existing data
     #[arg(long, conflicts_with = "resume")]
     append: bool,
-    /// Set a mark each time this much was written
+    /// Set a durable mark after each so many bytes
     #[arg(long, value_name = "SIZE", default_value = "8MiB", value_parser = parse_mark_every)]
     mark_every: ByteSize,
     #[command(flatten)]

@@ -13,8 +13,8 @@ use serde::Serialize;
 
 /// Show the bytes of a file, field by field
 ///
-/// Each field of docs/format.md with its position, bytes, name and meaning, and whether checksums fit. Damaged and
-/// foreign bytes are shown too; nothing is locked or changed.
+/// The output has each field of docs/format.md with its position, bytes, name and meaning, and says whether checksums match. Corrupt
+/// and unknown bytes are shown too. Nothing is locked or changed.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -23,10 +23,10 @@ Examples:
 pub(crate) struct DumpArgs {
     /// Any file that lsfs, kvs or a Raft log has written
     file: PathBuf,
-    /// Only this block; 0 is the file header
+    /// Show only this block; 0 is the file header
     #[arg(long, value_name = "N")]
     block: Option<u32>,
-    /// One JSON object a line for each part of the file
+    /// Print one JSON object per part of the file
     #[arg(long)]
     json: bool,
 }

@@ -25,7 +25,7 @@ impl Gate for Users {
     }
 
     fn advice(&self) -> &'static str {
-        "S3 clients sign with what `proglog user s3-key NAME` prints"
+        "S3 clients sign with what `lsfs user s3-key NAME` prints"
     }
 
     fn shows(&self, request: &Extensions, signer: Option<&str>, bucket: &str) -> bool {

@@ -15,6 +15,7 @@ mod data;
 mod dump;
 mod exit;
 mod files;
+mod flag_order;
 mod inspect;
 mod keys;
 mod log_reader;
@@ -56,11 +57,30 @@ fn main() -> ExitCode {
         return (product.run)(arguments.split_off(1));
     }
     let command = variables::apply(command_line::command());
-    let matches = command.try_get_matches_from(&arguments).unwrap_or_else(|error| {
+    let parse = |arguments: &[OsString]| command.clone().try_get_matches_from(arguments);
+    let mut parsed = parse(&arguments);
+    if parsed.as_ref().is_err_and(clap::Error::use_stderr)
+        && let Some(reordered) = flag_order::with_flags_last(&command, &arguments)
+    {
+        (parsed, arguments) = (parse(&reordered), reordered);
+    }
+    let matches = parsed.unwrap_or_else(|error| {
         let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
-        let is_of_kafka = ["-", "produce", "consume", "topic", "group", "transaction", "cluster", "status"]
-            .iter()
-            .any(|start| word.starts_with(start));
+        let is_of_kafka = [
+            "-",
+            "produce",
+            "consume",
+            "top",
+            "group",
+            "transaction",
+            "cluster",
+            "status",
+            "acl",
+            "user",
+            "quota",
+        ]
+        .iter()
+        .any(|start| word.starts_with(start));
         if is_of_kafka { hints::for_kafka_users(error) } else { error }.exit()
     });
     match matches.subcommand_name() {
@@ -84,6 +104,12 @@ fn main() -> ExitCode {
         Command::Schemas(args) => return proglog::cli::report(LSFS, args.run()),
         Command::Transactions(args) => return proglog::cli::report(LSFS, args.run()),
         Command::Cluster(args) => return run_as(LSFS, OfNode::Cluster(args)),
+        Command::Top(args) => return run_as(LSFS, OfNode::Top(args)),
+        Command::User(args) => return run_as(LSFS, OfNode::User(args)),
+        Command::Acl(args) => return run_as(LSFS, OfNode::Acl(args)),
+        Command::Cert(args) => return run_as(LSFS, OfNode::Cert(args)),
+        Command::Quota(args) => return proglog::cli::report(LSFS, args.run()),
+        Command::Profile(args) => return proglog::cli::report(LSFS, args.run()),
         Command::Recover(args) => return run_as(LSFS, OfNode::Recover(args)),
         Command::Config(args) => {
             return config::run(args, matches.subcommand_matches("config").unwrap_or(&matches));

@@ -12,7 +12,7 @@ use crate::products::{PRODUCTS, Product};
 Examples:
   lsfs man ~/.local/share/man/man1")]
 pub(crate) struct ManArgs {
-    /// The directory; it is made if it is not there
+    /// The output directory; created if missing
     dir: PathBuf,
 }
 

@@ -37,13 +37,13 @@ enum StateCommand {
 
 /// Replace the state by standard input, durably
 ///
-/// Whenever it is interrupted, the state is either the old or the new one.
+/// The change is atomic: after an interruption, the state is either the old or the new value.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   lsfs state set settings < settings.toml")]
 struct SetArgs {
-    /// The state's directory; created if it is missing
+    /// The state's directory; created if missing
     dir: PathBuf,
     #[command(flatten)]
     summary: SummaryArgs,
@@ -58,7 +58,7 @@ Examples:
 struct GetArgs {
     /// The state's directory
     dir: PathBuf,
-    /// One JSON object: version and state, or state_base64 if it is not UTF-8
+    /// Print one JSON object: version and state, or state_base64 if the state is not UTF-8
     #[arg(long)]
     json: bool,
 }

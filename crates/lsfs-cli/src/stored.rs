@@ -37,8 +37,10 @@ pub(crate) fn verify(
     };
     let mut found = match present {
         Some(view) => {
-            let bar =
-                progress::bar("verifying the store", view.tree().files_from("").map(|file| file.size).sum());
+            let bar = progress::bar(
+                "verifying the object store",
+                view.tree().files_from("").map(|file| file.size).sum(),
+            );
             let found = reading.threads.next().block_on(tier.verify(&view, |bytes| bar.inc(bytes)));
             bar.finish_and_clear();
             found?
@@ -66,7 +68,7 @@ fn say_unread(partitions: usize, own: &Path) {
     if partitions > 0 {
         let (partitions, own) = (counted(partitions as u64, "partition"), own.display());
         eprintln!(
-            "lsfs: old records of {partitions} were not read, since they are not in {own}; name their store with --store"
+            "lsfs: tiered records of {partitions} were not read, since they are not in {own}; name their object store with --store"
         );
     }
 }

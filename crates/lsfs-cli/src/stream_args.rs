@@ -11,7 +11,7 @@ const SEGMENT_SIZE_DEFAULT: &str = "64MiB";
 /// How a stream is written.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct StreamArgs {
-    /// Compression of what is written now; what is there already stays as it is
+    /// The compression of new records; existing records are not rewritten
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     compression: CompressionArg,
     /// Segment files grow up to this size
@@ -21,7 +21,7 @@ pub(crate) struct StreamArgs {
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
 enum CompressionArg {
-    /// As given
+    /// No compression
     #[default]
     None,
     /// Fast, about half the size for text

@@ -13,10 +13,10 @@ use lsfs_tools::place;
 use lsfs_tools::report::records_in_words;
 use serde::Serialize;
 
-/// Remove the newest records: all after a given one
+/// Delete all records of a stream after an index
 ///
-/// They are gone for good when the command ends; the next record gets the index after the last one kept. Needs the
-/// stream for itself.
+/// The records are permanently deleted, and the next record gets the index after the last that is kept. No writer may have the stream
+/// open.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -32,10 +32,10 @@ pub(crate) struct TruncateArgs {
     how: HowArgs,
 }
 
-/// Remove the oldest records: all before a given one
+/// Delete all records of a stream before an index
 ///
-/// They are gone for good when the command ends; space comes back in whole segments. Needs the stream for itself: a
-/// recorder drops old records with its option --keep.
+/// The records are permanently deleted, and disk space is freed in whole segments. No writer may have the stream open; `lsfs record
+/// --keep` deletes old records while it writes.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -63,10 +63,10 @@ struct KeptArgs {
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct HowArgs {
-    /// Only say what would go
+    /// Show what would be deleted, and delete nothing
     #[arg(long, short = 'n')]
     dry_run: bool,
-    /// What went as one JSON object
+    /// Print what was deleted as one JSON object
     #[arg(long)]
     json: bool,
 }

@@ -20,7 +20,7 @@ pub(crate) const LSFS: Program =
 pub(crate) struct UpArgs {
     #[command(flatten)]
     pub(crate) serve: ServeArgs,
-    /// Stores of `kvs` that the console shows to admins, as NAME=DIR,... In the configuration file they are the table `keys`
+    /// Key-value stores that the console shows to admins, as NAME=DIR,... In the configuration file they are the table `keys`
     #[arg(long, env = "LSFS_KEYS", value_name = "STORES", value_delimiter = ',', value_parser = named_store)]
     #[arg(help_heading = None)]
     pub(crate) keys: Vec<(String, PathBuf)>,

@@ -23,7 +23,7 @@ impl Destination {
     /// Takes a new or empty directory outside the source, and closes it to other users.
     pub(super) fn claim(source: &Path, named: &Path) -> anyhow::Result<Destination> {
         let shown = named.display();
-        let failed = || format!("could not make a backup in {shown}");
+        let failed = || format!("could not create a backup in {shown}");
         let dir = resolved(named).with_context(failed)?;
         // A folder of the node may be a link to another disk.
         let mut own =

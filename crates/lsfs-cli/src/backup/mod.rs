@@ -40,24 +40,24 @@ const PASSES_MAX: usize = 100;
 /// Gets the bytes of each piece that is copied, and fails after Ctrl-C.
 type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 
-/// Copy the directory of a node, also while it runs
+/// Back up a node's data directory, also while the node runs
 ///
-/// The copy has every record that the node had acknowledged when the command began, and has not deleted since. It is synced,
-/// verified and closed to other users, and `lsfs up --data-dir` opens it. Damage ends the command with exit code 4, and leaves
-/// no backup without --keep-damaged.
+/// The backup has every record that the node had acknowledged when the command began, and has not deleted since. It is synced, verified
+/// and closed to other users, and `lsfs up --data-dir` opens it. Corruption ends the command with exit code 4, and leaves no backup
+/// without --keep-damaged.
 ///
-/// The node's own object store is copied, too. One that `lsfs up --store` names is not.
+/// The node's local object store is copied too. An object store that `lsfs up --store` names is not.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   lsfs backup lsfs-data /mnt/backups/monday
   lsfs backup --json /var/lib/lsfs /mnt/backups/tuesday")]
 pub(crate) struct BackupArgs {
-    /// The directory of the node
+    /// The node's data directory
     data_dir: PathBuf,
-    /// A new or empty directory outside it
+    /// A new or empty directory outside the data directory
     destination: PathBuf,
-    /// Keep a backup that has damaged records: name them, and exit with 4
+    /// Keep a backup that has corrupt records: list them, and exit with 4
     #[arg(long)]
     keep_damaged: bool,
     /// Print the summary as one JSON object
@@ -156,7 +156,7 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
         return Ok(partitions.len() as u64);
     }
     bail!(
-        "topics were made or deleted, or new transactions were compacted or deleted, during each of {PASSES_MAX} attempts; try again later"
+        "topics were created or deleted, or new transactions were compacted or deleted, during each of {PASSES_MAX} attempts; try again later"
     )
 }
 

@@ -6,12 +6,14 @@ const HEAD: &str = "| command or flag | variable | |\n|---|---|---|\n";
 /// Flags are listed apart from their commands if that saves so many rows.
 const SAVED_ROWS_MIN: usize = 6;
 /// The heading of each set of shared flags, after the program of its first command and its first flag.
-const HEADINGS: [(&str, &str, &str); 9] = [
+const HEADINGS: [(&str, &str, &str); 11] = [
     ("lsfs", "--config-file", "Node flags"),
     ("lsfs", "--quiet", "Summary flags"),
+    ("lsfs", "--json", "JSON of lsfs"),
     ("kvs", "--input-format", "Input flags"),
     ("kvs", "--from", "Listing flags"),
     ("kvs", "--json", "JSON of kvs"),
+    ("proglog profile", "--server", "Profile flags"),
     ("proglog", "--server", "Client flags"),
     ("proglog", "--json", "JSON of proglog"),
     ("seekfs", "--ns", "Namespace flag"),

@@ -352,7 +352,7 @@ fn runbooks_replace_a_disk_and_restore_a_backup() {
     terminal.enter_runbook_step(wait, in_sync);
 
     terminal.lose_disk("NODE");
-    terminal.enter("lsfs status", "not well: NODE is away\n...");
+    terminal.enter("lsfs status", "not well: NODE is down\n...");
     terminal.enter(third, "");
     terminal.enter_runbook_step(wait, in_sync);
     terminal.enter_runbook_step("lsfs cluster rebalance", "");
@@ -380,7 +380,7 @@ fn runbooks_replace_a_disk_and_restore_a_backup() {
     terminal.enter_runbook_step("lsfs topics trim orders --before -100", "");
     terminal.enter("lsfs consume orders | wc -l", "100");
     terminal.enter_runbook_step("lsfs topics alter orders --config retention.ms=7d", "");
-    terminal.enter_runbook_step("lsfs proglog top --once", "");
+    terminal.enter_runbook_step("lsfs top --once", "");
     terminal.enter_runbook_step("lsfs proglog observer list", "");
     terminal.enter_runbook_step("lsfs tables", "");
     terminal.enter_runbook_step("lsfs transactions", "");

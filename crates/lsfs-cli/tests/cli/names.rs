@@ -30,13 +30,23 @@ fn it_is_what_it_is_called() {
 #[test]
 fn advice_names_a_command_that_is_installed() {
     let (_scratch, out) = Scratch::with_path("certs");
-    lsfs!("proglog", "cert", "server", "--name", "a", "--out", &out).run().says(&["`lsfs proglog cert ca "]);
+    lsfs!("proglog", "cert", "server", "--name", "a", "--out", &out).run().says(&["`lsfs cert ca "]);
+    lsfs!("cert", "server", "--name", "a", "--out", &out).run().says(&["`lsfs cert ca "]);
     lsfs!("cert", "server", "--name", "a", "--out", &out).named("proglog").run().says(&["`proglog cert ca "]);
 }
 
 #[test]
+fn examples_name_a_command_that_is_installed() {
+    lsfs!("acl", "add", "--help").run().expect(0).prints(&["\n  lsfs acl add root"]);
+    lsfs!("proglog", "fsck", "--help").run().expect(0).prints(&["\n  lsfs proglog fsck"]);
+    lsfs!("seekfs", "gc", "--help").run().expect(0).prints(&["\n  lsfs seekfs gc"]);
+    lsfs!("kvs", "get", "--help").run().expect(0).prints(&["\n  lsfs kvs "]);
+    lsfs!("user", "--help").named("proglog").run().expect(0).prints(&["\n  proglog user", "`proglog acl"]);
+}
+
+#[test]
 fn the_help_is_short_and_fits_a_narrow_terminal() {
-    assert!(lsfs!("-h").run().expect(0).text().lines().count() < 45);
+    assert!(lsfs!("-h").run().expect(0).text().lines().count() < 50);
     let narrow = lsfs!("-h").with("COLUMNS", "40").run().expect(0);
     assert!(narrow.text().lines().all(|line| line.chars().count() <= 40), "{}", narrow.text());
 }
@@ -74,7 +84,7 @@ fn a_shell_is_offered_topics_groups_and_keys() {
 #[test]
 fn each_command_has_a_man_page() {
     let scratch = Scratch::new();
-    lsfs!("man", &scratch.path("man")).with("SEEKFS_S3_BUCKET", "private").run().expect(0);
+    lsfs!("man", &scratch.path("man")).with("SEEKFS_S3_BUCKET", "confidential").run().expect(0);
     for (page, word) in [
         ("lsfs", "publish"),
         ("lsfs-up", "PROGLOG_DATA_DIR"),
@@ -82,6 +92,6 @@ fn each_command_has_a_man_page() {
         ("kvs-set", "KVS_DIR"),
     ] {
         let text = std::fs::read_to_string(scratch.path(&format!("man/{page}.1"))).unwrap();
-        assert!(text.contains(word) && !text.contains("private"), "{page}: {text}");
+        assert!(text.contains(word) && !text.contains("confidential"), "{page}: {text}");
     }
 }

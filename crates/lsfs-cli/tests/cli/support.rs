@@ -38,7 +38,8 @@ pub(crate) struct Finished {
 impl Lsfs {
     pub(crate) fn new(arguments: &[&OsStr]) -> Lsfs {
         let mut command = lsfs_proof::command(env!("CARGO_BIN_EXE_lsfs"));
-        command.args(arguments).env_remove("RUST_LOG");
+        // No test may reach the cluster of a developer's profile.
+        command.args(arguments).env_remove("RUST_LOG").env("XDG_CONFIG_HOME", "/nonexistent");
         Lsfs(command)
     }
 

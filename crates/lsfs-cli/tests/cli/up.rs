@@ -123,7 +123,7 @@ fn what_is_said_of_a_cluster_fits_lsfs_and_one_node() {
     assert!(added.ends_with("lsfs cluster rebalance\n"), "{added}");
     let status = lsfs!("cluster", "status", "--wait", "30", "--server", &address).run().expect(0);
     let status = status.text();
-    assert!(status.starts_with("no node may fail now: the cluster's log is on 1 node\n"), "{status}");
+    assert!(status.starts_with("no node may fail now: the metadata log is on 1 node\n"), "{status}");
     stop(running);
 }
 
@@ -332,7 +332,7 @@ fn a_user_of_the_node_signs_for_s3_until_its_secret_is_replaced() {
             "{user}"
         );
     }
-    assert!(get(&address, "/docs/a").contains("proglog user s3-key"));
+    assert!(get(&address, "/docs/a").contains("lsfs user s3-key"));
     assert!(admin("POST /v1/users/root/s3-key", &shop, "")["error"].is_string());
     assert!(admin("POST /v1/users/nobody/s3-key", &root, "")["error"].is_string());
     admin("POST /v1/users", &root, r#"{"name": "shop", "replace": true}"#);
@@ -550,8 +550,8 @@ fn a_second_start_tells_the_truth_about_tls() {
     let here = |line: &str| {
         Lsfs::new(&line.split(' ').map(AsRef::as_ref).collect::<Vec<_>>()).in_dir(&scratch.path(""))
     };
-    here("proglog cert ca --out .").run().expect(0);
-    here("proglog cert server --out . --name n").run().expect(0);
+    here("cert ca --out .").run().expect(0);
+    here("cert server --out . --name n").run().expect(0);
     let (plain, secure) =
         ("up --rpc-port 0", "up --rpc-port 0 --server-tls-cert-file n.pem --server-tls-key-file n-key.pem");
     let (running, _) = wait_until_up(here(plain).spawn());
@@ -672,12 +672,12 @@ fn a_store_verifies_only_with_all_records_that_have_left_the_node() {
     lsfs!("verify", &other, "--store", &early).run().expect(3).says(&["belongs to the cluster"]);
     fs::remove_dir_all(other.join("objects")).unwrap();
     fs::rename(&early, other.join("objects")).unwrap();
-    lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
+    lsfs!("verify", &other).run().expect(0).says(&["tiered records of 1 partition were not read"]);
     fs::remove_dir_all(other.join("objects/namespaces")).unwrap();
     // Nobody can tell that from a node that has got another store.
-    lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
+    lsfs!("verify", &other).run().expect(0).says(&["tiered records of 1 partition were not read"]);
     fs::remove_dir_all(other.join("objects")).unwrap();
-    lsfs!("verify", &other).run().expect(0).says(&["old records of 1 partition were not read"]);
+    lsfs!("verify", &other).run().expect(0).says(&["tiered records of 1 partition were not read"]);
 
     let is_found = || {
         let foreign = lsfs!("verify", &other, "--store", &data.join("objects")).run().expect(4);
@@ -707,7 +707,7 @@ fn the_commands_for_files_neither_change_old_records_nor_publish_a_node() {
         command.in_dir(&project).with("SEEKFS_S3_ENDPOINT", data.join("objects")).run()
     };
     for line in ["publish page.html", "seekfs restore 1", "seekfs gc --grace 0s", "seekfs delete --yes"] {
-        run(&format!("{line} --ns topics")).expect(2).says(&["old records of a cluster"]);
+        run(&format!("{line} --ns topics")).expect(2).says(&["tiered records of a cluster"]);
     }
     lsfs!("verify", &data).run().expect(0);
     run("publish data/objects/namespaces/topics --ns site").expect(2).says(&["the directory of a node"]);

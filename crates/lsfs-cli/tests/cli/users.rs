@@ -1,4 +1,4 @@
-//! What `lsfs proglog user` says of the rules for a name.
+//! What `lsfs user` says of the ACLs for a name.
 
 use std::ffi::OsStr;
 
@@ -12,9 +12,9 @@ fn rules_that_outlive_a_user_are_named_when_it_goes_and_when_the_next_one_comes(
     let (running, address) = wait_until_up(
         lsfs!("up", "--rpc-port", "0", "--bind-addr", "127.0.0.1:0", "--data-dir", &data).spawn(),
     );
-    let root = lsfs!("proglog", "user", "add", "root", "--server", &address).run().expect(0);
+    let root = lsfs!("user", "add", "root", "--server", &address).run().expect(0);
     let run = |line: &str| {
-        let line = format!("proglog {line} --server {address}");
+        let line = format!("{line} --server {address}");
         let words: Vec<&OsStr> = line.split(' ').map(OsStr::new).collect();
         Lsfs::new(&words).with("PROGLOG_TOKEN", root.text().trim()).run().expect(0)
     };

@@ -8,9 +8,9 @@ use super::http::call;
 use super::runtime;
 use super::topic::{Out, table};
 
-/// Add, remove and show the ACLs that say who may do what
+/// Add, remove and list ACLs
 ///
-/// Without any ACL, everybody may do all. Once there is one, what none allows is denied, and an ACL that
+/// Without any ACL, everything is allowed. Once there is one, what no ACL allows is denied, and an ACL that
 /// denies wins. So begin with the ACL that makes you an admin.
 ///
 /// resource        actions
@@ -27,7 +27,13 @@ use super::topic::{Out, table};
 /// An action may name the only host that it is about: `consume@10.0.0.7`. Kafka's other operations are
 /// describe-configs and alter-configs, and on the cluster also create, cluster-action and idempotent-write.
 #[derive(Debug, clap::Args)]
-#[command(verbatim_doc_comment)]
+#[command(
+    verbatim_doc_comment,
+    after_long_help = "\
+Examples:
+  proglog acl add shop orders produce
+  proglog acl list"
+)]
 pub struct AclArgs {
     #[command(subcommand)]
     command: AclCommand,
@@ -36,22 +42,25 @@ pub struct AclArgs {
 #[derive(Debug, clap::Subcommand)]
 enum AclCommand {
     /// Add ACLs
-    #[command(after_long_help = "\
+    #[command(
+        visible_alias = "create",
+        after_long_help = "\
 Examples:
   proglog acl add root '*' admin
   proglog acl add shop 'orders-*' produce create
   proglog acl add report group:report consume
-  proglog acl add report orders-secret consume --deny")]
+  proglog acl add report orders-secret consume --deny"
+    )]
     Add(Named),
-    /// Remove ACLs that were added; those of a policy file are removed there
+    /// Remove ACLs, except those of the policy file
     #[command(
-        visible_alias = "rm",
+        visible_aliases = ["rm", "delete"],
         after_long_help = "\
 Examples:
   proglog acl remove shop 'orders-*' create"
     )]
     Remove(Named),
-    /// Show all ACLs
+    /// List all ACLs
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -66,14 +75,14 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 struct Named {
-    /// A user, a certificate's subject or common name, * for all of them, or anonymous for callers without a name
+    /// A user, a certificate's subject or common name, * for all authenticated principals, or anonymous
     principal: String,
     /// TOPIC, topic:NAME, group:NAME, transaction:ID, subject:NAME, namespace:NAME, cluster or *; a name may end with *
     resource: String,
     /// produce, consume, create, alter, delete, describe or admin
     #[arg(required = true, value_delimiter = ',')]
     actions: Vec<String>,
-    /// The ACLs deny, whatever others allow
+    /// Deny the actions; this overrides ACLs that allow them
     #[arg(long)]
     deny: bool,
     #[command(flatten)]
@@ -108,7 +117,7 @@ pub(super) fn run(args: &AclArgs) -> anyhow::Result<()> {
         tracing::warn!("{warning}");
     }
     if rules.is_empty() {
-        tracing::warn!("there are no rules, so everybody may do all");
+        tracing::warn!("there are no ACLs, so everything is allowed");
     }
     let rows = rules.into_iter().map(|RuleInfo { principal, resource, action, deny, is_of_file }| {
         let (effect, source) =

@@ -11,11 +11,10 @@ use serde::Serialize;
 
 use super::{ServerArg, runtime};
 
-/// Measure how many records a server takes and gives back
+/// Benchmark a server's produce and consume throughput
 ///
-/// Speaks Kafka's protocol, so it also measures Kafka and Redpanda. Each producer has a connection of its own, and sends
-/// the next record when the last one is durable; with --batched, records follow one another without waiting. The topic
-/// stays, so that its records can be looked at.
+/// The command uses the Kafka protocol, so it also measures Kafka and Redpanda. Each producer has its own connection, and sends the
+/// next record when the last is acknowledged, unless it has --batched. The topic is not deleted afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -26,7 +25,7 @@ pub struct BenchArgs {
     /// The topic
     #[arg(long, value_name = "TOPIC", default_value = "bench")]
     topic: String,
-    /// Producers at the same time
+    /// The number of concurrent producers
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     producers: u32,
     /// Bytes of a record's value
@@ -35,10 +34,10 @@ pub struct BenchArgs {
     /// How long records are produced, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Do not wait for each record
+    /// Do not wait for each acknowledgement
     #[arg(long)]
     batched: bool,
-    /// One JSON object
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -78,7 +77,7 @@ impl fmt::Display for Measured {
             self.produced_records_per_second
         )?;
         if let Some(Latency { median, p99, max }) = &self.latency_us {
-            writeln!(f, "latency   {median} us for half of them, {p99} us for 99 in 100, {max} us at most")?;
+            writeln!(f, "latency   p50 {median} us, p99 {p99} us, max {max} us")?;
         }
         let rate = ByteSize(self.consumed_bytes_per_second as u64);
         writeln!(f, "consumed  {} records, {rate}/s", self.consumed_records)
@@ -94,6 +93,7 @@ pub(super) fn run(args: &BenchArgs) -> anyhow::Result<()> {
 }
 
 async fn measure(args: &BenchArgs) -> anyhow::Result<Measured> {
+    args.server.announce_change()?;
     let client = args.server.client().await?;
     // Makes the topic, so that nobody measures that.
     drop(client.producer(&args.topic, ProducerOptions::default()).await?);

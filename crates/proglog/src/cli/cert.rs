@@ -24,8 +24,12 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);
 const CA_DAYS: u16 = 3650;
 
-/// Make a CA and certificates for development
+/// Create a CA and TLS certificates for development
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  proglog cert ca --out certs
+  proglog cert server --out certs --name localhost")]
 pub struct CertArgs {
     #[command(subcommand)]
     command: CertCommand,
@@ -33,22 +37,22 @@ pub struct CertArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum CertCommand {
-    /// Make a CA for ten years: ca.pem, and ca-key.pem, which no server or client needs
+    /// Create a CA that is valid for ten years: ca.pem, and ca-key.pem, which no server or client needs
     #[command(after_long_help = "\
 Examples:
   proglog cert ca --out certs")]
     Ca {
-        /// The directory for the files
+        /// The output directory
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
-    /// Make NAME.pem and NAME-key.pem for a node, towards clients and other nodes
+    /// Create NAME.pem and NAME-key.pem for a node, valid for clients and for other nodes
     #[command(after_long_help = "\
 Examples:
   proglog cert server --out certs --name localhost
   proglog cert server --out certs --name node-1 --san 10.0.0.1")]
     Server(Wanted),
-    /// Make NAME.pem and NAME-key.pem for a client; ACLs know it by that name
+    /// Create NAME.pem and NAME-key.pem for a client, whose principal in ACLs is NAME
     #[command(after_long_help = "\
 Examples:
   proglog cert client --out certs --name root")]
@@ -57,19 +61,19 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 struct Wanted {
-    /// The directory with the CA, and for the new files
+    /// The directory that has the CA and gets the new files
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Its common name
+    /// The certificate's common name
     #[arg(long, value_name = "NAME")]
     name: String,
-    /// Other host names and IP addresses [default for a server: localhost,127.0.0.1,::1]
+    /// Subject alternative names: host names and IP addresses [default for a server: localhost,127.0.0.1,::1]
     #[arg(long, value_name = "HOST", value_delimiter = ',', num_args = 1..)]
     san: Vec<String>,
-    /// How long it is valid
+    /// The validity period in days
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
     days: u16,
-    /// Replace files of this name, to renew them. Without --san, the new certificate names what the old one did
+    /// Renew: replace the files of this name. Without --san, the old certificate's alternative names are kept
     #[arg(long)]
     replace: bool,
 }
@@ -94,7 +98,7 @@ pub(super) fn run(args: &CertArgs) -> anyhow::Result<()> {
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
             check_new(out, "ca", "choose another directory")?;
-            fs::create_dir_all(out).with_context(|| format!("could not make {}", out.display()))?;
+            fs::create_dir_all(out).with_context(|| format!("could not create {}", out.display()))?;
             write(out, "ca", &params.self_signed(&key)?, &key)
         }
         CertCommand::Server(wanted) => {
@@ -135,7 +139,7 @@ fn issue(wanted: &Wanted, hosts: Vec<String>, purpose: ExtendedKeyUsagePurpose) 
     let issuer =
         || anyhow::Ok(Issuer::from_ca_cert_pem(&read_text(&ca)?, KeyPair::from_pem(&read_text(&ca_key)?)?)?);
     let issuer = issuer()
-        .with_context(|| format!("{0} has no CA; `proglog cert ca --out {0}` makes one", out.display()))?;
+        .with_context(|| format!("{0} has no CA; `lsfs cert ca --out {0}` creates one", out.display()))?;
     let (mut params, key) = (params(name, hosts, *days)?, new_key()?);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

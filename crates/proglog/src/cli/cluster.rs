@@ -34,7 +34,7 @@ use super::store::store_flags;
 use super::topic::{Out, in_line, table};
 use super::{Program, runtime};
 
-/// Show the nodes of a cluster and what they have, and change them
+/// Show and change a cluster's nodes, replicas and leaders
 #[derive(Debug, clap::Args)]
 pub struct ClusterArgs {
     #[command(subcommand)]
@@ -43,23 +43,23 @@ pub struct ClusterArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum ClusterCommand {
-    /// Show how many nodes may fail now, the nodes, and who has which partition
+    /// Show the fault tolerance, the nodes, and each partition's leader and replicas
     #[command(after_long_help = "\
 Examples:
   proglog cluster status
   proglog cluster status --wait 60 --nodes 3
   proglog cluster status --json | jq '.may_fail, .nodes[].name'")]
     Status {
-        /// Wait for so many seconds until all nodes are up and all replicas have caught up; otherwise exit with 1
+        /// Wait up to this long until all nodes are up and all replicas are in sync; otherwise exit with 1
         #[arg(long, value_name = "SECONDS")]
         wait: Option<u64>,
-        /// With --wait: so many nodes have to be there
+        /// With --wait: the minimum number of nodes
         #[arg(long, value_name = "N", requires = "wait", default_value_t = 1)]
         nodes: usize,
         #[command(flatten)]
         out: Out,
     },
-    /// Say how another machine joins the cluster
+    /// Print the command that joins a new node to the cluster
     #[command(after_long_help = "\
 Examples:
   proglog cluster add")]
@@ -67,22 +67,22 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Take a node out of the cluster
+    /// Decommission a node
     ///
-    /// One that runs gives up what it has before. One that is gone for good is replaced by the others. Its directory can never be
-    /// used again: the machine may join with an empty one.
+    /// A running node first moves its replicas to the others. The replicas of a dead node are recreated on the others. The node's data
+    /// directory can never be used again, but the machine may rejoin with an empty one.
     #[command(after_long_help = "\
 Examples:
   proglog cluster remove node-3")]
     Remove {
-        /// Its name or number
+        /// The node's name or id
         node: String,
         #[command(flatten)]
         out: Out,
     },
-    /// Move replicas of partitions from nodes that have many to nodes that have few
+    /// Even out the number of replicas on the nodes
     ///
-    /// A copy is given up when the new one is complete. Each call moves one copy of a partition at most.
+    /// A replica is deleted once its replacement is in sync. Each run moves at most one replica of each partition.
     #[command(after_long_help = "\
 Examples:
   proglog cluster rebalance")]
@@ -90,32 +90,32 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Let another node lead a partition, until topics or nodes change
+    /// Transfer a partition's leadership, until topics or nodes change
     #[command(after_long_help = "\
 Examples:
   proglog cluster transfer orders/0 node-2")]
     Transfer {
         /// The partition, as TOPIC/NUMBER
         partition: PartitionArg,
-        /// The node's name or number
+        /// The new leader's name or id
         node: String,
         #[command(flatten)]
         out: Out,
     },
     Recover(RecoverArgs),
     Losses(LossesArgs),
-    /// Go on with one node when most of the others are gone for good
+    /// Force a new cluster from one node after quorum loss
     ///
-    /// The node must be stopped. It becomes the only one, with what it has. What only the others had is lost, and they must never
-    /// start again with their old directories.
+    /// The node must be stopped. It becomes the only node, with the data that it has. Data that only the other nodes had is lost, and
+    /// they must never start again with their old data directories.
     #[command(after_long_help = "\
 Examples:
   proglog cluster rescue /var/lib/proglog
   proglog cluster rescue /var/lib/proglog --yes")]
     Rescue {
-        /// The directory of the node
+        /// The node's data directory
         dir: PathBuf,
-        /// Do it. Without this, it is only said what the node has
+        /// Apply the change (default: dry run)
         #[arg(long)]
         yes: bool,
     },
@@ -153,7 +153,8 @@ pub(super) fn run(program: Program, args: &ClusterArgs) -> anyhow::Result<()> {
                 })
             }
             ClusterCommand::Rebalance { out } => {
-                let in_words = |Rebalanced { copies }| format!("copies that move to other nodes: {copies}\n");
+                let in_words =
+                    |Rebalanced { copies }| format!("replicas that move to other nodes: {copies}\n");
                 out.call(Method::POST, "/v1/cluster/rebalance", None::<&()>, in_words).await
             }
             ClusterCommand::Remove { node, out } => remove(node, out).await,
@@ -229,14 +230,14 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
                     && seen.partitions.iter().all(is_complete);
                 let missing = if seen.partitions.iter().any(|partition| partition.leader.is_none()) {
                     Some(match cluster.nodes.iter().all(|node| node.is_alive) {
-                        true => "a log has no leader, though all nodes are there: see `proglog status`",
-                        false => "start the nodes that are away",
+                        true => "a log has no leader, though all nodes are up: see `lsfs status`",
+                        false => "start the nodes that are down",
                     })
                 } else if !health.works() {
-                    Some("not every partition takes records: see `proglog status`")
+                    Some("not every partition accepts writes: see `lsfs status`")
                 } else {
                     (wait.is_some() && !is_ready)
-                        .then_some("not all nodes are there with complete copies: see `proglog status`")
+                        .then_some("not all nodes are up with replicas in sync: see `lsfs status`")
                 };
                 if missing.is_none() || is_late() {
                     break (cluster, seen, health, missing);
@@ -254,6 +255,7 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
 /// Takes a node out, and waits until it has left.
 async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
     let server = &out.server;
+    server.confirm_change()?;
     let answer =
         call(server, Method::POST, "/v1/cluster/remove", Some(&RemoveNode { node: node.to_string() }))
             .await?;
@@ -274,7 +276,7 @@ async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
         if begun.elapsed() > WAIT_BEFORE_WORD && !std::mem::replace(&mut is_told, true) {
             let late = nodes.iter().filter(|known| !known.is_leaving && !known.is_ready);
             let late: Vec<&str> = late.map(|known| known.name.as_str()).collect();
-            tracing::warn!("waiting until others have what {node} has; not ready: {}", late.join(", "));
+            tracing::warn!("waiting until the replicas of {node} have moved; not ready: {}", late.join(", "));
         }
         tokio::time::sleep(LOOK_EVERY).await;
     };
@@ -298,10 +300,10 @@ fn how_to_join(
     let shared =
         store.filter(|store| !store.is_own).map(|store| store_flags(&store.url, &store.namespace) + " ");
     let join = format!("{config}{}--start-join-addrs {}", shared.unwrap_or_default(), addresses.join(","));
-    let serve = program.command(&format!("serve {join}"));
+    let serve = program.command(&format!("lsfs up {join}"));
     let first = match store.filter(|store| store.is_own) {
         Some(_) => {
-            "First give the cluster a store that all nodes reach, in place of this one's folder: see docs/tiering.md.\n"
+            "First give the cluster an object store that all nodes reach, in place of this node's folder: see docs/tiering.md.\n"
         }
         None => "",
     };
@@ -315,9 +317,9 @@ fn how_to_join(
             format!("On the new machine, with its own address:\n  {serve} --bind-addr HOST:8401{insecure}\n")
         }
     };
-    let rebalance = program.command("cluster rebalance");
+    let rebalance = program.command("lsfs cluster rebalance");
     Ok(format!(
-        "{first}{start}It gets copies of new topics, and of partitions that have too few. For its share of the others: {rebalance}\n"
+        "{first}{start}It gets replicas of new topics, and of partitions that have too few. For its share of the others: {rebalance}\n"
     ))
 }
 
@@ -366,7 +368,7 @@ fn store_troubles(stores: &BTreeMap<String, StoreFigures>) -> String {
             if trouble.count > 1 { format!(" (and {} more)", trouble.count - 1) } else { String::new() };
         let _written = writeln!(
             text,
-            "THE STORE FAILS for {} since {since:.0}{more}: {}",
+            "THE OBJECT STORE FAILS for {} since {since:.0}{more}: {}",
             in_line(node),
             in_line(&trouble.reason)
         );
@@ -380,7 +382,7 @@ fn may_fail(seen: &ClusterPartitions) -> String {
         _ if without_leader > 0 => {
             let all = counted(seen.partitions.len() as u64, "partition");
             format!(
-                "NOTHING CAN BE WRITTEN to {without_leader} of {all}: too many of their nodes are away or damaged"
+                "NOTHING CAN BE WRITTEN to {without_leader} of {all}: too many of their nodes are down or damaged"
             )
         }
         0 => {
@@ -392,7 +394,9 @@ fn may_fail(seen: &ClusterPartitions) -> String {
                 match partition.replicas.len() {
                     0..3 => format!(": {name} is on {}", counted(copies as u64, "node")),
                     _ => {
-                        format!(": a copy of {name} is away or incomplete, or min.insync.replicas needs all")
+                        format!(
+                            ": a replica of {name} is down or out of sync, or min.insync.replicas needs all"
+                        )
                     }
                 }
             });
@@ -417,7 +421,7 @@ fn status(
     let nodes = cluster.nodes.iter().map(|node| {
         let state = match node {
             node if node.is_leaving => "leaving",
-            node if !node.is_alive => "away",
+            node if !node.is_alive => "down",
             node if node.is_full => "disk nearly full",
             node if !node.is_ready => "catching up",
             _ => "ready",
@@ -438,9 +442,9 @@ fn status(
     for node in cluster.nodes.iter().filter(|node| !node.is_alive) {
         let name = in_line(&node.name);
         let advice = match can_change {
-            true => format!("{name} is away. If it is lost for good: `proglog cluster remove {name}`\n"),
+            true => format!("{name} is down. If it is lost for good: `lsfs cluster remove {name}`\n"),
             false => {
-                format!("{name} is away. If most nodes are lost for good: `proglog cluster rescue --help`\n")
+                format!("{name} is down. If most nodes are lost for good: `lsfs cluster rescue --help`\n")
             }
         };
         text += &with_own_commands(advice);
@@ -453,7 +457,7 @@ fn status(
 
 fn name_of(partition: &PartitionNodes) -> String {
     match partition.topic.as_str() {
-        "" => "the cluster's log".to_string(),
+        "" => "the metadata log".to_string(),
         topic => format!("{topic}/{}", partition.partition),
     }
 }
@@ -480,7 +484,7 @@ fn row(partition: &PartitionNodes, names: &BTreeMap<u64, &str>) -> Vec<String> {
     vec![name, leader, partition.term.to_string(), replicas.collect::<Vec<_>>().join(", ")]
 }
 
-/// Show where a record is: the entry and file on each node, and the object in the store
+/// Locate a record: its Raft entry and file on each replica, and its object in tiered storage
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -544,7 +548,7 @@ fn stored_place(place: &StoredPlace) -> String {
     let StoredPlace { url, version, path, object, range: (start, end), batch: (first, next), checksum } =
         place;
     format!(
-        "the store {url}\n  {path} of version {version}: offsets {first} to {}, checksum {checksum:#010x}\n  {object} bytes {start} to {}\n",
+        "the object store {url}\n  {path} of version {version}: offsets {first} to {}, checksum {checksum:#010x}\n  {object} bytes {start} to {}\n",
         next - 1,
         end - 1
     )
@@ -587,8 +591,8 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
     }
     text += match yes {
         true => {
-            "It is a cluster of its own now, which refuses the other nodes. Start it, and remove them: `proglog cluster remove NODE`\n\
-             Partitions that it lacks need `proglog cluster recover --all` before that. `proglog cluster losses` names lost records\n\
+            "It is a cluster of its own now, which refuses the other nodes. Start it, and remove them: `lsfs cluster remove NODE`\n\
+             Partitions that it lacks need `lsfs cluster recover --all` before that. `lsfs cluster losses` names lost records\n\
              Transactional producers are fenced, and their last transactions may be there in part\n\
              Unless this is a backup that printed no warning, the list of losses can miss older transactions that a lagging replica \
              lacks entirely: compare the partitions' last records with what was committed\n"
@@ -642,7 +646,7 @@ mod tests {
         for (roles, expected) in [
             ("leader missing", "is on 1 node"),
             ("leader voter", "is on 2 nodes"),
-            ("leader voter missing", "is away or incomplete"),
+            ("leader voter missing", "is down or out of sync"),
         ] {
             let replicas =
                 roles.split(' ').map(|role| Replica { role: role.to_string(), ..Replica::default() });

@@ -1,6 +1,6 @@
 //! `proglog consume`: prints records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,25 +9,26 @@ use anyhow::{Context, ensure};
 use lsfs_terminal::escape::shown;
 use lsfs_terminal::output::{self, CANNOT_WRITE, Output};
 use lsfs_terminal::stop::StopRequest;
-use proglog_kafka::client::{Client, ClientError, Consumer, FetchedRecord, Start};
+use proglog_kafka::client::{Consumer, FetchedRecord, Start};
 use proglog_node::node::DEFAULT_TOPIC;
 use proglog_partition::tier::Tier;
 use proglog_server::filter::{Candidate, Filter, FilterFault};
 
 use super::exit::WrongUsage;
-use super::printed::{CSV_HEADER, Template, write_csv, write_json};
+use super::printed::{CSV_HEADER, Template, write_cell, write_csv, write_json};
 use super::schema::{Decoding, Origin};
 use super::start::{StartArg, offsets};
 use super::store::read_store;
 use super::stored::StoreConsumer;
 use super::{ServerArg, runtime, stopped, unless_stopped};
 
-/// Print the records of a topic, one a line
+/// Print the records of topics, one per line
 ///
-/// Ends at the last record that is there, unless --follow asks for those that come. Records of one partition come in their
-/// order, those of several are mixed. With --group, the members of the group share the partitions, and go on where the group
-/// has stopped: it notes records that were printed. One that is killed is replaced after 10 seconds, and its last records may
-/// come twice. Keys and values that begin with the id of a registered schema are printed as JSON.
+/// The command ends at the last record, unless it has --follow. The records of one partition come in order; partitions and topics
+/// are interleaved. Keys and values that begin with the id of a registered schema are printed as JSON.
+///
+/// With --group, the members of the group share the partitions, resume at the committed offsets, and commit what they have printed.
+/// A member that is killed is replaced after 10 seconds, and its last records may be printed twice.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -36,21 +37,22 @@ Examples:
   proglog consume access --from yesterday --until today --csv
   proglog consume access --json | jq .value
   proglog consume orders --where 'status==\"failed\"'
+  proglog consume orders refunds --format '{topic}\\t{value}\\n'
   proglog consume access --partition 2 --from -1
   proglog consume --from-store s3://logs access --from 7d
   proglog consume access --group report --format '{offset}\\t{value}\\n'")]
 pub struct ConsumeArgs {
-    /// The topic
-    #[arg(default_value = DEFAULT_TOPIC)]
-    topic: String,
-    /// Where to begin: beginning, end, an offset, -N for the last N records of each partition, or a time: 11:40,
-    /// 2026-01-31T11:40 (both as clocks show it here), @UNIX_TIME, 15m or 7d (ago). A group goes on where it has stopped
+    /// The topics to read
+    #[arg(id = "topic", value_name = "TOPIC", default_value = DEFAULT_TOPIC, value_delimiter = ',', value_parser = topic_name)]
+    topics: Vec<String>,
+    /// The start position: beginning, end, an offset, -N for the last N records of each partition, or a time: 11:40, 2026-01-31T11:40
+    /// (both in local time), @UNIX_TIME, 15m or 7d (ago). A group's committed offsets take precedence
     #[arg(long, value_name = "WHERE", default_value = "beginning", allow_hyphen_values = true)]
     from: StartArg,
     /// Stop before this offset or time, which is written as for --from
     #[arg(long, value_name = "WHERE", allow_hyphen_values = true, conflicts_with = "follow")]
     until: Option<StartArg>,
-    /// Wait for records that come, until Ctrl-C
+    /// Wait for new records until Ctrl-C, also for topics that do not exist yet
     #[arg(long, short)]
     follow: bool,
     /// Print at most this many records
@@ -60,48 +62,60 @@ pub struct ConsumeArgs {
     /// and the fields of a value in JSON
     #[arg(long = "where", value_name = "FILTER", allow_hyphen_values = true)]
     filter: Option<Filter>,
-    /// Only this partition
+    /// Read only this partition of each topic
     #[arg(long, short, value_name = "N", conflicts_with = "group")]
     partition: Option<i32>,
     /// Read as a member of this consumer group
     #[arg(long, short, value_name = "GROUP")]
     group: Option<String>,
-    /// What to print of each record: {value}, {key}, {offset}, {partition}, {timestamp}, {headers}; \n, \t and \0
+    /// The output template: {value}, {key}, {topic}, {partition}, {offset}, {timestamp}, {headers}, and escapes such as \n, \t and \x1f
     #[arg(long, value_name = "TEMPLATE", default_value = "{value}\\n")]
     format: Template,
-    /// One JSON object a line. Keys and values that are not UTF-8 are key_base64 and value_base64; headers are pairs. What a
-    /// schema decodes is also in key_json and value_json
+    /// Print one JSON object per line. Keys and values that are not UTF-8 are key_base64 and value_base64; headers are pairs. Data that
+    /// a schema decodes is also in key_json and value_json
     #[arg(long, conflicts_with = "format")]
     json: bool,
-    /// A table for spreadsheets. Text that would be a formula there gets an apostrophe before it
+    /// Print CSV for spreadsheets, with a first column `topic` for several topics. Text that would be a formula is prefixed with an
+    /// apostrophe
     #[arg(long, conflicts_with_all = ["format", "json"])]
     csv: bool,
-    /// Decode nothing by its schema
+    /// Do not decode keys and values by their schemas
     #[arg(long)]
     raw: bool,
-    /// Read what was uploaded to this store, without any server: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory
+    /// Read tiered records from this object store, without a server: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory
     #[arg(long, value_name = "URL", conflicts_with = "group")]
     from_store: Option<String>,
-    /// With --from-store: the namespace of the cluster there [default: topics]
+    /// With --from-store: the cluster's namespace in the object store [default: topics]
     #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
     store_namespace: Option<String>,
     #[command(flatten)]
     server: ServerArg,
 }
 
-/// How often a command that follows looks for a topic that is not there.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Catches kcat's `-f FORMAT`, which would else be taken for --follow and a topic.
+fn topic_name(text: &str) -> Result<String, &'static str> {
+    match text.contains(['%', '{']) {
+        true => Err(
+            "this is no topic name; -f is --follow here, and a template is given as --format '{key} {value}\\n'",
+        ),
+        false => Ok(text.to_string()),
+    }
+}
 
-/// And for news in a store, where each look has a price.
+/// An offset for each partition of each topic, in the order of the topics.
+type TopicOffsets = Vec<BTreeMap<i32, i64>>;
+
+/// How often a command that follows looks for new files in an object store, where each request has a price.
 const STORE_LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Prints the records that are wanted, until there were enough.
 struct Printer<'a> {
     args: &'a ConsumeArgs,
+    topics: &'a [&'a str],
     left: u64,
     decoding: Decoding,
-    /// The offsets of --until, by partition.
-    until: BTreeMap<i32, i64>,
+    /// The offsets of --until; empty without it.
+    until: TopicOffsets,
     /// Whether it need not be said that the filter does not fit: it was, or it has fitted a record.
     is_told: bool,
 }
@@ -109,15 +123,18 @@ struct Printer<'a> {
 impl Printer<'_> {
     fn begin<'a>(
         args: &'a ConsumeArgs,
-        until: BTreeMap<i32, i64>,
+        topics: &'a [&'a str],
+        until: TopicOffsets,
         schemas: Origin,
         out: &mut Output,
     ) -> anyhow::Result<Printer<'a>> {
         if args.csv {
-            out.write_all(CSV_HEADER).and_then(|()| out.flush()).context(CANNOT_WRITE)?;
+            let topic: &[u8] = if topics.len() > 1 { b"topic," } else { b"" };
+            out.write_all(&[topic, CSV_HEADER].concat()).and_then(|()| out.flush()).context(CANNOT_WRITE)?;
         }
         Ok(Printer {
             args,
+            topics,
             left: args.count.unwrap_or(u64::MAX),
             decoding: Decoding::new(schemas),
             until,
@@ -125,15 +142,16 @@ impl Printer<'_> {
         })
     }
 
-    fn end_of(&self, partition: i32) -> i64 {
-        self.until.get(&partition).copied().unwrap_or(i64::MAX)
+    fn end_of(&self, topic: usize, partition: i32) -> i64 {
+        self.until.get(topic).and_then(|until| until.get(&partition)).copied().unwrap_or(i64::MAX)
     }
 
-    fn wants(&self, record: &FetchedRecord) -> bool {
-        self.left > 0 && record.offset < self.end_of(record.partition)
+    fn wants(&self, topic: usize, record: &FetchedRecord) -> bool {
+        self.left > 0 && record.offset < self.end_of(topic, record.partition)
     }
 
-    fn print(&mut self, mut record: FetchedRecord, out: &mut impl Write) -> anyhow::Result<()> {
+    fn print(&mut self, topic: usize, mut record: FetchedRecord, out: &mut impl Write) -> anyhow::Result<()> {
+        let topic = self.topics[topic];
         let decoded = if self.args.raw { [None, None] } else { self.decoding.key_and_value(&record) };
         if let Some(filter) = &self.args.filter {
             let FetchedRecord { partition, offset, timestamp, .. } = record;
@@ -157,19 +175,24 @@ impl Printer<'_> {
                     }
                     return Ok(());
                 }
-                Err(fault) => return Err(fault).context(format!("offset {offset} of partition {partition}")),
+                Err(fault) => {
+                    return Err(fault).context(format!("offset {offset} of partition {partition} of {topic}"));
+                }
             }
         }
         self.left -= 1;
         if self.args.json {
-            return write_json(&self.args.topic, &record, &decoded, &mut shown(out)).context(CANNOT_WRITE);
+            return write_json(topic, &record, &decoded, &mut shown(out)).context(CANNOT_WRITE);
         }
         let [key, value] = decoded.map(|part| part.map(|(_, json)| json.into_bytes()));
         (record.key, record.value) = (key.or(record.key), value.or(record.value));
         let written = if self.args.csv {
+            if self.topics.len() > 1 {
+                write_cell(topic, out).and_then(|()| out.write_all(b",")).context(CANNOT_WRITE)?;
+            }
             write_csv(&record, &mut shown(out))
         } else {
-            self.args.format.write(&record, out)
+            self.args.format.write(topic, &record, out)
         };
         written.context(CANNOT_WRITE)
     }
@@ -191,44 +214,41 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
             )
         );
     }
+    let mut seen = BTreeSet::new();
+    let topics = Vec::from_iter(args.topics.iter().map(String::as_str).filter(|topic| seen.insert(*topic)));
     let stop = StopRequest::install()?;
     let runtime = runtime()?;
     let mut output = output::open()?;
     if let Some(url) = &args.from_store {
         let tier = read_store(url, args.store_namespace.as_deref(), None)?;
-        return runtime.block_on(unless_stopped(&stop, print_stored(args, tier, &mut output, &stop)));
+        return runtime
+            .block_on(unless_stopped(&stop, print_stored(args, &topics, tier, &mut output, &stop)));
+    }
+    if args.group.is_some() {
+        args.server.announce_change()?;
     }
     runtime.block_on(unless_stopped(&stop, async {
         let mut client = args.server.client().await?;
         if args.follow {
             client = client.with_patience(Duration::MAX);
         }
-        for position in args.until.iter().chain([&args.from]) {
-            position.check(&client, &args.topic, args.partition).await?;
-        }
-        let until = match args.until {
-            Some(StartArg(until)) => offsets(&client, &args.topic, args.partition, until).await?,
-            None => BTreeMap::new(),
-        };
-        let Some(mut consumer) = open(args, &client, args.from.0, &stop).await? else { return Ok(()) };
-        if args.follow {
-            consumer.set_patience(Duration::MAX);
-        }
-        let mut printer = Printer::begin(args, until, Origin::Server(args.server.clone()), &mut output)?;
-        let printed = loop {
-            let printed = print_records(args, &mut consumer, &mut output, &stop, &mut printer).await;
-            let is_gone = |error: &anyhow::Error| {
-                error.downcast_ref::<ClientError>().is_some_and(ClientError::is_not_found)
-            };
-            if !args.follow || !printed.as_ref().is_err_and(is_gone) {
-                break printed;
+        let mut until = TopicOffsets::new();
+        for topic in &topics {
+            for position in args.until.iter().chain([&args.from]) {
+                position.check(&client, topic, args.partition).await?;
             }
-            // It was deleted, and may be created again. The others in the group need not wait for this member.
-            let _too_late = consumer.abandon().await;
-            let Some(again) = open(args, &client, Start::Beginning, &stop).await? else { return Ok(()) };
-            consumer = again;
-            consumer.set_patience(Duration::MAX);
-        };
+            if let Some(StartArg(position)) = args.until {
+                until.push(offsets(&client, topic, args.partition, position).await?);
+            }
+        }
+        let consumer = Consumer::of_topics(client, &topics, args.from.0)
+            .with_partition(args.partition)
+            .with_group(args.group.as_deref());
+        let consumer = if args.follow { consumer.following() } else { consumer };
+        let mut consumer = consumer.begin().await?;
+        let mut printer =
+            Printer::begin(args, &topics, until, Origin::Server(args.server.clone()), &mut output)?;
+        let printed = print_records(args, &mut consumer, &mut output, &stop, &mut printer).await;
         let printed = printed.and_then(|()| output.flush().context(CANNOT_WRITE));
         if printed.is_err() {
             // The others in the group need not wait until they miss this one.
@@ -241,66 +261,72 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
 
 async fn print_stored(
     args: &ConsumeArgs,
+    topics: &[&str],
     tier: Arc<Tier>,
     output: &mut Output,
     stop: &StopRequest,
 ) -> anyhow::Result<()> {
-    let mut consumer = StoreConsumer::new(Arc::clone(&tier), &args.topic, args.partition);
-    let until = consumer.begin(args.from, args.until).await?;
-    if !args.follow {
-        consumer.expect_topic()?;
+    let (mut consumers, mut until) = (Vec::new(), TopicOffsets::new());
+    for topic in topics {
+        let mut consumer = StoreConsumer::new(Arc::clone(&tier), topic, args.partition);
+        until.push(consumer.begin(args.from, args.until).await?);
+        if !args.follow {
+            consumer.expect_topic()?;
+        }
+        consumers.push(consumer);
     }
-    let mut printer = Printer::begin(args, until, Origin::Store(tier, Arc::default()), output)?;
-    while printer.left > 0 && !stop.is_made() {
-        match consumer.fetch().await {
-            Ok(Some(fetched)) => {
-                let mut written = Ok(());
-                fetched.each(|record| {
-                    if printer.wants(&record) && written.is_ok() {
-                        written = printer.print(record, output);
-                    }
-                })?;
-                written?;
-                output.flush().context(CANNOT_WRITE)?;
+    let mut printer = Printer::begin(args, topics, until, Origin::Store(tier, Arc::default()), output)?;
+    loop {
+        let mut has_fetched = false;
+        for (topic, consumer) in consumers.iter_mut().enumerate() {
+            if printer.left == 0 || stop.is_made() {
+                return Ok(());
             }
-            Ok(None) if args.follow && output::sleep_while_read(output, stop, STORE_LOOK_EVERY)? => {
-                printer.decoding.note_fetch();
-                if let Err(error) = consumer.look(Start::Beginning).await {
-                    tracing::warn!("{error}");
+            let Some(fetched) = consumer.fetch().await? else { continue };
+            has_fetched = true;
+            let mut written = Ok(());
+            fetched.each(|record| {
+                if printer.wants(topic, &record) && written.is_ok() {
+                    written = printer.print(topic, record, output);
                 }
+            })?;
+            written?;
+            output.flush().context(CANNOT_WRITE)?;
+        }
+        if has_fetched {
+            continue;
+        }
+        if !args.follow || !output::sleep_while_read(output, stop, STORE_LOOK_EVERY)? {
+            return Ok(());
+        }
+        printer.decoding.note_fetch();
+        for consumer in &mut consumers {
+            if let Err(error) = consumer.look(Start::Beginning).await {
+                tracing::warn!("{error}");
             }
-            ended => return ended.map(drop),
         }
     }
-    Ok(())
 }
 
-/// Begins to read. A command that follows waits for its topic; `None` if it was stopped meanwhile.
-async fn open(
-    args: &ConsumeArgs,
-    client: &Client,
-    start: Start,
-    stop: &StopRequest,
-) -> anyhow::Result<Option<Consumer>> {
-    let mut is_told = false;
-    loop {
-        let opened = match (&args.group, args.partition) {
-            (Some(group), _) => client.group_consumer(&args.topic, group, start).await,
-            (None, Some(partition)) => client.partition_consumer(&args.topic, partition, start).await,
-            (None, None) => client.consumer(&args.topic, start).await,
-        };
-        match opened {
-            Err(error) if args.follow && error.is_not_found() => {}
-            opened => return Ok(Some(opened?)),
+/// Whether all partitions are read up to `ends`. Those are looked up first for topics whose partitions have changed.
+async fn is_at_end(
+    consumer: &mut Consumer,
+    printer: &Printer<'_>,
+    ends: &mut TopicOffsets,
+) -> anyhow::Result<bool> {
+    let mut is_at_end = true;
+    for (topic, ends) in ends.iter_mut().enumerate() {
+        if !ends.keys().eq(consumer.positions_in(topic).keys()) {
+            *ends = consumer.ends_in(topic).await?;
+            ends.iter_mut().for_each(|(partition, end)| *end = printer.end_of(topic, *partition).min(*end));
+            consumer.stop_in(topic, ends.clone());
         }
-        if !std::mem::replace(&mut is_told, true) {
-            tracing::warn!("there is no topic {} yet; waiting for it", args.topic);
-        }
-        tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
-            stopped = stopped(stop) => return Ok(stopped.map(|()| None)?),
-        }
+        is_at_end &= consumer.positions_in(topic).iter().all(|(partition, next)| *next >= ends[partition]);
     }
+    if ends.iter().all(BTreeMap::is_empty) {
+        tracing::warn!("other members of the group have all partitions");
+    }
+    Ok(is_at_end)
 }
 
 async fn print_records(
@@ -310,23 +336,13 @@ async fn print_records(
     stop: &StopRequest,
     printer: &mut Printer<'_>,
 ) -> anyhow::Result<()> {
-    // Where a command that does not follow ends, by partition.
-    let mut ends = BTreeMap::new();
+    // Where a command that does not follow ends.
+    let mut ends = vec![BTreeMap::new(); printer.topics.len()];
     // A member of a group has its partitions after the first fetch. Later ones may bring others.
     let mut has_partitions = args.group.is_none();
     while printer.left > 0 && !stop.is_made() {
-        if !args.follow && has_partitions {
-            if !ends.keys().eq(consumer.positions().keys()) {
-                ends = consumer.ends().await?;
-                ends.iter_mut().for_each(|(partition, end)| *end = printer.end_of(*partition).min(*end));
-                consumer.stop_at(ends.clone());
-            }
-            if ends.is_empty() {
-                tracing::warn!("other members of the group have all partitions");
-            }
-            if consumer.positions().iter().all(|(partition, next)| *next >= ends[partition]) {
-                return Ok(());
-            }
+        if !args.follow && has_partitions && is_at_end(consumer, printer, &mut ends).await? {
+            return Ok(());
         }
         let fetched = tokio::select! {
             fetched = consumer.fetch() => fetched?,
@@ -335,17 +351,19 @@ async fn print_records(
         has_partitions = true;
         printer.decoding.note_fetch();
         let (mut written, mut not_printed) = (Ok(()), BTreeMap::new());
-        fetched.each(|record| {
-            let is_later = ends.get(&record.partition).is_some_and(|end| record.offset >= *end);
-            if !printer.wants(&record) || written.is_err() || is_later {
-                not_printed.entry(record.partition).or_insert(record.offset);
+        fetched.each_with_topic(|topic, record| {
+            let is_later = ends[topic].get(&record.partition).is_some_and(|end| record.offset >= *end);
+            if !printer.wants(topic, &record) || written.is_err() || is_later {
+                not_printed.entry((topic, record.partition)).or_insert(record.offset);
                 return;
             }
-            written = printer.print(record, output);
+            written = printer.print(topic, record, output);
         })?;
         written?;
-        // A group goes on with them.
-        not_printed.into_iter().for_each(|(partition, offset)| consumer.seek(partition, offset));
+        // A group resumes with them.
+        for ((topic, partition), offset) in not_printed {
+            consumer.seek_in(topic, partition, offset);
+        }
         // Whoever reads this should not wait for the next record.
         output.flush().context(CANNOT_WRITE)?;
         if fetched.is_empty() && !output::sleep_while_read(output, stop, Duration::ZERO)? {

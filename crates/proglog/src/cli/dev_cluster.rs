@@ -18,19 +18,19 @@ use super::serve::{ADDRESS_FILE, ENDS_WITH_PARENT, RPC_PORT, address_in};
 use super::server_arg::ServerArg;
 use super::{Program, http};
 
-/// Start a cluster of three nodes on this machine, to try things out
+/// Start a three-node cluster on this machine, for development
 ///
-/// Each node is a process of its own, with a directory of its own. Kill one, and the others go on. Ctrl-C stops all.
+/// Each node has its own process and data directory. If one is killed, the others continue. Ctrl-C stops all.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   proglog dev-cluster
   proglog dev-cluster --data-dir /tmp/cluster --rpc-port 9092")]
 pub struct DevClusterArgs {
-    /// Where the nodes have their data, each in a folder
+    /// The parent of the nodes' data directories
     #[arg(long, value_name = "DIR", default_value = "proglog-cluster")]
     data_dir: PathBuf,
-    /// The port of the first node for clients; the others follow. 0 for any free ones
+    /// The first node's client port; the other ports follow. 0 chooses free ports
     #[arg(long, value_name = "PORT", default_value_t = RPC_PORT)]
     rpc_port: u16,
 }
@@ -153,7 +153,7 @@ pub(super) fn run(program: Program, args: &DevClusterArgs) -> anyhow::Result<()>
     let command = program.as_typed();
     let text = format!(
         "Three nodes are up, their data in {}\n\n  records   {all}, for any Kafka or gRPC client\n\nIn another terminal:\n  \
-         kcat -b {all} -L\n  {command} cluster status --server {all}\n  kill -9 {}   # the others go on\n  {command} {}   # it comes back\n\n\
+         kcat -b {all} -L\n  {command} cluster status --server {all}\n  kill -9 {}   # the others continue\n  {command} {}   # it comes back\n\n\
          Ctrl-C stops all but those that you have started again. What was acknowledged stays.\n",
         args.data_dir.display(),
         nodes[0].process.id(),

@@ -11,15 +11,16 @@ use proglog_node::node::{files_of, open_stopped, replay_journal};
 use super::exit::WrongUsage;
 use super::topic::in_line;
 
-/// Read all records of a stopped node, and say what is damaged
+/// Read all records of a stopped node, and report corruption
 ///
-/// Nothing is repaired: a node of a cluster gets what it has lost from the others when it starts. `lsfs repair` repairs a single one.
+/// Nothing is repaired. A node of a cluster copies what it has lost from other replicas when it starts, and `lsfs repair` repairs a
+/// single node.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   proglog fsck /var/lib/proglog")]
 pub struct FsckArgs {
-    /// The directory of the node
+    /// The node's data directory
     dir: PathBuf,
 }
 

@@ -11,10 +11,10 @@ use super::topic::{Out, in_line};
 
 pub(super) const HEALTH_PATH: &str = "/v1/cluster/health";
 
-/// Let a partition go on that cannot heal by itself, and say what it loses
+/// Force a leader for an offline partition (unclean election; may lose records)
 ///
-/// It goes on from the newest replica that answers, and the others copy that one. First start all nodes that may have more. Offsets that
-/// are known to be lost are not used again.
+/// The partition resumes from the most complete replica that responds, and the other replicas copy it. First start all nodes that may
+/// have more records. Offsets that are known to be lost are not reused.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -24,10 +24,10 @@ pub(super) struct RecoverArgs {
     /// The partition, as TOPIC/NUMBER
     #[arg(required_unless_present = "all")]
     partition: Option<PartitionArg>,
-    /// Take all partitions that are down
+    /// Recover all offline partitions
     #[arg(long, conflicts_with = "partition")]
     all: bool,
-    /// Do it. Without this, it is only said what would be lost
+    /// Apply the change (default: dry run)
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -36,8 +36,8 @@ pub(super) struct RecoverArgs {
 
 /// List the records that the cluster has lost
 ///
-/// The exit code is 1 if there are any. Until the list is cleared, `proglog status` reports them, too. Records that a node has kept
-/// aside go back into a topic with `proglog import`.
+/// The exit code is 1 if there are losses. Until the list is cleared, `lsfs status` reports them too. `lsfs proglog import` appends
+/// records that a node has kept aside to a topic.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -59,7 +59,10 @@ pub(super) async fn recover(RecoverArgs { partition, yes, out, .. }: &RecoverArg
         }
     };
     if partitions.is_empty() {
-        return Err(No("no partition is down".to_string()).into());
+        return Err(No("no partition is offline".to_string()).into());
+    }
+    if *yes {
+        out.server.confirm_change()?;
     }
     let mut outcome = Ok(());
     for PartitionArg { topic, number } in partitions {
@@ -87,9 +90,9 @@ fn in_words(recovery: PartitionRecovery) -> String {
         is_applied,
         ..
     } = recovery;
-    let goes = if is_applied { "goes" } else { "would go" };
+    let resumes = if is_applied { "resumes" } else { "would resume" };
     let mut lines = vec![format!(
-        "{topic}/{partition} {goes} on from the copy on {}, which ends before offset {next_offset}",
+        "{topic}/{partition} {resumes} from the replica on {}, which ends before offset {next_offset}",
         in_line(&node)
     )];
     lines.extend(lost.iter().map(|(first, next)| format!("LOST: the records {first} to {}", next - 1)));
@@ -108,11 +111,14 @@ fn in_words(recovery: PartitionRecovery) -> String {
     }
     let more = if may_lose_from.is_none() && lost.is_empty() { "" } else { ", and may have more" };
     lines.extend(silent.iter().map(|node| format!("{} does not answer{more}", in_line(node))));
-    lines.extend((!is_applied).then(|| "Nothing was changed. To do it, add --yes".to_string()));
+    lines.extend((!is_applied).then(|| "Nothing was changed. To apply this, add --yes".to_string()));
     lines.join("\n  ") + "\n"
 }
 
 pub(super) async fn losses(LossesArgs { clear, out }: &LossesArgs) -> anyhow::Result<()> {
+    if *clear {
+        out.server.confirm_change()?;
+    }
     let (method, path) =
         if *clear { (Method::POST, "/v1/cluster/losses/clear") } else { (Method::GET, HEALTH_PATH) };
     let answer = call(&out.server, method, path, None::<&()>).await.map_err(|error| match error.is::<No>() {
@@ -134,7 +140,7 @@ pub(super) async fn losses(LossesArgs { clear, out }: &LossesArgs) -> anyhow::Re
         (true, _) => Ok(()),
         (false, true) => Err(No("these stay, since their node does not answer".to_string()).into()),
         (false, false) => {
-            Err(No("once these are dealt with: `proglog cluster losses --clear`".to_string()).into())
+            Err(No("once these are dealt with: `lsfs cluster losses --clear`".to_string()).into())
         }
     }
 }
@@ -145,11 +151,11 @@ pub(super) fn troubles(health: &Health) -> String {
     let few = health
         .below_min_insync
         .iter()
-        .map(|name| format!("WRITES ARE REFUSED by {name}: too few copies for min.insync.replicas"));
+        .map(|name| format!("WRITES ARE REFUSED by {name}: too few replicas for min.insync.replicas"));
     let lost = health
         .losses
         .first()
-        .map(|_| with_own_commands("RECORDS WERE LOST: see `proglog cluster losses`".to_string()));
+        .map(|_| with_own_commands("RECORDS WERE LOST: see `lsfs cluster losses`".to_string()));
     let alarms = health.findings.iter().filter(|it| it.is_alarm).map(|it| it.text.clone());
     slow.chain(few).chain(lost).chain(alarms).map(|line| in_line(&line) + "\n").collect()
 }

@@ -51,6 +51,11 @@ pub(super) async fn call(
 ) -> anyhow::Result<Answer> {
     let body = Bytes::from(body.map(serde_json::to_vec).transpose()?.unwrap_or_default());
     let security = server.security()?;
+    match method {
+        Method::GET => {}
+        Method::DELETE | Method::PATCH => server.confirm_change()?,
+        _ => server.announce_change()?,
+    }
     let unmarked = security.without_byte_order_mark();
     let first = unmarked.as_ref().unwrap_or(security);
     let mut answer = timeout(ANSWER_TIME, send(server, first, method.clone(), path, body.clone())).await;

@@ -26,8 +26,8 @@ use super::{ServerArg, runtime};
 /// DIR holds a log in plain, memory-mapped frames, or a record stream of lsfs; nothing in it is changed. A type code other
 /// than 0 becomes the record header `type`.
 ///
-/// If DIR holds the backup of an observer, records get their keys, headers, times and partitions back. A new topic gets as many
-/// partitions as the old one had. Records that a node has kept aside come back alike: see `proglog cluster losses`.
+/// If DIR holds an observer's backup, records keep their keys, headers, timestamps and partitions, and a new topic gets as many
+/// partitions as the old topic had. The same holds for records that a node has kept aside: see `lsfs cluster losses`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -46,6 +46,7 @@ pub struct ImportArgs {
 }
 
 pub(super) fn run(args: &ImportArgs) -> anyhow::Result<()> {
+    args.server.announce_change()?;
     anyhow::ensure!(
         !is_replaced_log(&args.dir),
         "{} holds the Raft entries of a replaced log, not records; `lsfs dump` shows them",
@@ -118,7 +119,7 @@ async fn restore(args: &ImportArgs, mut backup: BackupReader) -> anyhow::Result<
     let new = NewTopic { name: args.topic.clone(), partitions: partitions.max(1) as u32, settings };
     let created = call(&args.server, Method::POST, "/v1/topics", Some(&new)).await;
     let is_new =
-        created.inspect_err(|error| tracing::debug!(%error, "no topic was made; it may be there")).is_ok();
+        created.inspect_err(|error| tracing::debug!(%error, "no topic was created; it may exist")).is_ok();
     if !is_new && !later.is_empty() {
         let topic = &args.topic;
         tracing::warn!(
@@ -155,7 +156,7 @@ async fn bring_back(
     mut commands: Box<dyn LogRecords + '_>,
 ) -> anyhow::Result<(u64, u64)> {
     let no_records =
-        || WrongUsage(format!("{} holds changes of the cluster's log, and no records", args.dir.display()));
+        || WrongUsage(format!("{} holds changes of the metadata log, and no records", args.dir.display()));
     let (_, number) = partition_of(group).ok_or_else(no_records)?;
     let options = ProducerOptions { compression: Compression::Zstd, ..ProducerOptions::default() };
     let client = args.server.client().await?;

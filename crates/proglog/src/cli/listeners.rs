@@ -35,14 +35,15 @@ pub(super) struct ListenerArgs {
     #[arg(long, env = "PROGLOG_LISTENER", value_name = "SETTINGS", value_delimiter = ';')]
     #[serde(deserialize_with = "listener_spec::from_file")]
     listener: Vec<String>,
-    /// The address that other nodes dial [default: the host of --advertise-addr, with the port of --bind-addr]
+    /// The advertised address for other nodes [default: the host of --advertise-addr, with the port of --bind-addr]
     #[arg(long, env = "PROGLOG_ADVERTISE_PEER_ADDR", value_name = "HOST[:PORT]")]
     pub(super) advertise_peer_addr: Option<String>,
-    /// For one node in a test container: tell a client the address under which its machine last asked for /readyz [default: false]
+    /// For a single node in a test container: advertise the address at which the client's machine last requested /readyz [default:
+    /// false]
     #[arg(long, env = "PROGLOG_ADVERTISE_FROM_PROBE", value_name = YES, num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub(super) advertise_from_probe: Option<bool>,
-    /// How many connections one IP address may have. Health probes and other nodes still get in [default: no limit]
+    /// The maximum number of connections per IP address. Health probes and other nodes are exempt [default: no limit]
     #[arg(long, env = "PROGLOG_MAX_CONNECTIONS_PER_IP", value_name = "N")]
     pub(super) max_connections_per_ip: Option<NonZeroUsize>,
 }

@@ -11,6 +11,7 @@ mod cert;
 mod cluster;
 mod completions;
 mod config;
+mod connection;
 mod consume;
 mod dev_cluster;
 mod exit;
@@ -32,6 +33,7 @@ mod principals;
 mod printed;
 mod private_dir;
 mod produce;
+mod profile;
 mod quota;
 mod recover;
 mod schema;
@@ -48,6 +50,7 @@ mod top;
 mod topic;
 mod topic_limits;
 mod transaction;
+mod trim;
 mod user;
 mod verified;
 
@@ -59,6 +62,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use lsfs_terminal::commands;
 use lsfs_terminal::stop::StopRequest;
 use proglog_partition::tier::StoreOptions;
 use proglog_server::doors::{OtherDoors, Signers};
@@ -80,6 +84,17 @@ pub use tables::TableArgs;
 pub use topic::TopicArgs;
 pub use transaction::TransactionArgs;
 pub use verified::tell_node;
+// Only for the command `lsfs`.
+#[doc(hidden)]
+pub use {
+    acl::AclArgs,
+    cert::CertArgs,
+    names::{group_names_in, profile_names, topic_names_in},
+    profile::ProfileArgs,
+    quota::QuotaArgs,
+    top::TopArgs,
+    user::UserArgs,
+};
 
 /// The program that runs a subcommand, as it calls itself.
 #[derive(Clone, Copy, Debug)]
@@ -107,14 +122,12 @@ impl Program {
         }
     }
 
-    /// A subcommand of `proglog` with its arguments, as people type it with this program.
-    fn command(self, words: &str) -> String {
-        let typed = self.as_typed();
-        match words.split_once(' ') {
-            Some(("serve", flags)) => format!("{typed} {} {flags}", self.start),
-            Some(("cluster", _)) => format!("{typed} {words}"),
-            _ if self.name == PROGLOG.name => format!("{typed} {words}"),
-            _ => format!("{typed} proglog {words}"),
+    /// A suggested command of `lsfs` or `proglog`, as people type it with this program.
+    fn command(self, line: &str) -> String {
+        let line = commands::spelled_for(self.name, line);
+        match line.strip_prefix(self.name) {
+            Some(arguments) => self.as_typed() + arguments,
+            None => line,
         }
     }
 }
@@ -132,10 +145,10 @@ pub const SERVER_LOG: &str = "warn,openraft=off";
 #[derive(Debug, Parser)]
 #[command(name = "proglog", version, propagate_version = true, max_term_width = 100)]
 struct Cli {
-    /// What to log on standard error, as in RUST_LOG: `info`, `proglog=debug`. Without it and RUST_LOG: warnings
+    /// The log filter for standard error, as in RUST_LOG: `info`, `proglog=debug` [default: RUST_LOG, else warnings]
     #[arg(long, global = true, value_name = "FILTER", value_parser = lsfs_terminal::log::parse_filter)]
     log: Option<String>,
-    /// The form of the log: lines of text, or one JSON object a line
+    /// The log format: text, or one JSON object per line
     #[arg(long, global = true, env = "PROGLOG_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
     log_format: lsfs_terminal::log::Format,
     #[command(subcommand)]
@@ -155,7 +168,9 @@ enum AnyCommand {
     #[command(alias = "tables")]
     Table(TableArgs),
     #[command(alias = "quotas")]
-    Quota(quota::QuotaArgs),
+    Quota(QuotaArgs),
+    #[command(alias = "profiles")]
+    Profile(ProfileArgs),
 }
 
 /// What the command can do.
@@ -194,7 +209,8 @@ pub fn command() -> clap::Command {
 
 /// Runs the command with these arguments, of which the first is its name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let matches = lsfs_terminal::variables::apply(Cli::command()).try_get_matches_from(arguments);
+    let command = commands::help_for(commands::running(), Cli::command());
+    let matches = lsfs_terminal::variables::apply(command).try_get_matches_from(arguments);
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => lsfs_terminal::hints::for_kafka_users(error).exit(),
@@ -204,7 +220,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         lsfs_terminal::log::install(cli.log_format, cli.log.as_deref(), is_server.then_some(SERVER_LOG));
     match cli.command {
         AnyCommand::Released(command) => run_as(PROGLOG, command),
-        AnyCommand::Quota(args) => report(PROGLOG, quota::run(&args)),
+        AnyCommand::Quota(args) => report(PROGLOG, args.run()),
+        AnyCommand::Profile(args) => report(PROGLOG, args.run()),
         AnyCommand::Schema(args) => report(PROGLOG, args.run()),
         AnyCommand::Table(args) => report(PROGLOG, args.run()),
         AnyCommand::Transaction(args) => report(PROGLOG, args.run()),

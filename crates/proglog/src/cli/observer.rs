@@ -9,7 +9,7 @@ use super::start::{StartArg, clamps_offsets};
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
 
-/// Show, replay and remove the observers of a server
+/// List, replay and remove a node's observers
 ///
 /// Observers are consumers inside the server: analytics, alerts, backup, metrics and forward. Each is a table in its configuration file:
 ///
@@ -26,7 +26,7 @@ pub struct ObserverArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum ObserverCommand {
-    /// Show all observers
+    /// List all observers
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -37,31 +37,31 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Show where an observer is, and what it reports
+    /// Show an observer's offsets and report
     #[command(after_long_help = "\
 Examples:
   proglog observer describe traffic")]
     Describe {
-        /// Its name
+        /// The observer name
         name: String,
         #[command(flatten)]
         out: Out,
     },
-    /// Let an observer forget what it has counted, and continue at another offset
+    /// Reset an observer's counters, and resume at another offset
     #[command(after_long_help = "\
 Examples:
   proglog observer replay traffic --from beginning
   proglog observer replay pager --from 11:40")]
     Replay {
-        /// Its name
+        /// The observer name
         name: String,
-        /// Where it goes on: as with `consume --from`
+        /// The new position, as for `consume --from`
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         from: StartArg,
         #[command(flatten)]
         out: Out,
     },
-    /// Stop an observer and delete its cursor. If it stays in the configuration, it is new at the next start
+    /// Stop an observer and delete its cursor. If the configuration still has the observer, it is recreated at the next start
     #[command(
         visible_alias = "rm",
         after_long_help = "\
@@ -69,7 +69,7 @@ Examples:
   proglog observer remove traffic"
     )]
     Remove {
-        /// Its name
+        /// The observer name
         name: String,
         #[command(flatten)]
         server: ServerArg,

@@ -24,13 +24,13 @@ pub(super) struct OidcArgs {
     /// The claim that names the principal [default: sub]
     #[arg(long, env = "PROGLOG_OIDC_PRINCIPAL_CLAIM", value_name = "NAME", help_heading = SECURITY)]
     oidc_principal_claim: Option<String>,
-    /// Fetch the issuer's keys from here, without discovery
+    /// The URL of the issuer's JWKS, which skips discovery
     #[arg(long, env = "PROGLOG_OIDC_JWKS_URL", value_name = "URL", help_heading = SECURITY)]
     oidc_jwks_url: Option<String>,
     /// Trust this CA for the issuer's HTTPS, instead of the system's
     #[arg(long, env = "PROGLOG_OIDC_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
     oidc_ca_file: Option<PathBuf>,
-    /// Fetch the keys this often, to notice those that were withdrawn [default: 300]
+    /// The refresh interval of the JWKS, which bounds how long a revoked key works [default: 300]
     #[arg(long, env = "PROGLOG_OIDC_REFRESH_SECONDS", value_name = "SECONDS", help_heading = SECURITY)]
     oidc_refresh_seconds: Option<u32>,
 }

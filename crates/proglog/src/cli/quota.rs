@@ -17,7 +17,7 @@ const PATH: &str = "/v1/quotas";
 Examples:
   proglog quota set --client-id bulk --producer-byte-rate 10MiB
   proglog quota list")]
-pub(super) struct QuotaArgs {
+pub struct QuotaArgs {
     #[command(subcommand)]
     command: QuotaCommand,
 }
@@ -32,16 +32,16 @@ Examples:
     Set {
         #[command(flatten)]
         entity: Entity,
-        /// Bytes a second that it may produce
+        /// The produce quota, in bytes per second
         #[arg(long, value_name = "SIZE", required_unless_present = "consumer_byte_rate")]
         producer_byte_rate: Option<ByteSize>,
-        /// Bytes a second that it may consume
+        /// The fetch quota, in bytes per second
         #[arg(long, value_name = "SIZE")]
         consumer_byte_rate: Option<ByteSize>,
         #[command(flatten)]
         server: ServerArg,
     },
-    /// Show all quotas, in bytes a second
+    /// List all quotas, in bytes per second
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -108,7 +108,17 @@ struct Listed {
     quotas: Vec<QuotaEntry>,
 }
 
-pub(super) fn run(args: &QuotaArgs) -> anyhow::Result<()> {
+impl QuotaArgs {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses.
+    pub fn run(&self) -> anyhow::Result<()> {
+        run(self)
+    }
+}
+
+fn run(args: &QuotaArgs) -> anyhow::Result<()> {
     let (server, entry) = match &args.command {
         QuotaCommand::List { out } => return runtime()?.block_on(out.get(PATH, to_table)),
         QuotaCommand::Set { entity, producer_byte_rate, consumer_byte_rate, server } => {

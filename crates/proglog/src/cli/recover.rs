@@ -23,36 +23,36 @@ use super::{Program, runtime};
 /// A node that runs takes a connection within this time.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
 
-/// Make a new cluster from the store of one that has lost all its nodes
+/// Restore a cluster that has lost all nodes from its object store
 ///
-/// It writes the directory of the first node: topics, settings, users, ACLs and the offsets of groups as of the last minute, and all
-/// records that were uploaded. No record is copied, and nothing is changed in the store. When the node starts, it takes the namespace
-/// over: the old cluster can never use it again. To try it out, use --dry-run, or a copy of the bucket.
+/// The command writes the first node's data directory: topics, settings, users, ACLs and group offsets as of the last minute, and all
+/// records that were uploaded. No record is copied, and the object store is not changed. When the node starts, it takes the namespace
+/// over, and the old cluster can never use it again. To rehearse, use --dry-run or a copy of the bucket.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   proglog recover --from s3://logs --dry-run
   proglog recover --from s3://logs --data-dir /srv/node")]
 pub struct RecoverArgs {
-    /// The store: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory
+    /// The object store: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory
     #[arg(long, value_name = "URL")]
     from: String,
-    /// The namespace of the cluster there [default: topics]
+    /// The cluster's namespace in the object store [default: topics]
     #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
     store_namespace: Option<String>,
-    /// An empty directory for the node [default: proglog-data, or lsfs-data for `lsfs recover`]
+    /// An empty data directory [default: proglog-data, or lsfs-data for `lsfs recover`]
     #[arg(long, env = "PROGLOG_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Its name [default: that of the machine]
+    /// The node name [default: the host name]
     #[arg(long, env = "PROGLOG_NODE_NAME", value_name = "NAME")]
     node_name: Option<String>,
-    /// Only say what there is
+    /// Show what would be restored, and write nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do it although something answers at the address of an old node
+    /// Restore even if something responds at the address of an old node
     #[arg(long)]
     force: bool,
-    /// One JSON object
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }
@@ -70,7 +70,7 @@ pub(super) fn run(program: Program, args: &RecoverArgs) -> anyhow::Result<()> {
         {
             let (name, address) = (in_line(&node.name), in_line(&node.contact.nodes));
             let reason = format!(
-                "something answers at {address}, where the node {name} was. If it is that node, see `proglog cluster rescue --help`; if \
+                "something answers at {address}, where the node {name} was. If it is that node, see `lsfs cluster rescue --help`; if \
                  not, add --force"
             );
             return Err(InUse(reason).into());
@@ -112,12 +112,12 @@ fn report(recovery: &Recovery) -> String {
     let _written = match state_ms {
         Some(ms) => writeln!(
             text,
-            "schemas, topics, users, rules and {groups} as they were at {}; up to a minute may be missing",
+            "schemas, topics, users, ACLs and {groups} as they were at {}; up to a minute may be missing",
             time(*ms)
         ),
         None => writeln!(
             text,
-            "there is no copy of settings, users, rules or groups: THE NEW CLUSTER IS OPEN TO EVERYBODY"
+            "there is no copy of settings, users, ACLs or groups: THE NEW CLUSTER IS OPEN TO EVERYBODY"
         ),
     };
     let rows = partitions.iter().map(row);
@@ -127,7 +127,7 @@ fn report(recovery: &Recovery) -> String {
 fn row(found: &RecoveredPartition) -> Vec<String> {
     let mut missing = match found.newest_timestamp {
         Some(ms) => format!("what came after {}", time(ms)),
-        None if found.is_tiered => "all records: none is in the store".to_string(),
+        None if found.is_tiered => "all records: none is in the object store".to_string(),
         None => "all records: it was not tiered".to_string(),
     };
     if found.lost_records > 0 {

@@ -26,34 +26,34 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub(super) struct SecurityArgs {
-    /// Speak only TLS to clients, with this certificate. All these files are read again when they change
+    /// Require TLS from clients, and present this certificate. All TLS files are reloaded when they change
     #[arg(long, env = "PROGLOG_SERVER_TLS_CERT_FILE", value_name = "FILE", help_heading = SECURITY)]
     server_tls_cert_file: Option<PathBuf>,
-    /// The key of that certificate, unless its file has it, as PKCS#12 does
+    /// The server's private key, unless the certificate file has it, as PKCS#12 does
     #[arg(long, env = "PROGLOG_SERVER_TLS_KEY_FILE", value_name = "FILE", help_heading = SECURITY)]
     server_tls_key_file: Option<PathBuf>,
-    /// Clients need a certificate of this CA, a token or a password
+    /// Require authentication: a client certificate of this CA, a token or a password
     #[arg(long, env = "PROGLOG_SERVER_TLS_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
     server_tls_ca_file: Option<PathBuf>,
-    /// The passwords of those files if they are encrypted, one on each line
+    /// A file with the passwords of encrypted TLS files, one per line
     #[arg(long, env = "PROGLOG_SERVER_TLS_PASSWORD_FILE", value_name = "FILE", help_heading = SECURITY)]
     server_tls_password_file: Option<PathBuf>,
-    /// Speak only TLS to other nodes, with this server's certificate
+    /// Require TLS between nodes, and present this server certificate
     #[arg(long, env = "PROGLOG_PEER_TLS_CERT_FILE", value_name = "FILE", help_heading = SECURITY)]
     peer_tls_cert_file: Option<PathBuf>,
-    /// The key of that certificate, unless its file has it, as PKCS#12 does
+    /// The server's private key, unless the certificate file has it, as PKCS#12 does
     #[arg(long, env = "PROGLOG_PEER_TLS_KEY_FILE", value_name = "FILE", help_heading = SECURITY)]
     peer_tls_key_file: Option<PathBuf>,
-    /// Whoever has a server's certificate of this CA can join the cluster
+    /// The CA of the nodes; any server certificate of this CA can join the cluster
     #[arg(long, env = "PROGLOG_PEER_TLS_CA_FILE", value_name = "FILE", help_heading = SECURITY)]
     peer_tls_ca_file: Option<PathBuf>,
-    /// The passwords of those files if they are encrypted, one on each line
+    /// A file with the passwords of encrypted TLS files, one per line
     #[arg(long, env = "PROGLOG_PEER_TLS_PASSWORD_FILE", value_name = "FILE", help_heading = SECURITY)]
     peer_tls_password_file: Option<PathBuf>,
-    /// Certificates of that CA that state no purpose can join too, if they have one of these subjects, as in `CN=a;CN=b`
+    /// Also admit certificates of the peer CA without extended key usage, if they have one of these subjects, as in `CN=a;CN=b`
     #[arg(long, env = "PROGLOG_PEER_TLS_EXTRA_SUBJECTS", value_name = "SUBJECTS", help_heading = SECURITY)]
     peer_tls_extra_subjects: Option<String>,
-    /// ACLs for the whole cluster, in lines like `p, root, *, admin`; see `proglog acl --help`
+    /// ACLs for the whole cluster, in lines like `p, root, *, admin`; see `lsfs acl --help`
     #[arg(long, env = "PROGLOG_ACL_POLICY_FILE", value_name = "FILE", help_heading = SECURITY)]
     acl_policy_file: Option<PathBuf>,
 }

@@ -5,7 +5,7 @@ use proglog_node::api::{Cluster, NodeInfo};
 use super::runtime;
 use super::topic::{Out, table};
 
-/// Show the nodes of a cluster
+/// List the nodes of a cluster
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

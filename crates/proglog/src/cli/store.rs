@@ -28,17 +28,18 @@ const CACHE_BYTES_MIN: u64 = 16 << 20;
 #[serde(rename_all = "kebab-case", default)]
 #[command(next_help_heading = "Tiered storage, for topics with remote.storage.enable=true")]
 pub(super) struct StoreArgs {
-    /// The object store for tiered storage, the same for all nodes: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory. Keys come
-    /// from where Amazon's tools take them [default: the folder `objects` in its data, as long as it is the only node]
+    /// The object store for tiered storage, the same for all nodes: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory.
+    /// Credentials come from the usual AWS sources [default: the folder `objects` in the data directory, for a single node]
     #[arg(long, env = "PROGLOG_STORE", value_name = "URL")]
     store: Option<String>,
-    /// Whether new topics are tiered unless they say no [default: true for `lsfs up`, but in a cluster only with --store]
+    /// Turn tiered storage on for new topics that do not set remote.storage.enable [default: true for `lsfs up`, but in a cluster only
+    /// with --store]
     #[arg(long, env = "PROGLOG_TIER_NEW_TOPICS", value_name = YES, value_parser = BoolishValueParser::new())]
     tier_new_topics: Option<bool>,
     /// The namespace in the object store. Each cluster needs its own [default: topics]
     #[arg(long, env = "PROGLOG_STORE_NAMESPACE", value_name = "NAME")]
     store_namespace: Option<String>,
-    /// Bytes a second that uploads take at most [default: 256MiB]
+    /// The maximum upload rate, in bytes per second [default: 256MiB]
     #[arg(long, env = "PROGLOG_STORE_UPLOAD_RATE", value_name = "SIZE")]
     store_upload_rate: Option<ByteSize>,
     /// Memory cache for reads from the object store. The default is at most an eighth of the memory limit [default: 256MiB]
@@ -99,7 +100,7 @@ impl StoreArgs {
 }
 
 fn open(url: &str, namespace: Option<&str>) -> anyhow::Result<StoreOptions> {
-    let wrong = |error: std::io::Error| WrongUsage(format!("the store cannot be opened: {error}"));
+    let wrong = |error: std::io::Error| WrongUsage(format!("the object store cannot be opened: {error}"));
     let namespace = namespace.unwrap_or(NAMESPACE).to_string();
     seekfs::layout::check_new_namespace(&namespace).map_err(|fault| WrongUsage(fault.to_string()))?;
     // Messages name it, also to those who have another working directory.

@@ -37,7 +37,7 @@ pub struct TableArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum TableCommand {
-    /// Show all tables
+    /// List all tables
     ///
     /// The lag counts offsets. A misfit is a row whose record does not fit the columns; `raw` has its value, and `error` the reason.
     #[command(
@@ -50,7 +50,7 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Show the columns, and the lines for DuckDB, pandas and pyiceberg
+    /// Show a table's columns, and how to query the table with DuckDB, pandas and pyiceberg
     #[command(
         alias = "show",
         after_long_help = "\
@@ -58,32 +58,32 @@ Examples:
   proglog table describe orders"
     )]
     Describe {
-        /// Its topic
+        /// The table's topic
         name: String,
         #[command(flatten)]
         out: Out,
     },
-    /// Bring a table up to date, and wait for that
+    /// Bring a table up to date, and wait until that is done
     #[command(after_long_help = "\
 Examples:
   proglog table sync orders")]
     Sync {
-        /// Its topic
+        /// The table's topic
         name: String,
         #[command(flatten)]
         out: Out,
     },
-    /// Write a table again from its topic, with new columns
+    /// Rebuild a table from its topic, with new columns
     ///
     /// Until the command returns, readers may see only a part of a large table.
     #[command(after_long_help = "\
 Examples:
   proglog table rebuild orders --type amount=double --type day=date")]
     Rebuild {
-        /// Its topic
+        /// The table's topic
         name: String,
-        /// Give a JSON field a type, also if its values are strings: boolean, long, double, decimal(P,S), string, json, binary, date, time,
-        /// timestamp or timestamptz. It stays until it is set to auto
+        /// Set the column type of a JSON field, also if its values are strings: boolean, long, double, decimal(P,S), string, json,
+        /// binary, date, time, timestamp or timestamptz. The type stays until it is set to auto
         #[arg(long = "type", value_name = "FIELD=TYPE", value_parser = typed)]
         types: Vec<(String, Option<ColumnType>)>,
         #[command(flatten)]
@@ -125,6 +125,7 @@ impl TableArgs {
 }
 
 async fn rebuild(name: &str, how: Rebuild, out: &Out) -> anyhow::Result<()> {
+    out.server.confirm_change()?;
     call(&out.server, Method::POST, &(path(name) + "/rebuild"), Some(&how)).await?;
     sync(name, out).await?;
     let TableInfo { columns, .. } = get(&out.server, &path(name)).await?;
@@ -202,7 +203,7 @@ pyiceberg:
   s3 = {{"s3.endpoint": "{endpoint}", "s3.region": "us-east-1", "s3.access-key-id": "any", "s3.secret-access-key": "any"}}
   table = StaticTable.from_metadata("s3://{namespace}/{name}", s3).scan().to_arrow()
 
-If the cluster has users, `lsfs proglog user s3-key NAME` prints the keys.
+If the cluster has users, `lsfs user s3-key NAME` prints the keys.
 "#
     )
 }

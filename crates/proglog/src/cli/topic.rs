@@ -2,27 +2,26 @@
 
 use std::fmt::Write;
 
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use lsfs_terminal::escape::steers;
 use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
-use lsfs_terminal::summary::spaced;
+use lsfs_terminal::summary::{counted, spaced};
 use lsfs_terminal::time::milliseconds;
-use proglog_kafka::client::Start;
 use proglog_node::api::{
-    NewTopic, TableInfo, TopicChange, TopicInfo, TopicSummary, Topics, Trim, Trimmed, in_largest_unit,
+    NewTopic, PartitionDescription, TableInfo, TopicChange, TopicDescription, TopicSummary, Topics,
+    in_largest_unit,
 };
 use proglog_node::meta::{REPLICATION_FACTOR, Setting, TABLE_ENABLE, Values, words_of};
 use proglog_node::node::DEFAULT_TOPIC;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::exit::{No, WrongUsage};
-use super::http::{Answer, call, in_path};
-use super::start::StartArg;
+use super::http::{Answer, Refusal, call, in_path};
+use super::trim::{self, TrimArgs};
 use super::{ServerArg, runtime};
 
-/// Show topics; make, change and delete them
+/// List, create, alter and delete topics
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -40,30 +39,11 @@ pub struct TopicArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum TopicCommand {
-    /// Make a topic
-    #[command(after_long_help = "\
-Examples:
-  proglog topic create orders --partitions 3
-  proglog topic create logs --config retention.ms=7d")]
-    Create {
-        /// Its name
-        name: String,
-        /// How many partitions it gets
-        #[arg(long, short, value_name = "N", default_value_t = 1)]
-        partitions: u32,
-        /// On how many nodes each partition is, as far as the cluster has them
-        #[arg(long, short, alias = "replicas", value_name = "N")]
-        replication_factor: Option<u32>,
-        /// Settings under Kafka's names; times and sizes may have units
-        #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = setting)]
-        settings: Vec<(String, String)>,
-        #[command(flatten)]
-        out: Out,
-    },
-    /// Show all topics
+    Create(CreateArgs),
+    /// List all topics
     ///
-    /// The size is that of one copy, on the nodes and in the store. "in now" is records a second, by the times of those of the last
-    /// five seconds. The topic `default` is shown once it has records.
+    /// The size is that of one replica, on disk and in tiered storage. "in now" is records per second, by the timestamps of the last
+    /// five seconds. The topic `default` is listed once it has records.
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -75,17 +55,17 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Show a topic with its partitions and settings
+    /// Show a topic's partitions, leaders, in-sync replicas, settings and defaults
     #[command(after_long_help = "\
 Examples:
   proglog topic describe orders")]
     Describe {
-        /// Its name
+        /// The topic name
         name: String,
         #[command(flatten)]
         out: Out,
     },
-    /// Change settings, or add partitions
+    /// Change a topic's settings, or add partitions
     ///
     /// retention.ms deletes records by their time, and retention.bytes the oldest of each partition.
     #[command(after_long_help = "\
@@ -96,15 +76,15 @@ Examples:
   proglog topic alter logs -c local.retention.ms=6h
   proglog topic alter logs --unset retention.bytes --partitions 6")]
     Alter {
-        /// Its name
+        /// The topic name
         name: String,
-        /// How many partitions it has then
+        /// The new total number of partitions
         #[arg(long, short, value_name = "N")]
         partitions: Option<u32>,
-        /// Settings under Kafka's names; times and sizes may have units
+        /// A topic setting, under Kafka's name; times and sizes may have units
         #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = setting)]
         settings: Vec<(String, String)>,
-        /// Settings that go back to their defaults
+        /// Reset this setting to its default
         #[arg(long, value_name = "KEY")]
         unset: Vec<String>,
         #[command(flatten)]
@@ -118,34 +98,38 @@ Examples:
   proglog topic delete orders"
     )]
     Delete {
-        /// Its name
+        /// The topic name
         name: String,
         #[command(flatten)]
         server: ServerArg,
     },
-    /// Delete the records before an offset or a time
-    ///
-    /// They are gone at once. Their space comes back in stretches of some 4 MiB.
-    #[command(group = clap::ArgGroup::new("what").args(["before", "all"]).required(true), after_long_help = "\
+    #[command(alias = "trim-prefix")]
+    Trim(TrimArgs),
+}
+
+/// Create a topic
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
 Examples:
-  proglog topic trim orders --before 11:40
-  proglog topic trim orders --partition 2 --before 1000
-  proglog topic trim orders --all")]
-    Trim {
-        /// The topic
-        name: String,
-        /// Only this partition
-        #[arg(long, short, value_name = "N")]
-        partition: Option<i32>,
-        /// The first record that stays: an offset, -N for the last N of each partition, or a time, as `consume --from` takes them
-        #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
-        before: Option<StartArg>,
-        /// Delete all records
-        #[arg(long)]
-        all: bool,
-        #[command(flatten)]
-        out: Out,
-    },
+  proglog topic create orders --partitions 3 --if-not-exists
+  proglog topic create logs --config retention.ms=7d")]
+struct CreateArgs {
+    /// The topic name
+    name: String,
+    /// The number of partitions [default: 1]
+    #[arg(long, short, value_name = "N")]
+    partitions: Option<u32>,
+    /// The number of replicas of each partition, as far as the cluster has nodes
+    #[arg(long, short, alias = "replicas", value_name = "N")]
+    replication_factor: Option<u32>,
+    /// A topic setting, under Kafka's name; times and sizes may have units
+    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = setting)]
+    settings: Vec<(String, String)>,
+    /// Succeed if the topic exists. It is not changed, and differences from these flags are reported
+    #[arg(long)]
+    if_not_exists: bool,
+    #[command(flatten)]
+    out: Out,
 }
 
 /// Which server, and how its answer is printed.
@@ -153,7 +137,7 @@ Examples:
 pub(super) struct Out {
     #[command(flatten)]
     pub(super) server: ServerArg,
-    /// Print the server's answer: one JSON object
+    /// Print the server's response as JSON
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -217,22 +201,19 @@ pub(super) fn setting(text: &str) -> Result<(String, String), String> {
     Ok((key.to_string(), plain))
 }
 
+fn path(name: &str) -> String {
+    format!("/v1/topics/{}", in_path(name))
+}
+
 pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
-    let path = |name: &str| format!("/v1/topics/{}", in_path(name));
     runtime()?.block_on(async {
         let Some(command) = &args.command else { return list(&args.out).await };
         match command {
-            TopicCommand::Create { name, partitions, replication_factor, settings, out } => {
-                let factor =
-                    replication_factor.map(|factor| (REPLICATION_FACTOR.to_string(), factor.to_string()));
-                let all = settings.iter().cloned().chain(factor).collect();
-                let new = NewTopic { name: name.clone(), partitions: *partitions, settings: all };
-                out.call(Method::POST, "/v1/topics", Some(&new), |topic| describe(&topic)).await?;
-                wait_for_table(&out.server, name, settings).await;
-                Ok(())
-            }
+            TopicCommand::Create(args) => create(args).await,
             TopicCommand::List { out } => list(out).await,
-            TopicCommand::Describe { name, out } => out.get(&path(name), |topic| describe(&topic)).await,
+            TopicCommand::Describe { name, out } => {
+                out.get(&path(name), |topic: TopicDescription| describe(&topic) + &defaults(&topic)).await
+            }
             TopicCommand::Alter { name, partitions, settings, unset, out } => {
                 let set = settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
                 let all = set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
@@ -244,37 +225,39 @@ pub(super) fn run(args: &TopicArgs) -> anyhow::Result<()> {
             TopicCommand::Delete { name, server } => {
                 call(server, Method::DELETE, &path(name), None::<&()>).await.map(drop)
             }
-            TopicCommand::Trim { name, partition, before, all: _, out } => {
-                let is_later = |time| time > jiff::Timestamp::now().as_millisecond();
-                if before.is_some_and(|StartArg(start)| matches!(start, Start::Time(time) if is_later(time)))
-                {
-                    let reason = "this time is still to come; --all deletes all records".to_string();
-                    return Err(WrongUsage(reason).into());
-                }
-                let client = out.server.client().await?;
-                let start = before.map_or(Start::End, |StartArg(start)| start);
-                let consumer = client.consumer(name, start).await?;
-                let path = path(name) + "/trim";
-                if let Some(number) = partition.filter(|number| !consumer.positions().contains_key(number)) {
-                    return Err(No(format!("topic {name} has no partition {number}")).into());
-                }
-                let is_wanted = |number: &i32| partition.is_none_or(|only| only == *number);
-                if let Start::Offset(_) = start {
-                    let ends = consumer.ends().await?.into_iter().filter(|(number, _)| is_wanted(number));
-                    let checked = StartArg(start).check_against(name, ends.map(|(_, end)| end));
-                    checked.map_err(|reason| WrongUsage(format!("{reason}; --all deletes all records")))?;
-                }
-                for (number, before) in consumer.positions().iter().filter(|(number, _)| is_wanted(number)) {
-                    let trim = Trim { partition: *number as u32, before: Some(*before) };
-                    let in_words = |Trimmed { start_offset, .. }| {
-                        format!("{name} partition {number} begins with offset {start_offset}\n")
-                    };
-                    out.call(Method::POST, &path, Some(&trim), in_words).await?;
-                }
-                Ok(())
-            }
+            TopicCommand::Trim(args) => trim::run(args).await,
         }
     })
+}
+
+async fn create(args: &CreateArgs) -> anyhow::Result<()> {
+    let CreateArgs { name, partitions, replication_factor, settings, if_not_exists, out } = args;
+    let factor = replication_factor.map(|factor| (REPLICATION_FACTOR.to_string(), factor.to_string()));
+    let all = settings.iter().cloned().chain(factor).collect();
+    let new = NewTopic { name: name.clone(), partitions: partitions.unwrap_or(1), settings: all };
+    let Err(error) = out.call(Method::POST, "/v1/topics", Some(&new), |topic| describe(&topic)).await else {
+        wait_for_table(&out.server, name, settings).await;
+        return Ok(());
+    };
+    if !*if_not_exists || !matches!(error.downcast_ref(), Some(Refusal(StatusCode::CONFLICT, _))) {
+        return Err(error);
+    }
+    // A conflict can have other causes, so the topic is looked up.
+    let answer = call(&out.server, Method::GET, &path(name), None::<&()>).await.map_err(|_| error)?;
+    let existing: TopicDescription = answer.read()?;
+    if let Some(wanted) = partitions.filter(|wanted| *wanted as usize != existing.partitions.len()) {
+        let count = counted(existing.partitions.len() as u64, "partition");
+        tracing::warn!("topic {name} exists with {count}, not {wanted}; it was not changed");
+    }
+    for (key, wanted) in &new.settings {
+        let Ok(setting) = Setting::of(key) else { continue };
+        let found = existing.settings.get(key).or(existing.defaults.get(key));
+        let found = found.map_or(setting.default, String::as_str);
+        if setting.normal(found).ok() != setting.normal(wanted).ok() {
+            tracing::warn!("topic {name} exists with {key}={found}, not {wanted}; it was not changed");
+        }
+    }
+    out.print(&answer, || Ok(describe(&existing)))
 }
 
 /// If these settings turn a table on, waits for its first version, so that the next command can read it.
@@ -345,39 +328,67 @@ pub(super) fn age(ms: i64) -> String {
     format!("{count} {unit}")
 }
 
-fn describe(topic: &TopicInfo) -> String {
+/// The settings that the topic does not set. An older node does not report them.
+fn defaults(topic: &TopicDescription) -> String {
+    let lines: String =
+        topic.defaults.iter().map(|(name, value)| format!("  {name} = {value} (default)\n")).collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
+}
+
+fn describe(topic: &TopicDescription) -> String {
     let mut text = format!("{}\n", topic.name);
     for (name, value) in &topic.settings {
         let _written = writeln!(text, "  {name} = {value}");
     }
-    let rows = topic.partitions.iter().map(|info| {
-        let newest = info.newest_timestamp.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
-        vec![
-            format!("  {}", info.partition),
-            info.start_offset.to_string(),
-            info.next_offset.to_string(),
-            ByteSize(info.stored_bytes).to_string(),
-            newest.map_or("-".to_string(), |time| time.to_string()),
-            info.nodes.join(", "),
-            info.fault.clone().unwrap_or_default(),
-        ]
-    });
-    let head = ["  partition", "first offset", "next offset", "on disk", "newest record", "nodes", ""];
+    let rows =
+        topic.partitions.iter().map(|PartitionDescription { info, leader, in_sync_replicas, .. }| {
+            // An older node reports neither.
+            let (leader, in_sync) = match in_sync_replicas {
+                Some(nodes) if nodes.is_empty() => (leader.as_deref().unwrap_or("none"), "-".to_string()),
+                Some(nodes) => (leader.as_deref().unwrap_or("none"), nodes.join(", ")),
+                None => ("?", "?".to_string()),
+            };
+            let newest = info.newest_timestamp.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
+            vec![
+                format!("  {}", info.partition),
+                info.start_offset.to_string(),
+                info.next_offset.to_string(),
+                ByteSize(info.stored_bytes).to_string(),
+                newest.map_or("-".to_string(), |time| time.to_string()),
+                info.nodes.join(", "),
+                leader.to_string(),
+                in_sync,
+                info.fault.clone().unwrap_or_default(),
+            ]
+        });
+    let head = [
+        "  partition",
+        "first offset",
+        "next offset",
+        "on disk",
+        "newest record",
+        "replicas",
+        "leader",
+        "in-sync replicas",
+        "",
+    ];
     text += &table(&head, rows);
     let is_tiered = topic.settings.get("remote.storage.enable").is_some_and(|value| value == "true");
-    let tiered =
-        topic.partitions.iter().filter(|info| is_tiered || info.tiered_offset > info.start_offset).map(
-            |info| {
-                let (start, end) = (info.start_offset, info.tiered_offset.max(info.start_offset));
-                let stored = if start < end { format!("{start} to {}", end - 1) } else { "-".to_string() };
-                vec![
-                    format!("  {}", info.partition),
-                    stored,
-                    (info.next_offset - end).to_string(),
-                    info.local_start_offset.to_string(),
-                ]
-            },
-        );
+    let tiered = topic
+        .partitions
+        .iter()
+        .map(|partition| &partition.info)
+        .filter(|info| is_tiered || info.tiered_offset > info.start_offset)
+        .map(|info| {
+            let (start, end) = (info.start_offset, info.tiered_offset.max(info.start_offset));
+            let stored = if start < end { format!("{start} to {}", end - 1) } else { "-".to_string() };
+            vec![
+                format!("  {}", info.partition),
+                stored,
+                (info.next_offset - end).to_string(),
+                info.local_start_offset.to_string(),
+            ]
+        });
     match tiered.collect::<Vec<_>>() {
         rows if rows.is_empty() => text,
         rows => text + "\n" + &table(&["  partition", "in the store", "not yet", "on disk from"], rows),

@@ -7,7 +7,7 @@ use super::http::{call, in_path};
 use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
 
-/// Show and abort the transactions of Kafka producers
+/// List and abort the transactions of Kafka producers
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -26,7 +26,7 @@ pub struct TransactionArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum TransactionCommand {
-    /// Show all transactional ids; the oldest open transaction comes first
+    /// List all transactional ids; the oldest open transaction comes first
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -42,7 +42,7 @@ Examples:
 Examples:
   proglog transaction describe billing-1")]
     Describe {
-        /// Its transactional id
+        /// The transactional id
         id: String,
         #[command(flatten)]
         out: Out,
@@ -52,7 +52,7 @@ Examples:
 Examples:
   proglog transaction abort billing-1")]
     Abort {
-        /// Its transactional id
+        /// The transactional id
         id: String,
         #[command(flatten)]
         server: ServerArg,
@@ -74,6 +74,7 @@ impl TransactionArgs {
                     out.get(&path(id), |one| describe(&one)).await
                 }
                 Some(TransactionCommand::Abort { id, server }) => {
+                    server.confirm_change()?;
                     call(server, Method::POST, &format!("{}/abort", path(id)), None::<&()>).await.map(drop)
                 }
             }

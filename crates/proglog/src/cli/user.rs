@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 
 use anyhow::Context;
 use hyper::Method;
+use lsfs_terminal::exit::with_own_commands;
 use proglog_node::api::{Acls, AddedSecret, NewSecret, RuleInfo, S3Key, Users};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::de::DeserializeOwned;
@@ -12,10 +13,14 @@ use super::http::{call, check_private, in_path};
 use super::topic::{Out, table};
 use super::{ServerArg, runtime};
 
-/// Add, remove and show users with tokens or passwords
+/// Add, remove and list users with tokens or passwords
 ///
-/// A user is a name. ACLs say what it may do, and until there is one, everybody may do all: see `proglog acl --help`.
+/// ACLs say what a user may do. Until the first ACL is added, everything is allowed: see `lsfs acl --help`.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  proglog user add shop > shop.token
+  proglog user list")]
 pub struct UserArgs {
     #[command(subcommand)]
     command: UserCommand,
@@ -23,24 +28,27 @@ pub struct UserArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum UserCommand {
-    /// Print a new token for a user, or set its password; a new user is made
+    /// Print a new token for a user, or set a password; creates the user if needed
     ///
     /// A token is for `Authorization: Bearer` in gRPC and HTTP, and a password for Kafka's PLAIN. It is shown only now.
     /// SCRAM-SHA-256 and SCRAM-SHA-512 need a password.
-    #[command(after_long_help = "\
+    #[command(
+        visible_alias = "create",
+        after_long_help = "\
 Examples:
   proglog user add report --valid-for 30d > report.token
-  proglog user add shop --password-stdin < shop.password")]
+  proglog user add shop --password-stdin < shop.password"
+    )]
     Add {
-        /// Its name
+        /// The user name
         name: String,
-        /// Read a password from standard input, instead of making a token
+        /// Read a password from standard input, instead of creating a token
         #[arg(long)]
         password_stdin: bool,
-        /// Let it expire after this time, such as 12h or 30d [default: never]
+        /// The lifetime of the token or password, such as 12h or 30d [default: unlimited]
         #[arg(long, value_name = "TIME", value_parser = milliseconds)]
         valid_for: Option<u64>,
-        /// Revoke all tokens and the password that the user has had
+        /// Revoke the user's earlier tokens and password
         #[arg(long)]
         replace: bool,
         #[command(flatten)]
@@ -48,34 +56,34 @@ Examples:
     },
     /// Revoke a user's tokens and password, also for open connections; ACLs for its name stay
     #[command(
-        visible_alias = "rm",
+        visible_aliases = ["rm", "delete"],
         after_long_help = "\
 Examples:
   proglog user remove shop
   proglog user remove shop --keep-newest"
     )]
     Remove {
-        /// Its name
+        /// The user name
         name: String,
-        /// Keep the token or password that was added last: the user goes on with that
+        /// Keep the user and its newest token or password, and revoke only the older ones
         #[arg(long)]
         keep_newest: bool,
         #[command(flatten)]
         server: ServerArg,
     },
-    /// Print the keys with which a user reads the files of `lsfs up` as S3
+    /// Print a user's S3 access keys for the files of `lsfs up`
     ///
-    /// They are the same each time, and end with the user's oldest valid token or password.
+    /// The keys are the same each time, and expire with the user's oldest valid token or password.
     #[command(after_long_help = "\
 Examples:
   proglog user s3-key report > report.env")]
     S3Key {
-        /// Its name
+        /// The user name
         name: String,
         #[command(flatten)]
         out: Out,
     },
-    /// Show all users, each with its oldest secret first
+    /// List all users, each with its oldest credential first
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -100,6 +108,9 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
                 if *password_stdin {
                     check_private(&out.server)?;
                 }
+                if *replace {
+                    out.server.confirm_change()?;
+                }
                 let password = password_stdin.then(read_password).transpose()?;
                 let new =
                     NewSecret { name: name.clone(), password, valid_for_ms: *valid_for, replace: *replace };
@@ -114,7 +125,7 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
                 if let Some(warning) = fields["warning"].as_str().filter(|_| rules.is_empty()) {
                     eprintln!("{warning}");
                 }
-                say_rules(&format!("the new user {name} gets the rules that its name has already"), &rules);
+                say_rules(&format!("the new user {name} gets the ACLs that its name has already"), &rules);
                 Ok(())
             }
             UserCommand::Remove { name, keep_newest, server } => {
@@ -122,7 +133,7 @@ pub(super) fn run(args: &UserArgs) -> anyhow::Result<()> {
                 let rules = if *keep_newest { Vec::new() } else { rules_of(server, name).await };
                 call(server, Method::DELETE, &path, None::<&()>).await?;
                 say_rules(
-                    &format!("these rules stay, for the next user or a certificate named {name}"),
+                    &format!("these ACLs stay, for the next user or a certificate named {name}"),
                     &rules,
                 );
                 Ok(())
@@ -161,7 +172,8 @@ fn say_rules(heading: &str, rules: &[RuleInfo]) {
         let source = if *is_of_file { " (in the policy file)" } else { "" };
         eprintln!("  {effect} {action} on {resource}{source}");
     }
-    eprintln!("if that is not meant, remove them with `acl remove`, or from the policy file");
+    let hint = "if that is not meant, remove them with `lsfs acl remove`, or from the policy file";
+    eprintln!("{}", with_own_commands(hint.to_string()));
 }
 
 /// Reads a line. A terminal does not show it.

@@ -494,7 +494,7 @@ fn three_nodes_on_one_machine_go_on_when_one_is_killed() {
     pipe(&["produce", "--server", servers[1], "orders"], b"three\n");
     assert_eq!(pipe(&["consume", "--server", servers[2], "orders"], b""), "one\ntwo\nthree\n");
     let status = pipe(&["cluster", "status", "--server", servers[2]], b"");
-    assert!(status.starts_with("no node may fail now") && status.contains("away"), "{status}");
+    assert!(status.starts_with("no node may fail now") && status.contains("is down"), "{status}");
     let cluster_of = |server: &str| {
         let status = pipe(&["cluster", "status", "--json", "--server", server], b"");
         serde_json::from_str::<serde_json::Value>(&status).unwrap()["cluster_id"].clone()

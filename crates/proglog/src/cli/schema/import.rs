@@ -26,13 +26,13 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ImportArgs {
-    /// The other registry; that of an lsfs ends with /v1/registry
+    /// The URL of the other registry; for lsfs it ends with /v1/registry
     #[arg(value_name = "URL", value_parser = url)]
     from: Url,
     /// A file with USER:PASSWORD or a bearer token for the other registry
     #[arg(long, value_name = "FILE")]
     from_credentials_file: Option<PathBuf>,
-    /// Trust the other registry if it has a certificate of this CA
+    /// Verify the other registry's certificate against this CA
     #[arg(long, value_name = "FILE")]
     from_ca_file: Option<PathBuf>,
     #[command(flatten)]
@@ -196,7 +196,7 @@ impl ImportArgs {
         while let Some(next) = waiting.iter().position(|(version, _)| {
             version.source.references.iter().all(|it| copied.contains(&(&it.subject, it.version)))
         }) {
-            ensure!(!stop.is_made(), "stopped; the same command goes on");
+            ensure!(!stop.is_made(), "stopped; the same command resumes");
             let (sent @ Version { subject, version, .. }, is_deleted) = waiting.remove(next);
             let path = subject_path(subject) + "/versions";
             match self.send(Method::POST, &path, Some(json!(sent))).await {

@@ -22,10 +22,10 @@ use client::{REGISTRY, Version, subject_path};
 pub(super) use client::encoder;
 pub(super) use decoding::{Decoded, Decoding, Origin};
 
-/// Show, register and check Avro, Protobuf and JSON schemas
+/// List, register and check Avro, Protobuf and JSON schemas
 ///
-/// Clients of Confluent's schema registry find it at http://HOST:PORT/v1/registry. By their custom, the schemas of a topic's values are in
-/// the subject TOPIC-value.
+/// The URL for clients of Confluent's schema registry is http://HOST:PORT/v1/registry. By their convention, the schemas of a topic's
+/// values are in the subject TOPIC-value.
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -44,7 +44,7 @@ pub struct SchemaArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum SchemaCommand {
-    /// Show the latest version of each subject, or all versions of one
+    /// List the latest version of each subject, or all versions of one subject
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -55,7 +55,7 @@ Examples:
     List {
         /// The subject
         subject: Option<String>,
-        /// Also what is deleted, but not permanently
+        /// Include soft-deleted subjects and versions
         #[arg(long)]
         deleted: bool,
         #[command(flatten)]
@@ -68,30 +68,30 @@ Examples:
   proglog schema get orders-value 2
   proglog schema get --id 7")]
     Get {
-        /// Its subject
+        /// The schema's subject
         #[arg(required_unless_present = "id")]
         subject: Option<String>,
-        /// Its version
+        /// The schema's version
         #[arg(value_name = "VERSION", default_value = "latest")]
         number: String,
-        /// Its id, instead of a subject
+        /// The schema id, instead of a subject
         #[arg(long, conflicts_with = "subject")]
         id: Option<u32>,
         #[command(flatten)]
         out: Out,
     },
-    /// Make a schema the next version of a subject; end with 1 if it is incompatible
+    /// Register a schema as the next version of a subject; exit with 1 if it is incompatible
     #[command(after_long_help = "\
 Examples:
   proglog schema register orders-value order.avsc
   proglog schema register orders-value order.proto -r money.proto=money:1")]
     Register(Offered),
-    /// Say whether a schema is compatible with a subject; end with 1 if not
+    /// Check whether a schema is compatible with a subject; exit with 1 if not
     #[command(after_long_help = "\
 Examples:
   proglog schema check orders-value order.avsc")]
     Check(Offered),
-    /// Delete a subject or one version. Its records stay readable, unless --permanent follows
+    /// Soft-delete a subject or one version; records with its schemas stay readable
     #[command(after_long_help = "\
 Examples:
   proglog schema delete orders-value 1
@@ -99,16 +99,16 @@ Examples:
     Delete {
         /// The subject
         subject: String,
-        /// Only this version
+        /// Delete only this version
         #[arg(value_name = "VERSION")]
         number: Option<String>,
-        /// Remove what was deleted before. Records with its ids can then no longer be decoded
+        /// Permanently delete what was soft-deleted. Records with these schema ids can then no longer be decoded
         #[arg(long)]
         permanent: bool,
         #[command(flatten)]
         out: Out,
     },
-    /// Show or set the compatibility level of a subject, or the default one
+    /// Show or set the compatibility level of a subject, or the default level
     #[command(after_long_help = "\
 Examples:
   proglog schema compatibility orders-value --set full")]
@@ -123,7 +123,8 @@ Examples:
     },
     /// Copy another registry with its ids, versions and compatibility levels
     ///
-    /// The other one is only read. This one is in the mode IMPORT meanwhile, and refuses other schemas. Another run copies what is new.
+    /// The other registry is only read. This registry is in the mode IMPORT meanwhile, and refuses other schemas. A later run copies
+    /// what is new.
     #[command(
         visible_alias = "copy",
         after_long_help = "\
@@ -142,7 +143,7 @@ struct Offered {
     /// avro, protobuf or json [default: by the file's extension and text]
     #[arg(long = "type", value_name = "TYPE", value_parser = format)]
     format: Option<Format>,
-    /// A schema that this one uses by a type name, an import path or a $ref; may be repeated
+    /// A schema reference, by type name, import path or $ref; may be repeated
     #[arg(long = "reference", short, value_name = "NAME=SUBJECT[:VERSION]", value_parser = reference)]
     references: Vec<Reference>,
     #[command(flatten)]

@@ -18,12 +18,11 @@ use crate::cli::security::SecurityArgs;
 use crate::cli::store::{StoreArgs, YES};
 use crate::cli::{Program, address, config};
 
-/// Start a server
+/// Start a node (a Kafka broker)
 ///
-/// It speaks Kafka's protocol, gRPC and HTTP on one port, where a browser finds its console. A setting comes from the command line, else from the environment
-/// (PROGLOG_DATA_DIR or LSFS_DATA_DIR, and so on), else from the configuration file, which has the names of the flags: `rpc-port = 8500`.
-/// That file also has the observers: see `proglog observer --help`.
-/// Ctrl-C and SIGTERM stop it in good order.
+/// One port serves Kafka and gRPC clients, HTTP and the web console. A flag overrides its environment variable (PROGLOG_DATA_DIR or
+/// LSFS_DATA_DIR, and so on), which overrides the configuration file. The file has the names of the flags, as in `rpc-port = 8500`, and
+/// the observers: see `lsfs proglog observer --help`. Ctrl-C and SIGTERM shut the node down gracefully.
 #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 #[command(after_long_help = "\
@@ -39,19 +38,19 @@ pub struct ServeArgs {
     #[arg(long, visible_alias = "config", env = "PROGLOG_CONFIG_FILE", value_name = "FILE")]
     #[serde(skip)]
     config_file: Option<PathBuf>,
-    /// Where its data is [default: proglog-data, or lsfs-data for `lsfs up`]
+    /// The data directory [default: proglog-data, or lsfs-data for `lsfs up`]
     #[arg(long, env = "PROGLOG_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Its name [default: that of the machine]
+    /// The node name [default: the host name]
     #[arg(long, env = "PROGLOG_NODE_NAME", value_name = "NAME")]
     pub(super) node_name: Option<String>,
-    /// The host on which clients are served, and the port for the other nodes of a cluster [default: 127.0.0.1:8401]
+    /// The host that all ports bind to, and the port for other nodes [default: 127.0.0.1:8401]
     #[arg(long, env = "PROGLOG_BIND_ADDR", value_name = "HOST[:PORT]")]
     pub(super) bind_addr: Option<String>,
     /// The port for clients [default: 8400]
     #[arg(long, alias = "port", env = "PROGLOG_RPC_PORT", value_name = "PORT")]
     pub(super) rpc_port: Option<u16>,
-    /// The address that clients are told, if they see another one [default: the one they connect to]
+    /// The advertised address for clients [default: the address that a client connects to]
     #[arg(long, env = "PROGLOG_ADVERTISE_ADDR", value_name = "HOST[:PORT]")]
     pub(super) advertise_addr: Option<String>,
     /// Other names under which browsers may open the console without TLS, as NAME,... Addresses and the node's own names always work
@@ -60,42 +59,43 @@ pub struct ServeArgs {
     /// Memory for requests and responses in flight. The default is at most an eighth of the memory limit [default: 128MiB]
     #[arg(long, env = "PROGLOG_MEMORY", value_name = "SIZE")]
     pub(super) memory: Option<ByteSize>,
-    /// Whether topics are made when they are first used [default: true]
+    /// Create topics automatically on first use [default: true]
     #[arg(long, env = "PROGLOG_AUTO_CREATE_TOPICS", value_name = YES, value_parser = BoolishValueParser::new())]
     pub(super) auto_create_topics: Option<bool>,
-    /// Partitions of a topic that is made on first use, or by a Kafka client that names no number. Set it on all nodes [default: 1]
+    /// The default number of partitions, for auto-created topics and Kafka clients that give none. Set the same on all nodes [default:
+    /// 1]
     #[arg(long, alias = "num-partitions", env = "PROGLOG_DEFAULT_PARTITIONS", value_name = "N")]
     default_partitions: Option<u32>,
     /// The shortest session timeout that a member of a consumer group may ask for [default: 1]
     #[arg(long, env = "PROGLOG_GROUP_MIN_SESSION_TIMEOUT_MS", value_name = "MS")]
     group_min_session_timeout_ms: Option<u16>,
-    /// How long a member with `group.protocol=consumer` may be silent. Set it on all nodes [default: 45000]
+    /// The session timeout of members with `group.protocol=consumer`. Set the same on all nodes [default: 45000]
     #[arg(long, env = "PROGLOG_GROUP_CONSUMER_SESSION_TIMEOUT_MS", value_name = "MS")]
     group_consumer_session_timeout_ms: Option<u32>,
     /// Allow DeleteRecords on compacted topics [default: false]
     #[arg(long, env = "PROGLOG_TRIM_COMPACTED", value_name = YES, value_parser = BoolishValueParser::new())]
     trim_compacted: Option<bool>,
-    /// Serve others than this machine without TLS [default: false]
+    /// Allow plaintext on non-loopback addresses [default: false]
     #[arg(long, env = "PROGLOG_INSECURE", value_name = YES, num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub(super) insecure: Option<bool>,
-    /// Be the first node of a cluster that others will join. A node that has data keeps its cluster [default: false]
+    /// Bootstrap a new cluster that other nodes will join. A node that has data stays in its cluster [default: false]
     #[arg(long, env = "PROGLOG_BOOTSTRAP", value_name = YES, num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub(super) bootstrap: Option<bool>,
-    /// Join the cluster of these nodes, as HOST:PORT,... A node that is in one looks for the others there, too
+    /// Seed nodes to join, as HOST:PORT,... A node that is already a member also uses them to find its peers
     #[arg(long, env = "PROGLOG_START_JOIN_ADDRS", value_name = "ADDRESSES", value_delimiter = ',')]
     pub(super) start_join_addrs: Vec<String>,
     /// The node's rack or zone. Replicas of a partition go to different racks where possible
     #[arg(long, env = "PROGLOG_RACK", value_name = "NAME")]
     pub(super) rack: Option<String>,
-    /// Read all records once in so many days, to find damage while other nodes have what is lost; 0 for never [default: 7]
+    /// Scrub all records once in this many days, to find corruption while other replicas can repair it; 0 for never [default: 7]
     #[arg(long, env = "PROGLOG_SCRUB_DAYS", value_name = "DAYS")]
     pub(super) scrub_days: Option<u32>,
-    /// Remove a node that is down for this long, if three others are up; 0 for never. Set it on all nodes [default: 0]
+    /// Remove a node that is down for this long, if three others are up; 0 for never. Set the same on all nodes [default: 0]
     #[arg(long, env = "PROGLOG_REMOVE_AFTER_MINUTES", value_name = "MINUTES")]
     pub(super) remove_after_minutes: Option<u32>,
-    /// After its machine has started, a node cannot know that its files are the newest. Its replicas wait this long for the last of the others [default: 60]
+    /// How long replicas wait for their last peer after a reboot, when a node cannot know that its files are current [default: 60]
     #[arg(long, env = "PROGLOG_REPLICA_WAIT_SECONDS", value_name = "SECONDS")]
     pub(super) replica_wait_seconds: Option<u32>,
     #[command(flatten)]

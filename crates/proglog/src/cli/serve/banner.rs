@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use super::{RPC_PORT, from_here};
-use crate::cli::Program;
+use crate::cli::{Program, profile};
 
 /// What a server says when it is up.
 pub(super) struct Up<'a> {
@@ -52,7 +52,7 @@ impl fmt::Display for Up<'_> {
             writeln!(f, "  nodes     {nodes}, for other nodes of a cluster")?;
         }
         writeln!(f)?;
-        let server = if address == ([127, 0, 0, 1], RPC_PORT).into() {
+        let server = if address == ([127, 0, 0, 1], RPC_PORT).into() && !profile::is_any_selected() {
             String::new()
         } else {
             format!(" --server {address}")

@@ -160,7 +160,7 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
     if store.is_own {
         // Records leave the node for it, so it must be there after a power failure.
         let made = Env::default().disk.create_dir_all(store.url.as_ref());
-        made.with_context(|| format!("could not make {}", store.url))?;
+        made.with_context(|| format!("could not create {}", store.url))?;
     }
     if let Err(fault) = runtime.block_on(node.wait_until_ready()) {
         // The other topics can be used.
@@ -227,7 +227,7 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
     output::print(up.to_string().as_bytes())?;
     if has_tls && secured.nodes.is_none() {
         tracing::warn!(
-            "the port for nodes, {nodes_address}, has no TLS: whoever reaches it may do all. See --peer-tls-cert-file"
+            "the port for nodes, {nodes_address}, has no TLS: whoever reaches it has full access. See --peer-tls-cert-file"
         );
     }
     tracing::info!(address = %server.address(), dir = %data_dir.display(), "the server is up");
@@ -241,7 +241,7 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
     });
     if node.heals_by_restart() {
         tracing::warn!(
-            "the others have gone on without the end of this node's log of topics, so it starts again to copy theirs"
+            "this node's metadata log has diverged from the cluster's, so the node restarts to copy the leader's"
         );
         let again =
             std::process::Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();

@@ -93,7 +93,7 @@ pub(super) fn client_address(args: &ServeArgs, has_tls: bool) -> anyhow::Result<
     if !host.is_loopback() && !has_tls && args.insecure != Some(true) {
         let reason = format!(
             "{host} can be reached by other machines, and this server has no TLS: everybody there could read and write. \
-             Add --server-tls-cert-file and --server-tls-key-file (`proglog cert` makes them), or --insecure if that is meant"
+             Add --server-tls-cert-file and --server-tls-key-file (`lsfs cert` creates them), or --insecure if that is meant"
         );
         return Err(WrongUsage(reason).into());
     }

@@ -60,7 +60,7 @@ impl Running {
         }
         if wanted.policy.is_some() {
             tracing::warn!(
-                "the server keeps the rules that it was started with; stop it first to give it others"
+                "the server keeps the ACLs that it was started with; stop it first to give it others"
             );
         }
         let state = " (it was already)".to_string();

@@ -21,9 +21,9 @@ EXAMPLES = ROOT / "examples"
 CREATE_TOPICS, CREATE_LOGIN = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/applications.md").read_text(), re.DOTALL)
 LOGIN_VARIABLES = ["CA_FILE", "SASL_USER", "SASL_PASSWORD"]
 PREPARE_SECURITY = """
-lsfs proglog cert ca --out certs
-lsfs proglog cert server --out certs --name node
-lsfs proglog cert client --out certs --name root
+lsfs cert ca --out certs
+lsfs cert server --out certs --name node
+lsfs cert client --out certs --name root
 echo 'p, root, *, admin' > policy.csv
 echo 'only for this "test"' > app.password
 """
