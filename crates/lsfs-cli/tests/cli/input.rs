@@ -104,7 +104,10 @@ fn a_dry_run_reports_each_invalid_record_and_stores_nothing() {
             "line 5: its cell",
             "2 of 4 records",
         ]);
+        run("bad.csv", " --rejects rejects").expect(0).says(&["would reject 2 of 4 records"]);
+        assert!(!site.scratch.path("rejects").exists());
     }
+    site.lsfs("produce t --dry-run -p 1").input(b"").expect(1).says(&["no partition 1"]);
     site.lsfs("topics describe t").run().expect(1);
     assert!(!site.scratch.path("s").exists());
 
@@ -115,6 +118,12 @@ fn a_dry_run_reports_each_invalid_record_and_stores_nothing() {
     site.lsfs("produce c --dry-run -K : -z zstd").input(large.as_bytes()).expect(0);
     site.lsfs("produce c --dry-run -p 2").input(b"").expect(1).says(&["no partition 2"]);
     assert_eq!(site.text("consume c"), "");
+
+    site.text("topics create d -p 1 -c max.decompressed.message.bytes=1000");
+    for flag in ["", " --dry-run"] {
+        site.lsfs(&format!("produce d{flag}")).input(large.as_bytes()).expect(0);
+        site.lsfs(&format!("produce d -z zstd{flag}")).input(large.as_bytes()).expect(3).says(&["too large"]);
+    }
 }
 
 #[test]
@@ -145,13 +154,27 @@ fn rejected_records_are_set_aside_and_count_for_skip() {
             .expect(0)
             .says(&["rejected 1 of 2 records: see rejects"]);
         assert_eq!(site.text(list), "1\t1\n4\t4\n6\t6\n");
+        site.lsfs(&load).run().expect(2).says(&["of an earlier load"]);
+        site.lsfs(&format!("{load} --skip 4 --dry-run")).run().expect(0);
         assert_eq!(rejected(), [r#"2 {"key":"#, r#"3 {"value":3}"#, "5 /w=="]);
+        fs::remove_file(site.scratch.path("rejects")).unwrap();
     }
     let before = fs::read(site.scratch.path("in")).unwrap();
     site.lsfs("produce t in --rejects in").run().expect(2).says(&["also the input"]);
-    site.lsfs("produce t --rejects in").input(b"").expect(2).says(&["would overwrite"]);
+    site.lsfs("produce t --rejects in").input(b"").expect(2).says(&["has other data"]);
     assert_eq!(fs::read(site.scratch.path("in")).unwrap(), before);
     site.lsfs("produce t --rejects /dev/full").input(b"a\n").expect(3).says(&["could not write rejected"]);
+}
+
+#[test]
+fn a_failed_write_leaves_whole_lines_in_the_rejects_file() {
+    let scratch = Scratch::new();
+    let script = r#"trap '' XFSZ; ulimit -f 1; seq 100 | "$0" kvs --dir s load --rejects rejects"#;
+    let mut shell = lsfs_proof::command("bash");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_lsfs")]).current_dir(scratch.path(""));
+    let ended = shell.output().unwrap();
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("could not write rejected"), "{ended:?}");
+    assert!(fs::read(scratch.path("rejects")).unwrap().ends_with(b"}\n"));
 }
 
 #[test]

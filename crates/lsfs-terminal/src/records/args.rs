@@ -80,7 +80,7 @@ pub struct InputArgs {
     /// Skip the first N records, to resume after a failure
     #[arg(long, value_name = "N", default_value_t, hide_default_value = true, help_heading = INPUT)]
     pub skip: u64,
-    /// Write invalid records to this file as JSON lines, and load the others
+    /// Write invalid records to this new file as JSON lines, and load the others
     #[arg(long, value_name = "FILE", help_heading = INPUT)]
     pub(super) rejects: Option<PathBuf>,
     /// Check the whole input and print the first records, but store nothing

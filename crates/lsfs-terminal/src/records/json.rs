@@ -148,13 +148,28 @@ impl Json<'_> {
         flow: Flow,
         out: &mut Out<'_>,
     ) -> anyhow::Result<Option<usize>> {
+        // A broken line such as `{"a":1},"b":2}` begins with a valid document, and must be rejected whole.
+        if self.place == Place::Outside && out.tolerates_errors() {
+            match rest[length..].iter().find(|byte| !matches!(byte, b' ' | b'\t')) {
+                None if flow != Flow::Ended => return Ok(None),
+                Some(&mark @ (b',' | b':' | b'}' | b']')) => {
+                    let error = bad(format!("it is not JSON ({:?} follows its end)", char::from(mark)));
+                    return self.reject_line(rest, flow, error, out);
+                }
+                _ => {}
+            }
+        }
         let document = rest[..length].trim_ascii_end();
         let given = match str::from_utf8(document) {
             Ok(text) => match self.check_syntax(text, out) {
                 Ok(()) => self.give(text, out),
                 Err(error) => return self.reject_line(rest, flow, error, out),
             },
-            Err(_) => self.give_binary(document, out),
+            // Skipping a string does not check its encoding.
+            Err(_) if serde_json::from_slice::<IgnoredAny>(document).is_ok() => {
+                self.give_binary(document, out)
+            }
+            Err(_) => return self.reject_line(rest, flow, bad(NEEDS_ENCODING), out),
         };
         given.or_else(|error| out.reject(document, error)).map(|()| Some(length))
     }

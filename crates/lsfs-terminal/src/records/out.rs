@@ -41,6 +41,8 @@ pub(super) struct Out<'a> {
     pub(super) has_doubted: bool,
     warned: Vec<Warning>,
     is_dry_run: bool,
+    /// A dry run writes no rejects file, so it reports what that would hold.
+    reports_all_rejects: bool,
     rejects: Option<&'a RejectsFile>,
     pub(super) accepted: u64,
     pub(super) rejected: u64,
@@ -64,6 +66,7 @@ impl<'a> Out<'a> {
             has_doubted: false,
             warned: Vec::new(),
             is_dry_run: args.dry_run,
+            reports_all_rejects: args.dry_run && args.rejects.is_some(),
             rejects,
             accepted: 0,
             rejected: 0,
@@ -155,7 +158,7 @@ impl<'a> Out<'a> {
         if self.rejected == 0 {
             self.first_rejected = Some(self.position());
         }
-        if self.rejected < REPORTED_REJECTS {
+        if self.rejected < REPORTED_REJECTS || self.reports_all_rejects {
             self.warn(&reason);
         }
         self.rejected += 1;

@@ -76,6 +76,10 @@ fn split_line(input: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((line, &rest[line_ends(rest)..]))
 }
 
+fn has_doubled_quote(line: &[u8]) -> bool {
+    memchr::memmem::find(line, b"\"\"").is_some()
+}
+
 /// Whether the first two lines would each be a row of this width if quotes meant nothing. The last line of the input needs no second one.
 pub(super) fn are_separate_rows(input: &[u8], delimiter: u8, width: usize, has_ended: bool) -> bool {
     let is_row = |line: &[u8]| memchr::memchr_iter(delimiter, line).count() + 1 == width;
@@ -117,6 +121,8 @@ impl Rows {
             && let Some((line, rest)) = split_line(input)
             // An indented line, as in a stack trace, continues a cell.
             && !rest.starts_with(b"\t")
+            // A doubled quote shows that the writer quotes cells.
+            && ![line, split_line(rest).map_or(rest, |(second, _)| second)].into_iter().any(has_doubled_quote)
         {
             self.restart();
             return Ok(Some(Row { has_stray_quote: true, ..self.split_unquoted(line) }));
@@ -147,7 +153,10 @@ impl Rows {
             match result {
                 ReadRecordResult::Record => return Ok(true),
                 // The cells are never longer than the input.
-                ReadRecordResult::OutputFull => grow(&mut self.text, input.len() + 1),
+                ReadRecordResult::OutputFull => {
+                    let length = (2 * self.text.len()).min(input.len()) + 1;
+                    grow(&mut self.text, length);
+                }
                 ReadRecordResult::OutputEndsFull => {
                     ensure!(self.ends.len() < CELLS_MAX, bad(format!("it has more than {CELLS_MAX} cells")));
                     self.ends.resize(2 * self.ends.len(), 0);

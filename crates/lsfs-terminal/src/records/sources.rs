@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use indicatif::ProgressBar;
 
-use super::rejects::RejectsFile;
+use super::rejects::{self, RejectsFile};
 use super::{BadInput, Flow, Format, InputArgs, Out, Parsing, Target, bad, way_on};
 use crate::input::Input;
 use crate::progress;
@@ -29,6 +29,7 @@ pub struct Sources<'a> {
     format: Format,
     paths: Vec<PathBuf>,
     bytes: Option<u64>,
+    /// `None` in a dry run, too.
     rejects: Option<RejectsFile>,
     /// The counts of the last read, without skipped records.
     accepted: AtomicU64,
@@ -56,7 +57,10 @@ impl<'a> Sources<'a> {
         let inputs = paths.iter().map(|path| {
             if path == Path::new(STANDARD_INPUT) { Path::new("/dev/stdin") } else { path.as_path() }
         });
-        let rejects = args.rejects.as_deref().map(|path| RejectsFile::open(path, inputs)).transpose()?;
+        if let Some(path) = &args.rejects {
+            rejects::check_path(path, inputs, args.skip > 0)?;
+        }
+        let rejects = args.rejects.as_deref().filter(|_| !args.dry_run).map(RejectsFile::open).transpose()?;
         Ok(Sources {
             args,
             format,
@@ -111,8 +115,6 @@ impl<'a> Sources<'a> {
         {
             target.warn("each line becomes a record, also a header; --input-format csv reads a table");
         }
-        // A resumed load adds to the rejected records of the first attempt.
-        self.rejects.as_ref().filter(|_| self.args.skip == 0).map(RejectsFile::truncate).transpose()?;
         let mut out = Out::new(target, self.args, limit, self.rejects.as_ref());
         let read = self.read_all(&mut out);
         self.accepted.store(out.accepted, Ordering::Relaxed);
@@ -124,6 +126,10 @@ impl<'a> Sources<'a> {
                 let synced = rejects.sync();
                 out.target.warn(&format!("rejected {count}: see {}", rejects.path.display()));
                 read.and_then(|is_complete| synced.map(|()| is_complete))
+            }
+            None if self.args.rejects.is_some() => {
+                out.target.warn(&format!("a load would reject {count}"));
+                read
             }
             None => read.and(Err(bad(format!(
                 "the dry run refused {count}, so a load would stop at {first}; --rejects FILE loads the others"

@@ -129,7 +129,7 @@ impl Parser for Table<'_> {
             }
             if let Some(body) = self.body.as_mut().filter(|_| !is_header) {
                 // With one column, an empty line between rows may be a missing value.
-                if is_empty && (row.width() > 1 || row.was_quoted())
+                if is_empty && (row.width() > 1 || row.was_quoted() || body.columns.width == 1)
                     || body.columns.width == 1 && out.line > self.last_line + 1
                 {
                     out.warn_once(Warning::EmptyRow, || "rows whose cells are all empty are skipped".into());

@@ -59,7 +59,7 @@ fn read_both_ways(flags: &str, input: &[u8]) -> [Got; 2] {
         let (mut got, mut parsing) = (Got::default(), Parsing::new(&args, format));
         let mut text =
             TextReader::new(Pieces(input, piece), format != Format::Lines).with_charset(args.encoding);
-        let rejects = args.rejects.as_ref().map(|path| RejectsFile::open(path, std::iter::empty()).unwrap());
+        let rejects = args.rejects.as_ref().map(|path| RejectsFile::open(path).unwrap());
         let mut out = Out::new(&mut got, &args, ByteSize(1 << 20), rejects.as_ref());
         let error =
             std::iter::from_fn(|| parsing.read(&mut text, &mut out).transpose()).find_map(Result::err);
@@ -248,6 +248,7 @@ fn irregular_tables_load_or_name_their_flag() {
         ("csv", b"a,b\n,\n1,2\n", &[r#"-={"a":"1","b":"2"}"#], "line 2: rows whose cells are all empty"),
         ("csv", b"a\r\nx\r\n\r\ny\r\n", &[r#"-={"a":"x"}"#, r#"-={"a":"y"}"#], "all empty"),
         ("csv", b"a\r\n\"x\r\n\"\r\ny\r\n\r\n", &[r#"-={"a":"x\r\n"}"#, r#"-={"a":"y"}"#], ""),
+        ("csv", b"a\nx\n \n", &[r#"-={"a":"x"}"#], "line 3: rows whose cells are all empty"),
         ("csv", b"a, b\nx , y\n", &[r#"-={"a":"x","b":"y"}"#], "spaces around cells"),
     ]);
 }
@@ -262,6 +263,7 @@ fn no_quote_joins_rows_or_vanishes_in_silence() {
         ("tsv --value-field a --quoting csv", stray, &["-=x\t1\ny\t2\nz"], "line 5: a quote is never closed"),
         ("tsv --value-field a", b"a\tb\n\"x\ny\"\t1\n", &["-=x\ny"], "--quoting none"),
         ("tsv --value-field b", b"a\tb\n1\t\"x\n\tat y\"\n", &["-=x\n\tat y"], "a quote joins lines"),
+        ("tsv --value-field b", b"a\tb\n1\t\"x\ny\t\"\"z\"\n", &["-=x\ny\t\"z"], "a quote joins lines"),
         ("tsv --value-field a", b"a\tb\n\"x\"\t1\n", &["-=x"], "quotes around cells are removed"),
         ("tsv --value-field a", b"a\tb\n\"x\"\"\"\t1\n", &["-=x\""], ""),
         ("tsv --value-field a", b"\"a\"\tb\n\"x\"\t1\n", &["-=x"], ""),
@@ -329,6 +331,13 @@ fn reading_resumes_after_a_rejected_record_only_where_its_end_is_known() {
             "line 5: ",
         ),
         ("jsonl --rejects /dev/null", b"{\"a\":\"x\n  {}\n}\n", &[], "line 1: it is not JSON"),
+        (
+            "jsonl --rejects /dev/null",
+            b"{\"a\":1} ,\"b\":2}\n{} {}",
+            &["-={}", "-={}"],
+            "',' follows its end",
+        ),
+        ("jsonl --rejects /dev/null", b"{\"a\":\"\xff\" {}\n2\n", &["-=2"], "line 1: it is not UTF-8"),
         ("json --rejects /dev/null", b"[{\"a\" {}}, 2]", &[], "line 1: it is not JSON"),
         ("json --rejects /dev/null --value-field a", br#"[{}, {"a":1}]"#, &["-=1"], "no field"),
     ]);

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use proglog_kafka::client::{Client, ClientError};
 use proglog_kafka::protocol::ErrorCode;
 use proglog_node::meta::Setting;
-use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer};
+use proglog_wire::batch::{BATCH_HEADER_BYTES, BatchBuilder, Compression, NewRecord, Producer};
 
 /// More than a batch, a record and a header take beside their contents.
 const FRAME_BYTES: usize = 128;
@@ -13,7 +13,9 @@ const TOO_LARGE: &str = "it is too large for the topic";
 
 pub(super) struct TopicLimits {
     needs_keys: bool,
-    bytes: usize,
+    batch_bytes: usize,
+    /// Limits only the records of compressed batches.
+    record_bytes: usize,
     ahead_ms: RangeInclusive<i64>,
 }
 
@@ -31,7 +33,8 @@ impl TopicLimits {
         );
         TopicLimits {
             needs_keys: policy.contains("compact"),
-            bytes: batch_bytes.min(record_bytes) as usize,
+            batch_bytes: batch_bytes as usize,
+            record_bytes: record_bytes as usize,
             ahead_ms: if time_type == "LogAppendTime" { i64::MIN..=i64::MAX } else { -before_ms..=after_ms },
         }
     }
@@ -41,7 +44,8 @@ impl TopicLimits {
         let number = |name| Setting::of(name).ok().and_then(|it| it.default.parse().ok()).unwrap_or(i64::MAX);
         TopicLimits {
             needs_keys: false,
-            bytes: number("max.message.bytes") as usize,
+            batch_bytes: number("max.message.bytes") as usize,
+            record_bytes: number("max.decompressed.message.bytes") as usize,
             ahead_ms: -number("message.timestamp.before.max.ms")..=number("message.timestamp.after.max.ms"),
         }
     }
@@ -65,9 +69,15 @@ impl TopicLimits {
     }
 
     fn fits_alone(&self, record: &NewRecord<'_>, compression: Compression) -> bool {
-        let mut batch = BatchBuilder::new(compression, usize::MAX);
-        batch.push(record).is_ok()
-            && batch.finish(Producer::NONE).is_some_and(|bytes| bytes.len() <= self.bytes)
+        let batch_bytes = |compression| {
+            let mut batch = BatchBuilder::new(compression, usize::MAX);
+            batch.push(record).ok()?;
+            batch.finish(Producer::NONE).map(<[u8]>::len)
+        };
+        batch_bytes(compression).zip(batch_bytes(Compression::None)).is_some_and(|(sent, plain)| {
+            // A batch is sent uncompressed unless compression shortens it.
+            sent <= self.batch_bytes && (sent == plain || plain - BATCH_HEADER_BYTES <= self.record_bytes)
+        })
     }
 
     pub(super) fn doubt_about(&self, record: &NewRecord<'_>, now_ms: i64) -> Option<&'static str> {
@@ -76,7 +86,9 @@ impl TopicLimits {
             record.headers.iter().map(|header| FRAME_BYTES + header.key.len() + length(header.value)).sum();
         if self.needs_keys && record.key.is_none() {
             Some("it has no key, which a compacted topic needs")
-        } else if FRAME_BYTES + length(record.key) + length(record.value) + headers > self.bytes {
+        } else if FRAME_BYTES + length(record.key) + length(record.value) + headers
+            > self.batch_bytes.min(self.record_bytes)
+        {
             Some(TOO_LARGE)
         } else {
             // -1 is Kafka's word for no timestamp.
@@ -101,7 +113,8 @@ mod tests {
 
     #[test]
     fn a_record_without_a_timestamp_needs_no_batch_of_its_own() {
-        let limits = TopicLimits { needs_keys: false, bytes: 1000, ahead_ms: -10..=10 };
+        let limits =
+            TopicLimits { needs_keys: false, batch_bytes: 1000, record_bytes: 1000, ahead_ms: -10..=10 };
         let is_alone =
             |timestamp| limits.doubt_about(&NewRecord { timestamp, ..NewRecord::default() }, 100).is_some();
         assert_eq!([-1, 89, 90, 110, 111].map(is_alone), [false, true, false, false, true]);

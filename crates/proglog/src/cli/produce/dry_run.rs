@@ -29,11 +29,10 @@ pub(super) fn run(
     stop: &StopRequest,
     runtime: &Runtime,
 ) -> anyhow::Result<()> {
-    let (preparer, topic) = runtime.block_on(unless_stopped(stop, async {
+    let (preparer, (limits, partitions)) = runtime.block_on(unless_stopped(stop, async {
         let topic = describe_topic(args).await?;
         Ok((Preparer::new(args)?, topic))
     }))?;
-    let (limits, partitions) = topic.unwrap_or_else(|| (TopicLimits::of_new_topic(), usize::MAX));
     if let Some(number) = args.partition {
         ensure!(number < partitions, No(format!("topic {} has no partition {number}", args.topic)));
     }
@@ -44,23 +43,23 @@ pub(super) fn run(
     read
 }
 
-/// The topic's limits and its number of partitions. `None` if there is no such topic, or no server.
-async fn describe_topic(args: &ProduceArgs) -> anyhow::Result<Option<(TopicLimits, usize)>> {
+/// The topic's limits and its number of partitions. Without a server, the topic may have any number.
+async fn describe_topic(args: &ProduceArgs) -> anyhow::Result<(TopicLimits, usize)> {
     const INSTEAD: &str = "so records are checked against the default topic settings";
     let topic = &args.topic;
     let client = match args.server.client().await {
         Err(error) if matches!(error.downcast_ref(), Some(ClientError::Connect { .. })) => {
             tracing::warn!("the server is unreachable, {INSTEAD} ({error})");
-            return Ok(None);
+            return Ok((TopicLimits::of_new_topic(), usize::MAX));
         }
         client => client?,
     };
     // Unlike a producer, a consumer never creates its topic.
     match client.consumer(topic, Start::End).await {
-        Ok(consumer) => Ok(Some((TopicLimits::of(&client, topic).await, consumer.positions().len()))),
+        Ok(consumer) => Ok((TopicLimits::of(&client, topic).await, consumer.positions().len())),
         Err(error) if error.is_not_found() => {
-            tracing::warn!("topic {topic} does not exist yet, {INSTEAD}");
-            Ok(None)
+            tracing::warn!("topic {topic} does not exist yet, {INSTEAD}, with one partition");
+            Ok((TopicLimits::of_new_topic(), 1))
         }
         Err(error) => Err(error.into()),
     }
