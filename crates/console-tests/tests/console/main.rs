@@ -192,7 +192,7 @@ async fn records_arrive_are_found_again_and_stay_text_and_the_page_outlives_the_
     tab.sees("[aria-current=true]", "order 120 ").await;
     tab.picture("topic").await;
 
-    tab.click("button", "Send again").await;
+    tab.activate("button", "Send again").await;
     tab.write("[name=value]", HOSTILE).await;
     tab.click("dialog button", "Send").await;
     tab.sees("h2", "Record 1000").await;
@@ -236,9 +236,9 @@ async fn records_arrive_are_found_again_and_stay_text_and_the_page_outlives_the_
     node.produce("orders", (0..77).map(order));
     tab.sees("tr", "mailer orders [1-9][\\d.]* s 77").await;
     tab.click("td a", "mailer").await;
-    tab.click("button", "Reset").await;
+    tab.activate("button", "Reset").await;
     tab.sees("dialog", "1 007 records would be read again, and 0 skipped").await;
-    tab.click("dialog button", "Reset").await;
+    tab.activate("dialog button", "Reset").await;
     tab.sees("tr", "mailer orders \\S+ s 1 084").await;
     assert_eq!(tab.take_errors(), Vec::<String>::new());
 
@@ -417,7 +417,7 @@ async fn a_token_is_entered_once_and_opens_what_its_user_may_see() {
     tab.go("#/topics/secret").await;
     tab.sees("[role=alert]", "[Aa]na .*topic:secret").await;
     tab.go("#/topics/orders?record=0/1").await;
-    tab.click("button", "Send again").await;
+    tab.activate("button", "Send again").await;
     tab.click("dialog button", "Send").await;
     tab.sees("dialog [role=alert]", "[Aa]na .*produce").await;
     tab.press("Escape").await;
@@ -510,7 +510,7 @@ async fn records_are_shown_once_and_sent_again_as_they_were_and_a_link_runs_no_c
     node.ask("POST /v1/topics/orders/records", record);
     tab.open(&node.address).await;
     tab.go("#/topics/orders?record=0/3").await;
-    tab.click("button", "Send again").await;
+    tab.activate("button", "Send again").await;
     tab.click("dialog button", "Send").await;
     tab.sees("h2", "Record 4").await;
     let [first, again] = [3, 4].map(|offset| node.get(&format!("/v1/topics/orders/records/0/{offset}")));
