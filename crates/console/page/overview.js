@@ -74,7 +74,7 @@ export function overview(view) {
   return {
     title: visible(status?.headline ?? 'Overview'),
     isAlarm: status && !status.is_well,
-    detail: status && `${status.findings.length === 1 ? 'Everything else is healthy. ' : ''}${status.detail}`,
+    detail: status && `${status.findings.length === 1 ? 'No other problems. ' : ''}${status.detail}`,
     tools: hasCluster && [
       select('Time range', SPANS.map(([seconds, name]) => [seconds, `Last ${name}`]), query.span ?? 300, span => go({ span })),
       liveButton(!motion.isPaused, motion.isPaused ? 'Paused' : 'Live', () => pause()),
