@@ -73,7 +73,13 @@ fn a_flag_overrides_the_environment_which_overrides_the_profile() {
 
     let ambiguous = |line: &str| clusters.lsfs(line).with("LSFS_SERVER", dev).run();
     ambiguous("topics --profile prod").expect(0).prints(&["dev"]).says(&["overrides profile prod"]);
-    for change in ["topics delete dev", "topics trim dev --all", "produce dev"] {
+    clusters.lsfs("produce -q dev --profile dev").input(b"one\n").expect(0);
+    clusters.lsfs("consume dev --group g --profile dev").run().expect(0);
+    let (reset, delete) = ("groups reset g --topic dev --to 0", "groups delete-offsets g --topic dev");
+    for change in [reset, delete] {
+        ambiguous(&format!("{change} --dry-run --profile prod")).expect(0).says(&["overrides profile prod"]);
+    }
+    for change in ["topics delete dev", "topics trim dev --all", "produce dev", reset, delete] {
         ambiguous(&format!("{change} --profile prod"))
             .expect(2)
             .says(&["LSFS_SERVER", "nothing was changed"]);
@@ -156,7 +162,14 @@ fn in_a_terminal_a_destructive_command_asks_before_it_uses_the_current_profile()
         let output = child.wait_with_output().unwrap();
         (output.status.code(), String::from_utf8_lossy(&output.stdout).contains("cluster of profile prod"))
     };
-    for line in ["topics delete prod", "topics trim prod --all", "topics alter prod -c retention.ms=1"] {
+    clusters.lsfs("produce -q prod").input(b"one\n").expect(0);
+    clusters.lsfs("consume prod --group g").run().expect(0);
+    for line in [
+        "topics delete prod",
+        "topics trim prod --all",
+        "topics alter prod -c retention.ms=1",
+        "groups reset g --topic prod --to 0",
+    ] {
         assert_eq!(typed(line, "\n"), (Some(1), true), "{line}");
     }
     assert_eq!(typed("topics trim prod --all --dry-run", ""), (Some(0), false));

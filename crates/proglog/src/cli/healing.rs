@@ -5,7 +5,7 @@ use lsfs_terminal::exit::with_own_commands;
 use proglog_node::api::{Health, LostRecords, PartitionRecovery, RecoverPartition};
 
 use super::exit::No;
-use super::http::{Answer, call, get};
+use super::http::{Answer, call, get, post_unannounced};
 use super::partition_arg::PartitionArg;
 use super::topic::{Out, in_line};
 
@@ -68,7 +68,8 @@ pub(super) async fn recover(RecoverArgs { partition, yes, out, .. }: &RecoverArg
     for PartitionArg { topic, number } in partitions {
         let mut asked = RecoverPartition::default();
         (asked.topic, asked.partition, asked.apply) = (topic, number, *yes);
-        if let Err(error) = out.call(Method::POST, "/v1/cluster/recover", Some(&asked), in_words).await
+        let answer = post_unannounced(&out.server, "/v1/cluster/recover", &asked).await;
+        if let Err(error) = answer.and_then(|answer| out.print(&answer, || answer.read().map(in_words)))
             && let Err(earlier) = std::mem::replace(&mut outcome, Err(error))
         {
             tracing::error!("{earlier}");

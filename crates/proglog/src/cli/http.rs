@@ -49,13 +49,25 @@ pub(super) async fn call(
     path: &str,
     body: Option<&(impl Serialize + Sync)>,
 ) -> anyhow::Result<Answer> {
-    let body = Bytes::from(body.map(serde_json::to_vec).transpose()?.unwrap_or_default());
-    let security = server.security()?;
     match method {
         Method::GET => {}
         Method::DELETE | Method::PATCH => server.confirm_change()?,
         _ => server.announce_change()?,
     }
+    exchange(server, method, path, body.map(serde_json::to_vec).transpose()?.unwrap_or_default().into()).await
+}
+
+/// Posts a request that changes nothing, such as a dry run, or whose change the user has confirmed already.
+pub(super) async fn post_unannounced(
+    server: &ServerArg,
+    path: &str,
+    body: &(impl Serialize + Sync),
+) -> anyhow::Result<Answer> {
+    exchange(server, Method::POST, path, serde_json::to_vec(body)?.into()).await
+}
+
+async fn exchange(server: &ServerArg, method: Method, path: &str, body: Bytes) -> anyhow::Result<Answer> {
+    let security = server.security()?;
     let unmarked = security.without_byte_order_mark();
     let first = unmarked.as_ref().unwrap_or(security);
     let mut answer = timeout(ANSWER_TIME, send(server, first, method.clone(), path, body.clone())).await;

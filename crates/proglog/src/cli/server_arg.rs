@@ -99,8 +99,11 @@ fn choose_profile(given: &Connection, matches: &ArgMatches) -> Result<(ProfileCh
     let own = settings.address();
     let is_own = servers.split(',').all(|server| own.split(',').any(|own| own == server));
     let is_flag = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
-    Ok(if is_own || is_flag("server") && is_flag("profile") {
+    Ok(if is_own {
         (ProfileChoice::Explicit(name), settings)
+    } else if is_flag("server") && is_flag("profile") {
+        // The profile only lends its credentials, so a suggested command must not go to its servers.
+        (ProfileChoice::None, settings)
     } else if named.is_some() && !is_flag("server") {
         (ProfileChoice::Overridden(name), Connection::default())
     } else {

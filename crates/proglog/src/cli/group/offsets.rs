@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use anyhow::{bail, ensure};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use lsfs_terminal::output;
 use lsfs_terminal::summary::counted;
 use proglog_kafka::client::{Client, Start};
@@ -13,7 +13,7 @@ use proglog_node::api::{
 };
 
 use crate::cli::exit::{No, WrongUsage};
-use crate::cli::http::{call, get, in_path};
+use crate::cli::http::{Refusal, get, in_path, post_unannounced};
 use crate::cli::start::{StartArg, clamps_offsets, offsets};
 use crate::cli::topic::{Out, in_line, table};
 
@@ -133,9 +133,18 @@ pub(super) async fn reset(args: &ResetArgs, describe: fn(GroupDescription) -> St
     let request = ResetOffsets { topic, partitions, to, shift_by, clamp: true, dry_run: true };
     // A group that does not exist is more likely a typing error.
     let group: GroupDescription = get(&out.server, &path).await?;
+    // Before the plan is made, so that it is fresh when it is committed.
+    if !args.dry_run {
+        out.server.confirm_change()?;
+    }
     let changes = if group.partitions.is_some() {
-        let plan = call(&out.server, Method::POST, &format!("{path}/reset"), Some(&request)).await?;
-        plan.read::<OffsetChanges>()?.changes
+        let plan = post_unannounced(&out.server, &format!("{path}/reset"), &request).await?;
+        let OffsetChanges { blocked_by, changes, .. } = plan.read()?;
+        // Members may commit and leave before the plan is committed, and a shift would then start from outdated offsets.
+        if let Some(reason) = blocked_by.filter(|_| shift_by.is_some() && !args.dry_run) {
+            bail!(Refusal(StatusCode::CONFLICT, reason));
+        }
+        changes
     } else {
         plan_on_older_node(&out.server.client().await?, &group.info, &request).await?
     };
@@ -256,7 +265,7 @@ pub(super) async fn delete_offsets(args: &DeleteOffsetsArgs) -> anyhow::Result<(
     if !*dry_run {
         out.server.confirm_change()?;
     }
-    let answer = call(&out.server, Method::POST, &format!("{path}/delete-offsets"), Some(&request)).await?;
+    let answer = post_unannounced(&out.server, &format!("{path}/delete-offsets"), &request).await?;
     let DeletedOffsets { blocked_by, offsets: deleted, .. } = answer.read()?;
     if let Some(reason) = blocked_by {
         tracing::warn!("{}", in_line(&reason));

@@ -14,7 +14,7 @@ use proglog_schema::{Format, Reference, SCHEMA_BYTES_MAX, Source};
 use serde_json::{Value, json};
 
 use super::exit::No;
-use super::http::{Answer, Refusal, call, get, in_path};
+use super::http::{Answer, Refusal, call, get, in_path, post_unannounced};
 use super::runtime;
 use super::topic::{Out, in_line, table};
 use client::{REGISTRY, Version, subject_path};
@@ -210,8 +210,8 @@ impl Offered {
             (&self.out.server, self.read()?, subject_path(&self.subject) + "/versions");
         let path = format!("{REGISTRY}/compatibility{versions}");
         // Only without reasons is an invalid schema an error.
-        call(server, Method::POST, &path, Some(&source)).await?;
-        let answer = call(server, Method::POST, &format!("{path}?verbose=true"), Some(&source)).await?;
+        post_unannounced(server, &path, &source).await?;
+        let answer = post_unannounced(server, &format!("{path}?verbose=true"), &source).await?;
         if get::<Value>(server, &format!("{REGISTRY}{versions}")).await.is_err_and(|error| error.is::<No>()) {
             tracing::warn!("there is no subject {}, so any schema is compatible", self.subject);
         }
