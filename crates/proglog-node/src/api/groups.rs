@@ -18,7 +18,7 @@ pub struct GroupList {
 pub struct GroupOverview {
     #[serde(flatten)]
     pub summary: GroupSummary,
-    /// Partitions that are missing from `lag`, because no leader has answered.
+    /// Partitions that are missing from `lag`, because no leader has answered or they were too many to measure.
     #[serde(default)]
     pub unknown_partitions: u64,
 }

@@ -35,13 +35,23 @@ pub(crate) struct ReadPartitions {
     pub(crate) offsets: BTreeMap<Place, Option<i64>>,
     /// The ids of topics that have committed offsets, but that the current members are known not to read.
     pub(crate) unsubscribed: BTreeSet<u32>,
+    /// By topic id, the number of partitions that were left out of `offsets` for lack of room.
+    pub(crate) omitted: BTreeMap<u32, usize>,
 }
 
 /// The partitions that a group has committed, is assigned, or subscribes to.
 ///
 /// A group whose members have left keeps all partitions of its committed topics, since it will read them when it returns. A group that
 /// never had members belongs to consumers that choose their own partitions, so only its commits count.
-pub(crate) fn partitions_read(state: &MetaState, name: &str, group: &ConsumerGroup) -> ReadPartitions {
+///
+/// The uncommitted partitions of a group without members take nothing in the metadata log, so its size does not bound them. They are
+/// subtracted from `room`, and omitted if they exceed it.
+pub(crate) fn partitions_read(
+    state: &MetaState,
+    name: &str,
+    group: &ConsumerGroup,
+    room: &mut usize,
+) -> ReadPartitions {
     let (generation, server_assigned) = (&group.generation, state.assigned_groups().get(name));
     let (mut topics, mut partitions) = (BTreeSet::<String>::new(), BTreeSet::<Place>::new());
     for member in server_assigned.into_iter().flat_map(|group| group.members.values()) {
@@ -64,8 +74,18 @@ pub(crate) fn partitions_read(state: &MetaState, name: &str, group: &ConsumerGro
     }
     let mut committed: BTreeSet<u32> = group.offsets.keys().map(|(topic, _)| *topic).collect();
     let has_members = state.members_of(name) > 0;
+    let mut omitted = BTreeMap::new();
     if !has_members && (generation.number > 0 || server_assigned.is_some()) {
-        topics.extend(committed.iter().filter_map(|id| state.name_of(*id)).map(str::to_string));
+        for topic in committed.iter().filter_map(|id| state.topic(state.name_of(*id)?)) {
+            let commits = group.offsets.range((topic.id, 0)..=(topic.id, u32::MAX)).count();
+            let uncommitted = (topic.partitions as usize).saturating_sub(commits);
+            if uncommitted > *room {
+                omitted.insert(topic.id, uncommitted);
+            } else {
+                *room -= uncommitted;
+                partitions.extend((0..topic.partitions).map(|number| (topic.id, number)));
+            }
+        }
     }
     for topic in topics.iter().filter_map(|name| state.topic(name)) {
         partitions.extend((0..topic.partitions).map(|number| (topic.id, number)));
@@ -74,7 +94,7 @@ pub(crate) fn partitions_read(state: &MetaState, name: &str, group: &ConsumerGro
     committed.retain(|id| has_members && is_known && !is_read(*id));
     let mut offsets: BTreeMap<_, _> = partitions.into_iter().map(|place| (place, None)).collect();
     offsets.extend(group.offsets.iter().map(|(place, committed)| (*place, Some(committed.offset))));
-    ReadPartitions { offsets, unsubscribed: committed }
+    ReadPartitions { offsets, unsubscribed: committed, omitted }
 }
 
 #[cfg(test)]
@@ -96,7 +116,7 @@ mod tests {
         let [a, b, c] = ["a", "b", "c"].map(|name| state.topic(name).unwrap().id);
         let read_after = |state: &mut MetaState, command| {
             state.apply(command).unwrap();
-            let read = partitions_read(state, "g", state.group("g").unwrap());
+            let read = partitions_read(state, "g", state.group("g").unwrap(), &mut 1);
             (Vec::from_iter(read.offsets), Vec::from_iter(read.unsubscribed))
         };
         let offsets = vec![(c, 0, CommittedOffset { offset: 5, ..CommittedOffset::default() })];
@@ -118,6 +138,12 @@ mod tests {
         assert_eq!(read_after(&mut state, joined), (expected, vec![c]));
         let expected = vec![((c, 0), Some(5)), ((c, 1), None)];
         assert_eq!(read_after(&mut state, generation(2, Vec::new())), (expected, vec![]));
+
+        let mut room = 1;
+        for (listed, omitted) in [(2, None), (1, Some(&1))] {
+            let read = partitions_read(&state, "g", state.group("g").unwrap(), &mut room);
+            assert_eq!((read.offsets.len(), read.omitted.get(&c)), (listed, omitted));
+        }
     }
 
     #[test]

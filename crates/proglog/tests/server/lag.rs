@@ -98,6 +98,31 @@ async fn partitions_without_a_commit_count_also_when_added_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_group_that_commits_owes_the_records_of_an_uncommitted_partition() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = &Running::start(dir.path()).await;
+    running.node.create_topic("t", 2, Vec::new(), false).await.unwrap();
+    commit(running, &[0]).await;
+    let mut members = Vec::new();
+    for group in ["external", "g"] {
+        let mut member = running.client().await.group_consumer("t", group, Start::Beginning).await.unwrap();
+        assert!(member.fetch().await.unwrap().is_empty());
+        members.push(member);
+    }
+    // The history has the age on which an alarm depends.
+    let owed_ms = async |group: &str| {
+        let lags = get(running, &format!("/v1/lags?group={group}")).await;
+        lags["lags"][0]["hour"].as_array()?.last()?[1].as_i64()
+    };
+    until("the group that commits is late", async || {
+        append(running, 1, 1).await;
+        owed_ms("g").await > Some(0)
+    })
+    .await;
+    assert_eq!(owed_ms("external").await, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_records_count_before_and_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(dir.path()).await;

@@ -30,6 +30,8 @@ use crate::node::rpc::{BacklogRpc, DescribeRpc};
 pub const LAG_REQUEST_TIME: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 const POSITIONS_PER_REQUEST: usize = 10_000;
+/// The most uncommitted partitions that are measured for all groups without members together.
+const IDLE_UNCOMMITTED_MAX: usize = 100_000;
 
 pub(super) type Backlogs = BTreeMap<ReadPosition, Backlog>;
 
@@ -43,6 +45,8 @@ pub struct TopicLag {
     /// The group has members, but none of them reads this topic any more.
     pub is_unsubscribed: bool,
     pub partitions: Vec<PartitionBacklog>,
+    /// Further partitions without a commit, of a group without members. They were too many to measure, so their lag is unknown.
+    pub omitted: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,8 +94,9 @@ enum BacklogSource {
 /// The partitions that one group or all groups read, without their backlogs, by group and topic id.
 pub(super) fn unmeasured_lags(state: &MetaState, only: Option<&str>) -> Vec<TopicLag> {
     let mut lags = Vec::new();
+    let mut room = if only.is_some() { usize::MAX } else { IDLE_UNCOMMITTED_MAX };
     for (name, group) in state.groups().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
-        let read = partitions_read(state, name, group);
+        let read = partitions_read(state, name, group, &mut room);
         let offsets = Vec::from_iter(read.offsets);
         for of_topic in offsets.chunk_by(|((one, _), _), ((next, _), _)| one == next) {
             let ((topic_id, _), _) = of_topic[0];
@@ -108,6 +113,7 @@ pub(super) fn unmeasured_lags(state: &MetaState, only: Option<&str>) -> Vec<Topi
                 members: state.members_of(name),
                 is_unsubscribed: read.unsubscribed.contains(&topic_id),
                 partitions: partitions.collect(),
+                omitted: read.omitted.get(&topic_id).copied().unwrap_or(0),
             });
         }
     }
@@ -250,8 +256,8 @@ impl Admin {
         backlogs.collect()
     }
 
-    /// The groups that read partitions whose leader is missing or among the `silent` nodes, with the number of those. The most come first.
-    pub(super) fn leaderless_by_group(&self, silent: &[String]) -> Vec<(String, u64)> {
+    /// By group, the number of partitions that are omitted, or whose leader is missing or among the `silent` nodes. The most come first.
+    pub(super) fn unknown_by_group(&self, silent: &[String]) -> Vec<(String, u64)> {
         let (mut is_unknown, mut groups) = (BTreeMap::<Place, bool>::new(), BTreeMap::<String, u64>::new());
         for lag in self.meta.read(|state| unmeasured_lags(state, None)) {
             let unknown = lag.positions().filter(|position| {
@@ -263,7 +269,7 @@ impl Admin {
                     }
                 })
             });
-            let unknown = unknown.count() as u64;
+            let unknown = (unknown.count() + lag.omitted) as u64;
             if unknown > 0 {
                 *groups.entry(lag.group).or_default() += unknown;
             }

@@ -97,7 +97,7 @@ impl Admin {
     /// By group, the partitions that are missing from `group_lags` on all nodes but the `silent` ones. Call it off the async threads.
     pub fn unknown_group_lags(&self, silent: &[String]) -> BTreeMap<String, u64> {
         let mut unknown = BTreeMap::<String, u64>::new();
-        for (name, partitions) in self.leaderless_by_group(silent).into_iter().take(GROUPS_MAX) {
+        for (name, partitions) in self.unknown_by_group(silent).into_iter().take(GROUPS_MAX) {
             *unknown.entry(shown(&name)).or_default() += partitions;
         }
         unknown

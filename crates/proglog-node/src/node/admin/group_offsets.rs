@@ -176,10 +176,15 @@ impl Admin {
                 check_in_log(name, offset, &changes)?;
             }
             self.count_moved_records(topic.id, &mut changes).await;
+            let has_members = !found.generation.members.is_empty();
             if !request.dry_run {
+                // Members may have committed and left since the old offsets were read.
+                if has_members && request.shift_by.is_some() {
+                    return Err(MetaError::Refused(Refused::GroupInUse(group.to_string())).into());
+                }
                 self.set_offsets(group, &Vec::from_iter(changes.iter().map(OffsetChange::outcome))).await?;
             }
-            let is_blocked = request.dry_run && !found.generation.members.is_empty();
+            let is_blocked = request.dry_run && has_members;
             let blocked_by = is_blocked.then(|| Refused::GroupInUse(group.to_string()).to_string());
             Ok(OffsetChanges { dry_run: request.dry_run, blocked_by, changes })
         })

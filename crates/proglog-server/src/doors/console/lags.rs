@@ -31,8 +31,6 @@ const READS_MAX: usize = 8;
 const HISTORIES_MAX: usize = 1000;
 /// How long one survey reads logs for exact counts. The next one continues from there.
 const COUNT_TIME: Duration = Duration::from_millis(100);
-/// `kafka-console-consumer.sh` makes up such a group for each run, and never commits.
-const THROWAWAY_PREFIX: &str = "console-consumer-";
 
 /// A group on one topic.
 #[derive(Clone, Debug, Serialize)]
@@ -52,7 +50,7 @@ pub(super) struct Lag {
     pub(super) is_alarm: bool,
     pub(super) records: u64,
     pub(super) trend: Trend,
-    /// Partitions that do not answer.
+    /// Partitions whose lag is unknown.
     pub(super) unknown: usize,
     /// Partitions that have records, but no committed offset.
     pub(super) uncommitted: usize,
@@ -160,9 +158,12 @@ impl Surveyor {
         let mut round = AgeRound { node, guest, known, first_read, asked: 0, reads: 0 };
         let (mut arrivals, mut lags) = (std::mem::take(&mut self.arrivals), Vec::new());
         for measured in node.admin().consumer_lags(None, COUNT_TIME).await {
-            let TopicLag { group, topic, topic_id, members, is_unsubscribed, partitions } = measured;
-            let mut lag = Lag { is_unsubscribed, ..Lag::new(&group, &topic, members) };
-            let rebalanced_ms = rebalances.last_ms(&group).filter(|_| !group.starts_with(THROWAWAY_PREFIX));
+            let TopicLag { group, topic, topic_id, members, is_unsubscribed, partitions, omitted } = measured;
+            let mut lag = Lag { is_unsubscribed, unknown: omitted, ..Lag::new(&group, &topic, members) };
+            // A group without any commit may keep its offsets elsewhere, as Spark does, so no record is certain to be unread.
+            let has_commits =
+                node.meta().read(|state| state.group(&group).is_some_and(|it| !it.offsets.is_empty()));
+            let rebalanced_ms = rebalances.last_ms(&group).filter(|_| has_commits);
             let mut confirmed_ms = 0;
             for PartitionBacklog { partition, committed, backlog } in partitions {
                 let (place, records) = ((topic_id, partition), backlog.map(|backlog| backlog.records));

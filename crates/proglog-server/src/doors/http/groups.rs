@@ -43,6 +43,7 @@ pub(super) async fn list(State(context): Shared, Extension(caller): Called) -> J
     let mut totals = BTreeMap::<String, (u64, u64)>::new();
     for lag in visible_lags(node, &caller, None).await {
         let (records, unknown) = totals.entry(lag.group).or_default();
+        *unknown += lag.omitted as u64;
         for partition in lag.partitions {
             match partition.backlog {
                 Some(backlog) => *records += backlog.records,

@@ -123,7 +123,7 @@ impl Scrape {
         out.many("proglog_group_lag_records", "Consumer lag in the partitions that this node leads.", lags)?;
         let unknown =
             self.unknown_group_lags.iter().map(|(group, count)| ([("group", group)], gauge(*count)));
-        out.many("proglog_group_lag_unknown_partitions", "Partitions of a group without a leader.", unknown)
+        out.many("proglog_group_lag_unknown_partitions", "Partitions missing from a group's lag.", unknown)
     }
 
     fn journal(&self, out: &mut Out) -> fmt::Result {
