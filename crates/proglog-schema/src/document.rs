@@ -18,7 +18,7 @@ pub(crate) fn read<'a, T: Deserialize<'a>>(text: &'a str) -> Outcome<T> {
 }
 
 /// Reads at most 128 levels. serde_json alone can miss a fraction by its last bit.
-pub(crate) fn read_exactly(text: &str) -> Outcome<Value> {
+pub fn read_exactly(text: &str) -> Outcome<Value> {
     let mut value = read(text)?;
     correct(&mut value, text.trim());
     Ok(value)

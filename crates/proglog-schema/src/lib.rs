@@ -20,6 +20,7 @@ mod walk;
 mod warnings;
 
 pub use decoder::{Decoder, id_of};
+pub use document::read_exactly;
 pub use schema::{Encoder, Schema};
 pub use shape::{ColumnType, PRECISION_MAX, Shape, Spelling};
 pub use source::{Compatibility, Format, Reference, SCHEMA_BYTES_MAX, Source};

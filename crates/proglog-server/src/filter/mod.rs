@@ -19,6 +19,7 @@ use cel::context::VariableResolver;
 use cel::extractors::This;
 use cel::parser::PrattParser;
 use cel::{Context, ExecutionError, IdedExpr, Value};
+use proglog_schema::read_exactly;
 use regex::bytes::{Regex, RegexBuilder};
 
 use compare::{Number, texts_equal};
@@ -40,6 +41,8 @@ const PATTERN_BYTES_MAX: usize = 256 << 10;
 const MATCH_WORK_MAX: usize = 1 << 31;
 /// The loops and matches of an expression end after this time with one record.
 const TIME_MAX: Duration = Duration::from_millis(250);
+/// Programs on Windows often write this before JSON.
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Names that no expression can have: the value and the key as JSON, and whether there is time left.
 const JSON: &str = "@json";
@@ -123,6 +126,8 @@ struct Expression {
     names: Vec<String>,
     /// What it gives to `matches`.
     patterns: Arc<HashMap<String, Pattern>>,
+    /// One of its constants is a fraction, so those of a record must be read to their last bit, which is slower.
+    has_fraction: bool,
 }
 
 #[derive(Debug)]
@@ -218,6 +223,7 @@ struct Checked {
     sums: usize,
     /// The variable of a loop has the name `key`, which then does not mean the record's.
     hides_key: bool,
+    has_fraction: bool,
     names: Vec<String>,
     patterns: HashMap<String, Pattern>,
 }
@@ -231,7 +237,10 @@ impl Checked {
         let was_hidden = self.hides_key;
         let is_constant = |node: &IdedExpr| node.references().variables().is_empty();
         let inner: Vec<&mut IdedExpr> = match &mut node.expr {
-            Expr::Literal(_) => Vec::new(),
+            Expr::Literal(constant) => {
+                self.has_fraction |= is_fraction(constant);
+                Vec::new()
+            }
             Expr::Ident(name) => {
                 if self.hides_key && (name == KEY_JSON || name == NUMERIC_KEY) {
                     *name = "key".to_string();
@@ -297,6 +306,13 @@ impl Checked {
             _ => {}
         }
         Ok(())
+    }
+}
+
+fn is_fraction(constant: &LiteralValue) -> bool {
+    match constant {
+        LiteralValue::String(text) => text.inner().contains('.') && text.inner().parse::<f64>().is_ok(),
+        other => matches!(other, LiteralValue::Double(_)),
     }
 }
 
@@ -379,20 +395,29 @@ impl Expression {
         checked
             .names
             .retain(|name| [JSON, KEY_JSON, NUMERIC_KEY].contains(&name.as_str()) || !name.starts_with('@'));
-        Ok(Expression { tree, names: checked.names, patterns: Arc::new(checked.patterns) })
+        let Checked { names, patterns, has_fraction, .. } = checked;
+        Ok(Expression { tree, names, patterns: Arc::new(patterns), has_fraction })
+    }
+
+    /// A key or value as JSON, or why it cannot be read as such.
+    fn json_of(&self, part: Option<&[u8]>) -> Result<serde_json::Value, String> {
+        let bytes = part.unwrap_or_default();
+        if bytes.iter().filter(|byte| b",[{".contains(byte)).count() > JSON_PARTS_MAX {
+            return Err(format!("it has over {JSON_PARTS_MAX} commas and brackets"));
+        }
+        let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
+        let text = text.trim_start_matches(BYTE_ORDER_MARK);
+        match self.has_fraction {
+            true => read_exactly(text),
+            false => serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}")),
+        }
     }
 
     fn matches(&self, record: &Candidate<'_>) -> Result<bool, FilterFault> {
         static FUNCTIONS: LazyLock<Arc<cel::Env>> = LazyLock::new(|| Arc::new(compare::environment()));
 
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let parse = |part: Option<&[u8]>| {
-            let bytes = part.filter(|value| {
-                value.iter().filter(|byte| b",[{".contains(byte)).count() <= JSON_PARTS_MAX
-            })?;
-            serde_json::from_slice::<serde_json::Value>(bytes).ok()
-        };
-        let json = std::cell::LazyCell::new(|| parse(record.value));
+        let json = std::cell::LazyCell::new(|| self.json_of(record.value));
         let clock = Arc::new(Clock { begun: Instant::now(), is_over: AtomicBool::new(false) });
         let mut context = Context::with_env(Arc::clone(&FUNCTIONS));
         context.set_variable_resolver(&*clock);
@@ -432,28 +457,30 @@ impl Expression {
                     Some(Number::Double(number)) => Value::Float(*number.inner()),
                     None => record.key.map(text).into(),
                 }),
-                KEY_JSON => parse(record.key).as_ref().map(value_of),
-                JSON => json.as_ref().map(value_of),
-                field => json.as_ref().and_then(|json| json.get(field)).map(value_of),
+                KEY_JSON => self.json_of(record.key).as_ref().ok().map(value_of),
+                JSON => json.as_ref().ok().map(value_of),
+                field => json.as_ref().ok().and_then(|json| json.get(field)).map(value_of),
             };
             if let Some(value) = value {
                 context.add_variable_from_value(name, value);
             }
         }
         let unfit = |reason: String| Err(FilterFault::Unfit(format!("{reason:.200}")));
+        let no_field = |name: &str| format!("there is no field or function {name}; text needs quotes");
+        let is_object = record.value.is_some_and(|value| value.trim_ascii_start().starts_with(b"{"));
         match context.resolve(&self.tree) {
             _ if clock.is_over.load(Ordering::Relaxed) => Err(FilterFault::TooSlow),
             Ok(Value::Bool(matches)) => Ok(matches),
             Ok(other) => unfit(format!("the filter gives {}, not true or false", other.type_of())),
-            Err(ExecutionError::UndeclaredReference(name)) if name.starts_with(JSON) => {
-                unfit("the value is not JSON".to_string())
-            }
             Err(ExecutionError::UndeclaredReference(name)) if name.starts_with(KEY_JSON) => {
                 unfit("the key is not JSON".to_string())
             }
-            Err(ExecutionError::UndeclaredReference(name) | ExecutionError::NoSuchKey(name)) => {
-                unfit(format!("there is no field or function {name}; text needs quotes"))
-            }
+            Err(ExecutionError::UndeclaredReference(name)) => unfit(match &*json {
+                Err(reason) if is_object => format!("no field of the value can be read: {reason}"),
+                _ if name.starts_with(JSON) => "the value is not JSON".to_string(),
+                _ => no_field(&name),
+            }),
+            Err(ExecutionError::NoSuchKey(name)) => unfit(no_field(&name)),
             Err(ExecutionError::FunctionError { function, message }) if function.starts_with('@') => {
                 unfit(message)
             }

@@ -61,6 +61,7 @@ async fn one_invalid_record_is_named_and_nothing_is_stored() {
         (json!({"key": key, "value": {"json": "x".repeat(2000)}}), 413, "max.message.bytes is 1024"),
         (json!({"key": key, "value": {"json": 5}}), 422, "records[1]: the value does not fit its schema"),
         (json!({"key": "k"}), 422, "expected {\"text\""),
+        (json!({"key": ["k"]}), 422, "records[1]: invalid type: sequence"),
     ] {
         let (found, said) =
             post(running, "t", &json!({"records": [valid, invalid], "value_schema": subject})).await;
@@ -71,6 +72,7 @@ async fn one_invalid_record_is_named_and_nothing_is_stored() {
     }
     for (body, status) in [
         (json!({"records": [valid], "partition": 1}), 422),
+        (json!({"records": null}), 422),
         (json!({"records": vec![json!({}); 10_001]}), 422),
         (json!({"records": [valid], "value_schema": {"subject": "s", "version": 2}}), 404),
     ] {

@@ -133,6 +133,26 @@ async fn encoded_records_are_found_and_exported_whole_and_unreadable_ones_are_co
     ];
     assert!(lines[1..] == expected);
     assert_eq!(export(running, "t", "time=8").await[0]["value_base64"], "AAAAAGP/");
+    let (_, mistyped) = call(running, "GET", "/v1/topics/t/export?where=cty==1", "", &Value::Null).await;
+    assert!(mistyped.to_string().contains("applies to no record: there is no field"), "{mistyped}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_field_is_found_as_it_is_written_or_the_hint_says_why_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = &Running::start(dir.path()).await;
+    create(running, "t", 1, &[]).await;
+    let values = [r#"{"lat": NaN}"#, r#"{"lat": 51.248178375505404}"#, "\u{feff}{\"lat\": 7}"];
+    post(running, "t", values.iter().map(|value| json!({"value": {"text": value}})).collect()).await;
+    for (constant, offset) in [("51.248178375505404", 1), ("%2251.248178375505404%22", 1), ("7", 2)] {
+        let result = search(running, "t", &format!("where=lat=={constant}")).await;
+        assert_eq!(
+            (positions(&result).len(), &result["records"][0]["offset"]),
+            (1, &json!(offset)),
+            "{result}"
+        );
+        assert!(result["hint"].as_str().unwrap().contains("can be read: invalid JSON"), "{result}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,15 +216,17 @@ async fn searches_obey_acls_and_quotas_and_end_with_their_clients() {
     let quota = json!({"user": "ana", "rates": {"consumer_byte_rate": 1000}});
     assert_eq!(call(running, "PATCH", "/v1/quotas", &root, &quota).await.0, 204);
     let mut throttled = Vec::new();
-    for _ in 0..8 {
+    for _ in 0..4 {
         let mut events = Events::open(running, "/v1/topics/t/search?where=nothing", &ana).await;
         assert_eq!(events.next().await.unwrap()["is_done"], false);
         throttled.push(events);
     }
-    let status = async || call(running, "GET", "/v1/topics/t/search", &root, &Value::Null).await.0;
-    assert_eq!(status().await, 429);
+    // This search reads nothing, so no quota delays it.
+    let path = "/v1/topics/t/search?time=9000000000000";
+    let status = async |user: &str| call(running, "GET", path, user, &Value::Null).await.0;
+    assert_eq!((status(&ana).await, status(&root).await), (429, 200));
     throttled.truncate(1);
-    until("cancelled searches have ended", async || status().await == 200).await;
+    until("cancelled searches have ended", async || status(&ana).await == 200).await;
     call(running, "DELETE", "/v1/users/ana", &root, &Value::Null).await;
     let refusal = async { while throttled[0].next().await.unwrap()["status"] != 401 {} };
     tokio::time::timeout(PATIENCE, refusal).await.expect("the search ends with its user");

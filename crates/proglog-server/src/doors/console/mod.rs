@@ -58,6 +58,7 @@ struct Watcher {
     context: Arc<Context>,
     guest: Guest,
     searches: Guest,
+    searchers: search::Searchers,
     /// What the program is called, and the parts that it adds.
     program: &'static str,
     other_parts: Vec<&'static str>,
@@ -88,6 +89,7 @@ pub(super) fn routes(
             "searches are running on this node: cancel one, or try again later",
             context.stop.clone(),
         )?,
+        searchers: search::Searchers::default(),
         program,
         other_parts,
         started_ms: context.node.now_ms(),

@@ -119,7 +119,7 @@ impl HttpProducer {
             Plan::new(&own.context.node, &own_caller, topic, parse()?, &own.round_robin)
         })
         .await?;
-        // The event comes first, so that the audit log has no gap where the topic has records.
+        // The audit comes first, so that no record is stored if its event cannot be written.
         self.audit.record(&self.context.node, &caller, &plan).await?;
         let is_list = plan.is_list;
         let records = append_all(&self.context.node, plan).await;

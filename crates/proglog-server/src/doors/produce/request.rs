@@ -4,7 +4,8 @@ use std::fmt;
 
 use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use serde::de::{Error, SeqAccess, Visitor};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -41,8 +42,6 @@ pub(super) struct SchemaChoice {
 }
 
 /// The bytes of a key, value or header. An error is kept until the record's index can be named with it.
-#[derive(Deserialize)]
-#[serde(from = "PayloadJson")]
 pub(super) struct Payload(pub(super) Result<Vec<u8>, PayloadError>);
 
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +56,7 @@ pub(super) enum PayloadError {
 
 /// It has `bytes` and `is_cut` so that a record can be posted as it was read.
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields, expecting = "{\"text\": …}, {\"base64\": …} or {\"json\": …}")]
+#[serde(default, deny_unknown_fields)]
 struct PayloadJson {
     text: Option<String>,
     base64: Option<String>,
@@ -67,8 +66,30 @@ struct PayloadJson {
     is_cut: bool,
 }
 
-fn including_null<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Box<RawValue>>, D::Error> {
-    Box::<RawValue>::deserialize(json).map(Some)
+/// Reads a field whose `null` does not mean that it is absent.
+fn including_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(json: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(json).map(Some)
+}
+
+impl<'de> Deserialize<'de> for Payload {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Payload, D::Error> {
+        json.deserialize_map(PayloadVisitor)
+    }
+}
+
+/// Takes only an object. A derived visitor would also take `["a"]`, as the text `a`.
+struct PayloadVisitor;
+
+impl<'de> Visitor<'de> for PayloadVisitor {
+    type Value = Payload;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("{\"text\": …}, {\"base64\": …} or {\"json\": …}")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Payload, A::Error> {
+        PayloadJson::deserialize(MapAccessDeserializer::new(fields)).map(Payload::from)
+    }
 }
 
 impl From<PayloadJson> for Payload {
@@ -100,7 +121,9 @@ impl<'de> Visitor<'de> for RecordList {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<RecordList, A::Error> {
-        while let Some(record) = items.next_element()? {
+        let at_record =
+            |index: usize, error: A::Error| A::Error::custom(format!("records[{index}]: {error}"));
+        while let Some(record) = items.next_element().map_err(|error| at_record(self.0.len(), error))? {
             if self.0.len() == RECORDS_MAX {
                 return Err(A::Error::custom(format!("a list has at most {RECORDS_MAX} records")));
             }
@@ -119,6 +142,7 @@ struct BodyJson {
     key: Option<Payload>,
     value: Option<Payload>,
     headers: Vec<(Payload, Option<Payload>)>,
+    #[serde(deserialize_with = "including_null")]
     records: Option<RecordList>,
     key_schema: Option<SchemaChoice>,
     value_schema: Option<SchemaChoice>,
@@ -133,8 +157,9 @@ impl ProduceRequest {
         };
         let BodyJson { partition, time_ms, key, value, headers, records, key_schema, value_schema } = parsed
             .map_err(|error| {
-                let status =
-                    if error.is_data() { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::BAD_REQUEST };
+                // In a list, a syntax error is reported as one of data.
+                let is_json = error.is_data() && serde_json::from_slice::<IgnoredAny>(body).is_ok();
+                let status = if is_json { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::BAD_REQUEST };
                 Failed(status, format!("invalid request: {:.500}", error.to_string()))
             })?;
         let has_record_fields = partition.is_some()

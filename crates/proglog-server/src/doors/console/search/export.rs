@@ -189,7 +189,10 @@ impl Exporter<'_> {
                 VisitError::Fatal(failed) => failed,
             })?;
         }
-        Ok(())
+        // A mistyped field must not look like one without matches.
+        self.sieve.hint().map_or(Ok(()), |hint| {
+            Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, format!("the filter applies to no record: {hint}")))
+        })
     }
 }
 

@@ -10,12 +10,13 @@ mod newest;
 mod reader;
 
 use std::ops::{Range, RangeInclusive};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use proglog_node::access::{Action, Caller, Resource};
+use proglog_node::access::{ANONYMOUS, Action, Caller, Resource};
 use proglog_node::meta::Topic;
+use proglog_wire::threads::lock;
 use serde::Deserialize;
 
 use super::{ALL_PARTITIONS, Watcher, chosen};
@@ -26,6 +27,8 @@ pub(super) use newest::search;
 
 /// Searches and exports that a node runs at the same time.
 pub(super) const SEARCHES_MAX: usize = 8;
+/// Those of one user. A quota can make a search last for hours, and others must still find room.
+const USER_SEARCHES_MAX: usize = SEARCHES_MAX / 2;
 /// A client that reads nothing for this long gives up its place among them.
 const STALL_TIME: Duration = Duration::from_secs(60);
 
@@ -43,6 +46,26 @@ pub(super) struct SearchQuery {
     limit: Option<usize>,
 }
 
+/// The user of each running search.
+#[derive(Default)]
+pub(super) struct Searchers(Mutex<Vec<Weak<str>>>);
+
+impl Searchers {
+    /// Counts a search of this user until the result is dropped. On a node without users, all callers are anonymous.
+    fn admit(&self, user: &str) -> Result<Arc<str>, Failed> {
+        let mut running = lock(&self.0);
+        running.retain(|other| other.strong_count() > 0);
+        let own = running.iter().filter_map(Weak::upgrade).filter(|other| **other == *user).count();
+        if own >= USER_SEARCHES_MAX && user != ANONYMOUS {
+            let reason = format!("{user} runs {own} searches on this node: cancel one, or try again later");
+            return Err(Failed(StatusCode::TOO_MANY_REQUESTS, reason));
+        }
+        let permit = Arc::<str>::from(user);
+        running.push(Arc::downgrade(&permit));
+        Ok(permit)
+    }
+}
+
 /// What a search or an export reads, and for whom.
 struct Scope {
     watcher: Arc<Watcher>,
@@ -51,6 +74,7 @@ struct Scope {
     topic: Topic,
     partitions: Range<u32>,
     times: RangeInclusive<i64>,
+    _permit: Arc<str>,
 }
 
 impl Scope {
@@ -67,7 +91,8 @@ impl Scope {
         if times.is_empty() {
             return Err(Failed(StatusCode::BAD_REQUEST, "until is earlier than time".to_string()));
         }
-        Ok(Scope { watcher, caller, name, topic, partitions, times })
+        let permit = watcher.searchers.admit(&caller.principal)?;
+        Ok(Scope { watcher, caller, name, topic, partitions, times, _permit: permit })
     }
 
     /// Fails once the caller has lost its right, or the topic has been deleted.
