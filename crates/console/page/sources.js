@@ -48,6 +48,8 @@ export const get = async (address, signal) => (await ask(address, { signal })).j
 const changes = { count: 0, waiting: new Set() }
 
 export async function change(method, address, body) {
+  // The browser would resolve the dots, and so change something else.
+  if (/\/\.\.?([/?]|$)/.test(address)) throw new RangeError('the names . and .. can be changed only from the command line')
   const answer = await ask(address, { method, headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) })
   changes.count++
   for (const wake of changes.waiting) wake()

@@ -56,19 +56,24 @@ async function addSecret(name, values, done) {
 
 /** @type {(users: User[]) => void} */
 function createUser(users) {
-  const values = { name: '', kind: 'password' }
+  const values = { name: '', kind: 'password' }, taken = 'this user exists already'
+  // The same request would replace the password of an existing user.
+  const isTaken = known => known.some(user => user.name === values.name.trim())
   openForm({
     title: 'Create a user', label: 'Create', values,
     draw() {
-      // The same request would replace the password of an existing user.
-      const exists = users.some(user => user.name === values.name.trim())
+      const exists = isTaken(users)
       return {
         content: [field(values, 'name', 'Name', { required: true }), secretFields(values)],
-        summary: exists && problem('this user exists already'),
+        summary: exists && problem(taken),
         isReady: !exists,
       }
     },
-    submit: () => addSecret(values.name.trim(), values, `Created the user ${visible(values.name.trim())}.`),
+    async submit() {
+      // The page's list is as old as the dialog, and may not have been loaded then.
+      if (isTaken((await get(url(['users']))).users)) throw new RangeError(taken)
+      await addSecret(values.name.trim(), values, `Created the user ${visible(values.name.trim())}.`)
+    },
   })
 }
 

@@ -22,8 +22,12 @@ async fn an_open_node_is_secured_without_locking_its_admin_out() {
     tab.activate("nav a", "Users").await;
     tab.sees("h1", "0 users").await;
     tab.open_dialog("Create user").await;
-    tab.fill("name", "root").await;
+    node.ask("POST /v1/users", json!({"name": "added-meanwhile"}));
+    tab.fill("name", "added-meanwhile").await;
     fill_password(&tab, PASSWORD).await;
+    tab.activate("dialog [type=submit]", "").await;
+    tab.sees("dialog [role=alert]", "exists already").await;
+    tab.fill("name", "root").await;
     tab.submit("Created the user root").await;
     tab.activate("nav button", "Sign in").await;
     tab.sign_in("root", PASSWORD).await;
