@@ -41,8 +41,8 @@ Examples:
   proglog produce access < /var/log/nginx/access.log
   tail -n 0 -F app.log | proglog produce app
   proglog produce orders orders.csv --input-format csv --key-field id
-  proglog produce orders orders.csv --input-format csv --encoding windows-1252 --dry-run
-  kcat -C -b old:9092 -t orders -e -J | proglog produce orders --input-format json
+  proglog produce t t.csv --input-format csv --encoding latin1 --dry-run
+  kcat -b old:9092 -t orders -CeJ | proglog produce orders --input-format json
   proglog produce orders orders.csv --input-format csv --schema orders-value
   echo 'user7:signed in' | proglog produce --key-delimiter : events")]
 pub struct ProduceArgs {
