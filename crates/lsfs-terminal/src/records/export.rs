@@ -235,7 +235,7 @@ fn header_pairs(json: &str) -> Option<Vec<HeaderPair<'_>>> {
     }
     items
         .chunks(2)
-        .map(|pair| Some(HeaderPair { key: serde_json::from_str(pair[0].get()).ok()?, value: *pair.get(1)? }))
+        .map(|pair| Some(HeaderPair { key: serde_json::from_str(pair[0].get()).ok()?, value: pair.get(1)? }))
         .collect()
 }
 

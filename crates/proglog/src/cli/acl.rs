@@ -4,9 +4,10 @@ use hyper::Method;
 use proglog_node::access::spelling_warning;
 use proglog_node::api::{AclChange, Acls, RuleInfo};
 
+use super::columns::table;
 use super::http::call;
+use super::out::Out;
 use super::runtime;
-use super::topic::{Out, table};
 
 /// Add, remove and list ACLs
 ///

@@ -25,13 +25,14 @@ use proglog_partition::partition::last_batch;
 use proglog_replication::raft::LAG_MAX;
 use serde::Serialize;
 
+use super::columns::{in_line, table};
 use super::exit::{No, WrongUsage};
 use super::healing::{self, HEALTH_PATH, LossesArgs, RecoverArgs};
 use super::http::{Answer, Unavailable, call, get, in_path};
+use super::out::Out;
 use super::partition_arg::PartitionArg;
 use super::server_arg::ServerArg;
 use super::store::store_flags;
-use super::topic::{Out, in_line, table};
 use super::{Program, runtime};
 
 /// Show and change a cluster's nodes, replicas and leaders

@@ -6,7 +6,9 @@ use lsfs_terminal::{node, variables};
 use serde::{Deserialize, Serialize};
 
 use super::exit::WrongUsage;
-use super::server_arg::SECURITY;
+
+/// A heading in the help.
+pub(super) const SECURITY: &str = "Security";
 
 /// The address of a cluster, and the files for TLS and authentication. It holds no secret.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, Serialize, Deserialize)]

@@ -176,7 +176,8 @@ impl Printer<'_> {
                     return Ok(());
                 }
                 Err(fault) => {
-                    return Err(fault).context(format!("offset {offset} of partition {partition} of {topic}"));
+                    return Err(fault)
+                        .context(format!("offset {offset} of partition {partition} of {topic}"));
                 }
             }
         }
@@ -247,7 +248,7 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
         let consumer = if args.follow { consumer.following() } else { consumer };
         let mut consumer = consumer.begin().await?;
         let mut printer =
-            Printer::begin(args, &topics, until, Origin::Server(args.server.clone()), &mut output)?;
+            Printer::begin(args, &topics, until, Origin::Server(Box::new(args.server.clone())), &mut output)?;
         let printed = print_records(args, &mut consumer, &mut output, &stop, &mut printer).await;
         let printed = printed.and_then(|()| output.flush().context(CANNOT_WRITE));
         if printed.is_err() {

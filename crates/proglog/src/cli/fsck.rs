@@ -8,8 +8,8 @@ use lsfs_terminal::exit::DamageFound;
 use lsfs_terminal::output;
 use proglog_node::node::{files_of, open_stopped, replay_journal};
 
+use super::columns::in_line;
 use super::exit::WrongUsage;
-use super::topic::in_line;
 
 /// Read all records of a stopped node, and report corruption
 ///

@@ -6,8 +6,9 @@ use hyper::Method;
 use lsfs_terminal::summary::counted;
 use proglog_node::api::{GroupDescription, GroupList, GroupOffset, GroupOverview, GroupPartition};
 
+use super::columns::{in_line, table};
 use super::http::call;
-use super::topic::{Out, in_line, table};
+use super::out::Out;
 use super::{ServerArg, runtime};
 use offsets::{DeleteOffsetsArgs, ResetArgs, delete_offsets, group_path, offsets_table, reset};
 

@@ -4,10 +4,11 @@ use hyper::Method;
 use lsfs_terminal::exit::with_own_commands;
 use proglog_node::api::{Health, LostRecords, PartitionRecovery, RecoverPartition};
 
+use super::columns::in_line;
 use super::exit::No;
 use super::http::{Answer, call, get, post_unannounced};
+use super::out::Out;
 use super::partition_arg::PartitionArg;
-use super::topic::{Out, in_line};
 
 pub(super) const HEALTH_PATH: &str = "/v1/cluster/health";
 

@@ -4,9 +4,10 @@ use hyper::Method;
 use proglog_kafka::client::Start;
 use proglog_node::api::{ObserverInfo, Observers, Replay};
 
+use super::columns::{in_line, table};
 use super::http::{call, get, in_path};
+use super::out::Out;
 use super::start::{StartArg, clamps_offsets};
-use super::topic::{Out, in_line, table};
 use super::{ServerArg, runtime};
 
 /// List, replay and remove a node's observers

@@ -8,8 +8,8 @@ use lsfs_terminal::text::{FILE_MAX, read_bytes};
 use proglog_server::doors::{Oidc, OidcOptions};
 use serde::{Deserialize, Deserializer};
 
+use super::connection::SECURITY;
 use super::exit::WrongUsage;
-use super::server_arg::SECURITY;
 
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]

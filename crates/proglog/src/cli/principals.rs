@@ -3,8 +3,8 @@
 use proglog_node::access::PrincipalOptions;
 use serde::Deserialize;
 
+use super::connection::SECURITY;
 use super::exit::WrongUsage;
-use super::server_arg::SECURITY;
 
 #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]

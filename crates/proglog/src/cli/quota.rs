@@ -5,8 +5,9 @@ use hyper::Method;
 use lsfs_terminal::size::ByteSize;
 use proglog_node::meta::{QuotaEntry, QuotaKey};
 
+use super::columns::table;
 use super::http::call;
-use super::topic::{Out, table};
+use super::out::Out;
 use super::{ServerArg, runtime};
 
 const PATH: &str = "/v1/quotas";

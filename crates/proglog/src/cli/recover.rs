@@ -14,10 +14,10 @@ use proglog_partition::tier::StoreOptions;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::columns::{in_line, table};
 use super::exit::{InUse, No};
 use super::serve::DYING_TIME;
 use super::store::{read_store, store_flags};
-use super::topic::{in_line, table};
 use super::{Program, runtime};
 
 /// A node that runs takes a connection within this time.

@@ -17,8 +17,9 @@ use prometheus_client::metrics::counter::Counter;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 
+use super::connection::SECURITY;
 use super::exit::WrongUsage;
-use super::server_arg::{SECURITY, read_certificate, read_pem, read_text};
+use super::server_arg::{read_certificate, read_pem, read_text};
 
 /// Files count when two such looks have found the same: somebody may be writing them.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

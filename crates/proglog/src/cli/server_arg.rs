@@ -19,7 +19,6 @@ use super::connection::Connection;
 use super::exit::{No, WrongUsage};
 use super::profile::{self, Profiles};
 
-pub(super) const SECURITY: &str = "Security";
 /// A server that starts serves within this time, unless it has many partitions.
 const START_TIME: Duration = Duration::from_secs(2);
 

@@ -2,8 +2,9 @@
 
 use proglog_node::api::{Cluster, NodeInfo};
 
+use super::columns::table;
+use super::out::Out;
 use super::runtime;
-use super::topic::{Out, table};
 
 /// List the nodes of a cluster
 #[derive(Debug, clap::Args)]

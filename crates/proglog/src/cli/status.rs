@@ -9,9 +9,10 @@ use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::counted;
 use proglog_node::api::{ClusterSize, Status, StatusFinding};
 
+use super::columns::in_line;
 use super::exit::No;
 use super::http::{Answer, Unavailable, call};
-use super::topic::{Out, in_line};
+use super::out::Out;
 use super::{Program, ServerArg, report, runtime};
 
 /// Check whether the cluster is healthy

@@ -9,8 +9,10 @@ use proglog_node::api::{TableInfo, TableList};
 use proglog_node::node::Rebuild;
 use proglog_schema::ColumnType;
 
+use super::columns::{in_line, table};
 use super::http::{call, get, in_path};
-use super::topic::{Out, age, in_line, table};
+use super::out::Out;
+use super::topic::age;
 use super::{ServerArg, runtime};
 
 /// The S3 endpoint and the mount of a directory look for a new version once a second. A query that follows `sync` should see it.

@@ -12,8 +12,9 @@ use lsfs_terminal::stop::StopRequest;
 use proglog_node::api::{ClusterFigures, ClusterMetrics, Histogram, LogFigures, NodeFigures};
 use tokio::time::{sleep, timeout};
 
+use super::columns::{in_line, table};
 use super::group::total_lag;
-use super::topic::{Out, in_line, table};
+use super::out::Out;
 use super::{http, runtime, stopped};
 
 /// Codes for the terminal: to its second screen, without a cursor and with long lines cut; and back.

@@ -3,8 +3,6 @@
 use std::fmt::Write;
 
 use hyper::{Method, StatusCode};
-use lsfs_terminal::escape::steers;
-use lsfs_terminal::output;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::{counted, spaced};
 use lsfs_terminal::time::milliseconds;
@@ -14,10 +12,10 @@ use proglog_node::api::{
 };
 use proglog_node::meta::{REPLICATION_FACTOR, Setting, TABLE_ENABLE, Values, words_of};
 use proglog_node::node::DEFAULT_TOPIC;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::http::{Answer, Refusal, call, in_path};
+use super::columns::{in_line, table};
+use super::http::{Refusal, call, in_path};
+use super::out::Out;
 use super::trim::{self, TrimArgs};
 use super::{ServerArg, runtime};
 
@@ -132,51 +130,6 @@ struct CreateArgs {
     out: Out,
 }
 
-/// Which server, and how its answer is printed.
-#[derive(Debug, clap::Args)]
-pub(super) struct Out {
-    #[command(flatten)]
-    pub(super) server: ServerArg,
-    /// Print the server's response as JSON
-    #[arg(long)]
-    pub(super) json: bool,
-}
-
-impl Out {
-    /// Gets a path, and prints the answer.
-    pub(super) async fn get<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        in_words: impl FnOnce(T) -> String,
-    ) -> anyhow::Result<()> {
-        self.call(Method::GET, path, None::<&()>, in_words).await
-    }
-
-    /// Calls a method on a path, and prints the answer.
-    pub(super) async fn call<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&(impl Serialize + Sync)>,
-        in_words: impl FnOnce(T) -> String,
-    ) -> anyhow::Result<()> {
-        let answer = call(&self.server, method, path, body).await?;
-        self.print(&answer, || answer.read().map(in_words))
-    }
-
-    /// Prints an answer as it is, or in words.
-    pub(super) fn print(
-        &self,
-        answer: &Answer,
-        in_words: impl FnOnce() -> anyhow::Result<String>,
-    ) -> anyhow::Result<()> {
-        match self.json {
-            true => output::show(&[&answer.0[..], b"\n"].concat()),
-            false => output::show(in_words()?.as_bytes()),
-        }
-    }
-}
-
 pub(super) fn setting(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as retention.ms=7d")?;
     let (key, value) = (key.trim(), value.trim());
@@ -273,34 +226,6 @@ async fn wait_for_table(server: &ServerArg, name: &str, settings: &[(String, Str
             Err(error) => tracing::warn!("the setting is saved, but {error}"),
         }
     }
-}
-
-/// A name that a client has chosen, without what would look like another line, move the cursor, or turn the direction of text.
-pub(super) fn in_line(text: &str) -> String {
-    text.chars().map(|letter| if steers(letter) { char::REPLACEMENT_CHARACTER } else { letter }).collect()
-}
-
-/// Lines of columns: the first is text, the others are numbers.
-pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let head: Vec<String> = head.iter().map(ToString::to_string).collect();
-    let rows: Vec<Vec<String>> =
-        rows.into_iter().map(|row| row.iter().map(|cell| in_line(cell)).collect()).collect();
-    let lines = || std::iter::once(&head).chain(&rows);
-    let widths: Vec<usize> = (0..head.len())
-        .map(|column| lines().map(|row| row[column].chars().count()).max().unwrap_or(0))
-        .collect();
-    let mut text = String::new();
-    for row in lines() {
-        for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-            let _written = match column {
-                0 => write!(text, "{cell:<width$}"),
-                _ => write!(text, "  {cell:>width$}"),
-            };
-        }
-        text.truncate(text.trim_end().len());
-        text.push('\n');
-    }
-    text
 }
 
 async fn list(out: &Out) -> anyhow::Result<()> {

@@ -3,8 +3,9 @@
 use hyper::Method;
 use proglog_node::api::{TransactionInfo, Transactions};
 
+use super::columns::{in_line, table};
 use super::http::{call, in_path};
-use super::topic::{Out, in_line, table};
+use super::out::Out;
 use super::{ServerArg, runtime};
 
 /// List and abort the transactions of Kafka producers

@@ -9,10 +9,11 @@ use proglog_kafka::client::{Client, Start};
 use proglog_node::api::{Trim, Trimmed};
 use serde_json::json;
 
+use super::columns::table;
 use super::exit::{No, WrongUsage};
 use super::http::in_path;
+use super::out::Out;
 use super::start::{StartArg, offsets};
-use super::topic::{Out, table};
 
 /// Delete the records before an offset or a time
 ///

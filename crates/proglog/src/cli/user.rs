@@ -9,8 +9,9 @@ use proglog_node::api::{Acls, AddedSecret, NewSecret, RuleInfo, S3Key, Users};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::de::DeserializeOwned;
 
+use super::columns::table;
 use super::http::{call, check_private, in_path};
-use super::topic::{Out, table};
+use super::out::Out;
 use super::{ServerArg, runtime};
 
 /// Add, remove and list users with tokens or passwords

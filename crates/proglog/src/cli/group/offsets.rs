@@ -12,10 +12,11 @@ use proglog_node::api::{
     OffsetChanges, ResetOffsets,
 };
 
+use crate::cli::columns::{in_line, table};
 use crate::cli::exit::{No, WrongUsage};
 use crate::cli::http::{Refusal, get, in_path, post_unannounced};
+use crate::cli::out::Out;
 use crate::cli::start::{StartArg, clamps_offsets, offsets};
-use crate::cli::topic::{Out, in_line, table};
 
 const DRY_RUN: &str = "Nothing was changed: this is a dry run.\n";
 

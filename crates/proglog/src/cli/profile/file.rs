@@ -8,11 +8,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use lsfs_terminal::text::{FILE_MAX, read_file};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::connection::{Connection, servers};
 use crate::cli::exit::WrongUsage;
-use crate::cli::server_arg::read_text;
 
 const NAME_BYTES_MAX: usize = 64;
 
@@ -60,7 +60,7 @@ impl Profiles {
                 path.display()
             ))
         );
-        let parsed = Profiles::parse(&read_text(&path)?, &directory);
+        let parsed = Profiles::parse(&read_file(&path, FILE_MAX)?, &directory);
         Ok(parsed.map_err(|reason| WrongUsage(format!("{}: {reason}", path.display())))?)
     }
 

@@ -10,9 +10,9 @@ use lsfs_terminal::{output, variables};
 use serde_json::json;
 use toml::Table;
 
+use super::columns::table;
 use super::connection::Connection;
 use super::exit::{No, WrongUsage};
-use super::topic::table;
 
 pub(super) use file::Profiles;
 

@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Where the schemas are.
 pub(in crate::cli) enum Origin {
-    Server(ServerArg),
+    Server(Box<ServerArg>),
     /// With its last copy of the registry.
     Store(Arc<Tier>, Arc<Schemas>),
 }

@@ -15,10 +15,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::client::{REGISTRY, Version, subject_path};
+use crate::cli::columns::in_line;
 use crate::cli::exit::{No, WrongUsage};
 use crate::cli::http::{Answer, call, get, in_path};
+use crate::cli::out::Out;
 use crate::cli::server_arg::read_pem;
-use crate::cli::topic::{Out, in_line};
 
 const PLACEHOLDER: &str = "/subjects/_lsfs-import";
 const ANSWER_TIME: Duration = Duration::from_secs(60);

@@ -13,10 +13,11 @@ use lsfs_terminal::text;
 use proglog_schema::{Format, Reference, SCHEMA_BYTES_MAX, Source};
 use serde_json::{Value, json};
 
+use super::columns::{in_line, table};
 use super::exit::No;
 use super::http::{Answer, Refusal, call, get, in_path, post_unannounced};
+use super::out::Out;
 use super::runtime;
-use super::topic::{Out, in_line, table};
 use client::{REGISTRY, Version, subject_path};
 
 pub(super) use client::encoder;
