@@ -4,7 +4,7 @@
 //! error what is going on, and [`summary`] what was done. [`size`] reads and shows numbers of bytes, [`stop`] turns Ctrl-C into a request to stop in good
 //! order, and [`exit`] has the exit codes. [`node`] finds the node on this machine.
 //! [`text`], [`records`] and [`time`] read what people have saved or typed, and [`escape`] shows what is stored.
-//! [`variables`], [`memory`] and [`volume`] fit a command to its container.
+//! [`variables`] and [`memory`] fit a command to its container.
 
 #![forbid(unsafe_code)]
 
