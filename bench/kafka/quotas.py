@@ -28,6 +28,7 @@ import brokers
 import wire
 from brokers import Brokers
 from confluent_kafka import Consumer, Producer, TopicPartition
+from goals import judge
 
 # Bytes a second. The consumer is slower, so that it never reaches the end of what the producer has written.
 QUOTAS = {"producer_byte_rate": 5_000_000, "consumer_byte_rate": 4_000_000}
@@ -153,14 +154,6 @@ def describe(what: str, alone: list[float], beside: list[float]) -> None:
     for load, each in ("alone", alone), ("beside", beside):
         figures = {f"p{rank}": round(statistics.quantiles(each, n=100)[rank - 1], 2) for rank in (50, 95, 99)}
         print(json.dumps({"ms of": what, "load": load, **figures, "max": round(max(each), 2)}), flush=True)
-
-
-def judge(goal: str, measured: float, reference: float, least: float = 0, most: float = float("inf")) -> bool:
-    ratio = measured / reference
-    figures = {"measured": round(measured, 2), "reference": round(reference, 2), "ratio": round(ratio, 3)}
-    is_met = least <= ratio <= most
-    print(json.dumps({"goal": goal, **figures, "met": is_met}), flush=True)
-    return is_met
 
 
 def with_quotas(folder: Path) -> Iterator[bool]:

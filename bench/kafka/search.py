@@ -25,6 +25,7 @@ from pathlib import Path
 
 import brokers
 from brokers import Brokers
+from goals import judge
 
 LIST_RECORDS = 1000
 HTTP_PARTITIONS = 6
@@ -74,14 +75,6 @@ def medians(rounds: int, contenders: dict[str, Callable[[], None]]) -> dict[str,
         order.reverse()
     print(json.dumps(seconds), file=sys.stderr)
     return {name: statistics.median(each) for name, each in seconds.items()}
-
-
-def judge(goal: str, measured: float, reference: float, least: float = 0, most: float = float("inf")) -> bool:
-    ratio = measured / reference
-    figures = {"measured": round(measured, 2), "reference": round(reference, 2), "ratio": round(ratio, 3)}
-    is_met = least <= ratio <= most
-    print(json.dumps({"goal": goal, **figures, "met": is_met}), flush=True)
-    return is_met
 
 
 def search(node: Brokers, where: str, key: str, records: int) -> None:
