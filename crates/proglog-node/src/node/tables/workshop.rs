@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proglog_wire::threads::{Threads, is_simulated};
+use tokio::task::JoinSet;
 
 use crate::schedstat::wait_time;
 
@@ -33,8 +34,11 @@ impl Workshop {
                 thread
             }
         };
+        // Dropping the set cancels work that has not begun, so callers that give up leave no queue behind.
+        let mut task = JoinSet::new();
+        task.spawn_on(async { (work(), wait_time()) }, thread.next());
         let (done, waited) =
-            thread.next().spawn(async { (work(), wait_time()) }).await.map_err(|panic| panic.to_string())?;
+            task.join_next().await.expect("the set has a task").map_err(|panic| panic.to_string())?;
         let lately = waited.map_or(Duration::ZERO, |waited| waited.saturating_sub(self.waited));
         // A timer takes a millisecond, so shorter waits add up first.
         if lately >= Duration::from_millis(1) {
@@ -42,5 +46,33 @@ impl Workshop {
             tokio::time::sleep(REST_MAX.min(lately * REST_FACTOR)).await;
         }
         done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn abandoned_work_never_begins() {
+        let (mut workshop, (release, released), (begin, begun)) =
+            (Workshop::default(), mpsc::channel::<()>(), mpsc::channel());
+        let begin_first = begin.clone();
+        let mut first = Box::pin(workshop.run(move || {
+            begin_first.send("first").unwrap();
+            released.recv().map_err(|error| error.to_string())
+        }));
+        assert!(first.as_mut().now_or_never().is_none());
+        assert_eq!(begun.recv(), Ok("first"));
+        drop(first);
+        let second = workshop.run(move || begin.send("second").map_err(|error| error.to_string()));
+        assert!(second.now_or_never().is_none());
+        release.send(()).unwrap();
+        assert_eq!(workshop.run(|| Ok(3)).await, Ok(3));
+        assert_eq!(begun.recv(), Err(mpsc::RecvError));
     }
 }
