@@ -1,17 +1,60 @@
 //! JSON text, read and written without a change to its numbers.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use serde::Deserialize;
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use serde_json::{Number, Value};
 
 use crate::walk::Outcome;
+use crate::warnings::Warnings;
 
 /// The most JSON that one record becomes.
 pub(crate) const DECODED_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// An object, with a name that it repeats. Such a field has its last value, as in most JSON parsers.
+#[derive(Default)]
+pub(crate) struct Object<'a> {
+    fields: Fields<'a>,
+    repeated: Option<String>,
+}
+
+impl<'a> Object<'a> {
+    pub(crate) fn into_fields(self, warnings: &mut Warnings) -> Fields<'a> {
+        if let Some(name) = self.repeated {
+            warnings.note_repeated(&name);
+        }
+        self.fields
+    }
+}
+
+impl<'a> Deserialize<'a> for Object<'a> {
+    fn deserialize<D: Deserializer<'a>>(json: D) -> Result<Object<'a>, D::Error> {
+        json.deserialize_map(Object::default())
+    }
+}
+
+impl<'a> Visitor<'a> for Object<'a> {
+    type Value = Object<'a>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut members: A) -> Result<Object<'a>, A::Error> {
+        while let Some((name, value)) = members.next_entry::<String, _>()? {
+            if self.fields.contains_key(&name) {
+                self.repeated = Some(name.clone());
+            }
+            self.fields.insert(name, value);
+        }
+        Ok(self)
+    }
+}
 
 pub(crate) fn read<'a, T: Deserialize<'a>>(text: &'a str) -> Outcome<T> {
     serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))

@@ -8,6 +8,7 @@ use std::fmt::LowerExp;
 #[non_exhaustive]
 pub struct Warnings {
     fields: BTreeSet<String>,
+    has_repeated: bool,
     new: Vec<String>,
 }
 
@@ -15,6 +16,13 @@ impl Warnings {
     /// The warnings since the last call.
     pub fn take_new(&mut self) -> Vec<String> {
         std::mem::take(&mut self.new)
+    }
+
+    /// Warns only of the first field that repeats, since the keys of a map are unbounded.
+    pub(crate) fn note_repeated(&mut self, field: &str) {
+        if !std::mem::replace(&mut self.has_repeated, true) {
+            self.new.push(format!("field {field:.80}: it repeats, and only its last value is stored"));
+        }
     }
 
     /// Runs `find` unless the field has a warning already.

@@ -1,5 +1,6 @@
 //! Exported records, as `consume --json`, `kvs dump`, `kvs watch`, `rpk topic consume` and `kcat -J` print them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use anyhow::ensure;
@@ -9,7 +10,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::fields::{Fields, bytes_of, fields_of};
+use super::fields::{Fields, Members, bytes_of, warn_of_repeated};
 use super::out::Warning;
 use super::{Header, Out, Record, bad, listed};
 
@@ -32,6 +33,7 @@ enum Strings {
 
 struct Export<'a> {
     fields: Fields<'a>,
+    repeated: BTreeSet<String>,
     strings: Strings,
 }
 
@@ -70,7 +72,8 @@ pub(super) fn give_binary(document: &[u8], out: &mut Out<'_>) -> Option<anyhow::
 
 impl<'a> Export<'a> {
     fn parse(document: &'a str, strings: Strings) -> Option<Export<'a>> {
-        Some(Export { fields: fields_of(document)?, strings })
+        let Members { fields, repeated } = Members::of(document)?;
+        Some(Export { fields, repeated, strings })
     }
 
     fn has(&self, name: &str) -> bool {
@@ -204,6 +207,9 @@ impl<'a> Export<'a> {
             out.warn_once(Warning::DroppedFields, || {
                 format!("it is read as an exported record, which drops {dropped}; {OTHER_JSON}")
             });
+        }
+        if let Some(name) = self.repeated.first() {
+            warn_of_repeated(name, out);
         }
         let timestamp = self.timestamp(timestamp, out)?;
         out.give(Record {

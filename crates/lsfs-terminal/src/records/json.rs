@@ -78,6 +78,8 @@ pub(super) struct Json<'a> {
     /// The first document decides.
     meaning: Option<Meaning>,
     has_read_array: bool,
+    /// A whole document is held back, since its line may go on.
+    awaits_next_byte: bool,
 }
 
 impl Json<'_> {
@@ -89,6 +91,7 @@ impl Json<'_> {
             search: Search::default(),
             meaning: None,
             has_read_array: false,
+            awaits_next_byte: false,
         }
     }
 
@@ -149,9 +152,12 @@ impl Json<'_> {
         out: &mut Out<'_>,
     ) -> anyhow::Result<Option<usize>> {
         // A broken line such as `{"a":1},"b":2}` begins with a valid document, and must be rejected whole.
-        if self.place == Place::Outside && out.tolerates_errors() {
+        if self.place == Place::Outside {
             match rest[length..].iter().find(|byte| !matches!(byte, b' ' | b'\t')) {
-                None if flow != Flow::Ended => return Ok(None),
+                None if flow == Flow::Running => {
+                    self.awaits_next_byte = true;
+                    return Ok(None);
+                }
                 Some(&mark @ (b',' | b':' | b'}' | b']')) => {
                     let error = bad(format!("it is not JSON ({:?} follows its end)", char::from(mark)));
                     return self.reject_line(rest, flow, error, out);
@@ -213,6 +219,7 @@ fn in_one_line(text: &str) -> Cow<'_, str> {
 impl Parser for Json<'_> {
     fn parse(&mut self, held: &[u8], flow: Flow, out: &mut Out<'_>) -> anyhow::Result<usize> {
         let mut done = 0;
+        self.awaits_next_byte = false;
         while let rest @ [first, ..] = &held[done..] {
             let mut length = 1;
             match (first, self.place) {
@@ -255,5 +262,9 @@ impl Parser for Json<'_> {
             bad("the input ends before the ] of its array: is it cut off?")
         );
         Ok(done)
+    }
+
+    fn looks_ahead(&self) -> bool {
+        self.awaits_next_byte
     }
 }

@@ -21,6 +21,7 @@ pub(super) enum Warning {
     ExtraCells,
     FlattenedArrays,
     JoinedRows,
+    RepeatedField,
     StrayQuote,
     TimestampInSeconds,
     TimestampTruncated,

@@ -157,6 +157,9 @@ fn expect_all(cases: &[Case<'_>]) {
 #[test]
 fn odd_input_is_read_whole_or_named() {
     expect_all(&[
+        ("json", br#"{"key":"a","value":"1","value":"2"}"#, &["a=2"], r#""value" repeats"#),
+        ("jsonl --value-field a.b", br#"{"a":{"b":1,"b":2}}"#, &["-=2"], r#""b" repeats"#),
+        ("jsonl --value-field a", br#"{"a":1,"b":1,"b":2}"#, &["-=1"], ""),
         ("lines -K ,", b"a;1\n", &["-=a;1"], "in no line"),
         ("lines --skip 1", b"a\nb\r", &["-=b\r"], "CRLF"),
         ("text", b"a\rb\r", &[], "line 1: it has a carriage return"),
@@ -337,6 +340,7 @@ fn reading_resumes_after_a_rejected_record_only_where_its_end_is_known() {
             &["-={}", "-={}"],
             "',' follows its end",
         ),
+        ("jsonl", b"1\n{\"a\":1},\"b\":2}\n", &["-=1"], "line 2: it is not JSON (',' follows"),
         ("jsonl --rejects /dev/null", b"{\"a\":\"\xff\" {}\n2\n", &["-=2"], "line 1: it is not UTF-8"),
         ("json --rejects /dev/null", b"[{\"a\" {}}, 2]", &[], "line 1: it is not JSON"),
         ("json --rejects /dev/null --value-field a", br#"[{}, {"a":1}]"#, &["-=1"], "no field"),

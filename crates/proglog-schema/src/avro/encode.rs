@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use super::graph::{Avro, Field, Kind, Type, split};
 use super::logical::{Clock, Logical};
-use crate::document::{Fields, of_cell, read};
+use crate::document::{Fields, Object, of_cell, read};
 use crate::varint;
 use crate::walk::{Outcome, Walk, require, within};
 use crate::warnings::{Warnings, rounding};
@@ -112,15 +112,17 @@ impl<'s> Encoding<'s> {
                 }
                 self.value(of, &json, Origin::Document, walk)
             }
-            Kind::Record(fields) => self.record(fields, expect(name, json)?, inner, walk),
+            Kind::Record(fields) => {
+                let given = expect::<Object<'_>>(name, json)?.into_fields(self.warnings);
+                self.record(fields, given, inner, walk)
+            }
             Kind::Array(items) => {
                 let given = expect::<Vec<&RawValue>>(name, json)?.into_iter().map(|item| (None, item));
                 self.block(*items, given, inner, walk)
             }
             Kind::Map(values) => {
-                let given =
-                    expect::<Fields<'_>>(name, json)?.into_iter().map(|(key, value)| (Some(key), value));
-                self.block(*values, given, inner, walk)
+                let given = expect::<Object<'_>>(name, json)?.into_fields(self.warnings);
+                self.block(*values, given.into_iter().map(|(key, value)| (Some(key), value)), inner, walk)
             }
             Kind::Enum { symbols, .. } => {
                 walk.spend(symbols.len() / 16)?;

@@ -10,7 +10,7 @@ use prost_reflect::{
 use serde_json::ser::{Formatter, Serializer};
 use serde_json::value::RawValue;
 
-use crate::document::{DECODED_BYTES_MAX, Fields, of_cell, read, read_exactly};
+use crate::document::{DECODED_BYTES_MAX, Object, of_cell, read, read_exactly};
 use crate::varint::{self, CUT_SHORT};
 use crate::walk::{Outcome, require, within};
 use crate::warnings::{Warnings, rounding};
@@ -112,22 +112,20 @@ pub(crate) fn encode(
         value.as_object().and_then(|fields| fields.iter().find_map(alone)).unwrap_or(reason)
     })?;
     check_whole(&message, true)?;
-    check_rounding(descriptor, json, warnings);
+    check_losses(descriptor, json, warnings);
     Ok(message.encode_to_vec())
 }
 
-/// Warns of floats and doubles that lose digits. The JSON has been accepted, so its depth is bounded.
-fn check_rounding(descriptor: &MessageDescriptor, json: &str, warnings: &mut Warnings) {
+/// Warns of repeated fields, and of floats and doubles that lose digits. The JSON has been accepted, so its depth is bounded.
+fn check_losses(descriptor: &MessageDescriptor, json: &str, warnings: &mut Warnings) {
     let may_round = |kind: Kind| matches!(kind, Kind::Float | Kind::Double | Kind::Message(_));
-    if !descriptor.fields().any(|field| may_round(field.kind())) {
-        return;
-    }
-    for (name, value) in read::<Fields<'_>>(json).unwrap_or_default() {
+    for (name, value) in read::<Object<'_>>(json).unwrap_or_default().into_fields(warnings) {
         let field = descriptor.get_field_by_name(&name).or_else(|| descriptor.get_field_by_json_name(&name));
         let Some(field) = field.filter(|field| may_round(field.kind())) else { continue };
         let (kind, values) = match field.kind() {
             Kind::Message(entry) if field.is_map() => {
-                let values = read::<Fields<'_>>(value.get()).unwrap_or_default().into_values();
+                let values =
+                    read::<Object<'_>>(value.get()).unwrap_or_default().into_fields(warnings).into_values();
                 (entry.map_entry_value_field().kind(), values.collect())
             }
             kind if field.is_list() => (kind, read::<Vec<&RawValue>>(value.get()).unwrap_or_default()),
@@ -136,7 +134,7 @@ fn check_rounding(descriptor: &MessageDescriptor, json: &str, warnings: &mut War
         for json in values.into_iter().map(RawValue::get) {
             let text = json.trim_matches(['"', ' ']);
             match &kind {
-                Kind::Message(inner) => check_rounding(inner, json, warnings),
+                Kind::Message(inner) => check_losses(inner, json, warnings),
                 Kind::Float => {
                     warnings.check(&name, || rounding(text, text.parse::<f32>().ok()?, f32::DIGITS as usize))
                 }

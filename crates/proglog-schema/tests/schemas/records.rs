@@ -151,6 +151,18 @@ fn a_rounded_or_ambiguous_value_gets_one_warning() {
 }
 
 #[test]
+fn a_repeated_field_has_its_last_value_and_gets_a_warning() {
+    for (format, text) in [(Avro, r#"fields {"name":"a","type":"int"}"#), (Protobuf, "proto3 int32 a = 1;")] {
+        let (encoder, mut warnings) =
+            (schema(format, text).into_encoder(1, None).unwrap(), Warnings::default());
+        let [once, twice] = [r#"{"a":2}"#, r#"{"a":1,"a":2}"#]
+            .map(|json| encoder.encode_with(json.as_bytes(), false, &mut warnings).unwrap());
+        assert_eq!(once, twice);
+        assert_eq!(warnings.take_new(), ["field a: it repeats, and only its last value is stored"]);
+    }
+}
+
+#[test]
 fn a_descriptor_and_its_text_are_the_same_schema() {
     let old = r#"import "confluent/meta.proto"; import "google/type/money.proto"; option optimize_for = SPEED;
         message M { optional bytes a = 1 [default = "\377\"", (confluent.field_meta) = { tags: "x" params { key: "k" value: "v" } params { key: "l" } }];
