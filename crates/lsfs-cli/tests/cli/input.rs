@@ -107,11 +107,12 @@ fn a_dry_run_reports_each_invalid_record_and_stores_nothing() {
         run("bad.csv", " --rejects rejects").expect(0).says(&["would reject 2 of 4 records"]);
         assert!(!site.scratch.path("rejects").exists());
     }
-    site.lsfs("produce t --dry-run -p 1").input(b"").expect(1).says(&["no partition 1"]);
+    site.lsfs("produce t --dry-run -p 1").input(b"").expect(0).says(&["partition numbers are not checked"]);
     site.lsfs("topics describe t").run().expect(1);
     assert!(!site.scratch.path("s").exists());
 
     site.text("topics create c -p 2 -c cleanup.policy=compact -c max.message.bytes=1Ki");
+    site.lsfs("produce c --dry-run -p 2").input(b"").expect(1).says(&["no partition 2"]);
     let large = format!("k:{:2000}\n", "");
     site.lsfs("produce c --dry-run").input(b"a\n").expect(3).says(&["no key"]);
     site.lsfs("produce c --dry-run -K :").input(large.as_bytes()).expect(3).says(&["too large"]);

@@ -43,7 +43,7 @@ pub(super) fn run(
     read
 }
 
-/// The topic's limits and its number of partitions. Without a server, the topic may have any number.
+/// The topic's limits and its number of partitions. A topic that is unknown may get any number.
 async fn describe_topic(args: &ProduceArgs) -> anyhow::Result<(TopicLimits, usize)> {
     const INSTEAD: &str = "so records are checked against the default topic settings";
     let topic = &args.topic;
@@ -58,8 +58,10 @@ async fn describe_topic(args: &ProduceArgs) -> anyhow::Result<(TopicLimits, usiz
     match client.consumer(topic, Start::End).await {
         Ok(consumer) => Ok((TopicLimits::of(&client, topic).await, consumer.positions().len())),
         Err(error) if error.is_not_found() => {
-            tracing::warn!("topic {topic} does not exist yet, {INSTEAD}, with one partition");
-            Ok((TopicLimits::of_new_topic(), 1))
+            tracing::warn!(
+                "topic {topic} does not exist yet, {INSTEAD}, and partition numbers are not checked"
+            );
+            Ok((TopicLimits::of_new_topic(), usize::MAX))
         }
         Err(error) => Err(error.into()),
     }
