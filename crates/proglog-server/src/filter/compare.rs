@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 
 use cel::common::ast::operators;
 use cel::common::functions::Function;
-use cel::common::types::{CelBool, CelDouble, CelInt, CelList, CelString, DYN_TYPE};
+use cel::common::types::{CelBool, CelDouble, CelInt, CelList, CelString, CelUInt, DYN_TYPE};
 use cel::common::value::{CowVal, Val};
 use cel::{Env, ExecutionError};
 
@@ -76,6 +76,8 @@ pub(super) fn texts_equal(left: &str, right: &str) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Number {
     Int(CelInt),
+    /// Only from 2^63 on.
+    UInt(CelUInt),
     Double(CelDouble),
 }
 
@@ -83,13 +85,14 @@ impl Number {
     fn parse(text: &str) -> Option<Number> {
         let text = unquoted(text);
         let text = text.trim();
-        match text.parse::<i64>() {
-            Ok(number) => Some(Number::Int(number.into())),
-            // Rust also parses `inf` and `NaN`, which are words.
-            Err(_) => {
-                text.parse::<f64>().ok().filter(|it| it.is_finite()).map(|it| Number::Double(it.into()))
-            }
+        if let Ok(number) = text.parse::<i64>() {
+            return Some(Number::Int(number.into()));
         }
+        if let Ok(number) = text.parse::<u64>() {
+            return Some(Number::UInt(number.into()));
+        }
+        // Rust also parses `inf` and `NaN`, which are words.
+        text.parse::<f64>().ok().filter(|it| it.is_finite()).map(|it| Number::Double(it.into()))
     }
 
     /// A key in digits, or as Kafka's `IntegerSerializer` or `LongSerializer` writes it.
@@ -103,6 +106,7 @@ impl Number {
     pub(super) fn as_val(&self) -> &(dyn Val + 'static) {
         match self {
             Number::Int(number) => number,
+            Number::UInt(number) => number,
             Number::Double(number) => number,
         }
     }

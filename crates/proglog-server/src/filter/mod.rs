@@ -454,6 +454,7 @@ impl Expression {
                 }
                 NUMERIC_KEY => Some(match record.key.and_then(Number::of_key) {
                     Some(Number::Int(number)) => Value::Int(*number.inner()),
+                    Some(Number::UInt(number)) => Value::UInt(*number.inner()),
                     Some(Number::Double(number)) => Value::Float(*number.inner()),
                     None => record.key.map(text).into(),
                 }),
@@ -495,9 +496,11 @@ fn value_of(json: &serde_json::Value) -> Value {
     match json {
         Json::Null => Value::Null,
         Json::Bool(flag) => Value::Bool(*flag),
-        Json::Number(number) => {
-            number.as_i64().map_or_else(|| Value::Float(number.as_f64().unwrap_or(f64::NAN)), Value::Int)
-        }
+        Json::Number(number) => match (number.as_i64(), number.as_u64()) {
+            (Some(signed), _) => Value::Int(signed),
+            (None, Some(unsigned)) => Value::UInt(unsigned),
+            (None, None) => Value::Float(number.as_f64().unwrap_or(f64::NAN)),
+        },
         Json::String(text) => text.as_str().into(),
         Json::Array(items) => Value::List(Arc::new(items.iter().map(value_of).collect())),
         Json::Object(fields) => fields
@@ -568,6 +571,23 @@ mod tests {
             apply("day > 5", row).unwrap_err(),
             r#"the text "2027-01-03" cannot be compared with int"#
         );
+    }
+
+    #[test]
+    fn unsigned_integers_keep_their_last_digit() {
+        let row = r#"{"id": 18446744073709551614, "cell": "18446744073709551614"}"#;
+        for field in ["id", "cell"] {
+            for (condition, is_wanted) in [
+                ("== 18446744073709551614u", true),
+                ("== '18446744073709551614'", true),
+                ("== 18446744073709551615u", false),
+                ("== '18446744073709551613'", false),
+                ("< 18446744073709551615u", true),
+                ("> -1", true),
+            ] {
+                assert_eq!(apply(&format!("{field} {condition}"), row), Ok(is_wanted), "{field} {condition}");
+            }
+        }
     }
 
     #[test]
