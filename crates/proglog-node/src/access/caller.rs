@@ -58,6 +58,18 @@ pub enum Proof {
     Jwt {
         expires_ms: i64,
     },
+    /// A console session that began with the secret of this salt.
+    Session {
+        salt: Salt,
+        expires_ms: i64,
+    },
+}
+
+impl Proof {
+    /// Whether it ends when the caller's user is deleted.
+    pub fn depends_on_user(self) -> bool {
+        matches!(self, Proof::Secret(_) | Proof::Session { .. })
+    }
 }
 
 impl Caller {

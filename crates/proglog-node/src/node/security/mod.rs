@@ -170,7 +170,7 @@ impl Authorizer {
         let is_last = self.meta.read(|state| {
             state.access().secrets(&user).iter().all(|secret| secret.only_mechanism() == Some(hash))
         });
-        if is_last && caller.principal == user && matches!(caller.proof, Proof::Secret(_)) {
+        if is_last && caller.principal == user && caller.proof.depends_on_user() {
             return Err(MetaError::Refused(AccessRefused::OwnUser(user).into()));
         }
         if is_last {
@@ -184,7 +184,8 @@ impl Authorizer {
             Proof::Unneeded if access.rules().admit_strangers() || self.asking(caller).is_super_user => true,
             Proof::Unneeded | Proof::Missing => return Err(Denied::Nameless),
             Proof::Certificate { expires_ms } | Proof::Jwt { expires_ms } => now_ms(&self.env) <= expires_ms,
-            Proof::Secret(salt) => {
+            Proof::Session { expires_ms, .. } if now_ms(&self.env) >= expires_ms => false,
+            Proof::Secret(salt) | Proof::Session { salt, .. } => {
                 let mut secrets = access.secrets(&caller.principal).iter();
                 secrets.any(|secret| secret.salt == salt && secret.is_valid_at(now_ms(&self.env)))
             }

@@ -81,7 +81,12 @@ impl Authorizer {
             let (key, secrets) = (state.access().key(), state.access().secrets(session.user));
             secrets.iter().find(|secret| session.is_valid(&secret.salt, key, now_ms)).cloned()
         });
-        self.log_in(caller, session.user, proved).map_err(|_| ENDED.to_string())
+        let mut user = self.log_in(caller, session.user, proved).map_err(|_| ENDED.to_string())?;
+        if let Proof::Secret(salt) = user.proof {
+            // A stream checks its caller again and again, and so ends with the session.
+            Arc::make_mut(&mut user).proof = Proof::Session { salt, expires_ms: session.expires_ms };
+        }
+        Ok(user)
     }
 }
 

@@ -6,7 +6,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use proglog_node::access::{Proof, Rule, Secret, encode_user};
+use proglog_node::access::{Rule, Secret, encode_user};
 use proglog_node::api::{
     AclChange, Acls, AddedSecret, NewSecret, RuleInfo, S3Key, SecretInfo, UserInfo, Users,
 };
@@ -67,7 +67,7 @@ pub(super) async fn remove_user(
     Extension(caller): Called,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failed> {
-    if caller.principal == name && matches!(caller.proof, Proof::Secret(_)) {
+    if caller.principal == name && caller.proof.depends_on_user() {
         return Err(MetaError::Refused(AccessRefused::OwnUser(name).into()).into());
     }
     context.node.authorizer().change_access(AccessChange::RemoveUser(name)).await?;
