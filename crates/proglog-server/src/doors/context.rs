@@ -11,6 +11,7 @@ use super::Oidc;
 use super::budget::Budget;
 use super::pace::Pace;
 use super::quota_state::Quotas;
+use super::request_audit::RequestAudit;
 use super::session::Session;
 use crate::observers::LogEventPublisher;
 
@@ -27,6 +28,7 @@ pub(super) struct Context {
     /// The issuer whose tokens are accepted.
     pub(super) oidc: Option<Arc<Oidc>>,
     pub(super) quotas: Arc<Quotas>,
+    pub(super) audit: Arc<RequestAudit>,
     /// Who the client is. Requests of HTTP and gRPC have their own.
     pub(super) caller: Arc<Caller>,
     /// Whether topics are made when they are first used.

@@ -19,6 +19,7 @@ use tonic::Code;
 use super::credentials::parse_basic;
 use super::lobby::Seat;
 use super::oidc::{Oidc, log_in_by_bearer};
+use super::produce::needs_metadata_log;
 
 /// A wrong password is answered after this time, as in Kafka.
 pub(super) const WRONG_PAUSE: Duration = Duration::from_millis(100);
@@ -184,7 +185,7 @@ async fn pass(
         turn => turn.and_then(Result::ok),
     };
     // Any form can post to a webhook, so the console's cookie must not count there, even if the browser hides the form's origin.
-    if request.method() == Method::POST && is_webhook(request.uri().path()) {
+    if request.method() == Method::POST && topic_route(request.uri().path()) == Some("webhook") {
         request.headers_mut().remove(header::COOKIE);
     }
     let token = console::token(&request);
@@ -202,7 +203,11 @@ async fn pass(
     };
     let is_change = !request.method().is_safe() && request.uri().path().starts_with("/v1/");
     if is_change && let Err(error) = node.authorizer().hear_present_rules().await {
-        return refusal(request.headers(), unavailable, error.to_string());
+        let reason = match topic_route(request.uri().path()) {
+            Some("records" | "webhook") => needs_metadata_log(&error.to_string()),
+            _ => error.to_string(),
+        };
+        return refusal(request.headers(), unavailable, reason);
     }
     match authorize(node, &caller, request.method(), request.uri(), name) {
         Ok(()) => {
@@ -213,8 +218,9 @@ async fn pass(
     }
 }
 
-fn is_webhook(path: &str) -> bool {
-    path.strip_prefix("/v1/topics/").is_some_and(|rest| rest.split('/').nth(1) == Some("webhook"))
+/// The segment of a path that follows a topic's name.
+fn topic_route(path: &str) -> Option<&str> {
+    path.strip_prefix("/v1/topics/")?.split('/').nth(1)
 }
 
 /// What HTTP and gRPC call a denial.

@@ -32,6 +32,7 @@ mod quota_state;
 mod quotas;
 mod receive;
 mod registry;
+mod request_audit;
 mod routing;
 mod session;
 mod signers;

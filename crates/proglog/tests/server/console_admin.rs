@@ -1,6 +1,9 @@
 //! The routes with which the console manages a cluster: sessions, topic settings and misfits. `console-tests` uses them in a browser.
 
+use std::time::Duration;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
+use proglog_node::access::Caller;
 use serde_json::{Value, json};
 
 use super::cluster::{self, append_when_led};
@@ -124,4 +127,42 @@ async fn misfits_are_paged_across_files_newest_first() {
     assert_eq!(page["misfits"][1]["error"], r#"n: expected long, found "two""#);
     assert_eq!(call(&running, "GET", "/v1/tables/none/misfits", "", &Value::Null).await.0, 404);
     running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_that_was_admitted_by_a_session_expires_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    set_password(&running, "ana", "secret").await;
+    let (authorizer, stranger) = (running.node.authorizer(), Caller::anonymous(([127, 0, 0, 1], 1).into()));
+    let user = authorizer.log_in_by_password(&stranger, "ana", "secret").await.unwrap();
+    // On a busy machine, a short session can end before it is used.
+    let admitted = (0..10).find_map(|doublings| {
+        let token = authorizer.create_session(&user, Duration::from_millis(100 << doublings)).unwrap();
+        authorizer.log_in_by_session(&stranger, &token).ok()
+    });
+    let admitted = admitted.unwrap();
+    until("the session has ended", async || authorizer.verify(&admitted).is_err()).await;
+    assert_eq!(authorizer.verify(&user), Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn frequent_sign_ins_are_audited_as_one_count() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    set_password(&running, "ana", "secret").await;
+    for _ in 0..14 {
+        sign_in(&running, "ana", "secret").await;
+    }
+    running.stop().await;
+    let running = &Running::start(dir.path()).await;
+    until("ten events and a count of four", async || {
+        let (_, found) =
+            call(running, "GET", "/v1/topics/_audit/records?where=user.login", "", &Value::Null).await;
+        let events = found["records"].as_array().cloned().unwrap_or_default();
+        let summaries =
+            events.iter().filter(|it| it["value"]["text"].as_str().unwrap().contains(r#""count":4"#));
+        (events.len(), summaries.count()) == (11, 1)
+    })
+    .await;
 }

@@ -38,7 +38,9 @@ async fn a_list_is_partitioned_by_key_and_keeps_its_order_across_batches() {
     }
     assert_eq!(stored(running, "t", &said["records"][299]).await["value"]["text"], "299");
     for partition in [0, 1, 2, 0] {
-        assert_eq!(post(running, "t", &json!({"value": {"json": null}})).await.1["partition"], partition);
+        let keyless = json!({"value": {"json": null}});
+        assert_eq!(post(running, "t", &json!([keyless])).await.1["records"][0]["partition"], partition);
+        assert_eq!(post(running, "t", &keyless).await.1["partition"], 0);
     }
 }
 
@@ -105,7 +107,7 @@ async fn a_list_says_which_records_were_stored_when_a_partition_is_down() {
     let down = results.iter().find(|result| result["outcome"] == "not_stored").unwrap();
     assert!(down["offset"].is_null() && results.iter().filter(|it| it["offset"] == 1).count() == 2, "{said}");
     for _ in 0..3 {
-        assert_eq!(post(&nodes[0], "t", &json!({})).await.0, 201, "a keyless record avoids that partition");
+        assert_eq!(post(&nodes[0], "t", &json!([{}])).await.0, 201, "a keyless list avoids that partition");
     }
     stop_all(nodes).await;
 }
@@ -202,4 +204,20 @@ async fn producing_obeys_acls_and_quotas_and_a_busy_sender_is_audited_in_sum() {
     until("the summary is in the audit log", async || events().await.iter().any(|it| it["count"] == 16))
         .await;
     assert_eq!(events().await.len(), 11);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn without_a_metadata_leader_the_error_says_that_nothing_was_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = super::cluster::start(dir.path(), 3).await;
+    create(&nodes[0], "t", 1, &[]).await;
+    assert_eq!(post(&nodes[0], "t", &json!({})).await.0, 201);
+    for lost in nodes.split_off(1) {
+        lost.server.stop().await;
+        lost.node.stop().await.unwrap();
+    }
+    let (status, said) = post(&nodes[0], "t", &json!([{}, {}])).await;
+    assert!(status == 503 && said["error"].as_str().unwrap().starts_with("no record was stored"), "{said}");
+    stop_all(nodes).await;
 }

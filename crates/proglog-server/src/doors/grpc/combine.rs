@@ -226,6 +226,7 @@ mod tests {
             listener: None,
             oidc: None,
             quotas: Arc::default(),
+            audit: Arc::default(),
             session: Arc::default(),
             pace: Arc::default(),
             held: Arc::default(),

@@ -6,11 +6,11 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use serde_json::json;
 use tokio::time::timeout;
 
 use super::{Called, Failed, Shared};
 use crate::doors::credentials::parse_basic;
+use crate::doors::request_audit::AuditedRequest;
 
 const LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
 /// Operators need the console most when the cluster has no quorum, so a sign-in waits no longer for its audit event.
@@ -30,12 +30,12 @@ pub(super) async fn create(
         return Err(Failed(StatusCode::BAD_REQUEST, reason.to_string()));
     };
     let response = console::keep_session(&request, &token, LIFETIME);
-    let error =
-        match timeout(AUDIT_TIME, context.node.meta().write_event(json!({"event": "user.login"}))).await {
-            Ok(Ok(())) => return Ok(response),
-            Ok(Err(error)) => error.to_string(),
-            Err(elapsed) => elapsed.to_string(),
-        };
+    let auditing = context.audit.record(&context.node, &caller, AuditedRequest::SignIn, 0, None);
+    let error = match timeout(AUDIT_TIME, auditing).await {
+        Ok(Ok(())) => return Ok(response),
+        Ok(Err(error)) => error.to_string(),
+        Err(elapsed) => elapsed.to_string(),
+    };
     let (user, address) = (&caller.principal, caller.address.ip());
     tracing::warn!(user, %address, error, "a console sign-in may be missing from the audit log");
     Ok(response)

@@ -163,6 +163,7 @@ impl Server {
             listener: None,
             oidc: network.oidc,
             quotas: Arc::default(),
+            audit: Arc::default(),
             session: Arc::default(),
             pace: Arc::default(),
             held: Arc::default(),
@@ -185,8 +186,7 @@ impl Server {
         };
         let guarding = (Arc::clone(&context.node), Arc::new(sites));
         let watching = super::console::routes(Arc::clone(&shared), options.program, options.others.parts)?;
-        let audit = Arc::new(super::produce::ProduceAudit::default());
-        let producing = super::produce::routes(Arc::clone(&shared), Arc::clone(&audit));
+        let producing = super::produce::routes(Arc::clone(&shared));
         let others = options.others.routes.layer(Extension(Stopping(stopping.clone())));
         let registry = registry::routes(Arc::clone(&shared))
             .route_layer(middleware::from_fn_with_state(guarding.clone(), guard))
@@ -223,7 +223,7 @@ impl Server {
         }
         let lobby = Lobby::new((options.memory_bytes / BYTES_FOR_A_SEAT).max(SEATS_MIN));
         let serving = async move {
-            audit.summarize_during(&shared.node, accept(listeners, lobby, threads, stopping)).await;
+            shared.audit.summarize_during(&shared.node, accept(listeners, lobby, threads, stopping)).await;
         };
         let accepting = tokio::spawn(supervisor.watch("client listener", serving));
         Ok(Server { address, stop, accepting })

@@ -1,13 +1,12 @@
 //! Produces records over HTTP: docs/http.md.
 //!
 //! `request` and `webhook` parse the two kinds of request. `plan` checks all records and packs them into batches, so an invalid request
-//! stores nothing. `append` then writes the batches, and `audit` records who did.
+//! stores nothing. `append` then writes the batches.
 //!
 //! **Invariants.** The records of a request keep their order within a partition, and none follows one that has failed there. A batch that
 //! may have been stored is never sent again.
 
 mod append;
-mod audit;
 mod plan;
 mod request;
 mod webhook;
@@ -28,12 +27,11 @@ use tokio::sync::Semaphore;
 
 use super::context::Context;
 use super::http::{Asked, Called, Failed, with_body};
+use super::request_audit::AuditedRequest;
 use append::{RecordResult, append_all};
 use plan::{Plan, RoundRobin};
 use request::ProduceRequest;
 use webhook::WebhookQuery;
-
-pub(super) use audit::ProduceAudit;
 
 const BODY_BYTES_MAX: usize = 8 << 20;
 /// Parsing takes a few times a body's size outside the memory budget, so only this many requests are parsed at once.
@@ -43,16 +41,14 @@ struct HttpProducer {
     context: Arc<Context>,
     parsers: Arc<Semaphore>,
     round_robin: RoundRobin,
-    audit: Arc<ProduceAudit>,
 }
 
 /// The routes. `guard` has checked that the caller may produce to the topic.
-pub(super) fn routes(context: Arc<Context>, audit: Arc<ProduceAudit>) -> Router {
+pub(super) fn routes(context: Arc<Context>) -> Router {
     let producer = Arc::new(HttpProducer {
         context: Arc::clone(&context),
         parsers: Arc::new(Semaphore::new(PARSERS)),
         round_robin: RoundRobin::default(),
-        audit,
     });
     let read_body = async |State(context): State<Arc<Context>>, request: Request, next: Next| {
         with_body(&context.budget, BODY_BYTES_MAX, request, next).await
@@ -96,6 +92,11 @@ async fn post_webhook(
     producer.produce(caller.0, topic, move || query.into_request(&headers, body.into())).await
 }
 
+/// The error for a request that has failed before its first write, since its ACLs cannot be confirmed or its audit event written.
+pub(super) fn needs_metadata_log(cause: &str) -> String {
+    format!("no record was stored, because producing over HTTP needs the metadata log: {cause}")
+}
+
 /// The answer to a list.
 #[derive(Serialize)]
 struct ListResult {
@@ -120,9 +121,15 @@ impl HttpProducer {
         })
         .await?;
         // The audit comes first, so that no record is stored if its event cannot be written.
-        self.audit.record(&self.context.node, &caller, &plan).await?;
+        let Context { node, audit, .. } = &*self.context;
+        let request = AuditedRequest::Produce { topic: plan.topic.clone() };
+        let only_partition = plan.partitions.keys().next().copied().filter(|_| plan.partitions.len() == 1);
+        let audited = audit.record(node, &caller, request, plan.record_count as u64, only_partition).await;
+        audited
+            .map_err(Failed::from)
+            .map_err(|Failed(status, cause)| Failed(status, needs_metadata_log(&cause)))?;
         let is_list = plan.is_list;
-        let records = append_all(&self.context.node, plan).await;
+        let records = append_all(node, plan).await;
         let failure = records.iter().enumerate().find_map(|(index, it)| Some((index, it.failure.as_ref()?)));
         let status = failure.map_or(StatusCode::CREATED, |(_, failure)| failure.status);
         if !is_list {

@@ -168,7 +168,11 @@ impl ProduceRequest {
             || value.is_some()
             || !headers.is_empty();
         let (records, is_list) = match records {
-            None => (vec![PostedRecord { partition, time_ms, key, value, headers }], false),
+            None => {
+                // As in all releases: who posts single records without keys may rely on their order.
+                let partition = partition.or(key.is_none().then_some(0));
+                (vec![PostedRecord { partition, time_ms, key, value, headers }], false)
+            }
             Some(RecordList(records)) if !has_record_fields => (records, true),
             Some(_) => {
                 let reason =

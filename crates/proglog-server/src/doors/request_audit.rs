@@ -1,4 +1,5 @@
-//! Audits produce requests. Each event is a write to the metadata log, so a busy sender gets one summary a minute instead.
+//! Audits HTTP requests that any user may repeat: produce requests and sign-ins. Each event is a write to the metadata log, so a busy
+//! sender gets one summary a minute instead.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,10 +10,8 @@ use proglog_node::access::Caller;
 use proglog_node::meta::{MetaError, on_behalf_of};
 use proglog_node::node::Node;
 use proglog_wire::threads::lock;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
-
-use super::plan::Plan;
 
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 const LAST_SUMMARY_TIME: Duration = Duration::from_secs(2);
@@ -22,10 +21,27 @@ const SINGLE_EVENTS_MAX: u32 = 10;
 const SENDERS_MAX: usize = 10_000;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum AuditedRequest {
+    Produce { topic: String },
+    SignIn,
+}
+
+impl AuditedRequest {
+    fn event(&self, records: u64) -> Value {
+        match self {
+            AuditedRequest::Produce { topic } => {
+                json!({"event": "record.send", "topic": topic, "records": records})
+            }
+            AuditedRequest::SignIn => json!({"event": "user.login"}),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
 struct Sender {
     principal: String,
     address: IpAddr,
-    topic: String,
+    request: AuditedRequest,
 }
 
 struct Activity {
@@ -37,28 +53,31 @@ struct Activity {
 }
 
 #[derive(Default)]
-pub(in crate::doors) struct ProduceAudit(Mutex<HashMap<Sender, Activity>>);
+pub(super) struct RequestAudit(Mutex<HashMap<Sender, Activity>>);
 
-impl ProduceAudit {
-    /// Writes the event of a request, or counts the request for its sender's next summary.
+impl RequestAudit {
+    /// Writes the event of a request, or counts the request for its sender's next summary. Only a single event names
+    /// the partition, if all records have the same.
     pub(super) async fn record(
         &self,
         node: &Node,
         caller: &Arc<Caller>,
-        plan: &Plan,
+        request: AuditedRequest,
+        records: u64,
+        partition: Option<u32>,
     ) -> Result<(), MetaError> {
         let (principal, address) = (caller.principal.clone(), caller.address.ip());
-        let sender = Sender { principal, address, topic: plan.topic.clone() };
+        let sender = Sender { principal, address, request };
         if let Some(activity) = lock(&self.0).get_mut(&sender)
             && activity.single_events >= SINGLE_EVENTS_MAX
         {
             activity.requests += 1;
-            activity.records += plan.record_count as u64;
+            activity.records += records;
             return Ok(());
         }
-        let mut event = json!({"event": "record.send", "topic": plan.topic, "records": plan.record_count});
-        if plan.partitions.len() == 1 {
-            event["partition"] = json!(plan.partitions.keys().next());
+        let mut event = sender.request.event(records);
+        if let Some(partition) = partition {
+            event["partition"] = json!(partition);
         }
         node.meta().write_event(event).await?;
         let mut senders = lock(&self.0);
@@ -70,12 +89,12 @@ impl ProduceAudit {
     }
 
     /// Writes summaries while the server runs, and the last ones when it has answered its last request.
-    pub(in crate::doors) async fn summarize_during(&self, node: &Node, serving: impl Future<Output = ()>) {
+    pub(super) async fn summarize_during(&self, node: &Node, serving: impl Future<Output = ()>) {
         let summarize = |time_max: Duration| async move {
             if let Err(error) =
                 timeout(time_max, self.summarize(node)).await.unwrap_or(Err(MetaError::NoLeader))
             {
-                tracing::warn!(%error, "the audit log lacks the latest counts of HTTP produce requests");
+                tracing::warn!(%error, "the audit log lacks the latest counts of HTTP requests");
             }
         };
         let periodically = async {
@@ -99,8 +118,8 @@ impl ProduceAudit {
             *requests > 0
         });
         for (sender, caller, requests, records) in due {
-            let event =
-                json!({"event": "record.send", "topic": sender.topic, "count": requests, "records": records});
+            let mut event = sender.request.event(records);
+            event["count"] = json!(requests);
             on_behalf_of(caller, node.meta().write_event(event)).await?;
             if let Some(activity) = lock(&self.0).get_mut(&sender) {
                 activity.requests -= requests;
