@@ -135,7 +135,8 @@ export function reaching(text) {
   const isClient = program === 'proglog' ? name !== 'fsck' : program === 'lsfs' && (name === 'proglog' ? next !== 'fsck' : Object.values(IN_LSFS).includes(name))
   if (!isClient) return command
   const address = `${location.hostname}:${location.port || (location.protocol === 'https:' ? 443 : 80)}`
-  const flags = (/^(127\.0\.0\.1|localhost):8400$/.test(address) ? '' : ` --server ${quoted(address)}`) + (location.protocol === 'https:' ? ' --tls-ca-file CA' : '')
+  // Also for the default address, since the current profile may name another cluster.
+  const flags = ` --server ${quoted(address)}` + (location.protocol === 'https:' ? ' --tls-ca-file CA' : '')
   return command.replace(/( -- ('([^']|'\\'')*'|[^\s']+))?$/, last => flags + last)
 }
 

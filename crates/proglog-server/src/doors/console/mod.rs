@@ -43,7 +43,7 @@ use super::http::{Asked, Called, Failed, Page};
 use guest::Guest;
 use history::{History, Sample, Samples};
 use lags::{Lag, Lags, PartitionLag};
-use status::{Survey, add_outages, status_of};
+use status::{Survey, add_outages, spell_as_released, status_of};
 
 /// The partitions of a request that names none, and the most that a listing merges.
 const PARTITIONS_MAX: u32 = 128;
@@ -264,6 +264,7 @@ impl Watcher {
         if survey.is_none() {
             add_outages(&mut status, &whole.health, |topic| self.sees(caller, Resource::topic(topic)));
         }
+        spell_as_released(&mut status);
         Live {
             time_ms,
             sample,

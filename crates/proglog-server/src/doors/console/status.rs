@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lsfs_terminal::commands::spelled_for;
 use proglog_node::api::{
     ClusterFigures, ClusterSize, Health, NodeFigures, NodeInfo, Status, StatusFinding, in_largest_unit,
 };
@@ -280,6 +281,14 @@ pub(super) fn add_outages(status: &mut Status, health: &Health, sees_topic: impl
         .insert(0, StatusFinding { text, is_alarm: true, command: "lsfs topics list".to_string() });
 }
 
+/// Released clients recognise a command that needs their `--server` by its first word, `proglog`. Newer ones respell it.
+pub(super) fn spell_as_released(status: &mut Status) {
+    // Starting a node needs no `--server`.
+    for finding in status.findings.iter_mut().filter(|finding| !finding.command.starts_with("lsfs up ")) {
+        finding.command = spelled_for("proglog", &finding.command);
+    }
+}
+
 /// `cluster` is `None` for who may not see it. `lags` have the worst first.
 pub(super) fn status_of<'a>(
     cluster: Option<&Survey>,
@@ -387,6 +396,8 @@ mod tests {
         assert!(status.is_well);
         add_outages(&mut status, &health, |topic| topic == "own");
         assert_eq!((status.is_well, &*status.headline), (false, "No records can be written to own/1"));
+        spell_as_released(&mut status);
+        assert_eq!(status.findings[0].command, "proglog topic list");
     }
 
     #[test]
