@@ -47,7 +47,8 @@ async function planReset(group, body) {
 /** @type {(plan: { changes: object[], next?: object }) => HTMLElement} */
 function resetSummary({ changes, next }) {
   const total = name => changes.reduce((sum, one) => sum + (one[name] ?? 0), 0), firsts = changes.filter(one => one.old_offset === null).length
-  return h('p', { role: 'status' }, `${plural(total('read_again'), 'record')} would be read again, and ${spaced(total('skipped'))} skipped.`,
+  const isExact = changes.every(one => one.is_exact)
+  return h('p', { role: 'status' }, `${isExact ? '' : 'Up to '}${plural(total('read_again'), 'record')} would be read again, and ${isExact ? '' : 'up to '}${spaced(total('skipped'))} skipped.`,
     firsts > 0 && ` ${plural(firsts, 'partition')} would get a first committed offset.`,
     next && ` The next record in partition ${next.partition} is from ${local(next.time_ms).replace('T', ' ')}.`)
 }

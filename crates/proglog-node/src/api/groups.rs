@@ -98,6 +98,8 @@ pub struct OffsetChange {
     pub lag: u64,
     pub read_again: Option<u64>,
     pub skipped: Option<u64>,
+    /// If not, these three counts are upper bounds, which may include transaction markers and compaction gaps.
+    pub is_exact: bool,
 }
 
 impl OffsetChange {
@@ -121,6 +123,7 @@ impl OffsetChange {
             lag,
             read_again: old_lag.map(|old_lag| lag.saturating_sub(old_lag)),
             skipped: old_lag.map(|old_lag| old_lag.saturating_sub(lag)),
+            is_exact: false,
         }
     }
 

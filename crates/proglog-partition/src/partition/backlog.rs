@@ -21,6 +21,9 @@ const READ_TIME: Duration = Duration::from_millis(500);
 /// Reading stops after this many records, on the disk and in the object store. An upper bound will do for a larger backlog.
 const LOCAL_RECORDS_MAX: u64 = 1_000_000;
 const TIERED_RECORDS_MAX: u64 = 10_000;
+/// A log that was recovered from the object store does not know whether the files there have markers. So the records that are only
+/// there are counted even in a log without gaps, but only so few: most such reads would find nothing.
+const UNSUSPECTED_RECORDS_MAX: i64 = 1000;
 const CACHED_COUNTS_MAX: usize = 256;
 
 /// What a consumer has yet to read of a partition.
@@ -96,17 +99,23 @@ impl Partition {
     #[doc(hidden)]
     pub async fn backlog(&self, offset: i64, is_compacted_topic: bool, deadline: Instant) -> Backlog {
         let (compacted, newest_ms) = (self.compacted(), self.log_time());
-        let (mut backlog, mut uncounted) = self.group.with_state(|state| {
+        let (mut backlog, mut uncounted, may_have_gaps) = self.group.with_state(|state| {
             let (start_offset, end_offset) = (state.start_offset(), state.stable_offset());
             let offset = offset.max(start_offset).min(end_offset);
             let may_have_gaps = is_compacted_topic || state.has_transactions() || state.compacted_before > 0;
-            let indexed_from = if may_have_gaps { state.recent_markers.known_from() } else { 0 };
+            let indexed_from =
+                if may_have_gaps { state.recent_markers.known_from() } else { state.local_start_offset() };
             let indexed_from = indexed_from.max(compacted.offset).clamp(offset, end_offset);
             let records = state.recent_markers.records_in(indexed_from..end_offset);
-            (Backlog { start_offset, end_offset, records, is_exact: true, newest_ms }, offset..indexed_from)
+            (
+                Backlog { start_offset, end_offset, records, is_exact: true, newest_ms },
+                offset..indexed_from,
+                may_have_gaps,
+            )
         });
         let mut counted = 0;
-        while !uncounted.is_empty() {
+        let is_worth_reading = may_have_gaps || uncounted.end - uncounted.start <= UNSUSPECTED_RECORDS_MAX;
+        while is_worth_reading && !uncounted.is_empty() {
             let cached = lock(&self.record_counts).first_in(uncounted.clone(), compacted.sweeps);
             let count = match cached {
                 Ok(count) => count,

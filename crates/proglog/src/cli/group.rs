@@ -121,8 +121,9 @@ async fn list(out: &Out) -> anyhow::Result<()> {
 
 /// A node of an earlier release lists only committed offsets.
 fn partition_of(GroupOffset { topic, partition, offset, lag }: GroupOffset) -> GroupPartition {
-    let (offset, lag) = (Some(offset), Some(lag));
-    GroupPartition { topic, partition, offset, start_offset: None, end_offset: None, lag, is_exact: true }
+    // It subtracts offsets.
+    let (offset, is_exact, lag) = (Some(offset), lag == 0, Some(lag));
+    GroupPartition { topic, partition, offset, start_offset: None, end_offset: None, lag, is_exact }
 }
 
 /// Explains the rows whose numbers could mislead.

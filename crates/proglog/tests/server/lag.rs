@@ -30,7 +30,7 @@ async fn append(running: &Running, partition: i32, records: usize) {
 }
 
 /// Writes the only transaction of a producer, and ends it unless `commits` is `None`.
-async fn transact(partition: &Partition, producer: i64, records: usize, commits: Option<bool>) {
+pub(super) async fn transact(partition: &Partition, producer: i64, records: usize, commits: Option<bool>) {
     let id = TRANSACTIONAL_IDS.start + producer;
     let batch = batch(Producer { id, epoch: 0, base_sequence: 0 }, records);
     let batch = BatchHeader::decode(&batch).unwrap().flagged(&batch, true);
@@ -152,6 +152,7 @@ async fn only_records_count_before_and_after_a_restart() {
         let shift = json!({"topic": "t", "shift_by": 6, "dry_run": true});
         let change = call(&running, "POST", "/v1/groups/g/reset", JSON, &shift).await.1["changes"][0].clone();
         assert_eq!([&change["new_offset"], &change["skipped"], &change["lag"]], [8, 2, 2]);
+        assert_eq!(change["is_exact"], true);
         running.stop().await;
         running = Running::start(dir.path()).await;
     }
@@ -173,6 +174,15 @@ fn compaction_gaps_are_no_lag() {
             .clone()
     };
     wait("a lag without the gap", || lag() == 4);
+    // The record at offset 2 is still there, and the one at 3 is not.
+    for is_warned in [false, true] {
+        let shift = ["group", "reset", "g", "--topic", "t", "--to", "+1", "--server", &serving.server];
+        let done = proglog(&shift).output().unwrap();
+        assert_eq!(
+            (done.status.success(), text(&done.stderr).contains("passes no record")),
+            (true, is_warned)
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -237,11 +237,11 @@ impl Admin {
             let [old, new] = positions(change).map(|position| backlogs.get(&position));
             change.lag = new.map_or(change.lag, |new| new.records);
             // Records that arrive between the two counts would distort their difference.
-            if let (Some(old_offset), Some(old), Some(new)) = (change.old_offset, old, new)
-                && old.is_exact
-                && new.is_exact
-                && old.end_offset == new.end_offset
-            {
+            let counts = old
+                .zip(new)
+                .filter(|(old, new)| old.is_exact && new.is_exact && old.end_offset == new.end_offset);
+            change.is_exact = counts.is_some();
+            if let (Some(old_offset), Some((old, new))) = (change.old_offset, counts) {
                 match change.new_offset.cmp(&old_offset) {
                     Ordering::Less => change.read_again = Some(new.records.saturating_sub(old.records)),
                     _ => change.skipped = Some(old.records.saturating_sub(new.records)),

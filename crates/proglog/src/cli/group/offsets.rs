@@ -209,6 +209,17 @@ fn check_plan(request: &ResetOffsets, changes: &[OffsetChange]) -> anyhow::Resul
             if let clamped @ 1.. = changes.iter().filter(is_clamped).count() as u64 {
                 tracing::warn!("the shift is clamped to the log in {}", counted(clamped, "partition"));
             }
+            let passes_no_record = |change: &&OffsetChange| {
+                change.old_offset != Some(change.new_offset)
+                    && change.skipped == Some(0)
+                    && change.read_again == Some(0)
+            };
+            if let idle @ 1.. = changes.iter().filter(passes_no_record).count() as u64 {
+                tracing::warn!(
+                    "in {}, the shift passes no record, but only transaction markers, aborted records or compaction gaps: shift further",
+                    counted(idle, "partition")
+                );
+            }
         }
         _ => {}
     }
@@ -218,6 +229,12 @@ fn check_plan(request: &ResetOffsets, changes: &[OffsetChange]) -> anyhow::Resul
 fn preview(group: GroupInfo, changes: &[OffsetChange], out: &Out) -> anyhow::Result<()> {
     if !group.members.is_empty() {
         tracing::warn!("the group has members, which must stop before a reset");
+    }
+    if let inexact @ 1.. = changes.iter().filter(|change| !change.is_exact).count() as u64 {
+        tracing::warn!(
+            "in {}, the counts are upper bounds that may include transaction markers and compaction gaps",
+            counted(inexact, "partition")
+        );
     }
     if out.json {
         #[derive(serde::Serialize)]
