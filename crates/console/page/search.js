@@ -9,11 +9,13 @@ import { follow, server, url, use } from './sources.js'
 /**
  * An event of the server, with the latest records.
  * @typedef {{ records: object[], partitions: number, total: number, covered: number, scanned: number, untested: number, hint: ?string,
- *   undecided: number, faults: string[], fault_count: number, is_done: boolean, next: ?string }} Result
+ *   undecided: number, deleted: number, faults: string[], fault_count: number, is_done: boolean, next: ?string }} Result
  */
 
 /** @type {Result} */
-const STARTING = { records: [], partitions: 0, total: 0, covered: 0, scanned: 0, untested: 0, hint: null, undecided: 0, faults: [], fault_count: 0, is_done: false, next: null }
+const STARTING = { records: [], partitions: 0, total: 0, covered: 0, scanned: 0, untested: 0, hint: null, undecided: 0, deleted: 0, faults: [], fault_count: 0, is_done: false, next: null }
+
+const EXPORT_TITLE = 'All matches, as JSON lines that produce can load. Records that the filter cannot be applied to, or that are deleted meanwhile, are left out.'
 
 /** Each run reads the topic again. `cancelled` is the key of the run that was stopped. */
 const runs = { count: 0, cancelled: null }
@@ -59,13 +61,14 @@ function summary({ records, partitions, total, covered, is_done: isDone, next, f
 }
 
 /** @type {(result: Result) => any[]} What the search could not look at. */
-function omissions({ faults, fault_count: faultCount, untested, hint, undecided, scanned }) {
+function omissions({ faults, fault_count: faultCount, untested, hint, undecided, deleted, scanned }) {
   return [
     faults.map(problem),
     faultCount > faults.length && problem(`${spaced(faultCount - faults.length)} more parts of the topic could not be read`),
     untested > 0 && (untested === scanned ? problem(`the filter applies to no record: ${hint}`)
       : note(`The filter could not be applied to ${plural(untested, 'record')}. For the first, ${hint}.`)),
     undecided > 0 && note(`Open transactions hide the last ${plural(undecided, 'offset')} until they end.`),
+    deleted > 0 && note(`Retention or a trim deleted ${plural(deleted, 'offset')} before the search had read them.`),
   ]
 }
 
@@ -78,7 +81,7 @@ export function searchResults(name, { data, error, run }, query) {
     h('div.tools', { key: 'search' },
       // One button for both, so that it keeps the focus.
       h('button', { onclick: isRunning ? cancel : () => startSearch() }, isRunning ? 'Cancel search' : 'Search again'),
-      result.records.length > 0 && h('a.button', { href: url(['topics', name, 'export'], scopeOf(query)), download: '', title: 'All matches, as JSON lines that produce can load' }, 'Export'),
+      result.records.length > 0 && h('a.button', { href: url(['topics', name, 'export'], { ...scopeOf(query), partial: 'true' }), download: '', title: EXPORT_TITLE }, 'Export'),
       isRunning && h('progress', { 'aria-label': 'Search progress', max: result.total || null, value: result.total ? result.covered : null }),
       h('span.soft', { 'aria-live': isRunning ? 'off' : 'polite' }, summary(result, query, isCancelled))),
     omissions(result),

@@ -11,4 +11,5 @@
 
 pub mod doors;
 pub mod filter;
+pub mod json_line;
 pub mod observers;

@@ -140,7 +140,7 @@ fn records_are_filtered_and_keys_shown_without_a_browser() {
         .expect(0);
     let filtered =
         |filter: &str| lsfs!("consume", "--server", &address, "t", "--count", "1", "--where", filter).run();
-    assert_eq!(filtered("n > 1").expect(0).says(&["does not fit the first record"]).text(), "{\"n\": 2}\n");
+    assert_eq!(filtered("n > 1").expect(0).says(&["does not apply to record 0/0"]).text(), "{\"n\": 2}\n");
     filtered("n >").expect(2).says(&["at character"]);
     assert!(get(&address, "/v1/keys/fruit?prefix=app").contains("\"text\":\"apples\""));
     assert!(ask(&address, "GET /", "Accept: text/html\r\n", "").contains("/console/app.js"));

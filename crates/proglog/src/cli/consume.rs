@@ -12,10 +12,10 @@ use lsfs_terminal::stop::StopRequest;
 use proglog_kafka::client::{Consumer, FetchedRecord, Start};
 use proglog_node::node::DEFAULT_TOPIC;
 use proglog_partition::tier::Tier;
-use proglog_server::filter::{Candidate, Filter, FilterFault};
+use proglog_server::filter::{Filter, FilterFault};
 
 use super::exit::WrongUsage;
-use super::printed::{CSV_HEADER, Template, write_cell, write_csv, write_json};
+use super::printed::{CSV_HEADER, Template, candidate, write_cell, write_csv, write_json};
 use super::schema::{Decoding, Origin};
 use super::start::{StartArg, offsets};
 use super::store::read_store;
@@ -116,7 +116,7 @@ struct Printer<'a> {
     decoding: Decoding,
     /// The offsets of --until; empty without it.
     until: TopicOffsets,
-    /// Whether it need not be said that the filter does not fit: it was, or it has fitted a record.
+    /// Whether the user was warned of a record that the filter does not apply to.
     is_told: bool,
 }
 
@@ -154,23 +154,16 @@ impl Printer<'_> {
         let topic = self.topics[topic];
         let decoded = if self.args.raw { [None, None] } else { self.decoding.key_and_value(&record) };
         if let Some(filter) = &self.args.filter {
-            let FetchedRecord { partition, offset, timestamp, .. } = record;
-            let headers =
-                record.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_deref())).collect();
-            let (key, value) = (record.key.as_deref(), record.value.as_deref());
-            let stored = Candidate { partition, offset, timestamp, key, value, headers };
+            let FetchedRecord { partition, offset, .. } = record;
             let [key, value] = decoded.each_ref().map(|part| part.as_ref().map(|(_, json)| json.as_str()));
-            match filter.matches_decoded(&stored, [key, value]) {
-                Ok(matches) => {
-                    self.is_told = true;
-                    if !matches {
-                        return Ok(());
-                    }
-                }
+            match filter.matches_decoded(&candidate(&record), [key, value]) {
+                Ok(true) => {}
+                Ok(false) => return Ok(()),
                 Err(FilterFault::Unfit(reason)) => {
                     if !std::mem::replace(&mut self.is_told, true) {
                         tracing::warn!(
-                            "the filter does not fit the first record, and leaves out all like it: {reason}"
+                            "the filter does not apply to record {partition}/{offset} of {topic}, \
+                             and leaves out all like it: {reason}"
                         );
                     }
                     return Ok(());

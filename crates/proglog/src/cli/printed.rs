@@ -6,8 +6,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use lsfs_terminal::escape::shown;
 use proglog_kafka::client::FetchedRecord;
-use serde::Serialize;
-use serde_json::value::RawValue;
+use proglog_server::filter::Candidate;
+use proglog_server::json_line::write_json_line;
 
 use super::schema::Decoded;
 
@@ -128,53 +128,6 @@ impl Template {
     }
 }
 
-/// A record as JSON.
-#[derive(Debug, Serialize)]
-struct Line<'a> {
-    topic: &'a str,
-    partition: i32,
-    offset: i64,
-    timestamp: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
-    /// Null for a record without a value.
-    #[serde(skip_serializing_if = "Omitted::is_omitted")]
-    value: Omitted<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
-    /// The bytes stay beside these, so that `produce` can store the same record again.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_schema_id: Option<i32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_json: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_schema_id: Option<i32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_json: Option<&'a RawValue>,
-    /// Names and values: a name can come more than once.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    headers: Vec<(&'a str, Option<String>)>,
-    /// Which of those, from 0, have their value in base64.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    base64_headers: Vec<usize>,
-}
-
-/// A text, null, or not even that.
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-enum Omitted<'a> {
-    There(Option<&'a str>),
-    Omitted,
-}
-
-impl Omitted<'_> {
-    fn is_omitted(&self) -> bool {
-        matches!(self, Omitted::Omitted)
-    }
-}
-
 /// Bytes as text, or in base64 if they are none.
 fn text_or_base64(bytes: &[u8]) -> Result<&str, String> {
     std::str::from_utf8(bytes).map_err(|_| STANDARD.encode(bytes))
@@ -190,39 +143,21 @@ fn headers_of(record: &FetchedRecord) -> (Vec<(&str, Option<String>)>, Vec<usize
     (headers, encoded)
 }
 
+pub(super) fn candidate(record: &FetchedRecord) -> Candidate<'_> {
+    let FetchedRecord { partition, offset, timestamp, .. } = *record;
+    let headers = record.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_deref())).collect();
+    let (key, value) = (record.key.as_deref(), record.value.as_deref());
+    Candidate { partition, offset, timestamp, key, value, headers }
+}
+
 pub(super) fn write_json(
     topic: &str,
     record: &FetchedRecord,
     decoded: &[Decoded; 2],
     out: &mut impl Write,
 ) -> io::Result<()> {
-    let key = record.key.as_deref().map(text_or_base64);
-    let value = record.value.as_deref().map(text_or_base64);
-    let (headers, base64_headers) = headers_of(record);
-    let [(key_schema_id, key_json), (value_schema_id, value_json)] = decoded.each_ref().map(|part| {
-        part.as_ref().and_then(|(id, json)| Some((*id, serde_json::from_str(json).ok()?))).unzip()
-    });
-    let line = Line {
-        key_schema_id,
-        key_json,
-        value_schema_id,
-        value_json,
-        topic,
-        partition: record.partition,
-        offset: record.offset,
-        timestamp: record.timestamp,
-        key: key.clone().and_then(Result::ok),
-        key_base64: key.and_then(Result::err),
-        value: match &value {
-            Some(Err(_)) => Omitted::Omitted,
-            other => Omitted::There(other.as_ref().and_then(|value| value.as_ref().ok().copied())),
-        },
-        value_base64: value.and_then(Result::err),
-        headers,
-        base64_headers,
-    };
-    serde_json::to_writer(&mut *out, &line)?;
-    out.write_all(b"\n")
+    let decoded = decoded.each_ref().map(|part| part.as_ref().map(|(id, json)| (*id, json.as_str())));
+    write_json_line(topic, &candidate(record), decoded, out)
 }
 
 pub(super) const CSV_HEADER: &[u8] = b"partition,offset,timestamp,key,value,headers,base64\n";

@@ -1,6 +1,7 @@
 //! Searching and exporting a whole topic over HTTP.
 
 use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
 
 use super::console::{Events, append, create, get};
 use super::http::{JSON, call, sign_up};
@@ -153,6 +154,10 @@ async fn a_field_is_found_as_it_is_written_or_the_hint_says_why_not() {
         );
         assert!(result["hint"].as_str().unwrap().contains("can be read: invalid JSON"), "{result}");
     }
+    let (_, failed) = call(running, "GET", "/v1/topics/t/export?where=lat==8", "", &Value::Null).await;
+    assert!(failed.to_string().contains("cannot be applied to 1 of 3 records"), "{failed}");
+    let lines = export(running, "t", "where=lat==7&partial=true").await;
+    assert_eq!((lines.len(), &lines[0]["offset"]), (1, &json!(2)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -181,6 +186,39 @@ async fn a_search_continues_after_damage_and_an_export_fails_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_reports_what_an_open_transaction_hides_and_what_is_deleted_meanwhile() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = &Running::start(dir.path()).await;
+    // More than the sockets hold, so the export waits for its client.
+    for _ in 0..40 {
+        append(running, "default", 0, [(running.node.now_ms(), vec![b'x'; 900_000])]).await;
+    }
+    super::lag::transact(&running.node.partition("default", 0).await.unwrap(), 1, 3, None).await;
+    let mut exports = Vec::new();
+    for partial in [false, true] {
+        let request = format!("GET /v1/topics/default/export?partial={partial} HTTP/1.0\r\n\r\n");
+        let mut stream = running.send(request.as_bytes()).await;
+        stream.read_u8().await.unwrap();
+        exports.push((partial, stream));
+    }
+    running.node.trim("default", 0, 39).await.unwrap();
+    for (partial, mut stream) in exports {
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        assert!(head.contains("lsfs-undecided: 3"), "{head}");
+        let last: Value = serde_json::from_str(body.lines().last().unwrap()).unwrap();
+        match last["error"].as_str() {
+            None => assert_eq!((partial, &last["offset"]), (true, &json!(39))),
+            Some(error) => {
+                let deleted = format!("deleted {} offsets", 41 - body.lines().count());
+                assert!(!partial && error.contains(&deleted), "{error}");
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_search_reads_other_nodes_and_names_the_partitions_that_are_down() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = super::cluster::start(dir.path(), 3).await;
@@ -194,6 +232,10 @@ async fn a_search_reads_other_nodes_and_names_the_partitions_that_are_down() {
     lost.node.stop().await.unwrap();
     let result = search(&nodes[0], "t", "").await;
     assert_eq!((positions(&result).len(), &result["fault_count"]), (2, &json!(1)), "{result}");
+    until("the cause is named", async || {
+        search(&nodes[0], "t", "").await["faults"][0].as_str().unwrap().ends_with("has no leader now")
+    })
+    .await;
     assert_eq!(call(&nodes[0], "GET", "/v1/topics/t/export", "", &Value::Null).await.0, 503);
     stop_all(nodes).await;
 }

@@ -52,7 +52,11 @@ impl Admin {
                 let answer = self.membership.rpc.call::<GlanceRpc>(leader, group_of(place), question).await;
                 answer.map_err(|_| format!("{} does not answer", self.membership.name_of(leader)))??
             }
-            (Err(PartitionFault::Elsewhere), _) => return Err(PartitionFault::NoLeader.to_string()),
+            (Err(_), _)
+                if !self.meta.read(|state| state.nodes_of(place).contains(&self.membership.identity.id)) =>
+            {
+                return Err(PartitionFault::NoLeader.to_string());
+            }
             (Err(fault), _) => return Err(fault.to_string()),
         };
         serde_json::from_value(answer).map_err(|error| error.to_string())

@@ -103,9 +103,9 @@ pub(super) fn candidate<'a>(
 #[derive(Clone, Default, Serialize)]
 pub(super) struct Untested {
     #[serde(rename = "untested")]
-    count: u64,
+    pub(super) count: u64,
     /// The reason for the first of them.
-    hint: Option<String>,
+    pub(super) hint: Option<String>,
 }
 
 impl Untested {

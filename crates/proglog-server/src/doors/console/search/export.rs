@@ -2,101 +2,30 @@
 //!
 //! Each partition comes in offset order, so that `produce` can load the file without reordering a key's records.
 
-use std::borrow::Cow;
 use std::io;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::stream;
-use serde::Serialize;
 use serde_json::json;
-use serde_json::value::RawValue;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
-use super::reader::{Chunk, RecordVisitor, SearchReader, Span, VisitError};
+use super::reader::{Chunk, Extent, RecordVisitor, SearchReader, Span, VisitError};
 use super::{STALL_TIME, Scope, SearchQuery};
 use crate::doors::console::Shared;
-use crate::doors::console::decoded::Decoded;
-use crate::doors::console::scan::{CANDIDATE_HEADERS_MAX, Sieve};
+use crate::doors::console::scan::{CANDIDATE_HEADERS_MAX, Sieve, Untested};
 use crate::doors::http::{Asked, Called, Failed};
 use crate::filter::Candidate;
+use crate::json_line::write_json_line;
 
 /// Lines are sent once they have this many bytes.
 const FLUSH_BYTES: usize = 256 << 10;
+/// The offsets that open transactions hide, as `undecided` in a search.
+const UNDECIDED_HEADER: &str = "lsfs-undecided";
 
 type Output = mpsc::Sender<Result<Vec<u8>, Failed>>;
-
-#[derive(Serialize)]
-struct Line<'a> {
-    topic: &'a str,
-    partition: i32,
-    offset: i64,
-    timestamp: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
-    /// A tombstone has `null` here.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Option<&'a str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_schema_id: Option<i32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_json: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_schema_id: Option<i32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_json: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    headers: Vec<(Cow<'a, str>, Option<Cow<'a, str>>)>,
-    /// The positions of the headers whose value is in base64.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    base64_headers: Vec<usize>,
-}
-
-/// The bytes as text, or else in base64.
-fn text_or_base64(bytes: Option<&[u8]>) -> (Option<&str>, Option<String>) {
-    let text = bytes.and_then(|bytes| std::str::from_utf8(bytes).ok());
-    (text, bytes.filter(|_| text.is_none()).map(|bytes| BASE64_STANDARD.encode(bytes)))
-}
-
-impl<'a> Line<'a> {
-    fn new(topic: &'a str, record: &'a Decoded<'a>) -> Line<'a> {
-        let stored = &record.stored;
-        let ((key, key_base64), (value, value_base64)) =
-            (text_or_base64(stored.key), text_or_base64(stored.value));
-        let [(key_schema_id, key_json), (value_schema_id, value_json)] = record
-            .with_schema_ids()
-            .map(|part| part.and_then(|(id, json)| Some((id, serde_json::from_str(json).ok()?))).unzip());
-        let (mut headers, mut base64_headers) = (Vec::new(), Vec::new());
-        for (position, (name, value)) in stored.headers.iter().enumerate() {
-            let (text, base64) = text_or_base64(*value);
-            base64_headers.extend(base64.is_some().then_some(position));
-            headers.push((String::from_utf8_lossy(name), text.map(Cow::Borrowed).or(base64.map(Cow::Owned))));
-        }
-        Line {
-            topic,
-            partition: stored.partition,
-            offset: stored.offset,
-            timestamp: stored.timestamp,
-            key,
-            key_base64,
-            value: value_base64.is_none().then_some(value),
-            value_base64,
-            key_schema_id,
-            key_json,
-            value_schema_id,
-            value_json,
-            headers,
-            base64_headers,
-        }
-    }
-}
 
 pub(in crate::doors::console) async fn export(
     State(watcher): Shared,
@@ -117,10 +46,10 @@ pub(in crate::doors::console) async fn export(
         // A topic's name has only letters, digits, dots, dashes and underscores.
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{}.jsonl\"", scope.name)),
     ];
-    let mut parts = watcher.searches.channel(move |output| run(scope, sieve, output))?;
-    // The first part is empty. It says that the export has begun.
-    parts.recv().await.ok_or_else(|| Failed::unavailable("the node is stopping"))??;
-    // The last part is empty too. Without it the response is aborted, so that no client takes it for complete.
+    let (begin, begun) = oneshot::channel();
+    let parts = watcher.searches.channel(move |output| run(scope, sieve, query.partial, begin, output))?;
+    let undecided = begun.await.map_err(|_| Failed::unavailable("the node is stopping"))??;
+    // The last part is empty. Without it the response is aborted, so that no client takes it for complete.
     let body = stream::unfold(Some(parts), |parts| async move {
         let mut parts = parts?;
         match parts.recv().await {
@@ -136,34 +65,44 @@ pub(in crate::doors::console) async fn export(
             }
         }
     });
-    Ok((headers, Body::from_stream(body)).into_response())
+    Ok((headers, [(UNDECIDED_HEADER, undecided.to_string())], Body::from_stream(body)).into_response())
 }
 
-async fn run(scope: Scope, sieve: Sieve, output: Output) {
-    let exporter = Exporter { scope: &scope, sieve, lines: Vec::new(), output: &output };
-    let result = exporter.run().await;
+/// `begin` gets the number of undecided offsets, or why there is no export.
+async fn run(
+    scope: Scope,
+    sieve: Sieve,
+    accepts_partial: bool,
+    begin: oneshot::Sender<Result<u64, Failed>>,
+    output: Output,
+) {
+    let reader = SearchReader::new(&scope);
+    let Extent { mut spans, faults, undecided } = reader.extent().await;
+    let incomplete = |fault| Err(Failed::unavailable(format!("the export would be incomplete: {fault}")));
+    let _client_has_left = begin.send(faults.first().map_or(Ok(undecided), incomplete));
+    if !faults.is_empty() {
+        return;
+    }
+    spans.sort_by_key(|span| span.partition);
+    let exporter = Exporter { scope: &scope, sieve, accepts_partial, lines: Vec::new(), output: &output };
+    let result = exporter.run(reader, spans).await;
     let _client_has_left = output.send_timeout(result.map(|()| Vec::new()), STALL_TIME).await;
 }
 
 struct Exporter<'a> {
     scope: &'a Scope,
     sieve: Sieve,
+    accepts_partial: bool,
     lines: Vec<u8>,
     output: &'a Output,
 }
 
 impl Exporter<'_> {
-    async fn run(mut self) -> Result<(), Failed> {
-        let (scope, reader) = (self.scope, SearchReader::new(self.scope));
-        let mut extent = reader.extent().await;
-        if let Some(fault) = extent.faults.first() {
-            return Err(Failed::unavailable(format!("the export would be incomplete: {fault}")));
-        }
-        extent.spans.sort_by_key(|span| span.partition);
-        let _client_has_left = self.output.send(Ok(Vec::new())).await;
+    async fn run(mut self, reader: SearchReader<'_>, spans: Vec<Span>) -> Result<(), Failed> {
+        let scope = self.scope;
         let (sender, chunks) = mpsc::channel(1);
         let reading = async move {
-            for span in extent.spans {
+            for span in spans {
                 let start = reader.first_offset_at(&span, *scope.times.start()).await;
                 reader.read(Span { offsets: start..span.offsets.end, ..span }, &sender).await;
             }
@@ -178,21 +117,36 @@ impl Exporter<'_> {
     }
 
     async fn write(&mut self, mut chunks: mpsc::Receiver<Chunk>) -> Result<(), Failed> {
+        let mut deleted = 0;
         while let Some(chunk) = chunks.recv().await {
             self.scope.check_access()?;
             let visited = chunk.visit(self).await;
             self.flush().await?;
-            visited.map_err(|error| match error {
-                VisitError::Unreadable(fault) => {
-                    Failed::unavailable(format!("the export is incomplete: {fault}"))
+            match visited {
+                Ok(()) => {}
+                Err(VisitError::Deleted) => deleted += chunk.span.offset_count(),
+                Err(VisitError::Unreadable(fault)) => {
+                    return Err(Failed::unavailable(format!("the export is incomplete: {fault}")));
                 }
-                VisitError::Fatal(failed) => failed,
-            })?;
+                Err(VisitError::Fatal(failed)) => return Err(failed),
+            }
         }
-        // A mistyped field must not look like one without matches.
-        self.sieve.hint().map_or(Ok(()), |hint| {
-            Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, format!("the filter applies to no record: {hint}")))
-        })
+        let reason = match &self.sieve.untested {
+            // A mistyped field must not look like one without matches.
+            Untested { count, hint: Some(hint) } if *count == self.sieve.records => {
+                format!("the filter applies to no record: {hint}")
+            }
+            Untested { count, hint: Some(hint) } if !self.accepts_partial => format!(
+                "the filter cannot be applied to {count} of {} records, so matches may be missing; \
+                 partial=true accepts that. For the first, {hint}",
+                self.sieve.records
+            ),
+            _ if deleted > 0 && !self.accepts_partial => format!(
+                "retention or a trim deleted {deleted} offsets before the export had read them; partial=true accepts that"
+            ),
+            _ => return Ok(()),
+        };
+        Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, reason))
     }
 }
 
@@ -212,9 +166,8 @@ impl RecordVisitor for Exporter<'_> {
                 );
                 return Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, reason));
             }
-            serde_json::to_writer(&mut self.lines, &Line::new(&self.scope.name, &record))
+            write_json_line(&self.scope.name, &record.stored, record.with_schema_ids(), &mut self.lines)
                 .map_err(|error| Failed(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-            self.lines.push(b'\n');
         }
         Ok(self.lines.len() >= FLUSH_BYTES)
     }

@@ -44,6 +44,9 @@ pub(super) struct SearchQuery {
     /// Not for exports: the `next` of an earlier search, and the number of records.
     next: Option<String>,
     limit: Option<usize>,
+    /// Only for exports: succeed although records were deleted meanwhile, or the filter could not be applied to some.
+    #[serde(default)]
+    partial: bool,
 }
 
 /// The user of each running search.

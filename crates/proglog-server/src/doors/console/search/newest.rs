@@ -71,6 +71,8 @@ struct Progress {
     #[serde(flatten)]
     untested: Untested,
     undecided: u64,
+    /// The offsets that were deleted before the search had read them.
+    deleted: u64,
     /// The first reasons why records were not searched, and the number of all.
     faults: Vec<String>,
     fault_count: usize,
@@ -232,6 +234,7 @@ impl Matcher<'_> {
             match visited {
                 Ok(()) => {}
                 Err(VisitError::Unreadable(fault)) => state.add_fault(fault),
+                Err(VisitError::Deleted) => state.progress.deleted += chunk.span.offset_count(),
                 Err(VisitError::Fatal(failed)) => return Err(failed),
             }
             state.oldest_wanted_ms = self.oldest_wanted_ms();

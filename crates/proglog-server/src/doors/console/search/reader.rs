@@ -55,10 +55,17 @@ pub(super) struct Extent {
 pub(super) struct Chunk {
     pub(super) span: Span,
     /// Its batches, which may reach beyond it, or why it could not be read.
-    pub(super) batches: Result<Bytes, String>,
+    pub(super) batches: Result<Bytes, Unread>,
+}
+
+pub(super) enum Unread {
+    /// Retention or a trim has deleted the records since the search began.
+    Deleted,
+    Failed(String),
 }
 
 enum ReadFailure {
+    Deleted { log_start: i64 },
     Damaged(String),
     Unavailable(String),
 }
@@ -124,10 +131,12 @@ impl<'a> SearchReader<'a> {
         while offset < end {
             let (next, batches) = match self.read_with_retries(partition, offset, end).await {
                 Ok((next, batches)) => (next.min(end), Ok(batches)),
+                Err(ReadFailure::Deleted { log_start }) => (log_start.min(end), Err(Unread::Deleted)),
                 Err(ReadFailure::Damaged(cause)) => {
-                    (self.skip_damage(partition, offset, end).await, Err(cause))
+                    let cause = format!("they are damaged, and no replica has supplied them ({cause})");
+                    (self.skip_damage(partition, offset, end).await, Err(Unread::Failed(cause)))
                 }
-                Err(ReadFailure::Unavailable(cause)) => (end, Err(cause)),
+                Err(ReadFailure::Unavailable(cause)) => (end, Err(Unread::Failed(cause))),
             };
             let bytes = batches.as_ref().map_or(0, Bytes::len);
             if chunks.send(Chunk { span: Span { partition, offsets: offset..next }, batches }).await.is_err()
@@ -185,8 +194,9 @@ impl<'a> SearchReader<'a> {
         }
         let batches = match read {
             Ok(batches) => batches.map_err(ReadFailure::Damaged)?,
-            // Retention has deleted these records meanwhile.
-            Err(FetchError::OutOfRange { start, .. }) if offset < start => return Ok((start, Bytes::new())),
+            Err(FetchError::OutOfRange { start, .. }) if offset < start => {
+                return Err(ReadFailure::Deleted { log_start: start });
+            }
             Err(error) => return Err(ReadFailure::Unavailable(error.to_string())),
         };
         let next = each_verified(&batches).last().map(|(header, _)| header.next_offset());
@@ -206,6 +216,7 @@ impl<'a> SearchReader<'a> {
 pub(super) enum VisitError {
     /// The search can continue with other chunks.
     Unreadable(String),
+    Deleted,
     Fatal(Failed),
 }
 
@@ -229,7 +240,10 @@ impl Chunk {
                 "partition {partition}: cannot read offsets {first} to {last}: {cause}"
             ))
         };
-        let batches = self.batches.as_ref().map_err(|cause| unreadable(cause))?;
+        let batches = self.batches.as_ref().map_err(|unread| match unread {
+            Unread::Deleted => VisitError::Deleted,
+            Unread::Failed(cause) => unreadable(cause),
+        })?;
         let (mut buffer, mut yield_at) = (Vec::new(), Instant::now() + TIME_SLICE);
         for batch in Batches::new(batches, usize::MAX) {
             let batch = batch.map_err(|error| unreadable(&error))?;
