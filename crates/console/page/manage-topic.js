@@ -111,7 +111,7 @@ async function contentsOf(name, signal) {
   const [stored, settings, { lags, total }] = await Promise.all([loadStorage(name, signal), loadSettings(name, signal), get(url(['lags'], { topic: name }), signal)])
   const groups = lags.map(({ group, members }) => visible(group) + (members ? ` (${plural(members, 'active member')})` : ''))
   return [
-    `${stored.fault ? 'At least ' : ''}${plural(stored.records, 'record')} (${size(bytesOf(stored.blocks))}) in ${plural(stored.partitions, 'partition')}`
+    `${stored.fault ? 'At least ' : ''}${plural(stored.records, 'record')} (${size(bytesOf(stored.blocks))}, counted by offsets) in ${plural(stored.partitions, 'partition')}`
       + `${stored.records > stored.local_records && stored.retention.is_tiered ? ', including those in tiered storage' : ''}.`,
     settings['table.enable'] === 'true' && 'Its table, with the Parquet and Iceberg files.',
     total > 0 && `The committed offsets of ${plural(total, 'consumer group')}: ${firstFew(groups, total)}.`,
