@@ -189,7 +189,7 @@ impl Error {
 
     /// Nothing has come for long.
     pub(crate) fn silent(key: impl ToString) -> Error {
-        Error::broken(key, "the store says no more")
+        Error::broken(key, "the object store has stopped responding")
     }
 
     /// There are fewer bytes than were asked for.

@@ -24,7 +24,7 @@ pub enum PolicyFault {
     Line(usize, RuleFault),
     /// It may be a file that is being written.
     #[error(
-        "it has no rule, which could allow everything to everybody; if that is meant, write the line `{NO_RULES}`"
+        "it has no ACL, which could allow everything to everybody; if that is meant, write the line `{NO_RULES}`"
     )]
     Empty,
     /// It is too long.

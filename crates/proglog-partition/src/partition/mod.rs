@@ -316,7 +316,8 @@ impl Partition {
     pub fn folder(&self) -> Result<&Folder, TierError> {
         let none = || {
             TierError::Refused(
-                "old records are in a store, and this node has none: start it with --store".to_string(),
+                "old records are in an object store, and this node has none: start it with --store"
+                    .to_string(),
             )
         };
         self.folder.as_ref().ok_or_else(none)

@@ -54,7 +54,7 @@ const WHOLE_BYTES_MAX: u64 = 256 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TierError {
     /// It does not answer, or refuses. That may pass.
-    #[error("the store {url} cannot be used now: {reason}")]
+    #[error("the object store {url} cannot be used now: {reason}")]
     Away {
         /// The store.
         url: String,
@@ -63,7 +63,7 @@ pub enum TierError {
     },
     /// A file is not what was uploaded.
     #[error(
-        "{path} is damaged in the store, in the object {object} from byte {position}: {reason}; put the object back, or give its records up with `lsfs topics trim`"
+        "{path} is damaged in the object store, in {object} from byte {position}: {reason}; put the object back, or give its records up with `lsfs topics trim`"
     )]
     Damaged {
         /// The file.
@@ -77,7 +77,7 @@ pub enum TierError {
     },
     /// It has no file for records that were moved.
     #[error(
-        "the store {url} lacks offset {offset} of {partition}, which was moved to a store: name the right one with --store, or copy \
+        "the object store {url} lacks offset {offset} of {partition}, which was moved to a store: name the right one with --store, or copy \
          all of it there. If it is lost for good, give the records up with `lsfs topics trim`"
     )]
     Lacks {

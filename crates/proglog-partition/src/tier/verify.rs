@@ -69,7 +69,7 @@ impl StoreVerified {
             partition,
             position: 0,
             offsets: Some(end..offsets.end),
-            reason: "they have left the node, and this store does not have them: it is an older copy, or their topic was deleted".to_string(),
+            reason: "they have left the node, and this object store does not have them: it is an older copy, or their topic was deleted".to_string(),
         })
     }
 

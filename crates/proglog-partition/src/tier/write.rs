@@ -518,7 +518,7 @@ impl Folder {
         self.tier.wait_for_budget(bytes.len()).await;
         publication.put(File { mtime_ms: damaged.mtime_ms, ..self.tier.upload(path, bytes, true).await? });
         publication.publish().await?;
-        tracing::warn!(path, "it was damaged in the store, and is uploaded again");
+        tracing::warn!(path, "it was damaged in the object store, and is uploaded again");
         Ok(true)
     }
 }

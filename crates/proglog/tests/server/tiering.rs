@@ -342,7 +342,7 @@ async fn garbage_stays_while_a_partition_cannot_say_what_it_has_in_the_store() {
         figures(node)
             .await
             .trouble
-            .is_some_and(|trouble| trouble.reason.contains("garbage stays in the store as long as orders/"))
+            .is_some_and(|trouble| trouble.reason.contains("garbage stays in the object store while orders/"))
     };
     until("garbage is held", async || is_held(&first.node).await || is_held(&second.node).await).await;
 }
@@ -526,7 +526,7 @@ async fn damaged_objects_are_uploaded_again_while_a_node_has_them_and_named_afte
         assert!(error.is_corruption() && error.to_string().contains(path), "{error}");
     }
     read(&here, 1, 312..1000).await.unwrap();
-    until_trouble(&node, "is damaged in the store").await;
+    until_trouble(&node, "is damaged in the object store").await;
     node.trim(TOPIC, 0, 312).await.unwrap();
     until("they are given up", async || figures(&node).await.trouble.is_none()).await;
 }
@@ -821,6 +821,32 @@ async fn a_lost_cluster_comes_back_with_topics_settings_and_offsets() {
     until_tiered(&here, 110).await;
     read(&here, 1, 11..110).await.unwrap();
     assert_eq!(site.verify().await, (100, Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn markers_and_aborted_records_are_no_lag_after_a_recovery() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    let here = create(&running.node, COPIED).await;
+    until("it has a leader", async || here.leader_epoch().is_ok()).await;
+    super::lag::transact(&here, 1, 3, Some(false)).await;
+    super::lag::transact(&here, 2, 2, Some(true)).await;
+    until_tiered(&here, 7).await;
+    drop(here);
+    running.stop().await;
+
+    let recovery = Recovery::read(&site.reader()).await.unwrap().unwrap();
+    recovery.write(&Env::default(), &site.path("b"), Some("b")).unwrap();
+    let running = site.start("b", &[]).await;
+    let here = partition(&running.node).await;
+    for (offset, records) in [(0, 2), (5, 1), (6, 0)] {
+        until(&format!("a lag of {records} at offset {offset}"), async || {
+            let backlog =
+                here.backlog(offset, false, tokio::time::Instant::now() + super::running::PATIENCE).await;
+            (backlog.end_offset, backlog.records, backlog.is_exact) == (7, records, true)
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -416,7 +416,7 @@ async fn a_request_that_is_never_answered_is_made_twice_and_then_given_up() {
     assert_eq!((odd.gets.load(Ordering::Relaxed), fs.stats().made_twice), (4, 1));
     odd.faults.lock().unwrap().extend([GetFault::Silent; 3]);
     let error = read(2).await.unwrap_err().to_string();
-    assert!(error.contains("says no more"), "{error}");
+    assert!(error.contains("stopped responding"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

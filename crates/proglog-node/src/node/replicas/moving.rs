@@ -110,7 +110,7 @@ impl Moving {
                 tracing::error!(
                     partition,
                     pin,
-                    "the store has a topic of this name that the cluster has lost; only the pin keeps it"
+                    "the object store has a topic of this name that the cluster has lost; only the pin keeps it"
                 );
                 publication.remove_all(&self.folder);
                 Ends::default()
@@ -125,7 +125,7 @@ impl Moving {
             Some(Ends { topic_id, .. }) if !meta.read(|state| state.has_deleted(topic_id)) => {
                 let name = self.folder.name();
                 let reason = format!(
-                    "the store has {name} of a later topic; if this node was put back from a copy, use `lsfs cluster rescue`"
+                    "the object store has {name} of a later topic; if this node was put back from a copy, use `lsfs cluster rescue`"
                 );
                 return Err(TierError::Refused(reason).into());
             }
@@ -227,7 +227,7 @@ impl Moving {
             first,
             until,
             pin,
-            "the store has records that the log has lost; only the pin keeps them"
+            "the object store has records that the log has lost; only the pin keeps them"
         );
         self.drop_unknown(publication, ends).await
     }

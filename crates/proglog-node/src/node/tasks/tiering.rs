@@ -381,7 +381,7 @@ async fn check_nothing_lacks(tiering: &Arc<Tiering>, tier: &Arc<Tier>) -> Result
         tiering.admin.cluster_figures().await.nodes.into_iter().find(knows_damage)
     {
         return Err(TierError::Refused(format!(
-            "garbage stays in the store as long as {name} knows a damaged file there"
+            "garbage stays in the object store while {name} knows a damaged file there"
         )));
     }
     let is_deleted = |id| tiering.meta.read(|state| state.has_deleted(id));
@@ -396,7 +396,7 @@ async fn check_nothing_lacks(tiering: &Arc<Tiering>, tier: &Arc<Tier>) -> Result
                 // Also of a topic that is not tiered: it may have been.
                 Err(fault) if !is_deleted(topic.id) => {
                     return Err(TierError::Refused(format!(
-                        "garbage stays in the store as long as {name}/{number} cannot be asked: {fault}"
+                        "garbage stays in the object store while {name}/{number} cannot be asked: {fault}"
                     )));
                 }
                 _ => continue,

@@ -136,7 +136,7 @@ fn files_are_read_again_under_load_and_broken_ones_change_nothing() {
     while_busy("the first record", &|| true);
     let as_shop = format!("topic describe default {}", root.replace("root", "shop"));
     for (file, broken, expected) in [
-        ("policy.csv", "", "has no rule"),
+        ("policy.csv", "", "has no ACL"),
         ("policy.csv", "p, root, *, admin\np, shop", "line 2"),
         ("node-key.pem", &site.read("root-key.pem"), "not the key"),
         ("node.pem", &site.read("node.pem")[..200], "expected whole certificates"),
