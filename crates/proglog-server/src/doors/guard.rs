@@ -19,7 +19,6 @@ use tonic::Code;
 use super::credentials::parse_basic;
 use super::lobby::Seat;
 use super::oidc::{Oidc, log_in_by_bearer};
-use super::produce::needs_metadata_log;
 
 /// A wrong password is answered after this time, as in Kafka.
 pub(super) const WRONG_PAUSE: Duration = Duration::from_millis(100);
@@ -216,6 +215,11 @@ async fn pass(
         }
         Err(denied) => refusal(request.headers(), codes_of(&denied), denied.to_string()),
     }
+}
+
+/// The error for a produce request that has failed before its first write, since its ACLs cannot be confirmed or its audit event written.
+pub(super) fn needs_metadata_log(cause: &str) -> String {
+    format!("no record was stored, because producing over HTTP needs the metadata log: {cause}")
 }
 
 /// The segment of a path that follows a topic's name.

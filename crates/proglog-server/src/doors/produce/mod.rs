@@ -26,6 +26,7 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use super::context::Context;
+use super::guard::needs_metadata_log;
 use super::http::{Asked, Called, Failed, with_body};
 use super::request_audit::AuditedRequest;
 use append::{RecordResult, append_all};
@@ -90,11 +91,6 @@ async fn post_webhook(
     body: Bytes,
 ) -> Result<Response, Failed> {
     producer.produce(caller.0, topic, move || query.into_request(&headers, body.into())).await
-}
-
-/// The error for a request that has failed before its first write, since its ACLs cannot be confirmed or its audit event written.
-pub(super) fn needs_metadata_log(cause: &str) -> String {
-    format!("no record was stored, because producing over HTTP needs the metadata log: {cause}")
 }
 
 /// The answer to a list.
