@@ -210,9 +210,10 @@ fn check_plan(request: &ResetOffsets, changes: &[OffsetChange]) -> anyhow::Resul
                 tracing::warn!("the shift is clamped to the log in {}", counted(clamped, "partition"));
             }
             let passes_no_record = |change: &&OffsetChange| {
-                change.old_offset != Some(change.new_offset)
-                    && change.skipped == Some(0)
-                    && change.read_again == Some(0)
+                let is_in_log = |old: i64| (change.start_offset..=change.end_offset).contains(&old);
+                let has_moved =
+                    distance != 0 && !is_clamped(change) && change.old_offset.is_some_and(is_in_log);
+                has_moved && change.skipped == Some(0) && change.read_again == Some(0)
             };
             if let idle @ 1.. = changes.iter().filter(passes_no_record).count() as u64 {
                 tracing::warn!(
@@ -230,7 +231,9 @@ fn preview(group: GroupInfo, changes: &[OffsetChange], out: &Out) -> anyhow::Res
     if !group.members.is_empty() {
         tracing::warn!("the group has members, which must stop before a reset");
     }
-    if let inexact @ 1.. = changes.iter().filter(|change| !change.is_exact).count() as u64 {
+    let may_be_less =
+        |change: &&OffsetChange| !change.is_exact && change.read_again.max(change.skipped) > Some(0);
+    if let inexact @ 1.. = changes.iter().filter(may_be_less).count() as u64 {
         tracing::warn!(
             "in {}, the counts are upper bounds that may include transaction markers and compaction gaps",
             counted(inexact, "partition")
