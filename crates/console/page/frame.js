@@ -133,7 +133,7 @@ export function reaching(text) {
   const command = server.program === 'lsfs' ? text.replace(/^(proglog|seekfs|kvs) ([\w-]+)/, inLsfs) : text
   const [program, name, next] = command.split(' ')
   const isClient = program === 'proglog' ? name !== 'fsck' : program === 'lsfs' && (name === 'proglog' ? next !== 'fsck' : Object.values(IN_LSFS).includes(name))
-  if (!isClient) return command
+  if (!isClient || name === 'cluster' && next === 'rescue') return command
   const address = `${location.hostname}:${location.port || (location.protocol === 'https:' ? 443 : 80)}`
   // Also for the default address, since the current profile may name another cluster.
   const flags = ` --server ${quoted(address)}` + (location.protocol === 'https:' ? ' --tls-ca-file CA' : '')

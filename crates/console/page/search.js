@@ -15,8 +15,6 @@ import { follow, server, url, use } from './sources.js'
 /** @type {Result} */
 const STARTING = { records: [], partitions: 0, total: 0, covered: 0, scanned: 0, untested: 0, hint: null, undecided: 0, deleted: 0, faults: [], fault_count: 0, is_done: false, next: null }
 
-const EXPORT_TITLE = 'All matches, as JSON lines that produce can load. Records that the filter cannot be applied to, or that are deleted meanwhile, are left out.'
-
 /** Each run reads the topic again. `cancelled` is the key of the run that was stopped. */
 const runs = { count: 0, cancelled: null }
 
@@ -81,7 +79,7 @@ export function searchResults(name, { data, error, run }, query) {
     h('div.tools', { key: 'search' },
       // One button for both, so that it keeps the focus.
       h('button', { onclick: isRunning ? cancel : () => startSearch() }, isRunning ? 'Cancel search' : 'Search again'),
-      result.records.length > 0 && h('a.button', { href: url(['topics', name, 'export'], { ...scopeOf(query), partial: 'true' }), download: '', title: EXPORT_TITLE }, 'Export'),
+      result.records.length > 0 && h('a.button', { href: url(['topics', name, 'export'], { ...scopeOf(query), partial: result.untested > 0 ? 'true' : null }), download: '', title: 'All matches, as JSON lines that produce can load' }, 'Export'),
       isRunning && h('progress', { 'aria-label': 'Search progress', max: result.total || null, value: result.total ? result.covered : null }),
       h('span.soft', { 'aria-live': isRunning ? 'off' : 'polite' }, summary(result, query, isCancelled))),
     omissions(result),

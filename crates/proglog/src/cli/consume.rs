@@ -159,6 +159,8 @@ impl Printer<'_> {
             match filter.matches_decoded(&candidate(&record), [key, value]) {
                 Ok(true) => {}
                 Ok(false) => return Ok(()),
+                // A tombstone has no field that could have matched.
+                Err(FilterFault::Unfit(_)) if record.value.is_none() => return Ok(()),
                 Err(FilterFault::Unfit(reason)) => {
                     if !std::mem::replace(&mut self.is_told, true) {
                         tracing::warn!(

@@ -158,6 +158,9 @@ async fn a_field_is_found_as_it_is_written_or_the_hint_says_why_not() {
     assert!(failed.to_string().contains("cannot be applied to 1 of 3 records"), "{failed}");
     let lines = export(running, "t", "where=lat==7&partial=true").await;
     assert_eq!((lines.len(), &lines[0]["offset"]), (1, &json!(2)));
+    post(running, "t", json!([{"time_ms": 5, "value": {"json": {"lat": 7}}}, {"time_ms": 6}])).await;
+    let lines = export(running, "t", "where=lat==7&until=6").await;
+    assert_eq!((lines.len(), &lines[0]["offset"]), (1, &json!(3)), "a tombstone fails no export");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,7 +199,7 @@ async fn an_export_reports_what_an_open_transaction_hides_and_what_is_deleted_me
     super::lag::transact(&running.node.partition("default", 0).await.unwrap(), 1, 3, None).await;
     let mut exports = Vec::new();
     for partial in [false, true] {
-        let request = format!("GET /v1/topics/default/export?partial={partial} HTTP/1.0\r\n\r\n");
+        let request = format!("GET /v1/topics/default/export?time=1&partial={partial} HTTP/1.0\r\n\r\n");
         let mut stream = running.send(request.as_bytes()).await;
         stream.read_u8().await.unwrap();
         exports.push((partial, stream));

@@ -104,6 +104,9 @@ pub(super) fn candidate<'a>(
 pub(super) struct Untested {
     #[serde(rename = "untested")]
     pub(super) count: u64,
+    /// Those of them that have no value, and so no field that could have matched.
+    #[serde(skip)]
+    pub(super) tombstones: u64,
     /// The reason for the first of them.
     pub(super) hint: Option<String>,
 }
@@ -172,7 +175,10 @@ impl Sieve {
             (_, Some((part, reason))) => {
                 self.untested.add(|| format!("the {part} cannot be decoded: {reason}"))
             }
-            (Err(FilterFault::Unfit(reason)), None) => self.untested.add(|| reason),
+            (Err(FilterFault::Unfit(reason)), None) => {
+                self.untested.tombstones += u64::from(record.stored.value.is_none());
+                self.untested.add(|| reason);
+            }
             (Ok(_), None) => {}
         }
         Ok(None)

@@ -133,14 +133,18 @@ impl Exporter<'_> {
         }
         let reason = match &self.sieve.untested {
             // A mistyped field must not look like one without matches.
-            Untested { count, hint: Some(hint) } if *count == self.sieve.records => {
+            Untested { count, hint: Some(hint), .. } if *count == self.sieve.records => {
                 format!("the filter applies to no record: {hint}")
             }
-            Untested { count, hint: Some(hint) } if !self.accepts_partial => format!(
-                "the filter cannot be applied to {count} of {} records, so matches may be missing; \
+            Untested { count, tombstones, hint: Some(hint) }
+                if count > tombstones && !self.accepts_partial =>
+            {
+                format!(
+                    "the filter cannot be applied to {count} of {} records, so matches may be missing; \
                  partial=true accepts that. For the first, {hint}",
-                self.sieve.records
-            ),
+                    self.sieve.records
+                )
+            }
             _ if deleted > 0 && !self.accepts_partial => format!(
                 "retention or a trim deleted {deleted} offsets before the export had read them; partial=true accepts that"
             ),

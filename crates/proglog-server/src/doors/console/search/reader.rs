@@ -122,7 +122,16 @@ impl<'a> SearchReader<'a> {
         }
         // Without an answer the whole span is read, which reports the cause.
         let found = watcher.glance::<i64>(topic, span.partition, Glance::OffsetAt { time_ms }).await;
-        found.unwrap_or(span.offsets.start).clamp(span.offsets.start, span.offsets.end)
+        let found = found.unwrap_or(span.offsets.start).clamp(span.offsets.start, span.offsets.end);
+        // If the log now begins there, the deleted records before it may have been wanted. Reading reports them.
+        if found > span.offsets.start
+            && let Ok((log_start, _)) =
+                watcher.glance::<(i64, i64)>(topic, span.partition, Glance::Ends).await
+            && found <= log_start
+        {
+            return span.offsets.start;
+        }
+        found
     }
 
     /// Sends chunks that cover a span exactly, in order.
