@@ -9,7 +9,8 @@ use futures_util::{StreamExt, stream};
 use proglog_node::node::{AppendError, Node, PartitionFault};
 use proglog_partition::partition::ProduceError;
 use proglog_replication::raft::WriteError;
-use serde::Serialize;
+use serde::ser::SerializeStruct;
+use serde::{Serialize, Serializer};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{Plan, PlannedBatch};
@@ -21,18 +22,29 @@ const ELECTION_TIME: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const COMMIT_TIME: Duration = Duration::from_secs(30);
 
-#[derive(Serialize)]
+#[derive(Clone, Default)]
 pub(super) struct RecordResult {
     partition: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    offset: Option<i64>,
-    #[serde(flatten)]
-    pub(super) failure: Option<Box<AppendFailure>>,
+    offset: i64,
+    pub(super) failure: Option<Arc<AppendFailure>>,
 }
 
-#[derive(Clone, Serialize)]
+impl Serialize for RecordResult {
+    fn serialize<S: Serializer>(&self, json: S) -> Result<S::Ok, S::Error> {
+        let mut fields = json.serialize_struct("RecordResult", 3)?;
+        fields.serialize_field("partition", &self.partition)?;
+        match &self.failure {
+            None => fields.serialize_field("offset", &self.offset)?,
+            Some(failure) => {
+                fields.serialize_field("error", &failure.error)?;
+                fields.serialize_field("outcome", &failure.outcome)?;
+            }
+        }
+        fields.end()
+    }
+}
+
 pub(super) struct AppendFailure {
-    #[serde(skip)]
     pub(super) status: StatusCode,
     pub(super) error: String,
     outcome: Outcome,
@@ -70,24 +82,33 @@ impl From<AppendError> for AppendFailure {
 /// Returns the results in the order of the request's records.
 pub(super) async fn append_all(node: &Arc<Node>, plan: Plan) -> Vec<RecordResult> {
     let (topic, retry_until) = (plan.topic.as_str(), Instant::now() + ELECTION_TIME);
-    let mut results = stream::iter(plan.partitions)
-        .map(|(partition, batches)| append_in_order(node, topic, partition, batches, retry_until))
-        .buffer_unordered(CONCURRENT_PARTITIONS)
-        .concat()
-        .await;
-    results.sort_unstable_by_key(|(index, _)| *index);
-    results.into_iter().map(|(_, result)| result).collect()
+    let mut results = vec![RecordResult::default(); plan.record_count];
+    let mut partitions = stream::iter(plan.partitions)
+        .map(|(partition, batches)| async move {
+            (partition, append_in_order(node, topic, partition, batches, retry_until).await)
+        })
+        .buffer_unordered(CONCURRENT_PARTITIONS);
+    while let Some((partition, batches)) = partitions.next().await {
+        for (indexes, appended) in batches {
+            let (first, failure) = (*appended.as_ref().unwrap_or(&0), appended.err());
+            for (index, offset) in indexes.into_iter().zip(first..) {
+                results[index] = RecordResult { partition, offset, failure: failure.clone() };
+            }
+        }
+    }
+    results
 }
 
+/// Returns the indexes of each batch, and its first offset.
 async fn append_in_order(
     node: &Node,
     topic: &str,
     partition: u32,
     batches: Vec<PlannedBatch>,
     retry_until: Instant,
-) -> Vec<(usize, RecordResult)> {
+) -> Vec<(Vec<usize>, Result<i64, Arc<AppendFailure>>)> {
     let mut results = Vec::new();
-    let mut earlier_failure: Option<AppendFailure> = None;
+    let mut earlier_failure: Option<Arc<AppendFailure>> = None;
     for PlannedBatch { bytes, indexes } in batches {
         let appended = match &earlier_failure {
             Some(failure) => Err(AppendFailure {
@@ -97,11 +118,9 @@ async fn append_in_order(
             }),
             None => append(node, topic, partition, bytes, retry_until).await,
         };
-        results.extend(indexes.into_iter().zip(0..).map(|(index, delta): (usize, i64)| {
-            let offset = appended.as_ref().ok().map(|first| first + delta);
-            (index, RecordResult { partition, offset, failure: appended.clone().err().map(Box::new) })
-        }));
-        earlier_failure = earlier_failure.or(appended.err());
+        let appended = appended.map_err(Arc::new);
+        earlier_failure = earlier_failure.or(appended.clone().err());
+        results.push((indexes, appended));
     }
     results
 }

@@ -1,6 +1,6 @@
 //! Produces records over HTTP: docs/http.md.
 //!
-//! `request` and `webhook` parse the two kinds of request. `plan` checks all records and packs them into batches, so an invalid request
+//! `request` and `webhook` parse the two kinds of request into `records`. `plan` checks all records and packs them into batches, so an invalid request
 //! stores nothing. `append` then writes the batches.
 //!
 //! **Invariants.** The records of a request keep their order within a partition, and none follows one that has failed there. A batch that
@@ -8,6 +8,7 @@
 
 mod append;
 mod plan;
+mod records;
 mod request;
 mod webhook;
 
@@ -90,7 +91,7 @@ async fn post_webhook(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Failed> {
-    producer.produce(caller.0, topic, move || query.into_request(&headers, body.into())).await
+    producer.produce(caller.0, topic, move || query.into_request(&headers, &body)).await
 }
 
 /// The answer to a list.

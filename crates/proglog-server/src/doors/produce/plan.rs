@@ -10,12 +10,10 @@ use proglog_kafka::client::partition_for_key;
 use proglog_node::access::Caller;
 use proglog_node::meta::{MetaError, Refused};
 use proglog_node::node::Node;
-use proglog_schema::Encoder;
-use proglog_wire::batch::{
-    BatchBuilder, BatchFull, Compression, Intake, NewRecord, Producer, RecordHeader, Rejected,
-};
+use proglog_wire::batch::{BatchBuilder, BatchFull, Compression, Intake, NewRecord, Producer, Rejected};
 
-use super::request::{Payload, PostedRecord, ProduceRequest, SchemaChoice};
+use super::records::Record;
+use super::request::{ProduceRequest, SchemaChoice, in_list};
 use crate::doors::http::Failed;
 use crate::doors::registry::View;
 
@@ -79,38 +77,8 @@ impl PartitionBuilder {
     }
 }
 
-/// A record as it is stored.
-struct EncodedRecord {
-    key: Option<Vec<u8>>,
-    value: Option<Vec<u8>>,
-    headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-}
-
-impl EncodedRecord {
-    fn new(
-        record: PostedRecord,
-        key_encoder: Option<&Encoder>,
-        value_encoder: Option<&Encoder>,
-    ) -> Result<EncodedRecord, Failed> {
-        let bytes = |part: &str, Payload(bytes): Payload| {
-            bytes.map_err(|error| Failed(StatusCode::BAD_REQUEST, format!("invalid {part}: {error}")))
-        };
-        let misfit = |part: &str, reason: String| {
-            Failed(StatusCode::UNPROCESSABLE_ENTITY, format!("the {part} does not fit its schema: {reason}"))
-        };
-        let mut key = record.key.map(|key| bytes("key", key)).transpose()?;
-        if let (Some(encoder), Some(key)) = (key_encoder, &mut key) {
-            *key = encoder.encode_key(key).map_err(|reason| misfit("key", reason))?;
-        }
-        let mut value = record.value.map(|value| bytes("value", value)).transpose()?;
-        if let (Some(encoder), Some(value)) = (value_encoder, &mut value) {
-            *value = encoder.encode(value, false).map_err(|reason| misfit("value", reason))?;
-        }
-        let headers = record.headers.into_iter().map(|(name, value)| {
-            Ok((bytes("header name", name)?, value.map(|value| bytes("header", value)).transpose()?))
-        });
-        Ok(EncodedRecord { key, value, headers: headers.collect::<Result<_, Failed>>()? })
-    }
+fn misfit(part: &str, reason: &str) -> Failed {
+    Failed(StatusCode::UNPROCESSABLE_ENTITY, format!("the {part} does not fit its schema: {reason}"))
 }
 
 impl Plan {
@@ -127,7 +95,7 @@ impl Plan {
             .meta()
             .read(|state| state.topic(&topic).map(|it| (it.id, it.partitions, it.settings.intake(now_ms))))
             .ok_or_else(|| MetaError::Refused(Refused::NoTopic(topic.clone())))?;
-        if records.iter().any(|record| record.time_ms.is_none()) {
+        if records.lack_a_time() {
             node.replicas().check_clock(&topic).map_err(Failed::unavailable)?;
         }
         let encoder = |choice: SchemaChoice| {
@@ -136,28 +104,29 @@ impl Plan {
         };
         let (key_encoder, value_encoder) =
             (key_schema.map(encoder).transpose()?, value_schema.map(encoder).transpose()?);
-        let at_record = |index: usize, Failed(status, reason): Failed| match is_list {
-            true => Failed(status, format!("records[{index}]: {reason}; no record was stored")),
-            false => Failed(status, reason),
-        };
+        let at_record = |index: usize, failed: Failed| if is_list { in_list(index, failed) } else { failed };
 
         let (record_count, batch_bytes_max) = (records.len(), node.replicas().batch_bytes_max(&topic));
         let (mut builders, mut keyless_partition, mut encoded_bytes) = (BTreeMap::new(), None, 0);
-        let mut add = |index: usize, record: PostedRecord| {
+        let mut add = |index: usize, record: Record<&[u8]>| {
             let (named_partition, timestamp) = (record.partition, record.time_ms.unwrap_or(now_ms));
             if timestamp < 0 {
                 let reason = format!("invalid time_ms {timestamp}: expected milliseconds since 1970");
                 return Err(Failed(StatusCode::BAD_REQUEST, reason));
             }
-            let EncodedRecord { key, value, headers } =
-                EncodedRecord::new(record, key_encoder.as_ref(), value_encoder.as_ref())?;
-            encoded_bytes += key.as_ref().map_or(0, Vec::len) + value.as_ref().map_or(0, Vec::len);
+            let key = key_encoder.as_ref().zip(record.key).map(|(encoder, key)| encoder.encode_key(key));
+            let key = key.transpose().map_err(|reason| misfit("key", &reason))?;
+            let value =
+                value_encoder.as_ref().zip(record.value).map(|(encoder, json)| encoder.encode(json, false));
+            let value = value.transpose().map_err(|reason| misfit("value", &reason))?;
+            let (key, value) = (key.as_deref().or(record.key), value.as_deref().or(record.value));
+            encoded_bytes += key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
             if encoded_bytes > ENCODED_BYTES_MAX {
                 let reason =
                     format!("the encoded records exceed {ENCODED_BYTES_MAX} bytes: send fewer at once");
                 return Err(Failed(StatusCode::PAYLOAD_TOO_LARGE, reason));
             }
-            let partition = match (named_partition, &key) {
+            let partition = match (named_partition, key) {
                 (Some(named), _) => {
                     u32::try_from(named).ok().filter(|it| *it < partition_count).ok_or_else(|| {
                         let last = partition_count - 1;
@@ -171,17 +140,15 @@ impl Plan {
                 (None, None) => *keyless_partition
                     .get_or_insert_with(|| round_robin.next(node, topic_id, partition_count)),
             };
-            let headers: Vec<_> =
-                headers.iter().map(|(key, value)| RecordHeader { key, value: value.as_deref() }).collect();
-            let record =
-                NewRecord { timestamp, key: key.as_deref(), value: value.as_deref(), headers: &headers };
+            let headers = record.headers();
+            let record = NewRecord { timestamp, key, value, headers: &headers };
             let builder = builders.entry(partition).or_insert_with(|| PartitionBuilder::new(batch_bytes_max));
             builder.push(index, &record).map_err(|BatchFull { needed, limit }| {
                 let reason = format!("the record needs {needed} bytes, and max.message.bytes is {limit}");
                 Failed(StatusCode::PAYLOAD_TOO_LARGE, reason)
             })
         };
-        for (index, record) in records.into_iter().enumerate() {
+        for (index, record) in records.iter().enumerate() {
             add(index, record).map_err(|failed| at_record(index, failed))?;
         }
 

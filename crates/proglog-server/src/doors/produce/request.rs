@@ -9,12 +9,13 @@ use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use super::records::{Record, Records};
 use crate::doors::http::Failed;
 
 const RECORDS_MAX: usize = 10_000;
 
 pub(super) struct ProduceRequest {
-    pub(super) records: Vec<PostedRecord>,
+    pub(super) records: Records,
     /// Whether the records came as a list, and are answered as one.
     pub(super) is_list: bool,
     pub(super) key_schema: Option<SchemaChoice>,
@@ -23,13 +24,27 @@ pub(super) struct ProduceRequest {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a record, such as {\"value\": {\"text\": \"hello\"}}")]
-pub(super) struct PostedRecord {
-    pub(super) partition: Option<i32>,
-    pub(super) time_ms: Option<i64>,
-    pub(super) key: Option<Payload>,
-    pub(super) value: Option<Payload>,
+struct PostedRecord {
+    partition: Option<i32>,
+    time_ms: Option<i64>,
+    key: Option<Payload>,
+    value: Option<Payload>,
     #[serde(default)]
-    pub(super) headers: Vec<(Payload, Option<Payload>)>,
+    headers: Vec<(Payload, Option<Payload>)>,
+}
+
+impl PostedRecord {
+    fn checked(self) -> Result<Record<Vec<u8>>, String> {
+        let bytes =
+            |part: &str, Payload(bytes): Payload| bytes.map_err(|error| format!("invalid {part}: {error}"));
+        let optional = |part: &str, payload: Option<Payload>| payload.map(|it| bytes(part, it)).transpose();
+        let (key, value) = (optional("key", self.key)?, optional("value", self.value)?);
+        let mut headers = Vec::new();
+        for (name, value) in self.headers {
+            headers.push((bytes("header name", name)?, optional("header", value)?));
+        }
+        Ok(Record { partition: self.partition, time_ms: self.time_ms, key, value, headers })
+    }
 }
 
 /// The registered schema that encodes keys or values.
@@ -42,10 +57,10 @@ pub(super) struct SchemaChoice {
 }
 
 /// The bytes of a key, value or header. An error is kept until the record's index can be named with it.
-pub(super) struct Payload(pub(super) Result<Vec<u8>, PayloadError>);
+struct Payload(Result<Vec<u8>, PayloadError>);
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum PayloadError {
+enum PayloadError {
     #[error("only a part of {0} bytes was sent")]
     Truncated(usize),
     #[error("invalid base64: {0}")]
@@ -105,11 +120,16 @@ impl From<PayloadJson> for Payload {
 }
 
 /// A list whose length is checked while it is parsed: `{}` takes far more memory than two bytes.
-struct RecordList(Vec<PostedRecord>);
+#[derive(Default)]
+struct RecordList {
+    records: Records,
+    /// The first record whose JSON has the right shape, but gives no bytes, and why.
+    invalid: Option<(usize, String)>,
+}
 
 impl<'de> Deserialize<'de> for RecordList {
     fn deserialize<D: Deserializer<'de>>(json: D) -> Result<RecordList, D::Error> {
-        json.deserialize_seq(RecordList(Vec::new()))
+        json.deserialize_seq(RecordList::default())
     }
 }
 
@@ -121,13 +141,20 @@ impl<'de> Visitor<'de> for RecordList {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<RecordList, A::Error> {
-        let at_record =
-            |index: usize, error: A::Error| A::Error::custom(format!("records[{index}]: {error}"));
-        while let Some(record) = items.next_element().map_err(|error| at_record(self.0.len(), error))? {
-            if self.0.len() == RECORDS_MAX {
+        for index in 0.. {
+            let next = items.next_element::<PostedRecord>();
+            let Some(record) =
+                next.map_err(|error| A::Error::custom(format!("records[{index}]: {error}")))?
+            else {
+                break;
+            };
+            if index == RECORDS_MAX {
                 return Err(A::Error::custom(format!("a list has at most {RECORDS_MAX} records")));
             }
-            self.0.push(record);
+            match record.checked() {
+                Ok(record) => self.records.push(&record),
+                Err(reason) => self.invalid = self.invalid.or(Some((index, reason))),
+            }
         }
         Ok(self)
     }
@@ -150,15 +177,18 @@ struct BodyJson {
 
 impl ProduceRequest {
     pub(super) fn parse(body: &[u8]) -> Result<ProduceRequest, Failed> {
-        let parsed = if body.trim_ascii_start().starts_with(b"[") {
-            serde_json::from_slice(body).map(|list| BodyJson { records: Some(list), ..BodyJson::default() })
+        let invalid = |reason: String| Failed(StatusCode::BAD_REQUEST, reason);
+        // One check of the encoding is faster than one for each string.
+        let body = str::from_utf8(body).map_err(|error| invalid(format!("invalid request: {error}")))?;
+        let parsed = if body.trim_ascii_start().starts_with('[') {
+            serde_json::from_str(body).map(|list| BodyJson { records: Some(list), ..BodyJson::default() })
         } else {
-            serde_json::from_slice(body)
+            serde_json::from_str(body)
         };
         let BodyJson { partition, time_ms, key, value, headers, records, key_schema, value_schema } = parsed
             .map_err(|error| {
                 // In a list, a syntax error is reported as one of data.
-                let is_json = error.is_data() && serde_json::from_slice::<IgnoredAny>(body).is_ok();
+                let is_json = error.is_data() && serde_json::from_str::<IgnoredAny>(body).is_ok();
                 let status = if is_json { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::BAD_REQUEST };
                 Failed(status, format!("invalid request: {:.500}", error.to_string()))
             })?;
@@ -171,17 +201,27 @@ impl ProduceRequest {
             None => {
                 // As in all releases: who posts single records without keys may rely on their order.
                 let partition = partition.or(key.is_none().then_some(0));
-                (vec![PostedRecord { partition, time_ms, key, value, headers }], false)
+                let record =
+                    PostedRecord { partition, time_ms, key, value, headers }.checked().map_err(invalid)?;
+                (Records::of_one(&record), false)
             }
-            Some(RecordList(records)) if !has_record_fields => (records, true),
-            Some(_) => {
+            Some(_) if has_record_fields => {
                 let reason =
                     "with \"records\", put partition, time_ms, key, value and headers into each record";
                 return Err(Failed(StatusCode::UNPROCESSABLE_ENTITY, reason.to_string()));
             }
+            Some(RecordList { invalid: Some((index, reason)), .. }) => {
+                return Err(in_list(index, invalid(reason)));
+            }
+            Some(RecordList { records, .. }) => (records, true),
         };
         Ok(ProduceRequest { records, is_list, key_schema, value_schema })
     }
+}
+
+/// The error of a list in which this record is invalid.
+pub(super) fn in_list(index: usize, Failed(status, reason): Failed) -> Failed {
+    Failed(status, format!("records[{index}]: {reason}; no record was stored"))
 }
 
 #[cfg(test)]

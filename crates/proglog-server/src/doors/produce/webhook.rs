@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::request::{Payload, PostedRecord, ProduceRequest, SchemaChoice};
+use super::records::{Header, Record, Records};
+use super::request::{ProduceRequest, SchemaChoice};
 use crate::doors::http::Failed;
 
 /// These headers would give the sender's credentials to every consumer.
@@ -32,7 +33,7 @@ pub(super) struct WebhookQuery {
 }
 
 impl WebhookQuery {
-    pub(super) fn into_request(self, headers: &HeaderMap, body: Vec<u8>) -> Result<ProduceRequest, Failed> {
+    pub(super) fn into_request(self, headers: &HeaderMap, body: &[u8]) -> Result<ProduceRequest, Failed> {
         if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
             let reason = "the body is stored as it is: send it without Content-Encoding";
             return Err(Failed(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason.to_string()));
@@ -41,38 +42,39 @@ impl WebhookQuery {
         if self.schema.is_none() && (self.schema_version.is_some() || self.message.is_some()) {
             return Err(invalid("schema_version and message need schema=SUBJECT".to_string()));
         }
-        let record = PostedRecord {
+        let key = self.key(headers, body).map_err(invalid)?;
+        let records = Records::of_one(&Record {
             partition: self.partition,
             time_ms: None,
-            key: self.key(headers, &body).map_err(invalid)?.map(|key| Payload(Ok(key))),
+            key: key.as_deref(),
             headers: self.copied_headers(headers).map_err(invalid)?,
-            value: Some(Payload(Ok(body))),
-        };
+            value: Some(body),
+        });
         let value_schema = self.schema.map(|subject| SchemaChoice {
             subject,
             version: self.schema_version,
             message: self.message,
         });
-        Ok(ProduceRequest { records: vec![record], is_list: false, key_schema: None, value_schema })
+        Ok(ProduceRequest { records, is_list: false, key_schema: None, value_schema })
     }
 
     fn key(&self, headers: &HeaderMap, body: &[u8]) -> Result<Option<Vec<u8>>, String> {
         match (&self.key, &self.key_header, &self.key_field) {
             (key, None, None) => Ok(key.clone().map(String::into_bytes)),
-            (None, Some(name), None) => match header_values(headers, name)?.into_iter().next() {
+            (None, Some(name), None) => match header_values(headers, name)?.first() {
                 None => Err(format!("the request has no header {name}, which key_header names")),
-                key => Ok(key),
+                Some(key) => Ok(Some(key.to_vec())),
             },
             (None, None, Some(path)) => field_of(body, path).map(|key| Some(key.into_bytes())),
             _ => Err("give only one of key, key_header and key_field".to_string()),
         }
     }
 
-    fn copied_headers(&self, headers: &HeaderMap) -> Result<Vec<(Payload, Option<Payload>)>, String> {
+    fn copied_headers<'a>(&'a self, headers: &'a HeaderMap) -> Result<Vec<Header<&'a [u8]>>, String> {
         let mut copied = Vec::new();
         for name in self.headers.split(',').map(str::trim).filter(|name| !name.is_empty()) {
             let values = header_values(headers, name)?.into_iter();
-            copied.extend(values.map(|value| (Payload(Ok(name.into())), Some(Payload(Ok(value))))));
+            copied.extend(values.map(|value| (name.as_bytes(), Some(value))));
             if copied.len() > COPIED_HEADERS_MAX {
                 return Err(format!("at most {COPIED_HEADERS_MAX} headers can be copied into a record"));
             }
@@ -81,11 +83,11 @@ impl WebhookQuery {
     }
 }
 
-fn header_values(headers: &HeaderMap, name: &str) -> Result<Vec<Vec<u8>>, String> {
+fn header_values<'a>(headers: &'a HeaderMap, name: &str) -> Result<Vec<&'a [u8]>, String> {
     if SECRET_HEADERS.iter().any(|secret| name.eq_ignore_ascii_case(secret)) {
         return Err(format!("the header {name} holds credentials, and is never copied into a record"));
     }
-    Ok(headers.get_all(name).iter().map(|value| value.as_bytes().to_vec()).collect())
+    Ok(headers.get_all(name).iter().map(HeaderValue::as_bytes).collect())
 }
 
 /// The content of a string, or any other JSON as it is written, so that a large number keeps its digits.
