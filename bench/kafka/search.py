@@ -11,6 +11,7 @@ import argparse
 import http.client
 import json
 import os
+import socket
 import statistics
 import subprocess
 import sys
@@ -28,7 +29,6 @@ from brokers import Brokers
 from goals import judge
 
 LIST_RECORDS = 1000
-HTTP_PARTITIONS = 6
 # A search may add this much to the node's resident memory, whatever the topic's size.
 SEARCH_MB_MAX = 64
 
@@ -51,7 +51,7 @@ def lsfs(node: Brokers, *words: object) -> None:
 
 def record(number: int) -> tuple[str, str]:
     """A unique key, and a value of 100 bytes."""
-    return f"user-{number:08}", f'{{"order":{number:9},"status":"paid","note":"{number * 2654435761:055x}"}}'
+    return f"user-{number:08}", f'{{"order":{10**8 + number},"status":"paid","note":"{number * 2654435761:055x}"}}'
 
 
 def write_lines(file: Path, count: int) -> None:
@@ -143,42 +143,56 @@ def searching(folder: Path, records: int, partitions: int, rounds: int) -> Itera
     yield judge("MiB that a search adds to the node", memory, SEARCH_MB_MAX, most=1)
 
 
-def post_lists(node: Brokers, bodies: list[bytes]) -> None:
-    connection = http.client.HTTPConnection(node.address, timeout=60)
-    for body in bodies:
-        connection.request("POST", "/v1/topics/posted/records", body, {"Content-Type": "application/json"})
-        response = connection.getresponse()
-        said = response.read()
-        if response.status != 201:
-            raise RuntimeError(f"a list gets {response.status}: {said[:200]!r}")
-    connection.close()
+def post_lists(node: Brokers, requests: list[bytes]) -> None:
+    """This client shares the node's processors, so it does without the overhead of http.client."""
+    host, port = node.address.split(":")
+    with socket.create_connection((host, int(port)), timeout=60) as connection, connection.makefile("rb") as responses:
+        for request in requests:
+            connection.sendall(request)
+            status, *lines = iter(lambda: responses.readline().strip(), b"")
+            said = responses.read(int(dict(line.lower().split(b": ", 1) for line in lines)[b"content-length"]))
+            if b" 201 " not in status:
+                raise RuntimeError(f"a list gets {status!r}: {said[:200]!r}")
 
 
-def producing(folder: Path, records: int, connections: int, rounds: int) -> Iterator[bool]:
-    def body(first: int) -> bytes:
+def list_requests(records: int, form: str) -> list[bytes]:
+    """Requests whose values have this form. As `text`, their quotes are escaped."""
+    requests = []
+    for first in range(0, records, LIST_RECORDS):
         pairs = map(record, range(first, min(records, first + LIST_RECORDS)))
-        return json.dumps(
-            {"records": [{"key": {"text": key}, "value": {"text": value}} for key, value in pairs]}
-        ).encode()
+        posted = [
+            {"key": {"text": key}, "value": {form: json.loads(value) if form == "json" else value}}
+            for key, value in pairs
+        ]
+        body = json.dumps({"records": posted}, separators=(",", ":")).encode()
+        head = "POST /v1/topics/posted/records HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+        requests.append(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
+    return requests
 
-    bodies = [body(first) for first in range(0, records, LIST_RECORDS)]
+
+def producing(folder: Path, records: int, partitions: int, connections: int, rounds: int) -> Iterator[bool]:
+    as_text, as_json = list_requests(records, "text"), list_requests(records, "json")
     with started(folder) as (node, own), ThreadPoolExecutor(connections) as pool:
 
-        def post_concurrently() -> None:
-            list(pool.map(lambda first: post_lists(node, bodies[first::connections]), range(connections)))
+        def post_concurrently(requests: list[bytes]) -> None:
+            list(pool.map(lambda first: post_lists(node, requests[first::connections]), range(connections)))
 
+        # With tiering, the uploads of one contender would run in the time of the next.
         for topic in "posted", "produced":
-            lsfs(node, "topics", "create", topic, "--partitions", HTTP_PARTITIONS)
+            lsfs(node, "topics", "create", topic, "-p", partitions, "-c", "remote.storage.enable=false")
         write_lines(own / "lines", records)
         contenders = {
             "lsfs produce": lambda: lsfs(node, "produce", "produced", own / "lines", "-K", ":"),
-            "http": post_concurrently,
-            "http, one connection": lambda: post_lists(node, bodies),
+            "text": lambda: post_concurrently(as_text),
+            "json": lambda: post_concurrently(as_json),
+            "one connection": lambda: post_lists(node, as_text),
         }
         rates = {name: records / seconds for name, seconds in medians(rounds, contenders).items()}
-    print(json.dumps({"records/s over one connection": round(rates["http, one connection"])}), flush=True)
-    goal = f"records/s in lists of {LIST_RECORDS} over {connections} connections, at least half of lsfs produce"
-    yield judge(goal, rates["http"], rates["lsfs produce"], least=0.5)
+    print(json.dumps({"records/s over one connection": round(rates["one connection"])}), flush=True)
+    for form in "text", "json":
+        lists = f"lists of {LIST_RECORDS} over {connections} connections into {partitions} partitions"
+        goal = f"records/s as {form} in {lists}, at least half of lsfs produce"
+        yield judge(goal, rates[form], rates["lsfs produce"], least=0.5)
 
 
 def main() -> None:
@@ -198,7 +212,8 @@ def main() -> None:
     if args.only != "produce":
         met += searching(args.folder, args.records, args.partitions, args.rounds)
     if args.only != "search":
-        met += producing(args.folder, args.produced, args.connections, args.rounds)
+        for partitions in 1, 6:
+            met += producing(args.folder, args.produced, partitions, args.connections, args.rounds)
     sys.exit(0 if all(met) else 1)
 
 
