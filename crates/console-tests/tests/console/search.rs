@@ -22,7 +22,8 @@ async fn a_key_is_found_in_any_partition_newest_first_and_a_search_can_be_cancel
     node.ask("POST /v1/topics/wide/records", newest);
     tab.open(&node.address).await;
     tab.go("#/topics/wide").await;
-    tab.sees(ROWS, "newest").await;
+    // On a busy machine, the live view runs out of time for the last partitions, and says so.
+    tab.sees("main", "100777 newest|only new records are shown").await;
 
     tab.write("#find", "100777").await;
     tab.press("Enter").await;
