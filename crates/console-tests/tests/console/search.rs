@@ -24,6 +24,10 @@ async fn a_key_is_found_in_any_partition_newest_first_and_a_search_can_be_cancel
     tab.go("#/topics/wide").await;
     // On a busy machine, the live view runs out of time for the last partitions, and says so.
     tab.sees("main", "100777 newest|only new records are shown").await;
+    if tab.ask("document.body.innerText.includes('only new records are shown')").await == true {
+        tab.click("button", "Show the newest of all partitions").await;
+    }
+    tab.sees(ROWS, "newest").await;
 
     tab.write("#find", "100777").await;
     tab.press("Enter").await;
