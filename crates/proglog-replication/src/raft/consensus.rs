@@ -20,31 +20,31 @@ use tokio::sync::oneshot;
 
 use super::entry::Types;
 use super::lead::{confirm_lead, wait_for_lead};
-use super::machine::{Machine, Raft, State};
-use super::network::Network;
 use super::solo::{Applier, Report, Solo, fatal, report_end};
+use super::state::machine::{Machine, Raft, State};
 use super::store::Store;
+use super::transport::network::Network;
 use super::written::WriteError;
 use crate::metrics::Metrics;
 
 /// What openraft is made of.
-pub(super) struct Parts<S> {
-    pub(super) node: u64,
-    pub(super) config: Config,
-    pub(super) network: Network,
-    pub(super) store: Store,
-    pub(super) machine: Machine<S>,
+pub(crate) struct Parts<S> {
+    pub(crate) node: u64,
+    pub(crate) config: Config,
+    pub(crate) network: Network,
+    pub(crate) store: Store,
+    pub(crate) machine: Machine<S>,
 }
 
 impl<S: State> Parts<S> {
-    pub(super) async fn start(&self) -> Result<Raft<S>, Fatal<Types>> {
+    pub(crate) async fn start(&self) -> Result<Raft<S>, Fatal<Types>> {
         let Parts { node, config, network, store, machine } = self;
         Raft::new(*node, Arc::new(config.clone()), network.clone(), store.clone(), machine.clone()).await
     }
 }
 
-pub(super) struct Consensus<S: State> {
-    pub(super) node: u64,
+pub(crate) struct Consensus<S: State> {
+    pub(crate) node: u64,
     running: OnceLock<Raft<S>>,
     /// `None` from the moment at which openraft is started again, or the log stops.
     solo: Mutex<Option<(Solo<S>, Parts<S>)>>,
@@ -61,7 +61,7 @@ pub(super) struct Consensus<S: State> {
 
 impl<S: State> Consensus<S> {
     /// Takes over a log that has just been started. If nobody else can lead it, it leads on return, or has stopped.
-    pub(super) async fn new(raft: Raft<S>, mut parts: Parts<S>, counters: Arc<Metrics>) -> Arc<Consensus<S>> {
+    pub(crate) async fn new(raft: Raft<S>, mut parts: Parts<S>, counters: Arc<Metrics>) -> Arc<Consensus<S>> {
         // Once it answers, it has said who the members are.
         let is_alone = raft.is_initialized().await.is_ok() && parts.store.gate.may_stand() && {
             let members = Arc::clone(&raft.metrics().borrow_watched().membership_config);
@@ -97,18 +97,18 @@ impl<S: State> Consensus<S> {
         Arc::new(this)
     }
 
-    pub(super) fn note_won(&self, term: u64) {
+    pub(crate) fn note_won(&self, term: u64) {
         if self.won_term.fetch_max(term, Ordering::Relaxed) < term {
             self.counters.elections.inc();
         }
     }
 
-    pub(super) fn running(&self) -> Option<&Raft<S>> {
+    pub(crate) fn running(&self) -> Option<&Raft<S>> {
         self.running.get()
     }
 
     /// Waits until openraft runs, without starting it.
-    pub(super) async fn started(&self) -> Result<&Raft<S>, Fatal<Types>> {
+    pub(crate) async fn started(&self) -> Result<&Raft<S>, Fatal<Types>> {
         let mut report = self.report.subscribe();
         loop {
             if let Some(raft) = self.running() {
@@ -120,7 +120,7 @@ impl<S: State> Consensus<S> {
     }
 
     /// Starts openraft, unless it runs.
-    pub(super) async fn raft(self: &Arc<Self>) -> Result<&Raft<S>, Fatal<Types>> {
+    pub(crate) async fn raft(self: &Arc<Self>) -> Result<&Raft<S>, Fatal<Types>> {
         if let Some(raft) = self.running() {
             return Ok(raft);
         }
@@ -155,11 +155,11 @@ impl<S: State> Consensus<S> {
     }
 
     /// Without openraft, the indexes in them stand still.
-    pub(super) fn metrics(&self) -> WatchReceiverOf<Types, RaftMetrics<Types>> {
+    pub(crate) fn metrics(&self) -> WatchReceiverOf<Types, RaftMetrics<Types>> {
         self.running().map_or_else(|| self.report.subscribe(), Raft::metrics)
     }
 
-    pub(super) fn leading_term(&self) -> Result<u64, WriteError> {
+    pub(crate) fn leading_term(&self) -> Result<u64, WriteError> {
         let Some(raft) = self.running() else { return Ok(self.won_term.load(Ordering::Relaxed)) };
         let metrics = raft.metrics();
         let RaftMetrics { vote, state, .. } = &*metrics.borrow_watched();
@@ -176,11 +176,11 @@ impl<S: State> Consensus<S> {
     }
 
     /// Why the log has stopped, if it has.
-    pub(super) fn check(&self) -> Result<(), WriteError> {
+    pub(crate) fn check(&self) -> Result<(), WriteError> {
         self.metrics().borrow_watched().running_state.as_ref().copied().map_err(WriteError::stopped)
     }
 
-    pub(super) async fn confirm_lead(&self) -> Result<(), WriteError> {
+    pub(crate) async fn confirm_lead(&self) -> Result<(), WriteError> {
         match self.running() {
             Some(raft) => confirm_lead(raft).await,
             None => self.check(),
@@ -188,7 +188,7 @@ impl<S: State> Consensus<S> {
     }
 
     /// Appends a command, or gives it back if openraft must.
-    pub(super) fn append_solo<F: FnOnce() -> Bytes>(
+    pub(crate) fn append_solo<F: FnOnce() -> Bytes>(
         &self,
         term: u64,
         place: F,
@@ -202,7 +202,7 @@ impl<S: State> Consensus<S> {
     }
 
     /// Has a snapshot built at the base of the state, which lies at `end`, and the log purged up to it.
-    pub(super) async fn purge(&self, end: u64) -> Result<(), Fatal<Types>> {
+    pub(crate) async fn purge(&self, end: u64) -> Result<(), Fatal<Types>> {
         let turn = self.purging.lock().await;
         let solo = lock(&self.solo).as_ref().map(|(_, parts)| (parts.machine.clone(), parts.store.clone()));
         let Some((mut machine, mut store)) = solo else {
@@ -217,7 +217,7 @@ impl<S: State> Consensus<S> {
     }
 
     /// Commands on their way fail or are written.
-    pub(super) async fn stop(&self) -> Result<(), tokio::task::JoinError> {
+    pub(crate) async fn stop(&self) -> Result<(), tokio::task::JoinError> {
         if lock(&self.solo).take().is_some() {
             report_end(&self.report, Fatal::Stopped);
         }

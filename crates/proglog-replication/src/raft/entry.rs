@@ -21,7 +21,7 @@ pub trait Sequencer: Send + Sync {
 
 /// A command of an entry.
 #[derive(Clone)]
-pub(super) enum Command {
+pub(crate) enum Command {
     /// Its bytes, as the log has them.
     Placed(Bytes),
     /// Gives its final bytes, once.
@@ -29,7 +29,7 @@ pub(super) enum Command {
 }
 
 impl Command {
-    pub(super) fn bytes(&self) -> &Bytes {
+    pub(crate) fn bytes(&self) -> &Bytes {
         match self {
             Command::Placed(bytes) => bytes,
             Command::Proposed(..) => unreachable!("a command is placed when its entry is formed"),
@@ -54,7 +54,7 @@ impl fmt::Display for Command {
 
 /// What a command leads to: bytes that the state chooses.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Answer(pub(super) Bytes);
+pub(crate) struct Answer(pub(crate) Bytes);
 
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -63,11 +63,11 @@ impl fmt::Display for Answer {
 }
 
 /// Terms have one leader at most, so a term is enough to name it.
-pub(super) type LeaderId = leader_id_std::LeaderId<u64, u64>;
-pub(super) type Term = <LeaderId as RaftLeaderId>::Committed;
+pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
+pub(crate) type Term = <LeaderId as RaftLeaderId>::Committed;
 
 /// The id of the entry that the leader of a term wrote at an index.
-pub(super) fn log_id(term: u64, index: u64) -> LogId<Term> {
+pub(crate) fn log_id(term: u64, index: u64) -> LogId<Term> {
     LogId::new(LeaderId::new(term, 0).to_committed(), index)
 }
 
@@ -76,16 +76,16 @@ type PlainEntry = openraft::Entry<Term, Payload>;
 
 /// An entry whose command gets its final bytes when openraft gives the entry its place.
 #[derive(Clone, Debug)]
-pub(super) struct Entry(PlainEntry);
+pub(crate) struct Entry(PlainEntry);
 
 impl Entry {
     /// The bytes of its command. `None` for an entry of Raft's own.
-    pub(super) fn command(&self) -> Option<Bytes> {
+    pub(crate) fn command(&self) -> Option<Bytes> {
         self.command_ref().cloned()
     }
 
     /// As [`Entry::command`], without the reference count.
-    pub(super) fn command_ref(&self) -> Option<&Bytes> {
+    pub(crate) fn command_ref(&self) -> Option<&Bytes> {
         match &self.0.payload {
             EntryPayload::Normal(command) => Some(command.bytes()),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
@@ -152,7 +152,7 @@ impl Stored for Command {
 }
 
 /// Hears what has become of a command.
-pub(super) struct Callback<T>(pub(super) Box<dyn FnOnce(T) + Send>);
+pub(crate) struct Callback<T>(pub(crate) Box<dyn FnOnce(T) + Send>);
 
 impl<T: 'static> Responder<Types, T> for Callback<T> {
     fn on_complete(self, result: T) {
@@ -162,7 +162,7 @@ impl<T: 'static> Responder<Types, T> for Callback<T> {
 
 /// What the logs of a node are made of.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Types;
+pub(crate) struct Types;
 
 impl openraft::RaftTypeConfig for Types {
     type D = Command;

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::repair::RepairError;
+use super::recovery::repair::RepairError;
 
 /// Why a group could not be opened or stopped.
 #[derive(Debug, thiserror::Error)]

@@ -15,13 +15,13 @@ use openraft::raft::{
 use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{EntryPayload, Membership};
 
-use super::busy::decode_notice;
-use super::checkpoint;
 use super::entry::{Command, Entry, LeaderId, Types, log_id};
-use super::machine::{Applied, State};
-use super::pings::Pings;
-use super::repair::{LostEntries, read_copied};
-use super::wire::{Message, SnapshotPart, TakenPart, decode_append, encode_append};
+use super::liveness::busy::decode_notice;
+use super::liveness::pings::Pings;
+use super::recovery::repair::{LostEntries, read_copied};
+use super::state::checkpoint;
+use super::state::machine::{Applied, State};
+use super::transport::wire::{Message, SnapshotPart, TakenPart, decode_append, encode_append};
 use super::written::{WriteError, Written};
 use crate::cluster::fuzz::{check_frame, frame_seeds};
 

@@ -9,8 +9,8 @@ use openraft::{LinearizerOption, RaftMetrics};
 
 use super::deadline::deadline_after;
 use super::entry::Types;
-use super::liveness::HEARD_WITHIN;
-use super::machine::{Raft, State};
+use super::liveness::lease::HEARD_WITHIN;
+use super::state::machine::{Raft, State};
 use super::written::WriteError;
 
 /// No node has this number. A vote for it stands for one that may be forgotten.

@@ -12,13 +12,13 @@ use proglog_wire::threads::{blocking, lock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::ledger::Ledger;
-use super::losses::{Loss, Losses};
-use super::pings::Pings;
-use super::request_kind::RequestKind;
+use super::liveness::pings::Pings;
+use super::recovery::ledger::Ledger;
+use super::recovery::losses::{Loss, Losses};
+use super::recovery::standing::{Detail, Standing, Standings};
 use super::service::{Append, LocalGroup};
-use super::standing::{Detail, Standing, Standings};
-use super::wire::{self, Malformed, Message};
+use super::transport::request_kind::RequestKind;
+use super::transport::wire::{self, Malformed, Message};
 use crate::cluster::{Answers, Frame, Peers, Reply};
 
 /// All logs of a node that take part in a cluster, by their numbers.

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::entry::Types;
 use super::group::Group;
 use super::lead::stand;
-use super::liveness::HEARD_WITHIN;
-use super::machine::State;
+use super::liveness::lease::HEARD_WITHIN;
+use super::state::machine::State;
 use super::written::WriteError;
 
 /// A successor must be in sync, and lack no more entries than these: writes wait until it has them.

@@ -12,88 +12,66 @@
 //! **Invariants.** A command gets its final bytes where openraft forms the entry, in the order of the log
 //! ([`Sequencer`]). A checkpoint never says more than is durable in the log.
 
-mod broken;
-mod busy;
-mod checkpoint;
-mod conflict;
 mod consensus;
 mod deadline;
 mod entry;
 mod error;
-mod files;
 #[cfg(test)]
 mod fuzz;
-mod gate;
 mod group;
-mod in_sync;
 mod lead;
-mod leap;
-mod ledger;
 mod liveness;
 mod local_groups;
-mod losses;
-mod machine;
 mod membership;
-mod network;
-mod notes;
-mod opening;
 mod options;
-mod pings;
 mod planted;
-mod promise;
-mod repair;
-mod request_kind;
-mod rescue;
-mod restorer;
+mod recovery;
 mod runtime;
-mod salvage;
 mod service;
 mod solo;
-mod standing;
-mod steward;
-mod stopped;
+mod state;
 mod store;
 #[cfg(test)]
 mod tests;
-mod timer;
-mod upkeep;
-mod wire;
+mod transport;
 mod writer;
 mod written;
 
-pub use checkpoint::CHECKPOINT_DIR;
 pub use deadline::{deadline_after, waiting_until};
 pub use entry::Sequencer;
 pub use error::GroupError;
-#[cfg(feature = "testing")]
-pub use files::is_checkpoint_ahead;
 pub use group::Group;
-pub use in_sync::LAG_TIME_MAX;
-pub use leap::leap_from;
-pub use ledger::{PROMISES_DIR, SAVED_DIR, Ticks, has_exact_promise, promised_ends, promised_groups};
+pub use liveness::in_sync::LAG_TIME_MAX;
 pub use local_groups::LocalGroups;
 pub use local_groups::Order;
 pub use local_groups::Session;
-pub use losses::ASIDE_MARK;
-pub use losses::{Cause, LOSSES_DIR, Loss, REPLACED_LOG_SUFFIX};
-pub use machine::unreadable;
-pub use machine::{STOPPED, State};
 pub use membership::{GroupStatus, LAG_MAX};
-pub use network::write_at;
 pub use options::{GroupOptions, Replication};
 pub use planted::Bug;
 #[cfg(feature = "testing")]
 pub use planted::PLANTED;
-pub(crate) use promise::Promised;
-pub use promise::Trust;
-pub use repair::RepairError;
-pub use rescue::rescue;
-pub use rescue::{drop_promises, go_on_alone, note_rescue_loss};
+pub use recovery::leap::leap_from;
+pub use recovery::ledger::{
+    PROMISES_DIR, SAVED_DIR, Ticks, has_exact_promise, promised_ends, promised_groups,
+};
+pub use recovery::losses::ASIDE_MARK;
+pub use recovery::losses::{Cause, LOSSES_DIR, Loss, REPLACED_LOG_SUFFIX};
+pub(crate) use recovery::promise::Promised;
+pub use recovery::promise::Trust;
+pub use recovery::repair::RepairError;
+pub use recovery::rescue::rescue;
+pub use recovery::rescue::{drop_promises, go_on_alone, note_rescue_loss};
+pub use recovery::salvage::{LogFragment, SalvagedLog};
+pub use recovery::standing::{HEALING_LEVEL, Standings};
 #[cfg(feature = "testing")]
 pub use runtime::simulate;
-pub use salvage::{LogFragment, SalvagedLog};
 pub use service::CHANGE_TIME;
-pub use standing::{HEALING_LEVEL, Standings};
-pub use stopped::{final_state, truncate, visit_states};
+pub use state::checkpoint::CHECKPOINT_DIR;
+#[cfg(feature = "testing")]
+pub use state::files::is_checkpoint_ahead;
+pub use state::machine::unreadable;
+pub use state::machine::{STOPPED, State};
+pub use state::stopped::{final_state, truncate, visit_states};
+pub use transport::network::write_at;
 pub use writer::Writing;
 pub use written::WriteError;

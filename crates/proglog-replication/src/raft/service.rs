@@ -22,23 +22,23 @@ use tokio::time::timeout;
 
 use super::consensus::Consensus;
 use super::entry::{Types, log_id};
-use super::gate::Gate;
-use super::ledger::Ledger;
-use super::machine::{Shared, State};
 use super::planted::Bug;
-use super::repair::{LostEntries, compacted_before, copy_entries};
-use super::request_kind::RequestKind;
-use super::standing::{Detail, Standing};
-use super::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
+use super::recovery::gate::Gate;
+use super::recovery::ledger::Ledger;
+use super::recovery::repair::{LostEntries, compacted_before, copy_entries};
+use super::recovery::standing::{Detail, Standing};
+use super::state::machine::{Shared, State};
+use super::transport::request_kind::RequestKind;
+use super::transport::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
 use super::writer::Writer;
 
-pub(super) type Append = AppendEntriesRequest<Types>;
+pub(crate) type Append = AppendEntriesRequest<Types>;
 
 /// A change of members that takes longer waits for nodes that have gone. A later leader ends it.
 pub const CHANGE_TIME: Duration = Duration::from_secs(5);
 
 /// A log of this node, whatever its state is.
-pub(super) trait LocalGroup: Send + Sync {
+pub(crate) trait LocalGroup: Send + Sync {
     /// Takes entries. The results come in the order of the requests, and end with the first refusal.
     fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>>;
     /// How it stands, if it runs.
@@ -54,18 +54,18 @@ pub(super) trait LocalGroup: Send + Sync {
 }
 
 /// Answers for a log that runs.
-pub(super) struct GroupService<S: State> {
-    pub(super) consensus: Arc<Consensus<S>>,
-    pub(super) writer: Arc<Writer<S>>,
-    pub(super) snapshots: SnapshotStore<Types>,
-    pub(super) log: RaftLog,
-    pub(super) gate: Arc<Gate>,
-    pub(super) shared: Arc<Shared<S>>,
+pub(crate) struct GroupService<S: State> {
+    pub(crate) consensus: Arc<Consensus<S>>,
+    pub(crate) writer: Arc<Writer<S>>,
+    pub(crate) snapshots: SnapshotStore<Types>,
+    pub(crate) log: RaftLog,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) shared: Arc<Shared<S>>,
     /// The offset after the last record when the log was opened.
-    pub(super) opened_at: u64,
-    pub(super) changing: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) opened_at: u64,
+    pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
     /// The snapshot that is on its way to this node, and what openraft is told of it.
-    pub(super) receiving: tokio::sync::Mutex<Option<(SnapshotMetaOf<Types>, SnapshotWriter)>>,
+    pub(crate) receiving: tokio::sync::Mutex<Option<(SnapshotMetaOf<Types>, SnapshotWriter)>>,
 }
 
 impl<S: State> LocalGroup for GroupService<S> {
@@ -360,10 +360,10 @@ impl<S: State> GroupService<S> {
 }
 
 /// A log that cannot run before it has its lost entries. It gives others theirs meanwhile: each copy may be damaged in another place.
-pub(super) struct DamagedLog {
-    pub(super) log: RaftLog,
-    pub(super) group: u64,
-    pub(super) ledger: Arc<Ledger>,
+pub(crate) struct DamagedLog {
+    pub(crate) log: RaftLog,
+    pub(crate) group: u64,
+    pub(crate) ledger: Arc<Ledger>,
 }
 
 impl LocalGroup for DamagedLog {

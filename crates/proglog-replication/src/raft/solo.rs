@@ -15,8 +15,8 @@ use openraft::{EntryPayload, RaftMetrics, ServerState, StorageError};
 use tokio::sync::oneshot;
 
 use super::entry::{Command, Entry, Types, log_id};
-use super::machine::{Shared, State};
-use super::promise::End;
+use super::recovery::promise::End;
+use super::state::machine::{Shared, State};
 use super::store::Store;
 
 /// What openraft said last, and why the log has stopped since, if it has.

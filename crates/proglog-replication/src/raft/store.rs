@@ -11,11 +11,11 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use proglog_wire::threads::blocking;
 
-use super::broken::{GIVEN_UP, meets_damage};
 use super::entry::{Entry, Types};
-use super::gate::Gate;
-use super::promise::{End, Promise, Promised};
-use super::restorer::{Restorer, RestoringReader};
+use super::recovery::broken::{GIVEN_UP, meets_damage};
+use super::recovery::gate::Gate;
+use super::recovery::promise::{End, Promise, Promised};
+use super::recovery::restorer::{Restorer, RestoringReader};
 
 #[derive(Clone)]
 pub(super) struct Store {

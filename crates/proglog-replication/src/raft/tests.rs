@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use super::machine::{Applied, STOPPED, Shared};
-use super::rescue::put_members;
+use super::recovery::rescue::put_members;
+use super::state::machine::{Applied, STOPPED, Shared};
 use super::{Group, GroupError, GroupOptions, LocalGroups, Replication, State, WriteError};
 use crate::cluster::memory::Memory;
 use crate::cluster::{Contact, Net, Peers, Tcp, serve};
@@ -348,7 +348,7 @@ async fn a_damaged_survivor_is_rescued_with_what_verifies() {
         assert!(damage(&dir.join("entries"), b"word 15 "));
         let env = Env::default();
         let log = RaftLog::open(&dir, LogOptions { first_index: 0, ..LogOptions::default() }).unwrap();
-        super::rescue(&env, &log, 2, next).unwrap();
+        super::recovery::rescue(&env, &log, 2, next).unwrap();
         log.stop().unwrap();
 
         let rescued = open(place, temporary.path(), 2).await;

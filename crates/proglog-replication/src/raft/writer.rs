@@ -25,9 +25,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::consensus::Consensus;
 use super::deadline::deadline_after;
 use super::entry::{Callback, Command, Types};
-use super::gate::Gate;
-use super::liveness::HEARD_WITHIN;
-use super::machine::State;
+use super::liveness::lease::HEARD_WITHIN;
+use super::recovery::gate::Gate;
+use super::state::machine::State;
 use super::written::{WriteError, Written};
 
 /// A command waits at least this long for nodes that cannot be reached.

@@ -1,0 +1,179 @@
+//! Checkpoints: a state with the entry up to which it is, so that an open applies few entries again.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use lsfs::{Env, FinalData, FinalDataOptions};
+use lsfs_raft::openraft::Stored;
+use lsfs_raft::{FieldReader, FieldWriter, RaftLog, StateFault};
+use openraft::Membership;
+use openraft::alias::{LogIdOf, StoredMembershipOf};
+
+use super::machine::{Applied, Shared, State};
+use crate::raft::entry::{Types, log_id};
+use crate::raft::error::GroupError;
+
+/// Directory of the checkpoint in that of the group. It is made after the log.
+pub const CHECKPOINT_DIR: &str = "checkpoint";
+/// The layout of a checkpoint.
+const VERSION: u32 = 1;
+/// Bytes of a membership in a checkpoint, at least.
+const MEMBERSHIP_BYTES: usize = 24;
+
+/// The last checkpoint of a group, in a directory of its own.
+#[derive(Debug)]
+pub(crate) struct Checkpoint {
+    files: FinalData,
+    /// Bytes of the log up to it.
+    pub(crate) log_bytes: u64,
+    /// [`Applied::landmarks`] up to it.
+    landmarks: u64,
+}
+
+impl Checkpoint {
+    /// Opens the checkpoint of the group in `group_dir`, and reads what it says. A damaged one is replaced: the log says it all.
+    pub(crate) fn open<S: State>(
+        env: &Env,
+        group_dir: &Path,
+    ) -> Result<(Checkpoint, Option<Applied<S>>), GroupError> {
+        let dir = group_dir.join(CHECKPOINT_DIR);
+        let open = || FinalData::open_in(env.clone(), &dir, FinalDataOptions::default());
+        let files = match open() {
+            Err(error) if error.is_corruption() => {
+                tracing::warn!(%error, "the checkpoint is damaged; the log is applied from its beginning");
+                remove_checkpoint(env, group_dir)?;
+                open()?
+            }
+            opened => opened?,
+        };
+        let saved = files.get().and_then(|saved| {
+            let decoded = decode::<S>(&saved.bytes);
+            decoded
+                .inspect_err(
+                    |error| tracing::warn!(dir = %dir.display(), %error, "the checkpoint is of no use"),
+                )
+                .ok()
+        });
+        let log_bytes = saved.as_ref().map_or(0, |saved| saved.state.log_bytes());
+        let landmarks = saved.as_ref().map_or(0, Applied::landmarks);
+        Ok((Checkpoint { files, log_bytes, landmarks }, saved))
+    }
+
+    /// Bytes of the log since the checkpoint.
+    pub(crate) fn age_bytes<S: State>(&self, shared: &Shared<S>) -> u64 {
+        shared.applied().state.log_bytes().saturating_sub(self.log_bytes)
+    }
+
+    /// Whether members have changed since, or the state wants a checkpoint. If the end of the log is lost with that change, the node must not believe the rest: it could take
+    /// itself for the only member.
+    pub(crate) fn lacks_landmarks<S: State>(&self, shared: &Shared<S>) -> bool {
+        shared.applied().landmarks() > self.landmarks
+            || shared.wanted_index.load(Ordering::SeqCst) > shared.saved_index.load(Ordering::SeqCst)
+    }
+
+    /// Saves the present state.
+    pub(crate) fn save<S: State>(&mut self, log: &RaftLog, shared: &Shared<S>) -> Result<(), GroupError> {
+        let (bytes, log_bytes, landmarks, next_index) = {
+            let applied = shared.applied();
+            (encode(&applied), applied.state.log_bytes(), applied.landmarks(), applied.next_index())
+        };
+        // Also if it fails: the next one is due after as much again, not with the next entry.
+        self.log_bytes = log_bytes;
+        // First the log. With a checkpoint of entries that a power failure has taken, openraft would take them for
+        // purged.
+        log.sync()?;
+        self.files.set(&bytes)?;
+        self.landmarks = landmarks;
+        shared.saved_index.store(next_index, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Closes its files.
+    pub(crate) fn close(self) -> Result<(), GroupError> {
+        Ok(self.files.close()?)
+    }
+}
+
+/// The first entry of the log in `dir` that its checkpoint does not cover. 0 if there is none that can be read.
+pub(crate) fn covered_by_checkpoint(env: &Env, dir: &Path) -> lsfs::Result<u64> {
+    let saved = match FinalData::read_in(env.clone(), dir.join(CHECKPOINT_DIR)) {
+        Err(error) if error.is_corruption() => None,
+        saved => saved?,
+    };
+    Ok(saved.map_or(0, |saved| {
+        let mut fields = FieldReader::new(&saved.bytes);
+        let last = fields.u32("version of a checkpoint").and_then(|_| take_log_id(&mut fields));
+        last.ok().flatten().map_or(0, |last| last.index + 1)
+    }))
+}
+
+/// Removes the checkpoint of the group in `dir`. The log says it all.
+pub(crate) fn remove_checkpoint(env: &Env, dir: &Path) -> lsfs::Result<()> {
+    let dir = dir.join(CHECKPOINT_DIR);
+    env.disk.remove_dir_all(&dir).map_err(|source| lsfs::Error::io("remove", &dir, source))
+}
+
+fn put_log_id(out: &mut FieldWriter, log_id: Option<LogIdOf<Types>>) {
+    out.put_u32(log_id.is_some().into());
+    out.put_u64(log_id.map_or(0, |log_id| *log_id.leader_id));
+    out.put_u64(log_id.map_or(0, |log_id| log_id.index));
+}
+
+fn take_log_id(fields: &mut FieldReader<'_>) -> Result<Option<LogIdOf<Types>>, StateFault> {
+    let is_there = fields.truth("whether there is an entry")?;
+    let (term, index) = (fields.u64("term of an entry")?, fields.u64("index of an entry")?);
+    // Callers compute the index of the next entry.
+    if index == u64::MAX {
+        return Err(StateFault::Value { field: "index of an entry", found: u32::MAX });
+    }
+    Ok(is_there.then(|| log_id(term, index)))
+}
+
+pub(crate) fn encode<S: State>(applied: &Applied<S>) -> Vec<u8> {
+    let mut out = FieldWriter::default();
+    out.put_u32(VERSION);
+    put_log_id(&mut out, applied.last);
+    out.put_u32(applied.memberships.len() as u32);
+    for membership in &applied.memberships {
+        put_log_id(&mut out, *membership.log_id());
+        let mut bytes = Vec::new();
+        membership.membership().encode(&mut bytes);
+        out.put_bytes(&bytes);
+    }
+    out.put_bytes(&applied.state.encode());
+    out.into_bytes()
+}
+
+pub(crate) fn decode<S: State>(bytes: &[u8]) -> io::Result<Applied<S>> {
+    let invalid = |fault: StateFault| io::Error::new(io::ErrorKind::InvalidData, fault);
+    let mut fields = FieldReader::new(bytes);
+    match fields.u32("version of a checkpoint").map_err(invalid)? {
+        VERSION => {}
+        found => return Err(invalid(StateFault::Value { field: "version of a checkpoint", found })),
+    }
+    let last = take_log_id(&mut fields).map_err(invalid)?;
+    let mut memberships = Vec::new();
+    for _ in 0..fields.count(MEMBERSHIP_BYTES, "memberships").map_err(invalid)? {
+        let since = take_log_id(&mut fields).map_err(invalid)?;
+        let membership = Membership::decode(fields.bytes("membership").map_err(invalid)?)?;
+        memberships.push(StoredMembershipOf::<Types>::new(since, membership));
+    }
+    let state = S::decode(fields.bytes("state").map_err(invalid)?)?;
+    fields.end().map_err(invalid)?;
+    Ok(Applied { state, last, memberships })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::tests::Words;
+
+    #[test]
+    fn an_index_without_a_successor_is_refused() {
+        for (index, next) in [(u64::MAX - 1, Some(u64::MAX)), (u64::MAX, None)] {
+            let saved = Applied::<Words> { last: Some(log_id(1, index)), ..Applied::default() };
+            assert_eq!(decode::<Words>(&encode(&saved)).ok().map(|read| read.next_index()), next);
+        }
+    }
+}
