@@ -1,6 +1,6 @@
 //! Entries that are encoded before the caller has the turn to write.
 
-use crate::entry::EntryKind;
+use crate::entry::{EntryKind, NewEntry};
 use crate::progress::Progress;
 
 /// The payloads of the records of consecutive entries.
@@ -22,9 +22,10 @@ struct EncodedEntry {
 }
 
 /// At most this much memory is kept for the next batch.
-const KEPT_BYTES: usize = 1 << 20;
+pub(crate) const KEPT_BYTES: usize = 1 << 20;
 
 impl EncodedBatch {
+    #[cfg(feature = "openraft")]
     pub(crate) fn clear(&mut self) {
         self.payloads.clear();
         self.payloads.shrink_to(KEPT_BYTES);
@@ -37,6 +38,7 @@ impl EncodedBatch {
         progress: &Progress,
         index: u64,
         of: (u64, u64),
+        serial: u64,
         kind: EntryKind,
         command: impl FnOnce(&mut Vec<u8>),
     ) -> usize {
@@ -44,11 +46,16 @@ impl EncodedBatch {
             (self.first_index, self.ms) = (index, progress.ms);
         }
         let start = self.payloads.len();
-        progress.put_header(&mut self.payloads, index, of, 0);
+        progress.put_header(&mut self.payloads, index, of, serial);
         command(&mut self.payloads);
         let end = self.payloads.len();
         self.entries.push(EncodedEntry { of, kind, end });
         end - start
+    }
+
+    pub(crate) fn put_entry(&mut self, progress: &Progress, index: u64, entry: &NewEntry<'_>) {
+        let command = |out: &mut Vec<u8>| out.extend_from_slice(entry.command);
+        self.put(progress, index, (entry.term, entry.leader), entry.serial, entry.kind, command);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -56,6 +63,7 @@ impl EncodedBatch {
     }
 
     /// Bytes of all payloads.
+    #[cfg(feature = "openraft")]
     pub(crate) fn payload_bytes(&self) -> usize {
         self.payloads.len()
     }

@@ -1,0 +1,88 @@
+//! Writes for a consensus library on an executor. None of them waits for the disk, and all take effect in the order of the calls.
+
+use crate::encoded_batch::EncodedBatch;
+use crate::entry::{EntryId, HEADER_BYTES_MAX, NewEntry};
+use crate::error::Result;
+use crate::log::RaftLog;
+use crate::progress::Progress;
+use crate::state::Vote;
+use crate::write_queue::Deferred;
+
+impl RaftLog {
+    /// Appends entries from `first_index` on, and calls `callback` when all of them are durable, or have failed.
+    ///
+    /// Returns `None` if the entries can be read at once. If they have to wait for a new term, a new segment or another write,
+    /// they are queued before all later writes, and the future resolves when they can be read. After an error of this call
+    /// or of the future, `callback` is dropped without a call.
+    ///
+    /// # Errors
+    /// As for [`RaftLog::append_at`].
+    pub fn begin_append(
+        &self,
+        first_index: u64,
+        entries: &[NewEntry<'_>],
+        callback: impl FnOnce(Result<()>) + Send + 'static,
+    ) -> Result<Option<Deferred<Result<()>>>> {
+        let handle = self.handle()?;
+        let bytes: usize = entries.iter().map(|entry| entry.command.len() + HEADER_BYTES_MAX).sum();
+        // An append without entries is a sync.
+        if !entries.is_empty()
+            && let Some(mut turn) = handle.try_turn()?
+            && turn.next_index() == first_index
+            && !turn.begins_run(entries.iter().map(|entry| (entry.term, entry.leader)))
+            && handle.shared.entries.has_room(bytes)
+        {
+            return turn.append_then(entries, callback).map(|()| None);
+        }
+        let (progress, mut encoded) = (Progress::now(&handle.shared), EncodedBatch::default());
+        for (entry, index) in entries.iter().zip(first_index..) {
+            encoded.put_entry(&progress, index, entry);
+        }
+        self.write_later(move |writer| writer.append_encoded(&encoded, callback)).map(Some)
+    }
+
+    /// Replaces term and vote in one write. The caller must follow Raft's rules: unlike [`RaftLog::vote_for`], this checks none.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`](crate::Error::Stopped). The future has the errors of the write.
+    pub fn save_vote_async(&self, vote: Vote) -> Result<Deferred<Result<()>>> {
+        let saved = (vote.term, Some((vote.candidate, vote.is_committed)));
+        self.write_later(move |writer| writer.change_state(|state| (state.term, state.vote) = saved))
+    }
+
+    /// Marks the saved vote as committed without a write, if that is all in which `vote` differs. Returns whether it has.
+    /// The mark is durable before the first entry of its term.
+    pub fn try_commit_vote(&self, vote: Vote) -> bool {
+        let Ok(handle) = self.handle() else { return false };
+        vote.is_committed
+            && handle
+                .try_turn()
+                .ok()
+                .flatten()
+                .is_some_and(|mut turn| turn.note_won(vote.term, vote.candidate))
+    }
+
+    /// Drops the entries up to `last`, applied or not. If the log lacks that entry, it drops all and continues after it.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`](crate::Error::Stopped). The future has the errors of the write.
+    pub fn purge_through_async(&self, last: EntryId) -> Result<Deferred<Result<()>>> {
+        self.write_later(move |writer| writer.purge(last))
+    }
+
+    /// Raises the commit index to `index`, or to the last entry if the log is shorter.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`](crate::Error::Stopped).
+    pub fn advance_commit_index(&self, index: u64) -> Result<()> {
+        self.handle().map(|handle| handle.shared.commit_known(index))
+    }
+
+    /// How often entries were removed or replaced since the log was started. Cached entries are valid while this stays the same.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`](crate::Error::Stopped).
+    pub fn change_count(&self) -> Result<u64> {
+        self.handle().map(|handle| handle.shared.changes())
+    }
+}
