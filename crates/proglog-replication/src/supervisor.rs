@@ -1,10 +1,16 @@
 //! Reports the panics of background tasks, which nobody joins.
 
+use std::any::Any;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
+}
 
 /// Remembers the first panic among the tasks of a node or of a Raft group. Its owner reports that as its fault, and is stopped.
 #[derive(Clone, Debug, Default)]
@@ -24,8 +30,7 @@ impl Supervisor {
         let first_panic = Arc::clone(&self.first_panic);
         let watched = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
             outcome.unwrap_or_else(|panic| {
-                let formatted = panic.downcast_ref::<String>().map(String::as_str);
-                let message = formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+                let message = panic_message(&*panic);
                 first_panic.get_or_init(|| format!("the background task \"{name}\" panicked: {message}"));
                 resume_unwind(panic)
             })

@@ -9,19 +9,24 @@
 mod frame;
 #[cfg(test)]
 pub(crate) mod fuzz;
+mod hello;
 mod link;
 #[cfg(test)]
 pub(crate) mod memory;
 mod net;
 mod peers;
 mod refusal;
+mod serving;
 #[cfg(test)]
 mod tests;
 
 pub use frame::Frame;
+pub use hello::{Hello, Lane, overhear, refuse};
+#[cfg(feature = "legacy")]
 pub(crate) use link::Answer;
-pub use link::{Answers, Hello, Lane, Link, LinkError, Reply, overhear, refuse, serve};
+pub use link::{Link, LinkError};
 pub use net::ACCEPT_AGAIN_AFTER;
 pub use net::{Net, Tcp, accept};
 pub use peers::{Contact, Peers};
 pub use refusal::{HelloRefusal, RefusalCode};
+pub use serving::{Answers, Reply, serve};

@@ -5,8 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use proglog_wire::threads::lock;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 
-use super::link::{Hello, Lane, Link};
+use super::hello::{Hello, Lane};
+use super::link::Link;
 use super::net::Net;
 
 /// What a node says of itself. Each start may say something else.
@@ -32,6 +34,8 @@ pub struct Peers {
     /// Another number each time that this node starts.
     incarnation: u64,
     known: Mutex<Known>,
+    /// The thread that carries the shared connections, whoever uses them first.
+    thread: Option<Handle>,
 }
 
 #[derive(Default)]
@@ -43,7 +47,14 @@ struct Known {
 impl Peers {
     /// Nobody is known at first. `incarnation` is a random number.
     pub fn new(net: Arc<dyn Net>, cluster: &str, node: u64, incarnation: u64) -> Peers {
-        Peers { net, cluster: cluster.to_string(), node, incarnation, known: Mutex::default() }
+        Peers {
+            net,
+            cluster: cluster.to_string(),
+            node,
+            incarnation,
+            known: Mutex::default(),
+            thread: Handle::try_current().ok(),
+        }
     }
 
     /// The same node, which knows nobody yet and makes connections of its own.
@@ -99,10 +110,10 @@ impl Peers {
     /// The connection to a node. `None` if nobody knows where it is.
     #[doc(hidden)]
     pub fn link(&self, to: u64, lane: Lane) -> Option<Arc<Link>> {
-        let mut known = lock(&self.known);
-        let address = known.contacts.get(&to)?.nodes.clone();
-        let new = || Arc::new(self.link_at(address, to, lane));
-        Some(Arc::clone(known.links.entry((to, lane)).or_insert_with(new)))
+        let Known { contacts, links } = &mut *lock(&self.known);
+        let address = &contacts.get(&to)?.nodes;
+        let new = || Arc::new(self.link_at(address.clone(), to, lane).on_thread(self.thread.clone()));
+        Some(Arc::clone(links.entry((to, lane)).or_insert_with(new)))
     }
 
     /// A connection to an address, whichever node is there if `to` is 0.

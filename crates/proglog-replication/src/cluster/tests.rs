@@ -125,7 +125,7 @@ async fn a_changed_byte_ends_the_connection() {
 async fn greet(net: &Memory, from: u64) -> BoxStream {
     let mut stream = net.connect("two").await.unwrap();
     let hello = Hello { cluster: "c".to_string(), from, to: 2, incarnation: 1, lane: Lane::Votes };
-    super::link::say_hello(&mut stream, &hello).await.unwrap();
+    super::hello::say_hello(&mut stream, &hello).await.unwrap();
     stream
 }
 

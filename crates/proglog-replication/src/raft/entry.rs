@@ -1,17 +1,14 @@
-//! An entry of a replicated log, as openraft sees it.
+//! The entries of a replicated log.
 
-use std::fmt;
 use std::io;
-use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use lsfs_raft::EntryKind;
-use lsfs_raft::openraft::{Stored, StoredEntry};
-use openraft::entry::{RaftEntry, RaftPayload};
-use openraft::impls::{BoxedErrorSource, EmptyNode, InlineBatch, leader_id_std};
-use openraft::raft::responder::Responder;
-use openraft::vote::RaftLeaderId;
-use openraft::{EntryPayload, LogId, Membership, OptionalSend};
+use lsfs_raft::{EntryId, EntryKind, EntryRef, NewEntry};
+
+use super::configuration::Configuration;
+
+/// No node has this id. A vote for it stands for one that may be forgotten.
+pub(crate) const NOBODY: u64 = 0;
 
 /// Gives commands their final bytes, one after the other in the order of the log.
 pub trait Sequencer: Send + Sync {
@@ -19,163 +16,85 @@ pub trait Sequencer: Send + Sync {
     fn place(&self, proposed: BytesMut) -> Bytes;
 }
 
-/// A command of an entry.
-#[derive(Clone)]
-pub(crate) enum Command {
-    /// Its bytes, as the log has them.
-    Placed(Bytes),
-    /// Gives its final bytes, once.
-    Proposed(Arc<dyn Fn() -> Bytes + Send + Sync>),
+/// Identifies an entry on all replicas. Ids are ordered as elections order logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LogId {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
 }
 
-impl Command {
-    pub(crate) fn bytes(&self) -> &Bytes {
-        match self {
-            Command::Placed(bytes) => bytes,
-            Command::Proposed(..) => unreachable!("a command is placed when its entry is formed"),
-        }
+pub(crate) fn log_id(term: u64, index: u64) -> LogId {
+    LogId { term, index }
+}
+
+/// The index after an entry, or 0 without one.
+pub(crate) fn index_after(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.index + 1)
+}
+
+impl From<EntryId> for LogId {
+    fn from(id: EntryId) -> LogId {
+        log_id(id.term, id.index)
     }
 }
 
-impl fmt::Debug for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Command::Placed(bytes) => write!(f, "Placed({} bytes)", bytes.len()),
-            Command::Proposed(_) => f.write_str("Proposed"),
-        }
+impl From<LogId> for EntryId {
+    /// A term has one leader at most, so the log stores none.
+    fn from(id: LogId) -> EntryId {
+        EntryId { index: id.index, term: id.term, leader: 0 }
     }
 }
 
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
+/// A configuration, with the entry that has made it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LoggedConfiguration {
+    pub(crate) id: Option<LogId>,
+    pub(crate) members: Configuration,
 }
 
-/// What a command leads to: bytes that the state chooses.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Answer(pub(crate) Bytes);
-
-impl fmt::Display for Answer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
-    }
+/// An entry with the bytes that are stored and sent. They are valid for its kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) id: LogId,
+    pub(crate) kind: EntryKind,
+    pub(crate) data: Bytes,
 }
-
-/// Terms have one leader at most, so a term is enough to name it.
-pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
-pub(crate) type Term = <LeaderId as RaftLeaderId>::Committed;
-
-/// The id of the entry that the leader of a term wrote at an index.
-pub(crate) fn log_id(term: u64, index: u64) -> LogId<Term> {
-    LogId::new(LeaderId::new(term, 0).to_committed(), index)
-}
-
-type Payload = EntryPayload<Command, u64, EmptyNode>;
-type PlainEntry = openraft::Entry<Term, Payload>;
-
-/// An entry whose command gets its final bytes when openraft gives the entry its place.
-#[derive(Clone, Debug)]
-pub(crate) struct Entry(PlainEntry);
 
 impl Entry {
-    /// The bytes of its command. `None` for an entry of Raft's own.
-    pub(crate) fn command(&self) -> Option<Bytes> {
-        self.command_ref().cloned()
-    }
-
-    /// As [`Entry::command`], without the reference count.
-    pub(crate) fn command_ref(&self) -> Option<&Bytes> {
-        match &self.0.payload {
-            EntryPayload::Normal(command) => Some(command.bytes()),
-            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+    /// Validates an entry from the disk or the network.
+    pub(crate) fn parse(id: LogId, kind: EntryKind, data: Bytes) -> io::Result<Entry> {
+        if kind == EntryKind::Configuration {
+            Configuration::decode(&data)?;
         }
-    }
-}
-
-impl fmt::Display for Entry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl RaftEntry for Entry {
-    type CommittedLeaderId = Term;
-    type Payload = Payload;
-
-    fn new(log_id: LogId<Term>, payload: Payload) -> Self {
-        let payload = match payload {
-            EntryPayload::Normal(Command::Proposed(place)) => EntryPayload::Normal(Command::Placed(place())),
-            other => other,
-        };
-        Entry(PlainEntry::new(log_id, payload))
-    }
-
-    fn log_id_parts(&self) -> (&Term, u64) {
-        self.0.log_id_parts()
-    }
-
-    fn set_log_id(&mut self, new: LogId<Term>) {
-        self.0.set_log_id(new);
-    }
-
-    fn get_membership(&self) -> Option<Membership<u64, EmptyNode>> {
-        self.0.payload.get_membership()
-    }
-}
-
-impl StoredEntry for Entry {
-    fn kind(&self) -> EntryKind {
-        self.0.kind()
-    }
-
-    fn encode(&self, out: &mut Vec<u8>) {
-        StoredEntry::encode(&self.0, out);
-    }
-
-    fn decode(log_id: LogId<Term>, kind: EntryKind, bytes: &[u8]) -> io::Result<Self> {
-        <PlainEntry as StoredEntry>::decode(log_id, kind, bytes).map(Entry)
-    }
-}
-
-impl Stored for Command {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Command::Placed(bytes) => out.extend_from_slice(bytes),
-            Command::Proposed(..) => unreachable!("a command is placed when its entry is formed"),
+        if kind == EntryKind::TermStart && !data.is_empty() {
+            let reason = format!("the blank entry {} has {} bytes", id.index, data.len());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
+        Ok(Entry { id, kind, data })
     }
 
-    fn decode(bytes: &[u8]) -> io::Result<Self> {
-        Ok(Command::Placed(Bytes::copy_from_slice(bytes)))
+    pub(crate) fn from_stored(stored: EntryRef<'_>) -> io::Result<Entry> {
+        Entry::parse(stored.id().into(), stored.kind, Bytes::copy_from_slice(stored.command))
     }
-}
 
-/// Hears what has become of a command.
-pub(crate) struct Callback<T>(pub(crate) Box<dyn FnOnce(T) + Send>);
-
-impl<T: 'static> Responder<Types, T> for Callback<T> {
-    fn on_complete(self, result: T) {
-        (self.0)(result);
+    pub(crate) fn to_stored(&self) -> NewEntry<'_> {
+        NewEntry { term: self.id.term, leader: 0, serial: 0, kind: self.kind, command: &self.data }
     }
-}
 
-/// What the logs of a node are made of.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Types;
+    /// `None` for an entry of Raft's own.
+    pub(crate) fn command(&self) -> Option<&Bytes> {
+        (self.kind == EntryKind::Command).then_some(&self.data)
+    }
 
-impl openraft::RaftTypeConfig for Types {
-    type D = Command;
-    type R = Answer;
-    type NodeId = u64;
-    type Node = EmptyNode;
-    type Term = u64;
-    type LeaderId = LeaderId;
-    type Vote = openraft::Vote<LeaderId>;
-    type Payload = Payload;
-    type Entry = Entry;
-    type Responder<T: OptionalSend + 'static> = Callback<T>;
-    type Batch<T: OptionalSend + 'static> = InlineBatch<T>;
-    type AsyncRuntime = super::runtime::Runtime;
-    type ErrorSource = BoxedErrorSource;
+    pub(crate) fn configuration(&self) -> Option<LoggedConfiguration> {
+        (self.kind == EntryKind::Configuration).then(|| LoggedConfiguration {
+            id: Some(self.id),
+            members: Configuration::decode(&self.data).expect("an entry is validated when it is read"),
+        })
+    }
+
+    /// The memory that it takes.
+    pub(crate) fn size(&self) -> usize {
+        size_of::<Entry>() + self.data.len()
+    }
 }

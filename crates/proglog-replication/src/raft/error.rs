@@ -25,12 +25,12 @@ pub enum GroupError {
         /// What is wrong.
         source: io::Error,
     },
-    /// openraft has given up.
+    /// Raft has stopped.
     #[error("{}: {reason}", dir.display())]
     Raft {
         /// The group's directory.
         dir: PathBuf,
-        /// As openraft says it.
+        /// Why it has.
         reason: String,
     },
 }

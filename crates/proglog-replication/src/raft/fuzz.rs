@@ -1,26 +1,19 @@
 //! Fuzz target for Raft messages, checkpoints and the frames between nodes. The first byte selects the parser.
 
-use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
-use lsfs_raft::{EntryKind, SnapshotMeta};
-use openraft::alias::{StoredMembershipOf, VoteOf};
-use openraft::entry::RaftEntry;
-use openraft::impls::EmptyNode;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
-};
-use openraft::vote::{RaftLeaderId, RaftVote};
-use openraft::{EntryPayload, Membership};
+use lsfs_raft::{EntryKind, SnapshotMeta, Vote};
 
-use super::entry::{Command, Entry, LeaderId, Types, log_id};
+use super::configuration::Configuration;
+use super::entry::{Entry, LoggedConfiguration, log_id};
 use super::liveness::busy::decode_notice;
 use super::liveness::pings::Pings;
 use super::recovery::repair::{LostEntries, read_copied};
 use super::state::checkpoint;
 use super::state::machine::{Applied, State};
+use super::state::snapshot::{Snapshot, configuration_of};
+use super::transport::messages::{AppendRequest, AppendResponse, TransferRequest, VoteRequest, VoteResponse};
 use super::transport::wire::{Message, SnapshotPart, TakenPart, decode_append, encode_append};
 use super::written::{WriteError, Written};
 use crate::cluster::fuzz::{check_frame, frame_seeds};
@@ -65,12 +58,12 @@ impl State for OpaqueState {
     }
 }
 
-fn vote() -> VoteOf<Types> {
-    RaftVote::from_leader_id(LeaderId::new(3, 1), true)
+fn vote() -> Vote {
+    Vote { term: 3, candidate: 1, is_committed: true }
 }
 
-fn membership() -> Membership<u64, EmptyNode> {
-    Membership::<u64, EmptyNode>::new_with_defaults(vec![BTreeSet::from([1, 2])], [])
+fn configuration() -> LoggedConfiguration {
+    LoggedConfiguration { id: Some(log_id(2, 4)), members: Configuration::of_voters([1, 2]) }
 }
 
 fn case(seed: &[u8], check: fn(&[u8])) -> Case {
@@ -85,15 +78,14 @@ fn message_case<M: Message>(seed: &M) -> Case {
 }
 
 fn append_case() -> Case {
-    let entry = |index, payload| <Entry as RaftEntry>::new(log_id(3, index), payload);
+    let entry = |index, kind, data: &[u8]| Entry { id: log_id(3, index), kind, data: data.to_vec().into() };
     let entries = vec![
-        entry(5, EntryPayload::Blank),
-        entry(6, EntryPayload::Normal(Command::Placed(Bytes::from("command")))),
-        entry(7, EntryPayload::Membership(membership())),
+        entry(5, EntryKind::TermStart, b""),
+        entry(6, EntryKind::Command, b"command"),
+        entry(7, EntryKind::Configuration, &configuration().members.encode()),
     ];
     let last = Some(log_id(2, 4));
-    let seed =
-        AppendEntriesRequest::<Types> { vote: vote(), prev_log_id: last, leader_commit: last, entries };
+    let seed = AppendRequest { leader: vote(), prev: last, commit: last, entries };
     case(&encode_append(&seed).into_bytes(), |input| {
         let Ok(request) = decode_append(Bytes::copy_from_slice(input)) else { return };
         let encoded = encode_append(&request).into_bytes();
@@ -103,7 +95,7 @@ fn append_case() -> Case {
 
 fn checkpoint_case() -> Case {
     let last = Some(log_id(2, 4));
-    let memberships = vec![StoredMembershipOf::<Types>::new(last, membership())];
+    let memberships = vec![configuration()];
     let seed = Applied { state: OpaqueState(vec![7; 4]), last, memberships };
     case(&checkpoint::encode(&seed), |input| {
         let Ok(applied) = checkpoint::decode::<OpaqueState>(input) else { return };
@@ -120,18 +112,18 @@ fn words(numbers: &[u64]) -> Vec<u8> {
 #[test]
 fn raft_messages_and_frames() {
     let last = Some(log_id(2, 4));
-    let about = SnapshotMeta { last: None, about: vec![7; 4] };
+    let about = Snapshot { last, configuration: configuration(), state: Vec::new() }.meta();
     let [hello, refusal] = frame_seeds();
     let ping = [words(&[1, 2]), vec![1], words(&[7, 3, 5])].concat();
     let copied = [words(&[0, 4, 2]), vec![EntryKind::Command.type_code() as u8, 1, 0, 0, 0, 7]].concat();
     let cases = [
         append_case(),
         checkpoint_case(),
-        message_case(&VoteRequest::<Types>::new(vote(), last)),
-        message_case(&VoteResponse::<Types>::new(vote(), last, true)),
-        message_case(&TransferLeaderRequest::<Types>::new(vote(), 2, last)),
-        message_case::<TransferLeaderResponse<Types>>(&Ok(())),
-        message_case::<StreamAppendResult<Types>>(&Ok(last)),
+        message_case(&VoteRequest { vote: vote(), last, is_transfer: false }),
+        message_case(&VoteResponse { vote: vote(), last, is_granted: true }),
+        message_case(&TransferRequest { leader: vote(), target: 2, last }),
+        message_case(&AppendResponse::Matched(last)),
+        case(&about.about, |input| _ = configuration_of(&SnapshotMeta { last: None, about: input.to_vec() })),
         message_case::<Result<Written, WriteError>>(&Ok(Written { index: 4, answer: Bytes::from("answer") })),
         message_case(&SnapshotPart {
             vote: vote(),

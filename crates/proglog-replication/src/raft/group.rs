@@ -7,20 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt;
 use lsfs_raft::RaftLog;
-use lsfs_raft::openraft::{LogReader, LogStore};
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::storage::RaftLogStorage;
-use openraft::{Config, SnapshotPolicy};
 use proglog_wire::threads::{blocking, lock};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::consensus::{Consensus, Parts};
-use super::entry::{Entry, Sequencer, Types};
+use super::consensus::{Command, Consensus, Surroundings};
+use super::entry::Sequencer;
 use super::error::GroupError;
-use super::lead::wait_for_lead;
 use super::liveness::in_sync::Followers;
 use super::liveness::lease::Liveness;
 use super::liveness::timer::Timer;
@@ -34,38 +28,30 @@ use super::recovery::steward::Steward;
 use super::service::GroupService;
 use super::state::checkpoint::Checkpoint;
 use super::state::files::Opened;
-use super::state::machine::{Machine, STOPPED, Shared, State};
+use super::state::loading::load;
+use super::state::machine::{STOPPED, Shared, State};
 use super::state::stopped::apply_rest;
 use super::state::upkeep::Upkeep;
-use super::store::Store;
-use super::transport::network::{Network, write_at};
-use super::writer::{Writer, Writing};
+use super::transport::network::write_at;
+use super::writer::Writing;
 use super::written::{WriteError, Written};
 use crate::supervisor::Supervisor;
 
-/// openraft waits this long for the answer to a heartbeat, and twice as long for a vote.
-const ANSWER_MS: u64 = 1000;
-/// Its lease is longer than any pause between heartbeats. [`Liveness`] decides in its place.
-const LEASE_MS: u64 = 24 * 60 * 60 * 1000;
 /// A node that has passed a command on waits this long until it has heard of it itself.
 const HEAR_TIME: Duration = Duration::from_secs(5);
 
 /// A replicated log, and the state that its entries lead to.
 pub struct Group<S: State> {
-    pub(super) consensus: Arc<Consensus<S>>,
-    writer: Arc<Writer<S>>,
+    pub(super) consensus: Arc<Consensus>,
     pub(super) followers: Mutex<Followers>,
     /// Members change one after the other.
     pub(super) changing: Arc<tokio::sync::Mutex<()>>,
     log: RaftLog,
-    /// For the newest entries. `None` once the group is stopped, since it keeps files open.
-    reader: Mutex<Option<LogReader<Types>>>,
     shared: Arc<Shared<S>>,
     replication: Option<Replication>,
-    restorer: Arc<Restorer>,
     supervisor: Supervisor,
     pub(super) gate: Arc<Gate>,
-    /// It ends with the group, and so does the timer.
+    /// It ends with the group.
     steward: Mutex<JoinSet<()>>,
     /// `None` once the group is stopped.
     upkeep: Mutex<Option<(oneshot::Sender<()>, JoinHandle<Checkpoint>)>>,
@@ -94,68 +80,20 @@ impl<S: State + Default> Group<S> {
             replication,
             promise: Arc::clone(&promise),
         });
-        let Opened { log, snapshots, mut checkpoint, applied, has_lost_end } = match &opening {
+        let Opened { log, mut checkpoint, applied, has_lost_end } = match &opening {
             Some(opening) => opening.open::<S>().await?,
             None => open_alone(dir, &options).await?,
         };
         let (is_new, base) = (log.next_index()? == 1, applied.state.offsets().start);
-        let (pings, heartbeat_ms) = replication
-            .as_ref()
-            .map(|it| (Arc::clone(&it.local_groups.pings), it.heartbeat_ms.max(1)))
-            .unwrap_or_default();
-        let gate = Gate::new(
-            log.clone(),
-            promise,
-            ledger,
-            Liveness::new(pings, group, Duration::from_millis(heartbeat_ms)),
-        );
-        let config = Config {
-            cluster_name: "proglog".to_string(),
-            // The state says where the log begins: a snapshot is built when that has moved.
-            snapshot_policy: SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: 0,
-            purge_batch_size: 1,
-            enable_tick: false,
-            heartbeat_interval: ANSWER_MS,
-            election_timeout_min: 2 * ANSWER_MS,
-            election_timeout_max: LEASE_MS,
-            // Each start leads in a new term. So what an earlier life wrote is applied when the first entry of the term is.
-            enable_leader_restore: Some(false),
-            // A follower may have lost the end of its log. It gets that again.
-            allow_log_reversion: Some(true),
-            // Nothing records these statistics, and the default reserves 160 KiB for each group.
-            log_stage_capacity: Some(1),
-            ..Config::default()
-        };
-        let config = config.validate().map_err(|error| raft_fault(error.to_string()))?;
         let shared = Arc::new(Shared::new(applied));
         if has_lost_end {
             tracing::error!(dir = %dir.display(), "the end of a log is lost, and no other node has it");
             // The old one knows of entries that others will take the place of.
             checkpoint.save(&log, &shared)?;
         }
-        let machine = Machine { shared: Arc::clone(&shared), snapshots: snapshots.clone(), log: log.clone() };
-        let metrics = Arc::clone(&options.metrics);
-        let mut store = LogStore::new(&log)?.timed(move |time| metrics.sync.record(time));
-        let reader = Mutex::new(Some(store.get_log_reader().await));
-        let others = replication.as_ref().map(|replication| (group, Arc::clone(&replication.peers)));
-        let restorer = Arc::new(Restorer::new(log.clone(), Arc::clone(&shared), others));
-        let store = Store {
-            log: store,
-            restorer: Arc::clone(&restorer),
-            gate: Arc::clone(&gate),
-            offsets_of: S::offsets_of,
-        };
-        let network = Network {
-            peers: replication.as_ref().map(|replication| Arc::clone(&replication.peers)),
-            group,
-            gate: Some(Arc::clone(&gate)),
-        };
-        let parts = Parts { node: node_id, config, network, store, machine };
-        let raft = match parts.start().await {
-            Ok(raft) => raft,
+        let replica = match load(node_id, &log, &shared, &promise).await {
+            Ok(replica) => replica,
             Err(error) => {
-                // openraft has read the log, and may have met damage that nobody knew of.
                 let received_compacted = shared.applied().state.compacted_before();
                 let restored = match &replication {
                     Some(replication) => exchange_lost(&log, received_compacted, replication).await,
@@ -179,8 +117,25 @@ impl<S: State + Default> Group<S> {
                 };
             }
         };
-        let consensus = Consensus::new(raft, parts, options.metrics).await;
-        let writer = Writer::new(Arc::clone(&consensus), Arc::clone(&gate));
+        let peers = replication.as_ref().map(|replication| Arc::clone(&replication.peers));
+        let restorer = Restorer::new(log.clone(), Arc::clone(&shared), Some(group).zip(peers.clone()));
+        let around = Surroundings {
+            machine: shared.clone(),
+            restorer,
+            peers,
+            env: options.env.clone(),
+            metrics: options.metrics,
+        };
+        let (local_groups, heartbeat) = replication
+            .as_ref()
+            .map(|it| (Arc::clone(&it.local_groups), Duration::from_millis(it.heartbeat_ms.max(1))))
+            .unwrap_or_default();
+        let consensus = Consensus::start(replica, &local_groups.drivers, around, |timer| {
+            let liveness = Liveness::new(Arc::clone(&local_groups.pings), group, heartbeat, timer);
+            Gate::new(log.clone(), promise, ledger, liveness)
+        });
+        consensus.set_cache_bytes(options.stream.cache_bytes);
+        let (gate, led) = (Arc::clone(&consensus.gate), consensus.lead_if_alone().await);
         let changing = Arc::<tokio::sync::Mutex<()>>::default();
         let supervisor = Supervisor::default();
         let mut steward = JoinSet::new();
@@ -191,8 +146,6 @@ impl<S: State + Default> Group<S> {
                 shared: Arc::clone(&shared),
                 opened_at: gate.promise.get().next_offset,
                 consensus,
-                writer: Arc::clone(&writer),
-                snapshots,
                 log,
                 changing,
                 receiving: tokio::sync::Mutex::default(),
@@ -214,30 +167,25 @@ impl<S: State + Default> Group<S> {
         let upkeep = Mutex::new(Some((stop_upkeep, upkeep)));
         let group = Group {
             consensus,
-            writer,
             followers: Mutex::default(),
             changing,
             log,
-            reader,
             shared,
             replication,
-            restorer,
             supervisor,
             gate,
             steward: Mutex::new(steward),
             upkeep,
         };
-        if let Some(raft) = group.consensus.running()
-            && let Err(error) = raft.is_initialized().await
-        {
+        if let Err(WriteError::Stopped(reason)) = led {
             // Its files must be free when it is opened again.
             let _known = group.stop().await;
-            return Err(raft_fault(error.to_string()));
+            return Err(raft_fault(reason));
         }
-        if let Some(replication) = &group.replication {
-            let is_first = is_new && replication.begins_with.first() == Some(&node_id);
-            let timer = Timer::new(Arc::clone(&group.consensus), Arc::clone(&group.gate), is_first);
-            lock(&group.steward).spawn(group.supervisor.watch("election timer", timer.run()));
+        if let Some(Replication { group: number, begins_with, .. }) = &group.replication {
+            let first = begins_with.first().copied().filter(|_| is_new);
+            let preferred = local_groups.take_preferred_leader(*number).or(first);
+            group.consensus.set_timer(Some(Timer::new(Arc::clone(&group.gate), preferred)));
         }
         Ok(group)
     }
@@ -266,10 +214,7 @@ impl<S: State> Group<S> {
     /// # Errors
     /// [`WriteError::Stopped`] if it never will.
     pub async fn wait_for_lead(&self) -> Result<(), WriteError> {
-        match self.consensus.running() {
-            Some(raft) => wait_for_lead(raft).await,
-            None => self.consensus.check(),
-        }
+        self.consensus.wait_for_lead().await
     }
 
     /// Puts a command into the log, after those that were put in before. It gets its final bytes from the sequencer, and
@@ -283,7 +228,7 @@ impl<S: State> Group<S> {
         command: BytesMut,
         sequencer: Arc<dyn Sequencer>,
     ) -> Result<Writing<S>, WriteError> {
-        self.writer.begin(term, move || sequencer.place(command)).await
+        Writing::begin(&self.consensus, term, Command::Sequenced(command, sequencer))
     }
 
     /// Writes a command that has its final bytes already, and returns the answer of the state to it. It is durable then,
@@ -310,13 +255,13 @@ impl<S: State> Group<S> {
     /// # Errors
     /// See [`WriteError`].
     pub async fn write_here(&self, command: Bytes) -> Result<Bytes, WriteError> {
-        Ok(self.writer.write(command).await?.answer)
+        Ok(Writing::<S>::write(&self.consensus, command).await?.answer)
     }
 
     /// The same, but only in this term.
     #[doc(hidden)]
     pub async fn write_in(&self, term: u64, command: Bytes) -> Result<(), WriteError> {
-        self.writer.begin(term, move || command).await?.written().await.map(drop)
+        Writing::<S>::begin(&self.consensus, term, Command::Final(command))?.written().await.map(drop)
     }
 
     /// Whether a checkpoint has the applied entries before an index. If not, one is written soon.
@@ -347,14 +292,9 @@ impl<S: State> Group<S> {
             let reason = "the other nodes have gone on without its last entries, or have compacted past them, so it is copied from them";
             return Some(reason.to_string());
         }
-        let mut metrics = self.consensus.metrics();
-        let fatal = metrics.borrow_and_update().running_state.as_ref().err().map(ToString::to_string);
-        // A task that has panicked says nothing more, not even that.
-        let has_ended = matches!(metrics.changed().now_or_never(), Some(Err(_)));
         // Raft hears of a failed compaction or rotation only with the next entry, which may never come.
-        let fatal = fatal.or_else(|| self.log.failure().map(|failure| failure.to_string()));
-        let fatal = fatal.or_else(|| self.supervisor.failure());
-        fatal.or_else(|| has_ended.then(|| "its task has ended".to_string()))
+        let of_log = || self.log.failure().map(|failure| failure.to_string());
+        self.consensus.fault().or_else(of_log).or_else(|| self.supervisor.failure())
     }
 
     /// Puts back the entries that are known to be lost, as other nodes have them. Returns how many these were.
@@ -362,13 +302,13 @@ impl<S: State> Group<S> {
     /// # Errors
     /// If no other node has them now.
     pub async fn restore_lost(&self) -> Result<u64, RepairError> {
-        self.restorer.restore().await
+        self.consensus.around.restorer.restore().await
     }
 
     /// How often other nodes were asked for lost entries since the group was opened.
     #[doc(hidden)]
     pub fn restores(&self) -> u64 {
-        self.restorer.attempts.load(Ordering::SeqCst)
+        self.consensus.around.restorer.attempts.load(Ordering::SeqCst)
     }
 
     /// Looks at the state.
@@ -389,7 +329,7 @@ impl<S: State> Group<S> {
     /// Looks at the state, if an entry of this term is applied already.
     pub fn with_state_of_term<T>(&self, term: u64, look: impl FnOnce(&S) -> T) -> Option<T> {
         let applied = self.shared.applied();
-        applied.last.is_some_and(|last| *last.leader_id == term).then(|| look(&applied.state))
+        applied.last.is_some_and(|last| last.term == term).then(|| look(&applied.state))
     }
 
     /// Index of the next entry to be applied; changes whenever that does.
@@ -401,15 +341,13 @@ impl<S: State> Group<S> {
     #[doc(hidden)]
     pub fn recent(&self, indexes: Range<u64>, enough_bytes: usize) -> Option<Vec<Option<Bytes>>> {
         // The cache counts the memory of entries, which is up to four times that of their commands.
-        let entries =
-            lock(&self.reader).as_ref()?.cached(indexes, enough_bytes.saturating_mul(4).max(4096))?;
-        Some(entries.iter().map(Entry::command).collect())
+        self.consensus.cached_commands(indexes, enough_bytes.saturating_mul(4).max(4096))
     }
 
     /// Sets the memory for the newest entries.
     #[doc(hidden)]
     pub fn set_cache_bytes(&self, bytes: usize) {
-        lock(&self.reader).iter().for_each(|reader| reader.set_cache_bytes(bytes));
+        self.consensus.set_cache_bytes(bytes);
     }
 
     /// The log, for reading.
@@ -428,12 +366,12 @@ impl<S: State> Group<S> {
             local_groups.remove(*group);
         }
         lock(&self.steward).abort_all();
-        lock(&self.reader).take();
+        self.consensus.set_timer(None);
         // It may have ended with its runtime.
         let _ended = stop_upkeep.send(());
         let raft_fault = |reason: String| GroupError::Raft { dir: self.log.dir().to_path_buf(), reason };
         let checkpoint = upkeep.await.map_err(|error| raft_fault(error.to_string()));
-        let ended = self.consensus.stop().await.map_err(|error| raft_fault(error.to_string()));
+        self.consensus.stop().await;
         // Readers that wait for entries should not wait for ever.
         self.shared.progress.send_replace(STOPPED);
         let (log, shared) = (self.log.clone(), Arc::clone(&self.shared));
@@ -448,6 +386,13 @@ impl<S: State> Group<S> {
             log.stop()?;
             closed
         };
-        ended.and(blocking(close).await)
+        blocking(close).await
+    }
+}
+
+impl<S: State> Drop for Group<S> {
+    /// The pings of the node must not vouch for a group that nobody has.
+    fn drop(&mut self) {
+        self.consensus.set_timer(None);
     }
 }

@@ -1,24 +1,24 @@
 //! The replicated logs of this node, for other nodes that ask about them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, StreamExt, stream};
 use proglog_wire::threads::{blocking, lock};
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 
+use super::driver::Drivers;
 use super::liveness::pings::Pings;
 use super::recovery::ledger::Ledger;
 use super::recovery::losses::{Loss, Losses};
 use super::recovery::standing::{Detail, Standing, Standings};
-use super::service::{Append, LocalGroup};
+use super::service::LocalGroup;
 use super::transport::request_kind::RequestKind;
-use super::transport::wire::{self, Malformed, Message};
+use super::transport::wire::Malformed;
 use crate::cluster::{Answers, Frame, Peers, Reply};
 
 /// All logs of a node that take part in a cluster, by their numbers.
@@ -29,6 +29,9 @@ pub struct LocalGroups {
     waiting: Mutex<BTreeMap<u64, Standing>>,
     /// What logs do when they are opened next.
     orders: Mutex<BTreeMap<u64, Order>>,
+    /// Who campaigns first when they are.
+    preferred_leaders: Mutex<BTreeMap<u64, u64>>,
+    pub(super) drivers: Drivers,
     #[doc(hidden)]
     pub ledger: Arc<Ledger>,
     #[doc(hidden)]
@@ -66,6 +69,7 @@ impl LocalGroups {
     #[doc(hidden)]
     pub fn forget(&self, is_gone: impl Fn(u64) -> bool) {
         lock(&self.waiting).retain(|number, _| !is_gone(*number));
+        lock(&self.preferred_leaders).retain(|number, _| !is_gone(*number));
         self.ledger.forget(is_gone, |env, group, term| self.losses.drop_remains(env, group, term, true));
     }
 
@@ -114,10 +118,24 @@ impl LocalGroups {
         lock(&self.orders).remove(&number)
     }
 
+    /// Lets `node` campaign first when this log is opened next, so that no transfer has to follow the election.
+    #[doc(hidden)]
+    pub fn prefer_leader(&self, number: u64, node: u64) {
+        lock(&self.preferred_leaders).insert(number, node);
+    }
+
+    pub(super) fn take_preferred_leader(&self, number: u64) -> Option<u64> {
+        lock(&self.preferred_leaders).remove(&number)
+    }
+
     /// Answers the questions of one connection.
     #[doc(hidden)]
     pub fn session(self: &Arc<Self>) -> Session {
-        Session { groups: Arc::clone(self), appending: BTreeMap::new() }
+        Session {
+            groups: Arc::clone(self),
+            #[cfg(feature = "legacy")]
+            appending: BTreeMap::new(),
+        }
     }
 }
 
@@ -125,7 +143,8 @@ impl LocalGroups {
 pub struct Session {
     groups: Arc<LocalGroups>,
     /// Entries go to each log in their order.
-    appending: BTreeMap<u64, mpsc::UnboundedSender<(Append, Reply)>>,
+    #[cfg(feature = "legacy")]
+    appending: BTreeMap<u64, tokio::sync::mpsc::UnboundedSender<(Bytes, Reply)>>,
 }
 
 impl Answers for Session {
@@ -159,9 +178,25 @@ impl Answers for Session {
             }
             // A log that is not here gives no answer.
             (_, None) => {}
-            (Some(RequestKind::Append | RequestKind::AppendAnew), Some(group)) => {
-                let is_anew = kind == Some(RequestKind::AppendAnew);
-                warn_if_malformed(code, number, self.append(group, number, is_anew, body, reply));
+            (Some(kind), Some(group)) if kind.is_step() => {
+                #[cfg(feature = "legacy")]
+                if let RequestKind::Append | RequestKind::AppendAnew = kind {
+                    if kind == RequestKind::AppendAnew
+                        && let Some(stream) = Arc::clone(&group).stream()
+                    {
+                        let groups = lock(&self.groups.groups);
+                        if self.appending.len() > groups.len() {
+                            self.appending.retain(|number, _| groups.contains_key(number));
+                        }
+                        self.appending.insert(number, stream);
+                    }
+                    if let Some(stream) = self.appending.get(&number) {
+                        // If the last ones were refused, so are these.
+                        let _refused = stream.send((body, reply));
+                        return std::future::ready(()).boxed();
+                    }
+                }
+                warn_if_malformed(code, number, group.step(kind, body, reply));
             }
             (_, Some(group)) => {
                 tokio::spawn(async move {
@@ -178,54 +213,6 @@ impl Answers for Session {
 fn warn_if_malformed(kind: u8, group: u64, taken: Result<(), Malformed>) {
     if let Err(error) = taken {
         tracing::warn!(kind, group, %error, "another node asks what nobody understands");
-    }
-}
-
-impl Session {
-    fn append(
-        &mut self,
-        group: Arc<dyn LocalGroup>,
-        number: u64,
-        is_anew: bool,
-        body: Bytes,
-        reply: Reply,
-    ) -> Result<(), Malformed> {
-        let request = wire::decode_append(body)?;
-        if is_anew {
-            let (requests, receiver) = mpsc::unbounded_channel();
-            let groups = lock(&self.groups.groups);
-            if self.appending.len() > groups.len() {
-                self.appending.retain(|number, _| groups.contains_key(number));
-            }
-            self.appending.insert(number, requests);
-            tokio::spawn(take_entries(group, receiver));
-        }
-        if let Some(requests) = self.appending.get(&number) {
-            // If the last ones were refused, so are these.
-            let _refused = requests.send((request, reply));
-        }
-        Ok(())
-    }
-}
-
-/// Passes entries on, and answers as they are durable.
-async fn take_entries(group: Arc<dyn LocalGroup>, requests: mpsc::UnboundedReceiver<(Append, Reply)>) {
-    let replies = Arc::new(Mutex::new(VecDeque::new()));
-    // The requests outlive the results if the log fails. The leader must hear then that no answer comes.
-    let waiting = Arc::downgrade(&replies);
-    let requests = stream::unfold((requests, waiting), async |(mut requests, waiting)| {
-        let (request, reply) = requests.recv().await?;
-        lock(&*waiting.upgrade()?).push_back(reply);
-        Some((request, (requests, waiting)))
-    });
-    let mut results = group.append(requests.boxed());
-    // The log may be deleted while nobody sends anything. Its files are closed then.
-    drop(group);
-    while let Some(result) = results.next().await {
-        let reply = lock(&replies).pop_front();
-        if let Some(reply) = reply {
-            reply.send(result.encode());
-        }
     }
 }
 

@@ -1,7 +1,9 @@
-//! Replicated logs: the only place that knows openraft.
+//! Replicated logs.
 //!
 //! A [`Group`] is a Raft log on the disk and a [`State`] that its entries lead to. A writer gets the entry's
 //! answer when the entry is committed and applied.
+//!
+//! `replica` is Raft without I/O, `consensus` connects it to the disk and the network, and one `driver` runs all groups of a thread.
 //!
 //! A replica notes each `promise` outside its log. `opening` compares the two, the `gate` keeps a replica from acting on a log that
 //! may have less, and the `steward` asks the others until it may. What nobody has any more is named in `losses`.
@@ -9,28 +11,32 @@
 //! No log ticks while all is well: the `pings` of nodes stand in for its heartbeats. `liveness` says whom a replica has heard, and its
 //! `timer` sends heartbeats and begins elections when that is not enough.
 //!
-//! **Invariants.** A command gets its final bytes where openraft forms the entry, in the order of the log
+//! **Invariants.** A command gets its final bytes when its entry is appended, in the order of the log
 //! ([`Sequencer`]). A checkpoint never says more than is durable in the log.
 
+#![cfg_attr(feature = "legacy", allow(unreachable_pub, reason = "`legacy` wraps the group"))]
+
+mod configuration;
 mod consensus;
 mod deadline;
+mod driver;
 mod entry;
 mod error;
 #[cfg(test)]
 mod fuzz;
 mod group;
-mod lead;
+#[cfg(feature = "legacy")]
+mod legacy;
 mod liveness;
 mod local_groups;
 mod membership;
 mod options;
 mod planted;
+mod random;
 mod recovery;
-mod runtime;
+mod replica;
 mod service;
-mod solo;
 mod state;
-mod store;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -40,7 +46,10 @@ mod written;
 pub use deadline::{deadline_after, waiting_until};
 pub use entry::Sequencer;
 pub use error::GroupError;
+#[cfg(not(feature = "legacy"))]
 pub use group::Group;
+#[cfg(feature = "legacy")]
+pub use legacy::switch::{Group, USES_OPENRAFT, Writing};
 pub use liveness::in_sync::LAG_TIME_MAX;
 pub use local_groups::LocalGroups;
 pub use local_groups::Order;
@@ -50,6 +59,8 @@ pub use options::{GroupOptions, Replication};
 pub use planted::Bug;
 #[cfg(feature = "testing")]
 pub use planted::PLANTED;
+#[cfg(feature = "testing")]
+pub use random::simulate;
 pub use recovery::leap::leap_from;
 pub use recovery::ledger::{
     PROMISES_DIR, SAVED_DIR, Ticks, has_exact_promise, promised_ends, promised_groups,
@@ -63,8 +74,6 @@ pub use recovery::rescue::rescue;
 pub use recovery::rescue::{drop_promises, go_on_alone, note_rescue_loss};
 pub use recovery::salvage::{LogFragment, SalvagedLog};
 pub use recovery::standing::{HEALING_LEVEL, Standings};
-#[cfg(feature = "testing")]
-pub use runtime::simulate;
 pub use service::CHANGE_TIME;
 pub use state::checkpoint::CHECKPOINT_DIR;
 #[cfg(feature = "testing")]
@@ -73,5 +82,6 @@ pub use state::machine::unreadable;
 pub use state::machine::{STOPPED, State};
 pub use state::stopped::{final_state, truncate, visit_states};
 pub use transport::network::write_at;
+#[cfg(not(feature = "legacy"))]
 pub use writer::Writing;
 pub use written::WriteError;

@@ -1,4 +1,4 @@
-//! Each rule of healing and of transactions can be switched off in a simulation, to show that it notices. No other build has the switches.
+//! Each rule of Raft, of healing and of transactions can be switched off in a simulation, to show that it notices. No other build has the switches.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
@@ -44,20 +44,30 @@ pub enum Bug {
     KeepsRestoredLog,
     /// A restored replica fills the holes of a compacted log.
     HealsFromRestoredLog,
+    /// A configuration counts only once it is applied.
+    UsesAppliedMembers,
+    /// A configuration still counts after its entry is truncated.
+    KeepsTruncatedMembers,
+    /// A leader changes the members before it has committed an entry of its term.
+    ReconfiguresBeforeCommit,
+    /// A replica votes in a term in which it has abstained.
+    FreesVoteForNobody,
+    /// A response or a request for votes leaves before the replica's writes are durable.
+    RespondsBeforeSync,
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 thread_local! {
     pub static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
 impl Bug {
-    #[cfg(feature = "testing")]
+    #[cfg(any(test, feature = "testing"))]
     pub fn is_planted(self) -> bool {
         PLANTED.get() == Some(self)
     }
 
-    #[cfg(not(feature = "testing"))]
+    #[cfg(not(any(test, feature = "testing")))]
     pub const fn is_planted(self) -> bool {
         false
     }

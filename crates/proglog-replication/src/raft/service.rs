@@ -6,41 +6,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream as Requests};
-use futures_util::{FutureExt, StreamExt};
-use lsfs_raft::RaftLog;
-use lsfs_raft::openraft::{SnapshotData, SnapshotStore, SnapshotWriter};
-use openraft::ChangeMembers;
-use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join};
+use lsfs_raft::{RaftLog, SnapshotWriter};
 use proglog_wire::threads::blocking;
 use tokio::time::timeout;
 
 use super::consensus::Consensus;
-use super::entry::{Types, log_id};
+use super::entry::LogId;
 use super::planted::Bug;
 use super::recovery::gate::Gate;
 use super::recovery::ledger::Ledger;
 use super::recovery::repair::{LostEntries, compacted_before, copy_entries};
 use super::recovery::standing::{Detail, Standing};
 use super::state::machine::{Shared, State};
+use super::state::snapshot::configuration_of;
 use super::transport::request_kind::RequestKind;
 use super::transport::wire::{self, Malformed, Message, SnapshotPart, TakenPart};
-use super::writer::Writer;
-
-pub(crate) type Append = AppendEntriesRequest<Types>;
+use super::writer::Writing;
+use crate::cluster::Reply;
 
 /// A change of members that takes longer waits for nodes that have gone. A later leader ends it.
 pub const CHANGE_TIME: Duration = Duration::from_secs(5);
 
 /// A log of this node, whatever its state is.
 pub(crate) trait LocalGroup: Send + Sync {
-    /// Takes entries. The results come in the order of the requests, and end with the first refusal.
-    fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>>;
+    /// Takes a request that steps Raft, without waiting, so that appends keep their order.
+    fn step(self: Arc<Self>, _kind: RequestKind, _body: Bytes, _reply: Reply) -> Result<(), Malformed> {
+        Ok(())
+    }
+    /// Begins a stream of appends, if openraft runs the log.
+    #[cfg(feature = "legacy")]
+    fn stream(self: Arc<Self>) -> Option<tokio::sync::mpsc::UnboundedSender<(Bytes, Reply)>> {
+        None
+    }
     /// How it stands, if it runs.
     fn standing(&self, _detail: Detail) -> BoxFuture<'_, Option<Standing>> {
         std::future::ready(None).boxed()
@@ -55,17 +54,15 @@ pub(crate) trait LocalGroup: Send + Sync {
 
 /// Answers for a log that runs.
 pub(crate) struct GroupService<S: State> {
-    pub(crate) consensus: Arc<Consensus<S>>,
-    pub(crate) writer: Arc<Writer<S>>,
-    pub(crate) snapshots: SnapshotStore<Types>,
+    pub(crate) consensus: Arc<Consensus>,
     pub(crate) log: RaftLog,
     pub(crate) gate: Arc<Gate>,
     pub(crate) shared: Arc<Shared<S>>,
     /// The offset after the last record when the log was opened.
     pub(crate) opened_at: u64,
     pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
-    /// The snapshot that is on its way to this node, and what openraft is told of it.
-    pub(crate) receiving: tokio::sync::Mutex<Option<(SnapshotMetaOf<Types>, SnapshotWriter)>>,
+    /// The snapshot that is on its way to this node.
+    pub(crate) receiving: tokio::sync::Mutex<Option<Box<SnapshotWriter>>>,
 }
 
 impl<S: State> LocalGroup for GroupService<S> {
@@ -73,17 +70,15 @@ impl<S: State> LocalGroup for GroupService<S> {
         self.look_at_itself(detail).boxed()
     }
 
-    fn append(&self, requests: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
-        let gate = Arc::downgrade(&self.gate);
-        let requests = requests.take_while(move |request| {
-            std::future::ready(gate.upgrade().is_some_and(|gate| gate.may_append(request)))
-        });
-        let consensus = Arc::clone(&self.consensus);
-        let results = async move {
-            let Ok(raft) = consensus.raft().await else { return stream::empty().boxed() };
-            raft.stream_append(requests).filter_map(|result| std::future::ready(result.ok())).boxed()
-        };
-        results.flatten_stream().boxed()
+    fn step(self: Arc<Self>, kind: RequestKind, body: Bytes, reply: Reply) -> Result<(), Malformed> {
+        match kind {
+            RequestKind::Vote | RequestKind::PreVote => {
+                self.consensus.take_vote(kind, Message::decode(body)?, reply)
+            }
+            RequestKind::Transfer => self.consensus.take_transfer(Message::decode(body)?, reply),
+            _ => self.consensus.take_append(wire::decode_append(body)?, reply),
+        }
+        Ok(())
     }
 
     fn answer(
@@ -94,45 +89,9 @@ impl<S: State> LocalGroup for GroupService<S> {
         async move {
             let kind = kind.ok_or(Malformed)?;
             Ok(match kind {
-                RequestKind::Heartbeat => {
-                    let request = wire::decode_append(body)?;
-                    let before = request.prev_log_id;
-                    if !request.entries.is_empty() {
-                        return Err(Malformed);
-                    }
-                    if !self.gate.may_append(&request) {
-                        return Ok(None);
-                    }
-                    let Ok(raft) = self.consensus.raft().await else { return Ok(None) };
-                    let response = raft.append_entries(request).await.ok();
-                    response.map(|response| response.into_stream_result(before, before).encode())
+                RequestKind::Write if S::takes(&body) => {
+                    Some(Writing::<S>::write(&self.consensus, body).await.encode())
                 }
-                RequestKind::Vote | RequestKind::PreVote => {
-                    let request = Message::decode(body)?;
-                    if !self.gate.may_vote_for(&request) {
-                        return Ok(None);
-                    }
-                    let response = self.vote(request, kind == RequestKind::PreVote).await;
-                    if let Some(granted) = response
-                        .as_ref()
-                        .filter(|response| kind == RequestKind::Vote && response.vote_granted)
-                    {
-                        let is_saved =
-                            || self.log.term().ok().is_none_or(|saved| saved >= granted.vote.leader_id.term);
-                        debug_assert!(is_saved(), "a vote is granted before it is durable");
-                    }
-                    response.map(|response| response.encode())
-                }
-                RequestKind::Transfer => {
-                    let request = TransferLeaderRequest::<Types>::decode(body)?;
-                    if request.to_node_id() == &self.consensus.node && !self.gate.may_stand() {
-                        return Ok(None);
-                    }
-                    let Ok(raft) = self.consensus.raft().await else { return Ok(None) };
-                    let handled = raft.handle_transfer_leader(request).await;
-                    handled.ok().map(|response| response.encode())
-                }
-                RequestKind::Write if S::takes(&body) => Some(self.writer.write(body).await.encode()),
                 RequestKind::Entries => self.entries(LostEntries::decode(body)?).await,
                 RequestKind::Readmit => {
                     let mut body = body;
@@ -142,14 +101,11 @@ impl<S: State> LocalGroup for GroupService<S> {
                     } else {
                         self.commit_without_caller().await
                     };
-                    last.map(|last| [last.index, *last.leader_id].map(u64::to_le_bytes).concat().into())
+                    last.map(|last| [last.index, last.term].map(u64::to_le_bytes).concat().into())
                 }
                 RequestKind::Snapshot => {
                     let part = SnapshotPart::decode(body)?;
-                    if !self
-                        .gate
-                        .may_follow(part.vote, part.about.last.map(|last| log_id(last.term, last.index)))
-                    {
+                    if !self.gate.may_follow(part.vote, part.about.last.map(LogId::from)) {
                         return Ok(None);
                     }
                     let taken = self.take_part(part).await;
@@ -158,13 +114,8 @@ impl<S: State> LocalGroup for GroupService<S> {
                     };
                     taken.inspect_err(warn).ok().map(|taken| taken.encode())
                 }
-                // An invalid command, or a request that the session answers itself.
-                RequestKind::Write
-                | RequestKind::Append
-                | RequestKind::AppendAnew
-                | RequestKind::Standing
-                | RequestKind::Ping
-                | RequestKind::Busy => return Err(Malformed),
+                // An invalid command, or a request that takes another way.
+                _ => return Err(Malformed),
             })
         }
         .boxed()
@@ -172,46 +123,12 @@ impl<S: State> LocalGroup for GroupService<S> {
 }
 
 impl<S: State> GroupService<S> {
-    /// Answers a candidate. openraft's lease never ends by itself, so it is decided here whether there is a leader.
-    async fn vote(&self, mut request: VoteRequest<Types>, is_pre_vote: bool) -> Option<VoteResponse<Types>> {
-        let raft = self.consensus.raft().await.ok()?;
-        let (vote, last) =
-            raft.with_raft_state(|state| *state.vote_ref()).await.ok().zip(self.log.last_id().ok())?;
-        let (liveness, last) = (&self.gate.liveness, last.map(|id| log_id(id.term, id.index)));
-        let has_leader = match self.gate.leader_after(vote.leader_id.term.saturating_sub(1)) {
-            _ if self.consensus.leading_term().is_ok() => {
-                liveness.has_lease(&raft.metrics().borrow_watched())
-            }
-            // Less patient than with its own candidacy: the candidate may have noticed the silence first.
-            Some(leader) => {
-                leader.0 != request.vote.leader_id.voted_for
-                    && liveness.patience_with(leader).is_some_and(|it| it.since.elapsed() < it.time * 2 / 3)
-            }
-            None => false,
-        };
-        if has_leader && !request.leadership_transfer {
-            return Some(VoteResponse::new(vote, last, false));
-        }
-        if is_pre_vote {
-            let can_win = request.last_log_id >= last;
-            liveness.alert(|notes| notes.candidate_can_win = Some(can_win));
-            return Some(VoteResponse::new(vote, last, can_win && request.vote >= vote));
-        }
-        request.leadership_transfer = true;
-        raft.vote(request).await.ok()
-    }
-
     /// How this replica stands, once its writes of this moment are durable: the one that asks may have acknowledged them already.
     async fn look_at_itself(&self, detail: Detail) -> Option<Standing> {
-        // Raft answers after the entries that it has sent are handed to the log.
-        let voters = match self.consensus.running() {
-            Some(raft) => raft
-                .with_raft_state(|state| state.membership_state.effective().get_joint_config().clone())
-                .await
-                .ok(),
-            None => self.consensus.check().ok().map(|()| vec![BTreeSet::from([self.consensus.node])]),
-        };
-        timeout(CHANGE_TIME, self.gate.promise.written()).await.ok()?;
+        let voters = self.consensus.read(|replica| replica.members().voter_sets.clone());
+        let synced =
+            timeout(CHANGE_TIME, join(self.consensus.sync(), self.gate.promise.written())).await.ok()?.0;
+        let voters = synced.ok().map(|()| voters);
         let of_log = match detail {
             Detail::Promises => Standing { promised: self.gate.promise.get(), ..Standing::default() },
             Detail::Compaction => {
@@ -248,63 +165,57 @@ impl<S: State> GroupService<S> {
 
     /// Commits an entry that changes nothing, while the member that asks takes none. So this leader has all that the member may have
     /// acknowledged, and nobody that it may have voted for can still win.
-    async fn commit_without_caller(&self) -> Option<LogIdOf<Types>> {
-        let raft = self.consensus.raft().await.ok()?;
+    async fn commit_without_caller(&self) -> Option<LogId> {
         self.consensus.confirm_lead().await.ok()?;
         let _turn = self.changing.lock().await;
-        let same = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
-        Some(timeout(CHANGE_TIME, same).await.ok()?.ok()?.log_id)
+        timeout(CHANGE_TIME, self.consensus.reconfigure(|_, _| {})).await.ok()?.ok()
     }
 
     /// Leaves a member of an older release out, which comes back as a new one. Returns the last entry of the log once that is so.
-    async fn readmit(&self, node: u64) -> Option<LogIdOf<Types>> {
+    async fn readmit(&self, node: u64) -> Option<LogId> {
         // A leader that others have replaced does not know who counts on that node.
-        let raft = self.consensus.raft().await.ok()?;
         self.consensus.confirm_lead().await.ok()?;
         let _turn = self.changing.lock().await;
-        let (committed, others, is_voter, has_something) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
+        let (committed, mut others, has_something, heard) = self.consensus.read(|replica| {
             // Before that, a leader does not know all changes of members.
-            let committed = metrics.last_applied.filter(|last| *last.leader_id == metrics.current_term)?;
-            let mut others: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-            let is_voter = others.remove(&node);
-            let copied = metrics.replication.as_ref().and_then(|copied| copied.get(&node));
-            (committed, others, is_voter, copied.is_some_and(Option::is_some))
-        };
+            let committed =
+                replica.log().id_before(replica.committed()).filter(|_| replica.is_established())?;
+            let voters: BTreeSet<u64> = replica.members().voters().collect();
+            Some((committed, voters, replica.matched(node).is_some(), self.gate.liveness.heard(replica)))
+        })?;
+        let is_voter = others.remove(&node);
         if !is_voter && !has_something {
             // It is new, and nobody has counted on it.
             return Some(committed);
         }
-        let heard = self.gate.liveness.heard(&raft.metrics().borrow_watched());
         let there = others.iter().filter(|other| heard.contains(other) || *other == &self.consensus.node);
         if there.count() <= others.len().div_ceil(2) {
             // They could not go on without it.
             return None;
         }
         // Wholly, and at once: what it had is not what it will have.
-        let (gone, keeps) = match is_voter {
-            true => (ChangeMembers::RemoveVoters(BTreeSet::from([node])), false),
-            false => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
-        };
-        let changed = timeout(CHANGE_TIME, raft.change_membership(gone, keeps)).await;
-        let changed = changed.ok()?.ok()?;
+        let removed = self.consensus.reconfigure(|voters, nodes| {
+            voters.remove(&node);
+            nodes.remove(&node);
+        });
+        let last = timeout(CHANGE_TIME, removed).await.ok()?.ok()?;
         tracing::warn!(
             node,
             "a node may have forgotten what it has promised, and comes back as a new member"
         );
-        Some(changed.log_id)
+        Some(last)
     }
 
     /// Takes a piece of a snapshot.
     async fn take_part(&self, part: SnapshotPart) -> io::Result<TakenPart> {
         let SnapshotPart { vote, about, offset, is_last, bytes } = part;
         let mut receiving = self.receiving.lock().await;
-        let (meta, mut writer) = match receiving.take().filter(|(_, writer)| *writer.meta() == about) {
-            Some(known) => known,
+        let mut writer = match receiving.take().filter(|writer| *writer.meta() == about) {
+            Some(known) => *known,
             None => {
-                let snapshots = self.snapshots.clone();
-                blocking(move || snapshots.receive_described(about)).await?
+                configuration_of(&about)?;
+                let log = self.log.clone();
+                blocking(move || log.receive_snapshot(about)).await.map_err(io::Error::other)?
             }
         };
         let is_next = offset == writer.position();
@@ -315,47 +226,10 @@ impl<S: State> GroupService<S> {
         }
         if !is_next || !is_last {
             let next = writer.position();
-            *receiving = Some((meta, writer));
+            *receiving = Some(Box::new(writer));
             return Ok(TakenPart::Next(next));
         }
-        self.drop_entries_against(&meta, vote).await?;
-        let snapshot = SnapshotOf::<Types, _> { meta, snapshot: Box::new(SnapshotData::Received(writer)) };
-        let installed = self
-            .consensus
-            .raft()
-            .await
-            .map_err(io::Error::other)?
-            .install_full_snapshot(vote, snapshot)
-            .await;
-        installed.map(|response| TakenPart::Installed(response.vote)).map_err(io::Error::other)
-    }
-
-    /// Removes entries that lie before the end of a snapshot and have a later term, and so were never committed. openraft looks for them
-    /// only in a log that reaches the snapshot's end, and takes a shorter one that has them for the newer of both.
-    async fn drop_entries_against(
-        &self,
-        meta: &SnapshotMetaOf<Types>,
-        vote: VoteOf<Types>,
-    ) -> io::Result<()> {
-        let Some(last) = meta.last_log_id else { return Ok(()) };
-        let is_later = |index: &u64| {
-            self.log.id_of(*index).is_ok_and(|id| id.is_some_and(|id| id.term > *last.leader_id))
-        };
-        let end = self.log.next_index().map_err(io::Error::other)?.min(last.index);
-        if let Some(first) = (0..end).rev().take_while(is_later).last() {
-            // openraft cuts the log where it differs from what a leader says.
-            let prev_log_id = Some(log_id(*last.leader_id, first));
-            let request =
-                AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
-            self.consensus
-                .raft()
-                .await
-                .map_err(io::Error::other)?
-                .append_entries(request)
-                .await
-                .map_err(io::Error::other)?;
-        }
-        Ok(())
+        self.consensus.take_snapshot(vote, Box::new(writer)).await.map(TakenPart::Installed)
     }
 }
 
@@ -367,10 +241,6 @@ pub(crate) struct DamagedLog {
 }
 
 impl LocalGroup for DamagedLog {
-    fn append(&self, _: Requests<'static, Append>) -> Requests<'static, StreamAppendResult<Types>> {
-        stream::empty().boxed()
-    }
-
     fn answer(
         self: Arc<Self>,
         kind: Option<RequestKind>,

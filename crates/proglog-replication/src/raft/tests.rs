@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use lsfs::io::{DiskFault, FaultKind, SimDisk};
 use lsfs::{Env, StreamOptions};
 use lsfs_raft::{EntryKind, LogOptions, NewEntry, RaftLog};
 use proglog_wire::socket::BoxStream;
@@ -14,9 +15,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
+use super::group::Group;
 use super::recovery::rescue::put_members;
 use super::state::machine::{Applied, STOPPED, Shared};
-use super::{Group, GroupError, GroupOptions, LocalGroups, Replication, State, WriteError};
+use super::{GroupError, GroupOptions, LocalGroups, Replication, State, WriteError};
 use crate::cluster::memory::Memory;
 use crate::cluster::{Contact, Net, Peers, Tcp, serve};
 
@@ -287,7 +289,8 @@ async fn who_was_away_for_long_gets_a_snapshot_first() {
     let all = words_with(&nodes[0], &last).await;
     assert_eq!(words_with(&nodes[2], &last).await.words.len(), all.words.len());
     assert!(nodes[2].group.log().first_index().unwrap() > Some(20));
-    let has_noted_progress = |node: &Node| node.group.gate.snapshots_sent.lock().unwrap().contains_key(&3);
+    let has_noted_progress =
+        |node: &Node| node.group.consensus.snapshots_sent.lock().unwrap().contains_key(&3);
     assert!(nodes.iter().any(has_noted_progress));
     stop_all(nodes).await;
 }
@@ -348,7 +351,7 @@ async fn a_damaged_survivor_is_rescued_with_what_verifies() {
         assert!(damage(&dir.join("entries"), b"word 15 "));
         let env = Env::default();
         let log = RaftLog::open(&dir, LogOptions { first_index: 0, ..LogOptions::default() }).unwrap();
-        super::recovery::rescue(&env, &log, 2, next).unwrap();
+        super::rescue(&env, &log, 2, next).unwrap();
         log.stop().unwrap();
 
         let rescued = open(place, temporary.path(), 2).await;
@@ -435,4 +438,26 @@ fn an_entry_that_is_applied_late_does_not_undo_a_stop() {
     assert_eq!(shared.progress.send_replace(STOPPED), 7);
     shared.advance(8);
     assert_eq!(*shared.progress.borrow(), STOPPED);
+}
+
+#[tokio::test]
+async fn a_failed_write_or_a_panic_of_the_state_stops_the_log_for_good() {
+    for word in ["fails", "panic"] {
+        let disk = SimDisk::new(1);
+        let env = Env { disk: Arc::new(disk.clone()), ..Env::default() };
+        let options =
+            GroupOptions { env, node_id: 1, stream: StreamOptions::default(), metrics: Arc::default() };
+        let group = Group::<Words>::open("/log".as_ref(), options, None).await.unwrap();
+        group.write("kept".into()).await.unwrap();
+        if word == "fails" {
+            disk.inject(DiskFault::nth(0, "", FaultKind::Eio).forever());
+        }
+        for word in [word, "later"] {
+            let written = group.write(word.into()).await;
+            assert!(matches!(written, Err(WriteError::Stopped(_))), "{word}: {written:?}");
+        }
+        assert!(group.fault().is_some() && group.confirm_lead().await.is_err());
+        assert_eq!(group.with_state(|state| state.words.clone()), ["kept"]);
+        let _failed = group.stop().await;
+    }
 }

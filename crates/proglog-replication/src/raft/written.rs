@@ -1,9 +1,6 @@
 //! What becomes of a write, on this node or at the leader.
 
 use bytes::Bytes;
-use openraft::errors::Fatal;
-
-use super::entry::Types;
 
 /// A command that is in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,10 +25,4 @@ pub enum WriteError {
     /// The log has stopped on this node. The command may be in it or not.
     #[error("the log has stopped: {0}")]
     Stopped(String),
-}
-
-impl WriteError {
-    pub(super) fn stopped(fatal: &Fatal<Types>) -> WriteError {
-        WriteError::Stopped(fatal.to_string())
-    }
 }

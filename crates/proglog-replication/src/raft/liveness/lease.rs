@@ -2,18 +2,17 @@
 //!
 //! No promise rests on this: terms and majorities decide what is written, and `confirm_lead` asks a majority each time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
 use std::time::Duration;
 
-use openraft::RaftMetrics;
 use proglog_wire::threads::lock;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::pings::{Leader, Pings, SILENCE, Seen};
-use crate::raft::entry::Types;
 use crate::raft::planted::Bug;
+use crate::raft::replica::Replica;
 
 /// A member that was not heard of for this long, or so many heartbeats if it sends no pings, is no successor.
 pub(crate) const HEARD_WITHIN: Duration = Duration::from_secs(1);
@@ -25,7 +24,7 @@ pub(crate) struct Liveness {
     /// The pace of heartbeats with nodes that send no pings.
     pub(crate) heartbeat: Duration,
     /// Wakes the timer.
-    pub(crate) timer: Arc<Notify>,
+    pub(crate) timer: Waker,
     pub(crate) notes: Mutex<Notes>,
 }
 
@@ -37,10 +36,6 @@ pub(crate) struct Notes {
     pub(crate) is_followed: bool,
     /// When a leader has last called.
     pub(crate) called_at: Option<Instant>,
-    /// When each member may last have missed what is committed.
-    pub(crate) missed_at: BTreeMap<u64, Instant>,
-    /// The term in which it has begun to hand over. It takes no writes in that any more.
-    pub(crate) left_term: Option<u64>,
     /// Whether the log of the last candidate that has asked was long enough.
     pub(crate) candidate_can_win: Option<bool>,
 }
@@ -54,31 +49,24 @@ pub(crate) struct Patience {
 }
 
 /// How long ago the last request was sent that a member has answered.
-pub(crate) fn answer_age(metrics: &RaftMetrics<Types>, node: u64) -> Option<Duration> {
-    metrics.heartbeat.as_ref()?.get(&node)?.map(|at| openraft::Instant::elapsed(&*at))
+pub(crate) fn answer_age(replica: &Replica, node: u64) -> Option<Duration> {
+    replica.acked_at(node).map(|sent_at| sent_at.elapsed())
 }
 
 /// Whether something is so for most voters, and during a change for most of the old and of the new ones.
-pub(crate) fn most_voters(metrics: &RaftMetrics<Types>, is_so: impl Fn(u64) -> bool) -> bool {
-    let are_most = |voters: &BTreeSet<u64>| {
-        voters.iter().filter(|node| **node == metrics.id || is_so(**node)).count() > voters.len() / 2
-    };
-    metrics.membership_config.membership().get_joint_config().iter().all(are_most)
+pub(crate) fn most_voters(replica: &Replica, is_so: impl Fn(u64) -> bool) -> bool {
+    replica.members().is_quorum(|node| node == replica.node() || is_so(node))
 }
 
 impl Liveness {
-    pub(crate) fn new(pings: Arc<Pings>, group: u64, heartbeat: Duration) -> Liveness {
-        Liveness { pings, group, heartbeat, timer: Arc::default(), notes: Mutex::default() }
+    pub(crate) fn new(pings: Arc<Pings>, group: u64, heartbeat: Duration, timer: Waker) -> Liveness {
+        Liveness { pings, group, heartbeat, timer, notes: Mutex::default() }
     }
 
     /// Notes something for the timer, and wakes it.
     pub(crate) fn alert(&self, note: impl FnOnce(&mut Notes)) {
         note(&mut lock(&self.notes));
-        self.timer.notify_one();
-    }
-
-    pub(crate) fn note_miss(&self, node: u64) {
-        self.alert(|notes| notes.missed_at.extend([(node, Instant::now())]));
+        self.timer.wake_by_ref();
     }
 
     /// What the pings of a node say. They do not count if they have ended well before its last message: it may run an older release now.
@@ -109,8 +97,8 @@ impl Liveness {
     }
 
     /// Whether a member has followed this leader within a time, or three heartbeats if only those can show it.
-    fn has_heard(&self, metrics: &RaftMetrics<Types>, node: u64, time: Duration) -> bool {
-        let (own, age) = (Some((metrics.id, metrics.current_term)), answer_age(metrics, node));
+    fn has_heard(&self, replica: &Replica, node: u64, time: Duration) -> bool {
+        let (own, age) = (Some((replica.node(), replica.term())), answer_age(replica, node));
         let is_told = lock(&self.notes).follows == own;
         match self.seen(node, age) {
             Some(seen)
@@ -124,20 +112,20 @@ impl Liveness {
     }
 
     /// The other members that have followed this leader lately.
-    pub(crate) fn heard(&self, metrics: &RaftMetrics<Types>) -> BTreeSet<u64> {
-        let members = metrics.heartbeat.iter().flatten().map(|(node, _)| *node);
-        members.filter(|node| self.has_heard(metrics, *node, HEARD_WITHIN)).collect()
+    pub(crate) fn heard(&self, replica: &Replica) -> BTreeSet<u64> {
+        let members = replica.members().nodes.iter().copied().filter(|_| replica.is_leader());
+        members.filter(|node| self.has_heard(replica, *node, HEARD_WITHIN)).collect()
     }
 
     /// Whether most voters have followed this leader no longer ago.
-    pub(crate) fn is_heard_within(&self, metrics: &RaftMetrics<Types>, time: Duration) -> bool {
-        metrics.membership_config.voter_ids().count() == 1
-            || metrics.heartbeat.is_some() && most_voters(metrics, |node| self.has_heard(metrics, node, time))
+    pub(crate) fn is_heard_within(&self, replica: &Replica, time: Duration) -> bool {
+        replica.members().voters().eq([replica.node()])
+            || replica.is_leader() && most_voters(replica, |node| self.has_heard(replica, node, time))
     }
 
     /// Whether this leader has reason to think that the others will take its entries.
-    pub(crate) fn has_lease(&self, metrics: &RaftMetrics<Types>) -> bool {
+    pub(crate) fn has_lease(&self, replica: &Replica) -> bool {
         let is_followed = lock(&self.notes).is_followed;
-        is_followed || self.is_heard_within(metrics, SILENCE + self.pings.load().0)
+        is_followed || self.is_heard_within(replica, SILENCE + self.pings.load().0)
     }
 }

@@ -5,18 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use proglog_wire::threads::lock;
-use rand_core::Rng;
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::busy::{Busy, NO_GROUP, Watchdog, decode_notice};
 use crate::cluster::{Lane, Peers};
-use crate::raft::runtime::Random;
+use crate::raft::random::random;
 use crate::raft::transport::request_kind::RequestKind;
 use crate::raft::transport::wire::Malformed;
 
@@ -39,7 +38,7 @@ pub struct Pings(Mutex<Tables>, Arc<Busy>);
 #[derive(Default)]
 struct Tables {
     /// Whom each replica here follows, and what wakes its timer.
-    own: BTreeMap<u64, (Option<Leader>, Arc<Notify>)>,
+    own: BTreeMap<u64, (Option<Leader>, Waker)>,
     version: u64,
     peers: BTreeMap<u64, Peer>,
 }
@@ -131,7 +130,7 @@ impl Pings {
     /// Pings all other nodes, until the future is dropped.
     pub async fn keep_sending(self: Arc<Self>, peers: Arc<Peers>) {
         // The others may remember a version of an earlier life.
-        lock(&self.0).version = Random.next_u64();
+        lock(&self.0).version = random();
         let mut unanswered = BTreeMap::<u64, JoinSet<Option<()>>>::new();
         let mut watchdog = None;
         for round in 0.. {
@@ -175,7 +174,7 @@ impl Pings {
         let (mut wakes, pause) = (checks, self.busy().note_round());
         peers.values_mut().for_each(|peer| peer.expect_pause(pause));
         peers.values_mut().for_each(|peer| wakes |= peer.age(own.len()));
-        own.values().take_while(|_| wakes).for_each(|(_, timer)| timer.notify_one());
+        own.values().take_while(|_| wakes).for_each(|(_, timer)| timer.wake_by_ref());
     }
 
     /// Takes the notice of a node whose pings are held up.
@@ -196,7 +195,7 @@ impl Pings {
         peer.note(0);
         if version != peer.version {
             let (mut before, now) = (std::mem::take(&mut peer.table), Instant::now());
-            let wake = |group: &u64| own.get(group).map_or((), |(_, timer)| timer.notify_one());
+            let wake = |group: &u64| own.get(group).map_or((), |(_, timer)| timer.wake_by_ref());
             while !ping.is_empty() {
                 let (group, leader) = (ping.get_u64_le(), (ping.get_u64_le(), ping.get_u64_le()));
                 let same = before.remove(&group).filter(|(known, _)| *known == leader);
@@ -212,17 +211,17 @@ impl Pings {
     }
 
     /// Says whom a replica follows, if it does. Its timer is woken when others say something new of the log.
-    pub(crate) fn tell(&self, group: u64, follows: Option<Leader>, timer: &Arc<Notify>) {
+    pub(crate) fn tell(&self, group: u64, follows: Option<Leader>, timer: &Waker) {
         let mut tables = lock(&self.0);
-        if tables.own.insert(group, (follows, Arc::clone(timer))).and_then(|(before, _)| before) != follows {
+        if tables.own.insert(group, (follows, timer.clone())).and_then(|(before, _)| before) != follows {
             tables.version = tables.version.wrapping_add(1);
         }
     }
 
     /// Ends what [`Pings::tell`] began for this timer.
-    pub(crate) fn withdraw(&self, group: u64, timer: &Arc<Notify>) {
+    pub(crate) fn withdraw(&self, group: u64, timer: &Waker) {
         let mut tables = lock(&self.0);
-        if tables.own.get(&group).is_some_and(|(_, known)| Arc::ptr_eq(known, timer)) {
+        if tables.own.get(&group).is_some_and(|(_, known)| known.data() == timer.data()) {
             tables.own.remove(&group);
             tables.version = tables.version.wrapping_add(1);
         }
@@ -262,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_table_travels_only_when_the_other_node_lacks_it() {
-        let (one, timer) = (Pings::default(), Arc::default());
+        let (one, timer) = (Pings::default(), Waker::noop().clone());
         one.tell(7, Some((3, 5)), &timer);
         let lives = [Pings::default(), Pings::default()];
         for two in &lives {

@@ -3,20 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::RaftMetrics;
-use openraft::async_runtime::watch::WatchReceiver;
 use proglog_wire::threads::lock;
-use rand_core::Rng;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use super::lease::{answer_age, most_voters};
+use super::lease::most_voters;
 use super::pings::{Leader, SILENCE};
-use crate::raft::consensus::Consensus;
-use crate::raft::entry::Types;
-use crate::raft::lead::stand;
+use crate::raft::random::random;
 use crate::raft::recovery::gate::Gate;
-use crate::raft::runtime::Random;
-use crate::raft::state::machine::State;
+use crate::raft::replica::Replica;
 
 /// A leader sends a heartbeat this often in any case.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
@@ -31,12 +25,14 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 const ASK_AGAIN_FOR_EACH_LOG: Duration = Duration::from_micros(300);
 /// The longest wait for a first leader, and between two tries.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A leadership transfer that has not succeeded by then is aborted. Without heartbeats, any follower that can has campaigned.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(3);
 
-pub(crate) struct Timer<S: State> {
-    consensus: Arc<Consensus<S>>,
+pub(crate) struct Timer {
     gate: Arc<Gate>,
-    /// The log is new, and this node should lead it.
-    is_first: bool,
+    /// The node that campaigns first, until a leader is known.
+    preferred: Option<u64>,
+    transfer_deadline: Option<Instant>,
     /// The term at the last look, and whether the replica led in it.
     role: Option<(u64, bool)>,
     /// The next heartbeat or request for votes, and how many there were in a row.
@@ -52,16 +48,17 @@ pub(crate) struct Timer<S: State> {
 
 enum Next {
     Sleep(Option<Instant>),
-    Heartbeat,
+    /// To these members.
+    Heartbeat(Vec<u64>),
     Stand,
 }
 
-impl<S: State> Timer<S> {
-    pub(crate) fn new(consensus: Arc<Consensus<S>>, gate: Arc<Gate>, is_first: bool) -> Timer<S> {
+impl Timer {
+    pub(crate) fn new(gate: Arc<Gate>, preferred: Option<u64>) -> Timer {
         Timer {
-            consensus,
             gate,
-            is_first,
+            preferred,
+            transfer_deadline: None,
             role: None,
             due: None,
             tries: 0,
@@ -71,47 +68,40 @@ impl<S: State> Timer<S> {
         }
     }
 
-    /// Runs until the log stops.
-    pub(crate) async fn run(mut self) {
-        let Ok(raft) = self.consensus.started().await.cloned() else { return };
-        let (metrics, mut role) = (raft.metrics(), raft.server_metrics());
-        loop {
-            let next = {
-                let (mut metrics, role) = (metrics.borrow_watched().clone(), role.borrow_and_update());
-                if metrics.vote != role.vote
-                    || metrics.state != role.state
-                    || metrics.membership_config != role.membership_config
-                {
-                    // openraft sends these first, and the rest in a moment.
-                    (metrics.state, metrics.current_term) = (role.state, role.vote.leader_id.term);
-                    metrics.membership_config = Arc::clone(&role.membership_config);
-                }
-                drop(role);
-                self.look(&metrics, Instant::now())
-            };
-            let runs = match next {
-                Next::Heartbeat => raft.trigger().heartbeat().await.is_ok(),
-                Next::Stand => stand(&raft).await.is_ok(),
-                Next::Sleep(until) => tokio::select! {
-                    biased;
-                    changed = role.changed() => changed.is_ok(),
-                    () = self.gate.liveness.timer.notified() => true,
-                    () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => true,
-                },
-            };
-            if !runs {
-                return;
-            }
+    /// Does what is due, and returns when to run again. It must also run when it is woken, and when the replica's role changes.
+    pub(crate) fn run(&mut self, replica: &mut Replica, now: Instant) -> Option<Instant> {
+        self.watch_transfer(replica, now);
+        match self.look(replica, now) {
+            Next::Sleep(until) => return until,
+            Next::Heartbeat(members) => _ = replica.heartbeat(|node| members.contains(&node)),
+            Next::Stand => replica.pre_campaign(),
         }
+        self.due
     }
 
-    fn look(&mut self, metrics: &RaftMetrics<Types>, now: Instant) -> Next {
-        let (gate, term, leads) = (Arc::clone(&self.gate), metrics.current_term, metrics.state.is_leader());
-        let (liveness, before) = (&gate.liveness, self.role.replace((term, leads)));
-        if leads {
-            self.consensus.note_won(term);
+    /// Aborts a transfer that takes too long, and begins one for a leader that is no voter any more.
+    fn watch_transfer(&mut self, replica: &mut Replica, now: Instant) {
+        let has_expired = self.transfer_deadline.take_if(|deadline| *deadline <= now).is_some();
+        if has_expired && replica.is_leader() {
+            replica.abort_transfer();
+            // Replication to the target may be paused until it answers one.
+            replica.heartbeat(|_| true);
         }
-        if leads && metrics.membership_config.nodes().count() == 1 {
+        if replica.takes_proposals()
+            && !replica.members().is_voter(replica.node())
+            && replica.is_configuration_committed()
+            && let Some(successor) = replica.members().voters().max_by_key(|node| replica.matched(*node))
+        {
+            replica.transfer_to(successor);
+        }
+        self.transfer_deadline =
+            replica.transferee().map(|_| self.transfer_deadline.unwrap_or(now + TRANSFER_TIME_MAX));
+    }
+
+    fn look(&mut self, replica: &Replica, now: Instant) -> Next {
+        let (gate, term, leads) = (Arc::clone(&self.gate), replica.term(), replica.is_leader());
+        let (liveness, before) = (&gate.liveness, self.role.replace((term, leads)));
+        if leads && replica.is_only_member() {
             liveness.pings.withdraw(liveness.group, &liveness.timer);
             lock(&liveness.notes).is_followed = true;
             return Next::Sleep(None);
@@ -120,9 +110,11 @@ impl<S: State> Timer<S> {
         self.write = self.write.filter(|(write, _)| Some(*write) == waiting).or(waiting.zip(Some(now)));
         let stuck_after = || STUCK_AFTER + liveness.pings.busy().write_allowance();
         let is_sound = gate.is_open() && self.write.is_none_or(|(_, since)| now - since < stuck_after());
-        let leader = if leads { Some((metrics.id, term)) } else { gate.leader_after(term.saturating_sub(1)) };
+        let leader =
+            if leads { Some((replica.node(), term)) } else { gate.leader_after(term.saturating_sub(1)) };
+        self.preferred.take_if(|_| leader.is_some());
         let mut notes = lock(&liveness.notes);
-        let follows = leader.filter(|leader| is_sound && leader.1 == term && notes.left_term != Some(term));
+        let follows = leader.filter(|leader| is_sound && leader.1 == term && replica.transferee().is_none());
         (notes.follows, notes.is_followed) = (follows, leads && notes.is_followed);
         let candidate_can_win = notes.candidate_can_win.take();
         drop(notes);
@@ -134,7 +126,7 @@ impl<S: State> Timer<S> {
             if leader.is_none() && (before.is_some() || term == 0) {
                 // An election is under way, or the first node of a new log is about to begin one.
                 let time = match term {
-                    0 if self.is_first => Duration::ZERO,
+                    0 if self.preferred == Some(replica.node()) => Duration::ZERO,
                     0 => (2 * liveness.heartbeat).clamp(2 * SILENCE, PAUSE_MAX),
                     _ => self.election_time() * (2 << self.lost_terms.min(3)),
                 };
@@ -144,33 +136,35 @@ impl<S: State> Timer<S> {
         }
         if leads {
             self.lost_terms = 0;
-            return self.lead(metrics, follows, now);
+            return self.lead(replica, follows, now);
         }
         match leader.and_then(|leader| self.follow(leader, now)) {
             Some(next) => {
                 (self.due, self.tries, self.lost_terms) = (None, 0, 0);
                 next
             }
-            None => self.elect(metrics, candidate_can_win, now),
+            None => self.elect(replica, candidate_can_win, now),
         }
     }
 
     /// Sends heartbeats until the pings of each member say that it follows, and it has answered since anything could be missed.
-    fn lead(&mut self, metrics: &RaftMetrics<Types>, own: Option<Leader>, now: Instant) -> Next {
+    fn lead(&mut self, replica: &Replica, own: Option<Leader>, now: Instant) -> Next {
         let liveness = &self.gate.liveness;
         let seen = |node| liveness.pings.seen(node, liveness.group);
         let follows_since =
             |node| seen(node).filter(|seen| own.is_some() && seen.follows == own)?.steady_since;
-        lock(&liveness.notes).is_followed = most_voters(metrics, |node| follows_since(node).is_some());
+        lock(&liveness.notes).is_followed = most_voters(replica, |node| follows_since(node).is_some());
+        if self.transfer_deadline.is_some() {
+            // If the target fails, the silence lets another follower campaign.
+            return Next::Sleep(self.transfer_deadline);
+        }
         let is_current = |node: u64| {
-            let missed_at = lock(&liveness.notes).missed_at.get(&node).copied();
-            let since = follows_since(node).map(|since| since.max(missed_at.unwrap_or(since)));
+            let since = follows_since(node).filter(|_| !replica.is_unreachable(node));
             since
-                .zip(answer_age(metrics, node))
-                .is_some_and(|(since, age)| age <= since.elapsed().min(HEARTBEAT_MAX))
+                .zip(replica.acked_at(node))
+                .is_some_and(|(since, acked_at)| since <= acked_at && now - acked_at <= HEARTBEAT_MAX)
         };
-        let others =
-            metrics.membership_config.nodes().map(|(node, _)| *node).filter(|node| *node != metrics.id);
+        let others = replica.members().nodes.iter().copied().filter(|node| *node != replica.node());
         let lacking: Vec<u64> = others.filter(|node| !is_current(*node)).collect();
         if lacking.is_empty() {
             (self.due, self.tries) = (None, 0);
@@ -192,7 +186,7 @@ impl<S: State> Timer<S> {
         let due = self.due.map_or(if are_down { next } else { now }, |due| due.min(next));
         (self.due, self.tries) =
             if now < due { (Some(due), self.tries) } else { (Some(next), self.tries.saturating_add(1)) };
-        if now < due { Next::Sleep(self.due) } else { Next::Heartbeat }
+        if now < due { Next::Sleep(self.due) } else { Next::Heartbeat(lacking) }
     }
 
     /// `None` if the leader is given up.
@@ -211,14 +205,17 @@ impl<S: State> Timer<S> {
     }
 
     /// The voters stand one after the other, so that they do not split the votes. Each log has another order.
-    fn elect(&mut self, metrics: &RaftMetrics<Types>, candidate_can_win: Option<bool>, now: Instant) -> Next {
+    fn elect(&mut self, replica: &Replica, candidate_can_win: Option<bool>, now: Instant) -> Next {
         let (liveness, turn) = (&self.gate.liveness, self.election_time());
         let is_there = |node: &u64| {
             liveness.pings.seen(*node, liveness.group).is_none_or(|seen| seen.steady_since.is_some())
         };
-        let voters: Vec<u64> = metrics.membership_config.voter_ids().filter(is_there).collect();
-        let at = voters.iter().position(|node| *node == metrics.id);
-        let rank = at.map_or(0, |at| liveness.group.wrapping_add(at as u64) % voters.len() as u64);
+        let voters: Vec<u64> = replica.members().voters().filter(is_there).collect();
+        let position = |wanted: u64| voters.iter().position(|node| *node == wanted);
+        let shift =
+            self.preferred.and_then(position).map_or(liveness.group, |first| (voters.len() - first) as u64);
+        let rank =
+            position(replica.node()).map_or(0, |at| shift.wrapping_add(at as u64) % voters.len() as u64);
         let due = self.due.unwrap_or(now + turn * rank as u32);
         let due = match candidate_can_win {
             // Only once: one that asks again and again may not hear the answers.
@@ -243,7 +240,7 @@ impl<S: State> Timer<S> {
     }
 }
 
-impl<S: State> Drop for Timer<S> {
+impl Drop for Timer {
     fn drop(&mut self) {
         let liveness = &self.gate.liveness;
         liveness.pings.withdraw(liveness.group, &liveness.timer);
@@ -253,5 +250,5 @@ impl<S: State> Drop for Timer<S> {
 
 /// A time, and up to half of it more.
 fn spread(time: Duration) -> Duration {
-    time + time * (Random.next_u32() % 512) / 1024
+    time + time * (random() as u32 % 512) / 1024
 }

@@ -55,7 +55,7 @@ pub(crate) async fn give_way<S: State>(
     });
     released.await?;
     if has_entries {
-        let _ended = consensus.stop().await;
+        consensus.stop().await;
     }
     lock(&gate.rival).take();
     Ok(())

@@ -1,35 +1,30 @@
 //! Stands between a replica and the others. Raft assumes that a log has all that it has acknowledged, so the gate keeps from it
 //! every message that it could answer wrongly if that is not so.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use lsfs_raft::RaftLog;
-use openraft::alias::{LogIdOf, VoteOf};
-use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use lsfs_raft::{RaftLog, Vote};
 use proglog_wire::threads::{blocking, lock};
 
 use super::ledger::Ledger;
 use super::promise::{End, Promise, Promised};
-use crate::raft::entry::{Entry, Types};
+use crate::raft::entry::LogId;
 use crate::raft::liveness::lease::Liveness;
 use crate::raft::liveness::pings::Leader;
 use crate::raft::planted::Bug;
+use crate::raft::transport::messages::{AppendRequest, VoteRequest};
 
 pub(crate) struct Gate {
     pub(crate) log: RaftLog,
     pub(crate) promise: Arc<Promise>,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) liveness: Liveness,
-    /// The latest leader that has called. Raft knows it only once the disk has the new term.
+    /// The latest leader that has called.
     latest: Mutex<Option<Leader>>,
     /// A leader that lacks entries which were committed.
     pub(crate) rival: Mutex<Option<Leader>>,
     has_given_way: AtomicBool,
-    /// By node: the last index of the newest snapshot sent to it, and the most bytes of it that the node has confirmed.
-    pub(crate) snapshots_sent: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
 
 impl Gate {
@@ -39,8 +34,8 @@ impl Gate {
         ledger: Arc<Ledger>,
         liveness: Liveness,
     ) -> Arc<Gate> {
-        let (latest, rival, has_given_way, snapshots_sent) = Default::default();
-        Arc::new(Gate { log, promise, ledger, liveness, latest, rival, has_given_way, snapshots_sent })
+        let (latest, rival, has_given_way) = Default::default();
+        Arc::new(Gate { log, promise, ledger, liveness, latest, rival, has_given_way })
     }
 
     /// Closes the gate until the log is opened again, because it must be copied from the other nodes.
@@ -79,27 +74,23 @@ impl Gate {
         self.promised_to(node).is_some() && self.may_stand()
     }
 
-    pub(crate) fn may_vote_for(&self, request: &VoteRequest<Types>) -> bool {
-        self.promised_to(request.vote.leader_id.voted_for).is_some_and(|promised| {
-            End::after(request.last_log_id) >= promised.floor.max(promised.borrowed.unwrap_or_default())
+    pub(crate) fn may_vote_for(&self, request: &VoteRequest) -> bool {
+        self.promised_to(request.vote.candidate).is_some_and(|promised| {
+            End::after(request.last) >= promised.floor.max(promised.borrowed.unwrap_or_default())
                 || Bug::VotesWhileShort.is_planted()
         })
     }
 
-    pub(crate) fn may_append(&self, request: &AppendEntriesRequest<Types>) -> bool {
+    pub(crate) fn may_append(&self, request: &AppendRequest) -> bool {
         self.may_follow(
-            request.vote,
-            request.prev_log_id.into_iter().chain(request.entries.iter().map(Entry::log_id)),
+            request.leader,
+            request.prev.into_iter().chain(request.entries.iter().map(|entry| entry.id)),
         )
     }
 
     /// Whether Raft may hear a leader whose log has these entries.
-    pub(crate) fn may_follow(
-        &self,
-        vote: VoteOf<Types>,
-        entries: impl IntoIterator<Item = LogIdOf<Types>>,
-    ) -> bool {
-        let leader @ (node, term) = (vote.leader_id.voted_for, vote.leader_id.term);
+    pub(crate) fn may_follow(&self, vote: Vote, entries: impl IntoIterator<Item = LogId>) -> bool {
+        let leader @ (node, term) = (vote.candidate, vote.term);
         let Some(promised) = self.promised_to(node) else { return false };
         if term < promised.term {
             // Raft tells it that its time is over.
@@ -117,7 +108,7 @@ impl Gate {
         let follows = *rival != Some(leader);
         lock(&self.liveness.notes).called_at = follows.then(tokio::time::Instant::now);
         if is_new {
-            self.liveness.timer.notify_one();
+            self.liveness.timer.wake_by_ref();
         }
         follows
     }

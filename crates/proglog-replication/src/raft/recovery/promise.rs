@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use lsfs::io::SharedPage;
 use lsfs_raft::RaftLog;
-use openraft::alias::LogIdOf;
 use proglog_wire::checksum::crc32c;
 use proglog_wire::threads::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use crate::raft::entry::Types;
+use crate::raft::entry::LogId;
 
 /// The layout of a page: see docs/format.md.
 const VERSION: u64 = 1;
@@ -32,8 +31,8 @@ impl End {
         Ok(log.last_id()?.map_or_else(End::default, |id| End { term: id.term, next: id.index + 1 }))
     }
 
-    pub(crate) fn after(last: Option<LogIdOf<Types>>) -> End {
-        last.map_or_else(End::default, |id| End { term: *id.leader_id, next: id.index.saturating_add(1) })
+    pub(crate) fn after(last: Option<LogId>) -> End {
+        last.map_or_else(End::default, |id| End { term: id.term, next: id.index.saturating_add(1) })
     }
 }
 

@@ -7,15 +7,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use lsfs_raft::{EntryId, EntryKind, LostRange, NewEntry, RaftLog};
-use openraft::Vote;
-use openraft::raft::{VoteRequest, VoteResponse};
+use lsfs_raft::{EntryId, EntryKind, LostRange, NewEntry, RaftLog, Vote};
 use proglog_wire::threads::blocking;
 use tokio::time::timeout;
 
 use super::promise::End;
 use crate::cluster::Peers;
-use crate::raft::entry::Types;
+use crate::raft::transport::messages::{VoteRequest, VoteResponse};
 use crate::raft::transport::network::call;
 use crate::raft::transport::request_kind::RequestKind;
 use crate::raft::transport::wire::{Malformed, Message, take_counted};
@@ -300,8 +298,8 @@ pub(crate) async fn readmit(peers: &Peers, leader: u64, group: u64) -> Option<En
         return Some(End { term, next });
     }
     // An older node tells its last term only when it refuses a vote.
+    let vote = Vote { term: 0, candidate: peers.node(), is_committed: false };
     let refusal =
-        ask(RequestKind::PreVote, VoteRequest::<Types>::new(Vote::new(0, peers.node()), None).encode())
-            .await?;
-    Some(End { next, ..End::after(VoteResponse::<Types>::decode(refusal).ok()?.last_log_id) })
+        ask(RequestKind::PreVote, VoteRequest { vote, last: None, is_transfer: false }.encode()).await?;
+    Some(End { next, ..End::after(VoteResponse::decode(refusal).ok()?.last) })
 }

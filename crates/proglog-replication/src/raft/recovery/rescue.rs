@@ -1,18 +1,15 @@
 //! Makes a stopped node the only member of its logs, when most of the others are gone for good.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use lsfs::Env;
-use lsfs_raft::openraft::Stored;
 use lsfs_raft::{EntryKind, NewEntry, RaftLog};
-use openraft::Membership;
-use openraft::impls::EmptyNode;
 
 use super::ledger::{Ledger, PROMISES_DIR};
 use super::losses::{Cause, Loss, Losses, holes, offset_before};
 use super::promise::{End, Promised, Trust};
 use super::repair::{do_without_lost, empty_from};
+use crate::raft::configuration::Configuration;
 use crate::raft::state::checkpoint::{covered_by_checkpoint, remove_checkpoint};
 use crate::raft::state::machine::State;
 
@@ -138,9 +135,7 @@ pub(crate) fn put_members(
     term: u64,
     nodes: impl IntoIterator<Item = u64>,
 ) -> lsfs_raft::Result<()> {
-    let voters = nodes.into_iter().collect::<BTreeSet<u64>>();
-    let mut command = Vec::new();
-    Membership::<u64, EmptyNode>::new_with_defaults(vec![voters], []).encode(&mut command);
+    let command = Configuration::of_voters(nodes).encode();
     let kind = EntryKind::Configuration;
     log.append(&NewEntry { term, leader: 0, serial: 0, kind, command: &command }).map(drop)
 }

@@ -1,24 +1,15 @@
 //! Restores the lost entries of a running group, for whoever has failed to read them.
 
-use std::fmt::Debug;
-use std::io;
-use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use lsfs_raft::RaftLog;
-use lsfs_raft::openraft::LogReader;
-use openraft::OptionalSend;
-use openraft::alias::VoteOf;
-use openraft::storage::RaftLogReader;
 use proglog_wire::threads::blocking;
 use tokio::sync::Mutex;
 
 use super::repair::{RepairError, restore};
 use crate::cluster::Peers;
-use crate::raft::entry::{Entry, Types};
 use crate::raft::state::machine::{Shared, State};
 
 pub(crate) struct Restorer {
@@ -67,45 +58,5 @@ impl Restorer {
                 count => Ok(count),
             }
         })
-    }
-}
-
-/// The reader of openraft, for which any error is fatal. A leader that meets damage while a follower catches up restores it first.
-pub(crate) struct RestoringReader {
-    pub(crate) reader: LogReader<Types>,
-    pub(crate) restorer: Arc<Restorer>,
-}
-
-impl RaftLogReader<Types> for RestoringReader {
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        loop {
-            match self.reader.limited_get_log_entries(start, end).await {
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
-                read => return read,
-            }
-            match self.restorer.restore().await {
-                // Another reader may have restored it, or the error is about another range.
-                Ok(0) | Err(_) => return self.reader.limited_get_log_entries(start, end).await,
-                Ok(_) => {}
-            }
-        }
-    }
-
-    async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
-    where
-        R: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        self.reader.entries_stream(range).await
-    }
-
-    async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>
-    where
-        R: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        self.reader.try_get_log_entries(range).await
-    }
-
-    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
-        self.reader.read_vote().await
     }
 }

@@ -5,21 +5,21 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use lsfs::Env;
-use lsfs_raft::openraft::{SnapshotStore, Stored};
-use lsfs_raft::{EntryId, EntryKind, FieldWriter, RaftLog, SnapshotMeta};
-use openraft::Membership;
-use openraft::impls::EmptyNode;
+use lsfs_raft::{EntryId, EntryKind, RaftLog};
 
 use super::broken::{GIVEN_UP, SHORT};
 use super::leap::LEAP;
 use super::losses::{Cause, Loss};
 use super::promise::{End, Trust};
 use super::rescue::go_on_alone;
+use crate::raft::configuration::Configuration;
+use crate::raft::entry::LoggedConfiguration;
 use crate::raft::error::GroupError;
 use crate::raft::local_groups::LocalGroups;
 use crate::raft::state::checkpoint::Checkpoint;
 use crate::raft::state::files::current_snapshot;
 use crate::raft::state::machine::{Applied, State};
+use crate::raft::state::snapshot::Snapshot;
 
 /// A part of a log at or after its first lost entry.
 #[derive(Clone, Debug)]
@@ -47,20 +47,15 @@ pub struct SalvagedLog<S> {
     pub unused: EntryId,
 }
 
-fn nodes_of(membership: &Membership<u64, EmptyNode>) -> BTreeSet<u64> {
-    membership.nodes().map(|(node, _)| *node).collect()
-}
-
 impl<S: State + Default> SalvagedLog<S> {
     /// Verifies every entry of `log`, and compares its end with what the replica has acknowledged.
     pub fn read(env: &Env, log: &RaftLog, groups: &LocalGroups, group: u64) -> Result<Self, GroupError> {
         let (checkpoint, saved) = Checkpoint::open::<S>(env, log.dir())?;
         checkpoint.close()?;
-        let (snapshot, is_snapshot_damaged) =
-            match current_snapshot::<S>(log.dir(), &SnapshotStore::new(log)?) {
-                Err(error) if error.is_damage() => (None, true),
-                snapshot => (snapshot?, false),
-            };
+        let (snapshot, is_snapshot_damaged) = match current_snapshot::<S>(log) {
+            Err(error) if error.is_damage() => (None, true),
+            snapshot => (snapshot?, false),
+        };
         let base = saved.into_iter().chain(snapshot).max_by_key(Applied::next_index).unwrap_or_default();
         let (base_next, base_term) = (base.next_index(), End::after(base.last).term);
         let (lost, next, mark) = (log.check()?, log.next_index()?, log.broken()?);
@@ -72,7 +67,7 @@ impl<S: State + Default> SalvagedLog<S> {
         }
         let term = log.term()?.max(log.last_term()?).max(base_term).max(promised.term).max(acknowledged.term);
         let mut salvaged = SalvagedLog {
-            members: base.memberships.last().map(|last| nodes_of(last.membership())),
+            members: base.memberships.last().map(|last| last.members.nodes.clone()),
             state: base.state,
             tail: Vec::new(),
             is_damaged: is_snapshot_damaged || !lost.is_empty() || end > next || mark.is_some(),
@@ -118,7 +113,7 @@ impl<S: State + Default> SalvagedLog<S> {
                 }
                 EntryKind::Command => self.tail.push(LogFragment::Command(entry.command.into())),
                 EntryKind::Configuration => {
-                    self.members = Some(nodes_of(&Membership::decode(&entry.command).map_err(unreadable)?));
+                    self.members = Some(Configuration::decode(&entry.command).map_err(unreadable)?.nodes);
                 }
                 _ => {}
             }
@@ -134,16 +129,13 @@ impl<S: State + Default> SalvagedLog<S> {
 
     /// Atomically replaces all entries by a snapshot of `state` at the unused index, with `node` as the only member.
     pub fn restart(&self, log: &RaftLog, node: u64, state: &S) -> lsfs_raft::Result<()> {
-        let EntryId { index, term, leader } = self.unused;
+        let EntryId { index, term, .. } = self.unused;
         assert_eq!(state.base_index(), index + 1, "the state must end where its snapshot does");
-        // The membership and its entry, as `SnapshotStore` describes a snapshot.
-        let mut about = FieldWriter::default();
-        about.put_u32(1);
-        [index, term, leader].into_iter().for_each(|number| about.put_u64(number));
-        let mut about = about.into_bytes();
-        Membership::<u64, EmptyNode>::new_with_defaults(vec![BTreeSet::from([node])], []).encode(&mut about);
+        let last = Some(self.unused.into());
+        let configuration = LoggedConfiguration { id: last, members: Configuration::of_voters([node]) };
+        let snapshot = Snapshot { last, configuration, state: state.encode() };
         log.set_term(term)?;
-        log.install_snapshot(SnapshotMeta { last: Some(self.unused), about }, &state.encode())?;
+        log.install_snapshot(snapshot.meta(), &snapshot.state)?;
         log.set_fixed()?;
         go_on_alone(log, node, term, [])
     }

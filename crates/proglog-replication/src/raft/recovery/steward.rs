@@ -4,9 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lsfs::Env;
-use openraft::Vote;
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::VoteRequest;
 use proglog_wire::threads::{blocking, lock};
 use tokio::time::{Instant, sleep};
 
@@ -17,13 +14,12 @@ use super::losses::{Cause, Loss};
 use super::promise::{End, Promised, Trust};
 use super::repair::readmit;
 use super::standing::{Detail, Standings, answers};
-use crate::raft::entry::log_id;
 use crate::raft::error::GroupError;
-use crate::raft::lead::NOBODY;
 use crate::raft::options::Replication;
 use crate::raft::planted::Bug;
 use crate::raft::service::{GroupService, LocalGroup};
 use crate::raft::state::machine::State;
+use crate::raft::written::WriteError;
 
 /// The others are asked again after the first time, and then less and less often.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -57,7 +53,7 @@ impl<S: State> Steward<S> {
         loop {
             let stepped = self.step(&mut most_since).await;
             let promised = gate.promise.get();
-            gate.liveness.timer.notify_one();
+            gate.liveness.timer.wake_by_ref();
             was_led |= self.is_led();
             if self.is_led() || was_led && promised.is_kept() {
                 let (Replication { group, local_groups, .. }, env) =
@@ -176,20 +172,19 @@ impl<S: State> Steward<S> {
             gate.give_way();
         });
         let saved = released.await;
-        let _ended = consensus.stop().await;
+        consensus.stop().await;
         Ok(saved?)
     }
 
     /// Lets the replica act as if it had this log and had voted in this term, unless it has new doubts since it had that trust.
     async fn settle(&self, trust: Trust, floor: End, term: u64) -> Result<(), GroupError> {
         let GroupService { consensus, gate, .. } = &*self.service;
-        if consensus.metrics().borrow_watched().current_term < term {
-            let mut request = VoteRequest::new(Vote::new(term, NOBODY), Some(log_id(term, 0)));
-            request.leadership_transfer = true;
-            let stopped =
-                |fatal: _| GroupError::Raft { dir: gate.log.dir().to_path_buf(), reason: format!("{fatal}") };
-            async { consensus.raft().await?.vote(request).await }.await.map_err(stopped)?;
-        }
+        let stopped = |error: WriteError| GroupError::Raft {
+            dir: gate.log.dir().to_path_buf(),
+            reason: error.to_string(),
+        };
+        consensus.step(|replica| replica.abstain(term)).map_err(stopped)?;
+        consensus.sync().await.map_err(stopped)?;
         tracing::debug!(node = consensus.node, dir = %gate.log.dir().display(), ?trust, ?floor, term, "a replica knows its promises");
         let settled = gate.change(|promised| match trust {
             _ if promised.trust != trust => {}

@@ -5,13 +5,11 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use lsfs::{Env, FinalData, FinalDataOptions};
-use lsfs_raft::openraft::Stored;
 use lsfs_raft::{FieldReader, FieldWriter, RaftLog, StateFault};
-use openraft::Membership;
-use openraft::alias::{LogIdOf, StoredMembershipOf};
 
 use super::machine::{Applied, Shared, State};
-use crate::raft::entry::{Types, log_id};
+use crate::raft::configuration::Configuration;
+use crate::raft::entry::{LogId, LoggedConfiguration, log_id};
 use crate::raft::error::GroupError;
 
 /// Directory of the checkpoint in that of the group. It is made after the log.
@@ -80,7 +78,7 @@ impl Checkpoint {
         };
         // Also if it fails: the next one is due after as much again, not with the next entry.
         self.log_bytes = log_bytes;
-        // First the log. With a checkpoint of entries that a power failure has taken, openraft would take them for
+        // First the log. With a checkpoint of entries that a power failure has taken, the replica would take them for
         // purged.
         log.sync()?;
         self.files.set(&bytes)?;
@@ -114,13 +112,13 @@ pub(crate) fn remove_checkpoint(env: &Env, dir: &Path) -> lsfs::Result<()> {
     env.disk.remove_dir_all(&dir).map_err(|source| lsfs::Error::io("remove", &dir, source))
 }
 
-fn put_log_id(out: &mut FieldWriter, log_id: Option<LogIdOf<Types>>) {
+fn put_log_id(out: &mut FieldWriter, log_id: Option<LogId>) {
     out.put_u32(log_id.is_some().into());
-    out.put_u64(log_id.map_or(0, |log_id| *log_id.leader_id));
+    out.put_u64(log_id.map_or(0, |log_id| log_id.term));
     out.put_u64(log_id.map_or(0, |log_id| log_id.index));
 }
 
-fn take_log_id(fields: &mut FieldReader<'_>) -> Result<Option<LogIdOf<Types>>, StateFault> {
+fn take_log_id(fields: &mut FieldReader<'_>) -> Result<Option<LogId>, StateFault> {
     let is_there = fields.truth("whether there is an entry")?;
     let (term, index) = (fields.u64("term of an entry")?, fields.u64("index of an entry")?);
     // Callers compute the index of the next entry.
@@ -136,10 +134,8 @@ pub(crate) fn encode<S: State>(applied: &Applied<S>) -> Vec<u8> {
     put_log_id(&mut out, applied.last);
     out.put_u32(applied.memberships.len() as u32);
     for membership in &applied.memberships {
-        put_log_id(&mut out, *membership.log_id());
-        let mut bytes = Vec::new();
-        membership.membership().encode(&mut bytes);
-        out.put_bytes(&bytes);
+        put_log_id(&mut out, membership.id);
+        out.put_bytes(&membership.members.encode());
     }
     out.put_bytes(&applied.state.encode());
     out.into_bytes()
@@ -156,8 +152,8 @@ pub(crate) fn decode<S: State>(bytes: &[u8]) -> io::Result<Applied<S>> {
     let mut memberships = Vec::new();
     for _ in 0..fields.count(MEMBERSHIP_BYTES, "memberships").map_err(invalid)? {
         let since = take_log_id(&mut fields).map_err(invalid)?;
-        let membership = Membership::decode(fields.bytes("membership").map_err(invalid)?)?;
-        memberships.push(StoredMembershipOf::<Types>::new(since, membership));
+        let members = Configuration::decode(fields.bytes("membership").map_err(invalid)?)?;
+        memberships.push(LoggedConfiguration { id: since, members });
     }
     let state = S::decode(fields.bytes("state").map_err(invalid)?)?;
     fields.end().map_err(invalid)?;

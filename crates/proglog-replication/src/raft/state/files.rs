@@ -3,22 +3,19 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use lsfs_raft::openraft::{SnapshotData, SnapshotStore, Stored};
 use lsfs_raft::{EntryKind, LogOptions, RaftLog};
-use openraft::Membership;
-use openraft::impls::EmptyNode;
 use proglog_wire::threads::blocking;
 
 use super::checkpoint::Checkpoint;
-use super::machine::{Applied, State, read_snapshot};
-use crate::raft::entry::Types;
+use super::machine::{Applied, State};
+use super::snapshot::Snapshot;
+use crate::raft::configuration::Configuration;
 use crate::raft::error::GroupError;
 use crate::raft::options::GroupOptions;
 
 /// What is on the disk.
 pub(crate) struct Opened<S> {
     pub(crate) log: RaftLog,
-    pub(crate) snapshots: SnapshotStore<Types>,
     pub(crate) checkpoint: Checkpoint,
     pub(crate) applied: Applied<S>,
     /// The checkpoint knows of entries that are not there any more.
@@ -57,15 +54,13 @@ impl<S: State> Opened<S> {
 
     /// The present members. `None` if a change of them may be among the entries that are lost.
     fn newest_members(&self, has_others: bool) -> Result<Option<BTreeSet<u64>>, GroupError> {
-        let nodes_of =
-            |members: &Membership<u64, EmptyNode>| members.nodes().map(|(node, _)| *node).collect();
         let (applied, lost_until) = (self.applied.next_index(), self.lost_until()?);
         if let Some(command) = self.last_configuration(applied.max(lost_until))? {
             let fault = |source| GroupError::State { dir: self.log.dir().to_path_buf(), source };
-            return Ok(Some(nodes_of(&Membership::decode(&command).map_err(fault)?)));
+            return Ok(Some(Configuration::decode(&command).map_err(fault)?.nodes));
         }
         let last = self.applied.memberships.last().filter(|_| lost_until <= applied || !has_others);
-        Ok(last.map(|last| nodes_of(last.membership())))
+        Ok(last.map(|last| last.members.nodes.clone()))
     }
 
     /// The last change of members from an entry on. It reads forwards: backwards, each entry would be a read from the disk.
@@ -109,35 +104,23 @@ pub(crate) fn read_files<S: State + Default>(
 ) -> Result<Opened<S>, GroupError> {
     let log_options = LogOptions { first_index: 0, stream: options.stream.clone(), ..LogOptions::default() };
     let log = RaftLog::open_in(options.env.clone(), dir, log_options)?;
-    let snapshots = SnapshotStore::new(&log)?;
     let (checkpoint, saved) = Checkpoint::open::<S>(&options.env, dir)?;
-    let snapshot = current_snapshot::<S>(dir, &snapshots)?;
+    let snapshot = current_snapshot::<S>(&log)?;
     let known = log.next_index()?.max(snapshot.as_ref().map_or(0, Applied::next_index));
     let has_lost_end = saved.as_ref().is_some_and(|saved| saved.next_index() > known);
-    // With it, openraft would take the entries for purged, and all before them.
+    // With it, the replica would take the entries for purged, and all before them.
     let mut saved = saved.filter(|_| !has_lost_end);
     if let (Some(saved), Some(snapshot)) = (&mut saved, &snapshot) {
         saved.state.begin_as(&snapshot.state);
     }
     // The newer one. A checkpoint that is older than the log's first entry is of no use.
     let applied = saved.into_iter().chain(snapshot).max_by_key(Applied::next_index).unwrap_or_default();
-    Ok(Opened { log, snapshots, checkpoint, applied, has_lost_end })
+    Ok(Opened { log, checkpoint, applied, has_lost_end })
 }
 
-pub(crate) fn current_snapshot<S: State>(
-    dir: &Path,
-    snapshots: &SnapshotStore<Types>,
-) -> Result<Option<Applied<S>>, GroupError> {
-    let state_fault = |source| GroupError::State { dir: dir.to_path_buf(), source };
-    Ok(match snapshots.current().map_err(state_fault)? {
-        Some(snapshot) => match snapshot.snapshot {
-            SnapshotData::Stored(reader) => {
-                Some(read_snapshot::<S>(&snapshot.meta, reader).map_err(state_fault)?)
-            }
-            SnapshotData::Received(_) => None,
-        },
-        None => None,
-    })
+pub(crate) fn current_snapshot<S: State>(log: &RaftLog) -> Result<Option<Applied<S>>, GroupError> {
+    let read = Snapshot::read(log).and_then(|snapshot| snapshot.map(Applied::from_snapshot).transpose());
+    read.map_err(|source| GroupError::State { dir: log.dir().to_path_buf(), source })
 }
 
 /// Whether the checkpoint in `dir` knows of entries that its log does not have.

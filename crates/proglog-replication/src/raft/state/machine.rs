@@ -3,20 +3,15 @@
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
-use lsfs_raft::openraft::{SnapshotData, SnapshotStore};
 use lsfs_raft::{RaftLog, StateFault};
-use openraft::OptionalSend;
-use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use openraft::entry::RaftEntry;
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use proglog_wire::threads::lock;
 use tokio::sync::{Notify, watch};
 
-use crate::raft::entry::{Answer, Entry, Types, log_id};
+use super::snapshot::Snapshot;
+use crate::raft::entry::{Entry, LogId, LoggedConfiguration, index_after};
 use crate::raft::recovery::leap::LEAP;
 
 /// What [`Group::progress`](crate::raft::Group::progress) says once the group has stopped.
@@ -101,61 +96,65 @@ pub fn unreadable(fault: StateFault) -> io::Error {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Applied<S> {
     pub(crate) state: S,
-    pub(crate) last: Option<LogIdOf<Types>>,
+    pub(crate) last: Option<LogId>,
     /// The configurations of the group, from the one at the state's base on.
-    pub(crate) memberships: Vec<StoredMembershipOf<Types>>,
+    pub(crate) memberships: Vec<LoggedConfiguration>,
 }
 
 impl<S: State> Applied<S> {
+    pub(crate) fn from_snapshot(Snapshot { last, configuration, state }: Snapshot) -> io::Result<Self> {
+        Ok(Applied { state: S::decode(&state)?, last, memberships: vec![configuration] })
+    }
+
     /// Applies an entry, and returns the answer to it.
-    fn apply(&mut self, entry: &Entry) -> io::Result<Answer> {
-        let log_id = entry.log_id();
+    fn apply(&mut self, entry: &Entry) -> io::Result<Bytes> {
+        let log_id = entry.id;
         let next = self.next_index();
         if log_id.index != next {
             // The log was cut short while it was read. A state with a gap must not go on.
             let reason = format!("entry {} follows the state, which needs entry {next}", log_id.index);
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        if self.last.is_some_and(|last| log_id.leader_id.saturating_sub(*last.leader_id) >= LEAP) {
+        if self.last.is_some_and(|last| log_id.term.saturating_sub(last.term) >= LEAP) {
             self.state.leap();
         }
         let answer = match entry.command() {
-            Some(command) => Answer(self.state.apply(log_id.index, &command)?),
+            Some(command) => self.state.apply(log_id.index, command)?,
             None => {
                 self.state.skip(log_id.index);
-                Answer::default()
+                Bytes::new()
             }
         };
         self.last = Some(log_id);
-        if let Some(membership) = entry.get_membership() {
-            self.note_membership(StoredMembershipOf::<Types>::new(self.last, membership));
+        if let Some(membership) = entry.configuration() {
+            self.note_membership(membership);
         }
         Ok(answer)
     }
 
     /// Index of the entry that is applied next.
     pub(crate) fn next_index(&self) -> u64 {
-        self.last.map_or(0, |last| last.index + 1)
+        index_after(self.last)
     }
 
     /// It grows with each change of members, and each of [`State::landmarks`].
     pub(crate) fn landmarks(&self) -> u64 {
-        self.memberships.last().and_then(|last| *last.log_id()).map_or(0, |log_id| log_id.index)
+        self.memberships.last().and_then(|last| last.id).map_or(0, |log_id| log_id.index)
             + self.state.landmarks()
     }
 
-    fn membership(&self) -> StoredMembershipOf<Types> {
+    pub(crate) fn membership(&self) -> LoggedConfiguration {
         self.memberships.last().cloned().unwrap_or_default()
     }
 
     /// Notes a configuration, and forgets those that no snapshot needs any more.
-    fn note_membership(&mut self, membership: StoredMembershipOf<Types>) {
+    fn note_membership(&mut self, membership: LoggedConfiguration) {
         self.memberships.push(membership);
         let before = self.memberships.iter().take_while(|membership| self.is_before_base(membership)).count();
         self.memberships.drain(..before.saturating_sub(1));
     }
 
-    fn membership_at_base(&self) -> StoredMembershipOf<Types> {
+    pub(crate) fn membership_at_base(&self) -> LoggedConfiguration {
         self.memberships
             .iter()
             .rfind(|membership| self.is_before_base(membership))
@@ -163,8 +162,8 @@ impl<S: State> Applied<S> {
             .unwrap_or_default()
     }
 
-    fn is_before_base(&self, membership: &StoredMembershipOf<Types>) -> bool {
-        membership.log_id().as_ref().is_none_or(|log_id| log_id.index < self.state.base_index())
+    fn is_before_base(&self, membership: &LoggedConfiguration) -> bool {
+        membership.id.is_none_or(|log_id| log_id.index < self.state.base_index())
     }
 }
 
@@ -194,22 +193,20 @@ impl<S: State> Shared<S> {
         }
     }
 
-    /// Applies an entry, and returns the answer to it. Readers know of it by then: its writer may read at once.
-    pub(crate) fn apply(&self, entry: &Entry) -> io::Result<Answer> {
-        let mut applied = self.applied();
-        let before = (applied.landmarks(), applied.state.base_index());
-        let answer = applied.apply(entry)?;
-        if before != (applied.landmarks(), applied.state.base_index())
-            || applied.state.log_bytes() >= self.upkeep_at_bytes.load(Ordering::SeqCst)
-        {
-            self.upkeep.notify_one();
+    /// Saves a snapshot of the state at its base, and returns its last entry. `None` if no entry of the log lies before the base.
+    pub(crate) async fn save_snapshot(&self, log: &RaftLog) -> lsfs_raft::Result<Option<LogId>> {
+        let (base_index, configuration, state) = {
+            let applied = self.applied();
+            (applied.state.base_index(), applied.membership_at_base(), applied.state.at_base())
+        };
+        let last = base_index.checked_sub(1).map_or(Ok(None), |index| log.id_of(index))?.map(LogId::from);
+        if last.is_some() {
+            Snapshot { last, configuration, state }.save(log).await?;
         }
-        drop(applied);
-        self.advance(entry.index() + 1);
-        Ok(answer)
+        Ok(last)
     }
 
-    /// Tells readers how far the state is. openraft does not wait for its state machine when it stops, so this may come after
+    /// Tells readers how far the state is. A stop does not wait for a turn on another thread, so this may come after
     /// [`STOPPED`]. That must stay: a log that does not say it is never opened again.
     pub(crate) fn advance(&self, next_index: u64) {
         self.progress.send_if_modified(|next| {
@@ -224,117 +221,41 @@ impl<S: State> Shared<S> {
     }
 }
 
-/// openraft has a ring of 4096 commands for each group, and each command has room for a snapshot. Without the box, it takes 3 MiB.
-pub(crate) type BoxedSnapshot = Box<SnapshotData>;
-
-fn boxed(plain: SnapshotOf<Types, SnapshotData>) -> SnapshotOf<Types, BoxedSnapshot> {
-    SnapshotOf::<Types, BoxedSnapshot> { meta: plain.meta, snapshot: Box::new(plain.snapshot) }
+/// What the consensus needs of a [`Shared`], without the type of its state.
+pub(crate) trait StateMachine: Send + Sync {
+    /// Applies an entry, and returns the answer to it. Readers know of it by then: its writer may read at once.
+    fn apply(&self, entry: &Entry) -> io::Result<Bytes>;
+    /// Replaces the state, and returns the index of the next entry.
+    fn install(&self, snapshot: Snapshot) -> io::Result<u64>;
+    /// See [`State::offsets_of`].
+    fn offsets_of(&self, command: &[u8]) -> Option<Range<u64>>;
 }
 
-/// The state machine of openraft.
-#[derive(Debug)]
-pub(crate) struct Machine<S> {
-    pub(crate) shared: Arc<Shared<S>>,
-    pub(crate) snapshots: SnapshotStore<Types>,
-    pub(crate) log: RaftLog,
-}
-
-impl<S> Clone for Machine<S> {
-    fn clone(&self) -> Self {
-        Machine { shared: Arc::clone(&self.shared), snapshots: self.snapshots.clone(), log: self.log.clone() }
-    }
-}
-
-impl<S: State> RaftStateMachine<Types> for Machine<S> {
-    type SnapshotData = BoxedSnapshot;
-    type SnapshotBuilder = Machine<S>;
-
-    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
-        let applied = self.shared.applied();
-        Ok((applied.last, applied.membership()))
-    }
-
-    async fn apply<E>(&mut self, mut entries: E) -> io::Result<()>
-    where
-        E: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
-    {
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
-            let answer = self.shared.apply(&entry)?;
-            if let Some(responder) = responder {
-                responder.send(answer);
-            }
+impl<S: State> StateMachine for Shared<S> {
+    fn apply(&self, entry: &Entry) -> io::Result<Bytes> {
+        let mut applied = self.applied();
+        let before = (applied.landmarks(), applied.state.base_index());
+        let answer = applied.apply(entry)?;
+        if before != (applied.landmarks(), applied.state.base_index())
+            || applied.state.log_bytes() >= self.upkeep_at_bytes.load(Ordering::SeqCst)
+        {
+            self.upkeep.notify_one();
         }
-        Ok(())
+        drop(applied);
+        self.advance(entry.id.index + 1);
+        Ok(answer)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Machine<S> {
-        self.clone()
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMetaOf<Types>,
-        snapshot: BoxedSnapshot,
-    ) -> io::Result<()> {
-        let reader = self.snapshots.install(meta, *snapshot).await?;
-        let installed = read_snapshot(meta, reader)?;
+    fn install(&self, snapshot: Snapshot) -> io::Result<u64> {
+        let installed = Applied::from_snapshot(snapshot)?;
         let next_index = installed.next_index();
-        *self.shared.applied() = installed;
-        self.shared.advance(next_index);
-        self.shared.upkeep.notify_one();
-        Ok(())
+        *self.applied() = installed;
+        self.advance(next_index);
+        self.upkeep.notify_one();
+        Ok(next_index)
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, BoxedSnapshot>>> {
-        Ok(self.snapshots.current()?.map(boxed))
-    }
-}
-
-/// The state that a snapshot holds.
-pub(crate) fn read_snapshot<S: State>(
-    meta: &SnapshotMetaOf<Types>,
-    mut data: impl io::Read,
-) -> io::Result<Applied<S>> {
-    let mut bytes = Vec::new();
-    data.read_to_end(&mut bytes)?;
-    Ok(Applied {
-        state: S::decode(&bytes)?,
-        last: meta.last_log_id,
-        memberships: vec![meta.last_membership.clone()],
-    })
-}
-
-impl<S: State> RaftSnapshotBuilder<Types> for Machine<S> {
-    type SnapshotData = BoxedSnapshot;
-
-    /// A snapshot of the state at its base: the log is kept from there on.
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, BoxedSnapshot>> {
-        let (base_index, last_membership, state) = {
-            let applied = self.shared.applied();
-            (applied.state.base_index(), applied.membership_at_base(), applied.state.at_base())
-        };
-        let last = match base_index.checked_sub(1) {
-            Some(last_index) => self.log.id_of(last_index).map_err(io::Error::other)?,
-            None => None,
-        };
-        let last_log_id = last.map(|id| log_id(id.term, id.index));
-        let meta = SnapshotMetaOf::<Types> { last_log_id, last_membership };
-        self.snapshots.build(&meta, move |out| out.write_all(&state)).await.map(boxed)
-    }
-}
-
-pub(crate) type Raft<S> = openraft::Raft<Types, Machine<S>>;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_snapshot_takes_little_room_in_the_commands_of_openraft() {
-        fn bytes<S: State>() -> usize {
-            size_of::<SnapshotOf<Types, <Machine<S> as RaftStateMachine<Types>>::SnapshotData>>()
-        }
-        assert!(bytes::<crate::raft::tests::Words>() <= 160);
+    fn offsets_of(&self, command: &[u8]) -> Option<Range<u64>> {
+        S::offsets_of(command)
     }
 }

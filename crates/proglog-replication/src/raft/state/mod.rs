@@ -2,6 +2,8 @@
 
 pub(super) mod checkpoint;
 pub(super) mod files;
+pub(super) mod loading;
 pub(super) mod machine;
+pub(super) mod snapshot;
 pub(super) mod stopped;
 pub(super) mod upkeep;

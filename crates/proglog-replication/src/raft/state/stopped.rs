@@ -37,8 +37,7 @@ pub fn visit_states<S: State + Default>(
     visit: impl FnMut(u64, &S),
 ) -> Result<S, GroupError> {
     let opened = open::<S>(env, dir)?;
-    let state =
-        replay(&opened.log, current_snapshot::<S>(dir, &opened.snapshots)?.unwrap_or_default(), visit)?;
+    let state = replay(&opened.log, current_snapshot::<S>(&opened.log)?.unwrap_or_default(), visit)?;
     opened.close().map(|()| state)
 }
 
@@ -53,7 +52,7 @@ fn replay<S: State>(
     mut visit: impl FnMut(u64, &S),
 ) -> Result<S, GroupError> {
     let (first, next) = (start.next_index(), log.next_index()?);
-    let mut term = start.last.map(|last| *last.leader_id);
+    let mut term = start.last.map(|last| last.term);
     let mut state = start.state;
     let mut entries = log.entries(first.min(next)..next)?;
     while let Some(applied) = entries.lend_next(|entry| {

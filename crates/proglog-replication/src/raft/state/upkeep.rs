@@ -18,7 +18,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The work of a group beside its writes.
 pub(crate) struct Upkeep<S: State> {
-    pub(crate) consensus: Arc<Consensus<S>>,
+    pub(crate) consensus: Arc<Consensus>,
     pub(crate) log: RaftLog,
     pub(crate) shared: Arc<Shared<S>>,
     pub(crate) checkpoint: Checkpoint,
@@ -34,7 +34,7 @@ impl<S: State> Upkeep<S> {
             self.shared.upkeep_at_bytes.store(at_bytes, Ordering::SeqCst);
             let is_worth_waiting = self.checkpoint.age_bytes(&self.shared) >= checkpoint_bytes(true)
                 || self.checkpoint.lacks_landmarks(&self.shared)
-                || self.purge_end().is_some();
+                || self.is_purge_due();
             let next_index = *self.shared.progress.borrow();
             let is_idle = tokio::select! {
                 biased;
@@ -48,21 +48,28 @@ impl<S: State> Upkeep<S> {
             {
                 self = self.save_checkpoint().await;
             }
-            // openraft does not say when it has purged, or that it was busy. So it is asked again.
-            let is_asked = purged_at.is_some_and(|at| at.elapsed() < IDLE_AFTER);
-            if let Some(end) = self.purge_end().filter(|_| !is_asked) {
+            // A base that moves with each entry must not cost a snapshot each time.
+            if self.is_purge_due() && purged_at.is_none_or(|at| at.elapsed() >= IDLE_AFTER) {
                 purged_at = Some(Instant::now());
-                if let Err(error) = self.consensus.purge(end).await {
-                    tracing::warn!(dir = %self.log.dir().display(), %error, "the log is not purged");
-                }
+                self.purge().await;
             }
         }
     }
 
-    /// The first index that the state still needs, if the log begins before it.
-    fn purge_end(&self) -> Option<u64> {
+    /// Whether the log begins before the first index that the state still needs.
+    fn is_purge_due(&self) -> bool {
         let base_index = self.shared.applied().state.base_index();
-        self.log.first_index().ok().flatten().filter(|first| *first < base_index).map(|_| base_index)
+        self.log.first_index().ok().flatten().is_some_and(|first| first < base_index)
+            && self.consensus.check().is_ok()
+    }
+
+    async fn purge(&self) {
+        match self.shared.save_snapshot(&self.log).await {
+            Ok(Some(last)) => drop(self.consensus.step(|replica| replica.purge(last))),
+            // The leader's snapshot has overtaken this one.
+            Ok(None) | Err(lsfs_raft::Error::SnapshotBehind { .. }) => {}
+            Err(error) => tracing::warn!(dir = %self.log.dir().display(), %error, "the log is not purged"),
+        }
     }
 
     async fn save_checkpoint(mut self) -> Self {

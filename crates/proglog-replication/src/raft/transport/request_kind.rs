@@ -1,5 +1,7 @@
 //! The requests that the Raft layer sends between nodes.
 
+use crate::cluster::Lane;
+
 /// The discriminant is the frame's kind on the wire, and never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -28,6 +30,21 @@ pub(crate) enum RequestKind {
 impl RequestKind {
     pub(crate) const fn code(self) -> u8 {
         self as u8
+    }
+
+    /// Whether the request is a step of Raft, which a replica takes without waiting.
+    pub(crate) const fn is_step(self) -> bool {
+        matches!(
+            self,
+            Self::Append | Self::AppendAnew | Self::Heartbeat | Self::Vote | Self::PreVote | Self::Transfer
+        )
+    }
+
+    pub(crate) const fn lane(self) -> Lane {
+        match self {
+            Self::Append | Self::AppendAnew | Self::Snapshot | Self::Write | Self::Entries => Lane::Entries,
+            _ => Lane::Votes,
+        }
     }
 
     /// `None` for a kind that this release does not know.

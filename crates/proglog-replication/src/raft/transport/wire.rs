@@ -1,22 +1,18 @@
-//! openraft's messages as bytes. All numbers are little-endian.
+//! Raft's messages as bytes. All numbers are little-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use lsfs_raft::openraft::StoredEntry;
-use lsfs_raft::{EntryId, EntryKind, SnapshotMeta};
-use openraft::alias::{LogIdOf, VoteOf};
-use openraft::entry::RaftEntry;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
-};
-use openraft::vote::{RaftLeaderId, RaftVote};
+use lsfs_raft::{EntryId, EntryKind, SnapshotMeta, Vote};
 use proglog_wire::parts::Parts;
 
-use crate::raft::entry::{Entry, LeaderId, Types, log_id};
+use super::messages::{AppendRequest, AppendResponse, TransferRequest, VoteRequest, VoteResponse};
+use crate::raft::entry::{Entry, LogId, index_after};
 use crate::raft::written::{WriteError, Written};
 
 /// Commands of this length are not copied.
 const LENT_BYTES: usize = 4 << 10;
+/// The fixed fields of an append, which are the longest of any message, and those of each entry.
+const HEAD_BYTES: usize = 55;
+const ENTRY_HEAD_BYTES: usize = 21;
 
 /// Bytes that are no message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +33,7 @@ pub(crate) trait Message: Sized {
     fn take(bytes: &mut Bytes) -> Result<Self>;
 
     fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
+        let mut out = BytesMut::with_capacity(HEAD_BYTES);
         self.put(&mut out);
         out.freeze()
     }
@@ -81,82 +77,98 @@ impl<T: Message> Message for Option<T> {
     }
 }
 
-impl Message for VoteOf<Types> {
+/// A term or an index. No log reaches half of their range, so arithmetic on them cannot overflow.
+fn take_counter(bytes: &mut Bytes) -> Result<u64> {
+    u64::try_from(bytes.try_get_i64_le()?).map_err(|_| Malformed)
+}
+
+impl Message for Vote {
     fn put(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.leader_id().term());
-        out.put_u64_le(*self.leader_id().node_id());
-        self.is_committed().put(out);
+        out.put_u64_le(self.term);
+        out.put_u64_le(self.candidate);
+        self.is_committed.put(out);
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self> {
-        let leader = LeaderId::new(bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
-        Ok(RaftVote::from_leader_id(leader, bool::take(bytes)?))
+        Ok(Vote {
+            term: take_counter(bytes)?,
+            candidate: bytes.try_get_u64_le()?,
+            is_committed: bool::take(bytes)?,
+        })
     }
 }
 
-impl Message for LogIdOf<Types> {
+impl Message for LogId {
     fn put(&self, out: &mut BytesMut) {
-        out.put_u64_le(*self.leader_id);
+        out.put_u64_le(self.term);
         out.put_u64_le(self.index);
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self> {
-        Ok(log_id(bytes.try_get_u64_le()?, bytes.try_get_u64_le()?))
+        Ok(LogId { term: take_counter(bytes)?, index: take_counter(bytes)? })
     }
 }
 
-impl Message for VoteRequest<Types> {
+impl Message for VoteRequest {
     fn put(&self, out: &mut BytesMut) {
         self.vote.put(out);
-        self.last_log_id.put(out);
-        self.leadership_transfer.put(out);
+        self.last.put(out);
+        self.is_transfer.put(out);
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self> {
-        let mut request = VoteRequest::new(Message::take(bytes)?, Message::take(bytes)?);
-        request.leadership_transfer = bool::take(bytes)?;
-        Ok(request)
+        Ok(VoteRequest {
+            vote: Vote::take(bytes)?,
+            last: Message::take(bytes)?,
+            is_transfer: bool::take(bytes)?,
+        })
     }
 }
 
-impl Message for VoteResponse<Types> {
+impl Message for VoteResponse {
     fn put(&self, out: &mut BytesMut) {
         self.vote.put(out);
-        self.last_log_id.put(out);
-        self.vote_granted.put(out);
+        self.last.put(out);
+        self.is_granted.put(out);
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self> {
-        let (vote, last) = (VoteOf::<Types>::take(bytes)?, Message::take(bytes)?);
-        Ok(VoteResponse::new(vote, last, bool::take(bytes)?))
+        Ok(VoteResponse {
+            vote: Vote::take(bytes)?,
+            last: Message::take(bytes)?,
+            is_granted: bool::take(bytes)?,
+        })
     }
 }
 
-impl Message for TransferLeaderRequest<Types> {
+impl Message for TransferRequest {
     fn put(&self, out: &mut BytesMut) {
-        self.from_leader().put(out);
-        out.put_u64_le(*self.to_node_id());
-        self.last_log_id().copied().put(out);
+        self.leader.put(out);
+        out.put_u64_le(self.target);
+        self.last.put(out);
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self> {
-        let (from, to) = (VoteOf::<Types>::take(bytes)?, bytes.try_get_u64_le()?);
-        Ok(TransferLeaderRequest::new(from, to, Message::take(bytes)?))
+        Ok(TransferRequest {
+            leader: Vote::take(bytes)?,
+            target: bytes.try_get_u64_le()?,
+            last: Message::take(bytes)?,
+        })
     }
 }
 
-impl Message for StreamAppendResult<Types> {
+impl Message for AppendResponse {
     fn put(&self, out: &mut BytesMut) {
         match self {
-            Ok(last) => {
+            AppendResponse::Matched(last) => {
                 out.put_u8(0);
                 last.put(out);
             }
-            Err(StreamAppendError::Conflict(at)) => {
+            AppendResponse::Conflict(prev) => {
                 out.put_u8(1);
-                at.put(out);
+                prev.put(out);
             }
-            Err(StreamAppendError::HigherVote(vote)) => {
+            AppendResponse::HigherVote(vote) => {
                 out.put_u8(2);
                 vote.put(out);
             }
@@ -165,42 +177,9 @@ impl Message for StreamAppendResult<Types> {
 
     fn take(bytes: &mut Bytes) -> Result<Self> {
         Ok(match bytes.try_get_u8()? {
-            0 => Ok(Message::take(bytes)?),
-            1 => Err(StreamAppendError::Conflict(Message::take(bytes)?)),
-            2 => Err(StreamAppendError::HigherVote(Message::take(bytes)?)),
-            _ => return Err(Malformed),
-        })
-    }
-}
-
-impl Message for TransferLeaderResponse<Types> {
-    fn put(&self, out: &mut BytesMut) {
-        match self {
-            Ok(()) => out.put_u8(0),
-            Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                out.put_u8(1);
-                expected.put(out);
-                actual.put(out);
-            }
-            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                out.put_u8(2);
-                expected.put(out);
-                actual.put(out);
-            }
-        }
-    }
-
-    fn take(bytes: &mut Bytes) -> Result<Self> {
-        Ok(match bytes.try_get_u8()? {
-            0 => Ok(()),
-            1 => {
-                let (expected, actual) = (Message::take(bytes)?, Message::take(bytes)?);
-                Err(TransferLeaderError::VoteChanged { expected, actual })
-            }
-            2 => {
-                let (expected, actual) = (Message::take(bytes)?, Message::take(bytes)?);
-                Err(TransferLeaderError::LogNotFlushed { expected, actual })
-            }
+            0 => AppendResponse::Matched(Message::take(bytes)?),
+            1 => AppendResponse::Conflict(Message::take(bytes)?),
+            2 => AppendResponse::HigherVote(Message::take(bytes)?),
             _ => return Err(Malformed),
         })
     }
@@ -241,7 +220,7 @@ impl Message for std::result::Result<Written, WriteError> {
 /// A piece of a snapshot for a node that lacks the entries before it.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotPart {
-    pub(crate) vote: VoteOf<Types>,
+    pub(crate) vote: Vote,
     pub(crate) about: SnapshotMeta,
     pub(crate) offset: u64,
     pub(crate) is_last: bool,
@@ -254,13 +233,13 @@ pub(crate) enum TakenPart {
     /// The next one begins here. Some may have arrived earlier.
     Next(u64),
     /// The snapshot is installed, unless the vote is a later one.
-    Installed(VoteOf<Types>),
+    Installed(Vote),
 }
 
 impl Message for SnapshotPart {
     fn put(&self, out: &mut BytesMut) {
         self.vote.put(out);
-        self.about.last.map(|last| log_id(last.term, last.index)).put(out);
+        self.about.last.map(LogId::from).put(out);
         out.put_u32_le(self.about.about.len() as u32);
         out.put_slice(&self.about.about);
         out.put_u64_le(self.offset);
@@ -270,9 +249,9 @@ impl Message for SnapshotPart {
 
     fn take(bytes: &mut Bytes) -> Result<Self> {
         let vote = Message::take(bytes)?;
-        let last: Option<LogIdOf<Types>> = Message::take(bytes)?;
+        let last: Option<LogId> = Message::take(bytes)?;
         let about = take_counted(bytes)?.to_vec();
-        let last = last.map(|last| EntryId { index: last.index, term: *last.leader_id, leader: 0 });
+        let last = last.map(EntryId::from);
         let (offset, is_last) = (bytes.try_get_u64_le()?, bool::take(bytes)?);
         Ok(SnapshotPart {
             vote,
@@ -308,62 +287,55 @@ impl Message for TakenPart {
 }
 
 /// Entries for a follower. Each is followed by its bytes as the log has them; large ones are sent from where they lie.
-pub(crate) fn encode_append(request: &AppendEntriesRequest<Types>) -> Parts {
-    let (mut parts, mut out) = (Parts::default(), BytesMut::new());
-    request.vote.put(&mut out);
-    request.prev_log_id.put(&mut out);
-    request.leader_commit.put(&mut out);
+pub(crate) fn encode_append(request: &AppendRequest) -> Parts {
+    let copied = request.entries.iter().map(|entry| entry.data.len()).filter(|length| *length < LENT_BYTES);
+    let capacity = HEAD_BYTES + ENTRY_HEAD_BYTES * request.entries.len() + copied.sum::<usize>();
+    let (mut parts, mut out) = (Parts::default(), BytesMut::with_capacity(capacity));
+    request.leader.put(&mut out);
+    request.prev.put(&mut out);
+    request.commit.put(&mut out);
     out.put_u32_le(request.entries.len() as u32);
-    for entry in &request.entries {
-        entry.log_id().put(&mut out);
-        out.put_u8(entry.kind().type_code() as u8);
-        let command = entry.command().unwrap_or_else(|| {
-            let mut bytes = Vec::new();
-            entry.encode(&mut bytes);
-            bytes.into()
-        });
-        out.put_u32_le(command.len() as u32);
-        if command.len() < LENT_BYTES {
-            out.put_slice(&command);
+    for Entry { id, kind, data } in &request.entries {
+        id.put(&mut out);
+        out.put_u8(kind.type_code() as u8);
+        out.put_u32_le(data.len() as u32);
+        if data.len() < LENT_BYTES {
+            out.put_slice(data);
         } else {
             parts.push(out.split().freeze());
-            parts.push(command);
+            parts.push(data.clone());
         }
     }
     parts.push(out.freeze());
     parts
 }
 
-/// Reads them. Each command has memory of its own: the log keeps the newest entries for a while.
-pub(crate) fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest<Types>> {
-    let bytes = &mut bytes;
-    let (vote, prev_log_id, leader_commit) =
-        (Message::take(bytes)?, Message::take(bytes)?, Message::take(bytes)?);
-    let (count, mut entries) = (bytes.try_get_u32_le()?, Vec::new());
-    for _ in 0..count {
-        let log_id = Message::take(bytes)?;
+/// Reads them. A cached entry must not keep a much larger frame in memory, so small ones are copied.
+pub(crate) fn decode_append(mut bytes: Bytes) -> Result<AppendRequest> {
+    let (frame_bytes, bytes) = (bytes.len(), &mut bytes);
+    let (leader, prev, commit) = (Vote::take(bytes)?, Message::take(bytes)?, Message::take(bytes)?);
+    let mut request = AppendRequest { leader, prev, commit, entries: Vec::new() };
+    for _ in 0..bytes.try_get_u32_le()? {
+        let id = LogId::take(bytes)?;
         let kind = EntryKind::from_type_code(bytes.try_get_u8()?.into()).map_err(|_| Malformed)?;
-        let command = take_counted(bytes)?;
-        entries.push(<Entry as StoredEntry>::decode(log_id, kind, &command).map_err(|_| Malformed)?);
+        let data = take_counted(bytes)?;
+        if id.index != index_after(request.last()) || Some(id) < request.last() || id.term > leader.term {
+            return Err(Malformed);
+        }
+        let is_lent = data.len() >= LENT_BYTES.max(frame_bytes / 8);
+        let data = if is_lent { data } else { Bytes::copy_from_slice(&data) };
+        request.entries.push(Entry::parse(id, kind, data).map_err(|_| Malformed)?);
     }
-    let request = AppendEntriesRequest::<Types> { vote, prev_log_id, entries, leader_commit };
-    // openraft relies on entries without a gap.
-    let mut next = request.prev_log_id.map_or(Some(0), |id| id.index.checked_add(1));
-    for entry in &request.entries {
-        next = next.filter(|next| *next == entry.index()).ok_or(Malformed)?.checked_add(1);
-    }
-    if bytes.is_empty() && next.is_some() { Ok(request) } else { Err(Malformed) }
+    if bytes.is_empty() { Ok(request) } else { Err(Malformed) }
 }
 
 #[cfg(test)]
 mod tests {
-    use openraft::EntryPayload;
-
     use super::*;
-    use crate::raft::entry::Command;
+    use crate::raft::entry::log_id;
 
-    fn vote(term: u64, is_committed: bool) -> VoteOf<Types> {
-        RaftVote::from_leader_id(LeaderId::new(term, 3), is_committed)
+    fn vote(term: u64, is_committed: bool) -> Vote {
+        Vote { term, candidate: 3, is_committed }
     }
 
     /// It is read back as it was, and no part of it is taken for a message.
@@ -379,38 +351,29 @@ mod tests {
     #[test]
     fn messages_are_read_back_and_parts_of_them_are_refused() {
         for last in [None, Some(log_id(4, 17))] {
-            check(&VoteRequest::<Types>::new(vote(5, false), last));
-            check(&VoteResponse::<Types>::new(vote(6, true), last, last.is_some()));
-            check(&TransferLeaderRequest::<Types>::new(vote(7, true), 2, last));
-            check::<StreamAppendResult<Types>>(&Ok(last));
-            check::<TransferLeaderResponse<Types>>(&Err(TransferLeaderError::LogNotFlushed {
-                expected: last,
-                actual: None,
-            }));
+            check(&VoteRequest { vote: vote(5, false), last, is_transfer: false });
+            check(&VoteResponse { vote: vote(6, true), last, is_granted: last.is_some() });
+            check(&TransferRequest { leader: vote(7, true), target: 2, last });
+            check(&AppendResponse::Matched(last));
         }
-        check::<StreamAppendResult<Types>>(&Err(StreamAppendError::Conflict(log_id(1, 2))));
-        check::<StreamAppendResult<Types>>(&Err(StreamAppendError::HigherVote(vote(8, true))));
-        check::<TransferLeaderResponse<Types>>(&Ok(()));
+        check(&AppendResponse::Conflict(log_id(1, 2)));
+        check(&AppendResponse::HigherVote(vote(8, true)));
         check(&TakenPart::Next(77));
         check(&TakenPart::Installed(vote(9, true)));
     }
 
     #[test]
     fn entries_travel_as_they_are_stored() {
-        let entry = |index, payload| <Entry as RaftEntry>::new(log_id(3, index), payload);
-        let command = |length: usize| EntryPayload::Normal(Command::Placed(vec![7; length].into()));
-        let entries = vec![entry(5, EntryPayload::Blank), entry(6, command(10)), entry(7, command(5000))];
-        let request = AppendEntriesRequest {
-            vote: vote(3, true),
-            prev_log_id: Some(log_id(2, 4)),
-            leader_commit: None,
-            entries,
+        let entry = |index, length| Entry {
+            id: log_id(3, index),
+            kind: if length == 0 { EntryKind::TermStart } else { EntryKind::Command },
+            data: vec![7; length].into(),
         };
+        let entries = vec![entry(5, 0), entry(6, 10), entry(7, 5000)];
+        let request =
+            AppendRequest { leader: vote(3, true), prev: Some(log_id(2, 4)), commit: None, entries };
         let bytes = encode_append(&request).into_bytes();
-        let read = decode_append(bytes.clone()).unwrap();
-        assert_eq!(read.entries.len(), 3);
-        assert_eq!(read.entries[2].command().unwrap(), vec![7; 5000]);
-        assert_eq!(encode_append(&read).into_bytes(), bytes);
+        assert_eq!(decode_append(bytes.clone()).unwrap(), request);
         for length in 0..bytes.len() {
             assert!(decode_append(bytes.slice(..length)).is_err(), "{length} bytes");
         }
@@ -421,9 +384,9 @@ mod tests {
             (Some(u64::MAX), [0, 1]),
             (Some(u64::MAX - 2), [u64::MAX - 1, u64::MAX]),
         ] {
-            let with_gap = AppendEntriesRequest {
-                prev_log_id: before.map(|index| log_id(2, index)),
-                entries: indexes.map(|index| entry(index, EntryPayload::Blank)).into(),
+            let with_gap = AppendRequest {
+                prev: before.map(|index| log_id(2, index)),
+                entries: indexes.map(|index| entry(index, 0)).into(),
                 ..request
             };
             assert!(decode_append(encode_append(&with_gap).into_bytes()).is_err(), "{before:?} {indexes:?}");

@@ -12,25 +12,25 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use proglog_wire::threads::blocking;
 
 use super::entry::{Entry, Types};
-use super::recovery::broken::{GIVEN_UP, meets_damage};
-use super::recovery::gate::Gate;
-use super::recovery::promise::{End, Promise, Promised};
-use super::recovery::restorer::{Restorer, RestoringReader};
+use super::gate::Gate;
+use super::restorer::{Restorer, RestoringReader};
+use crate::raft::recovery::broken::{GIVEN_UP, meets_damage};
+use crate::raft::recovery::promise::{End, Promise, Promised};
 
 #[derive(Clone)]
-pub(super) struct Store {
-    pub(super) log: LogStore<Types>,
-    pub(super) gate: Arc<Gate>,
-    pub(super) restorer: Arc<Restorer>,
-    /// [`State::offsets_of`](super::State::offsets_of)
-    pub(super) offsets_of: fn(&[u8]) -> Option<Range<u64>>,
+pub(crate) struct Store {
+    pub(crate) log: LogStore<Types>,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) restorer: Arc<Restorer>,
+    /// [`State::offsets_of`](crate::raft::State::offsets_of)
+    pub(crate) offsets_of: fn(&[u8]) -> Option<Range<u64>>,
 }
 
 /// A write that waits for the disk, until this is dropped.
-pub(super) struct Write(Arc<Promise>);
+pub(crate) struct Write(Arc<Promise>);
 
 impl Write {
-    pub(super) fn promise(&self, change: impl FnOnce(&mut Promised)) {
+    pub(crate) fn promise(&self, change: impl FnOnce(&mut Promised)) {
         self.0.change(change);
         self.0.publish();
     }
@@ -43,7 +43,7 @@ impl Drop for Write {
 }
 
 impl Store {
-    pub(super) fn begin(&self) -> Write {
+    pub(crate) fn begin(&self) -> Write {
         self.gate.promise.begin_write();
         Write(Arc::clone(&self.gate.promise))
     }
@@ -73,7 +73,7 @@ impl RaftLogStorage<Types> for Store {
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         self.gate
             .promise
-            .change(|promised| promised.committed = promised.committed.max(End::after(committed)));
+            .change(|promised| promised.committed = promised.committed.max(End::after_id(committed)));
         self.log.save_committed(committed).await
     }
 
@@ -87,7 +87,7 @@ impl RaftLogStorage<Types> for Store {
         I::IntoIter: OptionalSend,
     {
         let (write, entries) = (self.begin(), Vec::from_iter(entries));
-        let end = End::after(entries.last().map(Entry::log_id));
+        let end = End::after_id(entries.last().map(Entry::log_id));
         let offsets = entries.iter().rev().find_map(|entry| (self.offsets_of)(entry.command_ref()?));
         let bytes = entries.iter().filter_map(Entry::command_ref).map(|command| command.len()).sum();
         self.gate.liveness.pings.busy().note_write(bytes);
@@ -109,7 +109,7 @@ impl RaftLogStorage<Types> for Store {
         // Appends on their way would renew it.
         self.gate.promise.written().await;
         let _write = self.begin();
-        let taken_back = self.gate.change(|promised| promised.held = promised.held.min(End::after(last)));
+        let taken_back = self.gate.change(|promised| promised.held = promised.held.min(End::after_id(last)));
         taken_back.await.map_err(io::Error::other)?;
         let cut = self.log.truncate_after(last).await;
         if cut.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref()).is_some_and(meets_damage) {
@@ -125,8 +125,10 @@ impl RaftLogStorage<Types> for Store {
         // Raft stands still meanwhile, and only a write that waits shows that.
         let write = self.begin();
         self.log.purge(last).await?;
-        blocking(move || write.promise(|promised| promised.held = promised.held.max(End::after(Some(last)))))
-            .await;
+        blocking(move || {
+            write.promise(|promised| promised.held = promised.held.max(End::after_id(Some(last))))
+        })
+        .await;
         Ok(())
     }
 }

@@ -20,12 +20,12 @@ use tokio::sync::oneshot;
 
 use super::entry::Types;
 use super::lead::{confirm_lead, wait_for_lead};
+use super::machine::{Machine, Raft, State};
+use super::network::Network;
 use super::solo::{Applier, Report, Solo, fatal, report_end};
-use super::state::machine::{Machine, Raft, State};
 use super::store::Store;
-use super::transport::network::Network;
-use super::written::WriteError;
 use crate::metrics::Metrics;
+use crate::raft::written::WriteError;
 
 /// What openraft is made of.
 pub(crate) struct Parts<S> {

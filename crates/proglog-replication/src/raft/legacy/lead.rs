@@ -7,24 +7,24 @@ use openraft::errors::{Fatal, LinearizableReadError, RaftError};
 use openraft::raft::TransferLeaderRequest;
 use openraft::{LinearizerOption, RaftMetrics};
 
-use super::deadline::deadline_after;
 use super::entry::Types;
-use super::liveness::lease::HEARD_WITHIN;
-use super::state::machine::{Raft, State};
-use super::written::WriteError;
+use super::lease::HEARD_WITHIN;
+use super::machine::{Raft, State};
+use crate::raft::deadline::deadline_after;
+use crate::raft::written::WriteError;
 
 /// No node has this number. A vote for it stands for one that may be forgotten.
-pub(super) const NOBODY: u64 = 0;
+pub(crate) const NOBODY: u64 = 0;
 
 /// Asks the others whether they would elect this replica, and stands if so.
-pub(super) async fn stand<S: State>(raft: &Raft<S>) -> Result<(), Fatal<Types>> {
+pub(crate) async fn stand<S: State>(raft: &Raft<S>) -> Result<(), Fatal<Types>> {
     let vote = raft.metrics().borrow_watched().vote;
     // A hand-over to nobody ends openraft's lease of this term.
     let _of_no_use = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, NOBODY, None)).await?;
     raft.trigger().elect(true).await
 }
 
-pub(super) async fn wait_for_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteError> {
+pub(crate) async fn wait_for_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteError> {
     // From the first applied entry of its term on, the leader knows all entries before.
     let leads = |metrics: &RaftMetrics<Types>| {
         metrics.state.is_leader()
@@ -36,7 +36,7 @@ pub(super) async fn wait_for_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteE
     Err(WriteError::Stopped(error.to_string()))
 }
 
-pub(super) async fn confirm_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteError> {
+pub(crate) async fn confirm_lead<S: State>(raft: &Raft<S>) -> Result<(), WriteError> {
     let time = deadline_after(HEARD_WITHIN) - tokio::time::Instant::now();
     // The others are asked each time. A lease is not enough: a follower forgets it when it is restarted.
     let asking = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(time);

@@ -1,9 +1,7 @@
 //! What replicated logs run on: Tokio. In simulations nothing has a thread of its own, and random numbers come from a seed.
 
-use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::Future;
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::time::Duration;
 
@@ -11,19 +9,6 @@ use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
 use proglog_wire::threads::blocking_unboxed;
 
-thread_local! {
-    static RANDOM: Cell<u64> = Cell::new(RandomState::new().hash_one(0));
-}
-
-/// Lets everything on this thread depend on a seed.
-#[cfg(feature = "testing")]
-pub fn simulate(seed: u64) {
-    RANDOM.set(seed);
-    proglog_wire::threads::have_one();
-    seekfs::simulate(seed);
-}
-
-/// Random numbers of the thread (splitmix64, public domain by Sebastiano Vigna). They spread elections, and keep no secrets.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Random;
 
@@ -35,11 +20,7 @@ impl rand_core::TryRng for Random {
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        let state = RANDOM.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
-        RANDOM.set(state);
-        let mixed = (state ^ state >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
-        Ok(mixed ^ mixed >> 31)
+        Ok(crate::raft::random::random())
     }
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
