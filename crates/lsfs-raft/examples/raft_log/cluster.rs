@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lsfs_raft::RaftLog;
-use lsfs_raft::openraft::{LogStore, SnapshotData, SnapshotStore};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::impls::EmptyNode;
@@ -17,6 +16,7 @@ use openraft::raft::{
 use openraft::{Config, OptionalSend, Raft};
 
 use crate::machine::{Machine, Set, Types};
+use crate::storage::{LogStore, SnapshotData, SnapshotStore};
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 

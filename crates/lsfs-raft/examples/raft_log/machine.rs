@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::{Stream, StreamExt};
 use lsfs_raft::RaftLog;
-use lsfs_raft::openraft::{SnapshotData, SnapshotReader, SnapshotStore, Stored};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::entry::{RaftEntry, RaftPayload};
 use openraft::impls::EmptyNode;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+
+use crate::storage::{SnapshotData, SnapshotReader, SnapshotStore, Stored};
 
 /// Sets a word to a number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

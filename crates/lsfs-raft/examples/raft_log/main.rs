@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cluster::{Cluster, Failure, PATIENCE};
+// With the stable release of openraft, this is `lsfs_openraft`.
+use lsfs_raft::openraft as storage;
 use lsfs_raft::{LogOptions, RaftLog};
 use openraft::impls::EmptyNode;
 use openraft::{Config, SnapshotPolicy};

@@ -14,6 +14,11 @@ mod left_out;
 #[allow(dead_code, reason = "the example looks at more of it")]
 mod machine;
 mod models;
+mod nonblocking;
+mod openraft_golden;
 mod openraft_suite;
 mod support;
 mod threads;
+
+// The tests of lsfs-openraft include the files that use this name.
+use lsfs_raft::openraft as storage;

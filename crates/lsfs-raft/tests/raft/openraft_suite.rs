@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 use futures_util::Stream;
 use lsfs::Env;
 use lsfs::io::{CrashStyle, Disk, SimDisk, SimRuntime};
-use lsfs_raft::openraft::{LogReader, LogStore, SnapshotStore};
 use lsfs_raft::{LogOptions, NewEntry, RaftLog, SnapshotMeta};
 use openraft::alias::{LeaderIdOf, LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::storage::{IOFlushed, LeaderBoundedStreamError, LogState, RaftLogReader, RaftLogStorage};
@@ -19,6 +18,7 @@ use openraft::type_config::alias::EntryOf;
 use openraft::{OptionalSend, StorageError, Vote};
 
 use crate::machine::{Machine, Types};
+use crate::storage::{LogReader, LogStore, SnapshotStore};
 use crate::support::small_options;
 
 /// Runs the suite; the clock of its pauses does not wait.
