@@ -25,7 +25,6 @@ struct EncodedEntry {
 pub(crate) const KEPT_BYTES: usize = 1 << 20;
 
 impl EncodedBatch {
-    #[cfg(feature = "openraft")]
     pub(crate) fn clear(&mut self) {
         self.payloads.clear();
         self.payloads.shrink_to(KEPT_BYTES);
@@ -63,7 +62,6 @@ impl EncodedBatch {
     }
 
     /// Bytes of all payloads.
-    #[cfg(feature = "openraft")]
     pub(crate) fn payload_bytes(&self) -> usize {
         self.payloads.len()
     }

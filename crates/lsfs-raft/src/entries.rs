@@ -142,14 +142,12 @@ impl Entries {
     }
 
     /// The range that is left.
-    #[cfg(feature = "openraft")]
-    pub(crate) fn rest(&self) -> Range<u64> {
+    pub fn rest(&self) -> Range<u64> {
         self.next..self.end
     }
 
     /// Whether the next entry can be read without waiting for the disk.
-    #[cfg(feature = "openraft")]
-    pub(crate) fn is_in_memory(&self) -> bool {
+    pub fn is_in_memory(&self) -> bool {
         self.next >= self.end || self.shared.entries.is_in_memory(self.next)
     }
 }

@@ -3,10 +3,12 @@
 use crate::encoded_batch::EncodedBatch;
 use crate::entry::{EntryId, HEADER_BYTES_MAX, NewEntry};
 use crate::error::Result;
+use crate::handle::OpenLog;
 use crate::log::RaftLog;
 use crate::progress::Progress;
 use crate::state::Vote;
 use crate::write_queue::Deferred;
+use crate::writer::Writer;
 
 impl RaftLog {
     /// Appends entries from `first_index` on, and calls `callback` when all of them are durable, or have failed.
@@ -38,7 +40,7 @@ impl RaftLog {
         for (entry, index) in entries.iter().zip(first_index..) {
             encoded.put_entry(&progress, index, entry);
         }
-        self.write_later(move |writer| writer.append_encoded(&encoded, callback)).map(Some)
+        Ok(Some(handle.queue_write(move |writer| writer.append_encoded(&encoded, callback))))
     }
 
     /// Replaces term and vote in one write. The caller must follow Raft's rules: unlike [`RaftLog::vote_for`], this checks none.
@@ -46,20 +48,13 @@ impl RaftLog {
     /// # Errors
     /// [`Error::Stopped`](crate::Error::Stopped). The future has the errors of the write.
     pub fn save_vote_async(&self, vote: Vote) -> Result<Deferred<Result<()>>> {
-        let saved = (vote.term, Some((vote.candidate, vote.is_committed)));
-        self.write_later(move |writer| writer.change_state(|state| (state.term, state.vote) = saved))
+        self.handle().map(|handle| handle.save_vote(vote))
     }
 
     /// Marks the saved vote as committed without a write, if that is all in which `vote` differs. Returns whether it has.
     /// The mark is durable before the first entry of its term.
     pub fn try_commit_vote(&self, vote: Vote) -> bool {
-        let Ok(handle) = self.handle() else { return false };
-        vote.is_committed
-            && handle
-                .try_turn()
-                .ok()
-                .flatten()
-                .is_some_and(|mut turn| turn.note_won(vote.term, vote.candidate))
+        self.handle().is_ok_and(|handle| handle.try_commit_vote(vote))
     }
 
     /// Drops the entries up to `last`, applied or not. If the log lacks that entry, it drops all and continues after it.
@@ -84,5 +79,30 @@ impl RaftLog {
     /// [`Error::Stopped`](crate::Error::Stopped).
     pub fn change_count(&self) -> Result<u64> {
         self.handle().map(|handle| handle.shared.changes())
+    }
+}
+
+impl OpenLog {
+    /// Queues a write, which fails if the log has stopped before its turn.
+    pub(crate) fn queue_write(
+        &self,
+        work: impl FnOnce(&mut Writer) -> Result<()> + Send + 'static,
+    ) -> Deferred<Result<()>> {
+        self.defer(|writer| {
+            writer.check_usable()?;
+            work(writer)
+        })
+    }
+
+    /// See [`RaftLog::save_vote_async`].
+    pub(crate) fn save_vote(&self, vote: Vote) -> Deferred<Result<()>> {
+        let saved = (vote.term, Some((vote.candidate, vote.is_committed)));
+        self.queue_write(move |writer| writer.change_state(|state| (state.term, state.vote) = saved))
+    }
+
+    /// See [`RaftLog::try_commit_vote`].
+    pub(crate) fn try_commit_vote(&self, vote: Vote) -> bool {
+        vote.is_committed
+            && self.try_turn().ok().flatten().is_some_and(|mut turn| turn.note_won(vote.term, vote.candidate))
     }
 }

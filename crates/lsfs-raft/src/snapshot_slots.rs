@@ -99,7 +99,6 @@ impl Slots {
 
 impl SlotGuard {
     /// Whether the slot is one of these.
-    #[cfg(feature = "openraft")]
     pub(crate) fn is_of(&self, slots: &Arc<Slots>) -> bool {
         Arc::ptr_eq(&self.slots, slots)
     }

@@ -1,4 +1,4 @@
-//! The newest entries as openraft gave them. Replication and the state machine read them without decoding.
+//! The newest entries as the library gave them. Replication and the state machine read them without decoding.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use crate::shared::Shared;
 /// **Invariant.** The entries are consecutive, and the log has them unless [`Shared::changes`] has moved since.
 #[derive(Debug)]
 pub(super) struct EntryCache<E> {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     recent: Mutex<Recent<E>>,
 }
 
