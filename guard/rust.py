@@ -7,6 +7,7 @@ where the item is defined. An item that signatures show but no path reaches is `
 
 import json
 import os
+import shutil
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -51,10 +52,10 @@ def metadata_of(folder: Path) -> Json:
     return json.loads(output_of(["cargo", "metadata", "--no-deps", "--format-version=1"], folder, os.environ))
 
 
-def packages_of(source: Path) -> list[Json]:
-    """Those of the workspace, and those beside them that are workspaces of their own."""
-    apart = [path.parent for path in source.glob("crates/*/Cargo.toml") if "\n[workspace]" in path.read_text()]
-    return [package for folder in (source, *apart) for package in metadata_of(folder)["packages"]]
+def packages_apart(source: Path) -> list[Json]:
+    """Those that are workspaces of their own."""
+    folders = [path.parent for path in source.glob("crates/*/Cargo.toml") if "\n[workspace]" in path.read_text()]
+    return [package for folder in folders for package in metadata_of(folder)["packages"]]
 
 
 def document(source: Path) -> Workspace:
@@ -62,7 +63,15 @@ def document(source: Path) -> Workspace:
     environment = {**os.environ, "RUSTDOC": RUSTDOC, "RUSTDOCFLAGS": FLAGS}
     command = "cargo doc --locked --no-deps --workspace --lib --examples --features".split()
     output_of([*command, FEATURES], source, environment, seconds=3600)
-    return load(packages_of(source), Path(metadata_of(source)["target_directory"]) / "doc")
+    metadata, apart = metadata_of(source), packages_apart(source)
+    target = Path(metadata["target_directory"])
+    for package in apart:
+        if package["publish"] != [] and (name := library(package)):
+            # In the directory of .ci/lint, which has checked the dependencies.
+            command = ["cargo", "doc", "--no-deps", "--lib", "--examples", "--target-dir", str(target / "apart")]
+            output_of([*command, "--manifest-path", package["manifest_path"]], source, environment, seconds=3600)
+            shutil.copy(target / "apart" / "doc" / f"{name}.json", target / "doc")
+    return load(metadata["packages"] + apart, target / "doc")
 
 
 def load(packages: list[Json], folder: Path) -> Workspace:

@@ -10,11 +10,10 @@ use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::impls::EmptyNode;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{Config, OptionalSend, Raft};
 
+use crate::AppendResult;
 use crate::machine::{Machine, Set, Types};
 use crate::storage::{LogStore, SnapshotData, SnapshotStore};
 
@@ -72,7 +71,7 @@ impl RaftNetworkV2<Types> for Connection {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let response = self.target()?.raft.append_entries(rpc).await;
         response.map_err(|error| RPCError::Unreachable(unreachable(error)))
     }

@@ -12,8 +12,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cluster::{Cluster, Failure, PATIENCE};
-// With the stable release of openraft, this is `lsfs_openraft`.
+
+// With the stable release of openraft, these are `lsfs_openraft` and `openraft::raft::AppendResult`.
 use lsfs_raft::openraft as storage;
+use openraft::raft::AppendEntriesResponse as AppendResult;
+
 use lsfs_raft::{LogOptions, RaftLog};
 use openraft::impls::EmptyNode;
 use openraft::{Config, SnapshotPolicy};

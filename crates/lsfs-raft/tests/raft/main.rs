@@ -20,5 +20,6 @@ mod openraft_suite;
 mod support;
 mod threads;
 
-// The tests of lsfs-openraft include the files that use this name.
+// The tests of lsfs-openraft include the files that use these names.
 use lsfs_raft::openraft as storage;
+use openraft::raft::AppendEntriesResponse as AppendResult;

@@ -212,7 +212,7 @@ fn no_file_has_a_meaningless_name() {
 }
 
 /// The crates of the workspace that each crate may depend on. Add new crates here.
-const EDGES: [(&str, &[&str]); 26] = [
+const EDGES: [(&str, &[&str]); 27] = [
     ("base2histogram", &[]),
     ("console", &[]),
     ("console-tests", &[]),
@@ -236,6 +236,7 @@ const EDGES: [(&str, &[&str]); 26] = [
     ),
     ("lsfs-io", &[]),
     ("lsfs-log", &["lsfs"]),
+    ("lsfs-openraft", &["lsfs-raft"]),
     ("lsfs-proof", &["lsfs"]),
     ("lsfs-python", &["kvs", "lsfs", "lsfs-raft", "lsfs-tools"]),
     ("lsfs-raft", &["lsfs"]),

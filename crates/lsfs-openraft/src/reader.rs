@@ -1,0 +1,1 @@
+../../lsfs-raft/src/openraft/reader.rs
