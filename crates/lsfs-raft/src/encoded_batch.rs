@@ -1,6 +1,6 @@
 //! Entries that are encoded before the caller has the turn to write.
 
-use crate::entry::{EntryKind, NewEntry};
+use crate::entry::EntryKind;
 use crate::progress::Progress;
 
 /// The payloads of the records of consecutive entries.
@@ -37,7 +37,6 @@ impl EncodedBatch {
         progress: &Progress,
         index: u64,
         of: (u64, u64),
-        serial: u64,
         kind: EntryKind,
         command: impl FnOnce(&mut Vec<u8>),
     ) -> usize {
@@ -45,16 +44,11 @@ impl EncodedBatch {
             (self.first_index, self.ms) = (index, progress.ms);
         }
         let start = self.payloads.len();
-        progress.put_header(&mut self.payloads, index, of, serial);
+        progress.put_header(&mut self.payloads, index, of, 0);
         command(&mut self.payloads);
         let end = self.payloads.len();
         self.entries.push(EncodedEntry { of, kind, end });
         end - start
-    }
-
-    pub(crate) fn put_entry(&mut self, progress: &Progress, index: u64, entry: &NewEntry<'_>) {
-        let command = |out: &mut Vec<u8>| out.extend_from_slice(entry.command);
-        self.put(progress, index, (entry.term, entry.leader), entry.serial, entry.kind, command);
     }
 
     pub(crate) fn len(&self) -> usize {

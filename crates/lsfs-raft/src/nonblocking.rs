@@ -1,17 +1,16 @@
 //! Writes for a consensus library on an executor. None of them waits for the disk, and all take effect in the order of the calls.
 
-use crate::encoded_batch::EncodedBatch;
 use crate::entry::{EntryId, HEADER_BYTES_MAX, NewEntry};
 use crate::error::Result;
 use crate::handle::OpenLog;
 use crate::log::RaftLog;
-use crate::progress::Progress;
 use crate::state::Vote;
 use crate::write_queue::Deferred;
 use crate::writer::Writer;
 
 impl RaftLog {
     /// Appends entries from `first_index` on, and calls `callback` when all of them are durable, or have failed.
+    /// `view` shows each item as an entry. The log takes the items, so that it can queue them without a copy.
     ///
     /// Returns `None` if the entries can be read at once. If they have to wait for a new term, a new segment or another write,
     /// they are queued before all later writes, and the future resolves when they can be read. After an error of this call
@@ -19,13 +18,15 @@ impl RaftLog {
     ///
     /// # Errors
     /// As for [`RaftLog::append_at`].
-    pub fn begin_append(
+    pub fn begin_append<T: Send + 'static>(
         &self,
         first_index: u64,
-        entries: &[NewEntry<'_>],
+        items: Vec<T>,
+        view: fn(&T) -> NewEntry<'_>,
         callback: impl FnOnce(Result<()>) + Send + 'static,
     ) -> Result<Option<Deferred<Result<()>>>> {
         let handle = self.handle()?;
+        let entries = Vec::from_iter(items.iter().map(view));
         let bytes: usize = entries.iter().map(|entry| entry.command.len() + HEADER_BYTES_MAX).sum();
         // An append without entries is a sync.
         if !entries.is_empty()
@@ -34,13 +35,14 @@ impl RaftLog {
             && !turn.begins_run(entries.iter().map(|entry| (entry.term, entry.leader)))
             && handle.shared.entries.has_room(bytes)
         {
-            return turn.append_then(entries, callback).map(|()| None);
+            return turn.append_then(&entries, callback).map(|()| None);
         }
-        let (progress, mut encoded) = (Progress::now(&handle.shared), EncodedBatch::default());
-        for (entry, index) in entries.iter().zip(first_index..) {
-            encoded.put_entry(&progress, index, entry);
-        }
-        Ok(Some(handle.queue_write(move |writer| writer.append_encoded(&encoded, callback))))
+        Ok(Some(handle.queue_write(move |writer| {
+            if !items.is_empty() {
+                writer.expect_next(first_index)?;
+            }
+            writer.append_then(&Vec::from_iter(items.iter().map(view)), callback)
+        })))
     }
 
     /// Replaces term and vote in one write. The caller must follow Raft's rules: unlike [`RaftLog::vote_for`], this checks none.

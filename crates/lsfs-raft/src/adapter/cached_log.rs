@@ -98,7 +98,7 @@ impl<E: Clone + Send + 'static> CachedLog<E> {
             {
                 return Err(Error::NotNext { index, next });
             }
-            let bytes = encoded.put(&progress, index, (term, leader), 0, kind, |out| encode(&entry, out));
+            let bytes = encoded.put(&progress, index, (term, leader), kind, |out| encode(&entry, out));
             recent.push((entry, bytes));
         }
         let first_index = encoded.first_index();

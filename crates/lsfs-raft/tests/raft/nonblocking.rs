@@ -21,6 +21,10 @@ fn entry(term: u64) -> NewEntry<'static> {
     NewEntry::command(term, 7, b"x")
 }
 
+fn view<'a>(entry: &'a NewEntry<'static>) -> NewEntry<'a> {
+    *entry
+}
+
 /// A log with the entries 1 to 3 of term 1.
 fn three_entries() -> (SimDisk, RaftLog) {
     let disk = SimDisk::new(1);
@@ -47,7 +51,7 @@ fn callback() -> (impl FnOnce(Result<()>) + Send, mpsc::Receiver<Result<()>>) {
 fn entries_of_the_current_term_are_readable_at_once_and_reported_when_durable() {
     let (_disk, log) = three_entries();
     let (done, outcome) = callback();
-    assert!(log.begin_append(4, &[entry(1); 2], done).unwrap().is_none());
+    assert!(log.begin_append(4, vec![entry(1); 2], view, done).unwrap().is_none());
     assert_eq!((terms(&log), log.durable_index().unwrap()), (vec![1; 5], 4));
     assert_eq!(outcome.try_recv().unwrap_err(), TryRecvError::Empty);
     log.stop().unwrap();
@@ -59,7 +63,7 @@ fn a_new_term_and_an_entry_larger_than_the_buffer_are_queued() {
     for new in [entry(2), NewEntry::command(1, 7, &[5; 4000])] {
         let (_disk, log) = three_entries();
         let (done, outcome) = callback();
-        let queued = log.begin_append(4, &[NewEntry { serial: 9, ..new }], done).unwrap().unwrap();
+        let queued = log.begin_append(4, vec![NewEntry { serial: 9, ..new }], view, done).unwrap().unwrap();
         assert_eq!(log.next_index().unwrap(), 4);
         queued.wait().unwrap();
         let read = log.read(4).unwrap();
@@ -74,10 +78,10 @@ fn writes_take_effect_in_the_order_of_the_calls() {
     let (disk, log) = three_entries();
     let writes = [
         log.delete_all_from_async(3).unwrap(),
-        log.begin_append(3, &[entry(1)], drop).unwrap().unwrap(),
+        log.begin_append(3, vec![entry(1)], view, drop).unwrap().unwrap(),
         // Its index and term fit the log as it still is, but it must not overtake the others.
-        log.begin_append(4, &[entry(1)], drop).unwrap().unwrap(),
-        log.begin_append(5, &[entry(2)], drop).unwrap().unwrap(),
+        log.begin_append(4, vec![entry(1)], view, drop).unwrap().unwrap(),
+        log.begin_append(5, vec![entry(2)], view, drop).unwrap().unwrap(),
         log.save_vote_async(GIVEN).unwrap(),
     ];
     assert_eq!((terms(&log), log.vote().unwrap()), (vec![1; 3], None));
@@ -89,9 +93,9 @@ fn writes_take_effect_in_the_order_of_the_calls() {
 #[test]
 fn an_append_without_entries_is_a_sync() {
     let (disk, log) = three_entries();
-    assert!(log.begin_append(4, &[entry(1)], drop).unwrap().is_none());
+    assert!(log.begin_append(4, vec![entry(1)], view, drop).unwrap().is_none());
     let (done, outcome) = callback();
-    log.begin_append(5, &[], done).unwrap().unwrap().wait().unwrap();
+    log.begin_append(5, vec![], view, done).unwrap().unwrap().wait().unwrap();
     outcome.try_recv().unwrap().unwrap();
     assert_eq!(terms(&after_power_failure(&disk)), [1; 4]);
 }
@@ -101,7 +105,7 @@ fn a_wrong_index_fails_without_a_callback() {
     let (_disk, log) = three_entries();
     for index in [3, 5] {
         let (done, outcome) = callback();
-        let queued = log.begin_append(index, &[entry(1)], done).unwrap().unwrap();
+        let queued = log.begin_append(index, vec![entry(1)], view, done).unwrap().unwrap();
         assert!(matches!(queued.wait(), Err(Error::NotNext { next: 4, .. })));
         assert_eq!(outcome.try_recv().unwrap_err(), TryRecvError::Disconnected);
     }
@@ -111,7 +115,7 @@ fn a_wrong_index_fails_without_a_callback() {
 #[test]
 fn a_new_log_begins_at_any_index() {
     let log = open(&SimDisk::new(1));
-    log.begin_append(50, &[entry(1)], drop).unwrap().unwrap().wait().unwrap();
+    log.begin_append(50, vec![entry(1)], view, drop).unwrap().unwrap().wait().unwrap();
     assert_eq!(log.first_index().unwrap(), Some(50));
 }
 
@@ -145,7 +149,7 @@ fn a_vote_that_needs_a_write_is_not_committed_without_one() {
     for other in [GIVEN, Vote { candidate: 8, ..WON }, Vote { term: 3, ..WON }] {
         assert!(!log.try_commit_vote(other), "{other:?}");
     }
-    let queued = log.begin_append(4, &[entry(2)], drop).unwrap().unwrap();
+    let queued = log.begin_append(4, vec![entry(2)], view, drop).unwrap().unwrap();
     assert!(!log.try_commit_vote(WON), "a write is queued");
     queued.wait().unwrap();
     assert!(!log.try_commit_vote(WON), "the term has an entry");
@@ -195,7 +199,7 @@ fn a_stopped_log_refuses_every_call() {
     log.save_vote_async(GIVEN).unwrap().wait().unwrap();
     log.stop().unwrap();
     let errors = [
-        log.begin_append(4, &[entry(1)], drop).unwrap_err(),
+        log.begin_append(4, vec![entry(1)], view, drop).unwrap_err(),
         log.save_vote_async(WON).unwrap_err(),
         log.purge_through_async(EntryId::default()).unwrap_err(),
         log.advance_commit_index(1).unwrap_err(),

@@ -228,14 +228,8 @@ impl Link {
     }
 
     /// Sends a question without waiting, after those that were sent in this way. `on_answer` is called once, and never from
-    /// within this call; or not at all after an error.
-    pub(crate) fn send(
-        self: &Arc<Self>,
-        kind: u8,
-        group: u64,
-        body: Parts,
-        on_answer: OnAnswer,
-    ) -> Result<(), LinkError> {
+    /// within this call.
+    pub(crate) fn send(self: &Arc<Self>, kind: u8, group: u64, body: Parts, on_answer: OnAnswer) {
         let (mut question, mut backlog) = (Question { kind, group, body, on_answer }, lock(&self.backlog));
         if backlog.bytes == 0
             && let Some(open) = self.dialled.try_lock().ok().and_then(|dialled| dialled.open.clone())
@@ -243,19 +237,20 @@ impl Link {
                 Arc::clone(&open.room).try_acquire_many_owned(question.bytes().min(ROOM_BYTES) as u32)
         {
             match open.push(question, room) {
-                Ok(()) => return Ok(()),
+                Ok(()) => return,
                 Err(unsent) => question = unsent,
             }
-        }
-        if backlog.bytes >= BACKLOG_BYTES {
-            return Err(self.unreachable("it is too slow for what is sent to it"));
         }
         if backlog.bytes == 0 {
             tokio::spawn(Arc::clone(self).send_backlog());
         }
         backlog.bytes += question.bytes();
         backlog.questions.push_back(question);
-        Ok(())
+    }
+
+    /// Whether so much waits that callers of [`Link::send`] must hold back.
+    pub(crate) fn is_congested(&self) -> bool {
+        lock(&self.backlog).bytes >= BACKLOG_BYTES
     }
 
     async fn send_backlog(self: Arc<Self>) {

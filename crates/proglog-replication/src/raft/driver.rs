@@ -77,13 +77,14 @@ impl DirtyFlag {
 async fn drive(mut dirty: UnboundedReceiver<Weak<dyn Driven>>) {
     let mut deadlines = BTreeMap::<Instant, Vec<Weak<dyn Driven>>>::new();
     let (mut alarm, mut due) = (pin!(sleep_until(Instant::now())), Vec::new());
+    let (mut turns, mut bytes) = (0, 0);
     loop {
         tokio::select! {
             biased;
             count = dirty.recv_many(&mut due, usize::MAX) => if count == 0 { return },
             () = &mut alarm, if !deadlines.is_empty() => {}
         }
-        let (mut now, mut turns, mut bytes) = (Instant::now(), 0, 0);
+        let mut now = Instant::now();
         while let Some(expired) = deadlines.first_entry().filter(|first| *first.key() <= now) {
             due.extend(expired.remove());
         }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::task::Wake;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use lsfs_raft::{SnapshotChunk, SnapshotReader, Vote};
 use proglog_wire::parts::Parts;
 use proglog_wire::threads::{blocking, lock};
@@ -23,6 +23,8 @@ use crate::raft::transport::wire::{Message, SnapshotPart, TakenPart, encode_appe
 
 /// What is sent of a snapshot at once.
 const PART_BYTES: usize = 1 << 20;
+/// Smaller requests also go to a congested link. A group has few in flight.
+const SMALL_BYTES: usize = 4 << 10;
 
 impl Consensus {
     pub(super) fn link(&self, node: u64, lane: Lane) -> Option<Arc<Link>> {
@@ -59,13 +61,23 @@ impl Consensus {
                     let _stopped = this.step(|replica| this.take_response(replica, id, now, response.ok()));
                 }
             });
-            let link = self.link(id.to, id.kind.lane());
-            if link.is_none_or(|link| {
-                link.send(id.kind.code(), self.gate.liveness.group, body, on_response).is_err()
-            }) {
-                self.take_response(&mut core.replica, id, now, None);
+            match self.link(id.to, id.kind.lane()) {
+                Some(link) if body.remaining() < SMALL_BYTES || !self.leaves_behind(&core.replica, id.to) => {
+                    link.send(id.kind.code(), self.gate.liveness.group, body, on_response)
+                }
+                _ => self.take_response(&mut core.replica, id, now, None),
             }
         }
+    }
+
+    /// Whether a follower is so slow that it must catch up from the disk. If no quorum is faster, the writers wait instead, and
+    /// the node's budget for their requests bounds the backlog.
+    fn leaves_behind(&self, replica: &Replica, follower: u64) -> bool {
+        let is_congested = |node: u64| self.link(node, Lane::Entries).is_some_and(|link| link.is_congested());
+        is_congested(follower)
+            && replica
+                .members()
+                .is_quorum(|node| node == self.node || !is_congested(node) && !replica.is_unreachable(node))
     }
 
     fn take_response(&self, replica: &mut Replica, id: RequestId, sent_at: Instant, body: Option<Bytes>) {
@@ -110,7 +122,14 @@ impl Consensus {
     async fn send_snapshot(self: Arc<Self>, id: RequestId, leader: Vote) -> io::Result<()> {
         let log = self.gate.log.clone();
         let reader = blocking(move || log.read_snapshot()).await.map_err(io_error)?;
-        let response = self.send_parts(id, leader, reader).await.map_err(io_error)?;
+        let response = match self.send_parts(id, leader, reader).await {
+            Err(error) if !error.is_corruption() => {
+                tracing::warn!(dir = %self.gate.log.dir().display(), %error, "a snapshot cannot be read now, and is sent again");
+                None
+            }
+            // The next open copies a damaged one from the other replicas.
+            response => response.map_err(io_error)?,
+        };
         let _stopped = self.step(|replica| replica.on_snapshot_response(id, response));
         self.signals.wake_by_ref();
         Ok(())

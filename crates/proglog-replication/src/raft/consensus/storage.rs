@@ -58,7 +58,7 @@ impl Consensus {
         let mut bytes = 0;
         while let Some((number, write)) = core.replica.take_write() {
             match write {
-                Write::Append(entries) => match self.append(core, number, &entries) {
+                Write::Append(entries) => match self.append(core, number, entries) {
                     Ok(size) => bytes += size,
                     Err(error) => {
                         self.signals.stop(error);
@@ -82,7 +82,7 @@ impl Consensus {
         bytes
     }
 
-    fn append(&self, core: &mut Core, number: u64, entries: &[Entry]) -> lsfs_raft::Result<usize> {
+    fn append(&self, core: &mut Core, number: u64, entries: Vec<Entry>) -> lsfs_raft::Result<usize> {
         let end = End::after(entries.last().map(|entry| entry.id));
         let offsets = entries.iter().rev().find_map(|entry| self.around.machine.offsets_of(entry.command()?));
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
@@ -107,8 +107,7 @@ impl Consensus {
             drop(write);
             signals.finish_write(number);
         };
-        let stored = Vec::from_iter(entries.iter().map(Entry::to_stored));
-        match self.gate.log.begin_append(entries[0].id.index, &stored, done)? {
+        match self.gate.log.begin_append(entries[0].id.index, entries, Entry::to_stored, done)? {
             None => core.replica.on_readable(number),
             Some(queued) => self.spawn(async { queued.await.map_err(io_error) }),
         }
@@ -171,7 +170,10 @@ impl Consensus {
             self.retract_promise(end).await?;
         }
         received.install_async().await.map_err(io_error)?;
-        self.promise(|promised| promised.held = promised.held.max(end)).await;
+        self.promise(|promised| {
+            (promised.held, promised.committed) = (promised.held.max(end), promised.committed.max(end))
+        })
+        .await;
         let snapshot = blocking(move || Snapshot::read(&log)).await?.filter(|read| read.last == Some(last));
         let snapshot =
             snapshot.ok_or_else(|| io::Error::other("the installed snapshot is not the current one"))?;
