@@ -108,6 +108,9 @@ impl Replica {
         }
         match response {
             Some(AppendResponse::HigherVote(vote)) => return self.on_refusal(id, vote),
+            Some(AppendResponse::Matched(last)) if index_after(last) > self.log().end() => {
+                return self.on_failure(id);
+            }
             Some(_) => self.note_ack(id, sent_at),
             None => return self.on_failure(id),
         }
@@ -206,7 +209,6 @@ impl Replica {
     }
 
     fn on_match(&mut self, node: u64, end: u64) {
-        assert!(end <= self.log().end(), "node {node} acknowledges entry {} before it was sent", end - 1);
         let (peer, progress) = self.follower(node);
         if peer.conflict.is_some() {
             progress.matched = progress.matched.max(end);
