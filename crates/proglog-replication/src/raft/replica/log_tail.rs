@@ -87,8 +87,12 @@ impl LogTail {
 
     /// The last configuration in the log. It counts whether it is committed or not.
     pub(crate) fn configuration(&self) -> &LoggedConfiguration {
-        let newest = if Bug::UsesAppliedMembers.is_planted() { 0 } else { self.configurations.len() - 1 };
-        &self.configurations[newest]
+        if Bug::UsesAppliedMembers.is_planted()
+            && let Some(oldest) = self.configurations.iter().find(|logged| logged.id.is_some())
+        {
+            return oldest;
+        }
+        self.configurations.last().expect("the applied configuration is kept")
     }
 
     /// The applied configuration, and all later ones.
