@@ -12,6 +12,8 @@ mod following;
 mod leading;
 mod log_tail;
 mod reconfiguration;
+#[cfg(test)]
+mod tests;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
