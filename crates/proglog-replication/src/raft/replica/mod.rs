@@ -11,6 +11,8 @@ mod election;
 mod following;
 mod leading;
 mod log_tail;
+#[cfg(test)]
+mod model;
 mod reconfiguration;
 #[cfg(test)]
 mod tests;
