@@ -24,6 +24,8 @@ mod entry;
 mod error;
 #[cfg(test)]
 mod fuzz;
+#[cfg(test)]
+mod golden;
 mod group;
 #[cfg(feature = "legacy")]
 mod legacy;
