@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep_until};
 const TURNS_MAX: usize = 256;
 pub(crate) const TURN_BYTES: usize = 4 << 20;
 
+type GroupRef = Weak<dyn Driven>;
+
 pub(crate) trait Driven: Send + Sync {
     /// Does the work that is due. It must neither block nor panic.
     fn turn(self: Arc<Self>, now: Instant) -> TurnOutcome;
@@ -32,11 +34,11 @@ pub(crate) struct TurnOutcome {
 
 /// The loops of a node. Each ends with its last group.
 #[derive(Default)]
-pub(crate) struct Drivers(Mutex<Vec<(runtime::Id, WeakUnboundedSender<Weak<dyn Driven>>)>>);
+pub(crate) struct Drivers(Mutex<Vec<(runtime::Id, WeakUnboundedSender<GroupRef>)>>);
 
 impl Drivers {
     /// Adds a group to the loop of the calling thread.
-    pub(crate) fn register(&self, group: Weak<dyn Driven>) -> DirtyFlag {
+    pub(crate) fn register(&self, group: GroupRef) -> DirtyFlag {
         let (mut drivers, here) = (lock(&self.0), Handle::current().id());
         let running = drivers.iter().find(|(id, _)| *id == here).and_then(|(_, queue)| queue.upgrade());
         let queue = running.filter(|queue| !queue.is_closed()).unwrap_or_else(|| {
@@ -53,8 +55,8 @@ impl Drivers {
 /// Asks for a group's turn, from any thread and under any lock. It keeps the group in the queue at most once.
 pub(crate) struct DirtyFlag {
     is_set: AtomicBool,
-    group: Weak<dyn Driven>,
-    queue: UnboundedSender<Weak<dyn Driven>>,
+    group: GroupRef,
+    queue: UnboundedSender<GroupRef>,
 }
 
 impl DirtyFlag {
@@ -74,8 +76,8 @@ impl DirtyFlag {
     }
 }
 
-async fn drive(mut dirty: UnboundedReceiver<Weak<dyn Driven>>) {
-    let mut deadlines = BTreeMap::<Instant, Vec<Weak<dyn Driven>>>::new();
+async fn drive(mut dirty: UnboundedReceiver<GroupRef>) {
+    let mut deadlines = BTreeMap::<Instant, Vec<GroupRef>>::new();
     let (mut alarm, mut due) = (pin!(sleep_until(Instant::now())), Vec::new());
     let (mut turns, mut bytes) = (0, 0);
     loop {

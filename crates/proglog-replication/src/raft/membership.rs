@@ -196,6 +196,7 @@ impl<S: State> Group<S> {
                 && heard.contains(node)
                 && in_sync.as_ref().is_none_or(|in_sync| in_sync.contains(node))
                 && now.lag(node) <= LAG_MAX
+                && !self.consensus.read(|replica| replica.is_unreachable(*node))
                 && of.is_none_or(|of| of.contains(node))
         };
         let Some(successor) = now.voters.iter().copied().filter(can_lead).min_by_key(|node| now.lag(node))

@@ -10,7 +10,7 @@ use crate::raft::planted::Bug;
 
 /// Entries are sent, read and applied in batches of this size, or alone if they are larger.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
-/// The cache's size while its oldest entry is not applied.
+/// What the cache holds beside its oldest entry, while that is not applied.
 const UNAPPLIED_BYTES: usize = 64 << 20;
 
 /// The log as it will be once all queued writes are done.
@@ -131,7 +131,7 @@ impl LogTail {
         while let Some(oldest) = self.cache.front().filter(|oldest| oldest.id.index < self.readable) {
             let stays = match oldest.id.index < self.applied {
                 true => oldest.id.index >= index && self.cached_bytes <= self.cache_capacity,
-                false => self.cached_bytes <= self.cache_capacity.max(UNAPPLIED_BYTES),
+                false => self.cached_bytes - oldest.size() <= self.cache_capacity.max(UNAPPLIED_BYTES),
             };
             if stays {
                 break;
