@@ -24,11 +24,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import brokers
 import wire
-from brokers import Brokers
+from brokers import Brokers, started
 from confluent_kafka import Consumer, Producer, TopicPartition
-from goals import judge
+from goals import alternating, judge
 
 # Bytes a second. The consumer is slower, so that it never reaches the end of what the producer has written.
 QUOTAS = {"producer_byte_rate": 5_000_000, "consumer_byte_rate": 4_000_000}
@@ -39,17 +38,6 @@ BURST_SECONDS, QUOTA_SECONDS = 4, 20
 QUIET_RATE, QUIET_SECONDS = 200, 10
 ROUNDS, ROUND_SECONDS = 14, 2
 UNLIMITED_LOADS = {"single records": ["--producers", "16"], "batches": ["--producers", "1", "--batched"]}
-
-
-@contextmanager
-def started(program: str, folder: Path) -> Iterator[Brokers]:
-    with tempfile.TemporaryDirectory(dir=folder) as own:
-        node = brokers.lsfs(Path(own).resolve(), program=program)
-        try:
-            yield node
-        finally:
-            node.stop()
-    os.sync()
 
 
 def lsfs(node: Brokers, *words: str) -> bytes:
@@ -178,15 +166,12 @@ def with_quotas(folder: Path) -> Iterator[bool]:
 
 def without_quotas(folder: Path, before: str) -> Iterator[bool]:
     """The same client loads a new node of each program. They take turns at going first."""
-    programs = [("now", os.environ["LSFS"]), ("before", before)]
     for load, flags in UNLIMITED_LOADS.items():
         rates: dict[str, list[int]] = {"now": [], "before": []}
-        for _ in range(ROUNDS):
-            programs.reverse()
-            for name, program in programs:
-                with started(program, folder) as node:
-                    said = lsfs(node, "proglog", "bench", "--json", "--seconds", str(ROUND_SECONDS), *flags)
-                rates[name].append(round(json.loads(said)["produced_records_per_second"]))
+        for name, program in alternating(os.environ["LSFS"], before, ROUNDS):
+            with started(program, folder) as node:
+                said = lsfs(node, "proglog", "bench", "--json", "--seconds", str(ROUND_SECONDS), *flags)
+            rates[name].append(round(json.loads(said)["produced_records_per_second"]))
         print(json.dumps(rates), file=sys.stderr)
         now, earlier = statistics.median(rates["now"]), statistics.median(rates["before"])
         yield judge(f"records/s without quotas at most 3 % below before, as {load}", now, earlier, 0.97)

@@ -43,18 +43,28 @@ def produced(topic: str) -> struct.Struct:
 
 def leaders(port: int, topic: str) -> list[int]:
     """The port of each partition's leader as this broker knows it, or 0."""
+    return [leader for leader, _ in leaders_and_epochs(port, topic)]
+
+
+def leaders_and_epochs(port: int, topic: str) -> list[tuple[int, int]]:
     with socket.create_connection(("127.0.0.1", port)) as connection, connection.makefile("rb") as answer:
 
         def read(fields: str) -> tuple[Any, ...]:
             return struct.unpack(">" + fields, answer.read(struct.calcsize(">" + fields)))
 
-        connection.sendall(frame(3, 0, one_topic(topic)))
+        def skip(length: str, width: int) -> None:
+            answer.read(width * max(0, read(length)[0]))
+
+        connection.sendall(frame(3, 7, one_topic(topic) + b"\0"))
         ports, found = {}, {}
-        for _ in range(read("8xi")[0]):
+        for _ in range(read("12xi")[0]):
             node, host_bytes = read("ih")
             ports[node] = read(f"{host_bytes}xi")[0]
-        for _ in range(read(f"{8 + len(topic)}xi")[0]):
-            partition, leader, replicas = read("2xiii")
-            answer.read(4 * read(f"{4 * replicas}xi")[0])
-            found[partition] = ports.get(leader, 0)
+            skip("h", 1)  # rack
+        skip("h", 1)  # cluster id
+        for _ in range(read(f"{13 + len(topic)}xi")[0]):
+            partition, leader, epoch = read("2xiii")
+            for _list in "replicas", "in sync", "offline":
+                skip("i", 4)
+            found[partition] = ports.get(leader, 0), epoch
         return [found[partition] for partition in range(len(found))]
