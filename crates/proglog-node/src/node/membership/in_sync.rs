@@ -32,8 +32,13 @@ impl Membership {
 
     pub(crate) fn forget_in_sync_of_deleted(&self) {
         self.meta.read(|state| {
-            lock(&self.heard_in_sync.0)
-                .retain(|group, _| partition_of(*group).is_some_and(|(topic, _)| !state.has_deleted(topic)));
+            // The logs of a topic are neighbours, so each topic is looked up once.
+            let mut live_topic = None;
+            lock(&self.heard_in_sync.0).retain(|group, _| {
+                let topic = partition_of(*group).map(|(topic, _)| topic);
+                live_topic = topic.filter(|topic| live_topic == Some(*topic) || !state.has_deleted(*topic));
+                live_topic.is_some()
+            });
         });
     }
 }

@@ -1,6 +1,5 @@
 //! The partitions that a node has open.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -51,6 +50,20 @@ impl Slot {
     }
 }
 
+/// Partitions that this node need not open, unless it has files of them.
+struct Unassigned {
+    name: String,
+    topic: Topic,
+    /// Their numbers, and whether each is dormant.
+    partitions: Vec<(u32, bool)>,
+}
+
+/// The memory for the newest entries of each partition. It changes in steps, since all partitions must hear of a change.
+fn cache_share(partitions: usize) -> usize {
+    let step = partitions.next_power_of_two().div_ceil(16);
+    CACHE_SHARE_MAX.min(CACHE_BYTES / partitions.max(1).next_multiple_of(step))
+}
+
 /// The partitions of this node, by topic id and number.
 pub(crate) struct Partitions {
     pub(crate) storage: Storage,
@@ -62,6 +75,8 @@ pub(crate) struct Partitions {
     metrics: Arc<Metrics>,
     tier: Option<Arc<Tier>>,
     slots: Mutex<BTreeMap<(u32, u32), Slot>>,
+    /// By topic id, how many of its partitions were looked for on the disk. It is locked after `slots`.
+    searched: Mutex<BTreeMap<u32, u32>>,
     turns: Arc<Semaphore>,
     /// What each partition gets of [`CACHE_BYTES`].
     cache_share: Arc<Mutex<usize>>,
@@ -91,6 +106,7 @@ impl Partitions {
             metrics,
             tier,
             slots: Mutex::default(),
+            searched: Mutex::default(),
             turns: Arc::new(Semaphore::new(AT_ONCE)),
             cache_share: Arc::default(),
             logged: Arc::default(),
@@ -110,13 +126,11 @@ impl Partitions {
         if !*self.is_running.borrow() {
             return;
         }
-        let (topics, deferred): (Vec<_>, _) = meta.read(|state| {
-            (
-                state.topics().map(|(name, topic)| (name.to_string(), topic.clone())).collect(),
-                state.deferred().clone(),
-            )
+        let (ids, unassigned): (BTreeSet<u32>, Vec<Unassigned>) = meta.read(|state| {
+            let unassigned =
+                state.topics().filter_map(|topic| self.open_assigned(&mut slots, state, topic, is_present));
+            (state.topics().map(|(_, topic)| topic.id).collect(), unassigned.collect())
         });
-        let ids: BTreeSet<u32> = topics.iter().map(|(_, topic)| topic.id).collect();
         let mut gone = BTreeMap::<PathBuf, Vec<watch::Receiver<Opened>>>::new();
         slots.retain(|(id, _), slot| {
             let is_there = ids.contains(id);
@@ -126,30 +140,12 @@ impl Partitions {
             is_there
         });
         lock(&self.logged).retain(|(id, _), _| ids.contains(id));
+        lock(&self.searched).retain(|id, _| ids.contains(id));
         for (dir, partitions) in gone {
             tokio::spawn(remove_topic(self.storage.env.clone(), dir, partitions));
         }
-        for (name, topic) in topics {
-            let topic_dir = topic_dir(&self.dir, &name, topic.id);
-            let disk = &self.storage.env.disk;
-            let listed = LazyCell::new(|| disk.list_dirs(&topic_dir).map(BTreeSet::from_iter));
-            for (number, nodes) in (0u32..).zip(&topic.replicas) {
-                if slots.contains_key(&(topic.id, number)) {
-                    continue;
-                }
-                let is_dormant = deferred.get(&(topic.id, number)) == Some(&Deferred::Dormant);
-                // What lies here counts until the others do without it.
-                let has_files = || match &*listed {
-                    Ok(names) if is_dormant => names.contains(&number.to_string()),
-                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
-                    _ => disk.exists(&topic_dir.join(number.to_string())),
-                };
-                if is_present && nodes.contains(&self.node_id) && !is_dormant || has_files() {
-                    slots.insert((topic.id, number), self.open(&topic_dir, &name, &topic, number));
-                }
-            }
-        }
-        let share = CACHE_SHARE_MAX.min(CACHE_BYTES / slots.len().max(1));
+        unassigned.into_iter().for_each(|topic| self.open_stored(&mut slots, topic));
+        let share = cache_share(slots.len());
         if std::mem::replace(&mut *lock(&self.cache_share), share) != share {
             slots
                 .values()
@@ -158,6 +154,67 @@ impl Partitions {
         }
         drop(slots);
         self.is_running.send_modify(|_| {});
+    }
+
+    /// Opens the missing partitions of a topic that are assigned to this node. Returns the others, unless the disk was searched for them.
+    ///
+    /// This runs at each change of the metadata, so it neither copies nor looks anything up for a partition that stays as it is.
+    fn open_assigned(
+        &self,
+        slots: &mut BTreeMap<Place, Slot>,
+        state: &MetaState,
+        (name, topic): (&str, &Topic),
+        is_present: bool,
+    ) -> Option<Unassigned> {
+        let searched = lock(&self.searched).insert(topic.id, topic.partitions).unwrap_or(0);
+        let places = (topic.id, 0)..(topic.id, topic.partitions);
+        let mut existing = slots.range(places.clone()).map(|(place, _)| place.1).peekable();
+        let dormant = state.deferred().range(places).filter(|(_, deferred)| **deferred == Deferred::Dormant);
+        let mut dormant = dormant.map(|(place, _)| place.1).peekable();
+        let (mut assigned, mut partitions) = (Vec::new(), Vec::new());
+        for (number, nodes) in (0u32..).zip(&topic.replicas) {
+            let is_dormant = dormant.next_if_eq(&number).is_some();
+            if existing.next_if_eq(&number).is_some() {
+                continue;
+            }
+            if is_present && !is_dormant && nodes.contains(&self.node_id) {
+                assigned.push(number);
+            } else if number >= searched {
+                partitions.push((number, is_dormant));
+            }
+        }
+        assigned.into_iter().for_each(|number| self.add_slot(slots, name, topic, number));
+        (!partitions.is_empty()).then(|| Unassigned {
+            name: name.to_string(),
+            topic: topic.clone(),
+            partitions,
+        })
+    }
+
+    /// Opens the partitions that have files here. Those count until the other nodes do without them.
+    fn open_stored(
+        &self,
+        slots: &mut BTreeMap<Place, Slot>,
+        Unassigned { name, topic, partitions }: Unassigned,
+    ) {
+        let (disk, topic_dir) = (&self.storage.env.disk, topic_dir(&self.dir, &name, topic.id));
+        let listed = disk.list_dirs(&topic_dir).map(BTreeSet::from_iter);
+        for (number, is_dormant) in partitions {
+            let has_files = match &listed {
+                Ok(names) if is_dormant => names.contains(&number.to_string()),
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
+                _ => disk.exists(&topic_dir.join(number.to_string())),
+            };
+            if has_files {
+                self.add_slot(slots, &name, &topic, number);
+            }
+        }
+    }
+
+    fn add_slot(&self, slots: &mut BTreeMap<Place, Slot>, name: &str, topic: &Topic, number: u32) {
+        let slot = self.open(&topic_dir(&self.dir, name, topic.id), name, topic, number);
+        let replaced = slots.insert((topic.id, number), slot);
+        assert!(replaced.is_none(), "{name}/{number} is opened twice");
     }
 
     /// Forgets the partitions that could not be opened and those whose logs have failed, so that they are opened again.
@@ -171,7 +228,9 @@ impl Partitions {
             let _known = partition.stop().await;
         }
         // Others may have failed meanwhile. They are stopped the next time.
-        self.slots().retain(|_, slot| match &*slot.opened.borrow() {
+        let mut slots = self.slots();
+        lock(&self.searched).clear();
+        slots.retain(|_, slot| match &*slot.opened.borrow() {
             Some(Ok(partition)) => !partition.is_stopped(),
             Some(Err(_)) => false,
             None => true,
@@ -409,4 +468,18 @@ async fn remove_files(env: Env, dir: PathBuf, partitions: Vec<watch::Receiver<Op
         }
     };
     blocking(remove).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_share_changes_rarely_and_uses_most_of_the_cache() {
+        assert!((0..=10_000).map(cache_share).collect::<BTreeSet<_>>().len() < 100);
+        assert!(
+            (32..=10_000)
+                .all(|count| (CACHE_BYTES / 8 * 7..=CACHE_BYTES).contains(&(count * cache_share(count))))
+        );
+    }
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use proglog_replication::raft::{CHANGE_TIME, Group, State, WriteError};
-use tokio::time::timeout;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 use crate::meta::{ClusterNode, MetaCommand, MetaLog, MetaState, Topic};
 use crate::node::admin::Admin;
@@ -18,6 +20,10 @@ use crate::node::routing::Router;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// While they change, the next step follows after this time.
 pub(super) const STEP_EVERY: Duration = Duration::from_millis(50);
+/// A round looks at all partitions, and the metadata changes all the time while many wake. So rounds are at least this far apart.
+const REST_PER_PARTITION: Duration = Duration::from_micros(200);
+/// Topics whose new logs are noted with one sync of the metadata log.
+const NOTES_AT_ONCE: usize = 64;
 /// Logs that are handed over in one turn to nodes that should lead them.
 const HAND_OVERS: usize = 16;
 
@@ -54,16 +60,28 @@ async fn step<S: State>(
 impl Leader {
     /// Follows the meta log as long as the node is open: opens partitions, and leads logs to their members.
     pub(super) async fn run(self) {
-        let (mut seen, mut arrivals, mut was_done) = (None, Arrivals::new(), true);
-        let meta = &self.meta;
-        let mut progress = meta.group().progress();
+        // An election waits for the replicas to open, so they must not wait for a round of hand-overs.
+        let changed = Notify::new();
+        join(self.keep_following(&changed), self.keep_leading(&changed)).await;
+    }
+
+    async fn keep_following(&self, changed: &Notify) {
+        let (mut seen, mut progress) = (None, self.meta.group().progress());
         loop {
-            let changes = meta.read(MetaState::changes);
+            let changes = self.meta.read(MetaState::changes);
             if seen.replace(changes) != Some(changes) {
                 self.membership.learn_nodes();
                 self.membership.forget_in_sync_of_deleted();
                 self.replicas.open_partitions();
+                changed.notify_one();
             }
+            progress.changed().await.expect("the metadata log outlives this task");
+        }
+    }
+
+    async fn keep_leading(&self, changed: &Notify) {
+        let (mut arrivals, mut was_done) = (Arrivals::new(), true);
+        loop {
             self.membership.note_contacts().await;
             let is_done = self.lead(&mut arrivals).await;
             if !std::mem::replace(&mut was_done, is_done) && is_done {
@@ -71,11 +89,8 @@ impl Leader {
                 self.membership.greets_early.notify_one();
             }
             let pause = if is_done { LOOK_EVERY } else { STEP_EVERY };
-            tokio::select! {
-                biased;
-                () = tokio::time::sleep(pause) => {}
-                _news = progress.wait_for(|_| Some(meta.read(MetaState::changes)) != seen) => {}
-            }
+            let rest = pause.min(REST_PER_PARTITION * self.replicas.partitions.count() as u32);
+            let _unchanged = join(sleep(rest), timeout(pause, changed.notified())).await;
         }
     }
 
@@ -172,12 +187,27 @@ impl Leader {
 
     /// Writes down which topics have logs: a node that loses its files must not begin them once more.
     async fn note_begun(&self) {
-        for (_, Topic { id: topic, partitions, begun, .. }) in self.replicas.topics() {
-            let is_new =
-                |number: &u32| !begun.contains(number) && self.router.elected(topic, *number).is_some();
-            let partitions: Vec<u32> = (0..partitions).filter(is_new).collect();
+        let pending: Vec<(u32, Vec<u32>)> = self.meta.read(|state| {
+            let topics = state.topics().map(|(_, topic)| topic);
+            let without_log = |topic: &Topic| {
+                (topic.id, (0..topic.partitions).filter(|number| !topic.begun.contains(number)).collect())
+            };
+            topics
+                .filter(|topic| !topic.begun.iter().copied().eq(0..topic.partitions))
+                .map(without_log)
+                .collect()
+        });
+        let mut commands = Vec::new();
+        for (topic, mut partitions) in pending {
+            partitions.retain(|number| self.router.elected(topic, *number).is_some());
             if !partitions.is_empty() {
-                let noted = self.meta.write(&MetaCommand::NoteBegun { topic, partitions }).await;
+                commands.push(MetaCommand::NoteBegun { topic, partitions });
+            }
+        }
+        // Each concurrent write would skip ids for a suspected rollback.
+        let at_once = if self.meta.rollback.suspected().is_some() { 1 } else { NOTES_AT_ONCE };
+        for commands in commands.chunks(at_once) {
+            for noted in join_all(commands.iter().map(|command| self.meta.write(command))).await {
                 noted.map_or_else(|error| tracing::debug!(%error, "a topic was not noted"), drop);
             }
         }
