@@ -25,6 +25,7 @@ mod store;
 mod tables;
 mod tiered;
 mod transactions;
+mod waking;
 mod wall_clock;
 
 use std::cell::{Cell, RefCell};

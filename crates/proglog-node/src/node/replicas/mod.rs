@@ -12,7 +12,7 @@ pub(super) mod scrub;
 mod stalls;
 pub(super) mod storage;
 mod store;
-mod waking;
+pub(super) mod waking;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;

@@ -3,10 +3,12 @@
 //! **Invariants.** No log is made before the meta log says that its partition wakes. So one that is dormant in a present state has no
 //! records. Files count for more than a state that has lost that entry, or was copied before it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use proglog_replication::raft::deadline_after;
 use proglog_wire::threads::lock;
 use tokio::sync::{Notify, watch};
@@ -18,13 +20,38 @@ use crate::meta::{PartitionChange, Place};
 
 /// A request that names no time waits this long for a new log.
 const WAKING_TIME: Duration = Duration::from_secs(10);
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
+/// No watch tells of a deleted topic, a full disk or a failed `Wake`, so a waiter also checks this often.
+const RECHECK_EVERY: Duration = Duration::from_millis(100);
+/// Partitions that this node has woken, and that have no leader yet. With more, votes would wait behind the creation of logs until
+/// their elections time out.
+pub(crate) const WAKING_MAX: usize = if cfg!(test) { 4 } else { 48 };
 
-/// The partitions that the next entry wakes.
+/// The dormant partitions that requests wait for.
 #[derive(Default)]
 pub(super) struct Wanted {
-    places: Mutex<BTreeSet<Place>>,
+    queue: Mutex<WakeQueue>,
     added: Notify,
+}
+
+/// Each partition once, oldest first: a connection answers its requests in that order.
+#[derive(Default)]
+struct WakeQueue {
+    order: VecDeque<Place>,
+    members: BTreeSet<Place>,
+}
+
+impl WakeQueue {
+    /// Returns whether the partition is new in the queue.
+    fn push(&mut self, place: Place) -> bool {
+        let is_new = self.members.insert(place);
+        self.order.extend(is_new.then_some(place));
+        is_new
+    }
+
+    fn pop(&mut self) -> Option<Place> {
+        assert_eq!(self.order.len(), self.members.len(), "each partition is queued once");
+        self.members.take(&self.order.pop_front()?)
+    }
 }
 
 impl Replicas {
@@ -72,7 +99,7 @@ impl Replicas {
 
     /// Has a partition woken soon, if it is dormant.
     pub fn want_log(&self, place: Place) {
-        if self.is_dormant(place) && lock(&self.wanted.places).insert(place) {
+        if self.is_dormant(place) && lock(&self.wanted.queue).push(place) {
             self.wanted.added.notify_one();
         }
     }
@@ -80,27 +107,80 @@ impl Replicas {
     /// Returns when a partition does not await its log any more.
     pub async fn wake(&self, place: Place) -> Result<(), PartitionFault> {
         let deadline = deadline_after(WAKING_TIME);
-        while self.awaits_log(place) {
-            if Instant::now() >= deadline || self.lacks_room(place) {
-                return Err(PartitionFault::NoLeader);
+        let keeps_waiting = || {
+            let has_hope = Instant::now() < deadline && !self.lacks_room(place);
+            if has_hope {
+                self.want_log(place);
             }
-            self.want_log(place);
-            sleep(LOOK_AGAIN_AFTER).await;
-        }
-        Ok(())
+            has_hope
+        };
+        self.wait_for_log(place, keeps_waiting).await
     }
 
-    /// Waits until partitions are wanted, and wakes as many as the disk has room for. Those who wait ask again for the rest.
-    pub(crate) async fn wake_wanted(&self) {
-        self.wanted.added.notified().await;
-        let mut places = std::mem::take(&mut *lock(&self.wanted.places));
-        places.retain(|place| self.is_dormant(*place));
+    async fn wait_for_log(
+        &self,
+        place: Place,
+        keeps_waiting: impl Fn() -> bool,
+    ) -> Result<(), PartitionFault> {
+        loop {
+            // Before the check, so that no change is missed.
+            let mut news = self.news_of_log(place);
+            if !self.awaits_log(place) {
+                return Ok(());
+            }
+            if !keeps_waiting() {
+                return Err(PartitionFault::NoLeader);
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = news.changed() => {}
+                () = sleep(RECHECK_EVERY) => {}
+            }
+        }
+    }
+
+    /// Wakes the wanted partitions, at most [`WAKING_MAX`] at a time, as long as the node is open.
+    pub(crate) async fn keep_waking(&self) {
+        let mut waking = FuturesUnordered::new();
+        loop {
+            // The window is refilled by halves, so that one entry wakes many partitions.
+            while waking.len() > WAKING_MAX / 2 {
+                waking.next().await;
+            }
+            while let Some(Some(())) = waking.next().now_or_never() {}
+            let wanted = std::iter::from_fn(|| lock(&self.wanted.queue).pop());
+            let places: BTreeSet<Place> =
+                wanted.filter(|place| self.is_dormant(*place)).take(WAKING_MAX - waking.len()).collect();
+            if places.is_empty() {
+                self.wanted.added.notified().await;
+                continue;
+            }
+            for place in self.write_wake(places).await {
+                waking.push(self.first_election(place, Instant::now() + WAKING_TIME));
+            }
+            assert!(waking.len() <= WAKING_MAX, "{} partitions wake at once", waking.len());
+        }
+    }
+
+    /// Wakes as many partitions as the disk has room for, and returns them. Waiting requests ask again for the rest.
+    async fn write_wake(&self, mut places: BTreeSet<Place>) -> BTreeSet<Place> {
         while !self.room.has_partitions(places.len(), self.partitions.count()) && places.pop_last().is_some()
         {
         }
-        if !places.is_empty() && self.meta.change_partitions(&PartitionChange::Wake { places }).await.is_ok()
-        {
-            self.open_partitions();
+        let wake = PartitionChange::Wake { places: places.clone() };
+        if places.is_empty() || self.meta.change_partitions(&wake).await.is_err() {
+            return BTreeSet::new();
         }
+        self.open_partitions();
+        places
+    }
+
+    /// Returns when a woken partition has a leader, or is unlikely to get one and must not hold up the others.
+    async fn first_election(&self, place: Place, deadline: Instant) {
+        let has_quorum = || {
+            let nodes = self.meta.read(|state| state.nodes_of(place).to_vec());
+            nodes.iter().filter(|node| self.membership.is_alive(**node)).count() > nodes.len() / 2
+        };
+        let _leaderless = self.wait_for_log(place, || Instant::now() < deadline && has_quorum()).await;
     }
 }

@@ -5,7 +5,5 @@ use std::sync::Arc;
 use crate::node::replicas::Replicas;
 
 pub(super) async fn keep_waking(replicas: Arc<Replicas>) {
-    loop {
-        replicas.wake_wanted().await;
-    }
+    replicas.keep_waking().await;
 }
