@@ -9,7 +9,7 @@ pub(super) mod partitions;
 pub(super) mod retention;
 pub(super) mod room;
 pub(super) mod scrub;
-mod stalls;
+pub(super) mod stalls;
 pub(super) mod storage;
 mod store;
 pub(super) mod waking;

@@ -263,6 +263,11 @@ impl Partitions {
         self.signal_of(place).subscribe()
     }
 
+    /// Whether any partition is being opened.
+    pub(super) fn is_opening(&self) -> bool {
+        self.turns.available_permits() < AT_ONCE
+    }
+
     /// How many partitions there are.
     pub(crate) fn count(&self) -> usize {
         self.slots().len()
