@@ -203,6 +203,19 @@ impl Admin {
         self.change(name, MetaCommand::DeleteTopic { name: name.to_string() }, false).await
     }
 
+    /// Prepares for concurrent changes of topics, which add at most so many partitions. Returns `false` if their outcomes could depend
+    /// on each other, as near a limit. They must then run one after the other.
+    pub async fn prepare_concurrent_changes(&self, partitions: u32) -> bool {
+        // Only the first partitions get logs at once, and the last topic needs room for as many again.
+        let has_room = || {
+            let soon = partitions.min(2 * EAGER_MAX) as usize;
+            self.replicas.room.has_partitions(soon, self.replicas.partitions.count())
+        };
+        // Each concurrent write would skip ids for a suspected rollback.
+        self.meta.rollback.suspected().is_none()
+            && (partitions == 0 || has_room() && self.prepare_for(partitions, false).await.is_ok())
+    }
+
     /// Checks that there is room for more partitions, and has them begin dormant if they are many.
     async fn prepare_for(&self, more: u32, only_check: bool) -> Result<(), TopicFault> {
         let (asked, most, open) =

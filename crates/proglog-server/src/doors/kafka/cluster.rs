@@ -16,6 +16,7 @@ use proglog_node::meta::{OFFSETS_TOPIC, Topic, is_topic_name};
 use proglog_replication::cluster::Contact;
 use tokio::time::Instant;
 
+use super::batching::{Demand, answer_in_batches};
 use super::faults::{Because, Coded, Failure};
 use super::repeats::once;
 use super::{Asked, Context};
@@ -195,9 +196,14 @@ pub(super) async fn metadata(context: &Context, asked: &Asked, request: Metadata
         all_topics(context).await.into_iter().map(|(name, topic)| context.topic(name, &topic)).collect()
     } else {
         let wanted = request.topics.unwrap_or_default();
-        let mut topics = Vec::new();
         let deadline = Instant::now() + ELECTION_TIME;
-        for wanted in once(wanted, |topic| (topic.topic_id, topic.name.clone())) {
+        let demand = |wanted: &MetadataRequestTopic| match &wanted.name {
+            Some(name) if request.allow_auto_topic_creation && context.creates_topics => {
+                Demand::of_new_topic(context, name, context.node.admin().defaults().partitions, 0)
+            }
+            _ => Demand::default(),
+        };
+        let answer = |wanted: MetadataRequestTopic| async move {
             let mut topic = find(context, wanted.clone(), request.allow_auto_topic_creation).await;
             // Some clients wait for a second when they hear of no leader. There is a new one before that.
             while topic.partitions.iter().any(|partition| partition.leader_id < 0)
@@ -208,9 +214,10 @@ pub(super) async fn metadata(context: &Context, asked: &Asked, request: Metadata
                 }
                 topic = find(context, wanted.clone(), false).await;
             }
-            topics.push(topic);
-        }
-        topics
+            topic
+        };
+        answer_in_batches(context, once(wanted, |topic| (topic.topic_id, topic.name.clone())), demand, answer)
+            .await
     };
     for topic in &mut topics {
         topic.partitions.iter_mut().for_each(|partition| context.check_listener(asked.version, partition));

@@ -5,6 +5,7 @@
 
 mod absent;
 mod acls;
+mod batching;
 mod cluster;
 mod commits;
 pub(super) mod connection;

@@ -12,6 +12,7 @@ use proglog_node::access::{Action, Resource};
 use proglog_node::meta::{REPLICATION_FACTOR, Topic};
 
 use super::Context;
+use super::batching::{Demand, answer_in_batches};
 use super::faults::{Because, Coded, Failure};
 use super::placement::check_assignment;
 use super::repeats::{keep_last, once, repeated};
@@ -28,9 +29,11 @@ fn node_count(context: &Context) -> usize {
 
 /// Makes topics.
 pub(super) async fn create(context: &Context, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let twice = repeated(request.topics.iter().map(|topic| topic.name.clone()));
-    let mut topics = Vec::new();
-    for wanted in once(request.topics, |topic| topic.name.clone()) {
+    let twice = &repeated(request.topics.iter().map(|topic| topic.name.clone()));
+    let demand = |wanted: &CreatableTopic| {
+        if request.validate_only { Demand::default() } else { demand_of(context, wanted) }
+    };
+    let answer = |wanted: CreatableTopic| async move {
         let name = wanted.name.clone();
         let made = if twice.contains(&name) {
             Err(named_twice())
@@ -39,12 +42,28 @@ pub(super) async fn create(context: &Context, request: CreateTopicsRequest) -> C
         };
         let (error_code, error_message) = Failure::fields_of_topic(&made, request.timeout_ms);
         let made = made.map(|topic| made_topic(context, &topic, request.validate_only)).unwrap_or_default();
-        topics.push(CreatableTopicResult { name, error_code, error_message, ..made });
-    }
+        CreatableTopicResult { name, error_code, error_message, ..made }
+    };
+    let topics =
+        answer_in_batches(context, once(request.topics, |topic| topic.name.clone()), demand, answer).await;
     CreateTopicsResponse { throttle_time_ms: 0, topics }
 }
 
+fn partition_count(context: &Context, wanted: &CreatableTopic) -> u32 {
+    match (wanted.assignments.len(), wanted.num_partitions) {
+        (0, -1) => context.node.admin().defaults().partitions,
+        (0, count) => count.max(0) as u32,
+        (count, _) => count as u32,
+    }
+}
+
+fn demand_of(context: &Context, wanted: &CreatableTopic) -> Demand {
+    let bytes = wanted.configs.iter().map(|it| it.name.len() + it.value.as_ref().map_or(0, String::len));
+    Demand::of_new_topic(context, &wanted.name, partition_count(context, wanted), bytes.sum())
+}
+
 async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool) -> Result<Topic, Failure> {
+    let partitions = partition_count(context, &wanted);
     let CreatableTopic { name, num_partitions, mut replication_factor, mut assignments, configs } = wanted;
     context.may(Action::Create, Resource::topic(&name))?;
     // First, since programs make their topics at each start, and pass over only this error.
@@ -59,9 +78,8 @@ async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool)
     }
     let mut nodes = Vec::new();
     // -1 stands for the default.
-    let partitions = match (assignments.len(), num_partitions, replication_factor) {
-        (0, -1, _) => context.node.admin().defaults().partitions,
-        (0, count, _) => count.max(0) as u32,
+    match (assignments.len(), num_partitions, replication_factor) {
+        (0, _, _) => {}
         (count, -1, -1) => {
             assignments.sort_by_key(|assignment| assignment.partition_index);
             let is_complete =
@@ -69,13 +87,12 @@ async fn create_one(context: &Context, wanted: CreatableTopic, only_check: bool)
             let named = assignments.iter().map(|assignment| &assignment.broker_ids);
             nodes = check_assignment(context, is_complete, assignments[0].broker_ids.len(), named)?;
             replication_factor = nodes[0].len() as i16;
-            count as u32
         }
         _ => {
             return Err(ErrorCode::INVALID_REQUEST
                 .because("beside an assignment, the numbers of partitions and replicas must be -1"));
         }
-    };
+    }
     match (replication_factor, node_count(context)) {
         // What one node has alone is copied when others join.
         (-1, _) | (1, 1) => {}
@@ -119,11 +136,9 @@ pub(super) async fn delete(context: &Context, request: DeleteTopicsRequest) -> D
         (asked, name)
     };
     let wanted: Vec<_> = by_name.chain(request.topics).map(with_name).collect();
-    let twice = repeated(wanted.iter().filter_map(|(_, name)| name.clone().ok()));
-    let mut responses = Vec::new();
-    for (asked, name) in
-        once(wanted, |(asked, name)| name.clone().map_err(|_| (asked.topic_id, asked.name.clone())))
-    {
+    let twice = &repeated(wanted.iter().filter_map(|(_, name)| name.clone().ok()));
+    let wanted = once(wanted, |(asked, name)| name.clone().map_err(|_| (asked.topic_id, asked.name.clone())));
+    let answer = |(asked, name): (DeleteTopicState, Result<String, Failure>)| async move {
         let deleted = match name {
             Ok(name) if twice.contains(&name) => Err(named_twice()),
             Ok(name) => delete_one(context, name, asked.topic_id).await,
@@ -131,8 +146,9 @@ pub(super) async fn delete(context: &Context, request: DeleteTopicsRequest) -> D
         };
         let (error_code, error_message) = Failure::fields_of_topic(&deleted, request.timeout_ms);
         let DeleteTopicState { name, topic_id } = deleted.unwrap_or(asked);
-        responses.push(DeletableTopicResult { name, topic_id, error_code, error_message });
-    }
+        DeletableTopicResult { name, topic_id, error_code, error_message }
+    };
+    let responses = answer_in_batches(context, wanted, |_| Demand::default(), answer).await;
     DeleteTopicsResponse { throttle_time_ms: 0, responses }
 }
 

@@ -159,3 +159,52 @@ async fn topic_names_may_differ_only_in_dots_and_underscores() {
     create(&at, "a_b", "").await;
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_topics_of_one_request_share_syncs_and_have_their_own_answers() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = crate::cluster::start(dir.path(), 2).await;
+    crate::cluster::ready(&nodes).await;
+    // All further partitions are dormant.
+    nodes[0].node.create_topic("t7", 101, Vec::new(), false).await.unwrap();
+    let mut names = Vec::from_iter((0..100).map(|number| format!("t{number}")));
+    names[70] = "a b".to_string();
+    let expect = |errors: &[(usize, &str)]| {
+        let mut answers = Vec::from_iter(names.iter().map(|topic| (topic.clone(), "ok".to_string())));
+        errors.iter().for_each(|(at, error)| answers[*at].1 = error.to_string());
+        answers
+    };
+    let syncs = || nodes[0].node.meta().group().log().stream_stats().unwrap().writes;
+    let (at, before) = (nodes[1].address(), syncs());
+
+    let topics = names.iter().map(|topic| new_topic(topic, "")).collect();
+    let created = call(&at, 7, with!(CreateTopicsRequest, topics: topics)).await.topics;
+    assert_eq!(
+        Vec::from_iter(created.iter().map(|it| (it.name.to_string(), said(it.error_code)))),
+        expect(&[(7, "TopicAlreadyExists"), (70, "InvalidTopicException")])
+    );
+    let topics = names.iter().map(|topic| name(topic)).collect();
+    let deleted = call(&at, 5, with!(DeleteTopicsRequest, topic_names: topics)).await.responses;
+    assert_eq!(
+        Vec::from_iter(deleted.into_iter().map(|it| (it.name.unwrap().to_string(), said(it.error_code)))),
+        expect(&[(70, "UnknownTopicOrPartition")])
+    );
+    assert!(syncs() - before < 198, "each change has had its own sync");
+    crate::running::stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_topics_of_one_request_count_towards_the_limits_together() {
+    let (_dir, running, at) = start().await;
+    let create_all = async |prefix: &str, counts: Vec<i32>| {
+        let topic = |(number, count)| new_topic(&format!("{prefix}{number}"), "").with_num_partitions(count);
+        let topics = counts.into_iter().enumerate().map(topic).collect();
+        let created = call(&at, 7, with!(CreateTopicsRequest, topics: topics)).await.topics;
+        Vec::from_iter(created.iter().map(|topic| topic.error_code == 0))
+    };
+    assert_eq!(create_all("a", vec![2, 98]).await, [true; 2]);
+    assert_eq!(running.node.meta().read(|state| state.deferred().len()), 98);
+    // Whether the first fits depends on the limit of open files.
+    assert_eq!(create_all("b", vec![6000, 6000, 1]).await[1..], [false, true]);
+    running.stop().await;
+}
