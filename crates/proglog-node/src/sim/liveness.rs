@@ -61,6 +61,26 @@ fn a_leader_that_hangs_or_is_cut_off_in_one_direction_is_replaced_within_a_secon
 }
 
 #[test]
+fn a_node_that_greets_but_answers_no_ping_is_down() {
+    run_with(1, NODES, async |world| {
+        let trial = Trial::begin(world).await;
+        let is_alive = || ask(&trial.world, Some(1), async |node| node.membership().is_alive(3));
+        sleep(SECOND).await;
+        trial.world.borrow().net.cut(1, 3);
+        sleep(SECOND).await;
+        assert_eq!(is_alive().await, Some(true), "a short silence costs only elections");
+        sleep(4 * SECOND).await;
+        for _ in 0..10 {
+            sleep(SECOND / 5).await;
+            assert_eq!(is_alive().await, Some(false));
+        }
+        trial.world.borrow().net.heal();
+        sleep(3 * SECOND).await;
+        assert_eq!(is_alive().await, Some(true));
+    });
+}
+
+#[test]
 fn a_follower_that_has_stood_still_disturbs_no_leader() {
     run_with(1, NODES, async |world| {
         let Trial { world, .. } = Trial::begin(world).await;

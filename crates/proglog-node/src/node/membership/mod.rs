@@ -80,6 +80,7 @@ impl Membership {
             is_new_member: meta.read(|state| !state.nodes().contains_key(&identity.id))
                 || meta.group().promised().is_damaged(),
             changes_at_start: AtomicU64::new(if meta.group().is_alone() { 0 } else { u64::MAX }),
+            peer_states: Arc::new(PeerStates::new(Arc::clone(&local_groups))),
             env,
             clock,
             dir,
@@ -88,7 +89,6 @@ impl Membership {
             identity,
             rpc: RpcClient::new(peers.clone()),
             peers,
-            peer_states: Arc::default(),
             greets_early: Notify::new(),
             heard_in_sync: HeardInSync::default(),
             listeners: BTreeMap::new(),

@@ -2,13 +2,15 @@
 //!
 //! Each node greets every other one each second. It says where nodes are, as far as it knows, and hears the same. So a node that comes
 //! back under another address is found as soon as it reaches one of them, or one of them reaches it.
+//!
+//! Pings decide whether a node is alive, as they do for elections. Greetings stand in only for a process that has exchanged none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use proglog_replication::cluster::Contact;
-use proglog_replication::raft::{Loss, Ticks};
+use proglog_replication::raft::{LocalGroups, Loss, Ticks};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -16,7 +18,7 @@ use super::in_sync::InSync;
 use crate::api::StatusFinding;
 use crate::node::layout::META_GROUP;
 
-/// A node that was not heard of for this long is away.
+/// A node that was not heard of for this long is away, and a greeting of this age is stale.
 const AWAY_AFTER: Duration = Duration::from_secs(5);
 /// Clients are told of a dead node for this long after it was heard of last. Some stumble when the leader that they wait for vanishes.
 const GONE_AFTER: Duration = Duration::from_secs(3);
@@ -95,12 +97,18 @@ pub(crate) struct Greeting {
 
 /// What was heard of the other nodes.
 #[derive(Default)]
-pub(crate) struct PeerStates(Mutex<BTreeMap<u64, PeerState>>);
+pub(crate) struct PeerStates {
+    states: Mutex<BTreeMap<u64, PeerState>>,
+    /// For its pings.
+    local_groups: Arc<LocalGroups>,
+}
 
 #[derive(Default)]
 struct PeerState {
     /// The number that its process has chosen.
     incarnation: u64,
+    /// When that process first connected. Earlier pings were of another, which may have been of another release.
+    incarnation_at: Option<Instant>,
     /// Connections that it has to this node. A process that ends loses them at once.
     connections: usize,
     /// The last that it has said, and when.
@@ -111,14 +119,27 @@ struct PeerState {
 }
 
 impl PeerState {
-    fn is_alive(&self) -> bool {
-        self.connections > 0 && self.at.is_some_and(|at| at.elapsed() < AWAY_AFTER)
+    fn is_fresh(&self) -> bool {
+        self.at.is_some_and(|at| at.elapsed() < AWAY_AFTER)
     }
 }
 
 impl PeerStates {
+    pub(super) fn new(local_groups: Arc<LocalGroups>) -> PeerStates {
+        PeerStates { states: Mutex::default(), local_groups }
+    }
+
+    fn is_heard_within(&self, node: u64, state: &PeerState, time: Duration) -> bool {
+        let pinged_at = self.local_groups.pings.heard_at(node).filter(|at| Some(*at) > state.incarnation_at);
+        pinged_at.or(state.at).is_some_and(|at| at.elapsed() < time)
+    }
+
+    fn is_up(&self, node: u64, state: &PeerState) -> bool {
+        state.connections > 0 && self.is_heard_within(node, state, AWAY_AFTER)
+    }
+
     fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, PeerState>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.states.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The node that leads a log, and the term, if one says so.
@@ -153,20 +174,23 @@ impl PeerStates {
             condition.is_catching_up = true;
         }
         let now = Some(Instant::now());
+        if heard.incarnation != incarnation {
+            heard.incarnation_at = now;
+        }
         (heard.incarnation, heard.connections, heard.at, heard.called_at) =
             (incarnation, heard.connections + 1, now, now);
         Ok(ConnectionGuard { peer_states: Arc::clone(self), node })
     }
 
-    /// Whether a node is alive, and something is so of what it said.
+    /// Whether a node is alive, and something is so of what it has said lately.
     fn is(&self, node: u64, so: impl FnOnce(&PeerState) -> bool) -> bool {
-        self.heard().get(&node).filter(|heard| heard.is_alive()).is_some_and(so)
+        self.heard().get(&node).filter(|heard| heard.is_fresh() && self.is_up(node, heard)).is_some_and(so)
     }
 
     /// Whether a node is there, or was a moment ago.
     pub(crate) fn is_known(&self, node: u64) -> bool {
-        let is_recent = |heard: &PeerState| heard.at.is_some_and(|at| at.elapsed() < GONE_AFTER);
-        self.heard().get(&node).is_some_and(|heard| heard.is_alive() || is_recent(heard))
+        let is_recent = |heard: &PeerState| self.is_heard_within(node, heard, GONE_AFTER);
+        self.heard().get(&node).is_some_and(|heard| self.is_up(node, heard) || is_recent(heard))
     }
 
     /// Whether a living node has said anything yet.
@@ -176,12 +200,12 @@ impl PeerStates {
 
     /// Whether a node is there and was heard of lately.
     pub(crate) fn is_alive(&self, node: u64) -> bool {
-        self.is(node, |_| true)
+        self.incarnation(node).is_some()
     }
 
     /// Whether a node has called this process, and is not there any more. One that has not called yet may well be there.
     pub(crate) fn is_gone(&self, node: u64) -> bool {
-        self.heard().get(&node).is_some_and(|heard| heard.called_at.is_some() && !heard.is_alive())
+        self.heard().get(&node).is_some_and(|heard| heard.called_at.is_some() && !self.is_up(node, heard))
     }
 
     /// Whether a living node says that it leads this log in this term, and knows at least so many changes.
@@ -198,7 +222,7 @@ impl PeerStates {
 
     /// The number that the process of a live node has chosen.
     pub(crate) fn incarnation(&self, node: u64) -> Option<u64> {
-        self.heard().get(&node).filter(|heard| heard.is_alive()).map(|heard| heard.incarnation)
+        self.heard().get(&node).filter(|heard| self.is_up(node, heard)).map(|heard| heard.incarnation)
     }
 
     /// Whether a node can lead the logs with which it is in sync, and its disk keeps up.
@@ -208,11 +232,16 @@ impl PeerStates {
         })
     }
 
-    /// The last that each node has said of its health.
+    /// The last that each node has said of its health. A stale greeting does not show that any log works.
     pub(crate) fn conditions(&self, meta_leader: Option<u64>) -> Vec<(u64, Condition)> {
-        let of_node = |(node, PeerState { said, .. }): (&u64, &PeerState)| {
+        let of_node = |(node, state): (&u64, &PeerState)| {
+            let said = &state.said;
             let leads = said.leads.keys().copied().chain((meta_leader == Some(*node)).then_some(META_GROUP));
-            (*node, said.condition.clone().unwrap_or_else(|| Condition::of_older_node(leads)))
+            let mut condition = said.condition.clone().unwrap_or_else(|| Condition::of_older_node(leads));
+            if !state.is_fresh() {
+                condition.works.clear();
+            }
+            (*node, condition)
         };
         self.heard().iter().map(of_node).collect()
     }
@@ -229,15 +258,17 @@ impl PeerStates {
     /// The sum of [`Greeting::shared_bytes`] over the living nodes.
     pub(crate) fn shared_bytes(&self) -> u64 {
         self.heard()
-            .values()
-            .filter(|heard| heard.is_alive())
-            .map(|heard| heard.said.shared_bytes)
+            .iter()
+            .filter(|(node, heard)| self.is_up(**node, heard))
+            .map(|(_, heard)| heard.said.shared_bytes)
             .fold(0, u64::saturating_add)
     }
 
     /// Whether a living node leads a log that needs this one.
     pub(crate) fn is_needed(&self, node: u64) -> bool {
-        self.heard().values().any(|heard| heard.is_alive() && heard.said.needs.contains(&node))
+        self.heard()
+            .iter()
+            .any(|(leader, heard)| self.is_up(*leader, heard) && heard.said.needs.contains(&node))
     }
 
     pub(super) fn listener_address(&self, node: u64, name: &str) -> Option<String> {
@@ -267,7 +298,7 @@ impl PeerStates {
     /// Whether the disk of a node that is alive is nearly full, and how much is free.
     pub(crate) fn room(&self, node: u64) -> (bool, Option<u64>) {
         let heard = self.heard();
-        let alive = heard.get(&node).filter(|heard| heard.is_alive());
+        let alive = heard.get(&node).filter(|heard| self.is_up(node, heard));
         alive.map_or((false, None), |heard| (heard.said.is_full, heard.said.free_bytes))
     }
 }
@@ -289,6 +320,19 @@ impl Drop for ConnectionGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_without_pings_lives_by_its_greetings_and_a_stale_one_shows_no_working_log() {
+        let others = Arc::<PeerStates>::default();
+        let _connection = others.connected(2, 7).unwrap();
+        let seen = || (others.is_alive(2), others.conditions(None)[0].1.works.len());
+        for _ in 0..2 {
+            others.note(Greeting { node: 2, leads: [(9, 1)].into(), ..Greeting::default() });
+            assert_eq!(seen(), (true, 1));
+            tokio::time::advance(AWAY_AFTER).await;
+            assert_eq!(seen(), (false, 0));
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_live_node_that_has_greeted_lacks_a_listener() {

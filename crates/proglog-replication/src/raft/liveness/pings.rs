@@ -227,6 +227,11 @@ impl Pings {
         }
     }
 
+    /// The earlier of a node's last ping and its last answer, if there were both.
+    pub fn heard_at(&self, node: u64) -> Option<Instant> {
+        lock(&self.0).peers.get(&node).and_then(|peer| peer.signs[0].at.min(peer.signs[1].at))
+    }
+
     /// `None` for a node that has never pinged and answered.
     pub(crate) fn seen(&self, node: u64, group: u64) -> Option<Seen> {
         let tables = lock(&self.0);
