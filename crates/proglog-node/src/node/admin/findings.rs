@@ -9,6 +9,7 @@ use proglog_wire::threads::lock;
 use super::Admin;
 use crate::api::StatusFinding;
 use crate::node::layout::group_of;
+use crate::node::replicas::led::LedPartition;
 
 fn alarm(text: String, command: &str) -> StatusFinding {
     StatusFinding { text, is_alarm: true, command: command.to_string() }
@@ -32,7 +33,7 @@ impl Admin {
     }
 
     /// The findings of this node. Each greeting calls this, so it reads only memory, and gives few findings of each kind.
-    pub(super) fn local_findings(&self) -> Vec<StatusFinding> {
+    pub(super) fn local_findings(&self, led: &[LedPartition]) -> Vec<StatusFinding> {
         let node = &self.membership.identity.name;
         let on_node = if self.membership.is_only_one() { String::new() } else { format!(" on {node}") };
         let mut findings = Vec::new();
@@ -50,11 +51,8 @@ impl Admin {
             let text = "The metadata log is full: delete consumer groups or topics";
             findings.push(alarm(text.to_string(), "lsfs groups list"));
         }
-        let mut partitions = self.replicas.partitions.all().into_iter();
-        if let Some((full, _)) =
-            partitions.find(|(_, it)| it.aborted_transactions() >= ABORTED_MAX && it.leader_epoch().is_ok())
-        {
-            let name = self.log_name(group_of(full));
+        if let Some(full) = led.iter().find(|one| one.partition.aborted_transactions() >= ABORTED_MAX) {
+            let name = self.log_name(group_of(full.place));
             let text = format!(
                 "{name} refuses transactions until some of its {ABORTED_MAX} aborted ones are deleted"
             );

@@ -16,6 +16,7 @@ use crate::api::{Health, LostRecords};
 use crate::meta::MetaError;
 use crate::node::layout::{META_GROUP, group_of, partition_of};
 use crate::node::membership::peer_states::Condition;
+use crate::node::replicas::led::LedPartition;
 
 /// A log is down when it has not worked for this long. An election takes less, with the greeting that tells of it.
 pub(super) const GRACE: Duration = Duration::from_secs(3);
@@ -41,14 +42,13 @@ impl HealthWatch {
 }
 
 impl Admin {
-    pub(super) fn condition(&self) -> Condition {
-        let working =
-            self.replicas.partitions.all().into_iter().filter(|(_, partition)| partition.group().works());
+    pub(super) fn condition(&self, led: &[LedPartition]) -> Condition {
+        let working = led.iter().filter(|one| one.partition.group().works());
         let meta = self.meta.group().works().then_some(META_GROUP);
         let stalls = *lock(&self.replicas.stalls);
         Condition {
             works: working
-                .map(|(place, _)| group_of(place))
+                .map(|one| group_of(one.place))
                 .chain(meta)
                 .filter(|_| !stalls.is_hanging)
                 .collect(),
@@ -56,9 +56,9 @@ impl Admin {
             is_slow: stalls.are_many(),
             differing: lock(&self.health.differing).clone(),
             losses: self.local_groups.losses.all(),
-            findings: self.local_findings().into_iter().chain(self.missing_replicas_alarm()).collect(),
+            findings: self.local_findings(led).into_iter().chain(self.missing_replicas_alarm(led)).collect(),
             is_catching_up: self.is_catching_up(),
-            lagging: self.lagging_here(),
+            lagging: self.lagging_here(led),
         }
     }
 
@@ -79,11 +79,11 @@ impl Admin {
     }
 
     pub fn health_now(&self) -> Health {
-        let (now, mut health, mut leaders) = (Instant::now(), Health::default(), BTreeMap::new());
+        let (now, mut health, mut leaders) = (Instant::now(), Health::default(), Vec::new());
         let others =
             self.membership.peer_states.conditions(self.meta.group().leader().map(|(leader, _)| leader));
-        let mut lagging = Vec::new();
-        for (node, condition) in others.into_iter().chain([(self.membership.identity.id, self.condition())]) {
+        let (own, mut lagging) = (self.condition(&self.replicas.led_partitions()), Vec::new());
+        for (node, condition) in others.into_iter().chain([(self.membership.identity.id, own)]) {
             health.losses.extend(condition.losses.iter().filter_map(|loss| self.name_loss(node, loss)));
             if self.membership.is_alive(node) {
                 leaders.extend(condition.works.into_iter().map(|group| (group, node)));
@@ -93,6 +93,7 @@ impl Admin {
                 lagging.extend(condition.lagging);
             }
         }
+        let leaders = BTreeMap::from_iter(leaders);
         merge(&mut health.losses);
         health.findings.sort_by(|one, other| one.text.cmp(&other.text));
         health.findings.dedup();
@@ -101,17 +102,17 @@ impl Admin {
         let (topics, is_current) =
             (self.replicas.topics(), self.meta.read(|state| self.membership.has_caught_up(state)));
         let mut worked_at = lock(&self.health.worked_at);
-        let before = std::mem::take(&mut *worked_at);
+        let mut seen = Vec::with_capacity(worked_at.len());
         let mut is_down = |group: u64, works: bool| {
-            let at = before.get(&group).copied().filter(|_| !works).unwrap_or(now);
-            worked_at.insert(group, at);
+            let at = if works { now } else { worked_at.get(&group).copied().unwrap_or(now) };
+            seen.push((group, at));
             !works && (now - at >= GRACE || at - self.health.begun < LOOK_EVERY)
         };
         health.is_metadata_down = is_down(META_GROUP, leaders.contains_key(&META_GROUP)) || !is_current;
         for (name, topic) in &topics {
+            let min_insync = topic.settings.min_insync_replicas();
             for (number, replicas) in (0..).zip(&topic.replicas) {
-                let (group, needed) =
-                    (group_of((topic.id, number)), topic.settings.min_insync_replicas().min(replicas.len()));
+                let (group, needed) = (group_of((topic.id, number)), min_insync.min(replicas.len()));
                 let place = (topic.id, number);
                 let of_dormant =
                     || self.router.first_leader(place).filter(|_| self.replicas.is_dormant(place));
@@ -126,6 +127,7 @@ impl Admin {
                 }
             }
         }
+        *worked_at = BTreeMap::from_iter(seen);
         health
     }
 

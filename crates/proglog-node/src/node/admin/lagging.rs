@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use proglog_replication::raft::{Group, State};
+use proglog_replication::raft::{Group, GroupStatus, State};
 use proglog_wire::threads::lock;
 use tokio::time::Instant;
 
@@ -11,6 +11,7 @@ use super::Admin;
 use crate::api::StatusFinding;
 use crate::node::layout::{META_GROUP, group_of, partition_of};
 use crate::node::membership::peer_states::{Lagging, ReplicaId};
+use crate::node::replicas::led::LedPartition;
 
 /// A replica on a live node raises an alarm after so long. Elections and most restarts take less.
 const OUT_OF_SYNC_MAX: Duration = Duration::from_secs(15);
@@ -61,8 +62,12 @@ impl LagTimers {
     }
 }
 
-fn lagging_in<S: State>(id: u64, group: &Group<S>, isr: &[u64]) -> Vec<(ReplicaId, Lagging)> {
-    let status = group.status();
+fn lagging_in<S: State>(
+    id: u64,
+    group: &Group<S>,
+    status: &GroupStatus,
+    isr: &[u64],
+) -> Vec<(ReplicaId, Lagging)> {
     let voters = status.voters.iter().filter(|node| !isr.contains(node));
     let mut lagging: Vec<_> = voters.map(|node| ((*node, id), Lagging::Voter)).collect();
     if !status.learners.is_empty() {
@@ -78,33 +83,33 @@ fn alarm(text: String) -> StatusFinding {
 
 impl Admin {
     /// The replicas that are out of sync with the logs that this node leads.
-    pub(super) fn lagging_here(&self) -> Vec<(ReplicaId, Lagging)> {
+    pub(super) fn lagging_here(&self, led: &[LedPartition]) -> Vec<(ReplicaId, Lagging)> {
         let mut lagging = Vec::new();
         if self.membership.is_only_one() {
             return lagging;
         }
-        for (place, partition) in self.replicas.partitions.all() {
-            if let Some(isr) = self.replicas.in_sync_here(&partition) {
-                lagging.extend(lagging_in(group_of(place), partition.group(), &isr));
+        for one in led {
+            if let Some(isr) = one.isr(&self.replicas) {
+                lagging.extend(lagging_in(group_of(one.place), one.partition.group(), one.status(), isr));
             }
         }
         if let Some(isr) = self.metadata_isr() {
-            lagging.extend(lagging_in(META_GROUP, self.meta.group(), &isr));
+            lagging.extend(lagging_in(META_GROUP, self.meta.group(), &self.meta.group().status(), &isr));
         }
         lagging
     }
 
     /// Names the partitions that this node leads, and whose records are on fewer replicas than are assigned.
-    pub(super) fn missing_replicas_alarm(&self) -> Option<StatusFinding> {
+    pub(super) fn missing_replicas_alarm(&self, led: &[LedPartition]) -> Option<StatusFinding> {
         if self.membership.is_only_one() {
             return None;
         }
         let mut groups = Vec::new();
-        for (place, partition) in self.replicas.partitions.all() {
-            if partition.group().leading_term().is_err() || partition.next_offset() == 0 {
+        for one in led {
+            if one.partition.next_offset() == 0 {
                 continue;
             }
-            let voters = partition.group().status().voters;
+            let (place, voters) = (one.place, &one.status().voters);
             let lacks_replicas = self.meta.read(|state| {
                 // A reassignment adds its replicas only when it ends.
                 let assigned = match state.reassignments().get(&place) {

@@ -83,14 +83,12 @@ impl Admin {
             (all, state.changes())
         });
         let (mut leads, mut in_sync, mut needs) = (BTreeMap::new(), InSync::new(), BTreeSet::new());
-        for (place, partition) in self.replicas.partitions.all() {
-            if let Ok(term) = partition.group().leading_term() {
-                leads.insert(group_of(place), term);
-                in_sync.extend(
-                    self.replicas.in_sync_here(&partition).map(|nodes| (group_of(place), (term, nodes))),
-                );
-                needs.extend(partition.group().members().unwrap_or_else(|| all.clone()));
-            }
+        let led = self.replicas.led_partitions();
+        for one in &led {
+            let group = group_of(one.place);
+            leads.insert(group, one.term);
+            in_sync.extend(one.isr(&self.replicas).map(|nodes| (group, (one.term, nodes.to_vec()))));
+            needs.extend(one.partition.group().members().unwrap_or_else(|| all.clone()));
         }
         self.membership.hear_in_sync(in_sync.clone());
         let greeting = Greeting {
@@ -108,7 +106,7 @@ impl Admin {
             listeners: self.membership.listeners.clone(),
             shared_bytes: self.replicas.shared_bytes(),
             ticks: self.local_groups.ledger.ticks(),
-            condition: Some(self.condition()),
+            condition: Some(self.condition(&led)),
         };
         *lock(&self.last_greeting) = Some((Instant::now(), greeting.clone()));
         greeting
@@ -134,7 +132,7 @@ impl Admin {
             self.membership.peer_states.note_call(node);
         }
         let time = GREET_EVERY.min(REPEATED_FOR_EACH_PARTITION * self.replicas.partitions.count() as u32);
-        let recent = lock(&self.last_greeting).clone().filter(|(at, _)| at.elapsed() < time);
+        let recent = lock(&self.last_greeting).as_ref().filter(|(at, _)| at.elapsed() < time).cloned();
         let own = recent.map_or_else(|| self.greeting(), |(_, own)| own);
         let system_ms = Some(self.membership.clock.system_ms());
         Greeting { has_left, system_ms, ticks: self.local_groups.ledger.ticks(), ..own }

@@ -208,6 +208,12 @@ impl PeerStates {
         self.heard().get(&node).is_some_and(|heard| heard.called_at.is_some() && !self.is_up(node, heard))
     }
 
+    /// Whether [`PeerStates::is_gone`] holds for any node.
+    pub(crate) fn is_any_gone(&self) -> bool {
+        let nodes: Vec<u64> = self.heard().keys().copied().collect();
+        nodes.into_iter().any(|node| self.is_gone(node))
+    }
+
     /// Whether a living node says that it leads this log in this term, and knows at least so many changes.
     pub(crate) fn has_said(&self, (node, term): (u64, u64), group: u64, changes: u64) -> bool {
         self.is(node, |heard| heard.said.leads.get(&group) == Some(&term) && heard.said.changes >= changes)

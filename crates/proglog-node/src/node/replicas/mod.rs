@@ -3,6 +3,7 @@
 pub(super) mod appending;
 mod disk_usage;
 pub(super) mod fault;
+pub(super) mod led;
 pub(super) mod limits;
 pub(super) mod moving;
 pub(super) mod partitions;
@@ -102,13 +103,16 @@ impl Replicas {
     /// Whether this node has everything that it should have, and room for more: it can take another one's place.
     pub(super) fn is_ready(&self) -> bool {
         let here = self.membership.identity.id;
-        let has = |topic: u32, number: u32| {
+        let mut assigned = Vec::new();
+        self.meta.read(|state| {
+            for (_, topic) in state.topics() {
+                let placed = (0u32..).zip(&topic.replicas).filter(|(_, nodes)| nodes.contains(&here));
+                assigned.extend(placed.map(|(number, _)| (topic.id, number)));
+            }
+        });
+        let has_all = assigned.into_iter().all(|(topic, number)| {
             self.partitions.opened(topic, number).is_ok_and(|partition| partition.group().is_voter())
                 || self.is_dormant((topic, number))
-        };
-        let has_all = self.topics().into_iter().all(|(_, topic)| {
-            let placed = (0u32..).zip(&topic.replicas).filter(|(_, nodes)| nodes.contains(&here));
-            placed.into_iter().all(|(number, _)| has(topic.id, number))
         });
         // Before the meta log says that it is there, it is given nothing, and knows of no topics.
         let is_there = |state: &MetaState| {

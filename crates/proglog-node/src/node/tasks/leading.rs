@@ -106,6 +106,7 @@ impl Leader {
             }
         };
         let is_full = self.replicas.is_nearly_full();
+        let is_any_gone = self.membership.peer_states.is_any_gone();
         let mut hand_overs = 0;
         for (name, topic) in self.replicas.topics() {
             for (number, nodes) in (0u32..).zip(&topic.replicas) {
@@ -114,6 +115,9 @@ impl Leader {
                 // Requests get their turns meanwhile.
                 tokio::task::coop::consume_budget().await;
                 if group.leading_term().is_err() {
+                    if !is_any_gone {
+                        continue;
+                    }
                     // One of them, so that the votes are not split.
                     let stands = nodes.iter().find(|node| self.membership.is_alive(**node))
                         == Some(&self.membership.identity.id);
