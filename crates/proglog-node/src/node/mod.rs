@@ -78,7 +78,7 @@ pub use replicas::Replicas;
 pub use replicas::appending::AppendError;
 pub use replicas::fault::PartitionFault;
 #[cfg(test)]
-pub(crate) use replicas::waking::WAKING_MAX;
+pub(crate) use replicas::wake_window::WAKING_MAX;
 pub use routing::reader::Reader;
 pub use routing::{ENDS_AT_ONCE, Router, info};
 pub use rpc::messages::{Glance, Pulse, Quorum, Rebuild};

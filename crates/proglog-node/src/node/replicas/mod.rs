@@ -13,7 +13,8 @@ pub(super) mod scrub;
 pub(super) mod stalls;
 pub(super) mod storage;
 mod store;
-pub(super) mod waking;
+pub(super) mod wake_window;
+mod waking;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;

@@ -16,15 +16,13 @@ use tokio::time::{Instant, sleep};
 
 use super::Replicas;
 use super::fault::PartitionFault;
+use super::wake_window::{FirstElection, WakeWindow};
 use crate::meta::{PartitionChange, Place};
 
 /// A request that names no time waits this long for a new log.
 const WAKING_TIME: Duration = Duration::from_secs(10);
 /// No watch tells of a deleted topic, a full disk or a failed `Wake`, so a waiter also checks this often.
 const RECHECK_EVERY: Duration = Duration::from_millis(100);
-/// Partitions that this node has woken, and that have no leader yet. With more, votes would wait behind the creation of logs until
-/// their elections time out.
-pub(crate) const WAKING_MAX: usize = if cfg!(test) { 4 } else { 48 };
 
 /// The dormant partitions that requests wait for.
 #[derive(Default)]
@@ -139,26 +137,33 @@ impl Replicas {
         }
     }
 
-    /// Wakes the wanted partitions, at most [`WAKING_MAX`] at a time, as long as the node is open.
+    /// Wakes the wanted partitions, a window at a time, as long as the node is open.
     pub(crate) async fn keep_waking(&self) {
-        let mut waking = FuturesUnordered::new();
+        let (mut waking, mut window) = (FuturesUnordered::new(), WakeWindow::new());
         loop {
-            // The window is refilled by halves, so that one entry wakes many partitions.
-            while waking.len() > WAKING_MAX / 2 {
-                waking.next().await;
+            while let Some(Some(election)) = waking.next().now_or_never() {
+                window.record(election);
             }
-            while let Some(Some(())) = waking.next().now_or_never() {}
+            // The window is refilled by halves, so that one entry wakes many partitions.
+            if waking.len() > window.size() / 2 {
+                window.record(waking.next().await.expect("some partitions are waking"));
+                continue;
+            }
             let wanted = std::iter::from_fn(|| lock(&self.wanted.queue).pop());
             let places: BTreeSet<Place> =
-                wanted.filter(|place| self.is_dormant(*place)).take(WAKING_MAX - waking.len()).collect();
+                wanted.filter(|place| self.is_dormant(*place)).take(window.size() - waking.len()).collect();
             if places.is_empty() {
-                self.wanted.added.notified().await;
+                tokio::select! {
+                    biased;
+                    () = self.wanted.added.notified() => {}
+                    Some(election) = waking.next() => window.record(election),
+                }
                 continue;
             }
             for place in self.write_wake(places).await {
                 waking.push(self.first_election(place, Instant::now() + WAKING_TIME));
             }
-            assert!(waking.len() <= WAKING_MAX, "{} partitions wake at once", waking.len());
+            assert!(waking.len() <= window.size(), "{} partitions wake at once", waking.len());
         }
     }
 
@@ -176,11 +181,19 @@ impl Replicas {
     }
 
     /// Returns when a woken partition has a leader, or is unlikely to get one and must not hold up the others.
-    async fn first_election(&self, place: Place, deadline: Instant) {
+    async fn first_election(&self, place: Place, deadline: Instant) -> FirstElection {
         let has_quorum = || {
             let nodes = self.meta.read(|state| state.nodes_of(place).to_vec());
             nodes.iter().filter(|node| self.membership.is_alive(**node)).count() > nodes.len() / 2
         };
         let _leaderless = self.wait_for_log(place, || Instant::now() < deadline && has_quorum()).await;
+        let preferred = self.meta.read(|state| state.nodes_of(place).first().copied());
+        let leader =
+            self.partition_of(place.0, place.1).ok().and_then(|partition| partition.group().leader());
+        match preferred.filter(|node| self.membership.is_alive(*node)).zip(leader) {
+            Some((preferred, leader)) if leader == (preferred, 1) => FirstElection::Clean,
+            Some(_) => FirstElection::Contested,
+            None => FirstElection::Inconclusive,
+        }
     }
 }
