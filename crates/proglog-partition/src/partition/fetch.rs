@@ -173,6 +173,16 @@ pub(super) fn take_recent(
     Some(Fetched { batches, end, open: None })
 }
 
+/// Fails if the log ends before `end_index`. A failed write takes back entries that the other replicas have committed, and that are applied.
+pub(super) fn require_entries(log: &RaftLog, end_index: u64) -> Result<(), ReadError> {
+    match log.next_index()? {
+        next if next < end_index => {
+            Err(log.failure().unwrap_or(lsfs_raft::Error::BeyondEnd { index: next, next }).into())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Reads batches into an empty buffer, at least one if there is any. The search begins at `from`, which lies at the offset or before it.
 pub(super) fn read_batches(
     log: &RaftLog,
@@ -240,6 +250,7 @@ pub(super) fn read_batches(
             }
             // What is kept of an earlier read ends where the log ended then.
             None if end.index < end_index && entries.next_index() < end_index => {
+                require_entries(log, entries.next_index() + 1)?;
                 entries = log.entries(end.index..end_index)?.skip_gaps();
                 continue;
             }
@@ -250,5 +261,21 @@ pub(super) fn read_batches(
             Some(Err(fault)) => return Err(ReadError::Command { index: entries.next_index() - 1, fault }),
         };
         return Ok(Fetched { batches: batches.freeze(), end, open });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lsfs_raft::LogOptions;
+
+    use super::*;
+
+    #[test]
+    fn a_read_of_applied_entries_that_the_log_has_lost_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = RaftLog::open(dir.path(), LogOptions { first_index: 0, ..LogOptions::default() }).unwrap();
+        let wanted = Wanted { offset: 0, end_index: 2, end_offset: 2, enough_bytes: 1, most_bytes: 1 };
+        let read = read_batches(&log, (Position { index: 0, offset: 0 }, None), wanted, BytesMut::new());
+        assert!(matches!(read, Err(ReadError::Log(lsfs_raft::Error::BeyondEnd { index: 0, next: 0 }))));
     }
 }

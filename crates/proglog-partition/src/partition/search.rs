@@ -6,7 +6,7 @@ use lsfs_raft::{EntryId, EntryKind, RaftLog};
 use proglog_wire::batch::{Batch, BatchHeader};
 
 use super::command::Command;
-use super::fetch::ReadError;
+use super::fetch::{ReadError, require_entries};
 use super::places::{Place, Places};
 use super::sweep::batch_of;
 use super::{DECOMPRESSED_BYTES_MAX, look_into};
@@ -40,7 +40,7 @@ pub(super) fn search<T>(
             Some(Ok(ControlFlow::Continue(()))) => {}
             Some(Ok(ControlFlow::Break(found))) => return Ok(Some(found)),
             Some(Err(fault)) => return Err(ReadError::Command { index: entries.next_index() - 1, fault }),
-            None => return Ok(None),
+            None => return require_entries(log, end_index).map(|()| None),
         }
     }
 }
