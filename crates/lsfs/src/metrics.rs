@@ -1,5 +1,6 @@
 //! Counters and latency histograms that a caller can read.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -20,19 +21,15 @@ impl Counter {
 /// Buckets for each power of two. A value is exact to one part in eight.
 const SUB_BUCKETS: usize = 8;
 const BUCKETS: usize = (64 - 2) * SUB_BUCKETS;
+/// Buckets are allocated in groups of this many, at their first use: a process may have thousands of histograms.
+const GROUP_BUCKETS: usize = 64;
 
 /// A histogram of latencies from a nanosecond to centuries, in buckets about 12 % wide. Recording is one relaxed
 /// increment.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Histogram {
-    buckets: Box<[AtomicU64]>,
+    groups: [OnceLock<Box<[AtomicU64; GROUP_BUCKETS]>>; BUCKETS.div_ceil(GROUP_BUCKETS)],
     max_ns: AtomicU64,
-}
-
-impl Default for Histogram {
-    fn default() -> Self {
-        Histogram { buckets: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(), max_ns: AtomicU64::new(0) }
-    }
 }
 
 /// A summary of latencies.
@@ -53,12 +50,19 @@ pub struct Latencies {
 impl Histogram {
     pub(crate) fn record(&self, elapsed: Duration) {
         let ns = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
-        self.buckets[bucket_of(ns)].fetch_add(1, Ordering::Relaxed);
+        let bucket = bucket_of(ns);
+        let group = self.groups[bucket / GROUP_BUCKETS]
+            .get_or_init(|| Box::new([const { AtomicU64::new(0) }; GROUP_BUCKETS]));
+        group[bucket % GROUP_BUCKETS].fetch_add(1, Ordering::Relaxed);
         self.max_ns.fetch_max(ns, Ordering::Relaxed);
     }
 
     pub(crate) fn summary(&self) -> Latencies {
-        let counts: Vec<u64> = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
+        let count_of = |bucket: usize| {
+            let group = self.groups[bucket / GROUP_BUCKETS].get();
+            group.map_or(0, |group| group[bucket % GROUP_BUCKETS].load(Ordering::Relaxed))
+        };
+        let counts: Vec<u64> = (0..BUCKETS).map(count_of).collect();
         let count: u64 = counts.iter().sum();
         let max_ns = self.max_ns.load(Ordering::Relaxed);
         let at = |per_mille: u64| {

@@ -27,7 +27,7 @@ use std::task::{Context, Poll, Waker};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use crate::block::{Batch, BlockWriter};
+use crate::block::{Batch, BlockWriter, buffers};
 use crate::codec::{Manifest, StreamId};
 use crate::directory::{self, WriterLock};
 use crate::env::Env;
@@ -197,7 +197,7 @@ impl StreamWriter {
             identity(&options, active.segment.segment_id, manifest.epoch),
             first_block,
             in_flight_bytes,
-            None,
+            env.disk.is_lean().then(|| buffers::take(options.block_bytes)),
         );
         let state = WriteState {
             blocks,
