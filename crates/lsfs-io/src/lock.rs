@@ -171,9 +171,14 @@ fn lock_file(names: &Names, path: &Path) -> Result<Lock, LockError> {
         }
     };
     let name_holder = |file: &mut File| -> io::Result<()> {
-        file.set_len(0)?;
-        file.rewind()?;
-        writeln!(file, "{}", std::process::id())
+        // Not truncated first: that frees its block, and ext4 then writes the file out when it is closed.
+        let line = format!("{}\n", std::process::id());
+        if file.write_all(line.as_bytes()).is_err() {
+            file.set_len(0)?;
+            file.rewind()?;
+            return file.write_all(line.as_bytes());
+        }
+        if file.metadata()?.len() > line.len() as u64 { file.set_len(line.len() as u64) } else { Ok(()) }
     };
     // On a full disk the pid may not fit. The lock is held anyway.
     if let Err(error) = name_holder(&mut file) {
