@@ -236,7 +236,7 @@ impl<'a> Logs<'a> {
             self.begun.insert(part.clone());
             self.write(part, moment)?;
         }
-        // A node has it for each log, also before the first checkpoint.
+        // It shows `verify` that the log was complete, also without a checkpoint.
         Ok(self.env.disk.create_dir_all(&self.target(&log.join(CHECKPOINT_DIR)))?)
     }
 

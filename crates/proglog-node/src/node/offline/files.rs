@@ -64,7 +64,10 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
         partitions.sort_unstable_by_key(|name| name.parse::<u32>().ok());
         groups.extend(partitions.into_iter().map(|name| topic.join(name)));
     }
-    let of_groups = groups.iter().flat_map(|group| [group.clone(), group.join(CHECKPOINT_DIR)]);
+    let of_groups = groups.iter().flat_map(|group| {
+        let checkpoint = Some(group.join(CHECKPOINT_DIR)).filter(|checkpoint| env.disk.exists(checkpoint));
+        std::iter::once(group.clone()).chain(checkpoint)
+    });
     let contacts = Some(dir.join(CONTACTS_DIR)).filter(|contacts| env.disk.exists(contacts));
     let streams = [dir.join(HISTORY_DIR), dir.join(JOURNAL_DIR)].into_iter();
     let streams = streams.filter(|stream| RecordStream::is_in(env, stream).unwrap_or(false));
@@ -110,8 +113,14 @@ pub fn short_logs(env: &Env, dir: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
     let ends = promised_ends(env, dir);
     let of_log = |log: PathBuf| {
         let group = if log == dir.join(META_DIR) { META_GROUP } else { group_of(place_of_dir(&log)?.1) };
-        let info = lsfs_raft::inspect(env, &log).ok().filter(|info| info.broken.is_none())?;
-        let end = info.next_index.max(info.purged.map_or(0, |purged| purged.index + 1));
+        let end = match lsfs_raft::inspect(env, &log) {
+            Ok(info) if info.broken.is_none() => {
+                info.next_index.max(info.purged.map_or(0, |purged| purged.index + 1))
+            }
+            // A log that has lost everything looks like one that was being created.
+            Err(lsfs_raft::Error::StateMissing { .. }) => 0,
+            _ => return None,
+        };
         Some((log, ends.get(&group)?.checked_sub(end).filter(|lacking| *lacking > 0)?))
     };
     Ok(files_of(env, dir)?.logs.into_iter().filter_map(of_log).collect())

@@ -1,7 +1,7 @@
 //! Checkpoints: a state with the entry up to which it is, so that an open applies few entries again.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use lsfs::{Env, FinalData, FinalDataOptions};
@@ -12,7 +12,7 @@ use crate::raft::configuration::Configuration;
 use crate::raft::entry::{LogId, LoggedConfiguration, log_id};
 use crate::raft::error::GroupError;
 
-/// Directory of the checkpoint in that of the group. It is made after the log.
+/// Directory of the checkpoint in that of the group. It is made after the log; for a partition, at the first save.
 pub const CHECKPOINT_DIR: &str = "checkpoint";
 /// The layout of a checkpoint.
 const VERSION: u32 = 1;
@@ -22,7 +22,10 @@ const MEMBERSHIP_BYTES: usize = 24;
 /// The last checkpoint of a group, in a directory of its own.
 #[derive(Debug)]
 pub(crate) struct Checkpoint {
-    files: FinalData,
+    env: Env,
+    dir: PathBuf,
+    /// `None` until the first save of a partition without a checkpoint.
+    files: Option<FinalData>,
     /// Bytes of the log up to it.
     pub(crate) log_bytes: u64,
     /// [`Applied::landmarks`] up to it.
@@ -36,6 +39,9 @@ impl Checkpoint {
         group_dir: &Path,
     ) -> Result<(Checkpoint, Option<Applied<S>>), GroupError> {
         let dir = group_dir.join(CHECKPOINT_DIR);
+        if env.disk.is_lean() && !env.disk.exists(&dir) {
+            return Ok((Checkpoint { env: env.clone(), dir, files: None, log_bytes: 0, landmarks: 0 }, None));
+        }
         let open = || FinalData::open_in(env.clone(), &dir, FinalDataOptions::default());
         let files = match open() {
             Err(error) if error.is_corruption() => {
@@ -55,7 +61,7 @@ impl Checkpoint {
         });
         let log_bytes = saved.as_ref().map_or(0, |saved| saved.state.log_bytes());
         let landmarks = saved.as_ref().map_or(0, Applied::landmarks);
-        Ok((Checkpoint { files, log_bytes, landmarks }, saved))
+        Ok((Checkpoint { env: env.clone(), dir, files: Some(files), log_bytes, landmarks }, saved))
     }
 
     /// Bytes of the log since the checkpoint.
@@ -81,7 +87,9 @@ impl Checkpoint {
         // First the log. With a checkpoint of entries that a power failure has taken, the replica would take them for
         // purged.
         log.sync()?;
-        self.files.set(&bytes)?;
+        let open = || FinalData::open_in(self.env.clone(), &self.dir, FinalDataOptions::default());
+        let files = self.files.take().map_or_else(open, Ok)?;
+        self.files.insert(files).set(&bytes)?;
         self.landmarks = landmarks;
         shared.saved_index.store(next_index, Ordering::SeqCst);
         Ok(())
@@ -89,7 +97,7 @@ impl Checkpoint {
 
     /// Closes its files.
     pub(crate) fn close(self) -> Result<(), GroupError> {
-        Ok(self.files.close()?)
+        Ok(self.files.map_or(Ok(()), FinalData::close)?)
     }
 }
 
@@ -109,6 +117,9 @@ pub(crate) fn covered_by_checkpoint(env: &Env, dir: &Path) -> lsfs::Result<u64> 
 /// Removes the checkpoint of the group in `dir`. The log says it all.
 pub(crate) fn remove_checkpoint(env: &Env, dir: &Path) -> lsfs::Result<()> {
     let dir = dir.join(CHECKPOINT_DIR);
+    if !env.disk.exists(&dir) {
+        return Ok(());
+    }
     env.disk.remove_dir_all(&dir).map_err(|source| lsfs::Error::io("remove", &dir, source))
 }
 
