@@ -6,6 +6,7 @@
 
 mod core;
 mod options;
+mod parallel;
 mod patch;
 pub(crate) mod planted;
 mod replay;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::parallel::{self, REPLAY_THREADS};
 use super::patch::{PATCH, Patch};
 use super::planted::JournalBug;
 use crate::block::BlockReader;
@@ -33,6 +34,17 @@ pub(super) struct Replay<'a> {
 /// Whether the error is damage that a replay passes.
 pub(super) fn is_skipped(error: &Error, skips_unreadable: bool) -> bool {
     (error.is_corruption() || error.is_foreign()) && (skips_unreadable || !error.is_unreadable())
+}
+
+/// Records of all streams are collected up to this size, and then applied in parallel.
+const BACKLOG_BYTES_MAX: usize = 8 << 20;
+
+/// The records of one stream that are not applied yet, with their indexes.
+#[derive(Default)]
+struct Backlog {
+    /// `None` until the first of them are applied.
+    target: Option<Result<Option<Target>>>,
+    records: Vec<(u64, Vec<u8>)>,
 }
 
 /// The active segment of a stream.
@@ -89,17 +101,58 @@ impl Replay<'_> {
     /// anything, or why it is still not whole.
     pub(super) fn run(
         &self,
-        mut records: Range<u64>,
+        records: Range<u64>,
         read: impl Fn(Range<u64>) -> Result<Cursor>,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<BTreeMap<String, Result<bool>>> {
-        let mut targets = BTreeMap::<String, Result<Option<Target>>>::new();
+        let (mut backlogs, mut bytes) = (BTreeMap::<String, Backlog>::new(), 0);
+        let damage = self.scan(records, read, |index, type_code, payload| {
+            let patch = Patch::decode(payload).filter(|_| type_code == PATCH)?;
+            if is_wanted(patch.name) {
+                backlogs.entry(patch.name.to_string()).or_default().records.push((index, payload.to_vec()));
+                bytes += payload.len();
+            }
+            if bytes >= BACKLOG_BYTES_MAX {
+                parallel::map(self.env, REPLAY_THREADS, backlogs.iter_mut(), |(name, backlog)| {
+                    backlog.target = Some(self.catch_up(name, std::mem::take(backlog)));
+                });
+                bytes = 0;
+            }
+            Some(())
+        })?;
+        if let Some(error) = damage {
+            tracing::error!(%error, "a journal is damaged; after a power failure, its streams may lack their last records");
+        }
+        let finished = parallel::map(self.env, REPLAY_THREADS, backlogs.into_iter(), |(name, backlog)| {
+            let target = self.catch_up(&name, backlog);
+            (name, target.and_then(|target| target.map_or(Ok(false), |target| self.finish(target))))
+        });
+        Ok(finished.into_iter().collect())
+    }
+
+    /// Applies the records of a backlog.
+    fn catch_up(&self, name: &str, backlog: Backlog) -> Result<Option<Target>> {
+        let Some(mut target) = backlog.target.unwrap_or_else(|| self.open(name))? else { return Ok(None) };
+        for (index, payload) in backlog.records {
+            self.apply(&mut target, &Patch::decode(&payload).expect("the scan has decoded it"), index)?;
+        }
+        Ok(Some(target))
+    }
+
+    /// Shows index, type code and payload of each record that verifies to `visit`, which refuses one with `None`. Returns the
+    /// first damage that was passed.
+    fn scan(
+        &self,
+        mut records: Range<u64>,
+        read: impl Fn(Range<u64>) -> Result<Cursor>,
+        mut visit: impl FnMut(u64, u64, &[u8]) -> Option<()>,
+    ) -> Result<Option<Error>> {
         let (mut cursor, mut damage) = (read(records.clone())?, None);
         loop {
             let position = cursor.position();
             let record = match cursor.next_record() {
                 Ok(Some(record)) => record,
-                Ok(None) => break,
+                Ok(None) => return Ok(damage),
                 Err(error)
                     if !is_skipped(&error, self.skips_unreadable)
                         && !self.given_up.iter().any(|lost| lost.contains(&position)) =>
@@ -116,23 +169,9 @@ impl Replay<'_> {
                 }
                 Err(error) => return Err(error),
             };
-            let patch = Patch::decode(&record.payload).filter(|_| record.type_code == PATCH);
-            let patch = patch.ok_or_else(|| self.foreign(record.index))?;
-            if !is_wanted(patch.name) {
-                continue;
-            }
-            let target = targets.entry(patch.name.to_string()).or_insert_with(|| self.open(patch.name));
-            if let Ok(Some(open)) = target
-                && let Err(error) = self.apply(open, &patch, record.index)
-            {
-                *target = Err(error);
-            }
+            visit(record.index, record.type_code, &record.payload)
+                .ok_or_else(|| self.foreign(record.index))?;
         }
-        if let Some(error) = damage {
-            tracing::error!(%error, "a journal is damaged; after a power failure, its streams may lack their last records");
-        }
-        let finish = |target: Result<Option<Target>>| target?.map_or(Ok(false), |target| self.finish(target));
-        Ok(targets.into_iter().map(|(name, target)| (name, finish(target))).collect())
     }
 
     fn foreign(&self, index: u64) -> Error {

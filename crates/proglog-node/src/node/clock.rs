@@ -206,6 +206,10 @@ impl Runtime for ClusterClock {
     fn run_instead_of_waiting(&self) -> bool {
         self.system.run_instead_of_waiting()
     }
+
+    fn run_in_parallel(&self, threads: usize, work: &(dyn Fn() + Sync)) {
+        self.system.run_in_parallel(threads, work);
+    }
 }
 
 #[cfg(test)]
