@@ -224,7 +224,7 @@ pub struct Damage {
     position: u64,
     first_index: Option<u64>,
     next_index: Option<u64>,
-    reason: String,
+    pub(crate) reason: String,
     /// `TOPIC/NUMBER`, if it is in a store.
     #[serde(skip)]
     #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes have a store"))]

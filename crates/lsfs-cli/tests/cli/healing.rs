@@ -82,6 +82,31 @@ fn every_way_into_a_node_replays_its_journal() {
 }
 
 #[test]
+fn a_log_that_is_only_in_the_journal_is_reported_and_restored() {
+    for parts in [&["state"][..], &["entries"], &["state", "entries"]] {
+        let (_scratch, data) = Scratch::with_path("data");
+        let partition = leave_the_end_of_60_to_the_journal(&data);
+        for part in parts.iter().map(|part| partition.join(part)) {
+            ["a", "b"]
+                .iter()
+                .flat_map(|end| files_with(&part, end))
+                .for_each(|file| fs::write(file, "").unwrap());
+        }
+        for dir in [&data, &partition] {
+            lsfs!("verify", dir).run().expect(4).prints(&["lacks writes that the node's journal has"]);
+        }
+        lsfs!("inspect", &partition).run().says(&["lacks writes that the node's journal has"]);
+        lsfs!("backup", &data, &data.with_file_name("copy")).run().expect(3).says(&["lsfs repair"]);
+        lsfs!("repair", &partition, "--yes").run().expect(0);
+        lsfs!("verify", &data).run().expect(0);
+        let (running, address) = start(&data);
+        until_ready(&address);
+        assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..60), "{parts:?}");
+        stop(running);
+    }
+}
+
+#[test]
 fn a_log_that_is_sound_but_shorter_than_its_promise_is_found_before_a_start() {
     let (_scratch, data) = Scratch::with_path("data");
     let (partition, old) = (with_only_saved_promises(&data), data.with_file_name("old"));

@@ -10,16 +10,15 @@
 
 use lsfs::io::{CrashStyle, SimDisk, Trace};
 use lsfs_proof::{Choices, budget, rising_seeds, setting, sim_env};
-use lsfs_raft::RaftLog;
 
-use crate::support::small_options;
 use crate::support::workload::{self, Call, Model, Run};
+use crate::support::{open_log, with_journal};
 
 const DIR: &str = "/raft";
 
 fn run(disk: &SimDisk, seed: u64, generation: u64, model: Model) -> (Vec<Call>, Trace) {
     disk.start_trace();
-    let log = RaftLog::open_in(sim_env(disk, seed * 31 + generation), DIR, small_options(1)).unwrap();
+    let log = open_log(disk, seed * 31 + generation, DIR).unwrap();
     let end = disk.trace_len();
     let opened =
         Call { name: "open".to_string(), start: 0, end, before: model.clone(), after: model.clone() };
@@ -36,7 +35,7 @@ fn run(disk: &SimDisk, seed: u64, generation: u64, model: Model) -> (Vec<Call>, 
 
 /// Opens what a crash left and reads all of it.
 fn recover(image: &SimDisk, seed: u64) -> Result<Model, String> {
-    let opened = RaftLog::open_in(sim_env(image, seed), DIR, small_options(1));
+    let opened = open_log(image, seed, DIR);
     let log = opened.map_err(|error| format!("open: {error}"))?;
     let mut model = workload::read(&log)?;
     model.all_durable();
@@ -69,13 +68,13 @@ fn what_was_read_after_a_kill_survives_a_power_failure() {
             let context =
                 || format!("seed {seed}, killed at {}, then {style:?}", trace.describe(kills.crash_point()));
             let fail = |problem: String| -> ! { panic!("{}: {problem}", context()) };
-            let log = RaftLog::open_in(sim_env(&killed, choices.next()), DIR, small_options(1))
-                .unwrap_or_else(|error| fail(format!("open: {error}")));
+            let log =
+                open_log(&killed, choices.next(), DIR).unwrap_or_else(|error| fail(format!("open: {error}")));
             let found = workload::read(&log).unwrap_or_else(|problem| fail(problem));
             let without_power = killed.power_fail(style, choices.next());
             drop(killed.restart());
             drop(log);
-            let log = RaftLog::open_in(sim_env(&without_power, choices.next()), DIR, small_options(1))
+            let log = open_log(&without_power, choices.next(), DIR)
                 .unwrap_or_else(|error| fail(format!("open again: {error}")));
             let found_again = workload::read(&log).unwrap_or_else(|problem| fail(problem));
             if found_again != found {
@@ -122,6 +121,17 @@ fn no_crash_loses_or_reorders_what_was_acknowledged() {
     rising_seeds("crash images", setting("LSFS_RAFT_CRASH_SEED", 1), wanted, |seed, _| {
         crash_everywhere(seed)
     });
+}
+
+#[test]
+fn no_crash_loses_or_reorders_what_a_journal_has_acknowledged() {
+    with_journal(no_crash_loses_or_reorders_what_was_acknowledged);
+}
+
+#[test]
+fn a_kill_leaves_a_log_with_a_journal_whole() {
+    with_journal(what_was_read_after_a_kill_survives_a_power_failure);
+    with_journal(what_a_kill_leaves_does_not_look_like_damage);
 }
 
 fn crash_everywhere(seed: u64) -> u64 {

@@ -11,8 +11,8 @@ use lsfs::io::{CrashStyle, DiskFault, FaultKind, SimDisk};
 use lsfs_proof::{Strike, setting, sim_env, strike_everywhere};
 use lsfs_raft::{Error, NewEntry, RaftLog};
 
-use crate::support::small_options;
 use crate::support::workload::{self, Call, Model, Run};
+use crate::support::{open_log, small_options, with_journal};
 
 const DIR: &str = "/raft";
 const STEPS: usize = 30;
@@ -40,7 +40,7 @@ fn run_workload(disk: &SimDisk, seed: u64) -> Outcome {
     let mut outcome = Outcome { last: opening(&model), failed: None, survived: 0, told: Vec::new() };
     for generation in 0..OPENS {
         outcome.last = opening(&model);
-        let log = match RaftLog::open_in(sim_env(disk, seed * 31 + generation), DIR, small_options(1)) {
+        let log = match open_log(disk, seed * 31 + generation, DIR) {
             Ok(log) => log,
             Err(error) => {
                 outcome.failed = Some(error.to_string());
@@ -96,7 +96,7 @@ fn check(disk: &SimDisk, outcome: &Outcome, style: Option<CrashStyle>, context: 
         None => disk.restart(),
         Some(style) => disk.power_fail(style, 7),
     };
-    let log = RaftLog::open_in(sim_env(&disk, 99), DIR, small_options(1))
+    let log = open_log(&disk, 99, DIR)
         .unwrap_or_else(|error| panic!("{context}: reopen: {error}\n{:?}", outcome.last));
     let found = workload::read(&log).unwrap_or_else(|problem| panic!("{context}: {problem}"));
     let judged = match outcome.failed {
@@ -200,6 +200,12 @@ fn every_fault_at_every_operation_is_reported_and_loses_nothing() {
     let (reported, survived) = (reported.get(), survived.get());
     eprintln!("{fired} faults, {reported} reported, {survived} survived by the log");
     assert!(fired > 500 && reported > 500, "{fired} {reported}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_fault_loses_what_a_journal_has_acknowledged() {
+    with_journal(every_fault_at_every_operation_is_reported_and_loses_nothing);
 }
 
 #[test]

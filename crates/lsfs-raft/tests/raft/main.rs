@@ -8,6 +8,7 @@ mod damage;
 mod faults;
 mod golden;
 mod holes;
+mod journal;
 mod large_appends;
 mod left_out;
 #[path = "../../examples/raft_log/machine.rs"]

@@ -70,8 +70,17 @@ struct Part {
 }
 
 fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
-    let info = lsfs_raft::inspect(&Env::default(), dir)?;
-    let health = match (damage_of_state(dir, &info).or_else(|| lost_snapshot(&info)), writer_of(dir)?) {
+    // Its term and vote may be older ones, or missing, until the journal is replayed.
+    #[cfg(feature = "node")]
+    let behind = crate::journal::lacking(dir).unwrap_or_default().into_iter().next();
+    #[cfg(not(feature = "node"))]
+    let behind = None::<Damage>;
+    let info = lsfs_raft::inspect(&Env::default(), dir).map_err(|error| match &behind {
+        Some(damage) => anyhow::Error::from(error).context(damage.reason.clone()),
+        None => error.into(),
+    })?;
+    let damage = behind.or_else(|| damage_of_state(dir, &info)).or_else(|| lost_snapshot(&info));
+    let health = match (damage, writer_of(dir)?) {
         (Some(damage), _) => Health::Damaged { damage },
         (None, Some(writer)) => Health::Open { pid: writer.pid },
         (None, None) => Health::Intact,

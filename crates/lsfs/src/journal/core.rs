@@ -1,8 +1,10 @@
 //! The two tasks of a journal: rounds make batches durable, and write-backs make its records needless.
 //!
-//! **Invariant.** A stream is in `debts` before the journal has its record, and until its file is synced after that.
+//! **Invariant.** A stream is in `debts` before the journal has its record, and until its file is synced after that. The
+//! same holds for images and `dirty_files`, unless a pin keeps their record.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -10,7 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
+use super::dirty::DirtyFiles;
+use super::image::IMAGES;
 use super::options::JournalOptions;
+use super::parallel::{self, REPLAY_THREADS};
 use super::patch::{self, PATCH};
 use super::planted::JournalBug;
 use super::replay::Replay;
@@ -26,13 +31,16 @@ const FREE_PART: u64 = 32;
 
 #[derive(Debug)]
 pub(super) struct Core {
-    env: Env,
+    pub(super) env: Env,
     pub(super) dir: PathBuf,
     options: JournalOptions,
     pub(super) stream: RecordStream,
     /// The streams of the next round.
     called: Mutex<Vec<(Arc<str>, Weak<StreamWriter>)>>,
-    debts: Mutex<HashMap<Arc<str>, Debt>>,
+    debts: Mutex<BTreeMap<Arc<str>, Debt>>,
+    dirty_files: Mutex<BTreeMap<Arc<str>, Arc<DirtyFiles>>>,
+    /// Records from each of these indexes on are not purged.
+    pins: Mutex<Vec<u64>>,
     /// Held during a write-back, so that no stream is opened while it is replayed.
     writing_back: Mutex<()>,
     /// Bytes of the blocks that the records stand for.
@@ -59,7 +67,28 @@ struct Debt {
     last_round: u64,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Keeps all later records in the journal until it is dropped.
+pub(super) struct RecordPin<'a>(&'a Core, u64);
+
+impl Drop for RecordPin<'_> {
+    fn drop(&mut self) {
+        let mut pins = lock(&self.0.pins);
+        let at = pins.iter().position(|index| *index == self.1).expect("each pin is listed");
+        pins.swap_remove(at);
+    }
+}
+
+/// The entries of the directories in and below `dir`, or all of them if that is empty.
+fn within<T: Clone>(entries: &Mutex<BTreeMap<Arc<str>, T>>, dir: &str) -> BTreeMap<Arc<str>, T> {
+    lock(entries)
+        .range::<str, _>((Bound::Included(dir), Bound::Unbounded))
+        .take_while(|(name, _)| name.starts_with(dir))
+        .filter(|(name, _)| dir.is_empty() || matches!(name.as_bytes().get(dir.len()), None | Some(b'/')))
+        .map(|(name, entry)| (Arc::clone(name), entry.clone()))
+        .collect()
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -80,6 +109,8 @@ impl Core {
             stream,
             called,
             debts,
+            dirty_files: Mutex::default(),
+            pins: Mutex::default(),
             writing_back,
             held_bytes,
             limit_bytes,
@@ -87,8 +118,14 @@ impl Core {
             tasks,
         });
         // One stream that cannot be written must not keep the others shut.
-        let failed = core.replay(|_| true)?.into_iter().filter(|(_, replayed)| replayed.is_err());
-        *lock(&core.debts) = failed.map(|(name, _)| (name.into(), Debt::default())).collect();
+        let images = core.replay().images(core.records(), |records| Ok(core.stream.iter(records)))?;
+        *lock(&core.dirty_files) =
+            images.into_iter().map(|(name, files)| (name.into(), Arc::new(files))).collect();
+        let stale = core.write_back_images("", REPLAY_THREADS);
+        let replayed = core.replay_patches(|name| !stale.contains_key(name))?;
+        let failed =
+            replayed.into_iter().filter(|(_, replayed)| replayed.is_err()).map(|(name, _)| name.into());
+        *lock(&core.debts) = failed.chain(stale.into_keys()).map(|name| (name, Debt::default())).collect();
         core.write_back_or_warn();
 
         let spawn = |name, task: Task| {
@@ -130,15 +167,44 @@ impl Core {
         if bytes > 0 && !JournalBug::AcknowledgesEarly.is_planted() {
             journaled = journaled.and_then(|()| self.stream.sync());
         }
-        if let Err(error) = &journaled
-            && !self.is_refusing.swap(true, Relaxed)
-        {
-            tracing::warn!(%error, "the journal takes nothing, so each stream syncs by itself, which is slower");
+        if let Err(error) = &journaled {
+            self.refuse(error);
         }
         for (writer, flush) in flushes {
             writer.acknowledge(flush, journaled.is_ok());
         }
         called.iter().for_each(|(_, writer)| writer.end_round());
+        self.count_held(bytes);
+    }
+
+    /// Appends a record that stands for so many bytes of files, and returns whether it is durable.
+    pub(super) fn append_images(&self, record: &[u8], bytes: u64) -> bool {
+        let appended = match JournalBug::AcknowledgesImagesEarly.is_planted() {
+            true => self.stream.append_buffered(IMAGES, record),
+            false => self.stream.append(IMAGES, record),
+        };
+        let is_durable = appended.inspect_err(|error| self.refuse(error)).is_ok();
+        self.count_held(bytes);
+        is_durable
+    }
+
+    pub(super) fn pin(&self) -> RecordPin<'_> {
+        let index = self.stream.durable_index();
+        lock(&self.pins).push(index);
+        RecordPin(self, index)
+    }
+
+    pub(super) fn add_dirty(&self, name: &Arc<str>, files: &Arc<DirtyFiles>) {
+        lock(&self.dirty_files).insert(Arc::clone(name), Arc::clone(files));
+    }
+
+    fn refuse(&self, error: &Error) {
+        if !self.is_refusing.swap(true, Relaxed) {
+            tracing::warn!(%error, "the journal takes nothing, so each stream syncs by itself, which is slower");
+        }
+    }
+
+    fn count_held(&self, bytes: u64) {
         let before = self.held_bytes.fetch_add(bytes, Relaxed);
         if before == 0 || (before + 1..=before + bytes).contains(&self.limit_bytes.load(Relaxed)) {
             self.tasks.get().inspect(|[_, write_backs]| write_backs.wake_by_ref());
@@ -176,8 +242,9 @@ impl Core {
         let is_usable =
             stream.sync().is_ok() && stream.writer().check_usable(&stream.writer().state()).is_ok();
         let end = stream.durable_index();
+        let end = lock(&self.pins).iter().copied().fold(end, u64::min);
         if !JournalBug::PurgesUnsynced.is_planted() {
-            self.write_back(|_| true)?;
+            self.write_back("")?;
         }
         self.held_bytes.fetch_sub(held_bytes, Relaxed);
         if !is_usable {
@@ -199,27 +266,26 @@ impl Core {
 
     /// See [`Journal::restore`](crate::Journal::restore).
     pub(super) fn restore(&self, below: &str) -> Result<()> {
-        let is_wanted = |name: &str| {
-            name.strip_prefix(below).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
-        if !lock(&self.debts).keys().any(|name| is_wanted(name)) {
+        if within(&self.debts, below).is_empty() && within(&self.dirty_files, below).is_empty() {
             return Ok(());
         }
         let _turn = lock(&self.writing_back);
-        self.write_back(is_wanted)
+        self.write_back(below)
     }
 
-    /// Syncs these streams. One for which that fails is stopped, and gets its blocks from the journal.
-    fn write_back(&self, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
+    /// Syncs the streams [`within`] a directory. One for which that fails is stopped, and gets its blocks from the journal.
+    fn write_back(&self, below: &str) -> Result<()> {
         let settle = |name: &str, debt: &Debt| {
             let mut debts = lock(&self.debts);
             if debts.get(name).is_some_and(|now| now.last_round == debt.last_round) {
                 debts.remove(name);
             }
         };
-        // Sorted, so that a simulation repeats itself.
-        let (mut open, mut busy) = (BTreeMap::from_iter(lock(&self.debts).clone()), Ok(()));
-        open.retain(|name, _| is_wanted(name));
+        let mut open = within(&self.debts, below);
+        // A replay of patches needs the newest manifest. One thread leaves the device to the appends.
+        let stale = self.write_back_images(below, 1);
+        open.retain(|name, _| !stale.contains_key(name));
+        let mut busy = stale.into_values().next().map_or(Ok(()), Err);
         open.retain(|name, debt| {
             match debt.writer.upgrade() {
                 Some(writer) if writer.write_back().is_ok() => {
@@ -240,15 +306,42 @@ impl Core {
         if open.is_empty() {
             return busy;
         }
-        let mut replayed = self.replay(|name| open.contains_key(name))?;
+        let mut replayed = self.replay_patches(|name| open.contains_key(name))?;
         let settled =
             open.iter().map(|(name, debt)| replayed.remove(&**name).transpose().map(|_| settle(name, debt)));
         settled.fold(busy, Result::and)
     }
 
-    fn replay(&self, is_wanted: impl Fn(&str) -> bool) -> Result<BTreeMap<String, Result<bool>>> {
+    /// Writes back the images [`within`] a directory, and returns where that has failed.
+    fn write_back_images(&self, below: &str, threads: usize) -> BTreeMap<Arc<str>, Error> {
+        let failed = parallel::map(
+            &self.env,
+            threads,
+            within(&self.dirty_files, below).into_iter(),
+            |(name, files)| self.write_back_files(&name, &files).err().map(|error| (name, error)),
+        );
+        failed.into_iter().flatten().collect()
+    }
+
+    pub(super) fn write_back_files(&self, name: &str, files: &Arc<DirtyFiles>) -> Result<()> {
+        files.write_back(|| {
+            let mut dirty = lock(&self.dirty_files);
+            if dirty.get(name).is_some_and(|now| Arc::ptr_eq(now, files)) {
+                dirty.remove(name);
+            }
+        })
+    }
+
+    fn records(&self) -> Range<u64> {
+        self.stream.first_index()..self.stream.durable_index()
+    }
+
+    fn replay_patches(&self, is_wanted: impl Fn(&str) -> bool) -> Result<BTreeMap<String, Result<bool>>> {
+        self.replay().run(self.records(), |records| Ok(self.stream.iter(records)), is_wanted)
+    }
+
+    fn replay(&self) -> Replay<'_> {
         let Core { env, dir, stream, .. } = self;
-        let records = stream.first_index()..stream.durable_index();
         Replay {
             env,
             dir,
@@ -256,7 +349,6 @@ impl Core {
             skips_unreadable: self.options.skips_unreadable,
             given_up: stream.lost_ranges(),
         }
-        .run(records, |records| Ok(stream.iter(records)), is_wanted)
     }
 }
 

@@ -2,9 +2,14 @@
 //!
 //! A stream of a [`Journal`] writes its blocks into the page cache, and the journal makes a [`patch`] of them durable. So
 //! the stream's files are whole for every reader, also after a kill. Only a power failure or a failed sync needs a
-//! [`replay`]. docs/design/0027-journal.md has the reasons.
+//! [`replay`]. New files and small states take the same way, as an [`image`].
+//! docs/design/0027-journal.md has the reasons.
 
+mod attached;
 mod core;
+mod dirty;
+pub(crate) mod files;
+pub(crate) mod image;
 mod options;
 mod parallel;
 mod patch;
@@ -15,10 +20,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use self::attached::JournalRuntime;
 use self::core::Core;
+use self::dirty::DirtyFiles;
+use self::files::JournaledFiles;
 use crate::directory;
 use crate::env::Env;
 use crate::error::{Corruption, Error, Result};
+use crate::final_data::{FinalData, FinalDataOptions};
 use crate::repair::{self, RepairMode};
 use crate::stream::writer::Committer;
 use crate::stream::{Reader, RecordStream, StreamOptions, StreamStats};
@@ -81,7 +90,7 @@ impl Journal {
         Core::start(env, dir, options, stream?).map(Journal)
     }
 
-    /// The streams that lack something of the journal in `dir`, as after a power failure. It changes nothing, and finds
+    /// The streams and final data that lack something of the journal in `dir`, as after a power failure. It changes nothing, and finds
     /// none while the journal is open.
     ///
     /// # Errors
@@ -124,6 +133,57 @@ impl Journal {
         }
     }
 
+    /// Restores, opens and adds a stream. On a [lean](lsfs_io::Disk::lean) disk, its creation or recovery goes through the journal,
+    /// too, and a new stream begins with a segment of 16 KiB, which grows.
+    ///
+    /// # Errors
+    /// As for [`Journal::restore`], [`RecordStream::open`] and [`Journal::add`].
+    pub fn open_stream(
+        &self,
+        env: Env,
+        dir: impl AsRef<Path>,
+        options: StreamOptions,
+    ) -> Result<RecordStream> {
+        let files = self.restored_files(&env, dir.as_ref())?;
+        let stream = RecordStream::open_with(env, dir.as_ref(), options, files)?;
+        self.add(&stream).map(|()| stream)
+    }
+
+    /// Restores and opens final data. On a [lean](lsfs_io::Disk::lean) disk, [`FinalData::set_journaled`] then uses the journal.
+    ///
+    /// # Errors
+    /// As for [`Journal::restore`] and [`FinalData::open`].
+    pub fn open_final_data(
+        &self,
+        env: Env,
+        dir: impl AsRef<Path>,
+        options: FinalDataOptions,
+    ) -> Result<FinalData> {
+        let files = self.restored_files(&env, dir.as_ref())?;
+        FinalData::open_with(env, dir.as_ref(), options, files)
+    }
+
+    fn restored_files(&self, env: &Env, dir: &Path) -> Result<Option<Arc<JournaledFiles>>> {
+        let name = self.name_of(dir)?;
+        self.0.restore(name)?;
+        // With the journal's environment: an attached one would keep the journal alive from within.
+        let dirty = DirtyFiles::new(&self.0.env, dir.to_path_buf(), Vec::new());
+        Ok(env.disk.is_lean().then(|| Arc::new(JournaledFiles::new(Arc::clone(&self.0), name, dirty))))
+    }
+
+    /// The same environment, in which [`Journal::of`] finds this journal. A Raft log that is opened in it uses the journal.
+    pub fn attach(&self, env: Env) -> Env {
+        Env {
+            disk: env.disk,
+            runtime: Arc::new(JournalRuntime { inner: env.runtime, journal: self.clone() }),
+        }
+    }
+
+    /// The journal that was [attached](Journal::attach) to an environment.
+    pub fn of(env: &Env) -> Option<&Journal> {
+        env.runtime.attachment()?.downcast_ref()
+    }
+
     fn name_of<'a>(&self, dir: &'a Path) -> Result<&'a str> {
         let root = self.0.dir.parent().unwrap_or(&self.0.dir);
         let name = dir.strip_prefix(root).ok().and_then(Path::to_str).filter(|name| patch::is_name(name));
@@ -161,7 +221,12 @@ fn compare(env: &Env, dir: &Path, skips_unreadable: bool) -> Result<BTreeMap<Str
     }
     let reader = Reader::open_in(env.clone(), dir)?;
     let replay = Replay { env, dir, mode: OpenMode::Read, skips_unreadable, given_up: info.lost };
-    replay.run(reader.bounds()?, |records| reader.iter(records), |_| true)
+    let (records, read) = (reader.bounds()?, |records: std::ops::Range<u64>| reader.iter(records));
+    let mut behind = replay.images(records.clone(), read)?;
+    behind.retain(|_, files| files.are_behind());
+    let mut compared = replay.run(records, read, |name| !behind.contains_key(name))?;
+    compared.extend(behind.into_keys().map(|name| (name, Ok(true))));
+    Ok(compared)
 }
 
 fn wrong_stream(dir: &Path, expected: String) -> Error {

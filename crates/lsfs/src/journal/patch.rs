@@ -38,8 +38,7 @@ pub(super) fn encode<'a>(
 ) {
     let mut start = carried_bytes.max(BLOCK_HEADER_BYTES);
     out.clear();
-    out.extend((name.len() as u16).to_le_bytes());
-    out.extend(name.as_bytes());
+    put_name(out, name);
     out.extend((start as u16).to_le_bytes());
     for block in blocks {
         out.extend(&block[..BLOCK_HEADER_BYTES]);
@@ -54,14 +53,23 @@ pub(super) fn is_name(name: &str) -> bool {
     is_plain && (1..4096).contains(&name.len()) && !name.contains('\0')
 }
 
-fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [u8; N]> {
+pub(super) fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [u8; N]> {
     bytes.split_off(..N)?.try_into().ok()
+}
+
+pub(super) fn put_name(out: &mut Vec<u8>, name: &str) {
+    out.extend((name.len() as u16).to_le_bytes());
+    out.extend(name.as_bytes());
+}
+
+pub(super) fn take_name<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
+    let name_bytes = usize::from(u16::from_le_bytes(*take(bytes)?));
+    str::from_utf8(bytes.split_off(..name_bytes)?).ok().filter(|name| is_name(name))
 }
 
 impl<'a> Patch<'a> {
     pub(super) fn decode(mut bytes: &'a [u8]) -> Option<Patch<'a>> {
-        let name_bytes = usize::from(u16::from_le_bytes(*take(&mut bytes)?));
-        let name = str::from_utf8(bytes.split_off(..name_bytes)?).ok().filter(|name| is_name(name))?;
+        let name = take_name(&mut bytes)?;
         let mut start = usize::from(u16::from_le_bytes(*take(&mut bytes)?));
         let mut blocks = Vec::new();
         while !bytes.is_empty() && start >= BLOCK_HEADER_BYTES {

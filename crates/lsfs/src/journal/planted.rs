@@ -22,6 +22,18 @@ pub enum JournalBug {
     ReplaysOverNewer,
     /// What was replayed is not synced.
     ReplaysUnsynced,
+    /// A state is acknowledged before the journal is synced.
+    AcknowledgesImagesEarly,
+    /// New files get their headers without a record.
+    CreatesUnrecorded,
+    /// A state that the journal has refused is not synced in its own file.
+    IgnoresRefusal,
+    /// An image is written over a later version of its file.
+    RestoresOverNewer,
+    /// An image is written back without a sync.
+    RestoresUnsynced,
+    /// Images still count after their files were written directly.
+    RevokesNothing,
 }
 
 #[cfg(feature = "testing")]

@@ -6,6 +6,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::dirty::DirtyFiles;
+use super::image::{FileImage, IMAGES, ImageRecord};
 use super::parallel::{self, REPLAY_THREADS};
 use super::patch::{PATCH, Patch};
 use super::planted::JournalBug;
@@ -97,7 +99,32 @@ impl Target {
 }
 
 impl Replay<'_> {
-    /// Replays what verifies of these records, for the streams that are wanted. Returns whether each of those has lacked
+    /// The newest image of each file that is not revoked, by directory. They must be written back before [`Replay::run`].
+    pub(super) fn images(
+        &self,
+        records: Range<u64>,
+        read: impl Fn(Range<u64>) -> Result<Cursor>,
+    ) -> Result<BTreeMap<String, DirtyFiles>> {
+        let mut newest = BTreeMap::<String, BTreeMap<String, (u64, FileImage)>>::new();
+        self.scan(records, read, |index, type_code, payload| {
+            if type_code != IMAGES {
+                return (type_code == PATCH).then_some(());
+            }
+            let ImageRecord { name, revokes_below, images } = ImageRecord::decode(payload)?;
+            let files = newest.entry(name.to_string()).or_default();
+            files.retain(|_, (index, _)| *index >= revokes_below);
+            files.extend(images.into_iter().map(|image| (image.file_name.clone(), (index, image))));
+            Some(())
+        })?;
+        let dirty = newest.into_iter().map(|(name, files)| {
+            let (dir, images) =
+                (parent_of(self.dir).join(&name), files.into_values().map(|(_, image)| image));
+            (name, DirtyFiles::new(self.env, dir, images.collect()))
+        });
+        Ok(dirty.collect())
+    }
+
+    /// Replays the patches that verify among these records, for the streams that are wanted. Returns whether each of those has lacked
     /// anything, or why it is still not whole.
     pub(super) fn run(
         &self,
@@ -107,6 +134,9 @@ impl Replay<'_> {
     ) -> Result<BTreeMap<String, Result<bool>>> {
         let (mut backlogs, mut bytes) = (BTreeMap::<String, Backlog>::new(), 0);
         let damage = self.scan(records, read, |index, type_code, payload| {
+            if type_code == IMAGES {
+                return Some(());
+            }
             let patch = Patch::decode(payload).filter(|_| type_code == PATCH)?;
             if is_wanted(patch.name) {
                 backlogs.entry(patch.name.to_string()).or_default().records.push((index, payload.to_vec()));

@@ -623,7 +623,7 @@ impl StreamWriter {
     /// Marks the change as decided. Returns the manifest, with room for the new version.
     fn decide(&self, decided: &Decided) -> Result<MutexGuard<'_, ManifestFile>> {
         let mut manifest = self.manifest();
-        manifest.make_room()?;
+        manifest.make_room().inspect_err(|_| decided.0.set(manifest.pair.has_failed()))?;
         decided.0.set(true);
         Ok(manifest)
     }

@@ -26,6 +26,8 @@ struct Site {
     work: SimRuntime,
     journal: Journal,
     segment_bytes: u64,
+    /// Whether streams are opened through the journal, or join it afterwards.
+    has_images: bool,
 }
 
 impl Site {
@@ -38,7 +40,13 @@ impl Site {
             env,
             work,
             segment_bytes: 16 << 10,
+            has_images: false,
         })
+    }
+
+    /// With images, the first segment has room to grow.
+    fn with_images(self, has_images: bool) -> Site {
+        if has_images { Site { has_images, segment_bytes: 24 << 10, ..self } } else { self }
     }
 
     fn stream(&self, number: usize) -> lsfs::Result<RecordStream> {
@@ -49,6 +57,9 @@ impl Site {
             space: SpacePolicy::Allocate,
             ..StreamOptions::default()
         };
+        if self.has_images {
+            return self.journal.open_stream(self.env.clone(), STREAMS[number], options);
+        }
         self.journal.restore(STREAMS[number].as_ref())?;
         let stream = RecordStream::open_in(self.env.clone(), STREAMS[number], options)?;
         self.journal.add(&stream).map(|()| stream)
@@ -66,7 +77,7 @@ fn codes_of(stream: &RecordStream) -> lsfs::Result<Vec<u64>> {
 
 fn recover(disk: &SimDisk, seed: u64) -> Result<Codes, String> {
     let read = || -> lsfs::Result<Codes> {
-        let site = Site::open(disk, seed)?;
+        let site = Site::open(disk, seed)?.with_images(seed.is_multiple_of(2));
         let streams = [site.stream(0)?, site.stream(1)?];
         let codes = [codes_of(&streams[0])?, codes_of(&streams[1])?];
         drop(disk.restart());
@@ -193,9 +204,9 @@ fn work(site: &Site, history: &History, seed: u64) -> Result<(usize, [Option<Rec
     Ok((opened, streams))
 }
 
-struct Shared(u64);
+struct Shared<const HAS_IMAGES: bool = false>(u64);
 
-impl Workload for Shared {
+impl<const HAS_IMAGES: bool> Workload for Shared<HAS_IMAGES> {
     type State = Codes;
     type History = (History, usize);
     type Open = (Site, [Option<RecordStream>; 2]);
@@ -223,7 +234,7 @@ impl Workload for Shared {
         found: Codes,
     ) -> Result<(Self::History, Self::Open), String> {
         let (history, seed) = (History::new(disk, found), self.0 * 10 + generation);
-        let site = Site::open(disk, seed).map_err(|error| error.to_string())?;
+        let site = Site::open(disk, seed).map_err(|error| error.to_string())?.with_images(HAS_IMAGES);
         let (opened, streams) = work(&site, &history, seed)?;
         Ok(((history, opened), (site, streams)))
     }
@@ -245,14 +256,14 @@ impl Workload for Shared {
     }
 }
 
-fn strike(seed: u64, step: usize) -> Result<u64, String> {
+fn strike(seed: u64, has_images: bool) -> Result<u64, String> {
     let workload = |disk: &SimDisk| {
         let history = History::new(disk, Codes::default());
-        let site = Site::open(disk, seed).ok();
+        let site = Site::open(disk, seed).ok().map(|site| site.with_images(has_images));
         let streams = site.as_ref().map(|site| work(site, &history, seed)).transpose()?;
         Ok((history.at(usize::MAX), site, streams))
     };
-    strike_everywhere(seed, step, workload, |disk, (told, ..), _| {
+    strike_everywhere(seed, 1, workload, |disk, (told, ..), _| {
         told.judge(&recover(&disk.power_fail(CrashStyle::NothingUnsynced, 0), !seed)?)
     })
 }
@@ -265,7 +276,19 @@ fn what_a_journal_has_acknowledged_outlives_any_crash() {
 #[test]
 fn what_a_journal_has_acknowledged_outlives_any_fault() {
     for seed in 1..=budget("LSFS_JOURNAL_FAULT_SEEDS", 1, 30) {
-        assert!(strike(seed, 1).unwrap() > 100);
+        assert!(strike(seed, false).unwrap() > 100);
+    }
+}
+
+#[test]
+fn streams_that_a_journal_has_opened_outlive_any_crash() {
+    crash_images::<Shared<true>>("streams with images", 100_000);
+}
+
+#[test]
+fn streams_that_a_journal_has_opened_outlive_any_fault() {
+    for seed in 1..=budget("LSFS_JOURNAL_FAULT_SEEDS", 1, 30) {
+        assert!(strike(seed, true).unwrap() > 100);
     }
 }
 
@@ -283,8 +306,9 @@ fn each_planted_bug_of_the_journal_is_found() {
         ReplaysUnsynced,
     ] {
         bug.plant();
-        let search =
-            |seed| if bug == ForgetsFailedSync { strike(seed, 1) } else { crash_everywhere::<Shared>(seed) };
+        let search = |seed| {
+            if bug == ForgetsFailedSync { strike(seed, false) } else { crash_everywhere::<Shared>(seed) }
+        };
         let (seed, finding) = (1..=20)
             .find_map(|seed| Some((seed, search(seed).err()?)))
             .unwrap_or_else(|| panic!("{bug:?} is not found"));

@@ -11,6 +11,7 @@ mod fuzz;
 mod fuzz_segments;
 mod golden;
 mod journal;
+mod journal_images;
 mod mutants;
 mod segment_set_damage;
 mod segment_set_faults;

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use super::{Flush, NO_BATCH, StateGuard, StreamWriter, WriteState};
 use crate::block::buffers;
 use crate::error::{Error, Result};
+use crate::journal::files::JournaledFiles;
 use crate::journal::planted::JournalBug;
 use crate::stream::segment::read_file_header;
 use crate::write_path::group_commit::WritePath;
@@ -37,7 +38,9 @@ pub(super) struct Member {
     writer: Weak<StreamWriter>,
     is_dirty: AtomicBool,
     /// The first failure of a sync, and the turn to sync. The system reports a lost page only once, to any caller.
-    synced: Mutex<Result<()>>,
+    synced: Arc<Mutex<Result<()>>>,
+    /// Set if the stream was opened through the journal.
+    files: Option<Arc<JournaledFiles>>,
 }
 
 /// What a member knows of its active segment.
@@ -68,8 +71,11 @@ impl StreamWriter {
     /// Returns `false` if it has a journal already.
     pub(crate) fn join(self: &Arc<Self>, journal: Arc<dyn Committer>, name: Arc<str>) -> bool {
         self.state().active.files.use_page_cache();
-        let (writer, is_dirty, synced) = (Arc::downgrade(self), AtomicBool::new(false), Mutex::new(Ok(())));
-        self.member.set(Member { journal, name, writer, is_dirty, synced }).is_ok()
+        let files = self.manifest().pair.journal.clone();
+        let synced =
+            files.as_ref().map_or_else(|| Arc::new(Mutex::new(Ok(()))), |files| files.segment_synced());
+        let (writer, is_dirty) = (Arc::downgrade(self), AtomicBool::new(false));
+        self.member.set(Member { journal, name, writer, is_dirty, synced, files }).is_ok()
     }
 
     /// The membership, if the open buffer should go through the journal.
@@ -77,6 +83,35 @@ impl StreamWriter {
         let member = self.member.get()?;
         (state.blocks.pending_bytes() < member.journal.large_bytes() && member.journal.is_open())
             .then_some(member)
+    }
+
+    /// The length to which a member's small segment grows for a record that does not fit, if it does.
+    pub(super) fn grown_for(&self, state: &WriteState, stored_bytes: usize) -> Option<u64> {
+        let needed = state.end_with(stored_bytes);
+        let may_grow =
+            self.member.get().is_some() && !state.journaled.is_grown_up && needed > state.capacity_bytes;
+        self.space.doubled_bytes(state.capacity_bytes, needed).filter(|_| may_grow)
+    }
+
+    /// Extends the active segment without a sync. If that fails, the segment is full.
+    pub(super) fn grow<'a>(&'a self, mut state: StateGuard<'a>, len: u64) -> StateGuard<'a> {
+        assert!(!state.turns.exclusive, "an append waits for other changes first");
+        state.turns.exclusive = true;
+        while state.turns.flushing {
+            state = self.group.wait_for_room(state);
+        }
+        let open = Arc::clone(&state.open);
+        drop(state);
+        let allocated = open.file.allocate(len);
+        // The next manifest names this length, so a sync must come before it.
+        self.member.get().expect("only members grow").is_dirty.store(true, Ordering::Release);
+        let mut state = self.state();
+        match allocated {
+            Ok(()) => state.capacity_bytes = state.capacity_bytes.max(len),
+            Err(_) => state.journaled.is_grown_up = true,
+        }
+        self.leave_exclusive(state);
+        self.state()
     }
 
     /// The first step of a round: puts the open buffer into the page cache. `None` if there is nothing for the journal.
@@ -196,7 +231,15 @@ impl StreamWriter {
     }
 
     /// Makes the caller exclusive, with all records durable in their own files. Stops the stream if they cannot be.
-    pub(crate) fn begin_change<'a>(&'a self, state: StateGuard<'a>) -> Result<StateGuard<'a>> {
+    pub(crate) fn begin_change<'a>(&'a self, mut state: StateGuard<'a>) -> Result<StateGuard<'a>> {
+        if let Some(files) =
+            self.member.get().and_then(|member| member.files.as_ref()).filter(|files| !files.is_settled())
+        {
+            // Before anybody has to wait for it, and also if the stream has failed.
+            drop(state);
+            let _repeated_by_the_manifest = files.settle();
+            state = self.state();
+        }
         let state = self.enter_exclusive(state)?;
         let Some(member) = self.member.get().filter(|_| !JournalBug::ChangesUnsynced.is_planted()) else {
             return Ok(state);

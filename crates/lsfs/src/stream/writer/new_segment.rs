@@ -8,9 +8,11 @@ use crate::codec::{FileHeader, FileKind, FrameLayout, StreamId};
 use crate::directory;
 use crate::env::Env;
 use crate::error::{Error, Result};
+use crate::final_data::StatePair;
+use crate::journal::image::FileImage;
 use crate::stream::options::StreamOptions;
 use crate::stream::segment::{OpenFiles, OpenSegment, Segment};
-use crate::write_path::space::Spare;
+use crate::write_path::space::{JOURNALED_SEGMENT_BYTES, Spare};
 use lsfs_io::{AlignedBuf, WriteSync};
 
 pub(super) fn identity(options: &StreamOptions, segment_id: u64, epoch: u32) -> Identity {
@@ -34,7 +36,12 @@ impl NewSegment {
         options: &StreamOptions,
         spare: &Spare,
     ) -> (Segment, Arc<OpenSegment>) {
-        let header = FileHeader {
+        let path = directory::segment_path(dir, self.base_index);
+        Segment::created(env, path, Arc::clone(&spare.file), self.header(env, options), &self.files)
+    }
+
+    fn header(&self, env: &Env, options: &StreamOptions) -> FileHeader {
+        FileHeader {
             kind: FileKind::Segment,
             checksum: options.checksum,
             compression: options.compression,
@@ -48,9 +55,7 @@ impl NewSegment {
             other_file_bytes: 0,
             is_sparse: false,
             frame_layout: FrameLayout::Aligned,
-        };
-        let path = directory::segment_path(dir, self.base_index);
-        Segment::created(env, path, Arc::clone(&spare.file), header, &self.files)
+        }
     }
 }
 
@@ -78,4 +83,22 @@ pub(crate) fn create_segment(
     let (segment, open) = new.on(env, dir, options, spare);
     establish(env, &open.header, spare, segment.path())?;
     Ok((segment, open))
+}
+
+/// Creates the first segment and the manifest's files through the journal, if that is possible. Also returns the segment's length.
+pub(crate) fn create_journaled(
+    env: &Env,
+    dir: &Path,
+    options: &StreamOptions,
+    new: NewSegment,
+    manifest: &mut StatePair,
+) -> Result<Option<(Segment, u64)>> {
+    if manifest.journal.is_none() {
+        return Ok(None);
+    }
+    let block_bytes = options.block_bytes as u64;
+    let len = (JOURNALED_SEGMENT_BYTES.min(options.segment_bytes) / block_bytes).max(4) * block_bytes;
+    let (path, header) = (directory::segment_path(dir, new.base_index), new.header(env, options));
+    let file = manifest.create_journaled(Some(FileImage::blank(&path, len, &header)))?;
+    Ok(file.map(|file| (Segment::created(env, path, file, header, &new.files).0, len)))
 }

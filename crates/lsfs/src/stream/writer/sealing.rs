@@ -12,8 +12,11 @@ use crate::write_path::group_commit::WritePath;
 use lsfs_io::mutant::{self, Mutant};
 
 impl StreamWriter {
-    /// Begins a new segment, with room for a record of `stored_bytes`.
+    /// Begins a new segment, or grows a small one, for a record of `stored_bytes`. The caller checks again whether it fits.
     pub(super) fn roll<'a>(&'a self, state: StateGuard<'a>, stored_bytes: usize) -> Result<StateGuard<'a>> {
+        if let Some(len) = self.grown_for(&state, stored_bytes) {
+            return Ok(self.grow(state, len));
+        }
         let state = self.begin_change(state)?;
         let needed = PendingRecord::space_bytes_max(stored_bytes, self.options.block_bytes);
         if !state.must_roll(stored_bytes) {

@@ -33,10 +33,15 @@ impl WriteState {
 
     /// Whether a record of this size needs a new segment.
     pub(super) fn must_roll(&self, stored_bytes: usize) -> bool {
+        self.end_with(stored_bytes) > self.capacity_bytes
+            || self.next_index - self.active.base_index >= self.segment_records
+    }
+
+    /// The length that the active segment needs for one more record of this size.
+    pub(super) fn end_with(&self, stored_bytes: usize) -> u64 {
         let block_bytes = self.active.block_bytes;
         let needed = PendingRecord::space_bytes_max(stored_bytes, block_bytes);
-        self.blocks.end_position().next_multiple_of(block_bytes as u64) + needed > self.capacity_bytes
-            || self.next_index - self.active.base_index >= self.segment_records
+        self.blocks.end_position().next_multiple_of(block_bytes as u64) + needed
     }
 
     pub(super) fn active_extent(&self) -> Extent {

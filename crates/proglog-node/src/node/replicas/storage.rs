@@ -14,7 +14,7 @@ use crate::node::layout::JOURNAL_DIR;
 #[derive(Clone)]
 pub(crate) struct Storage {
     pub(super) env: Env,
-    /// It stays in the directory of the node, also if that is renamed.
+    /// It stays in the directory of the node, also if that is renamed. A log that is opened in it uses the journal.
     pub(super) lean: Env,
     pub(crate) journal: Journal,
 }
@@ -51,7 +51,8 @@ impl Storage {
             options.schedule = after_ready_tasks;
         }
         let journal = Journal::open(held.clone(), dir.join(JOURNAL_DIR), options)?;
-        Ok(Storage { env, lean: Env { disk: held.disk.lean().unwrap_or(held.disk), ..held }, journal })
+        let lean = journal.attach(Env { disk: held.disk.lean().unwrap_or(held.disk), ..held });
+        Ok(Storage { env, lean, journal })
     }
 
     pub(super) async fn open_partition(
@@ -62,11 +63,7 @@ impl Storage {
     ) -> Result<Partition, GroupError> {
         let (journal, path) = (self.journal.clone(), dir.to_path_buf());
         blocking(move || journal.restore(&path)).await.map_err(lsfs_raft::Error::from)?;
-        let partition = Partition::open(dir, options, replication).await?;
-        if let Err(error) = partition.group().log().join(&self.journal) {
-            tracing::warn!(dir = %dir.display(), %error, "a partition does without the journal");
-        }
-        Ok(partition)
+        Partition::open(dir, options, replication).await
     }
 
     /// Closes the journal, once all partitions are stopped.

@@ -1,0 +1,323 @@
+//! States and new files that go through a journal, under crashes, faults and damage.
+
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use lsfs::io::{CrashStyle, Disk, SimDisk};
+use lsfs::{
+    Env, FinalData, FinalDataOptions, Journal, JournalBug, JournalOptions, Reader, RecordStream,
+    StreamOptions,
+};
+use lsfs_proof::{Choices, Workload, budget, crash_everywhere, crash_images, sim_env, strike_everywhere};
+
+use crate::fuzz::fuzz_checksummed;
+
+const JOURNAL: &str = "/site/journal";
+const STATE: &str = "/site/state";
+const STREAM: &str = "/site/stream";
+
+struct Site {
+    env: Env,
+    journal: Journal,
+}
+
+impl Site {
+    fn open(disk: &SimDisk, seed: u64, write_back_bytes: u64) -> lsfs::Result<Site> {
+        let (env, mut options) =
+            (Env { disk: disk.lean().unwrap(), ..sim_env(disk, seed) }, JournalOptions::default());
+        options.write_back_bytes = write_back_bytes;
+        Ok(Site { journal: Journal::open(env.clone(), JOURNAL, options)?, env })
+    }
+
+    fn state(&self) -> lsfs::Result<FinalData> {
+        let options = FinalDataOptions { block_bytes: 1024, ..FinalDataOptions::default() };
+        self.journal.open_final_data(self.env.clone(), STATE, options)
+    }
+
+    fn stream(&self) -> lsfs::Result<RecordStream> {
+        self.journal.open_stream(self.env.clone(), STREAM, StreamOptions::default())
+    }
+}
+
+/// A state of two sectors. Some are too large for the journal.
+fn state_of(number: u8) -> Vec<u8> {
+    vec![number; if number.is_multiple_of(11) { 1500 } else { 700 }]
+}
+
+fn number_in(data: &FinalData) -> u8 {
+    data.get().map_or(0, |state| {
+        assert!(*state.bytes == state_of(state.bytes[0]));
+        state.bytes[0]
+    })
+}
+
+fn recover(disk: &SimDisk, seed: u64) -> Result<u8, String> {
+    let data = Site::open(disk, seed, u64::MAX).and_then(|site| site.state());
+    drop(disk.restart());
+    data.as_ref().map(number_in).map_err(ToString::to_string)
+}
+
+/// The states that may be found, from each operation of the disk on.
+type History = Vec<(usize, RangeInclusive<u8>)>;
+
+fn judge(history: &History, point: usize, found: u8) -> Result<(), String> {
+    let (_, allowed) = history.iter().rfind(|(from, _)| *from <= point).unwrap();
+    if allowed.contains(&found) { Ok(()) } else { Err(format!("state {found} instead of {allowed:?}")) }
+}
+
+/// Sets rising states in both ways, and opens the data again after an error.
+fn work(disk: &SimDisk, seed: u64, mut last: u8) -> Result<(History, Option<FinalData>), String> {
+    let (mut choices, mut history, mut open) =
+        (Choices::new(seed), vec![(0, last..=last)], None::<FinalData>);
+    let Ok(site) = Site::open(disk, seed, [2 << 10, 12 << 10, 64 << 10][(seed % 3) as usize]) else {
+        return Ok((history, None));
+    };
+    for _ in 0..16 {
+        let Some(data) = open.take() else {
+            match site.state() {
+                Ok(data) => {
+                    last = number_in(open.insert(data));
+                    judge(&history, usize::MAX, last)?;
+                    history.push((disk.trace_len(), last..=last));
+                }
+                Err(error) if error.is_corruption() || disk.faults_fired() == 0 => {
+                    return Err(error.to_string());
+                }
+                Err(_) => {}
+            }
+            continue;
+        };
+        let set = match choices.below(10) {
+            0 => continue,
+            1 => {
+                assert!(data.close().is_ok() || disk.faults_fired() > 0);
+                continue;
+            }
+            2 => FinalData::set,
+            _ => FinalData::set_journaled,
+        };
+        history.push((disk.trace_len(), last..=last + 1));
+        if set(&data, &state_of(last + 1)).is_ok() {
+            (last, open) = (last + 1, Some(data));
+            history.push((disk.trace_len(), last..=last));
+        }
+        assert!(open.is_some() || disk.faults_fired() > 0);
+    }
+    Ok((history, open))
+}
+
+struct States(u64);
+
+impl Workload for States {
+    type State = u8;
+    type History = History;
+    type Open = Option<FinalData>;
+
+    fn new(seed: u64) -> Self {
+        States(seed)
+    }
+
+    fn generations(&self) -> u64 {
+        3
+    }
+
+    fn ends_drawn(&self) -> u64 {
+        3
+    }
+
+    fn nothing(&self) -> u8 {
+        0
+    }
+
+    fn run(&self, disk: &SimDisk, generation: u64, found: u8) -> Result<(History, Self::Open), String> {
+        work(disk, self.0 * 10 + generation, found)
+    }
+
+    fn recover(&self, disk: &SimDisk, seed: u64, _thorough: bool) -> Result<u8, String> {
+        recover(disk, seed)
+    }
+
+    fn opened(&self, history: &History) -> usize {
+        history[1].0
+    }
+
+    fn judge(&self, history: &History, point: usize, found: &u8) -> Result<(), String> {
+        judge(history, point, *found)
+    }
+
+    fn show(&self, history: &History) -> String {
+        format!("{history:?}")
+    }
+}
+
+fn strike(seed: u64) -> Result<u64, String> {
+    strike_everywhere(
+        seed,
+        1,
+        |disk| work(disk, seed, 0),
+        |disk, (history, _open), _| {
+            judge(&history, usize::MAX, recover(&disk.power_fail(CrashStyle::NothingUnsynced, 0), !seed)?)
+        },
+    )
+}
+
+/// Loses the file of a state that was written directly, after journaled ones.
+fn lose_the_newest_state(seed: u64) -> Result<u64, String> {
+    let disk = SimDisk::new(seed);
+    let data = Site::open(&disk, seed, u64::MAX).unwrap().state().unwrap();
+    data.set_journaled(&state_of(1)).and_then(|_| data.set_journaled(&state_of(2))).unwrap();
+    data.set(&state_of(3)).unwrap();
+    let disk = disk.restart();
+    disk.remove(&Path::new(STATE).join("state.a")).unwrap();
+    recover(&disk, !seed).map_or(Ok(1), |found| Err(format!("state {found} passes for the newest")))
+}
+
+#[test]
+fn journaled_states_outlive_any_crash() {
+    crash_images::<States>("states with a journal", 100_000);
+}
+
+#[test]
+fn journaled_states_outlive_any_fault() {
+    for seed in 1..=budget("LSFS_JOURNAL_FAULT_SEEDS", 2, 30) {
+        assert!(strike(seed).unwrap() > 100);
+    }
+}
+
+#[test]
+fn a_replay_hides_no_damage_behind_an_older_state() {
+    lose_the_newest_state(1).unwrap();
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_planted_bug_of_images_is_found() {
+    use JournalBug::*;
+    let crash: fn(u64) -> Result<u64, String> = crash_everywhere::<States>;
+    for (bug, search) in [
+        (AcknowledgesImagesEarly, crash),
+        (CreatesUnrecorded, crash),
+        (PurgesUnsynced, crash),
+        (RestoresUnsynced, crash),
+        (IgnoresRefusal, strike),
+        (RestoresOverNewer, strike),
+        (RevokesNothing, lose_the_newest_state),
+    ] {
+        bug.plant();
+        let found = (1..=20).find_map(|seed| search(seed).err());
+        eprintln!("{bug:?}: {:.150}", found.unwrap_or_else(|| panic!("{bug:?} is not found")));
+    }
+}
+
+/// A new stream with one record, and four states, of which the last two are only in the journal.
+fn after_a_kill() -> SimDisk {
+    let disk = SimDisk::new(1);
+    let site = Site::open(&disk, 1, u64::MAX).unwrap();
+    let (data, stream) = (site.state().unwrap(), site.stream().unwrap());
+    for number in 1..=4 {
+        let set = if number == 2 { FinalData::set } else { FinalData::set_journaled };
+        set(&data, &state_of(number)).unwrap();
+    }
+    stream.append_then(1, b"only in the journal", |_| {}).unwrap();
+    while stream.durable_index() == 0 {
+        site.env.runtime.run_instead_of_waiting();
+    }
+    disk.restart()
+}
+
+fn after_a_power_failure() -> SimDisk {
+    after_a_kill().power_fail(CrashStyle::NothingUnsynced, 0)
+}
+
+fn behind(disk: &SimDisk) -> Vec<PathBuf> {
+    Journal::streams_behind(&sim_env(&disk.new_process(), 2), JOURNAL.as_ref()).unwrap()
+}
+
+#[test]
+fn only_a_power_failure_leaves_files_behind() {
+    assert!(behind(&after_a_kill()).is_empty());
+    let disk = after_a_power_failure();
+    assert_eq!(behind(&disk), [STATE, STREAM].map(PathBuf::from));
+    assert_eq!(recover(&disk, 3), Ok(4));
+    assert!(behind(&disk).is_empty());
+}
+
+#[test]
+fn a_replay_restores_missing_files_but_no_removed_directory() {
+    let disk = after_a_power_failure();
+    disk.remove_dir_all(STATE.as_ref()).unwrap();
+    disk.paths().iter().filter(|path| path.starts_with(STREAM)).for_each(|path| disk.remove(path).unwrap());
+    assert_eq!(behind(&disk), [PathBuf::from(STREAM)]);
+    assert_eq!(Site::open(&disk, 3, u64::MAX).unwrap().stream().unwrap().next_index(), 1);
+    assert!(!disk.exists(STATE.as_ref()));
+}
+
+#[test]
+fn a_small_segment_grows_for_a_record_that_does_not_fit() {
+    for bytes in [9_000, 100_000, 1 << 20] {
+        let disk = SimDisk::new(1);
+        let stream = Site::open(&disk, 1, u64::MAX).unwrap().stream().unwrap();
+        stream.append(1, b"first").unwrap();
+        assert_eq!(stream.stats().live_bytes + stream.stats().ready_bytes, 16 << 10);
+        stream.append(1, &vec![7; bytes]).unwrap();
+        // This writes a manifest with the new length.
+        stream.purge_before(1).unwrap();
+        let disk = disk.power_fail(CrashStyle::NothingUnsynced, 0);
+        let stream = Site::open(&disk, 2, u64::MAX).unwrap().stream().unwrap();
+        assert_eq!((stream.read(1).unwrap().payload.len(), stream.segments()[0].base_index), (bytes, 0));
+    }
+}
+
+#[test]
+fn fuzz_journal_images() {
+    thread_local!(static SOUND: SimDisk = after_a_power_failure());
+    fn target(input: &[u8]) {
+        let disk = SOUND.with(|sound| sound.power_fail(CrashStyle::NothingUnsynced, 0));
+        RecordStream::open_in(sim_env(&disk, 4), JOURNAL, StreamOptions::default())
+            .unwrap()
+            .append(2, input)
+            .unwrap();
+        let _refused_or_verified = Site::open(&disk, 5, u64::MAX).map(|site| (site.state(), site.stream()));
+        assert!(disk.paths().iter().all(|path| path.starts_with("/site")));
+    }
+    let journal = SOUND.with(|sound| Reader::open_in(sim_env(sound, 2), JOURNAL)).unwrap();
+    let records = journal.bounds().unwrap().map(|index| journal.read(index).unwrap());
+    let seeds: Vec<Vec<u8>> =
+        records.filter(|record| record.type_code == 2).map(|record| record.payload).collect();
+    // Random changes seldom hit the names and lengths.
+    for (at, bit) in (0..36).flat_map(|at| [(at, 1), (at, 128)]) {
+        let mut input = seeds[1].clone();
+        input[at] ^= bit;
+        target(&input);
+    }
+    fuzz_checksummed(&seeds, |_| {}, target);
+}
+
+fn golden() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/journal-2")
+}
+
+#[test]
+fn the_golden_images_are_replayed_on_a_real_disk() {
+    let (copy, env) = (tempfile::tempdir().unwrap(), Env::default());
+    let [journal, state, stream] = [JOURNAL, STATE, STREAM].map(|dir| {
+        let to = copy.path().join(&dir[1..]);
+        std::fs::create_dir_all(&to).unwrap();
+        for file in std::fs::read_dir(golden().join(&dir[1..])).unwrap().map(Result::unwrap) {
+            std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
+        }
+        to
+    });
+    assert_eq!(Journal::streams_behind(&env, &journal).unwrap(), [state.clone(), stream.clone()]);
+    Journal::open(env, journal, JournalOptions::default()).unwrap().close().unwrap();
+    assert!(*FinalData::read(state).unwrap().unwrap().bytes == state_of(4));
+    assert_eq!(Reader::open(stream).unwrap().read(0).unwrap().payload, b"only in the journal");
+}
+
+#[test]
+#[ignore = "writes the golden journal with images if it is missing: once for a new layout"]
+fn write_the_golden_images() {
+    if !golden().exists() {
+        after_a_power_failure().export(&golden()).unwrap();
+    }
+}
