@@ -22,10 +22,12 @@ fn without_journal(disk: &SimDisk) -> SimDisk {
 
 #[test]
 fn a_log_whose_creation_is_lost_with_the_journal_does_not_pass_for_a_new_one() {
-    let disk = SimDisk::new(1);
-    let log = open(&disk, 1).unwrap();
-    log.append(&NewEntry::command(1, 1, b"members")).unwrap();
-    assert!(open(&without_journal(&disk), 2).unwrap_err().is_corruption());
+    for seed in 1..=10 {
+        let disk = SimDisk::new(seed);
+        let log = open(&disk, seed).unwrap();
+        log.append(&NewEntry::command(1, 1, b"members")).unwrap();
+        assert!(open(&without_journal(&disk), 99).unwrap_err().is_corruption(), "seed {seed}");
+    }
 }
 
 #[test]
