@@ -61,10 +61,10 @@ pub fn install(format: Format, filter: Option<&str>, usual: Option<&str>) -> Log
     let from_environment =
         crate::variables::text(EnvFilter::DEFAULT_ENV).filter(|text| EnvFilter::try_new(text).is_ok());
     let asked = filter.map(str::to_string).or(from_environment).or_else(|| usual.map(str::to_string));
-    // openraft says a page at each step, h2 a line for each hostile connection, and s3s one for each key that is not there: who
+    // h2 says a line for each hostile connection, and s3s one for each key that is not there: who
     // wants that names them.
     let quiet = |text: String, name| if text.contains(name) { text } else { format!("{text},{name}=off") };
-    let asked = asked.map(|text| ["openraft", "h2", "s3s"].into_iter().fold(text, quiet));
+    let asked = asked.map(|text| ["h2", "s3s"].into_iter().fold(text, quiet));
     let asked = asked.map(|text| EnvFilter::new(with_aliases(&text)));
     let warnings = filter_fn(|event| *event.level() == Level::WARN);
     let has_colour =

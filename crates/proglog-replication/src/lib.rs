@@ -1,6 +1,6 @@
 //! Replicated logs, and the connections between nodes.
 //!
-//! [`raft`] runs a log with any state on openraft, [`cluster`] carries its messages, and [`metrics`] counts the work.
+//! [`raft`] runs a log with any state, [`cluster`] carries its messages, and [`metrics`] counts the work.
 //!
 //! This is a part of `lsfs-proglog`. Only what that crate re-exports and documents is a promise.
 

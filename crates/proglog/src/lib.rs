@@ -144,7 +144,7 @@ pub mod partition {
     };
 }
 
-/// Replicated logs: the only place that knows openraft.
+/// Replicated logs.
 #[cfg(feature = "server")]
 pub mod raft {
     #[doc(hidden)]

@@ -212,8 +212,7 @@ fn no_file_has_a_meaningless_name() {
 }
 
 /// The crates of the workspace that each crate may depend on. Add new crates here.
-const EDGES: [(&str, &[&str]); 27] = [
-    ("base2histogram", &[]),
+const EDGES: [(&str, &[&str]); 26] = [
     ("console", &[]),
     ("console-tests", &[]),
     ("kvs", &["lsfs", "lsfs-terminal"]),

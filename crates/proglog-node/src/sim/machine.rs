@@ -12,7 +12,7 @@ use lsfs::io::{CrashStyle, SimDisk, SimRuntime};
 use lsfs_proof::Choices;
 use proglog_partition::partition::PartitionState;
 use proglog_replication::cluster::Contact;
-use proglog_replication::raft::{USES_OPENRAFT, is_checkpoint_ahead};
+use proglog_replication::raft::is_checkpoint_ahead;
 use proglog_wire::threads::Threads;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, advance, sleep, sleep_until, timeout};
@@ -47,7 +47,6 @@ struct Running {
     /// What background threads would do.
     work: SimRuntime,
     began: Instant,
-    uses_openraft: bool,
     state: RefCell<Progress>,
 }
 
@@ -164,7 +163,6 @@ impl Running {
             }
             (self.began + state.lived - STEP, self.began + state.lived, is_disk_still)
         };
-        USES_OPENRAFT.set(self.uses_openraft);
         self.tasks.block_on(async {
             let leap = slept.saturating_duration_since(Instant::now());
             if !leap.is_zero() {
@@ -273,9 +271,7 @@ async fn try_start(world: &Shared, number: u64) -> Result<(), NodeError> {
             let _its_clock = tasks.enter();
             Instant::now()
         };
-        // Each start picks a Raft, so clusters are mixed, and logs pass between both in either direction.
-        let uses_openraft = seed % 100 < lsfs_proof::setting("PROGLOG_SIM_OPENRAFT_PERCENT", 0);
-        let running = Rc::new(Running { tasks, work, began, uses_openraft, state: RefCell::default() });
+        let running = Rc::new(Running { tasks, work, began, state: RefCell::default() });
         let ends_with_its_power = Rc::downgrade(&running);
         machine.running = Some(running);
         (ends_with_its_power, opening)

@@ -22,8 +22,6 @@ mod tests;
 
 pub use frame::Frame;
 pub use hello::{Hello, Lane, overhear, refuse};
-#[cfg(feature = "legacy")]
-pub(crate) use link::Answer;
 pub use link::{Link, LinkError};
 pub use net::ACCEPT_AGAIN_AFTER;
 pub use net::{Net, Tcp, accept};

@@ -131,20 +131,13 @@ impl LocalGroups {
     /// Answers the questions of one connection.
     #[doc(hidden)]
     pub fn session(self: &Arc<Self>) -> Session {
-        Session {
-            groups: Arc::clone(self),
-            #[cfg(feature = "legacy")]
-            appending: BTreeMap::new(),
-        }
+        Session { groups: Arc::clone(self) }
     }
 }
 
 /// What one connection asks of the logs.
 pub struct Session {
     groups: Arc<LocalGroups>,
-    /// Entries go to each log in their order.
-    #[cfg(feature = "legacy")]
-    appending: BTreeMap<u64, tokio::sync::mpsc::UnboundedSender<(Bytes, Reply)>>,
 }
 
 impl Answers for Session {
@@ -179,23 +172,6 @@ impl Answers for Session {
             // A log that is not here gives no answer.
             (_, None) => {}
             (Some(kind), Some(group)) if kind.is_step() => {
-                #[cfg(feature = "legacy")]
-                if let RequestKind::Append | RequestKind::AppendAnew = kind {
-                    if kind == RequestKind::AppendAnew
-                        && let Some(stream) = Arc::clone(&group).stream()
-                    {
-                        let groups = lock(&self.groups.groups);
-                        if self.appending.len() > groups.len() {
-                            self.appending.retain(|number, _| groups.contains_key(number));
-                        }
-                        self.appending.insert(number, stream);
-                    }
-                    if let Some(stream) = self.appending.get(&number) {
-                        // If the last ones were refused, so are these.
-                        let _refused = stream.send((body, reply));
-                        return std::future::ready(()).boxed();
-                    }
-                }
                 warn_if_malformed(code, number, group.step(kind, body, reply));
             }
             (_, Some(group)) => {

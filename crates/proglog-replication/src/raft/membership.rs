@@ -39,7 +39,7 @@ pub struct GroupStatus {
 
 impl GroupStatus {
     /// Entries that a member lacks. One that has not answered lacks all.
-    pub(super) fn lag(&self, node: &u64) -> u64 {
+    fn lag(&self, node: &u64) -> u64 {
         self.lags.get(node).copied().unwrap_or(u64::MAX)
     }
 }

@@ -14,8 +14,6 @@
 //! **Invariants.** A command gets its final bytes when its entry is appended, in the order of the log
 //! ([`Sequencer`]). A checkpoint never says more than is durable in the log.
 
-#![cfg_attr(feature = "legacy", allow(unreachable_pub, reason = "`legacy` wraps the group"))]
-
 mod configuration;
 mod consensus;
 mod deadline;
@@ -27,8 +25,6 @@ mod fuzz;
 #[cfg(test)]
 mod golden;
 mod group;
-#[cfg(feature = "legacy")]
-mod legacy;
 mod liveness;
 mod local_groups;
 mod membership;
@@ -48,10 +44,7 @@ mod written;
 pub use deadline::{deadline_after, waiting_until};
 pub use entry::Sequencer;
 pub use error::GroupError;
-#[cfg(not(feature = "legacy"))]
 pub use group::Group;
-#[cfg(feature = "legacy")]
-pub use legacy::switch::{Group, USES_OPENRAFT, Writing};
 pub use liveness::in_sync::LAG_TIME_MAX;
 pub use local_groups::LocalGroups;
 pub use local_groups::Order;
@@ -84,6 +77,5 @@ pub use state::machine::unreadable;
 pub use state::machine::{STOPPED, State};
 pub use state::stopped::{final_state, truncate, visit_states};
 pub use transport::network::write_at;
-#[cfg(not(feature = "legacy"))]
 pub use writer::Writing;
 pub use written::WriteError;

@@ -32,13 +32,8 @@ pub const CHANGE_TIME: Duration = Duration::from_secs(5);
 /// A log of this node, whatever its state is.
 pub(crate) trait LocalGroup: Send + Sync {
     /// Takes a request that steps Raft, without waiting, so that appends keep their order.
-    fn step(self: Arc<Self>, _kind: RequestKind, _body: Bytes, _reply: Reply) -> Result<(), Malformed> {
+    fn step(&self, _kind: RequestKind, _body: Bytes, _reply: Reply) -> Result<(), Malformed> {
         Ok(())
-    }
-    /// Begins a stream of appends, if openraft runs the log.
-    #[cfg(feature = "legacy")]
-    fn stream(self: Arc<Self>) -> Option<tokio::sync::mpsc::UnboundedSender<(Bytes, Reply)>> {
-        None
     }
     /// How it stands, if it runs.
     fn standing(&self, _detail: Detail) -> BoxFuture<'_, Option<Standing>> {
@@ -70,7 +65,7 @@ impl<S: State> LocalGroup for GroupService<S> {
         self.look_at_itself(detail).boxed()
     }
 
-    fn step(self: Arc<Self>, kind: RequestKind, body: Bytes, reply: Reply) -> Result<(), Malformed> {
+    fn step(&self, kind: RequestKind, body: Bytes, reply: Reply) -> Result<(), Malformed> {
         match kind {
             RequestKind::Vote | RequestKind::PreVote => {
                 self.consensus.take_vote(kind, Message::decode(body)?, reply)

@@ -138,8 +138,8 @@ impl Program {
 const PROGLOG: Program =
     Program { name: "proglog", start: "serve", data_dir: "proglog-data", has_files: false };
 
-/// What a server logs unless somebody asks for more: nobody else says its errors. openraft tells of what is usual.
-pub const SERVER_LOG: &str = "warn,openraft=off";
+/// What a server logs unless somebody asks for more: nobody else says its errors.
+pub const SERVER_LOG: &str = "warn";
 
 /// A durable commit log for every Kafka and gRPC client.
 ///

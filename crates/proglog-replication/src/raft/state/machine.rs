@@ -154,7 +154,7 @@ impl<S: State> Applied<S> {
         self.memberships.drain(..before.saturating_sub(1));
     }
 
-    pub(crate) fn membership_at_base(&self) -> LoggedConfiguration {
+    fn membership_at_base(&self) -> LoggedConfiguration {
         self.memberships
             .iter()
             .rfind(|membership| self.is_before_base(membership))
