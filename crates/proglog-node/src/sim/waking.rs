@@ -61,3 +61,18 @@ fn partitions_without_a_quorum_do_not_keep_others_dormant() {
         waking.await.expect("the last partition gets a leader");
     });
 }
+
+#[test]
+fn partitions_do_not_wait_for_a_preferred_leader_that_is_down() {
+    run_with(1, NODES, async |world| {
+        let Trial { world, .. } = Trial::begin(world).await;
+        let places = dormant(&world, vec![vec![3, 1, 2]; MANY]).await;
+        stop_by(&world, 3, None);
+        sleep(Duration::from_secs(1)).await;
+        let waking = ask(&world, Some(1), async move |node| {
+            places.iter().for_each(|place| node.replicas().want_log(*place));
+            node.replicas().wake(places[MANY - 1]).await.unwrap();
+        });
+        waking.await.expect("the last partition gets a leader before the client gives up");
+    });
+}

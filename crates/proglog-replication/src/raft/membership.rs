@@ -182,13 +182,10 @@ impl<S: State> Group<S> {
         Ok(voters.iter().all(|node| now.voters.contains(node) || !heard.contains(node)))
     }
 
-    /// Hands the lead over to the voter that has most of the log, of these if some are named. Returns whether somebody else leads then.
-    pub async fn hand_over(&self, of: Option<&BTreeSet<u64>>) -> bool {
-        let here = self.consensus.node;
-        let now = self.status();
-        if now.leader != Some(here) {
-            return true;
-        }
+    /// The voter that [`Group::hand_over`] would choose.
+    #[doc(hidden)]
+    pub fn successor(&self, of: Option<&BTreeSet<u64>>) -> Option<u64> {
+        let (here, now) = (self.consensus.node, self.status());
         let (heard, in_sync) = (self.heard(), self.members_in_sync());
         // Nothing is written until the successor has the whole log.
         let can_lead = |node: &u64| {
@@ -199,10 +196,16 @@ impl<S: State> Group<S> {
                 && !self.consensus.read(|replica| replica.is_unreachable(*node))
                 && of.is_none_or(|of| of.contains(node))
         };
-        let Some(successor) = now.voters.iter().copied().filter(can_lead).min_by_key(|node| now.lag(node))
-        else {
-            return false;
-        };
+        now.voters.iter().copied().filter(can_lead).min_by_key(|node| now.lag(node))
+    }
+
+    /// Hands the lead over to the voter that has most of the log, of these if some are named. Returns whether somebody else leads then.
+    pub async fn hand_over(&self, of: Option<&BTreeSet<u64>>) -> bool {
+        let here = self.consensus.node;
+        if self.consensus.leading_term().is_err() {
+            return true;
+        }
+        let Some(successor) = self.successor(of) else { return false };
         let _stopped = self.consensus.step(|replica| replica.transfer_to(successor));
         let led = self.consensus.wait_for(|replica| replica.leader().filter(|leader| *leader != here));
         // If none does yet, this one takes no writes for a while, nor sends heartbeats. So another one leads soon.

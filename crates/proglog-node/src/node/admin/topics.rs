@@ -5,8 +5,9 @@ use proglog_replication::raft::WriteError;
 use super::Admin;
 use crate::api::PartitionInfo;
 use crate::meta::{
-    EAGER_MAX, KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, PLACEMENT_LEVEL,
-    PartitionChange, Place, Refused, Setting, SettingFault, Topic, Values, tiered_by_default,
+    EAGER_MAX, KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, PARTITIONS_MAX,
+    PLACEMENT_LEVEL, PartitionChange, Place, Refused, Setting, SettingFault, Topic, Values,
+    tiered_by_default,
 };
 use crate::node::replicas::fault::PartitionFault;
 
@@ -213,6 +214,10 @@ impl Admin {
         };
         // Each concurrent write would skip ids for a suspected rollback.
         self.meta.rollback.suspected().is_none()
+            && self.meta.read(|state| {
+                self.membership.has_caught_up(state)
+                    && state.partition_count().0.saturating_add(partitions) <= PARTITIONS_MAX
+            })
             && (partitions == 0 || has_room() && self.prepare_for(partitions, false).await.is_ok())
     }
 

@@ -130,7 +130,7 @@ impl PeerStates {
     }
 
     fn is_heard_within(&self, node: u64, state: &PeerState, time: Duration) -> bool {
-        let pinged_at = self.local_groups.pings.heard_at(node).filter(|at| Some(*at) > state.incarnation_at);
+        let pinged_at = self.local_groups.pings.heard_at(node, state.incarnation_at);
         pinged_at.or(state.at).is_some_and(|at| at.elapsed() < time)
     }
 

@@ -295,10 +295,9 @@ impl Partitions {
             let nodes = topic.replicas[number as usize].clone();
             let has_others = nodes.iter().any(|node| *node != self.node_id);
             let begins = nodes.contains(&self.node_id) && !topic.begun.contains(&number);
-            nodes
-                .iter()
-                .take(1)
-                .for_each(|first| local_groups.prefer_leader(group_of((topic.id, number)), *first));
+            if let Some(first) = nodes.first() {
+                local_groups.prefer_leader(group_of((topic.id, number)), *first);
+            }
             Replication {
                 group: group_of((topic.id, number)),
                 begins_with: if begins { nodes } else { Vec::new() },

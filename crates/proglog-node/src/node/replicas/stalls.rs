@@ -74,7 +74,7 @@ impl Replicas {
             .iter()
             .filter_map(|group| partition_of(*group))
             .filter_map(|(topic, number)| self.partition_of(topic, number).ok())
-            .filter(|it| it.group().leading_term().is_ok() && !it.group().status().voters.is_disjoint(&sound))
+            .filter(|it| it.group().successor(Some(&sound)).is_some())
             .take(BACKLOG_HAND_OVERS)
             .collect();
         let handed = partitions.iter().map(|partition| partition.group().hand_over(Some(&sound)));

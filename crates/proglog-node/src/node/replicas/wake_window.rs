@@ -11,10 +11,10 @@ const CREDITS_PER_PARTITION: usize = 6;
 
 #[derive(Clone, Copy)]
 pub(super) enum FirstElection {
-    /// The preferred leader has won the first term.
+    /// The preferred leader has won the first term, or another node has in its absence.
     Clean,
     Contested,
-    /// A node is down, or there is no leader. That says nothing about the load.
+    /// There is no leader. That says nothing about the load.
     Inconclusive,
 }
 

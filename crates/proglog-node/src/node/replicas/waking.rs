@@ -3,7 +3,7 @@
 //! **Invariants.** No log is made before the meta log says that its partition wakes. So one that is dormant in a present state has no
 //! records. Files count for more than a state that has lost that entry, or was copied before it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ use crate::meta::{PartitionChange, Place};
 
 /// A request that names no time waits this long for a new log.
 const WAKING_TIME: Duration = Duration::from_secs(10);
+/// A partition without a leader leaves the window after this time, while the requests behind it still wait.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(4);
 /// No watch tells of a deleted topic, a full disk or a failed `Wake`, so a waiter also checks this often.
 const RECHECK_EVERY: Duration = Duration::from_millis(100);
 
@@ -31,24 +33,37 @@ pub(super) struct Wanted {
     added: Notify,
 }
 
-/// Each partition once, oldest first: a connection answers its requests in that order.
+/// Each partition once. Topics take turns, so that one with thousands of partitions does not starve the others.
 #[derive(Default)]
 struct WakeQueue {
-    order: VecDeque<Place>,
+    turns: VecDeque<u32>,
+    /// By topic, oldest first: a connection answers its requests in that order.
+    partitions: BTreeMap<u32, VecDeque<u32>>,
     members: BTreeSet<Place>,
 }
 
 impl WakeQueue {
     /// Returns whether the partition is new in the queue.
-    fn push(&mut self, place: Place) -> bool {
+    fn push(&mut self, place @ (topic, number): Place) -> bool {
         let is_new = self.members.insert(place);
-        self.order.extend(is_new.then_some(place));
+        if is_new {
+            let queued = self.partitions.entry(topic).or_default();
+            self.turns.extend(queued.is_empty().then_some(topic));
+            queued.push_back(number);
+        }
         is_new
     }
 
     fn pop(&mut self) -> Option<Place> {
-        assert_eq!(self.order.len(), self.members.len(), "each partition is queued once");
-        self.members.take(&self.order.pop_front()?)
+        assert_eq!(self.turns.len(), self.partitions.len(), "each queued topic has one turn");
+        let topic = self.turns.pop_front()?;
+        let mut queued = self.partitions.remove(&topic)?;
+        let number = queued.pop_front()?;
+        if !queued.is_empty() {
+            self.turns.push_back(topic);
+            self.partitions.insert(topic, queued);
+        }
+        self.members.take(&(topic, number))
     }
 }
 
@@ -161,7 +176,7 @@ impl Replicas {
                 continue;
             }
             for place in self.write_wake(places).await {
-                waking.push(self.first_election(place, Instant::now() + WAKING_TIME));
+                waking.push(self.first_election(place, Instant::now() + ELECTION_TIME_MAX));
             }
             assert!(waking.len() <= window.size(), "{} partitions wake at once", waking.len());
         }
@@ -190,10 +205,26 @@ impl Replicas {
         let preferred = self.meta.read(|state| state.nodes_of(place).first().copied());
         let leader =
             self.partition_of(place.0, place.1).ok().and_then(|partition| partition.group().leader());
-        match preferred.filter(|node| self.membership.is_alive(*node)).zip(leader) {
-            Some((preferred, leader)) if leader == (preferred, 1) => FirstElection::Clean,
+        let preferred = preferred.filter(|node| self.membership.is_alive(*node));
+        match leader {
+            Some((leader, 1)) if preferred.is_none_or(|preferred| preferred == leader) => {
+                FirstElection::Clean
+            }
             Some(_) => FirstElection::Contested,
             None => FirstElection::Inconclusive,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_take_turns_and_each_keeps_its_order() {
+        let mut queue = WakeQueue::default();
+        let pushed = [(1, 7), (1, 3), (1, 7), (1, 5), (2, 0)].map(|place| queue.push(place));
+        assert_eq!(pushed, [true, true, false, true, true]);
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| queue.pop())), [(1, 7), (2, 0), (1, 3), (1, 5)]);
     }
 }

@@ -227,9 +227,10 @@ impl Pings {
         }
     }
 
-    /// The earlier of a node's last ping and its last answer, if there were both.
-    pub fn heard_at(&self, node: u64) -> Option<Instant> {
-        lock(&self.0).peers.get(&node).and_then(|peer| peer.signs[0].at.min(peer.signs[1].at))
+    /// The earlier of a node's last ping and its last answer, but not before `since`. `None` if neither has come after that.
+    pub fn heard_at(&self, node: u64, since: Option<Instant>) -> Option<Instant> {
+        let [ping, answer] = lock(&self.0).peers.get(&node)?.signs.map(|sign| sign.at);
+        ping.min(answer).max(since).filter(|_| ping.max(answer) > since)
     }
 
     /// `None` for a node that has never pinged and answered.

@@ -126,12 +126,11 @@ impl Timer {
             if leader.is_none() && (before.is_some() || term == 0) {
                 // An election is under way, or the first node of a new log is about to begin one.
                 let time = match term {
-                    0 if self.preferred == Some(replica.node()) => Duration::ZERO,
-                    0 => (2 * liveness.heartbeat).clamp(2 * SILENCE, PAUSE_MAX),
-                    _ => self.election_time() * (2 << self.lost_terms.min(3)),
+                    0 => self.wait_for_first_leader(replica.node()),
+                    _ => Some(self.election_time() * (2 << self.lost_terms.min(3))),
                 };
                 (self.due, self.lost_terms) =
-                    (Some(now + spread(time)), self.lost_terms + u32::from(term > 0));
+                    (time.map(|time| now + spread(time)), self.lost_terms + u32::from(term > 0));
             }
         }
         if leads {
@@ -232,6 +231,16 @@ impl Timer {
         (self.due, self.tries) = (Some(now + spread(pause)), self.tries.saturating_add(1));
         // With a vote on its way to the disk, it would disturb its own election.
         if self.gate.may_stand() && self.write.is_none() { Next::Stand } else { Next::Sleep(self.due) }
+    }
+
+    /// How long a new log waits for its preferred leader. `None` if that is down, so that the others campaign in their order.
+    fn wait_for_first_leader(&self, here: u64) -> Option<Duration> {
+        let liveness = &self.gate.liveness;
+        match self.preferred.and_then(|node| liveness.pings.seen(node, liveness.group)) {
+            _ if self.preferred == Some(here) => Some(Duration::ZERO),
+            Some(seen) => seen.steady_since.map(|_| (2 * liveness.heartbeat).clamp(2 * SILENCE, PAUSE_MAX)),
+            None => Some(2 * SILENCE),
+        }
     }
 
     fn election_time(&self) -> Duration {
