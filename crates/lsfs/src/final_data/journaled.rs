@@ -8,6 +8,7 @@ use super::{State, StatePair};
 use crate::block::PendingRecord;
 use crate::codec::FileHeader;
 use crate::error::{Error, Result};
+use crate::journal::dirty::WriteBackError;
 use crate::journal::files::JournaledFiles;
 use crate::journal::image::FileImage;
 use lsfs_io::{File, OpenMode};
@@ -28,11 +29,10 @@ impl StatePair {
     /// Comes before each direct write. A failed write or sync stops the pair, but a lack of descriptors does not.
     pub(super) fn settle(&mut self) -> Result<()> {
         let settled = self.journal.as_ref().map_or(Ok(()), |journal| journal.settle());
-        settled.inspect_err(|error| {
-            if !matches!(error, Error::Io { action: "open", .. }) {
-                self.failure.get_or_insert_with(|| error.clone());
-            }
-        })
+        if let Err(WriteBackError::Io(error)) = &settled {
+            self.failure.get_or_insert_with(|| error.clone());
+        }
+        settled.map_err(Error::from)
     }
 
     fn working_journal(&self) -> Option<Arc<JournaledFiles>> {

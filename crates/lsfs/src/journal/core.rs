@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use super::dirty::DirtyFiles;
+use super::dirty::{DirtyFiles, WriteBackError};
 use super::image::IMAGES;
 use super::options::JournalOptions;
 use super::parallel::{self, REPLAY_THREADS};
@@ -318,12 +318,14 @@ impl Core {
             &self.env,
             threads,
             within(&self.dirty_files, below).into_iter(),
-            |(name, files)| self.write_back_files(&name, &files).err().map(|error| (name, error)),
+            |(name, files)| {
+                self.write_back_files(&name, &files).err().map(|error| (name, Error::from(error)))
+            },
         );
         failed.into_iter().flatten().collect()
     }
 
-    pub(super) fn write_back_files(&self, name: &str, files: &Arc<DirtyFiles>) -> Result<()> {
+    pub(super) fn write_back_files(&self, name: &str, files: &Arc<DirtyFiles>) -> Result<(), WriteBackError> {
         files.write_back(|| {
             let mut dirty = lock(&self.dirty_files);
             if dirty.get(name).is_some_and(|now| Arc::ptr_eq(now, files)) {

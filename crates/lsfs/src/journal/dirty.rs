@@ -29,6 +29,21 @@ pub(super) struct DirtyFiles {
     is_replayed: bool,
 }
 
+/// Why images are not durable in their files.
+#[derive(Debug)]
+pub(crate) enum WriteBackError {
+    /// A file could not be opened, so nothing has happened to it.
+    Open(Error),
+    /// A read, a write or a sync has failed.
+    Io(Error),
+}
+
+impl From<WriteBackError> for Error {
+    fn from((WriteBackError::Open(error) | WriteBackError::Io(error)): WriteBackError) -> Error {
+        error
+    }
+}
+
 /// What a file has in the place of its image.
 enum Contents {
     Same,
@@ -72,7 +87,7 @@ impl DirtyFiles {
     }
 
     /// Makes the images durable in their files, and then calls `clean` before anybody adds another.
-    pub(super) fn write_back(&self, clean: impl FnOnce()) -> Result<()> {
+    pub(super) fn write_back(&self, clean: impl FnOnce()) -> Result<(), WriteBackError> {
         let mut images = lock(&self.images);
         for image in images.iter() {
             let (mut opened, mut is_created) = (self.open(image, OpenMode::Write), false);
@@ -83,16 +98,17 @@ impl DirtyFiles {
             let file = match opened {
                 // Directories are durable before their files, so this one was removed.
                 Err(error) if is_missing(&error) => continue,
-                opened => {
-                    opened.map_err(|error| Error::io("open", &self.dir.join(&image.file_name), error))?
-                }
+                opened => opened.map_err(|error| {
+                    WriteBackError::Open(Error::io("open", &self.dir.join(&image.file_name), error))
+                })?,
             };
             if is_created {
                 // Removed after a failure, so that the next attempt syncs its name again.
                 directory::sync_parent(&self.env, file.path())
-                    .inspect_err(|_| drop(self.env.disk.remove(file.path())))?;
+                    .inspect_err(|_| drop(self.env.disk.remove(file.path())))
+                    .map_err(WriteBackError::Io)?;
             }
-            self.restore(&*file, image)?;
+            self.restore(&*file, image).map_err(WriteBackError::Io)?;
         }
         *images = Vec::new();
         clean();

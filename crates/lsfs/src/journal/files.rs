@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::core::{Core, lock};
-use super::dirty::DirtyFiles;
+use super::dirty::{DirtyFiles, WriteBackError};
 use super::image::{self, FileImage};
 use super::planted::JournalBug;
 use crate::error::{Error, Result};
@@ -83,7 +83,7 @@ impl JournaledFiles {
         if self.record(0, &[image]) || JournalBug::IgnoresRefusal.is_planted() {
             return Ok(());
         }
-        self.core.write_back_files(&self.name, &self.dirty)
+        Ok(self.core.write_back_files(&self.name, &self.dirty)?)
     }
 
     /// Returns whether the journal has made these images durable.
@@ -99,7 +99,7 @@ impl JournaledFiles {
     }
 
     /// Makes the files independent of the journal. After an error it can be repeated.
-    pub(crate) fn settle(&self) -> Result<()> {
+    pub(crate) fn settle(&self) -> Result<(), WriteBackError> {
         self.core.write_back_files(&self.name, &self.dirty)?;
         let end = self.records_end.swap(0, Ordering::AcqRel);
         if end > 0 && end > self.core.stream.first_index() && !JournalBug::RevokesNothing.is_planted() {
@@ -113,7 +113,7 @@ impl JournaledFiles {
 
 impl Drop for JournaledFiles {
     fn drop(&mut self) {
-        if let Err(error) = self.settle() {
+        if let Err(error) = self.settle().map_err(Error::from) {
             tracing::warn!(%error, "the journal keeps the files of a closed directory");
         }
     }

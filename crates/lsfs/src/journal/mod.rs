@@ -7,7 +7,7 @@
 
 mod attached;
 mod core;
-mod dirty;
+pub(crate) mod dirty;
 pub(crate) mod files;
 pub(crate) mod image;
 mod options;

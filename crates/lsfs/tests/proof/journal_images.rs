@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use lsfs::io::{CrashStyle, Disk, SimDisk};
+use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, SimDisk};
 use lsfs::{
     Env, FinalData, FinalDataOptions, Journal, JournalBug, JournalOptions, Reader, RecordStream,
     StreamOptions,
@@ -250,6 +250,35 @@ fn a_replay_restores_missing_files_but_no_removed_directory() {
     assert_eq!(behind(&disk), [PathBuf::from(STREAM)]);
     assert_eq!(Site::open(&disk, 3, u64::MAX).unwrap().stream().unwrap().next_index(), 1);
     assert!(!disk.exists(STATE.as_ref()));
+}
+
+/// Two journaled states, of which the first is in `state.a`.
+fn with_two_states(disk: &SimDisk) -> (Site, FinalData) {
+    let site = Site::open(disk, 1, u64::MAX).unwrap();
+    let data = site.state().unwrap();
+    data.set_journaled(&state_of(1)).and_then(|_| data.set_journaled(&state_of(2))).unwrap();
+    (site, data)
+}
+
+#[test]
+fn a_failed_sync_of_an_image_stops_the_data_but_a_failed_open_does_not() {
+    // The simulated disk fails no open.
+    let dir = tempfile::tempdir().unwrap();
+    let env = Env { disk: Env::default().disk.lean().unwrap(), ..sim_env(&SimDisk::new(1), 1) };
+    let journal = Journal::open(env.clone(), dir.path().join("journal"), JournalOptions::default()).unwrap();
+    let data = journal.open_final_data(env, dir.path().join("state"), FinalDataOptions::default()).unwrap();
+    data.set_journaled(&state_of(1)).unwrap();
+    let [path, away] = ["state/state.a", "away"].map(|name| dir.path().join(name));
+    std::fs::rename(&path, &away).and_then(|()| std::fs::create_dir(&path)).unwrap();
+    data.set(&state_of(2)).unwrap_err();
+    std::fs::remove_dir(&path).and_then(|()| std::fs::rename(&away, &path)).unwrap();
+    data.set(&state_of(2)).unwrap();
+
+    let disk = SimDisk::new(1);
+    let (_site, data) = with_two_states(&disk);
+    disk.inject(DiskFault::nth(0, "state.a", FaultKind::SyncError));
+    data.set(&state_of(4)).unwrap_err();
+    assert!(matches!(data.set(&state_of(4)), Err(lsfs::Error::Poisoned { .. })));
 }
 
 #[test]
