@@ -14,6 +14,7 @@ use crate::codec::{FileHeader, FileKind};
 use crate::directory;
 use crate::env::Env;
 use crate::error::{Error, Result};
+use crate::final_data::read_state;
 use crate::unreadable;
 use lsfs_io::{AlignedBuf, File, OpenMode, WriteSync};
 
@@ -73,7 +74,7 @@ impl DirtyFiles {
         Error::write("write", &self.dir.join(&image.file_name), image.file_bytes.into(), error)
     }
 
-    /// Whether a file lacks its image. A creation that has not reached its first state lacks nothing.
+    /// Whether a file lacks its image. A creation that has not reached its first state lacks nothing, unless it looks damaged.
     pub(super) fn are_behind(&self) -> bool {
         let is_behind = |image: &FileImage| match self.open(image, OpenMode::Read) {
             Ok(file) => {
@@ -83,7 +84,11 @@ impl DirtyFiles {
             Err(error) => is_missing(&error) && self.env.disk.list(&self.dir).is_ok(),
         };
         let images = lock(&self.images);
-        !images.iter().all(FileImage::is_blank) && images.iter().any(is_behind)
+        let reads_as_new = || {
+            let mut stems = images.iter().filter_map(|image| image.file_name.strip_suffix(".a"));
+            stems.all(|stem| matches!(read_state(&self.env, &self.dir, stem), Ok(None)))
+        };
+        images.iter().any(is_behind) && !(images.iter().all(FileImage::is_blank) && reads_as_new())
     }
 
     /// Makes the images durable in their files, and then calls `clean` before anybody adds another.

@@ -282,6 +282,33 @@ fn a_failed_sync_of_an_image_stops_the_data_but_a_failed_open_does_not() {
 }
 
 #[test]
+fn a_creation_is_behind_if_only_its_second_header_is_on_the_disk() {
+    let disk = SimDisk::new(1);
+    let data = Site::open(&disk, 1, u64::MAX).unwrap().state().unwrap();
+    disk.start_trace();
+    data.set_journaled(&state_of(1)).unwrap();
+    let trace = disk.stop_trace();
+    let has_header = |disk: &SimDisk| {
+        disk.contents(&Path::new(STATE).join("state.b"))
+            .is_some_and(|bytes| bytes.iter().any(|byte| *byte != 0))
+    };
+    let mut kills = (0..trace.len()).map(|point| {
+        let mut images = trace.images();
+        images.seek(point);
+        images.killed(0)
+    });
+    let disk = kills
+        .find(|disk| {
+            assert!(behind(disk).is_empty());
+            has_header(disk)
+        })
+        .unwrap();
+    disk.zero_sector(&Path::new(STATE).join("state.a"), 0).unwrap();
+    assert_eq!(behind(&disk), [PathBuf::from(STATE)]);
+    assert_eq!(recover(&disk, 3), Ok(0));
+}
+
+#[test]
 fn a_small_segment_grows_for_a_record_that_does_not_fit() {
     for bytes in [9_000, 100_000, 1 << 20] {
         let disk = SimDisk::new(1);
