@@ -53,7 +53,9 @@ struct Backlog {
 struct Target {
     file: Arc<dyn File>,
     header: FileHeader,
-    epoch: u32,
+    /// Earlier patches are in the file, or abandoned. One that is later than the manifest shows that the journal has lost the
+    /// manifest of an open. With its blocks, the stream reports that, and a repair keeps the records.
+    first_epoch: u32,
     has_lacked: bool,
     /// The blocks that the disk cannot read, as far as the journal has their bytes.
     rebuilt: BTreeMap<u32, Vec<u8>>,
@@ -150,11 +152,18 @@ impl Replay<'_> {
             }
             Some(())
         })?;
-        if let Some(error) = damage {
+        if let Some(error) = &damage {
             tracing::error!(%error, "a journal is damaged; after a power failure, its streams may lack their last records");
         }
+        let is_damaged = damage.is_some() || !self.given_up.is_empty();
         let finished = parallel::map(self.env, REPLAY_THREADS, backlogs.into_iter(), |(name, backlog)| {
             let target = self.catch_up(&name, backlog);
+            if is_damaged
+                && matches!(target, Ok(None))
+                && self.env.disk.exists(&parent_of(self.dir).join(&name))
+            {
+                tracing::error!(stream = %name, "a stream lacks its manifest or segment, so its records in the damaged journal are lost");
+            }
             (name, target.and_then(|target| target.map_or(Ok(false), |target| self.finish(target))))
         });
         Ok(finished.into_iter().collect())
@@ -209,13 +218,13 @@ impl Replay<'_> {
         Error::NotFound { path: self.dir.to_path_buf(), expected: "a journal", reason }
     }
 
-    /// `None` for a stream that is closed, removed, or too damaged to say where it ends. Its own open reports that.
+    /// `None` for a stream that is removed, or too damaged to say where it ends. Its own open reports that.
     fn open(&self, name: &str) -> Result<Option<Target>> {
         let dir = parent_of(self.dir).join(name);
         let open = || {
             let Some(state) = read_state(self.env, &dir, MANIFEST_STEM)? else { return Ok(None) };
             let manifest = decode_manifest(&dir, &state.bytes)?;
-            let Some(active) = manifest.segments.last().filter(|_| !manifest.closed) else { return Ok(None) };
+            let Some(active) = manifest.segments.last() else { return Ok(None) };
             let path = segment_path(&dir, active.base_index);
             let failed = |error| Error::io("open", &path, error);
             // For writing, this also drops the pages that a failed sync has left in the cache.
@@ -223,8 +232,8 @@ impl Replay<'_> {
             let header = read_file_header(&*direct, ANY_UNIT_BYTES)?;
             let file =
                 self.env.disk.open_cached(&path, self.mode, header.block_bytes as usize).map_err(failed)?;
-            let target =
-                Target { file, header, epoch: manifest.epoch, has_lacked: false, rebuilt: BTreeMap::new() };
+            let first_epoch = manifest.epoch.saturating_add(manifest.closed.into());
+            let target = Target { file, header, first_epoch, has_lacked: false, rebuilt: BTreeMap::new() };
             Ok(Some(target).filter(|_| header.segment_id == active.segment_id))
         };
         match open() {
@@ -242,7 +251,7 @@ impl Replay<'_> {
         let header = target.header;
         let (segment_id, first, epoch) = patch.place().ok_or_else(|| self.foreign(index))?;
         if segment_id != header.segment_id
-            || epoch != target.epoch && !JournalBug::ReplaysOldEpochs.is_planted()
+            || epoch < target.first_epoch && !JournalBug::ReplaysOldEpochs.is_planted()
         {
             return Ok(());
         }

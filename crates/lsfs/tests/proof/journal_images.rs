@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, SimDisk};
+use lsfs::repair::{self, RepairMode};
 use lsfs::{
     Env, FinalData, FinalDataOptions, Journal, JournalBug, JournalOptions, Reader, RecordStream,
     StreamOptions,
@@ -306,6 +307,42 @@ fn a_creation_is_behind_if_only_its_second_header_is_on_the_disk() {
     disk.zero_sector(&Path::new(STATE).join("state.a"), 0).unwrap();
     assert_eq!(behind(&disk), [PathBuf::from(STATE)]);
     assert_eq!(recover(&disk, 3), Ok(0));
+}
+
+/// Opens the stream and appends a record. Then the power fails, and the journal loses the first record of that open.
+fn without_the_first_image(disk: &SimDisk) -> Site {
+    let site = Site::open(disk, 2, u64::MAX).unwrap();
+    let stream = site.stream().unwrap();
+    let index = stream.append_then(1, b"acknowledged", |_| {}).unwrap();
+    while stream.durable_index() <= index {
+        site.env.runtime.run_instead_of_waiting();
+    }
+    let disk = disk.power_fail(CrashStyle::NothingUnsynced, 0);
+    let journal = RecordStream::open_in(sim_env(&disk, 3), JOURNAL, StreamOptions::default()).unwrap();
+    assert_eq!(journal.read(journal.first_index()).unwrap().type_code, 2);
+    journal.purge_before(journal.first_index() + 1).unwrap();
+    Site::open(&disk.restart(), 4, u64::MAX).unwrap()
+}
+
+#[test]
+fn patches_outlive_the_manifest_of_their_open() {
+    for is_closed in [false, true] {
+        let disk = SimDisk::new(1);
+        let stream = Site::open(&disk, 1, u64::MAX).unwrap().stream().unwrap();
+        stream.append(1, b"first").unwrap();
+        if is_closed {
+            stream.close().unwrap();
+        }
+        let site = without_the_first_image(&disk.restart());
+        assert!(site.stream().is_err_and(|error| error.is_corruption()), "closed: {is_closed}");
+        repair::plan(&site.env, Path::new(STREAM), RepairMode::Keep).unwrap().apply().unwrap();
+        assert_eq!(site.stream().unwrap().read(1).unwrap().payload, b"acknowledged");
+    }
+}
+
+#[test]
+fn a_stream_that_has_lost_the_record_of_its_creation_is_damaged() {
+    assert!(without_the_first_image(&SimDisk::new(1)).stream().is_err_and(|error| error.is_corruption()));
 }
 
 #[test]
