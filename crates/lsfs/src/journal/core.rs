@@ -19,6 +19,7 @@ use super::parallel::{self, REPLAY_THREADS};
 use super::patch::{self, PATCH};
 use super::planted::JournalBug;
 use super::replay::Replay;
+use super::revocation::Revocations;
 use crate::env::Env;
 use crate::error::{Error, Result};
 use crate::stream::RecordStream;
@@ -39,6 +40,7 @@ pub(super) struct Core {
     called: Mutex<Vec<(Arc<str>, Weak<StreamWriter>)>>,
     debts: Mutex<BTreeMap<Arc<str>, Debt>>,
     dirty_files: Mutex<BTreeMap<Arc<str>, Arc<DirtyFiles>>>,
+    pub(super) revocations: Revocations,
     /// Records from each of these indexes on are not purged.
     pins: Mutex<Vec<u64>>,
     /// Held during a write-back, so that no stream is opened while it is replayed.
@@ -79,7 +81,7 @@ impl Drop for RecordPin<'_> {
 }
 
 /// The entries of the directories in and below `dir`, or all of them if that is empty.
-fn within<T: Clone>(entries: &Mutex<BTreeMap<Arc<str>, T>>, dir: &str) -> BTreeMap<Arc<str>, T> {
+pub(super) fn within<T: Clone>(entries: &Mutex<BTreeMap<Arc<str>, T>>, dir: &str) -> BTreeMap<Arc<str>, T> {
     lock(entries)
         .range::<str, _>((Bound::Included(dir), Bound::Unbounded))
         .take_while(|(name, _)| name.starts_with(dir))
@@ -103,6 +105,7 @@ impl Core {
         let (called, debts, writing_back, held_bytes, limit_bytes, is_refusing, tasks) = Default::default();
         let dir = dir.to_path_buf();
         let core = Arc::new(Core {
+            revocations: Revocations::load(&env, &dir)?,
             env,
             dir,
             options,
@@ -179,6 +182,9 @@ impl Core {
 
     /// Appends a record that stands for so many bytes of files, and returns whether it is durable.
     pub(super) fn append_images(&self, record: &[u8], bytes: u64) -> bool {
+        if self.revocations.is_marked() {
+            return false;
+        }
         let appended = match JournalBug::AcknowledgesImagesEarly.is_planted() {
             true => self.stream.append_buffered(IMAGES, record),
             false => self.stream.append(IMAGES, record),
@@ -192,6 +198,10 @@ impl Core {
         let index = self.stream.durable_index();
         lock(&self.pins).push(index);
         RecordPin(self, index)
+    }
+
+    pub(super) fn has_pins(&self) -> bool {
+        !lock(&self.pins).is_empty()
     }
 
     pub(super) fn add_dirty(&self, name: &Arc<str>, files: &Arc<DirtyFiles>) {
@@ -238,6 +248,8 @@ impl Core {
         let free_bytes = self.env.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
         self.limit_bytes.store(self.options.write_back_bytes.min(free_bytes / FREE_PART).max(1), Relaxed);
         let held_bytes = self.held_bytes.load(Relaxed);
+        // If the stream is usable after this, the marker is from before the start.
+        let was_marked = self.revocations.is_marked();
         // Records that a failed round has left in the buffer count, too.
         let is_usable =
             stream.sync().is_ok() && stream.writer().check_usable(&stream.writer().state()).is_ok();
@@ -248,6 +260,7 @@ impl Core {
         }
         self.held_bytes.fetch_sub(held_bytes, Relaxed);
         if !is_usable {
+            self.revoke_pending("");
             return Ok(());
         }
         let is_idle = held_bytes == 0 || ends;
@@ -256,6 +269,10 @@ impl Core {
         let _open: Vec<_> =
             stream.writer().extents().into_iter().map(|extent| extent.segment.open()).collect();
         stream.purge_before(end)?;
+        lock(&self.revocations.pending).retain(|_, below| *below > end);
+        if was_marked {
+            self.remove_marker()?;
+        }
         if is_idle {
             space.drop_spares();
             stream.writer().renew_if_empty()?;
@@ -266,11 +283,12 @@ impl Core {
 
     /// See [`Journal::restore`](crate::Journal::restore).
     pub(super) fn restore(&self, below: &str) -> Result<()> {
-        if within(&self.debts, below).is_empty() && within(&self.dirty_files, below).is_empty() {
-            return Ok(());
+        if !within(&self.debts, below).is_empty() || !within(&self.dirty_files, below).is_empty() {
+            let _turn = lock(&self.writing_back);
+            self.write_back(below)?;
         }
-        let _turn = lock(&self.writing_back);
-        self.write_back(below)
+        self.revoke_pending(below);
+        Ok(())
     }
 
     /// Syncs the streams [`within`] a directory. One for which that fails is stopped, and gets its blocks from the journal.
@@ -313,7 +331,7 @@ impl Core {
     }
 
     /// Writes back the images [`within`] a directory, and returns where that has failed.
-    fn write_back_images(&self, below: &str, threads: usize) -> BTreeMap<Arc<str>, Error> {
+    pub(super) fn write_back_images(&self, below: &str, threads: usize) -> BTreeMap<Arc<str>, Error> {
         let failed = parallel::map(
             &self.env,
             threads,

@@ -83,7 +83,7 @@ impl JournaledFiles {
         if self.record(0, &[image]) || JournalBug::IgnoresRefusal.is_planted() {
             return Ok(());
         }
-        Ok(self.core.write_back_files(&self.name, &self.dirty)?)
+        Ok(self.settle()?)
     }
 
     /// Returns whether the journal has made these images durable.
@@ -101,11 +101,11 @@ impl JournaledFiles {
     /// Makes the files independent of the journal. After an error it can be repeated.
     pub(crate) fn settle(&self) -> Result<(), WriteBackError> {
         self.core.write_back_files(&self.name, &self.dirty)?;
-        let end = self.records_end.swap(0, Ordering::AcqRel);
-        if end > 0 && end > self.core.stream.first_index() && !JournalBug::RevokesNothing.is_planted() {
-            // If the journal refuses it, the headers of later versions still keep a replay off them.
-            let record = image::encode(&self.name, end, &[]);
-            self.core.append_images(&record, record.len() as u64);
+        let end = self.records_end.load(Ordering::Acquire);
+        // Until a refused revocation is repeated, only the headers of later versions keep a replay off them.
+        if end > 0 && (JournalBug::RevokesNothing.is_planted() || self.core.revoke(&self.name, end)) {
+            let _kept_if_later =
+                self.records_end.compare_exchange(end, 0, Ordering::AcqRel, Ordering::Acquire);
         }
         Ok(())
     }

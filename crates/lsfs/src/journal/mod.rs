@@ -15,6 +15,7 @@ mod parallel;
 mod patch;
 pub(crate) mod planted;
 mod replay;
+mod revocation;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -205,7 +206,9 @@ impl Journal {
     /// # Errors
     /// If one cannot be written. The next open tries again.
     pub fn close(&self) -> Result<()> {
-        self.0.empty(true).and(self.0.stream.close())
+        let emptied = self.0.empty(true);
+        self.0.revocations.close();
+        emptied.and(self.0.stream.close())
     }
 }
 

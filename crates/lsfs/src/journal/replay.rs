@@ -11,6 +11,7 @@ use super::image::{FileImage, IMAGES, ImageRecord};
 use super::parallel::{self, REPLAY_THREADS};
 use super::patch::{PATCH, Patch};
 use super::planted::JournalBug;
+use super::revocation::has_marker;
 use crate::block::BlockReader;
 use crate::codec::FileHeader;
 use crate::directory::segment_path;
@@ -107,6 +108,9 @@ impl Replay<'_> {
         records: Range<u64>,
         read: impl Fn(Range<u64>) -> Result<Cursor>,
     ) -> Result<BTreeMap<String, DirtyFiles>> {
+        if has_marker(self.env, self.dir)? {
+            return Ok(BTreeMap::new());
+        }
         let mut newest = BTreeMap::<String, BTreeMap<String, (u64, FileImage)>>::new();
         self.scan(records, read, |index, type_code, payload| {
             if type_code != IMAGES {

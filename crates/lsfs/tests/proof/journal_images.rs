@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, SimDisk};
+use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, OpKind, SimDisk};
 use lsfs::repair::{self, RepairMode};
 use lsfs::{
     Env, FinalData, FinalDataOptions, Journal, JournalBug, JournalOptions, Reader, RecordStream,
@@ -343,6 +343,51 @@ fn patches_outlive_the_manifest_of_their_open() {
 #[test]
 fn a_stream_that_has_lost_the_record_of_its_creation_is_damaged() {
     assert!(without_the_first_image(&SimDisk::new(1)).stream().is_err_and(|error| error.is_corruption()));
+}
+
+/// Fails the next durable write. That is the journal's, since images go into the page cache.
+fn fail_the_journal(disk: &SimDisk) {
+    disk.inject(DiskFault::nth(0, "", FaultKind::SyncError).only(OpKind::Write));
+}
+
+fn assert_that_a_lost_header_is_damage(disk: &SimDisk) {
+    let disk = disk.power_fail(CrashStyle::NothingUnsynced, 0);
+    disk.zero_sector(&Path::new(STATE).join("state.a"), 0).unwrap();
+    assert!(Site::open(&disk, 9, u64::MAX).unwrap().state().is_err_and(|error| error.is_corruption()));
+}
+
+#[test]
+fn a_failed_journal_hides_no_damage_behind_an_older_state() {
+    for set in [FinalData::set, FinalData::set_journaled] {
+        let disk = SimDisk::new(1);
+        let (site, data) = with_two_states(&disk);
+        fail_the_journal(&disk);
+        set(&data, &state_of(3)).unwrap();
+        assert!(!site.journal.is_working());
+        assert_that_a_lost_header_is_damage(&disk);
+
+        // After a start, images count again.
+        let disk = disk.restart();
+        let data = Site::open(&disk, 2, u64::MAX).unwrap().state().unwrap();
+        data.set_journaled(&state_of(4)).unwrap();
+        let disk = disk.power_fail(CrashStyle::NothingUnsynced, 0);
+        assert_eq!((behind(&disk), recover(&disk, 3)), (vec![PathBuf::from(STATE)], Ok(4)));
+    }
+}
+
+#[test]
+fn a_failed_journal_brings_no_removed_file_back() {
+    let disk = SimDisk::new(1);
+    let (site, data) = with_two_states(&disk);
+    let stream = site.stream().unwrap();
+    fail_the_journal(&disk);
+    drop(data);
+    assert!(!site.journal.is_working());
+    disk.remove_dir_all(STATE.as_ref()).and_then(|()| disk.create_dir_all(STATE.as_ref())).unwrap();
+    stream.append(1, b"expires").unwrap();
+    stream.rotate().and_then(|()| stream.purge_before(1)).unwrap();
+    let disk = disk.restart();
+    assert_eq!((behind(&disk), recover(&disk, 3)), (Vec::new(), Ok(0)));
 }
 
 #[test]
