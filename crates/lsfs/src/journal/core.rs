@@ -124,6 +124,9 @@ impl Core {
         let images = core.replay().images(core.records(), |records| Ok(core.stream.iter(records)))?;
         *lock(&core.dirty_files) =
             images.into_iter().map(|(name, files)| (name.into(), Arc::new(files))).collect();
+        // In case the purge fails.
+        *lock(&core.revocations.pending) =
+            lock(&core.dirty_files).keys().map(|name| (Arc::clone(name), core.records().end)).collect();
         let stale = core.write_back_images("", REPLAY_THREADS);
         let replayed = core.replay_patches(|name| !stale.contains_key(name))?;
         let failed =

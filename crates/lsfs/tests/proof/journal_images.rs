@@ -391,6 +391,19 @@ fn a_failed_journal_brings_no_removed_file_back() {
 }
 
 #[test]
+fn replayed_images_are_revoked_if_the_journal_cannot_be_purged() {
+    let disk = SimDisk::new(1);
+    let (site, _data) = with_two_states(&disk);
+    let _stream = site.stream().unwrap();
+    let disk = disk.restart();
+    disk.inject(DiskFault::nth(0, "stream/manifest.a", FaultKind::Eio).forever());
+    let data = Site::open(&disk, 2, u64::MAX).unwrap().state().unwrap();
+    assert!(disk.faults_fired() > 0);
+    data.set(&state_of(3)).unwrap();
+    assert_that_a_lost_header_is_damage(&disk);
+}
+
+#[test]
 fn a_small_segment_grows_for_a_record_that_does_not_fit() {
     for bytes in [9_000, 100_000, 1 << 20] {
         let disk = SimDisk::new(1);
