@@ -1,6 +1,8 @@
 //! Nodes of `proglog`: a meta log, and the partitions of all topics.
 
 use std::fmt;
+use std::fs::{DirEntry, File};
+use std::io::{self, BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use lsfs::Env;
@@ -108,12 +110,34 @@ fn verify_parts(dir: &Path) -> anyhow::Result<Vec<Verified>> {
     Ok(verified)
 }
 
-/// Whether a directory has anything that a log gets only once it is whole.
+/// Whether a directory has anything that a log gets only once it is whole. Files that cannot be read count as that.
 pub fn was_used(dir: &Path) -> bool {
-    let entries = lsfs::Reader::open(dir.join("entries"));
-    dir.join(CHECKPOINT_DIR).exists()
-        || entries.is_ok_and(|entries| entries.bounds().is_ok_and(|held| held.end > 0))
-        || lsfs::FinalData::read_in(Env::default(), dir.join("state")).is_ok_and(|saved| saved.is_some())
+    let (entries, state) = (dir.join("entries"), dir.join("state"));
+    let has_entries = || match lsfs::Reader::open(&entries).and_then(|entries| entries.bounds()) {
+        Ok(held) => held.end > 0,
+        Err(_) => may_have_data(&entries, &[".seg"]),
+    };
+    let has_state = || match lsfs::FinalData::read_in(Env::default(), &state) {
+        Ok(saved) => saved.is_some(),
+        Err(_) => may_have_data(&state, &[".a", ".b"]),
+    };
+    dir.join(CHECKPOINT_DIR).exists() || has_entries() || has_state()
+}
+
+/// Whether a file with one of these endings is unreadable, or has more than a new one: a header in its first sector, and zeros.
+fn may_have_data(dir: &Path, endings: &[&str]) -> bool {
+    let is_unreadable =
+        |error: io::Error| !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+    let has_data = |entry: DirEntry| -> io::Result<bool> {
+        if !endings.iter().any(|ending| entry.file_name().to_string_lossy().ends_with(ending)) {
+            return Ok(false);
+        }
+        let mut bytes = BufReader::new(File::open(entry.path())?).bytes().skip(lsfs::io::SECTOR_BYTES);
+        Ok(bytes.any(|byte| !matches!(byte, Ok(0))))
+    };
+    std::fs::read_dir(dir).map_or_else(is_unreadable, |mut entries| {
+        entries.any(|entry| entry.and_then(has_data).unwrap_or_else(is_unreadable))
+    })
 }
 
 fn lost_log(dir: &Path) -> Verified {
