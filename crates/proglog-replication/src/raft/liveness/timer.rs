@@ -226,7 +226,9 @@ impl Timer {
         if now < due {
             return Next::Sleep(Some(*self.due.insert(due)));
         }
-        let first_pause = ASK_AGAIN_AFTER + ASK_AGAIN_FOR_EACH_LOG * liveness.pings.load().1;
+        // New logs have their elections a few at a time.
+        let others = if replica.term() == 0 { 0 } else { liveness.pings.load().1 };
+        let first_pause = ASK_AGAIN_AFTER + ASK_AGAIN_FOR_EACH_LOG * others;
         let pause = (first_pause * (1 << self.tries.min(8))).min(turn).min(PAUSE_MAX);
         (self.due, self.tries) = (Some(now + spread(pause)), self.tries.saturating_add(1));
         // With a vote on its way to the disk, it would disturb its own election.

@@ -166,7 +166,9 @@ impl Replica {
 
     /// Turns the messages of raft-rs into requests. Its empty appends would only repeat the commit index.
     pub(super) fn translate_appends(&mut self) {
-        for Message { msg_type, to, index: prev, entries, .. } in std::mem::take(&mut self.raft.msgs) {
+        // The list keeps its memory, which is slow to allocate.
+        self.raft.msgs.reverse();
+        while let Some(Message { msg_type, to, index: prev, entries, .. }) = self.raft.msgs.pop() {
             assert_eq!(msg_type, MessageType::MsgAppend);
             if let Some(last) = entries.last() {
                 let cached =
