@@ -20,8 +20,8 @@ type Names = BTreeSet<String>;
 /// All after this line of the page is generated.
 const MARK: &str = "<!-- The rest is generated: LSFS_WRITE_REFERENCE=1 cargo test --bin lsfs reference -->\n";
 /// Folders and files with code that no user runs.
-const NOT_SHIPPED: [&str; 8] =
-    ["lsfs-proof", "xtask", "reference", "sim", "tests", "tests.rs", "fuzz.rs", "examples"];
+const NOT_SHIPPED: [&str; 9] =
+    ["lsfs-proof", "xtask", "reference", "sim", "replica/model", "tests", "tests.rs", "fuzz.rs", "examples"];
 
 /// The code of all crates, without tests and lines of comment.
 static CODE: LazyLock<String> = LazyLock::new(|| code_in(&root().join("crates")));
