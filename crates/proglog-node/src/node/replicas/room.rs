@@ -17,8 +17,10 @@ const FREE_MIN_OF_PARTITION: u64 = 1 << 20;
 const PARTITION_BYTES: u64 = 1 << 20;
 /// The size of the file that holds space. With half as much left on the disk, it is given up.
 const HELD_BYTES: u64 = 16 << 20;
-/// Others use the disk, too, so it is asked again after this time.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// Others use the disk, too, so it is asked again after this time. Until then, a full disk stops a log whose segment runs out.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// After a batch that did not fit, all are refused for this time.
+const REFUSE_TIME: Duration = Duration::from_millis(500);
 
 /// What can still be appended.
 pub(crate) struct Room {
@@ -84,13 +86,12 @@ impl Room {
     /// Whether there is room for this many bytes.
     pub(crate) fn take(&self, bytes: usize, partitions: impl FnOnce() -> usize) -> bool {
         let now = self.env.runtime.now().as_millis() as u64;
-        let is_recent =
-            now - self.asked_at.load(Ordering::Relaxed).min(now) < ASK_AGAIN_AFTER.as_millis() as u64;
-        if is_recent && self.is_full.load(Ordering::Relaxed) {
+        let age = Duration::from_millis(now.saturating_sub(self.asked_at.load(Ordering::Relaxed)));
+        if age < REFUSE_TIME && self.is_full.load(Ordering::Relaxed) {
             // A smaller batch would overtake the one before it, and its producer would be told of a gap.
             return false;
         }
-        if is_recent && self.left.fetch_sub(bytes as i64, Ordering::Relaxed) >= bytes as i64 {
+        if age < ASK_AGAIN_AFTER && self.left.fetch_sub(bytes as i64, Ordering::Relaxed) >= bytes as i64 {
             return true;
         }
         let left = self.left(partitions()) - bytes as i64;
