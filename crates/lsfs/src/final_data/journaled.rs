@@ -26,7 +26,8 @@ impl StatePair {
         self.failure.is_some()
     }
 
-    /// Comes before each direct write. A failed write or sync stops the pair, but a lack of descriptors does not.
+    /// Comes before each direct write. A failed write or sync stops the pair, but a lack of descriptors or a refused
+    /// revocation does not.
     pub(super) fn settle(&mut self) -> Result<()> {
         let settled = self.journal.as_ref().map_or(Ok(()), |journal| journal.settle());
         if let Err(WriteBackError::Io(error)) = &settled {

@@ -105,7 +105,7 @@ impl Core {
         let (called, debts, writing_back, held_bytes, limit_bytes, is_refusing, tasks) = Default::default();
         let dir = dir.to_path_buf();
         let core = Arc::new(Core {
-            revocations: Revocations::load(&env, &dir)?,
+            revocations: Revocations::load(&env, &dir, stream.durable_index())?,
             env,
             dir,
             options,
@@ -185,7 +185,7 @@ impl Core {
 
     /// Appends a record that stands for so many bytes of files, and returns whether it is durable.
     pub(super) fn append_images(&self, record: &[u8], bytes: u64) -> bool {
-        if self.revocations.is_marked() {
+        if self.revocations.refuses_images() {
             return false;
         }
         let appended = match JournalBug::AcknowledgesImagesEarly.is_planted() {
@@ -194,7 +194,7 @@ impl Core {
         };
         let is_durable = appended.inspect_err(|error| self.refuse(error)).is_ok();
         self.count_held(bytes);
-        is_durable
+        self.revocations.note_images(self.stream.next_index()) && is_durable
     }
 
     pub(super) fn pin(&self) -> RecordPin<'_> {
@@ -251,8 +251,6 @@ impl Core {
         let free_bytes = self.env.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
         self.limit_bytes.store(self.options.write_back_bytes.min(free_bytes / FREE_PART).max(1), Relaxed);
         let held_bytes = self.held_bytes.load(Relaxed);
-        // If the stream is usable after this, the marker is from before the start.
-        let was_marked = self.revocations.is_marked();
         // Records that a failed round has left in the buffer count, too.
         let is_usable =
             stream.sync().is_ok() && stream.writer().check_usable(&stream.writer().state()).is_ok();
@@ -263,8 +261,7 @@ impl Core {
         }
         self.held_bytes.fetch_sub(held_bytes, Relaxed);
         if !is_usable {
-            self.revoke_pending("");
-            return Ok(());
+            return self.revoke_pending("");
         }
         let is_idle = held_bytes == 0 || ends;
         space.allow_extra(if is_idle { 0 } else { stream.stats().live_bytes });
@@ -273,9 +270,7 @@ impl Core {
             stream.writer().extents().into_iter().map(|extent| extent.segment.open()).collect();
         stream.purge_before(end)?;
         lock(&self.revocations.pending).retain(|_, below| *below > end);
-        if was_marked {
-            self.remove_marker()?;
-        }
+        self.remove_marker_if_needless()?;
         if is_idle {
             space.drop_spares();
             stream.writer().renew_if_empty()?;
@@ -290,8 +285,7 @@ impl Core {
             let _turn = lock(&self.writing_back);
             self.write_back(below)?;
         }
-        self.revoke_pending(below);
-        Ok(())
+        self.revoke_pending(below)
     }
 
     /// Syncs the streams [`within`] a directory. One for which that fails is stopped, and gets its blocks from the journal.

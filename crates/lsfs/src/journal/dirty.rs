@@ -30,17 +30,17 @@ pub(super) struct DirtyFiles {
     is_replayed: bool,
 }
 
-/// Why images are not durable in their files.
+/// Why files still depend on their images.
 #[derive(Debug)]
 pub(crate) enum WriteBackError {
-    /// A file could not be opened, so nothing has happened to it.
-    Open(Error),
+    /// A file could not be opened, or its images not revoked. Nothing has happened to it.
+    Untouched(Error),
     /// A read, a write or a sync has failed.
     Io(Error),
 }
 
 impl From<WriteBackError> for Error {
-    fn from((WriteBackError::Open(error) | WriteBackError::Io(error)): WriteBackError) -> Error {
+    fn from((WriteBackError::Untouched(error) | WriteBackError::Io(error)): WriteBackError) -> Error {
         error
     }
 }
@@ -104,7 +104,7 @@ impl DirtyFiles {
                 // Directories are durable before their files, so this one was removed.
                 Err(error) if is_missing(&error) => continue,
                 opened => opened.map_err(|error| {
-                    WriteBackError::Open(Error::io("open", &self.dir.join(&image.file_name), error))
+                    WriteBackError::Untouched(Error::io("open", &self.dir.join(&image.file_name), error))
                 })?,
             };
             if is_created {

@@ -102,11 +102,10 @@ impl JournaledFiles {
     pub(crate) fn settle(&self) -> Result<(), WriteBackError> {
         self.core.write_back_files(&self.name, &self.dirty)?;
         let end = self.records_end.load(Ordering::Acquire);
-        // Until a refused revocation is repeated, only the headers of later versions keep a replay off them.
-        if end > 0 && (JournalBug::RevokesNothing.is_planted() || self.core.revoke(&self.name, end)) {
-            let _kept_if_later =
-                self.records_end.compare_exchange(end, 0, Ordering::AcqRel, Ordering::Acquire);
+        if end > 0 && !JournalBug::RevokesNothing.is_planted() {
+            self.core.revoke(&self.name, end).map_err(WriteBackError::Untouched)?;
         }
+        let _kept_if_later = self.records_end.compare_exchange(end, 0, Ordering::AcqRel, Ordering::Acquire);
         Ok(())
     }
 }

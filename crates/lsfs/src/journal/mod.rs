@@ -117,7 +117,7 @@ impl Journal {
     /// failed needs the journal's records.
     ///
     /// # Errors
-    /// If one cannot be written. It must not be opened then, and the journal keeps its records.
+    /// If one cannot be written, or the journal can neither drop nor revoke its images. It must not be opened then, and the journal keeps its records.
     pub fn restore(&self, dir: &Path) -> Result<()> {
         self.0.restore(self.name_of(dir)?)
     }

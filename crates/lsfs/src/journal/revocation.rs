@@ -1,14 +1,15 @@
 //! Keeps a replay from writing images that their files have outgrown.
 //!
-//! A record revokes the images of one directory. A failed journal takes no record and cannot be purged, so an empty file revokes
-//! all its images at once.
+//! A record revokes the images of one directory. If the journal takes no record, because it is full or has failed, an empty file
+//! revokes all its images at once. If that fails too, the write that needs the revocation is refused.
 //!
-//! **Invariant.** While that file exists, no acknowledged state depends on an image.
+//! **Invariant.** While that file may exist, no acknowledged state depends on an image.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use super::core::{Core, lock, within};
@@ -26,52 +27,71 @@ pub(super) fn has_marker(env: &Env, dir: &Path) -> Result<bool> {
     Ok(directory::list(env, dir)?.iter().any(|entry| entry.name == MARKER_FILE))
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Revocations {
     /// The directories whose images below an index are still to be revoked.
     pub(super) pending: Mutex<BTreeMap<Arc<str>, u64>>,
-    is_marked: AtomicBool,
-    /// Held while the marker is made. The directory of a closed journal may belong to another.
-    is_closed: Mutex<bool>,
+    /// Set from before the marker is created until after it is removed.
+    refuses_images: AtomicBool,
+    /// No record from this index on has images.
+    images_end: AtomicU64,
+    marker: Mutex<Marker>,
+}
+
+#[derive(Debug)]
+struct Marker {
+    is_durable: bool,
+    /// The directory of a closed journal may belong to another.
+    is_closed: bool,
 }
 
 impl Revocations {
-    pub(super) fn load(env: &Env, dir: &Path) -> Result<Revocations> {
-        Ok(Revocations { is_marked: has_marker(env, dir)?.into(), ..Revocations::default() })
+    pub(super) fn load(env: &Env, dir: &Path, records_end: u64) -> Result<Revocations> {
+        Ok(Revocations {
+            pending: Mutex::default(),
+            refuses_images: has_marker(env, dir)?.into(),
+            images_end: records_end.into(),
+            // One that a killed process has left may not be durable.
+            marker: Mutex::new(Marker { is_durable: false, is_closed: false }),
+        })
     }
 
-    pub(super) fn is_marked(&self) -> bool {
-        self.is_marked.load(Ordering::Acquire)
+    pub(super) fn refuses_images(&self) -> bool {
+        self.refuses_images.load(SeqCst)
+    }
+
+    /// Notes that images may lie below `end`, and returns whether they count: the marker may have been begun meanwhile.
+    pub(super) fn note_images(&self, end: u64) -> bool {
+        self.images_end.fetch_max(end, SeqCst);
+        !self.refuses_images()
     }
 
     pub(super) fn close(&self) {
-        *lock(&self.is_closed) = true;
+        lock(&self.marker).is_closed = true;
     }
 }
 
 impl Core {
-    /// Revokes a directory's images below `end`, which must be written back. Returns whether that is durable.
-    pub(super) fn revoke(&self, name: &Arc<str>, end: u64) -> bool {
+    /// Durably revokes a directory's images below `end`, which must be written back. After an error, they stay pending.
+    pub(super) fn revoke(&self, name: &Arc<str>, end: u64) -> Result<()> {
         let record = image::encode(name, end, &[]);
         // A failed write may have left its record beyond the end.
         let is_purged = end <= self.stream.first_index() && !self.has_failed();
-        let is_revoked =
-            is_purged || self.append_images(&record, record.len() as u64) || self.revoke_all_if_failed();
+        let revoked = match is_purged || self.append_images(&record, record.len() as u64) {
+            true => Ok(()),
+            false => self.revoke_all(),
+        };
         let mut pending = lock(&self.revocations.pending);
         let latest = pending.remove(name).unwrap_or(0).max(end);
-        if !is_revoked || latest > end {
+        if revoked.is_err() || latest > end {
             pending.insert(Arc::clone(name), latest);
         }
-        is_revoked
+        revoked
     }
 
-    /// Tries the pending revocations [`within`] a directory that is written back.
-    pub(super) fn revoke_pending(&self, below: &str) {
-        for (name, end) in within(&self.revocations.pending, below) {
-            if !self.revoke(&name, end) {
-                break;
-            }
-        }
+    /// Repeats the pending revocations [`within`] a directory that is written back.
+    pub(super) fn revoke_pending(&self, below: &str) -> Result<()> {
+        within(&self.revocations.pending, below).iter().try_for_each(|(name, end)| self.revoke(name, *end))
     }
 
     fn has_failed(&self) -> bool {
@@ -79,46 +99,46 @@ impl Core {
         matches!(writer.check_usable(&writer.state()), Err(Error::Poisoned { .. }))
     }
 
-    /// Returns whether the marker is durable.
-    fn revoke_all_if_failed(&self) -> bool {
-        let has_failed = self.has_failed();
-        let is_closed = lock(&self.revocations.is_closed);
-        if self.revocations.is_marked() {
-            return true;
+    /// Writes all images back, and creates the marker.
+    fn revoke_all(&self) -> Result<()> {
+        let (mut marker, path) = (lock(&self.revocations.marker), self.dir.join(MARKER_FILE));
+        if marker.is_durable {
+            return Ok(());
         }
-        if *is_closed
-            || !has_failed
-            || self.has_pins()
-            || !self.write_back_images("", REPLAY_THREADS).is_empty()
-        {
-            return false;
+        let refuse = |reason: &str| Err(Error::io("create", &path, io::Error::other(reason)));
+        if marker.is_closed {
+            return refuse("the journal is closed, and still has images");
         }
-        let created = self
-            .create_marker()
-            .inspect_err(|error| tracing::warn!(%error, "a failed journal keeps its images"));
-        self.revocations.is_marked.store(created.is_ok(), Ordering::Release);
-        created.is_ok()
-    }
-
-    fn create_marker(&self) -> Result<()> {
-        let (disk, path) = (&self.env.disk, self.dir.join(MARKER_FILE));
+        self.revocations.refuses_images.store(true, SeqCst);
+        if self.has_pins() {
+            return refuse("the journal is creating the files of another log; try again");
+        }
+        self.write_back_images("", REPLAY_THREADS).into_values().next().map_or(Ok(()), Err)?;
+        let disk = &self.env.disk;
         let mode = if disk.exists(&path) { OpenMode::Write } else { OpenMode::CreateNew };
         disk.open(&path, mode, ANY_UNIT_BYTES)
             .and_then(|file| file.sync())
             .map_err(|error| Error::io("create", &path, error))?;
-        directory::sync_parent(&self.env, &path)
+        directory::sync_parent(&self.env, &path)?;
+        marker.is_durable = true;
+        Ok(())
     }
 
-    /// Lets the journal take images again. The revoked ones must be purged.
-    pub(super) fn remove_marker(&self) -> Result<()> {
-        let path = self.dir.join(MARKER_FILE);
+    /// Lets the journal take images again, once all that the marker revokes are purged.
+    pub(super) fn remove_marker_if_needless(&self) -> Result<()> {
+        let Revocations { refuses_images, images_end, marker, .. } = &self.revocations;
+        let (mut marker, path) = (lock(marker), self.dir.join(MARKER_FILE));
+        if !refuses_images.load(SeqCst) || images_end.load(SeqCst) > self.stream.first_index() {
+            return Ok(());
+        }
+        marker.is_durable = false;
         match self.env.disk.remove(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 return Err(Error::io("remove", &path, error));
             }
             _ => directory::sync_parent(&self.env, &path)?,
         }
-        self.revocations.is_marked.store(false, Ordering::Release);
+        refuses_images.store(false, SeqCst);
         Ok(())
     }
 }

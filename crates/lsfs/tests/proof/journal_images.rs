@@ -173,6 +173,25 @@ fn lose_the_newest_state(seed: u64) -> Result<u64, String> {
     recover(&disk, !seed).map_or(Ok(1), |found| Err(format!("state {found} passes for the newest")))
 }
 
+/// Loses the journal's record that precedes a direct write.
+fn lose_the_revocation(seed: u64) -> Result<u64, String> {
+    let disk = SimDisk::new(seed);
+    let (_site, data) = with_two_states(&disk);
+    data.set(&state_of(3)).unwrap();
+    let disk = disk.restart();
+    let journal = RecordStream::open_in(sim_env(&disk, 3), JOURNAL, StreamOptions::default()).unwrap();
+    journal.truncate_after(journal.next_index() - 2).unwrap();
+    match recover(&disk.restart(), !seed)? {
+        3 => Ok(1),
+        found => Err(format!("state {found} replaces the newest")),
+    }
+}
+
+#[test]
+fn a_replay_keeps_a_state_that_is_newer_than_its_image() {
+    lose_the_revocation(1).unwrap();
+}
+
 #[test]
 fn journaled_states_outlive_any_crash() {
     crash_images::<States>("states with a journal", 100_000);
@@ -201,7 +220,7 @@ fn each_planted_bug_of_images_is_found() {
         (PurgesUnsynced, crash),
         (RestoresUnsynced, crash),
         (IgnoresRefusal, strike),
-        (RestoresOverNewer, strike),
+        (RestoresOverNewer, lose_the_revocation),
         (RevokesNothing, lose_the_newest_state),
     ] {
         bug.plant();
@@ -373,6 +392,49 @@ fn a_failed_journal_hides_no_damage_behind_an_older_state() {
         let disk = disk.power_fail(CrashStyle::NothingUnsynced, 0);
         assert_eq!((behind(&disk), recover(&disk, 3)), (vec![PathBuf::from(STATE)], Ok(4)));
     }
+}
+
+#[test]
+fn a_full_journal_hides_no_damage_behind_an_older_state() {
+    let disk = SimDisk::new(1);
+    let (site, data) = with_two_states(&disk);
+    let filler = site.journal.open_final_data(site.env.clone(), "/site/filler", FinalDataOptions::default());
+    let filler = filler.unwrap();
+    filler.set_journaled(b"first").unwrap();
+    disk.inject(DiskFault::nth(0, "", FaultKind::Enospc).only(OpKind::Create));
+    while disk.faults_fired() == 0 {
+        filler.set_journaled(&[7; 3000]).unwrap();
+    }
+    assert!(disk.exists("/site/journal/images-revoked".as_ref()));
+    data.set(&state_of(3)).unwrap();
+    assert_that_a_lost_header_is_damage(&disk);
+
+    // The next write-back empties the journal, which then takes images again.
+    while !site.journal.is_working() {
+        site.env.runtime.sleep(JournalOptions::default().write_back_after);
+        site.env.runtime.run_instead_of_waiting();
+    }
+    data.set_journaled(&state_of(4)).unwrap();
+    let disk = disk.power_fail(CrashStyle::NothingUnsynced, 0);
+    assert_eq!((behind(&disk), recover(&disk, 3)), (vec![PathBuf::from(STATE)], Ok(4)));
+}
+
+#[test]
+fn a_direct_write_is_refused_until_the_images_are_revoked() {
+    let disk = SimDisk::new(1);
+    let (site, data) = with_two_states(&disk);
+    fail_the_journal(&disk);
+    disk.inject(DiskFault::nth(0, "images-revoked", FaultKind::Eio).forever());
+    let error = data.set(&state_of(3)).unwrap_err();
+    assert!(error.to_string().contains("images-revoked"), "{error}");
+    drop(data);
+    assert!(site.state().is_err());
+
+    disk.clear_faults();
+    let data = site.state().unwrap();
+    assert_eq!(number_in(&data), 2);
+    data.set(&state_of(3)).unwrap();
+    assert_that_a_lost_header_is_damage(&disk);
 }
 
 #[test]
