@@ -31,7 +31,7 @@ const CROWD: usize = 16;
 /// What may wait for a connection or for room on it, without a caller that waits.
 const BACKLOG_BYTES: usize = 128 << 20;
 /// What all replicas that catch up may have in flight. The rest of the room is for those that are in sync.
-const CATCH_UP_BYTES: usize = ROOM_BYTES / 2;
+pub(crate) const CATCH_UP_BYTES: usize = ROOM_BYTES / 2;
 
 /// Why there is no answer.
 #[derive(Clone, Debug, thiserror::Error)]

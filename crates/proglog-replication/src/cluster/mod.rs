@@ -22,6 +22,7 @@ mod tests;
 
 pub use frame::Frame;
 pub use hello::{Hello, Lane, overhear, refuse};
+pub(crate) use link::CATCH_UP_BYTES;
 pub use link::{Link, LinkError};
 pub use net::ACCEPT_AGAIN_AFTER;
 pub use net::{Net, Tcp, accept};

@@ -20,7 +20,7 @@ use super::recovery::rescue::put_members;
 use super::state::machine::{Applied, STOPPED, Shared};
 use super::{GroupError, GroupOptions, LocalGroups, Replication, State, WriteError};
 use crate::cluster::memory::Memory;
-use crate::cluster::{Contact, Net, Peers, Tcp, serve};
+use crate::cluster::{CATCH_UP_BYTES, Contact, Net, Peers, Tcp, serve};
 
 /// Nothing here takes longer, unless it hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -292,6 +292,23 @@ async fn who_was_away_for_long_gets_a_snapshot_first() {
     let has_noted_progress =
         |node: &Node| node.group.consensus.snapshots_sent.lock().unwrap().contains_key(&3);
     assert!(nodes.iter().any(has_noted_progress));
+    stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_catches_up_on_entries_beyond_the_budget_of_its_link() {
+    let temporary = tempfile::tempdir().unwrap();
+    let place = &Place::in_memory();
+    let mut nodes = open_all(place, temporary.path()).await;
+    write(&nodes, &Bytes::from_static(b"first")).await;
+    nodes.remove(2).stop().await;
+    nodes.iter().for_each(|node| node.group.set_cache_bytes(0));
+    let last = Bytes::from_static(b"last");
+    for command in [vec![1; 3 << 20].into(), vec![2; CATCH_UP_BYTES + 1].into(), last.clone()] {
+        write(&nodes, &command).await;
+    }
+    nodes.push(open(place, temporary.path(), 3).await);
+    assert!(words_with(&nodes[2], &last).await == words_with(&nodes[0], &last).await);
     stop_all(nodes).await;
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::{Consensus, Core};
-use crate::cluster::{Lane, Link, LinkError};
+use crate::cluster::{CATCH_UP_BYTES, Lane, Link, LinkError};
 use crate::raft::entry::{Entry, LogId};
 use crate::raft::replica::{Action, BATCH_BYTES, Replica, RequestId};
 use crate::raft::state::snapshot::io_error;
@@ -100,20 +100,28 @@ impl Consensus {
 
     /// Sends a follower entries that have left the cache.
     async fn catch_up(self: Arc<Self>, id: RequestId, indexes: Range<u64>) -> io::Result<()> {
-        let permit = match self.link(id.to, Lane::Entries) {
-            Some(link) => link.reserve_catch_up(BATCH_BYTES).await,
-            None => None,
-        };
         let is_wanted = |replica: &Replica| replica.is_current(id) && replica.log().start() <= indexes.start;
-        let entries = match self.read(is_wanted) {
-            true => self.read_entries(indexes.clone()).await,
-            false => Ok(Vec::new()),
+        let mut reserved = BATCH_BYTES;
+        let (entries, permit) = loop {
+            let permit = match self.link(id.to, Lane::Entries) {
+                Some(link) => link.reserve_catch_up(reserved).await,
+                None => None,
+            };
+            let entries = match self.read(is_wanted) {
+                true => self.read_entries(indexes.clone()).await,
+                false => Ok(Vec::new()),
+            };
+            let bytes = entries.iter().flatten().map(Entry::size).sum::<usize>().min(CATCH_UP_BYTES);
+            if bytes <= 2 * reserved {
+                break (entries, permit.and_then(|mut permit| permit.split(bytes.min(reserved))));
+            }
+            // A large entry is read again within its budget. Waiting for more while holding some could deadlock.
+            reserved = bytes;
         };
         let sent = self.update(|core| {
             let entries = if is_wanted(&core.replica) { entries? } else { Vec::new() };
-            let bytes = BATCH_BYTES.min(entries.iter().map(Entry::size).sum());
             core.replica.on_entries_read(id, entries);
-            self.send(core, Instant::now(), permit.and_then(|mut permit| permit.split(bytes)));
+            self.send(core, Instant::now(), permit);
             Ok(())
         });
         sent.unwrap_or(Ok(()))
