@@ -27,6 +27,8 @@ const SILENCE_FOR_EACH_LOG: Duration = Duration::from_micros(100);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// After so many rounds, each replica checks what it says.
 const CHECK_ROUNDS: u64 = 20;
+/// A replica that has missed more checks in a row is stuck with its thread, and the pings stop vouching for it.
+const MISSED_CHECKS_MAX: u32 = 4;
 const UNANSWERED_MAX: usize = 40;
 
 /// A node, and the term in which it leads.
@@ -37,10 +39,15 @@ pub struct Pings(Mutex<Tables>, Arc<Busy>);
 
 #[derive(Default)]
 struct Tables {
-    /// Whom each replica here follows, and what wakes its timer.
-    own: BTreeMap<u64, (Option<Leader>, Waker)>,
+    own: BTreeMap<u64, LocalReplica>,
     version: u64,
     peers: BTreeMap<u64, Peer>,
+}
+
+struct LocalReplica {
+    follows: Option<Leader>,
+    timer: Waker,
+    missed_checks: u32,
 }
 
 #[derive(Default)]
@@ -113,7 +120,7 @@ impl Tables {
         let has_table =
             self.peers.get(&to).and_then(|peer| peer.knows).is_some_and(|known| known != self.version);
         ping.put_u8(has_table.into());
-        for (group, (leader, _)) in self.own.iter().take_while(|_| has_table) {
+        for (group, LocalReplica { follows: leader, .. }) in self.own.iter().take_while(|_| has_table) {
             ping.extend(
                 leader.iter().flat_map(|(node, term)| [*group, *node, *term]).flat_map(u64::to_le_bytes),
             );
@@ -170,11 +177,17 @@ impl Pings {
     }
 
     fn end_round(&self, checks: bool) {
-        let Tables { own, peers, .. } = &mut *lock(&self.0);
+        let Tables { own, peers, version } = &mut *lock(&self.0);
+        for replica in own.values_mut().take_while(|_| checks) {
+            replica.missed_checks = replica.missed_checks.saturating_add(1);
+            if replica.missed_checks > MISSED_CHECKS_MAX && replica.follows.take().is_some() {
+                *version = version.wrapping_add(1);
+            }
+        }
         let (mut wakes, pause) = (checks, self.busy().note_round());
         peers.values_mut().for_each(|peer| peer.expect_pause(pause));
         peers.values_mut().for_each(|peer| wakes |= peer.age(own.len()));
-        own.values().take_while(|_| wakes).for_each(|(_, timer)| timer.wake_by_ref());
+        own.values().take_while(|_| wakes).for_each(|replica| replica.timer.wake_by_ref());
     }
 
     /// Takes the notice of a node whose pings are held up.
@@ -195,7 +208,7 @@ impl Pings {
         peer.note(0);
         if version != peer.version {
             let (mut before, now) = (std::mem::take(&mut peer.table), Instant::now());
-            let wake = |group: &u64| own.get(group).map_or((), |(_, timer)| timer.wake_by_ref());
+            let wake = |group: &u64| own.get(group).map_or((), |replica| replica.timer.wake_by_ref());
             while !ping.is_empty() {
                 let (group, leader) = (ping.get_u64_le(), (ping.get_u64_le(), ping.get_u64_le()));
                 let same = before.remove(&group).filter(|(known, _)| *known == leader);
@@ -213,7 +226,8 @@ impl Pings {
     /// Says whom a replica follows, if it does. Its timer is woken when others say something new of the log.
     pub(crate) fn tell(&self, group: u64, follows: Option<Leader>, timer: &Waker) {
         let mut tables = lock(&self.0);
-        if tables.own.insert(group, (follows, timer.clone())).and_then(|(before, _)| before) != follows {
+        let replica = LocalReplica { follows, timer: timer.clone(), missed_checks: 0 };
+        if tables.own.insert(group, replica).and_then(|before| before.follows) != follows {
             tables.version = tables.version.wrapping_add(1);
         }
     }
@@ -221,7 +235,7 @@ impl Pings {
     /// Ends what [`Pings::tell`] began for this timer.
     pub(crate) fn withdraw(&self, group: u64, timer: &Waker) {
         let mut tables = lock(&self.0);
-        if tables.own.get(&group).is_some_and(|(_, known)| known.data() == timer.data()) {
+        if tables.own.get(&group).is_some_and(|known| known.timer.data() == timer.data()) {
             tables.own.remove(&group);
             tables.version = tables.version.wrapping_add(1);
         }
@@ -278,6 +292,17 @@ mod tests {
         }
         one.withdraw(7, &timer);
         assert_eq!(exchange(&one, &lives[1]), (17, None));
+    }
+
+    #[test]
+    fn pings_do_not_vouch_for_a_replica_whose_thread_is_stuck() {
+        let (one, two, leader) = (Pings::default(), Pings::default(), Some((1, 5)));
+        let heard = || [(); 2].map(|()| exchange(&one, &two))[1].1;
+        for (missed, expected) in [(MISSED_CHECKS_MAX, leader), (MISSED_CHECKS_MAX + 1, None), (0, leader)] {
+            one.tell(7, leader, Waker::noop());
+            (0..missed).for_each(|_| one.end_round(true));
+            assert_eq!(heard(), expected, "{missed}");
+        }
     }
 
     #[test]
