@@ -51,6 +51,11 @@ fn one_of_each(scratch: &Scratch) -> Vec<(&'static str, PathBuf)> {
     make_store(&path("store")).close().unwrap();
     make_raft_log(&path("raft")).stop().unwrap();
     make_node(&path("node"));
+    // A node has these only at times.
+    fs::create_dir_all(path("node/objects")).unwrap();
+    for empty in ["node/objects/.seekfs-lock", "node/journal/images-revoked"] {
+        fs::write(path(empty), "").unwrap();
+    }
     vec![
         ("record_stream", path("records")),
         ("mapped_log", path("mapped")),

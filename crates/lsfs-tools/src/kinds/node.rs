@@ -30,7 +30,14 @@ pub static NODE: Kind = Kind {
     dump,
 };
 
+/// An empty file in the node's own object store.
+const OBJECT_STORE_LOCK: &str = ".seekfs-lock";
+
 fn dump(env: &Env, path: &Path, block: Option<u32>, see: See<'_>) -> lsfs::Result<()> {
+    if path.ends_with(OBJECT_STORE_LOCK) && env.disk.exists(path) {
+        let _is_the_last = see(lsfs::dump::noted("lock", 0, 0, "writers of the object store lock it"));
+        return Ok(());
+    }
     // The engine's dump names the error if the stamp cannot be read.
     let Some(Ok(text)) = path.ends_with(STAMP_FILE).then(|| std::fs::read_to_string(path)) else {
         return super::dump_engine_file(env, path, block, see);

@@ -21,6 +21,7 @@ use crate::codec::{
 };
 use crate::directory::{LIVE_NAME, LOCK_NAME};
 use crate::env::Env;
+use crate::journal::revocation::MARKER_FILE;
 use crate::error::{Error, Result};
 use crate::unreadable;
 use derived::LIVE_PAGE;
@@ -116,6 +117,7 @@ pub fn dump(
     let shown = match name.rsplit('.').next() {
         _ if name == LOCK_NAME => dump.text(&mut see),
         _ if name == LIVE_NAME => dump.live_page(&mut see),
+        _ if name == MARKER_FILE => see(noted("revocation", 0, len, "it revokes all images of its journal")),
         Some("page") => dump.page(&mut see),
         Some("idx") => dump.items(0..len, &INDEX_ENTRY_LAYOUT, true, &mut see),
         Some("stats") => dump.statistics(&mut see),

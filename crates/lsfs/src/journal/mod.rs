@@ -15,7 +15,7 @@ mod parallel;
 mod patch;
 pub(crate) mod planted;
 mod replay;
-mod revocation;
+pub(crate) mod revocation;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

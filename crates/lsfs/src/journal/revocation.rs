@@ -21,7 +21,7 @@ use crate::error::{Error, Result};
 use crate::write_path::group_commit::WritePath;
 use lsfs_io::{ANY_UNIT_BYTES, OpenMode};
 
-const MARKER_FILE: &str = "images-revoked";
+pub(crate) const MARKER_FILE: &str = "images-revoked";
 
 pub(super) fn has_marker(env: &Env, dir: &Path) -> Result<bool> {
     Ok(directory::list(env, dir)?.iter().any(|entry| entry.name == MARKER_FILE))
