@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::handle::OpenLog;
 use crate::log::RaftLog;
 use crate::state::Vote;
-use crate::write_queue::Deferred;
+use crate::write_queue::{Deferred, Turn};
 use crate::writer::Writer;
 
 impl RaftLog {
@@ -30,10 +30,9 @@ impl RaftLog {
         let bytes: usize = entries.iter().map(|entry| entry.command.len() + HEADER_BYTES_MAX).sum();
         // An append without entries is a sync.
         if !entries.is_empty()
-            && let Some(mut turn) = handle.try_turn()?
+            && let Some(mut turn) =
+                handle.try_append_turn(entries.iter().map(|entry| (entry.term, entry.leader)), bytes)?
             && turn.next_index() == first_index
-            && !turn.begins_run(entries.iter().map(|entry| (entry.term, entry.leader)))
-            && handle.shared.entries.has_room(bytes)
         {
             return turn.append_then(&entries, callback).map(|()| None);
         }
@@ -85,6 +84,16 @@ impl RaftLog {
 }
 
 impl OpenLog {
+    /// The turn, if entries of these terms and leaders can be appended without waiting for the disk: for another write, for a new
+    /// term, which is saved first, or for room in the buffer and the segment.
+    pub(crate) fn try_append_turn(
+        &self,
+        ids: impl Iterator<Item = (u64, u64)>,
+        bytes: usize,
+    ) -> Result<Option<Turn<'_, Writer>>> {
+        Ok(self.try_turn()?.filter(|turn| !turn.begins_run(ids) && self.shared.entries.has_room(bytes)))
+    }
+
     /// Queues a write, which fails if the log has stopped before its turn.
     pub(crate) fn queue_write(
         &self,

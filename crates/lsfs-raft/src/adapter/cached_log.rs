@@ -109,12 +109,9 @@ impl<E: Clone + Send + 'static> CachedLog<E> {
             }
             callback(outcome);
         };
-        // The executor may have other logs and connections, so nothing waits for the disk here: no append without entries, which
-        // is a sync, no new term, which is written first, no full buffer or segment, and nobody else's write.
+        // The executor may have other logs and connections, so nothing waits for the disk here. An append without entries is a sync.
         if let Some(first_index) = first_index
-            && let Some(mut turn) = self.handle.try_turn()?
-            && !turn.begins_run(encoded.ids())
-            && self.handle.shared().entries.has_room(encoded.payload_bytes())
+            && let Some(mut turn) = self.handle.try_append_turn(encoded.ids(), encoded.payload_bytes())?
         {
             turn.append_encoded(&encoded, done)?;
             self.reader.cache.push(first_index, recent);

@@ -21,8 +21,8 @@ use crate::codec::{
 };
 use crate::directory::{LIVE_NAME, LOCK_NAME};
 use crate::env::Env;
-use crate::journal::revocation::MARKER_FILE;
 use crate::error::{Error, Result};
+use crate::journal::revocation::MARKER_FILE;
 use crate::unreadable;
 use derived::LIVE_PAGE;
 use lsfs_io::{ANY_UNIT_BYTES, AlignedBuf, File, OpenMode};
