@@ -69,6 +69,9 @@ impl Slots {
 
     /// Empties the slots that the state does not name.
     pub(crate) fn clear_unnamed(self: &Arc<Self>, state: &State) {
+        if !self.env.disk.exists(&self.dir) {
+            return;
+        }
         let is_named = |slot: u32| state.slots().any(|named| named == slot);
         (0..SLOTS_LOOKED_AT).filter(|&slot| !is_named(slot)).for_each(|slot| self.clear_unused(slot));
     }

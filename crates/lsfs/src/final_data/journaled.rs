@@ -52,7 +52,7 @@ impl StatePair {
         let Some(files) = journal.create(&Vec::from_iter(pair.into_iter().chain(segment)))? else {
             return Ok(None);
         };
-        (self.are_names_durable, self.has_headers) = (true, true);
+        (self.are_names_durable, self.is_prepared) = (true, true);
         Ok(files.into_iter().nth(2))
     }
 
@@ -64,8 +64,9 @@ impl StatePair {
             && bytes.len() <= self.options.state_limit_bytes as usize;
         let Some(journal) = self.working_journal().filter(|_| fits) else { return self.set(bytes) };
         self.create_journaled(None)?;
-        let Some(files) = self.open_if_prepared() else { return self.set(bytes) };
-        self.files = files.map(Some);
+        let Some(file) = self.open_next_if_prepared() else { return self.set(bytes) };
+        self.is_prepared = true;
+        self.files[self.next_holder()] = Some(file);
         let version = self.state.as_ref().map_or(0, |state| state.version).saturating_add(1);
         let written = self.switch(version, bytes, |file, image| journal.write(file, file_bytes, image));
         (self.files, self.current) = ([None, None], None);
@@ -74,13 +75,18 @@ impl StatePair {
         Ok(version)
     }
 
-    /// Both files, through the page cache, if they have their headers and their length.
-    fn open_if_prepared(&self) -> Option<[Arc<dyn File>; 2]> {
+    /// The file for the next state, through the page cache, if both have their headers and their length.
+    fn open_next_if_prepared(&self) -> Option<Arc<dyn File>> {
         let open = |at: usize| {
             let file =
                 self.env.disk.open_cached(&self.paths[at], OpenMode::Write, self.options.block_bytes).ok()?;
             (file.len().ok()? >= self.limit_bytes()).then_some(file)
         };
-        if self.state.is_some() || self.has_headers { Some([open(0)?, open(1)?]) } else { None }
+        let next = self.next_holder();
+        let has_other = match self.is_prepared {
+            true => self.env.disk.exists(&self.paths[1 - next]),
+            false => self.state.is_some() && open(1 - next).is_some(),
+        };
+        if has_other { open(next) } else { None }
     }
 }

@@ -88,12 +88,12 @@ impl Opening {
     pub(crate) async fn open<S: State + Default>(&self) -> Result<Opened<S>, GroupError> {
         let Replication { group, peers, local_groups, .. } = &self.replication;
         let order = local_groups.take_order(*group);
-        let read = self.on_disk(move |this| this.read::<S>(order.is_some())).await;
-        if read.as_ref().is_err_and(GroupError::is_damage) {
-            local_groups.note_waiting(*group, self.unreadable());
-        }
-        let opened = read?;
         let compared = self.on_disk(move |this| {
+            let read = this.read::<S>(order.is_some());
+            if read.as_ref().is_err_and(GroupError::is_damage) {
+                this.replication.local_groups.note_waiting(this.replication.group, this.unreadable());
+            }
+            let opened = read?;
             if order.is_none() && !this.replication.has_others {
                 this.wait_if_unreadable(&opened)?;
             }
@@ -110,6 +110,9 @@ impl Opening {
         // Later commands may mean something else without those that are lost.
         let can_do_without = !S::NEEDS_ALL || opened.lost_until()? <= opened.applied.next_index();
         let is_whole = restored.is_ok() && self.promise.get().is_kept();
+        if is_whole && order.is_none() && !lacks_end {
+            return Ok(opened);
+        }
         self.on_disk(move |this| match restored {
             _ if order.is_some() || is_only && can_do_without && !is_whole => this.go_on(opened, order),
             Ok(_) if lacks_end => Ok(this.compare(opened, false)?.0),
