@@ -60,6 +60,8 @@ struct Target {
     has_lacked: bool,
     /// The blocks that the disk cannot read, as far as the journal has their bytes.
     rebuilt: BTreeMap<u32, Vec<u8>>,
+    /// The block of the last patch, if it had only one. Small patches change the same block many times.
+    patched: Option<(u32, AlignedBuf)>,
 }
 
 impl Target {
@@ -145,7 +147,11 @@ impl Replay<'_> {
             }
             let patch = Patch::decode(payload).filter(|_| type_code == PATCH)?;
             if is_wanted(patch.name) {
-                backlogs.entry(patch.name.to_string()).or_default().records.push((index, payload.to_vec()));
+                let backlog = match backlogs.get_mut(patch.name) {
+                    Some(backlog) => backlog,
+                    None => backlogs.entry(patch.name.to_string()).or_default(),
+                };
+                backlog.records.push((index, payload.to_vec()));
                 bytes += payload.len();
             }
             if bytes >= BACKLOG_BYTES_MAX {
@@ -237,7 +243,14 @@ impl Replay<'_> {
             let file =
                 self.env.disk.open_cached(&path, self.mode, header.block_bytes as usize).map_err(failed)?;
             let first_epoch = manifest.epoch.saturating_add(manifest.closed.into());
-            let target = Target { file, header, first_epoch, has_lacked: false, rebuilt: BTreeMap::new() };
+            let target = Target {
+                file,
+                header,
+                first_epoch,
+                has_lacked: false,
+                rebuilt: BTreeMap::new(),
+                patched: None,
+            };
             Ok(Some(target).filter(|_| header.segment_id == active.segment_id))
         };
         match open() {
@@ -259,10 +272,13 @@ impl Replay<'_> {
         {
             return Ok(());
         }
-        let mut images = target.read(first, patch.blocks.len())?;
+        let block_bytes = header.block_bytes as usize;
+        let mut images = match target.patched.take() {
+            Some((number, images)) if (number, 1) == (first, patch.blocks.len()) => images,
+            _ => target.read(first, patch.blocks.len())?,
+        };
         let found = images.to_vec();
         patch.apply(&mut images, &header).ok_or_else(|| self.foreign(index))?;
-        let block_bytes = header.block_bytes as usize;
         for ((image, found), number) in images.chunks(block_bytes).zip(found.chunks(block_bytes)).zip(first..)
         {
             if unreadable::is_filled(found) || target.rebuilt.contains_key(&number) {
@@ -271,6 +287,7 @@ impl Replay<'_> {
                 self.write(target, number, image)?;
             }
         }
+        target.patched = (patch.blocks.len() == 1).then_some((first, images));
         Ok(())
     }
 
