@@ -163,7 +163,10 @@ impl Core {
         let (mut flushes, mut bytes, mut journaled) = (Vec::with_capacity(called.len()), 0, Ok(()));
         for (name, writer) in &called {
             let Some(flush) = writer.begin_round() else { continue };
-            lock(&self.debts).insert(Arc::clone(name), Debt { writer: Arc::downgrade(writer), last_round });
+            if writer.needs_listing() {
+                lock(&self.debts)
+                    .insert(Arc::clone(name), Debt { writer: Arc::downgrade(writer), last_round });
+            }
             let blocks = flush.batch.bytes();
             patch::encode(record, name, flush.carried_bytes, blocks.chunks(writer.options.block_bytes));
             journaled = journaled.and_then(|()| self.stream.append_buffered(PATCH, record).map(drop));

@@ -37,6 +37,8 @@ pub(super) struct Member {
     name: Arc<str>,
     writer: Weak<StreamWriter>,
     is_dirty: AtomicBool,
+    /// Whether the journal has listed the stream for its write-back since the last sync began.
+    is_listed: AtomicBool,
     /// The first failure of a sync, and the turn to sync. The system reports a lost page only once, to any caller.
     synced: Arc<Mutex<Result<()>>>,
     /// Set if the stream was opened through the journal.
@@ -74,8 +76,8 @@ impl StreamWriter {
         let files = self.manifest().pair.journal.clone();
         let synced =
             files.as_ref().map_or_else(|| Arc::new(Mutex::new(Ok(()))), |files| files.segment_synced());
-        let (writer, is_dirty) = (Arc::downgrade(self), AtomicBool::new(false));
-        self.member.set(Member { journal, name, writer, is_dirty, synced, files }).is_ok()
+        let (writer, (is_dirty, is_listed)) = (Arc::downgrade(self), Default::default());
+        self.member.set(Member { journal, name, writer, is_dirty, is_listed, synced, files }).is_ok()
     }
 
     /// The membership, if the open buffer should go through the journal.
@@ -150,6 +152,11 @@ impl StreamWriter {
         None
     }
 
+    /// Whether the journal must list the stream for the batch of this round. It is listed from then on, until its next sync.
+    pub(crate) fn needs_listing(&self) -> bool {
+        self.member.get().is_some_and(|member| !member.is_listed.swap(true, Ordering::SeqCst))
+    }
+
     /// The second step: acknowledges the batch. If the journal does not have it, its own file is synced first.
     pub(crate) fn acknowledge(&self, flush: Flush, is_journaled: bool) {
         let has_failed = self
@@ -206,6 +213,7 @@ impl StreamWriter {
     /// Syncs the batches that only the journal has made durable. Appends go on meanwhile.
     pub(crate) fn write_back(&self) -> Result<()> {
         let Some(member) = self.member.get() else { return Ok(()) };
+        member.is_listed.store(false, Ordering::SeqCst);
         member.sync_with(|| {
             if !member.is_dirty.swap(false, Ordering::AcqRel) {
                 return Ok(());
