@@ -66,10 +66,16 @@ impl LocalGroups {
     }
 
     /// Forgets all about logs whose files are removed. It can wait for the disk.
+    ///
+    /// `is_gone` runs without a lock. It reads the metadata, whose lock comes before all of these.
     #[doc(hidden)]
     pub fn forget(&self, is_gone: impl Fn(u64) -> bool) {
-        lock(&self.waiting).retain(|number, _| !is_gone(*number));
-        lock(&self.preferred_leaders).retain(|number, _| !is_gone(*number));
+        let mut known = Vec::from_iter(lock(&self.waiting).keys().copied());
+        known.extend(lock(&self.preferred_leaders).keys());
+        for number in known.into_iter().filter(|number| is_gone(*number)) {
+            self.end_waiting(number);
+            self.take_preferred_leader(number);
+        }
         self.ledger.forget(is_gone, |env, group, term| self.losses.drop_remains(env, group, term, true));
     }
 
@@ -200,4 +206,26 @@ pub struct Order {
     /// The offsets before this one were given out, and are not used again.
     pub next_offset: u64,
     pub term: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_lock_is_held_while_the_metadata_says_which_logs_are_gone() {
+        let groups = LocalGroups::default();
+        for number in [1, 2] {
+            groups.note_waiting(number, Standing::default());
+            groups.prefer_leader(number, 7);
+            groups.ledger.promise(number);
+        }
+        groups.forget(|number| {
+            assert!(groups.waiting.try_lock().is_ok() && groups.preferred_leaders.try_lock().is_ok());
+            groups.ledger.ticks();
+            number == 1
+        });
+        assert_eq!(Vec::from_iter(lock(&groups.waiting).keys().copied()), [2]);
+        assert_eq!([1, 2].map(|number| groups.take_preferred_leader(number)), [None, Some(7)]);
+    }
 }
