@@ -336,6 +336,28 @@ async fn a_leader_that_hears_nobody_lets_no_writer_wait() {
     stop_all(nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_that_nobody_answers_is_aborted() {
+    let temporary = tempfile::tempdir().unwrap();
+    let mut nodes = open_all(&Place::in_memory(), temporary.path()).await;
+    write(&nodes, &Bytes::from_static(b"first")).await;
+    let leader = loop {
+        match nodes.iter().position(|node| node.group.leading_term().is_ok()) {
+            Some(leader) => break nodes.remove(leader),
+            None => tokio::time::sleep(Duration::from_millis(5)).await,
+        }
+    };
+    // It must not hear of a later term.
+    leader.listening.abort();
+    stop_all(nodes).await;
+    let consensus = &leader.group.consensus;
+    consensus.step(|replica| replica.transfer_to(replica.node() % 3 + 1)).unwrap();
+    assert!(!consensus.read(|replica| replica.takes_proposals()));
+    let resumed = consensus.wait_for(|replica| replica.transferee().is_none().then_some(()));
+    timeout(PATIENCE, resumed).await.expect("the transfer ends").unwrap();
+    leader.stop().await;
+}
+
 /// Changes a byte of the only file below a directory that has this text.
 fn damage(dir: &Path, text: &[u8]) -> bool {
     std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).any(|path| {
