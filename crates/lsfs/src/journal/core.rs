@@ -206,10 +206,6 @@ impl Core {
         RecordPin(self, index)
     }
 
-    pub(super) fn has_pins(&self) -> bool {
-        !lock(&self.pins).is_empty()
-    }
-
     pub(super) fn add_dirty(&self, name: &Arc<str>, files: &Arc<DirtyFiles>) {
         lock(&self.dirty_files).insert(Arc::clone(name), Arc::clone(files));
     }
@@ -223,6 +219,14 @@ impl Core {
     fn count_held(&self, bytes: u64) {
         let before = self.held_bytes.fetch_add(bytes, Relaxed);
         if before == 0 || (before + 1..=before + bytes).contains(&self.limit_bytes.load(Relaxed)) {
+            self.tasks.get().inspect(|[_, write_backs]| write_backs.wake_by_ref());
+        }
+    }
+
+    /// Makes the write-back due, unless one is under way: that one would call itself again and again.
+    pub(super) fn write_back_soon(&self) {
+        if self.writing_back.try_lock().is_ok() {
+            self.limit_bytes.store(0, Relaxed);
             self.tasks.get().inspect(|[_, write_backs]| write_backs.wake_by_ref());
         }
     }
@@ -278,7 +282,7 @@ impl Core {
             space.drop_spares();
             stream.writer().renew_if_empty()?;
         }
-        self.is_refusing.store(false, Relaxed);
+        self.is_refusing.store(self.revocations.refuses_images(), Relaxed);
         Ok(())
     }
 

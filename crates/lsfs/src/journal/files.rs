@@ -63,6 +63,11 @@ impl JournaledFiles {
         assert!(held.is_empty(), "a directory's files are created before anything is written");
         held.extend_from_slice(images);
         self.core.add_dirty(&self.name, &self.dirty);
+        if self.core.revocations.refuses_images() {
+            // The record may be revoked already. From here on, a revocation of all images waits for these.
+            held.clear();
+            return Ok(None);
+        }
         for (file, image) in files.iter().zip(images) {
             file.write_all_at(&image.blocks(), 0, WriteSync::Later)
                 .map_err(|error| dirty.write_error(image, error))?;

@@ -76,10 +76,11 @@ impl Core {
     pub(super) fn revoke(&self, name: &Arc<str>, end: u64) -> Result<()> {
         let record = image::encode(name, end, &[]);
         // A failed write may have left its record beyond the end.
-        let is_purged = end <= self.stream.first_index() && !self.has_failed();
+        let is_purged = end.min(self.stream.next_index()) <= self.stream.first_index() && !self.has_failed();
         let revoked = match is_purged || self.append_images(&record, record.len() as u64) {
             true => Ok(()),
-            false => self.revoke_all(),
+            // A purge needs no space, and revokes them, too.
+            false => self.revoke_all().inspect_err(|_| self.write_back_soon()),
         };
         let mut pending = lock(&self.revocations.pending);
         let latest = pending.remove(name).unwrap_or(0).max(end);
@@ -105,20 +106,20 @@ impl Core {
         if marker.is_durable {
             return Ok(());
         }
-        let refuse = |reason: &str| Err(Error::io("create", &path, io::Error::other(reason)));
         if marker.is_closed {
-            return refuse("the journal is closed, and still has images");
+            return Err(Error::io(
+                "create",
+                &path,
+                io::Error::other("the journal is closed, and still has images"),
+            ));
         }
         self.revocations.refuses_images.store(true, SeqCst);
-        if self.has_pins() {
-            return refuse("the journal is creating the files of another log; try again");
-        }
         self.write_back_images("", REPLAY_THREADS).into_values().next().map_or(Ok(()), Err)?;
         let disk = &self.env.disk;
         let mode = if disk.exists(&path) { OpenMode::Write } else { OpenMode::CreateNew };
         disk.open(&path, mode, ANY_UNIT_BYTES)
             .and_then(|file| file.sync())
-            .map_err(|error| Error::io("create", &path, error))?;
+            .map_err(|error| Error::write("create", &path, 0, error))?;
         directory::sync_parent(&self.env, &path)?;
         marker.is_durable = true;
         Ok(())

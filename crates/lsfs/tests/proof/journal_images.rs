@@ -438,6 +438,16 @@ fn a_direct_write_is_refused_until_the_images_are_revoked() {
 }
 
 #[test]
+fn open_data_goes_on_without_a_closed_journal() {
+    let disk = SimDisk::new(1);
+    let site = Site::open(&disk, 1, u64::MAX).unwrap();
+    let data = site.state().unwrap();
+    site.journal.close().unwrap();
+    data.set_journaled(&state_of(1)).and_then(|_| data.set(&state_of(2))).unwrap();
+    assert_eq!(recover(&disk.power_fail(CrashStyle::NothingUnsynced, 0), 3), Ok(2));
+}
+
+#[test]
 fn a_failed_journal_brings_no_removed_file_back() {
     let disk = SimDisk::new(1);
     let (site, data) = with_two_states(&disk);
