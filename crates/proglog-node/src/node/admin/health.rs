@@ -46,6 +46,7 @@ impl Admin {
         let working = led.iter().filter(|one| one.partition.group().works());
         let meta = self.meta.group().works().then_some(META_GROUP);
         let stalls = *lock(&self.replicas.stalls);
+        let differing = lock(&self.health.differing).clone();
         Condition {
             works: working
                 .map(|one| group_of(one.place))
@@ -54,7 +55,7 @@ impl Admin {
                 .collect(),
             has_stalled: stalls.are_recent(),
             is_slow: stalls.are_many(),
-            differing: lock(&self.health.differing).clone(),
+            differing,
             losses: self.local_groups.losses.all(),
             findings: self.local_findings(led).into_iter().chain(self.missing_replicas_alarm(led)).collect(),
             is_catching_up: self.is_catching_up(),

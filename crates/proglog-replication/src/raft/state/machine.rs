@@ -241,6 +241,7 @@ impl<S: State> StateMachine for Shared<S> {
         {
             self.upkeep.notify_one();
         }
+        // Readers that wait for progress take the two locks in the other order.
         drop(applied);
         self.advance(entry.id.index + 1);
         Ok(answer)
