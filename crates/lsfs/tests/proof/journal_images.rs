@@ -401,12 +401,13 @@ fn a_full_journal_hides_no_damage_behind_an_older_state() {
     let filler = site.journal.open_final_data(site.env.clone(), "/site/filler", FinalDataOptions::default());
     let filler = filler.unwrap();
     filler.set_journaled(b"first").unwrap();
-    disk.inject(DiskFault::nth(0, "", FaultKind::Enospc).only(OpKind::Create));
-    while disk.faults_fired() == 0 {
+    disk.set_capacity(disk.used_bytes());
+    while site.journal.is_working() {
         filler.set_journaled(&[7; 3000]).unwrap();
     }
     assert!(disk.exists("/site/journal/images-revoked".as_ref()));
     data.set(&state_of(3)).unwrap();
+    disk.set_capacity(1 << 30);
     assert_that_a_lost_header_is_damage(&disk);
 
     // The next write-back empties the journal, which then takes images again.
