@@ -191,8 +191,10 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
     let server = runtime.block_on(start_server(node.clone(), listener, options, network))?;
     args.observers.into_iter().try_for_each(|observer| observer.start(&node, &observers))?;
     let address_file = data_dir.join(ADDRESS_FILE);
-    std::fs::write(&address_file, format!("{}\n", server.address()))
-        .with_context(|| format!("could not write {}", address_file.display()))?;
+    // A node on a full disk must start, so that topics can be deleted.
+    if let Err(error) = std::fs::write(&address_file, format!("{}\n", server.address())) {
+        tracing::warn!(file = %address_file.display(), %error, "the server's address is not noted in its directory");
+    }
     let state = match (was_there, was_running) {
         (false, _) => " (new)".to_string(),
         (true, false) => String::new(),
@@ -252,7 +254,9 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         anyhow::bail!(fault);
     }
     stopped?;
-    std::fs::remove_file(&address_file)
+    Env::default()
+        .disk
+        .remove_if_there(&address_file)
         .with_context(|| format!("could not remove {}", address_file.display()))?;
     if node.has_left() {
         let (id, dir) = (node.identity().id, data_dir.display());
