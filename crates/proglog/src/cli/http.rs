@@ -1,5 +1,6 @@
 //! Calls of a server's HTTP interface.
 
+use std::collections::VecDeque;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ use super::server_arg::ServerArg;
 const ANSWER_TIME: Duration = Duration::from_secs(60);
 /// Who does not take a connection within this time is not there.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
+/// One of several servers that is silent for this long is asked last.
+const PROBE_TIME: Duration = Duration::from_secs(2);
 /// The largest answer.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
@@ -115,7 +118,13 @@ async fn send(
     };
     let request = request.body(Full::new(body)).context("a token is one line of text")?;
     let mut failed = None;
-    for server in servers.server.split(',') {
+    let has_choice = servers.server.contains(',');
+    let mut queue = VecDeque::from_iter(servers.server.split(',').map(|server| (server, has_choice)));
+    while let Some((server, is_probed)) = queue.pop_front() {
+        if is_probed && is_silent(server, security).await {
+            queue.push_back((server, false));
+            continue;
+        }
         let connected = timeout(CONNECT_TIME, security.connect(server)).await;
         match connected.unwrap_or_else(|late| Err(late.into())) {
             Ok(stream) => match send_to(server, stream, request.clone()).await {
@@ -129,6 +138,16 @@ async fn send(
         }
     }
     Err(failed.unwrap_or_else(|| anyhow!("no server is named")))
+}
+
+/// Whether a server neither answers nor refuses. A frozen one still takes connections, and a change that it has received cannot
+/// be sent to another.
+async fn is_silent(server: &str, security: &Security) -> bool {
+    let probe = async {
+        let request = Request::get("/healthz").body(Full::default())?;
+        send_to(server, security.connect(server).await?, request).await
+    };
+    timeout(PROBE_TIME, probe).await.is_err()
 }
 
 /// A server that does not serve now.
