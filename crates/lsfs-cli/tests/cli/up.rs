@@ -405,6 +405,9 @@ fn a_log_that_is_gone_is_damage_and_one_that_is_being_made_is_not() {
         fs::rename(&also_away, &checkpoint).unwrap();
         fs::rename(&away, &part).unwrap();
     }
+    fs::rename(&partition, &away).unwrap();
+    lsfs!("verify", &dir).run().expect(4).prints(&["greetings-1/0", "this replica is missing"]);
+    fs::rename(&away, &partition).unwrap();
     fs::rename(dir.join("meta"), &away).unwrap();
     fs::create_dir(dir.join("meta")).unwrap();
     lsfs!("verify", &dir).run().expect(4).prints(&["meta", "the log has lost"]);
@@ -427,6 +430,7 @@ fn a_log_that_is_gone_is_damage_and_one_that_is_being_made_is_not() {
         }
     }
     lsfs!("verify", &dir).run().expect(3);
+    lsfs!("inspect", &dir).run().expect(4).prints(&["greetings-1/0"]);
     fs::rename(dir.join("meta/state"), &away).unwrap();
     lsfs!("verify", &dir).run().expect(4).prints(&["meta", "the log has lost"]).says(&["greetings-1/0"]);
     fs::rename(&away, dir.join("meta/state")).unwrap();
@@ -789,4 +793,25 @@ fn a_version_of_files_is_read_through_any_node_that_answers() {
     let servers = format!("127.0.0.1:1,{address}");
     let read = lsfs!("seekfs", "cat", "a", "--ns", "docs", "--version", "1", "--server", &servers).run();
     assert_eq!(read.expect(0).text(), "its content");
+}
+
+#[test]
+fn a_command_passes_over_a_frozen_server() {
+    let scratch = Scratch::new();
+    let (_running, address) = up(&scratch.path(""));
+    // The system accepts its connections, and nobody answers.
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let servers = format!("{},{address}", frozen.local_addr().unwrap());
+    lsfs!("topics", "create", "orders", "--server", &servers).run().expect(0).prints(&["orders"]);
+}
+
+#[test]
+fn a_node_starts_and_stops_without_space_for_its_address() {
+    let (_scratch, dir) = Scratch::with_path("node");
+    make_node(&dir);
+    // It cannot be created, whoever runs the test.
+    std::os::unix::fs::symlink("missing/address", dir.join("address")).unwrap();
+    let (running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &dir).spawn());
+    lsfs!("topics", "delete", "greetings", "--server", &address).run().expect(0);
+    stop(running);
 }

@@ -1,5 +1,6 @@
 //! Nodes of `proglog`: a meta log, and the partitions of all topics.
 
+use std::cell::LazyCell;
 use std::fmt;
 use std::fs::{DirEntry, File};
 use std::io::{self, BufReader, ErrorKind, Read};
@@ -7,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
-use proglog_node::node::{Identity, STAMP_FILE, files_of, is_in_use, is_node, short_logs};
-use proglog_replication::raft::CHECKPOINT_DIR;
+use proglog_node::node::{Identity, STAMP_FILE, files_of, is_in_use, is_node, missing_logs, short_logs};
+use proglog_replication::raft::{CHECKPOINT_DIR, promised_ends};
 use serde::Serialize;
 
 use super::{Kind, See, parts, writer_of};
@@ -68,7 +69,11 @@ struct Part {
 
 fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
     let files = files_of(&Env::default(), dir)?;
-    let parts = parts(&files.parts)?.into_iter();
+    let parts = parts(&files.parts)?;
+    let health = match writer_of(dir)? {
+        Some(writer) => Health::Open { pid: writer.pid },
+        None => first_damage(dir, &parts).map_or(Health::Intact, |damage| Health::Damaged { damage }),
+    };
     let (name, cluster_id) =
         files.identity.map(|Identity { name, cluster_id, .. }| (name, cluster_id)).unzip();
     let report = NodeReport {
@@ -76,10 +81,26 @@ fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
         kind: NODE.id,
         name,
         cluster_id,
-        parts: parts.map(|(path, kind)| Part { path: path.to_path_buf(), kind: kind.id }).collect(),
-        health: writer_of(dir)?.map_or(Health::Intact, |writer| Health::Open { pid: writer.pid }),
+        parts: parts
+            .into_iter()
+            .map(|(path, kind)| Part { path: path.to_path_buf(), kind: kind.id })
+            .collect(),
+        health,
     };
     Inspected::of(&report, &report.health)
+}
+
+/// The first part of a stopped node that is damaged by its own inspection. One that only awaits the journal's replay is not.
+fn first_damage(dir: &Path, parts: &[(&Path, &Kind)]) -> Option<Damage> {
+    let behind = LazyCell::new(|| crate::journal::lacking(dir).unwrap_or_default());
+    parts.iter().find_map(|(path, kind)| {
+        let reason = match (kind.inspect)(path) {
+            Ok(inspected) if inspected.is_damaged => format!("see: lsfs inspect {}", path.display()),
+            Err(error) if was_used(path) => format!("{error:#}"),
+            _ => return None,
+        };
+        behind.is_empty().then(|| damage_of(path, reason))
+    })
 }
 
 /// Every part as what it is.
@@ -148,10 +169,18 @@ fn may_have_data(dir: &Path, endings: &[&str]) -> bool {
 }
 
 fn lost_log(dir: &Path) -> Verified {
-    let (path, reason) = (dir.to_path_buf(), "the log has lost its `state` or its `entries`".to_string());
     let mut verified = Verified::new(dir);
-    verified.damage.push(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }));
+    verified.damage.push(damage_of(dir, "the log has lost its `state` or its `entries`"));
     verified
+}
+
+fn damage_of(dir: &Path, reason: impl Into<String>) -> Damage {
+    Damage::from(&lsfs::Corruption {
+        path: dir.to_path_buf(),
+        position: 0,
+        records: None,
+        reason: reason.into(),
+    })
 }
 
 fn verify(dir: &Path) -> anyhow::Result<Verified> {
@@ -174,7 +203,15 @@ fn verify_ends(dir: &Path) -> anyhow::Result<Verified> {
             "the log lacks its last {count} acknowledged entries; if the node's `journal` was moved, put it back, \
              or else start the node, which heals the log or names the loss"
         );
-        verified.damage.push(Damage::from(&lsfs::Corruption { path, position: 0, records: None, reason }));
+        verified.damage.push(damage_of(&path, reason));
+    }
+    let ends = promised_ends(&env, dir);
+    for (group, log) in missing_logs(&env, dir)? {
+        // Without the directory of its topic, that may have been deleted just before the stop.
+        if ends.get(&group).is_some_and(|end| *end > 0) && dir.join(&log).parent().is_some_and(Path::exists) {
+            let reason = "the directory of this replica is missing; put it back, or else start the node, which heals the log or names the loss";
+            verified.damage.push(damage_of(&dir.join(log), reason));
+        }
     }
     Ok(verified)
 }
