@@ -411,7 +411,8 @@ fn read_all(log: &RaftLog) -> Result<Model> {
 
 /// Whether an error means that the log is stopped until it is opened again.
 pub(crate) fn is_stopped(log: &RaftLog) -> bool {
-    log.sync().is_err()
+    // While a journal cannot revoke its images, a sync is refused and the log goes on.
+    log.sync().is_err() && (log.failure().is_some() || !super::IS_JOURNALED.get())
 }
 
 /// Calls that write, all of which must be refused by a log that was stopped by a failure.
