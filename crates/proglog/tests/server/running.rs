@@ -1,7 +1,9 @@
 //! A server in this process, on a free port.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use lsfs::Env;
@@ -17,6 +19,14 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Nothing in these tests takes longer, unless it hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A loopback address that nothing else listens on. A port of 127.0.0.1 goes to another test as soon as it is closed, so a node
+/// could not come back at it.
+fn own_host() -> Ipv4Addr {
+    static HOSTS: AtomicU16 = AtomicU16::new(1);
+    let [high, low] = HOSTS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    Ipv4Addr::new(127, 128 | std::process::id() as u8 & 63, high, low)
+}
 
 pub(crate) struct Running {
     pub(crate) node: Arc<Node>,
@@ -41,7 +51,7 @@ impl Running {
 
     /// A node of a cluster. It asks these to take it in, or begins a new cluster if there are none.
     pub(crate) async fn join(dir: &Path, name: &str, join: &[&str]) -> Running {
-        Running::join_at("127.0.0.1:0", dir, name, join).await.unwrap()
+        Running::join_at(&format!("{}:0", own_host()), dir, name, join).await.unwrap()
     }
 
     /// The same, where other nodes reach it at this address.
