@@ -234,7 +234,8 @@ fn lowest(mask: u8, count: u32) -> u8 {
 impl Medium {
     /// Number of changes that a power failure now could lose.
     pub(super) fn unsynced(&self) -> usize {
-        self.pending_names.len() + self.inodes.values().map(|inode| inode.pending.len()).sum::<usize>()
+        let in_files: usize = self.inodes.values().map(|inode| inode.pending.len()).sum();
+        self.pending_names.len() + self.pending_dirs.len() + in_files
     }
 
     /// The medium after a power failure during operation `number`. If `effect` is `None`, the operation had not changed
@@ -255,6 +256,7 @@ impl Medium {
         let mut changes: Vec<u64> = Vec::new();
         if matches!(style, CrashStyle::PrefixOfUnsynced | CrashStyle::SuffixOnly) {
             changes.extend(self.pending_names.iter().map(|(number, _)| *number));
+            changes.extend(self.pending_dirs.iter().map(|(number, _)| *number));
             changes.extend(self.inodes.values().flat_map(|inode| &inode.pending).map(|(number, _)| *number));
             changes.extend((unfinished.is_some() || unfinished_name.is_some()).then_some(number));
         }
@@ -270,6 +272,11 @@ impl Medium {
             {
                 new_pages.push((*inode, Arc::clone(page)));
             }
+        }
+        let mut dirs = Arc::clone(&self.dirs);
+        for (_, lost) in self.pending_dirs.iter().filter(|(number, _)| !fate.survives(*number)) {
+            Arc::<BTreeSet<_>>::make_mut(&mut dirs).retain(|dir| !dir.starts_with(lost));
+            Arc::make_mut(&mut names).retain(|path, _| !path.starts_with(lost));
         }
         let mut found: Vec<InodeId> = names.values().copied().collect();
         found.sort_unstable();
@@ -287,7 +294,6 @@ impl Medium {
             (id, Inode { durable, pending: Vec::new(), page })
         };
         let inodes = found.into_iter().map(&mut survivor).collect();
-        let mut dirs = Arc::clone(&self.dirs);
         if let Some(Effect::CreateDirs { dirs: missing }) = effect {
             let made = match style {
                 CrashStyle::NothingUnsynced => 0,
@@ -296,6 +302,6 @@ impl Medium {
             };
             Arc::<BTreeSet<_>>::make_mut(&mut dirs).extend(missing[..made].iter().cloned());
         }
-        Medium { inodes, names, pending_names: Vec::new(), dirs }
+        Medium { inodes, names, pending_names: Vec::new(), dirs, pending_dirs: Vec::new() }
     }
 }

@@ -20,8 +20,9 @@ pub(super) struct Medium {
     /// The durable names.
     pub(super) names: Arc<Names>,
     pub(super) pending_names: Vec<(u64, NameOp)>,
-    /// Directories are durable as soon as they exist. See `Disk::create_dir_all`.
     pub(super) dirs: Arc<BTreeSet<Arc<Path>>>,
+    /// Those of `dirs` that are not durable, each with the number of its operation.
+    pub(super) pending_dirs: Vec<(u64, Arc<Path>)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -94,6 +95,9 @@ pub(super) enum Effect {
     CreateDirs {
         dirs: Vec<Arc<Path>>,
     },
+    CreateDirUnsynced {
+        dir: Arc<Path>,
+    },
     /// An empty directory.
     RemoveDir {
         dir: Arc<Path>,
@@ -118,8 +122,13 @@ impl Medium {
             }
             Effect::SyncDir { dir } => self.sync_dir(dir),
             Effect::CreateDirs { dirs } => Arc::make_mut(&mut self.dirs).extend(dirs.iter().cloned()),
+            Effect::CreateDirUnsynced { dir } => {
+                Arc::make_mut(&mut self.dirs).insert(Arc::clone(dir));
+                self.pending_dirs.push((number, Arc::clone(dir)));
+            }
             Effect::RemoveDir { dir } => {
                 Arc::make_mut(&mut self.dirs).remove(dir);
+                self.pending_dirs.retain(|(_, pending)| pending != dir);
             }
             Effect::Write { inode: id, .. }
             | Effect::Sync { inode: id }
@@ -181,6 +190,7 @@ impl Medium {
     }
 
     fn sync_dir(&mut self, dir: &Path) {
+        self.pending_dirs.retain(|(_, pending)| pending.parent() != Some(dir));
         if self.pending_names.is_empty() {
             return;
         }

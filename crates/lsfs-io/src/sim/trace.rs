@@ -169,6 +169,7 @@ impl fmt::Display for Event {
             | Effect::Sync { .. }
             | Effect::SyncDir { .. }
             | Effect::CreateDirs { .. }
+            | Effect::CreateDirUnsynced { .. }
             | Effect::RemoveDir { .. } => Ok(()),
         }
     }
