@@ -58,21 +58,22 @@ impl Histogram {
     }
 
     pub(crate) fn summary(&self) -> Latencies {
-        let count_of = |bucket: usize| {
-            let group = self.groups[bucket / GROUP_BUCKETS].get();
-            group.map_or(0, |group| group[bucket % GROUP_BUCKETS].load(Ordering::Relaxed))
-        };
-        let counts: Vec<u64> = (0..BUCKETS).map(count_of).collect();
-        let count: u64 = counts.iter().sum();
+        let groups = self.groups.iter().zip((0..).step_by(GROUP_BUCKETS));
+        let buckets = groups.filter_map(|(group, first)| Some((first..).zip(group.get()?.iter()))).flatten();
+        let counts: Vec<(usize, u64)> = buckets
+            .map(|(bucket, count)| (bucket, count.load(Ordering::Relaxed)))
+            .filter(|(_, count)| *count > 0)
+            .collect();
+        let count: u64 = counts.iter().map(|(_, count)| count).sum();
         let max_ns = self.max_ns.load(Ordering::Relaxed);
         let at = |per_mille: u64| {
             let rank = (count * per_mille).div_ceil(1000).max(1);
             let mut seen = 0;
-            let bucket = counts.iter().position(|bucket| {
-                seen += bucket;
+            let found = counts.iter().find(|(_, count)| {
+                seen += count;
                 seen >= rank
             });
-            Duration::from_nanos(bucket.map_or(0, upper_bound).min(max_ns))
+            Duration::from_nanos(found.map_or(0, |(bucket, _)| upper_bound(*bucket)).min(max_ns))
         };
         Latencies { count, p50: at(500), p99: at(990), p999: at(999), max: Duration::from_nanos(max_ns) }
     }
