@@ -21,13 +21,20 @@ fn without_journal(disk: &SimDisk) -> SimDisk {
 }
 
 #[test]
-fn a_log_whose_creation_is_lost_with_the_journal_does_not_pass_for_a_new_one() {
-    for seed in 1..=10 {
-        let disk = SimDisk::new(seed);
-        let log = open(&disk, seed).unwrap();
-        log.append(&NewEntry::command(1, 1, b"members")).unwrap();
-        assert!(open(&without_journal(&disk), 99).unwrap_err().is_corruption(), "seed {seed}");
+fn a_new_log_syncs_only_its_own_directory() {
+    let disk = SimDisk::new(1);
+    let env = journaled_env(&disk, 5).unwrap();
+    let log = RaftLog::open_in(env.clone(), "/raft", small_options(1)).unwrap();
+    let (done, acknowledged) = mpsc::channel();
+    log.append_then(&[NewEntry::command(1, 1, b"members")], move |outcome| done.send(outcome).unwrap())
+        .unwrap();
+    while acknowledged.try_recv().map(Result::unwrap).is_err() {
+        env.runtime.run_instead_of_waiting();
     }
+    let lost = without_journal(&disk);
+    assert_eq!(lost.list_dirs("/raft".as_ref()).unwrap(), [""; 0]);
+    let log = open(&disk.power_fail(CrashStyle::NothingUnsynced, 0), 2).unwrap();
+    assert_eq!(log.read(1).unwrap().command, b"members");
 }
 
 #[test]

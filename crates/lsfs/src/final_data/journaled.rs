@@ -19,6 +19,9 @@ impl StatePair {
             journal.is_none() || self.env.disk.is_lean(),
             "an image needs each state at the start of a file"
         );
+        if let (Some(journal), None) = (&journal, &self.state) {
+            journal.note_new_directory();
+        }
         StatePair { journal, ..self }
     }
 
@@ -52,6 +55,7 @@ impl StatePair {
         let Some(files) = journal.create(&Vec::from_iter(pair.into_iter().chain(segment)))? else {
             return Ok(None);
         };
+        // Each direct write settles first, which syncs the names.
         (self.are_names_durable, self.is_prepared) = (true, true);
         Ok(files.into_iter().nth(2))
     }

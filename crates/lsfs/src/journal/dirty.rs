@@ -11,12 +11,11 @@ use super::core::lock;
 use super::image::FileImage;
 use super::planted::JournalBug;
 use crate::codec::{FileHeader, FileKind};
-use crate::directory;
 use crate::env::Env;
 use crate::error::{Error, Result};
 use crate::final_data::read_state;
 use crate::unreadable;
-use lsfs_io::{AlignedBuf, File, OpenMode, WriteSync};
+use lsfs_io::{AlignedBuf, File, OpenMode, WriteSync, parent_of};
 
 #[derive(Debug)]
 pub(super) struct DirtyFiles {
@@ -28,12 +27,14 @@ pub(super) struct DirtyFiles {
     pub(super) segment_synced: Arc<Mutex<Result<()>>>,
     /// Whether the images are from before a crash. Otherwise a missing file was removed on purpose.
     is_replayed: bool,
+    /// Whether the names of the files, and that of the directory, may not be durable. The lock is held while they are synced.
+    has_new_names: Mutex<bool>,
 }
 
 /// Why files still depend on their images.
 #[derive(Debug)]
 pub(crate) enum WriteBackError {
-    /// A file could not be opened, or its images not revoked. Nothing has happened to it.
+    /// A file could not be opened, its name not synced, or its images not revoked. Its bytes are as they were.
     Untouched(Error),
     /// A read, a write or a sync has failed.
     Io(Error),
@@ -63,7 +64,18 @@ fn is_missing(error: &io::Error) -> bool {
 impl DirtyFiles {
     pub(super) fn new(env: &Env, dir: PathBuf, replayed: Vec<FileImage>) -> DirtyFiles {
         let (is_replayed, segment_synced) = (!replayed.is_empty(), Arc::new(Mutex::new(Ok(()))));
-        DirtyFiles { env: env.clone(), dir, images: Mutex::new(replayed), segment_synced, is_replayed }
+        let (images, has_new_names) = (Mutex::new(replayed), Mutex::new(false));
+        DirtyFiles { env: env.clone(), dir, images, segment_synced, is_replayed, has_new_names }
+    }
+
+    /// Has the next write-back sync the directory and its parent.
+    pub(super) fn note_new_names(&self) {
+        *lock(&self.has_new_names) = true;
+    }
+
+    /// Whether a crash has come before the first write-back, and so may have taken the directory. Its parent was durable.
+    fn may_lack_dir(&self) -> bool {
+        self.is_replayed && *lock(&self.has_new_names) && self.env.disk.exists(&parent_of(&self.dir))
     }
 
     pub(super) fn open(&self, image: &FileImage, mode: OpenMode) -> io::Result<Arc<dyn File>> {
@@ -81,7 +93,9 @@ impl DirtyFiles {
                 matches!(compare(&*file, image), Ok(Contents::Stale))
                     || file.len().is_ok_and(|len| len < image.file_bytes.into())
             }
-            Err(error) => is_missing(&error) && self.env.disk.list(&self.dir).is_ok(),
+            Err(error) => {
+                is_missing(&error) && (self.may_lack_dir() || self.env.disk.list(&self.dir).is_ok())
+            }
         };
         let images = lock(&self.images);
         let reads_as_new = || {
@@ -94,29 +108,43 @@ impl DirtyFiles {
     /// Makes the images durable in their files, and then calls `clean` before anybody adds another.
     pub(super) fn write_back(&self, clean: impl FnOnce()) -> Result<(), WriteBackError> {
         let mut images = lock(&self.images);
+        if self.may_lack_dir() {
+            let created = self.env.disk.create_dir_unsynced(&self.dir);
+            created.map_err(|error| {
+                WriteBackError::Untouched(Error::write("create directory", &self.dir, 4096, error))
+            })?;
+        }
         for image in images.iter() {
-            let (mut opened, mut is_created) = (self.open(image, OpenMode::Write), false);
+            let mut opened = self.open(image, OpenMode::Write);
             if self.is_replayed && opened.as_ref().is_err_and(is_missing) {
-                // A file system without a journal of its own can lose a file that was never synced, in spite of its synced name.
-                (opened, is_created) = (self.open(image, OpenMode::CreateNew), true);
+                // A file system without a journal of its own can also lose an unsynced file whose name was synced.
+                opened = self.open(image, OpenMode::CreateNew).inspect(|_| self.note_new_names());
             }
             let file = match opened {
-                // Directories are durable before their files, so this one was removed.
+                // It was removed.
                 Err(error) if is_missing(&error) => continue,
                 opened => opened.map_err(|error| {
                     WriteBackError::Untouched(Error::io("open", &self.dir.join(&image.file_name), error))
                 })?,
             };
-            if is_created {
-                // Removed after a failure, so that the next attempt syncs its name again.
-                directory::sync_parent(&self.env, file.path())
-                    .inspect_err(|_| drop(self.env.disk.remove(file.path())))
-                    .map_err(WriteBackError::Io)?;
-            }
             self.restore(&*file, image).map_err(WriteBackError::Io)?;
         }
+        self.sync_new_names().map_err(WriteBackError::Untouched)?;
         *images = Vec::new();
         clean();
+        Ok(())
+    }
+
+    pub(super) fn sync_new_names(&self) -> Result<()> {
+        let mut has_new_names = lock(&self.has_new_names);
+        if *has_new_names && !JournalBug::LeavesNamesUnsynced.is_planted() {
+            for dir in [&self.dir, &parent_of(&self.dir)] {
+                if let Some(error) = self.env.disk.sync_dir(dir).err().filter(|error| !is_missing(error)) {
+                    return Err(Error::io("sync directory", dir, error));
+                }
+            }
+        }
+        *has_new_names = false;
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use super::core::{Core, lock};
 use super::dirty::{DirtyFiles, WriteBackError};
-use super::image::{self, FileImage};
+use super::image::{self, CREATION, FileImage};
 use super::planted::JournalBug;
 use crate::error::{Error, Result};
 use crate::stream::writer::Committer;
@@ -39,6 +39,16 @@ impl JournaledFiles {
         Arc::clone(&self.dirty.segment_synced)
     }
 
+    /// Notes that the directory has no state yet, and so may not be durable. It is synced before the first direct write.
+    pub(crate) fn note_new_directory(&self) {
+        self.dirty.note_new_names();
+    }
+
+    /// Comes before a segment is synced: a replay would bring a lost one back without the blocks that have bypassed the journal.
+    pub(crate) fn sync_new_names(&self) -> Result<()> {
+        self.dirty.sync_new_names()
+    }
+
     /// Creates blank files durably. `None` if the journal has refused them: they then exist, with only zeros.
     ///
     /// The record comes before the headers, because a pair of which a crash has left only one header counts as damaged.
@@ -50,18 +60,14 @@ impl JournaledFiles {
                 .map_err(|error| dirty.write_error(image, error))
         };
         let files = images.iter().map(allocate).collect::<Result<Vec<_>>>()?;
-        dirty
-            .env
-            .disk
-            .sync_dir(&dirty.dir)
-            .map_err(|error| Error::io("sync directory", &dirty.dir, error))?;
         let _pin = self.core.pin();
-        if !JournalBug::CreatesUnrecorded.is_planted() && !self.record(u64::MAX, images) {
+        if !JournalBug::CreatesUnrecorded.is_planted() && !self.record(CREATION, images) {
             return Ok(None);
         }
         let mut held = lock(&dirty.images);
         assert!(held.is_empty(), "a directory's files are created before anything is written");
         held.extend_from_slice(images);
+        dirty.note_new_names();
         self.core.add_dirty(&self.name, &self.dirty);
         if self.core.revocations.refuses_images() {
             // The record may be revoked already. From here on, a revocation of all images waits for these.

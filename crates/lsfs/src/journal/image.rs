@@ -9,6 +9,8 @@ use lsfs_io::{AlignedBuf, SECTOR_BYTES};
 
 /// The type code of these records.
 pub(super) const IMAGES: u64 = 2;
+/// What the record of new files revokes: all earlier images of their directory.
+pub(super) const CREATION: u64 = u64::MAX;
 /// An image is stored in chunks of this size, without those that are all zeros.
 const CHUNK_BYTES: usize = 64;
 /// The longest file that an image may ask for: four of the largest blocks.

@@ -135,7 +135,8 @@ impl Journal {
     }
 
     /// Restores, opens and adds a stream. On a [lean](lsfs_io::Disk::lean) disk, its creation or recovery goes through the journal,
-    /// too, and a new stream begins with a segment of 16 KiB, which grows.
+    /// too, and a new stream begins with a segment of 16 KiB, which grows. After a crash, the replay brings a new stream's
+    /// directory back unless its parent is gone.
     ///
     /// # Errors
     /// As for [`Journal::restore`], [`RecordStream::open`] and [`Journal::add`].

@@ -34,6 +34,8 @@ pub enum JournalBug {
     RestoresUnsynced,
     /// Images still count after their files were written directly.
     RevokesNothing,
+    /// A write-back does not sync the names of new files and directories.
+    LeavesNamesUnsynced,
 }
 
 #[cfg(feature = "testing")]

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::dirty::DirtyFiles;
-use super::image::{FileImage, IMAGES, ImageRecord};
+use super::image::{CREATION, FileImage, IMAGES, ImageRecord};
 use super::parallel::{self, REPLAY_THREADS};
 use super::patch::{PATCH, Patch};
 use super::planted::JournalBug;
@@ -114,11 +114,18 @@ impl Replay<'_> {
             return Ok(BTreeMap::new());
         }
         let mut newest = BTreeMap::<String, BTreeMap<String, (u64, FileImage)>>::new();
+        // The records of creations that are not revoked.
+        let mut created = BTreeMap::<String, u64>::new();
         self.scan(records, read, |index, type_code, payload| {
             if type_code != IMAGES {
                 return (type_code == PATCH).then_some(());
             }
             let ImageRecord { name, revokes_below, images } = ImageRecord::decode(payload)?;
+            if revokes_below == CREATION {
+                created.insert(name.to_string(), index);
+            } else if created.get(name).is_some_and(|index| *index < revokes_below) {
+                created.remove(name);
+            }
             let files = newest.entry(name.to_string()).or_default();
             files.retain(|_, (index, _)| *index >= revokes_below);
             files.extend(images.into_iter().map(|image| (image.file_name.clone(), (index, image))));
@@ -127,7 +134,11 @@ impl Replay<'_> {
         let dirty = newest.into_iter().map(|(name, files)| {
             let (dir, images) =
                 (parent_of(self.dir).join(&name), files.into_values().map(|(_, image)| image));
-            (name, DirtyFiles::new(self.env, dir, images.collect()))
+            let dirty = DirtyFiles::new(self.env, dir, images.collect());
+            if created.contains_key(&name) {
+                dirty.note_new_names();
+            }
+            (name, dirty)
         });
         Ok(dirty.collect())
     }
@@ -170,7 +181,7 @@ impl Replay<'_> {
             let target = self.catch_up(&name, backlog);
             if is_damaged
                 && matches!(target, Ok(None))
-                && self.env.disk.exists(&parent_of(self.dir).join(&name))
+                && self.env.disk.exists(&parent_of(&parent_of(self.dir).join(&name)))
             {
                 tracing::error!(stream = %name, "a stream lacks its manifest or segment, so its records in the damaged journal are lost");
             }

@@ -219,6 +219,7 @@ fn each_planted_bug_of_images_is_found() {
         (CreatesUnrecorded, crash),
         (PurgesUnsynced, crash),
         (RestoresUnsynced, crash),
+        (LeavesNamesUnsynced, crash),
         (IgnoresRefusal, strike),
         (RestoresOverNewer, lose_the_revocation),
         (RevokesNothing, lose_the_newest_state),
@@ -263,13 +264,63 @@ fn only_a_power_failure_leaves_files_behind() {
 }
 
 #[test]
-fn a_replay_restores_missing_files_but_no_removed_directory() {
+fn a_replay_restores_a_new_directory_but_no_removed_one() {
     let disk = after_a_power_failure();
     disk.remove_dir_all(STATE.as_ref()).unwrap();
-    disk.paths().iter().filter(|path| path.starts_with(STREAM)).for_each(|path| disk.remove(path).unwrap());
+    if disk.exists(STREAM.as_ref()) {
+        disk.remove_dir_all(STREAM.as_ref()).unwrap();
+    }
     assert_eq!(behind(&disk), [PathBuf::from(STREAM)]);
     assert_eq!(Site::open(&disk, 3, u64::MAX).unwrap().stream().unwrap().next_index(), 1);
     assert!(!disk.exists(STATE.as_ref()));
+}
+
+#[test]
+fn a_replay_brings_no_removed_parent_back() {
+    let disk = SimDisk::new(1);
+    let site = Site::open(&disk, 1, u64::MAX).unwrap();
+    disk.create_dir_all("/site/log".as_ref()).unwrap();
+    let _open =
+        site.journal.open_stream(site.env.clone(), "/site/log/entries", StreamOptions::default()).unwrap();
+    let disk = disk.restart();
+    disk.remove_dir_all("/site/log".as_ref()).unwrap();
+    assert!(behind(&disk).is_empty());
+    Site::open(&disk, 2, u64::MAX).unwrap();
+    assert!(!disk.exists("/site/log".as_ref()));
+}
+
+#[test]
+fn a_replay_after_a_kill_makes_a_new_directory_durable() {
+    let disk = SimDisk::new(1);
+    let _open = with_two_states(&disk);
+    let disk = disk.restart();
+    Site::open(&disk, 2, u64::MAX).unwrap().journal.close().unwrap();
+    assert_eq!(recover(&disk.power_fail(CrashStyle::NothingUnsynced, 0), 3), Ok(2));
+}
+
+#[test]
+fn a_record_that_bypasses_the_journal_outlives_a_power_failure_in_a_new_stream() {
+    for (bytes, is_blocking, has_failed) in [(1 << 20, false, false), (9, true, false), (9, false, true)] {
+        let disk = SimDisk::new(1);
+        let site = Site::open(&disk, 1, u64::MAX).unwrap();
+        let (stream, record) = (site.stream().unwrap(), vec![7; bytes]);
+        if has_failed {
+            fail_the_journal(&disk);
+        }
+        match is_blocking {
+            true => stream.append(1, &record),
+            false => stream.append_then(1, &record, |_| {}),
+        }
+        .unwrap();
+        while stream.durable_index() == 0 {
+            site.env.runtime.run_instead_of_waiting();
+        }
+        let site = Site::open(&disk.power_fail(CrashStyle::NothingUnsynced, 0), 2, u64::MAX).unwrap();
+        assert!(
+            site.stream().unwrap().read(0).unwrap().payload == record,
+            "{bytes} {is_blocking} {has_failed}"
+        );
+    }
 }
 
 /// Two journaled states, of which the first is in `state.a`.
@@ -357,11 +408,6 @@ fn patches_outlive_the_manifest_of_their_open() {
         repair::plan(&site.env, Path::new(STREAM), RepairMode::Keep).unwrap().apply().unwrap();
         assert_eq!(site.stream().unwrap().read(1).unwrap().payload, b"acknowledged");
     }
-}
-
-#[test]
-fn a_stream_that_has_lost_the_record_of_its_creation_is_damaged() {
-    assert!(without_the_first_image(&SimDisk::new(1)).stream().is_err_and(|error| error.is_corruption()));
 }
 
 /// Fails the next durable write. That is the journal's, since images go into the page cache.

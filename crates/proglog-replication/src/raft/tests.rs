@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use super::group::Group;
+use super::recovery::promise::Trust;
 use super::recovery::rescue::put_members;
 use super::state::machine::{Applied, STOPPED, Shared};
 use super::{GroupError, GroupOptions, LocalGroups, Replication, State, WriteError};
@@ -24,6 +25,8 @@ use crate::cluster::{CATCH_UP_BYTES, Contact, Net, Peers, Tcp, serve};
 
 /// Nothing here takes longer, unless it hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// On 127.0.0.1, any connection could take a port while its node is stopped.
+const HOST: &str = "127.18.0.1";
 
 /// All commands in their order. `cut` says that the log is not needed before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,7 +106,7 @@ impl Place {
     async fn on_this_machine() -> Place {
         let mut listeners = Vec::new();
         for _ in 0..3 {
-            listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
+            listeners.push(TcpListener::bind((HOST, 0)).await.unwrap());
         }
         Place::Tcp(std::array::from_fn(|at| listeners[at].local_addr().unwrap().port()))
     }
@@ -118,7 +121,7 @@ impl Place {
     fn address(&self, node: u64) -> String {
         match self {
             Place::Memory(_) => format!("node {node}"),
-            Place::Tcp(ports) => format!("127.0.0.1:{}", ports[node as usize - 1]),
+            Place::Tcp(ports) => format!("{HOST}:{}", ports[node as usize - 1]),
         }
     }
 
@@ -477,6 +480,31 @@ fn an_entry_that_is_applied_late_does_not_undo_a_stop() {
     assert_eq!(shared.progress.send_replace(STOPPED), 7);
     shared.advance(8);
     assert_eq!(*shared.progress.borrow(), STOPPED);
+}
+
+#[tokio::test]
+async fn an_empty_directory_without_a_promise_may_have_been_a_log() {
+    for (has_dir, trust) in [(false, Trust::Sure), (true, Trust::Unsure)] {
+        let env = Env { disk: Arc::new(SimDisk::new(1)), ..Env::default() };
+        let local_groups = Arc::new(LocalGroups::open(&env, "/node".as_ref()).unwrap());
+        if has_dir {
+            env.disk.create_dir_all("/node/log".as_ref()).unwrap();
+        }
+        let peers = Arc::new(Peers::new(Place::in_memory().net(), "c", 1, 1));
+        let replication = Replication {
+            group: 1,
+            begins_with: vec![1, 2, 3],
+            has_others: true,
+            heartbeat_ms: 50,
+            peers,
+            local_groups,
+        };
+        let options =
+            GroupOptions { env, node_id: 1, stream: StreamOptions::default(), metrics: Arc::default() };
+        let group = Group::<Words>::open("/node/log".as_ref(), options, Some(replication)).await.unwrap();
+        assert_eq!(group.promised().trust, trust);
+        group.stop().await.unwrap();
+    }
 }
 
 #[tokio::test]

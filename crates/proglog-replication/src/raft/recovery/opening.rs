@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lsfs_raft::RaftLog;
+use lsfs_raft::{Appending, RaftLog};
 use proglog_wire::threads::blocking;
 
 use super::broken::{GIVEN_UP, SHORT, meets_damage};
 use super::losses::{Cause, Loss, has_open_hole, holes, offset_before};
 use super::promise::{End, Promise, Promised, Trust};
 use super::repair::{RepairError, do_without_lost, restore, restore_each};
-use super::rescue::{go_on_alone, put_members};
+use super::rescue::{append_members, go_on_alone, put_members};
 use super::standing::Standing;
 use crate::raft::entry::NOBODY;
 use crate::raft::error::GroupError;
@@ -88,18 +88,23 @@ impl Opening {
     pub(crate) async fn open<S: State + Default>(&self) -> Result<Opened<S>, GroupError> {
         let Replication { group, peers, local_groups, .. } = &self.replication;
         let order = local_groups.take_order(*group);
-        let compared = self.on_disk(move |this| {
+        let read = self.on_disk(move |this| {
             let read = this.read::<S>(order.is_some());
             if read.as_ref().is_err_and(GroupError::is_damage) {
                 this.replication.local_groups.note_waiting(this.replication.group, this.unreadable());
             }
-            let opened = read?;
+            let (opened, first_entry) = read?;
             if order.is_none() && !this.replication.has_others {
                 this.wait_if_unreadable(&opened)?;
             }
-            this.compare(opened, order.is_some())
+            Ok::<_, GroupError>((opened, first_entry))
         });
-        let (opened, is_only) = compared.await?;
+        let (opened, first_entry) = read.await?;
+        if let Some(first_entry) = first_entry {
+            // A thread that blocked on it would write it past the journal.
+            first_entry.await?;
+        }
+        let (opened, is_only) = self.on_disk(move |this| this.compare(opened, order.is_some())).await?;
         let lacks_end = opened.lost_end()?.is_some();
         let restored = match order {
             Some(_) => Ok(restore_each(&opened.log, *group, peers).await?),
@@ -160,9 +165,17 @@ impl Opening {
     }
 
     /// Opens the files, with all that verifies of them. The only copy of a log is not repaired unless an operator says so.
-    fn read<S: State + Default>(&self, is_ordered: bool) -> Result<Opened<S>, GroupError> {
+    /// A new log comes with the append of its first entry.
+    fn read<S: State + Default>(
+        &self,
+        is_ordered: bool,
+    ) -> Result<(Opened<S>, Option<Appending>), GroupError> {
         let Opening { dir, options, replication, promise } = self;
         let may_repair = replication.has_others || is_ordered;
+        // Only the directory shows that a log was here if a power failure has taken its promise, and the journal is lost.
+        if !replication.begins_with.is_empty() && promise.get().serial == 0 && !options.env.disk.exists(dir) {
+            promise.change(|promised| promised.trust = Trust::Sure);
+        }
         let mut opened = read_files::<S>(dir, options);
         let damage = opened.as_ref().err().filter(|error| may_repair && error.is_damage());
         let is_damaged = damage.is_some();
@@ -173,7 +186,7 @@ impl Opening {
             opened = read_files::<S>(dir, options);
         }
         let opened = match opened {
-            Err(error) if may_repair && error.is_damage() => return self.begin_anew(&error),
+            Err(error) if may_repair && error.is_damage() => return Ok((self.begin_anew(&error)?, None)),
             opened => opened?,
         };
         let mark = opened.log.broken()?;
@@ -192,21 +205,20 @@ impl Opening {
                 _ => term,
             };
             opened.close()?;
-            return self.replace_log(term, &mark.as_deref().unwrap_or("its beginning is missing"));
+            return Ok((
+                self.replace_log(term, &mark.as_deref().unwrap_or("its beginning is missing"))?,
+                None,
+            ));
         }
         let is_new = opened.log.next_index()? == 0 && !is_damaged && !opened.has_lost_end && mark.is_none();
-        if is_new && !replication.begins_with.is_empty() {
-            // All of them write the same entry, whoever leads first.
-            put_members(&opened.log, 0, replication.begins_with.iter().copied())?;
-            if promise.get().serial == 0 {
-                promise.change(|promised| promised.trust = Trust::Sure);
-            }
-        }
+        // All of them write the same entry, whoever leads first.
+        let begin = || append_members(&opened.log, 0, replication.begins_with.iter().copied());
+        let first_entry = (is_new && !replication.begins_with.is_empty()).then(begin).transpose()?;
         if is_ordered {
             // Damage that nobody has met yet, too.
             opened.log.check()?;
         }
-        Ok(opened)
+        Ok((opened, first_entry))
     }
 
     /// Replaces a closed log that cannot be used by an empty one.

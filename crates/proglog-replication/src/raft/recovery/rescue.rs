@@ -135,7 +135,16 @@ pub(crate) fn put_members(
     term: u64,
     nodes: impl IntoIterator<Item = u64>,
 ) -> lsfs_raft::Result<()> {
+    append_members(log, term, nodes)?.wait().map(drop)
+}
+
+/// As [`put_members`], without waiting for the disk.
+pub(super) fn append_members(
+    log: &RaftLog,
+    term: u64,
+    nodes: impl IntoIterator<Item = u64>,
+) -> lsfs_raft::Result<lsfs_raft::Appending> {
     let command = Configuration::of_voters(nodes).encode();
     let kind = EntryKind::Configuration;
-    log.append(&NewEntry { term, leader: 0, serial: 0, kind, command: &command }).map(drop)
+    log.append_async(&NewEntry { term, leader: 0, serial: 0, kind, command: &command })
 }
