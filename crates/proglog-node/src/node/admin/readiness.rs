@@ -104,9 +104,12 @@ impl Admin {
             self.readiness.rejoined.notified().await;
         }
         let joins = lock(&self.readiness.state).joins;
-        let (mut replicas, mut pause) = (BTreeMap::new(), RETRY_MIN);
+        let (mut replicas, mut pause, mut open) = (BTreeMap::new(), RETRY_MIN, 0);
         while lock(&self.readiness.state).joins == joins {
-            if self.have_caught_up(&mut replicas).await {
+            // Reports are work for every partition of every node, and would delay those that are being opened.
+            let before = std::mem::replace(&mut open, self.replicas.partitions.all().len());
+            let is_starting = open > before && self.replicas.partitions.is_opening();
+            if !is_starting && self.have_caught_up(&mut replicas).await {
                 lock(&self.readiness.state).caught_up_after = Some(joins);
                 self.membership.greets_early.notify_one();
                 return;
