@@ -220,7 +220,7 @@ pub(crate) enum Health {
 /// A [`Corruption`] in the words of the command.
 #[derive(Clone, Debug, Serialize)]
 pub struct Damage {
-    file: PathBuf,
+    pub(crate) file: PathBuf,
     position: u64,
     first_index: Option<u64>,
     next_index: Option<u64>,

@@ -408,6 +408,10 @@ fn a_log_that_is_gone_is_damage_and_one_that_is_being_made_is_not() {
     fs::rename(&partition, &away).unwrap();
     lsfs!("verify", &dir).run().expect(4).prints(&["greetings-1/0", "this replica is missing"]);
     fs::rename(&away, &partition).unwrap();
+    let topic = partition.parent().unwrap();
+    fs::rename(topic, &away).unwrap();
+    lsfs!("verify", &dir).run().expect(4).prints(&["*-1/0", "this replica is missing"]);
+    fs::rename(&away, topic).unwrap();
     fs::rename(dir.join("meta"), &away).unwrap();
     fs::create_dir(dir.join("meta")).unwrap();
     lsfs!("verify", &dir).run().expect(4).prints(&["meta", "the log has lost"]);
@@ -814,4 +818,5 @@ fn a_node_starts_and_stops_without_space_for_its_address() {
     let (running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &dir).spawn());
     lsfs!("topics", "delete", "greetings", "--server", &address).run().expect(0);
     stop(running);
+    lsfs!("verify", &dir).run().expect(0);
 }

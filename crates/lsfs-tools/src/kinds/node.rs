@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
-use proglog_node::node::{Identity, STAMP_FILE, files_of, is_in_use, is_node, missing_logs, short_logs};
-use proglog_replication::raft::{CHECKPOINT_DIR, promised_ends};
+use proglog_node::node::{Identity, STAMP_FILE, files_of, is_in_use, is_node, lost_logs, short_logs};
+use proglog_replication::raft::CHECKPOINT_DIR;
 use serde::Serialize;
 
+use super::raft_log::{RAFT_LOG, inspect_files};
 use super::{Kind, See, parts, writer_of};
 use crate::inspected::Inspected;
 use crate::planned::Planned;
@@ -94,12 +95,13 @@ fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
 fn first_damage(dir: &Path, parts: &[(&Path, &Kind)]) -> Option<Damage> {
     let behind = LazyCell::new(|| crate::journal::lacking(dir).unwrap_or_default());
     parts.iter().find_map(|(path, kind)| {
-        let reason = match (kind.inspect)(path) {
+        let inspected = if kind.id == RAFT_LOG.id { inspect_files(path, None) } else { (kind.inspect)(path) };
+        let reason = match inspected {
             Ok(inspected) if inspected.is_damaged => format!("see: lsfs inspect {}", path.display()),
             Err(error) if was_used(path) => format!("{error:#}"),
             _ => return None,
         };
-        behind.is_empty().then(|| damage_of(path, reason))
+        (!behind.iter().any(|stream| stream.file.starts_with(path))).then(|| damage_of(path, reason))
     })
 }
 
@@ -205,13 +207,9 @@ fn verify_ends(dir: &Path) -> anyhow::Result<Verified> {
         );
         verified.damage.push(damage_of(&path, reason));
     }
-    let ends = promised_ends(&env, dir);
-    for (group, log) in missing_logs(&env, dir)? {
-        // Without the directory of its topic, that may have been deleted just before the stop.
-        if ends.get(&group).is_some_and(|end| *end > 0) && dir.join(&log).parent().is_some_and(Path::exists) {
-            let reason = "the directory of this replica is missing; put it back, or else start the node, which heals the log or names the loss";
-            verified.damage.push(damage_of(&dir.join(log), reason));
-        }
+    for log in lost_logs(&env, dir)? {
+        let reason = "the directory of this replica is missing; put it back, or else start the node, which heals the log or names the loss";
+        verified.damage.push(damage_of(&log, reason));
     }
     Ok(verified)
 }

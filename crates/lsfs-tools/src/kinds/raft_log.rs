@@ -75,6 +75,11 @@ fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
     let behind = crate::journal::lacking(dir).unwrap_or_default().into_iter().next();
     #[cfg(not(feature = "node"))]
     let behind = None::<Damage>;
+    inspect_files(dir, behind)
+}
+
+/// Inspects the log without a look at the journal, which is slow. `behind` says what it lacks of that.
+pub(super) fn inspect_files(dir: &Path, behind: Option<Damage>) -> anyhow::Result<Inspected> {
     let info = lsfs_raft::inspect(&Env::default(), dir).map_err(|error| match &behind {
         Some(damage) => anyhow::Error::from(error).context(damage.reason.clone()),
         None => error.into(),

@@ -67,7 +67,8 @@ pub use membership::Membership;
 pub use membership::identity::Identity;
 pub use offline::backup_cut::{BackupCut, BackupMetadata, NotedEnd};
 pub use offline::files::{
-    NodeFiles, create_closed_dir, files_of, is_in_use, is_node, missing_logs, only_stored, short_logs,
+    NodeFiles, create_closed_dir, files_of, is_in_use, is_node, lost_logs, missing_logs, only_stored,
+    short_logs,
 };
 pub use offline::former_ends::clamp_to_former_ends;
 pub use offline::logs::{open_repaired, open_stopped, replay_journal};
@@ -265,6 +266,8 @@ impl Node {
         let partitions = self.replicas.partitions.stop().await;
         let meta = self.meta.stop().await;
         self.membership.note_contacts().await;
+        // Their directories may still be removed after the last save.
+        tasks::promises::forget_deleted(&self.meta, &self.replicas.local_groups);
         let promises = self.replicas.local_groups.close();
         let identity = self.identity_file.lock().unwrap_or_else(PoisonError::into_inner).take();
         if identity.is_some() {

@@ -15,8 +15,8 @@ use proglog_replication::raft::{
 };
 
 use crate::node::layout::{
-    CONTACTS_DIR, DELETED_FILE, FORMER_ENDS_DIR, HISTORY_DIR, JOURNAL_DIR, META_DIR, META_GROUP, NODE_DIR,
-    OBSERVERS_DIR, TOPICS_DIR, group_of, partition_of, place_of_dir,
+    CONTACTS_DIR, COPIED_FILE, DELETED_FILE, FORMER_ENDS_DIR, HISTORY_DIR, JOURNAL_DIR, META_DIR, META_GROUP,
+    NODE_DIR, OBSERVERS_DIR, TOPICS_DIR, group_of, partition_of, place_of_dir,
 };
 use crate::node::membership::identity::{Identity, expect_new};
 
@@ -106,6 +106,18 @@ pub fn missing_logs(env: &Env, dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>>
         (is_missing && !is_deleted).then_some((group, log))
     };
     Ok(promised_groups(env, dir)?.into_iter().filter_map(missing).collect())
+}
+
+/// Those of the [`missing_logs`] that had committed entries.
+pub fn lost_logs(env: &Env, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let (ends, is_backup) = (promised_ends(env, dir), env.disk.exists(&dir.join(COPIED_FILE)));
+    let lost = |(group, log): (u64, PathBuf)| {
+        let log = dir.join(log);
+        // A topic may be deleted while a backup is made, after its promises were copied.
+        let may_be_deleted = is_backup && !log.parent().is_some_and(|topic| env.disk.exists(topic));
+        (ends.get(&group).is_some_and(|end| *end > 0) && !may_be_deleted).then_some(log)
+    };
+    Ok(missing_logs(env, dir)?.into_iter().filter_map(lost).collect())
 }
 
 /// The logs of a stopped node that look sound but end before what it has acknowledged, and how many entries each lacks.

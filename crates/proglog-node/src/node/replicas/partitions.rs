@@ -5,20 +5,21 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lsfs::io::OpenMode;
-use lsfs::{Env, SpacePolicy, StreamOptions};
+use lsfs::{SpacePolicy, StreamOptions};
 use proglog_partition::partition::Partition;
 use proglog_partition::tier::Tier;
 use proglog_replication::cluster::Peers;
 use proglog_replication::metrics::Metrics;
 use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replication};
-use proglog_wire::threads::{Threads, blocking, lock};
+use proglog_wire::threads::{Threads, lock};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::fault::PartitionFault;
+use super::removal::Removal;
 use super::scrub::mend;
+use super::slot::{Opened, Slot, stop_opened};
 use super::storage::Storage;
 use crate::meta::{Deferred, MetaLog, MetaState, Place, Topic};
 use crate::node::layout::{DELETED_FILE, NODE_DIR, group_of, topic_dir};
@@ -35,20 +36,6 @@ const CACHE_BYTES: usize = 32 << 20;
 const CACHE_SHARE_MAX: usize = 1 << 20;
 /// Partitions share so many signals that one was opened, so that one without a slot takes no memory.
 const SIGNALS: usize = 256;
-
-type Opened = Option<Result<Arc<Partition>, Arc<GroupError>>>;
-
-struct Slot {
-    /// The directory of the topic.
-    topic_dir: PathBuf,
-    opened: watch::Receiver<Opened>,
-}
-
-impl Slot {
-    fn open(&self) -> Option<Arc<Partition>> {
-        self.opened.borrow().as_ref()?.as_ref().ok().cloned()
-    }
-}
 
 /// Partitions that this node need not open, unless it has files of them.
 struct Unassigned {
@@ -131,18 +118,18 @@ impl Partitions {
                 state.topics().filter_map(|topic| self.open_assigned(&mut slots, state, topic, is_present));
             (state.topics().map(|(_, topic)| topic.id).collect(), unassigned.collect())
         });
-        let mut gone = BTreeMap::<PathBuf, Vec<watch::Receiver<Opened>>>::new();
+        let mut gone = BTreeMap::<(u32, PathBuf), Vec<watch::Receiver<Opened>>>::new();
         slots.retain(|(id, _), slot| {
             let is_there = ids.contains(id);
             if !is_there {
-                gone.entry(slot.topic_dir.clone()).or_default().push(slot.opened.clone());
+                gone.entry((*id, slot.topic_dir.clone())).or_default().push(slot.opened.clone());
             }
             is_there
         });
         lock(&self.logged).retain(|(id, _), _| ids.contains(id));
         lock(&self.searched).retain(|id, _| ids.contains(id));
-        for (dir, partitions) in gone {
-            tokio::spawn(remove_topic(self.storage.env.clone(), dir, partitions));
+        for ((id, dir), partitions) in gone {
+            tokio::spawn(self.removal(dir, partitions).remove_topic(id));
         }
         unassigned.into_iter().for_each(|topic| self.open_stored(&mut slots, topic));
         let share = cache_share(slots.len());
@@ -231,6 +218,7 @@ impl Partitions {
         let mut slots = self.slots();
         lock(&self.searched).clear();
         slots.retain(|_, slot| match &*slot.opened.borrow() {
+            _ if slot.is_removed => true,
             Some(Ok(partition)) => !partition.is_stopped(),
             Some(Err(_)) => false,
             None => true,
@@ -239,14 +227,21 @@ impl Partitions {
 
     /// Removes a copy that nobody needs, with its files.
     pub(crate) async fn remove_copy(&self, place: (u32, u32)) {
-        let found = self.slots().get(&place).map(|slot| (slot.topic_dir.clone(), slot.opened.clone()));
+        let found = self.slots().get_mut(&place).map(|slot| {
+            slot.is_removed = true;
+            (slot.topic_dir.clone(), slot.opened.clone())
+        });
         let Some((topic_dir, opened)) = found else { return };
-        remove_files(self.storage.env.clone(), topic_dir.join(place.1.to_string()), vec![opened]).await;
-        if let Some((_, groups)) = self.cluster.clone() {
-            blocking(move || groups.forget(|group| group == group_of(place))).await;
-        }
+        self.removal(topic_dir.join(place.1.to_string()), vec![opened])
+            .remove(move |other| other == place)
+            .await;
         // Not before: it would be opened again.
         self.slots().remove(&place);
+    }
+
+    fn removal(&self, dir: PathBuf, partitions: Vec<watch::Receiver<Opened>>) -> Removal {
+        let local_groups = self.cluster.as_ref().map(|(_, groups)| Arc::clone(groups));
+        Removal { env: self.storage.env.clone(), local_groups, dir, partitions }
     }
 
     /// Whether a partition is here, open or not.
@@ -264,7 +259,7 @@ impl Partitions {
     }
 
     /// Whether any partition is being opened.
-    pub(super) fn is_opening(&self) -> bool {
+    pub(crate) fn is_opening(&self) -> bool {
         self.turns.available_permits() < AT_ONCE
     }
 
@@ -345,7 +340,7 @@ impl Partitions {
             ));
             signal.send_modify(|count| *count += 1);
         });
-        Slot { topic_dir: topic_dir.to_path_buf(), opened }
+        Slot { topic_dir: topic_dir.to_path_buf(), opened, is_removed: false }
     }
 
     /// A partition, when it is open.
@@ -406,7 +401,7 @@ impl Partitions {
                     }
                 }
                 Some(id) if state.has_deleted(id) => {
-                    tokio::spawn(remove_topic(self.storage.env.clone(), dir, Vec::new()));
+                    tokio::spawn(self.removal(dir, Vec::new()).remove_topic(id));
                 }
                 None if lsfs::io::volume::is_system_dir(&name) => {}
                 _ => tracing::warn!(dir = %dir.display(), "no topic has this directory; it is left alone"),
@@ -438,44 +433,6 @@ impl Partitions {
         }
         result.and(self.storage.close().await)
     }
-}
-
-/// Stops a partition, also one that is still being opened.
-async fn stop_opened(mut opened: watch::Receiver<Opened>) -> Result<(), GroupError> {
-    let partition = match opened.wait_for(Option::is_some).await.as_deref() {
-        Ok(Some(Ok(partition))) => Arc::clone(partition),
-        _ => return Ok(()),
-    };
-    partition.stop().await
-}
-
-/// Marks the directory of a deleted topic, and removes it. The mark goes last, since files go after directories.
-async fn remove_topic(env: Env, dir: PathBuf, partitions: Vec<watch::Receiver<Opened>>) {
-    let (disk, marked) = (Arc::clone(&env.disk), dir.clone());
-    let mark = move || {
-        // Its partitions may still wait for their turn to be made.
-        disk.create_dir_all(&marked)?;
-        disk.open(&marked.join(DELETED_FILE), OpenMode::CreateNew, 4096)?;
-        disk.sync_dir(&marked)
-    };
-    // It may be there already. And a full disk needs the removal all the more.
-    let _only_for_verify: std::io::Result<()> = blocking(mark).await;
-    remove_files(env, dir, partitions).await;
-}
-
-/// Removes the directory of partitions that are not needed any more.
-async fn remove_files(env: Env, dir: PathBuf, partitions: Vec<watch::Receiver<Opened>>) {
-    for opened in partitions {
-        if let Err(error) = stop_opened(opened).await {
-            tracing::warn!(dir = %dir.display(), %error, "a partition that is removed did not stop in good order");
-        }
-    }
-    let remove = move || {
-        if let Err(error) = env.disk.remove_dir_all(&dir) {
-            tracing::warn!(dir = %dir.display(), %error, "files that nobody needs are still there");
-        }
-    };
-    blocking(remove).await;
 }
 
 #[cfg(test)]

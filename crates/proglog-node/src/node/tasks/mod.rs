@@ -12,7 +12,7 @@ mod health;
 mod leading;
 mod mixed_backups;
 mod offsets_topic;
-mod promises;
+pub(super) mod promises;
 mod requests;
 mod retention;
 mod rollback;
