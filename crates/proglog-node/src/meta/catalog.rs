@@ -97,7 +97,7 @@ pub const SETTINGS: &[Setting] = &[
         "Pauses uploads to the object store."),
     setting("remote.log.delete.on.disable", "false", Truth, "", NO_EFFECT),
     setting(REMOTE_DELAY_MS, "300000", Long(0), "",
-        "How long a record waits for its file to fill before the upload starts."),
+        "The longest wait of a record for its upload to start."),
     setting(REMOTE_ENABLE, "false", Truth, "",
         "Uploads records to the object store."),
     setting(REPLICATION_FACTOR, "3", Int(1, 7), "default.replication.factor",

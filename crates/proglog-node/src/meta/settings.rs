@@ -210,15 +210,6 @@ impl TopicSettings {
         }
     }
 
-    /// Whether `retention.bytes` deletes records before local retention would drop them, and no user has set when they are uploaded.
-    pub(crate) fn fits_local_retention(&self) -> bool {
-        let fits = |bytes| self.local_retention_bytes().is_none_or(|local_bytes| bytes <= local_bytes);
-        self.retention_bytes().is_some_and(fits)
-            && self.local_retention_ms().is_none()
-            && !self.compacts()
-            && !self.0.contains_key(REMOTE_DELAY_MS)
-    }
-
     /// How many bytes of the newest records a node keeps at least, though the store has them; `None` for all.
     #[doc(hidden)]
     pub fn local_retention_bytes(&self) -> Option<u64> {

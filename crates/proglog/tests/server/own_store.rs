@@ -93,6 +93,25 @@ async fn each_kind_of_deletion_frees_its_objects() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_files_are_copied_early_only_if_the_log_then_drops_them() {
+    let site = Site::new();
+    let running = start(&site).await;
+    for (topic, local) in
+        [("kept", ("local.retention.bytes", "1073741824")), ("moved", ("local.retention.ms", "0"))]
+    {
+        create(&running, topic, &[TIERED[0], ("segment.bytes", "1048576"), local]).await;
+        for _ in 0..60 {
+            append(&running, topic, RECORD_BYTES).await;
+        }
+    }
+    let moved = running.node.partition("moved", 0).await.unwrap();
+    until("the log drops what is copied", async || moved.only_stored().is_some()).await;
+    assert_eq!(large_objects(&site.path("store/namespaces/topics/files/kept")), [] as [PathBuf; 0]);
+    let kept = running.node.partition("kept", 0).await.unwrap();
+    assert_eq!(kept.group().with_state(|state| state.tiered().offset), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_outlasts_a_backup_and_goes_after_a_restart() {
     let site = Site::new();
     let running = start(&site).await;

@@ -7,15 +7,18 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use lsfs::Env;
 use proglog_partition::partition::{Partition, PartitionState, ReadError, Reupload, Tiered};
-use proglog_partition::tier::{Ends, Folder, Publication, SEGMENT_BYTES_MAX, TierError};
+use proglog_partition::tier::{Ends, Folder, Publication, SEGMENT_BYTES_MAX, Tier, TierError};
 use proglog_replication::raft::WriteError;
 use proglog_wire::batch::{BatchHeader, Batches};
 use seekfs::View;
 use seekfs::manifest::File;
 use tokio::task::JoinSet;
 
+use super::idleness::Idleness;
 use crate::meta::{IdSkip, MetaLog, TopicSettings};
+use crate::node::clock::now_ms;
 
 /// One publication has no more files of a partition, and not many more bytes: until then, no replica can give them up.
 const FILES_MAX: usize = 256;
@@ -24,6 +27,8 @@ const PUBLICATION_BYTES: u64 = 512 << 20;
 const PUBLICATION_SECONDS: u64 = 10;
 /// The log counts its bytes from place to place, so there may be about as many more than it says.
 const UNCOUNTED_BYTES: u64 = 8 << 20;
+/// A node's own folder leaves this much of the disk to its logs. They give space back at once, and a store only after its grace.
+const OWN_FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// Why records have not moved.
 #[derive(Debug, thiserror::Error)]
@@ -54,10 +59,19 @@ pub(crate) struct Moving {
     pub(crate) settings: TopicSettings,
     /// No new file is begun once uploads have taken this much.
     pub(crate) room_bytes: u64,
+    pub(super) env: Env,
+    pub(super) idleness: Arc<Idleness>,
+}
+
+/// Bytes that uploads may take now.
+pub(super) fn room_in(tier: &Tier, env: &Env) -> u64 {
+    let own = Some(tier.options()).filter(|options| options.is_own);
+    let free_bytes = own.and_then(|own| env.disk.free_bytes(own.url.as_ref()).ok());
+    free_bytes.map_or(u64::MAX, |bytes| bytes.saturating_sub(OWN_FREE_BYTES_MIN))
 }
 
 /// The most bytes of a topic's files.
-pub(crate) fn file_bytes(settings: &TopicSettings) -> u64 {
+fn file_bytes(settings: &TopicSettings) -> u64 {
     settings.segment_bytes().min(SEGMENT_BYTES_MAX as u64)
 }
 
@@ -88,6 +102,26 @@ impl Moving {
         self.partition.group().with_state(look)
     }
 
+    /// The offset from which local retention keeps the records in the log.
+    pub(crate) fn retained_offset(&self) -> i64 {
+        let keep_from = self.settings.local_retention_ms().map(|ms| now_ms(&self.env).saturating_sub(ms));
+        self.state(|state| state.retained_offset(self.settings.local_retention_bytes(), keep_from))
+    }
+
+    /// Whether a file that begins at this offset is uploaded now, before its delay is over.
+    ///
+    /// A copy on the node's own disk protects nothing. So it is made only of records that it replaces, and when no client waits for
+    /// the disk. But a compaction waits for its upload.
+    pub(crate) fn uploads_early(&self, offset: i64) -> bool {
+        let bytes_from = |offset| self.state(|state| state.stable_bytes_from(offset));
+        let staying_bytes = match self.folder.tier().options().is_own && !self.settings.compacts() {
+            false => 0,
+            true if self.idleness.is_idle() => bytes_from(self.retained_offset()),
+            true => return false,
+        };
+        bytes_from(offset) >= staying_bytes + file_bytes(&self.settings)
+    }
+
     /// Batches from the log of this node: as many as the buffer has room for, and at least one. `None` if it begins later.
     async fn read(&self, offset: i64, buffer: BytesMut) -> Result<Option<Bytes>, TierError> {
         let unreadable =
@@ -95,7 +129,7 @@ impl Moving {
         self.partition.read_settled(offset, buffer).await.map_err(unreadable)
     }
 
-    /// As the leader of a term, brings the files in line with the log: it uploads full ones, and all records before `due`, and removes
+    /// As the leader of a term, brings the files in line with the log: it uploads [full ones](Self::uploads_early), and all records before `due`, and removes
     /// those of deleted records. Returns the start offset that the store knows.
     pub(crate) async fn publish(&self, meta: &MetaLog, term: u64, due: i64) -> Result<i64, MoveFault> {
         let mut publication = self.folder.tier().begin().await?;
@@ -257,9 +291,8 @@ impl Moving {
             self.folder.tier().options().upload_bytes_per_second.saturating_mul(PUBLICATION_SECONDS);
         for _ in 0..FILES_MAX {
             let waiting_bytes = self.state(|state| state.stable_bytes_from(planned.next_offset));
-            if all_bytes as u64 >= most_bytes.min(PUBLICATION_BYTES).min(self.room_bytes)
-                || waiting_bytes < file_bytes && planned.next_offset >= due
-            {
+            let is_due = || planned.next_offset < due || self.uploads_early(planned.next_offset);
+            if all_bytes as u64 >= most_bytes.min(PUBLICATION_BYTES).min(self.room_bytes) || !is_due() {
                 break;
             }
             let bytes = file_bytes.min(waiting_bytes + UNCOUNTED_BYTES);
@@ -267,7 +300,12 @@ impl Moving {
             while let Some(one) = uploads.try_join_next() {
                 ended.push(one.map_err(|_| MoveFault::Changed)?);
             }
-            if ended.iter().any(|(_, uploaded): &(Ends, Result<_, _>)| uploaded.is_err()) {
+            // During the wait for memory, clients may have come back, and other partitions may have taken the room.
+            let has_room = self.settings.compacts() || room_in(self.folder.tier(), &self.env) > 0;
+            if ended.iter().any(|(_, uploaded): &(Ends, Result<_, _>)| uploaded.is_err())
+                || !is_due()
+                || !has_room
+            {
                 break;
             }
             let batches = match self.read(planned.next_offset, buffer).await {

@@ -6,11 +6,8 @@ use proglog_partition::partition::{Partition, PartitionState};
 use proglog_partition::tier::{StoreOptions, Tier, TierError};
 
 use super::Replicas;
-use super::moving::Moving;
+use super::moving::{Moving, room_in};
 use crate::api::StoreFigures;
-
-/// A node's own folder leaves this much of the disk to its logs. They give space back at once, and a store only after its grace.
-const OWN_FREE_BYTES_MIN: u64 = 512 << 20;
 
 impl Replicas {
     pub fn tier(&self) -> Option<&Tier> {
@@ -41,14 +38,13 @@ impl Replicas {
         let folder = partition.folder().ok()?.clone();
         // A compaction waits for the upload, and gives room back.
         let room_bytes = if settings.compacts() { u64::MAX } else { room_bytes };
-        Some(Moving { partition: Arc::clone(partition), room_bytes, folder, settings })
+        let (env, idleness) = (self.env.clone(), Arc::clone(&self.idleness));
+        Some(Moving { partition: Arc::clone(partition), room_bytes, folder, settings, env, idleness })
     }
 
     /// Bytes that uploads may take now.
     pub(crate) fn room_in_store(&self) -> u64 {
-        let own = self.tier.as_ref().map(|tier| tier.options()).filter(|options| options.is_own);
-        let free_bytes = own.and_then(|own| self.env.disk.free_bytes(own.url.as_ref()).ok());
-        free_bytes.map_or(u64::MAX, |bytes| bytes.saturating_sub(OWN_FREE_BYTES_MIN))
+        self.tier.as_ref().map_or(u64::MAX, |tier| room_in(tier, &self.env))
     }
 
     /// Whether its store is a folder of its own.

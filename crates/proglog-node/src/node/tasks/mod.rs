@@ -21,6 +21,7 @@ mod tables;
 mod tiering;
 mod transactions;
 mod unshared_store;
+mod upload_delay;
 mod waking;
 
 use std::sync::Arc;

@@ -13,13 +13,14 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::unshared_store::prune;
+use super::upload_delay::UploadDelay;
 use crate::api::NodeFigures;
 use crate::meta::{IdSkip, MetaLog, MetaState};
 use crate::node::admin::Admin;
 use crate::node::clock::now_ms;
 use crate::node::membership::Membership;
 use crate::node::replicas::Replicas;
-use crate::node::replicas::moving::{MoveFault, Moving, file_bytes};
+use crate::node::replicas::moving::{MoveFault, Moving};
 use crate::node::routing::Router;
 
 /// Turns between two copies of the meta log's state, and between two checks of files. A turn is a second.
@@ -28,8 +29,6 @@ const COPY_EVERY: u32 = 60;
 const COLLECT_EVERY: u32 = 3600;
 /// A collection that has failed waits no more turns: the node is not well meanwhile.
 const COLLECT_AGAIN_AFTER: u32 = 30;
-/// Turns that records must survive `retention.bytes` before they are copied to the same disk.
-const SURVIVAL_TURNS: u32 = 60;
 /// Turns between two looks at an own object store that the cluster has outgrown.
 const PRUNE_EVERY: u32 = 6;
 /// What has failed waits no more turns.
@@ -115,15 +114,11 @@ struct Followed {
     releasing: Job<()>,
     /// The term in which this node has last published, the start offset that the store knows since, and when that was.
     published: Option<(u64, i64, Instant)>,
-    /// Records before this offset have waited since then. No clock that can be set counts here.
-    waiting: Option<(i64, Instant)>,
+    delay: UploadDelay,
 }
 
 impl Followed {
-    async fn turn(&mut self, tiering: &Arc<Tiering>, tier: &Tier, mut moving: Moving) {
-        if self.defers_uploads(tier, &moving) {
-            moving.room_bytes = 0;
-        }
+    async fn turn(&mut self, tiering: &Arc<Tiering>, tier: &Tier, moving: Moving) {
         let moving = Arc::new(moving);
         if let Some(published) = self.publishing.turn(tier, &self.names.0).await {
             self.published = Some(published);
@@ -149,11 +144,9 @@ impl Followed {
             }
         }
         if self.releasing.is_free() {
-            let keep_from = settings.local_retention_ms().map(|ms| now_ms(&tiering.env).saturating_sub(ms));
+            let retained = moving.retained_offset();
             let wanted = partition.group().with_state(|state| {
-                let wanted = state
-                    .retained_offset(settings.local_retention_bytes(), keep_from)
-                    .min(state.tiered().offset);
+                let wanted = retained.min(state.tiered().offset);
                 // The store's files are compacted from the log, so the log has all records.
                 (settings.is_tiered() && !settings.compacts() && wanted > state.local_start_offset())
                     .then_some(wanted)
@@ -167,28 +160,17 @@ impl Followed {
         }
     }
 
-    /// Whether an upload now might only turn into garbage on the node's own disk, as fast as producers write.
-    fn defers_uploads(&self, tier: &Tier, moving: &Moving) -> bool {
-        let is_young = |(_, since): (i64, Instant)| since.elapsed() < tier.options().pace * SURVIVAL_TURNS;
-        tier.options().is_own && moving.settings.fits_local_retention() && self.waiting.is_none_or(is_young)
-    }
-
     /// If this node leads and has something to publish: its term, and the offset before which all records are due.
-    fn due(&mut self, Moving { partition, folder, settings, room_bytes }: &Moving) -> Option<(u64, i64)> {
-        let (start, moved, next, waiting_bytes) = partition.group().with_state(|state| {
-            let moved = state.tiered().offset.max(state.start_offset());
-            (state.start_offset(), moved, state.stable_offset(), state.stable_bytes_from(moved))
+    fn due(&mut self, moving: &Moving) -> Option<(u64, i64)> {
+        let Moving { partition, folder, settings, room_bytes, .. } = moving;
+        let (start, moved, next) = partition.group().with_state(|state| {
+            (state.start_offset(), state.tiered().offset.max(state.start_offset()), state.stable_offset())
         });
         // Followers count, too: a new leader does not begin again.
-        self.waiting.take_if(|(until, _)| *until <= moved);
-        if moved < next {
-            self.waiting.get_or_insert((next, Instant::now()));
-        }
+        let is_late = self.delay.is_over(moved..next, settings.remote_delay(folder.tier().options().is_own));
         let term = partition.group().leading_term().ok()?;
-        let delay = settings.remote_delay(folder.tier().options().is_own);
-        let is_late = self.waiting.is_some_and(|(_, since)| since.elapsed() >= delay);
         let uploads = settings.is_tiered() && *room_bytes > 0;
-        let has_files = uploads && (is_late || waiting_bytes >= file_bytes(settings));
+        let has_files = uploads && (is_late || moving.uploads_early(moved));
         let has_compacted = uploads && partition.reupload(term).done != partition.compacted();
         (has_files || has_compacted || self.published.is_none_or(|known| (known.0, known.1) != (term, start)))
             .then_some((term, if is_late { next } else { 0 }))
@@ -261,6 +243,7 @@ pub(super) async fn keep_tiering(tiering: Arc<Tiering>, tier: Arc<Tier>) {
     let mut pruning = Job::<()>::default();
     loop {
         sleep(tier.options().pace).await;
+        tiering.replicas.idleness.begin_turn();
         let open = tiering.replicas.partitions.all();
         // Only when they are open is it known which records the store must have.
         has_opened = has_opened || tiering.replicas.has_opened(open.len());
