@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
-use lsfs::io::{Disk, OsDisk, SimDisk};
+use lsfs::io::{Disk, OpenMode, OsDisk, SimDisk};
 use lsfs::{
     Clerk, DataStream, DataStreamOptions, Durability, Error, FinalData, FinalDataOptions, Reader,
     RecordStream, SegmentSet, SegmentSetReader, SetOptions, StreamOptions,
@@ -350,4 +350,20 @@ fn a_reader_reads_nothing_of_another_stream_that_has_taken_the_name() {
         read.as_ref().map_or_else(|error| matches!(error, Error::Gone { .. }), |r| r.payload == b"old"),
         "{read:?}"
     );
+}
+
+#[test]
+fn a_sparse_segment_gets_its_space_before_the_disk_is_full() {
+    let disk = SimDisk::new(1);
+    disk.set_capacity(1 << 30);
+    let open = || RecordStream::open_in(sim_env(&disk, 1), "/stream", StreamOptions::default()).unwrap();
+    let stream = open();
+    stream.append(1, b"first").unwrap();
+    stream.close().unwrap();
+    let segment = disk.open("/stream/00000000000000000000.seg".as_ref(), OpenMode::Write, 4096).unwrap();
+    segment.release(8192..segment.len().unwrap()).and_then(|()| segment.sync()).unwrap();
+
+    let stream = open();
+    disk.set_capacity(disk.used_bytes());
+    assert_eq!(stream.append(1, &[7; 20_000]).unwrap(), 1);
 }
