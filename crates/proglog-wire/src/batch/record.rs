@@ -176,7 +176,19 @@ impl<'a> Input<'a> {
     }
 
     /// A number in groups of 7 bits, the lowest first. Its lowest bit is the sign.
+    #[inline]
     fn number(&mut self, bits: u32) -> Result<i64, RecordFault> {
+        // Nearly all numbers of a record have one or two bytes.
+        let (zigzag, rest) = match self.0 {
+            [only @ ..0x80, rest @ ..] => (i64::from(*only), rest),
+            [low, high @ ..0x80, rest @ ..] => (i64::from(low & 0x7F) | i64::from(*high) << 7, rest),
+            _ => return self.long_number(bits),
+        };
+        self.0 = rest;
+        Ok(zigzag >> 1 ^ -(zigzag & 1))
+    }
+
+    fn long_number(&mut self, bits: u32) -> Result<i64, RecordFault> {
         let mut zigzag = 0;
         for shift in (0..bits).step_by(7) {
             let byte = self.byte()?;
@@ -188,15 +200,18 @@ impl<'a> Input<'a> {
         Err(RecordFault::Number { bits })
     }
 
+    #[inline]
     fn int(&mut self) -> Result<i32, RecordFault> {
         i32::try_from(self.number(i32::BITS)?).map_err(|_| RecordFault::Number { bits: i32::BITS })
     }
 
+    #[inline]
     fn count(&mut self) -> Result<u32, RecordFault> {
         let found = self.int()?;
         u32::try_from(found).map_err(|_| RecordFault::Length { found, left: self.0.len() })
     }
 
+    #[inline]
     fn take(&mut self, len: i32) -> Result<&'a [u8], RecordFault> {
         let split = usize::try_from(len).ok().and_then(|len| self.0.split_at_checked(len));
         let (taken, rest) = split.ok_or(RecordFault::Length { found: len, left: self.0.len() })?;
@@ -205,6 +220,7 @@ impl<'a> Input<'a> {
     }
 
     /// Bytes after their length. Null has length -1.
+    #[inline]
     fn nullable(&mut self) -> Result<Option<&'a [u8]>, RecordFault> {
         match self.int()? {
             -1 => Ok(None),
