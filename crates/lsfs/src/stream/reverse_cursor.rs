@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::block::buffers::PooledBuf;
 use crate::block::{Records, Step};
 use crate::codec::{BLOCK_HEADER_BYTES, BlockHeader, RecordTailer, SliceView};
 use crate::error::{Error, Result};
@@ -11,7 +12,6 @@ use crate::stream::record::Record;
 use crate::stream::search::{is_of_changes, locate_from, name_lost};
 use crate::stream::segment::{Extent, Segment, payload_of};
 use crate::stream::source::Source;
-use lsfs_io::AlignedBuf;
 
 /// Bytes that are fetched at a time. Nothing is read ahead in this direction.
 const REVERSE_RUN_BYTES: usize = 256 << 10;
@@ -32,7 +32,7 @@ pub struct ReverseCursor {
     /// The writer's epoch when a read was last repeated.
     epoch: Option<u32>,
     place: Option<ReversePlace>,
-    run: AlignedBuf,
+    run: PooledBuf,
     run_blocks: Range<u32>,
 }
 
@@ -53,7 +53,7 @@ impl ReverseCursor {
             first_index: None,
             epoch: None,
             place: None,
-            run: AlignedBuf::zeroed(0),
+            run: PooledBuf::take(0),
             run_blocks: 0..0,
         }
     }
