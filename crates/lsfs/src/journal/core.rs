@@ -1,4 +1,4 @@
-//! The two tasks of a journal: rounds make batches durable, and write-backs make its records needless.
+//! What a journal holds for its streams, and the write-backs that make its records needless.
 //!
 //! **Invariant.** A stream is in `debts` before the journal has its record, and until its file is synced after that. The
 //! same holds for images and `dirty_files`, unless a pin keeps their record.
@@ -15,11 +15,11 @@ use std::time::Duration;
 use super::dirty::{DirtyFiles, WriteBackError};
 use super::image::IMAGES;
 use super::options::JournalOptions;
-use super::parallel::{self, REPLAY_THREADS};
-use super::patch::{self, PATCH};
+use super::parallel;
 use super::planted::JournalBug;
 use super::replay::Replay;
 use super::revocation::Revocations;
+use super::rounds::Rounds;
 use crate::env::Env;
 use crate::error::{Error, Result};
 use crate::stream::RecordStream;
@@ -36,22 +36,21 @@ pub(super) struct Core {
     pub(super) dir: PathBuf,
     options: JournalOptions,
     pub(super) stream: RecordStream,
-    /// The streams of the next round.
-    called: Mutex<Vec<(Arc<str>, Weak<StreamWriter>)>>,
+    pub(super) rounds: Rounds,
     debts: Mutex<BTreeMap<Arc<str>, Debt>>,
+    added_debts: AtomicU64,
     dirty_files: Mutex<BTreeMap<Arc<str>, Arc<DirtyFiles>>>,
     pub(super) revocations: Revocations,
     /// Records from each of these indexes on are not purged.
     pins: Mutex<Vec<u64>>,
     /// Held during a write-back, so that no stream is opened while it is replayed.
     writing_back: Mutex<()>,
-    /// Bytes of the blocks that the records stand for.
+    /// What the records cost: the size of images, and a little more than that of patches.
     held_bytes: AtomicU64,
     limit_bytes: AtomicU64,
     /// A round has failed since the last write-back.
     is_refusing: AtomicBool,
-    /// The task of the rounds, and that of the write-backs.
-    tasks: OnceLock<[Waker; 2]>,
+    write_backs: OnceLock<Waker>,
 }
 
 struct Wakes(Box<dyn Background>);
@@ -66,7 +65,8 @@ impl Wake for Wakes {
 #[derive(Clone, Debug, Default)]
 struct Debt {
     writer: Weak<StreamWriter>,
-    last_round: u64,
+    /// Tells it from a later debt of the same stream.
+    serial: u64,
 }
 
 /// Keeps all later records in the journal until it is dropped.
@@ -102,7 +102,8 @@ impl Core {
         options: JournalOptions,
         stream: RecordStream,
     ) -> Result<Arc<Core>> {
-        let (called, debts, writing_back, held_bytes, limit_bytes, is_refusing, tasks) = Default::default();
+        let (rounds, debts, writing_back, held_bytes, limit_bytes, is_refusing, write_backs) =
+            Default::default();
         let dir = dir.to_path_buf();
         let core = Arc::new(Core {
             revocations: Revocations::load(&env, &dir, stream.durable_index())?,
@@ -110,15 +111,16 @@ impl Core {
             dir,
             options,
             stream,
-            called,
+            rounds,
             debts,
+            added_debts: AtomicU64::new(0),
             dirty_files: Mutex::default(),
             pins: Mutex::default(),
             writing_back,
             held_bytes,
             limit_bytes,
             is_refusing,
-            tasks,
+            write_backs,
         });
         // One stream that cannot be written must not keep the others shut.
         let images = core.replay().images(core.records(), |records| Ok(core.stream.iter(records)))?;
@@ -127,63 +129,30 @@ impl Core {
         // In case the purge fails.
         *lock(&core.revocations.pending) =
             lock(&core.dirty_files).keys().map(|name| (Arc::clone(name), core.records().end)).collect();
-        let stale = core.write_back_images("", REPLAY_THREADS);
+        let stale = core.write_back_images("", || true);
         let replayed = core.replay_patches(|name| !stale.contains_key(name))?;
         let failed =
             replayed.into_iter().filter(|(_, replayed)| replayed.is_err()).map(|(name, _)| name.into());
         *lock(&core.debts) = failed.chain(stale.into_keys()).map(|name| (name, Debt::default())).collect();
         core.write_back_or_warn();
 
-        let spawn = |name, task: Task| {
-            core.env
-                .runtime
-                .spawn(name, task)
-                .map(|task| Waker::from(Arc::new(Wakes(task))))
-                .map_err(|error| Error::io("start a thread for", &core.dir, error))
-        };
-        let (weak, mut round, mut record) = (Arc::downgrade(&core), 0, Vec::new());
-        let rounds = move || {
-            round += 1;
-            weak.upgrade().inspect(|core| core.round(round, &mut record));
-            Step::Idle
-        };
+        Rounds::start(&core)?;
         let (weak, mut due) = (Arc::downgrade(&core), None);
         let write_backs = move || weak.upgrade().map_or(Step::Idle, |core| core.write_back_step(&mut due));
-        let tasks =
-            [spawn("lsfs-journal", Box::new(rounds))?, spawn("lsfs-write-back", Box::new(write_backs))?];
-        core.tasks.get_or_init(|| tasks)[1].wake_by_ref();
+        let task = core.spawn("lsfs-write-back", Box::new(write_backs))?;
+        core.write_backs.get_or_init(|| task).wake_by_ref();
         Ok(core)
     }
 
-    /// Writes the open buffers of all streams that have called, with one sync.
-    fn round(&self, last_round: u64, record: &mut Vec<u8>) {
-        let called = std::mem::take(&mut *lock(&self.called));
-        let called: Vec<_> =
-            called.into_iter().filter_map(|(name, writer)| Some((name, writer.upgrade()?))).collect();
-        let (mut flushes, mut bytes, mut journaled) = (Vec::with_capacity(called.len()), 0, Ok(()));
-        for (name, writer) in &called {
-            let Some(flush) = writer.begin_round() else { continue };
-            if writer.needs_listing() {
-                lock(&self.debts)
-                    .insert(Arc::clone(name), Debt { writer: Arc::downgrade(writer), last_round });
-            }
-            let blocks = flush.batch.bytes();
-            patch::encode(record, name, flush.carried_bytes, blocks.chunks(writer.options.block_bytes));
-            journaled = journaled.and_then(|()| self.stream.append_buffered(PATCH, record).map(drop));
-            bytes += blocks.len() as u64;
-            flushes.push((writer, flush));
-        }
-        if bytes > 0 && !JournalBug::AcknowledgesEarly.is_planted() {
-            journaled = journaled.and_then(|()| self.stream.sync());
-        }
-        if let Err(error) = &journaled {
-            self.refuse(error);
-        }
-        for (writer, flush) in flushes {
-            writer.acknowledge(flush, journaled.is_ok());
-        }
-        called.iter().for_each(|(_, writer)| writer.end_round());
-        self.count_held(bytes);
+    pub(super) fn spawn(&self, name: &str, task: Task) -> Result<Waker> {
+        let task = self.env.runtime.spawn(name, task);
+        let task = task.map_err(|error| Error::io("start a thread for", &self.dir, error))?;
+        Ok(Waker::from(Arc::new(Wakes(task))))
+    }
+
+    pub(super) fn add_debt(&self, name: &Arc<str>, writer: &Arc<StreamWriter>) {
+        let serial = self.added_debts.fetch_add(1, Relaxed) + 1;
+        lock(&self.debts).insert(Arc::clone(name), Debt { writer: Arc::downgrade(writer), serial });
     }
 
     /// Appends a record that stands for so many bytes of files, and returns whether it is durable.
@@ -210,16 +179,16 @@ impl Core {
         lock(&self.dirty_files).insert(Arc::clone(name), Arc::clone(files));
     }
 
-    fn refuse(&self, error: &Error) {
+    pub(super) fn refuse(&self, error: &Error) {
         if !self.is_refusing.swap(true, Relaxed) {
             tracing::warn!(%error, "the journal takes nothing, so each stream syncs by itself, which is slower");
         }
     }
 
-    fn count_held(&self, bytes: u64) {
+    pub(super) fn count_held(&self, bytes: u64) {
         let before = self.held_bytes.fetch_add(bytes, Relaxed);
         if before == 0 || (before + 1..=before + bytes).contains(&self.limit_bytes.load(Relaxed)) {
-            self.tasks.get().inspect(|[_, write_backs]| write_backs.wake_by_ref());
+            self.write_backs.get().inspect(|task| task.wake_by_ref());
         }
     }
 
@@ -227,7 +196,7 @@ impl Core {
     pub(super) fn write_back_soon(&self) {
         if self.writing_back.try_lock().is_ok() {
             self.limit_bytes.store(0, Relaxed);
-            self.tasks.get().inspect(|[_, write_backs]| write_backs.wake_by_ref());
+            self.write_backs.get().inspect(|task| task.wake_by_ref());
         }
     }
 
@@ -299,32 +268,37 @@ impl Core {
     fn write_back(&self, below: &str) -> Result<()> {
         let settle = |name: &str, debt: &Debt| {
             let mut debts = lock(&self.debts);
-            if debts.get(name).is_some_and(|now| now.last_round == debt.last_round) {
+            if debts.get(name).is_some_and(|now| now.serial == debt.serial) {
                 debts.remove(name);
             }
         };
         let mut open = within(&self.debts, below);
-        // A replay of patches needs the newest manifest. One thread leaves the device to the appends.
-        let stale = self.write_back_images(below, 1);
+        // One thread leaves the device to the rounds, until a quarter of the room beyond the limit is used.
+        let is_urgent = || self.held_bytes.load(Relaxed) / 5 * 4 > self.limit_bytes.load(Relaxed);
+        // A replay of patches needs the newest manifest.
+        let stale = self.write_back_images(below, is_urgent);
         open.retain(|name, _| !stale.contains_key(name));
         let mut busy = stale.into_values().next().map_or(Ok(()), Err);
-        open.retain(|name, debt| {
-            match debt.writer.upgrade() {
-                Some(writer) if writer.write_back().is_ok() => {
+        let needs_replay = |name: &str, debt: &Debt| {
+            if let Some(writer) = debt.writer.upgrade() {
+                if writer.write_back().is_ok() {
                     settle(name, debt);
-                    return false;
+                    return Ok(false);
                 }
-                Some(writer) => {
-                    if let Err(error) = writer.stop_after_failed_sync() {
-                        busy = Err(error);
-                        return false;
-                    }
-                }
-                None => {}
+                writer.stop_after_failed_sync()?;
             }
             // It may have been closed in good order meanwhile, and even be open again.
-            lock(&self.debts).get(name).is_some_and(|now| now.writer.ptr_eq(&debt.writer))
+            Ok(lock(&self.debts).get(name).is_some_and(|now| now.writer.ptr_eq(&debt.writer)))
+        };
+        let synced = parallel::map_when(&self.env, is_urgent, open.iter(), |(name, debt)| {
+            (Arc::clone(name), needs_replay(name, debt))
         });
+        for (name, needs_replay) in synced {
+            if !matches!(needs_replay, Ok(true)) {
+                open.remove(&name);
+            }
+            busy = needs_replay.and(busy);
+        }
         if open.is_empty() {
             return busy;
         }
@@ -335,15 +309,15 @@ impl Core {
     }
 
     /// Writes back the images [`within`] a directory, and returns where that has failed.
-    pub(super) fn write_back_images(&self, below: &str, threads: usize) -> BTreeMap<Arc<str>, Error> {
-        let failed = parallel::map(
-            &self.env,
-            threads,
-            within(&self.dirty_files, below).into_iter(),
-            |(name, files)| {
-                self.write_back_files(&name, &files).err().map(|error| (name, Error::from(error)))
-            },
-        );
+    pub(super) fn write_back_images(
+        &self,
+        below: &str,
+        is_urgent: impl Fn() -> bool,
+    ) -> BTreeMap<Arc<str>, Error> {
+        let dirty = within(&self.dirty_files, below).into_iter();
+        let failed = parallel::map_when(&self.env, is_urgent, dirty, |(name, files)| {
+            self.write_back_files(&name, &files).err().map(|error| (name, Error::from(error)))
+        });
         failed.into_iter().flatten().collect()
     }
 
@@ -386,11 +360,8 @@ impl Committer for Core {
     }
 
     fn call(&self, name: Arc<str>, writer: Weak<StreamWriter>) {
-        let mut called = lock(&self.called);
-        called.push((name, writer));
-        if called.len() == 1 {
-            drop(called);
-            self.tasks.get().inspect(|[rounds, _]| (self.options.schedule)(rounds.clone()));
+        if let Some(round) = self.rounds.enqueue(name, writer) {
+            (self.options.schedule)(round.clone());
         }
     }
 

@@ -16,6 +16,7 @@ mod patch;
 pub(crate) mod planted;
 mod replay;
 pub(crate) mod revocation;
+mod rounds;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,7 +39,7 @@ use replay::{Replay, is_skipped};
 
 /// Lets the record streams in one directory tree share their syncs. The journal lies at the top of that tree.
 ///
-/// It serves [`RecordStream::append_then`] and [`RecordStream::append_async`]. One thread runs the callbacks of all its
+/// It serves [`RecordStream::append_then`] and [`RecordStream::append_async`]. A few threads run the callbacks of all its
 /// streams, so they must not wait. If the journal is full or has failed, each stream syncs by itself.
 ///
 /// **Open the journal before its streams.** After a power failure, a stream that is opened or repaired without it loses

@@ -7,7 +7,8 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct JournalOptions {
-    /// A write of a stream with at least this many bytes bypasses the journal and the page cache. The default is 256 KiB.
+    /// A write of a stream with at least this many bytes bypasses the journal and the page cache. It is also the most that one
+    /// thread takes of the waiting streams, before it leaves the rest to another. The default is 256 KiB.
     pub large_bytes: usize,
     /// The streams are synced, and the journal is emptied, when they have written this many bytes through it, or a 32nd
     /// of the free space. At twice as much it takes no more. The default is 256 MiB.

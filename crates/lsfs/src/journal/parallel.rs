@@ -7,6 +7,23 @@ use crate::env::Env;
 /// Threads of a replay. They mostly wait for the device, which serves their syncs together.
 pub(super) const REPLAY_THREADS: usize = 16;
 
+/// Maps the items on this thread until `is_urgent`, and the rest on as many threads as a replay.
+pub(super) fn map_when<T, R: Send>(
+    env: &Env,
+    is_urgent: impl Fn() -> bool,
+    mut items: impl ExactSizeIterator<Item = T> + Send,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let mut results = Vec::with_capacity(items.len());
+    while !is_urgent()
+        && let Some(item) = items.next()
+    {
+        results.push(work(item));
+    }
+    results.extend(map(env, REPLAY_THREADS, items, work));
+    results
+}
+
 /// Maps the items on up to so many threads. The results have any order.
 pub(super) fn map<T, R: Send>(
     env: &Env,

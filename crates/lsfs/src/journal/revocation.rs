@@ -14,7 +14,6 @@ use std::sync::{Arc, Mutex};
 
 use super::core::{Core, lock, within};
 use super::image;
-use super::parallel::REPLAY_THREADS;
 use crate::directory;
 use crate::env::Env;
 use crate::error::{Error, Result};
@@ -114,7 +113,7 @@ impl Core {
             ));
         }
         self.revocations.refuses_images.store(true, SeqCst);
-        self.write_back_images("", REPLAY_THREADS).into_values().next().map_or(Ok(()), Err)?;
+        self.write_back_images("", || true).into_values().next().map_or(Ok(()), Err)?;
         let disk = &self.env.disk;
         let mode = if disk.exists(&path) { OpenMode::Write } else { OpenMode::CreateNew };
         disk.open(&path, mode, ANY_UNIT_BYTES)

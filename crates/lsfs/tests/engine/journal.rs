@@ -42,6 +42,32 @@ fn callbacks_keep_their_order_whichever_way_their_records_take() {
 }
 
 #[test]
+fn rounds_that_run_at_once_keep_the_order_of_each_stream() {
+    let (dir, mut options) = (tempfile::tempdir().unwrap(), JournalOptions::default());
+    (options.large_bytes, options.write_back_bytes) = (16 << 10, 256 << 10);
+    let journal = Journal::open(Env::default(), dir.path().join("journal"), options).unwrap();
+    let open = |number: usize| {
+        journal.open_stream(lean(), dir.path().join(number.to_string()), StreamOptions::default()).unwrap()
+    };
+    let (streams, (done, acknowledged)) = (Vec::from_iter((0..40).map(open)), mpsc::channel());
+    let mut next = [0; 40];
+    for index in 0..53 {
+        for (number, stream) in streams.iter().enumerate().filter(|_| index < 50) {
+            let done = done.clone();
+            stream.append_then(1, &[index; 300], move |index| drop(done.send((number, index)))).unwrap();
+        }
+        for (number, index) in acknowledged.iter().take(if index < 3 { 0 } else { 40 }) {
+            assert_eq!(index.unwrap(), next[number]);
+            assert_eq!(streams[number].read(next[number]).unwrap().payload, [next[number] as u8; 300]);
+            next[number] += 1;
+        }
+    }
+    assert_eq!(next, [50; 40]);
+    streams.iter().for_each(|stream| stream.close().unwrap());
+    journal.close().unwrap();
+}
+
+#[test]
 fn a_stream_on_a_lean_disk_is_locked_and_keeps_one_descriptor() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let open = |env| RecordStream::open_in(env, dir.path(), StreamOptions::default());

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lsfs::io::{CrashStyle, Disk, SimDisk, SimRuntime};
+use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, SimDisk, SimRuntime};
 use lsfs::{Env, Journal, JournalBug, JournalOptions, Reader, RecordStream, SpacePolicy, StreamOptions};
 use lsfs_proof::{Choices, Workload, budget, crash_everywhere, crash_images, sim_env, strike_everywhere};
 
@@ -32,9 +32,14 @@ struct Site {
 
 impl Site {
     fn open(disk: &SimDisk, seed: u64) -> lsfs::Result<Site> {
-        let (work, mut options) = (SimRuntime::with_inline_percent(seed, 0), JournalOptions::default());
-        let env = Env { disk: disk.lean().unwrap(), runtime: Arc::new(work.clone()) };
+        let mut options = JournalOptions::default();
         (options.large_bytes, options.write_back_bytes) = (5 << 10, 20 << 10);
+        Site::with_options(disk, seed, options)
+    }
+
+    fn with_options(disk: &SimDisk, seed: u64, options: JournalOptions) -> lsfs::Result<Site> {
+        let work = SimRuntime::with_inline_percent(seed, 0);
+        let env = Env { disk: disk.lean().unwrap(), runtime: Arc::new(work.clone()) };
         Ok(Site {
             journal: Journal::open(env.clone(), JOURNAL, options)?,
             env,
@@ -330,6 +335,62 @@ fn after_three_rounds(disk: &SimDisk) -> Codes {
     assert_eq!((site.journal.stats().appended_records, site.journal.stats().writes), (6, 3));
     drop(disk.restart());
     codes
+}
+
+#[test]
+fn a_backlog_is_split_into_rounds_that_are_all_durable() {
+    let (disk, options) = (SimDisk::new(1), StreamOptions { block_bytes: 1024, ..StreamOptions::default() });
+    let open = |site: &Site| -> Vec<RecordStream> {
+        let path = |number| format!("/site/stream-{number}");
+        let open =
+            |number| site.journal.open_stream(site.env.clone(), path(number), options.clone()).unwrap();
+        (0..60).map(open).collect()
+    };
+    let mut roomy = JournalOptions::default();
+    roomy.large_bytes = 5 << 10;
+    let site = Site::with_options(&disk, 1, roomy).unwrap();
+    let streams = open(&site);
+    site.work.run_outstanding();
+    let writes = site.journal.stats().writes;
+    let pending = Vec::from_iter(streams.iter().map(|stream| stream.append_async(1, &payload(1)).unwrap()));
+    site.work.run_outstanding();
+    assert!(pending.into_iter().all(|pending| pending.wait().unwrap() == 0));
+    assert_eq!(site.journal.stats().writes - writes, 12, "five blocks make a round");
+
+    let site = Site::open(&disk.power_fail(CrashStyle::NothingUnsynced, 0), 2).unwrap();
+    assert!(open(&site).iter().all(|stream| codes_of(stream).unwrap() == [1]));
+}
+
+/// With real threads, since a simulated runtime ends one round before it begins the next.
+#[test]
+fn what_rounds_acknowledge_at_once_outlives_a_failed_sync_and_a_power_failure() {
+    let open = |disk: &SimDisk| {
+        let (env, mut options) =
+            (Env { disk: disk.lean().unwrap(), ..Env::default() }, JournalOptions::default());
+        (options.large_bytes, options.write_back_bytes) = (5 << 10, 64 << 10);
+        let journal = Journal::open(env.clone(), JOURNAL, options).unwrap();
+        let options =
+            StreamOptions { block_bytes: 1024, in_flight_bytes: 8 << 10, ..StreamOptions::default() };
+        let open =
+            |number| journal.open_stream(env.clone(), format!("/site/{number}"), options.clone()).unwrap();
+        (Vec::from_iter((0..20).map(open)), journal)
+    };
+    for seed in 0..40 {
+        let (disk, mut acknowledged) = (SimDisk::new(seed), [0; 20]);
+        let (streams, _journal) = open(&disk);
+        disk.inject(DiskFault::nth(seed, ".seg", FaultKind::SyncError));
+        for _ in 0..=seed / 2 {
+            let pending = Vec::from_iter(streams.iter().map(|stream| stream.append_async(4, &payload(4))));
+            for (pending, count) in pending.into_iter().zip(&mut acknowledged) {
+                *count += usize::from(pending.and_then(|pending| pending.wait()).is_ok());
+            }
+        }
+        assert!(acknowledged.iter().filter(|count| **count as u64 <= seed / 2).count() <= 1, "seed {seed}");
+        let (streams, _journal) = open(&disk.power_fail(CrashStyle::NothingUnsynced, seed));
+        for (stream, count) in streams.iter().zip(acknowledged) {
+            assert!(codes_of(stream).unwrap().len() >= count, "seed {seed}");
+        }
+    }
 }
 
 fn after_a_power_failure() -> (SimDisk, Codes) {

@@ -268,11 +268,15 @@ fn a_slow_disk_is_named_and_leads_nothing() {
         assert!(leads().await);
         trial.world.borrow_mut().machine(1).slow_disk(100, 2 * SECOND);
         trial.write_for(3 * SECOND).await;
-        for _ in 0..4 {
+        // It takes two or three late writes, depending on when they begin.
+        for seconds in 1.. {
             assert!(!leads().await && trial.write_for(SECOND).await > 0);
+            let health = trial.health(2).await.unwrap();
+            if seconds >= 4 && health.works() && health.slow_disks == ["1"] {
+                break;
+            }
+            assert!(seconds < 8, "{health:?}");
         }
-        let health = trial.health(2).await.unwrap();
-        assert!(health.works() && health.slow_disks == ["1"], "{health:?}");
     });
 }
 

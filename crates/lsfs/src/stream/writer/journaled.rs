@@ -117,6 +117,11 @@ impl StreamWriter {
         self.state()
     }
 
+    /// Bytes of the blocks that its next write would carry.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.state().blocks.pending_bytes()
+    }
+
     /// The first step of a round: puts the open buffer into the page cache. `None` if there is nothing for the journal.
     pub(crate) fn begin_round(&self) -> Option<Flush> {
         let mut state = self.state();

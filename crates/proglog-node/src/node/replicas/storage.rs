@@ -19,7 +19,7 @@ pub(crate) struct Storage {
     pub(crate) journal: Journal,
 }
 
-/// Lets all batches of a request, or of a peer's frames, share one sync. The journal's thread would else begin with the first alone.
+/// Lets the batches of a request, or of a peer's frames, share a sync. The journal's thread would else begin with the first alone.
 fn after_ready_tasks(round: Waker) {
     /// Also if the runtime ends first.
     struct WakesOnDrop(Waker);
