@@ -78,7 +78,7 @@ pub use producers::Producers;
 pub use search::find_stored_time;
 pub use search::{FoundRecord, last_batch};
 pub use sequencer::Delivery;
-pub use serving::{Isolation, Served};
+pub use serving::{Isolation, Prefetched, Served};
 pub use state::{ApplyFault, PartitionState};
 
 pub use proglog_wire::batch::DECOMPRESSED_BYTES_MAX;

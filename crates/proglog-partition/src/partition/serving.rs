@@ -23,6 +23,24 @@ pub struct Served {
     pub aborted: Vec<(i64, i64)>,
 }
 
+/// Batches that were read before a consumer has asked for them.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Prefetched {
+    term: u64,
+    offset: i64,
+    /// The end of the partition, if the batches reach it.
+    reached_end: Option<i64>,
+    isolation: Isolation,
+    served: Served,
+}
+
+impl Prefetched {
+    pub fn bytes(&self) -> usize {
+        self.served.batches.len()
+    }
+}
+
 impl Partition {
     /// The offset after the last record that a consumer is sent.
     #[doc(hidden)]
@@ -39,6 +57,53 @@ impl Partition {
     /// As for [`Partition::fetch`], and [`FetchError::NotLeader`].
     #[doc(hidden)]
     pub async fn fetch_from_leader(
+        &self,
+        offset: i64,
+        limit_bytes: usize,
+        at_least_one: bool,
+        isolation: Isolation,
+    ) -> Result<Served, FetchError> {
+        let served = self.read_as_leader(offset, limit_bytes, at_least_one, isolation).await?;
+        self.metrics.consumed(&served.batches);
+        Ok(served)
+    }
+
+    /// Reads from this node's log what a consumer will probably fetch next. `None` if there is nothing, or an error, which the fetch
+    /// will meet itself.
+    #[doc(hidden)]
+    pub async fn prefetch(
+        &self,
+        offset: i64,
+        limit_bytes: usize,
+        isolation: Isolation,
+    ) -> Option<Prefetched> {
+        let term = self.group.leading_term().ok().filter(|_| !self.is_only_stored(offset))?;
+        let end = self.end_for(isolation);
+        let served = self.read_as_leader(offset, limit_bytes, false, isolation).await.ok()?;
+        let next_offset = each_verified(&served.batches).last()?.0.next_offset();
+        let reached_end = (next_offset >= end).then_some(next_offset);
+        Some(Prefetched { term, offset, reached_end, isolation, served })
+    }
+
+    /// As [`Partition::fetch_from_leader`], with what this partition has prefetched. `None` if that does not answer the fetch.
+    #[doc(hidden)]
+    pub fn fetch_prefetched(
+        &self,
+        prefetched: Prefetched,
+        offset: i64,
+        limit_bytes: usize,
+        isolation: Isolation,
+    ) -> Option<Served> {
+        let is_answer = (prefetched.offset, prefetched.isolation) == (offset, isolation)
+            && prefetched.bytes() <= limit_bytes
+            && self.group.leading_term() == Ok(prefetched.term)
+            && offset >= self.start_offset()
+            // Otherwise a consumer of a busy partition would stay one fetch behind.
+            && prefetched.reached_end.is_none_or(|end| end == self.end_for(isolation));
+        is_answer.then_some(prefetched.served).inspect(|served| self.metrics.consumed(&served.batches))
+    }
+
+    async fn read_as_leader(
         &self,
         mut offset: i64,
         limit_bytes: usize,
@@ -74,7 +139,6 @@ impl Partition {
             return Ok(Served::default());
         }
         let aborted = if isolation == Isolation::Committed { aborted.list(&mut batches) } else { Vec::new() };
-        self.metrics.consumed(&batches);
         Ok(Served { batches, aborted })
     }
 }

@@ -172,6 +172,17 @@ impl Budget {
         self.take(Part::Answers, bytes).await
     }
 
+    /// Room for an answer that nobody has asked for yet. It stays far from making the pool short, which shrinks all answers.
+    pub(super) fn take_spare_for_answer(&self, bytes: usize) -> Option<Taken> {
+        let answers =
+            Some(self.pool(Part::Answers)).filter(|pool| pool.taken_bytes() + bytes <= pool.bytes / 4)?;
+        Some(Taken {
+            permit: self.book(Part::Answers, answers.try_take(bytes)?),
+            more: None,
+            overdraft: None,
+        })
+    }
+
     /// Waits until there is room for an answer with records from the store.
     pub(crate) async fn take_stored(&self, bytes: usize) -> Taken {
         self.take(Part::Stored, bytes).await

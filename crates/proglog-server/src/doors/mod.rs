@@ -26,6 +26,7 @@ mod network;
 mod oidc;
 mod pace;
 mod pool;
+mod prefetch;
 mod produce;
 mod proxy_protocol;
 mod quota_state;

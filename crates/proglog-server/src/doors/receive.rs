@@ -106,7 +106,12 @@ pub(super) async fn receive(
     budget: &Budget,
 ) -> Result<(Bytes, Taken), NotReceived> {
     let mut arrival = Arrival::new(budget, length).await;
-    let mut body = BytesMut::with_capacity(length.min(FREE_BYTES));
+    let mut body = if first.len() >= FREE_BYTES && length > FREE_BYTES {
+        arrival.reserve(first.len().max(FREE_BYTES + 1)).await?;
+        BytesMut::with_capacity(length)
+    } else {
+        BytesMut::with_capacity(length.min(FREE_BYTES))
+    };
     body.extend_from_slice(first);
     while body.len() < length {
         if body.len() >= arrival.paid {

@@ -21,6 +21,8 @@ use proglog_wire::threads::lock;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::Instant;
 
+use super::prefetch::Prefetcher;
+
 /// Parked partitions are looked at again after this time: a leader that is cut off has no entry that would say so.
 const PARKED_TIME: Duration = Duration::from_secs(1);
 /// Room for the partitions of all sessions, of about 400 bytes each. Without room, a connection remembers nothing.
@@ -55,6 +57,7 @@ pub(super) struct Session {
     turn: Option<usize>,
     looked_at: Option<Instant>,
     room: Option<SemaphorePermit<'static>>,
+    pub(super) prefetcher: Prefetcher,
 }
 
 #[derive(Default)]
@@ -281,7 +284,7 @@ impl Session {
         self.room = None;
         self.room = ROOM.try_acquire_many(size as u32).ok();
         if self.room.is_none() || self.is_empty() {
-            *self = Session::default();
+            *self = Session { prefetcher: std::mem::take(&mut self.prefetcher), ..Session::default() };
         }
         FetchResponse { responses, session_id: self.id, ..FetchResponse::default() }
     }

@@ -5,12 +5,13 @@
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures_util::FutureExt;
+use futures_util::future::poll_immediate;
+use futures_util::{FutureExt, StreamExt, stream};
 use proglog_kafka::protocol::records::ProduceRequest;
 use proglog_kafka::protocol::{PLAIN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, Request};
 use proglog_replication::metrics::{Door, Metrics};
@@ -39,8 +40,10 @@ const JWT_REQUEST_BYTES_MAX: usize = 64 << 10;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// What was begun is answered within this time after the client has closed its side.
 const LAST_ANSWERS_TIME: Duration = Duration::from_secs(10);
-/// What is read at once; larger requests are read into their own memory.
-const INBOX_BYTES: usize = 8 << 10;
+/// What is read at once: a length and the bytes that need no budget. Larger requests are read into their own memory.
+const INBOX_BYTES: usize = 4 + FREE_BYTES;
+/// A response of less than this is sent together with the next one, if that is ready and has no budget, as for a produce.
+const JOINED_BYTES_MAX: usize = 16 << 10;
 
 /// Why a connection was ended from this side.
 #[derive(Debug, thiserror::Error)]
@@ -155,15 +158,32 @@ async fn read_requests(
 /// Writes answers in the order of their requests.
 async fn write_answers(
     mut writer: WriteHalf<BoxStream>,
-    mut answers: mpsc::Receiver<Response>,
+    answers: mpsc::Receiver<Response>,
     budget: &Budget,
     metrics: &Metrics,
 ) -> Result<(), Ended> {
-    let mut next = next_answer(&mut answers).await;
-    while let Some(answer) = next? {
+    let mut answers = pin!(stream::unfold(answers, async |mut answers| {
+        next_answer(&mut answers).await.transpose().map(|answer| (answer, answers))
+    }));
+    let mut next = answers.next().await;
+    while let Some(mut answer) = next.transpose()? {
+        // One sync ends several requests. Each write costs a packet, and wakes the client.
+        let mut ready = None;
+        while answer.frame.remaining() < JOINED_BYTES_MAX && ready.is_none() {
+            match poll_immediate(answers.next()).await {
+                Some(Some(Ok(later))) if later.memory.is_none() => answer.frame.append(later.frame),
+                None => break,
+                other => ready = other,
+            }
+        }
         metrics.door(Door::Kafka).sent_bytes.inc_by(answer.frame.remaining() as u64);
-        // The next answer is made while this one is being sent, and not before: it would hold memory as long as this one waits.
-        let making = async { Ok(next_answer(&mut answers).await) };
+        // Only one answer is made ahead: it holds memory as long as this one waits.
+        let making = async {
+            match ready {
+                Some(ready) => Ok(ready),
+                None => Ok(answers.next().await),
+            }
+        };
         ((), next) = tokio::try_join!(write(&mut writer, answer, budget), making)?;
     }
     Ok(())

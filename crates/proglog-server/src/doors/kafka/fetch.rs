@@ -12,7 +12,7 @@ use proglog_node::access::{Action, Resource};
 use proglog_node::meta::QuotaKey;
 use proglog_partition::partition::{FetchError, Isolation, Partition, ReadError, Served};
 use proglog_partition::tier::{Preparation, TierError};
-use proglog_wire::batch::Batches;
+use proglog_wire::batch::each_verified;
 use proglog_wire::threads::lock;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -21,6 +21,7 @@ use super::offsets::{check_epoch, isolation_of};
 use super::{Answer, Asked, Context, WAIT_MAX, hints};
 use crate::doors::budget::Taken;
 use crate::doors::context::stopping;
+use crate::doors::prefetch::{ExpectedFetch, Prefetch};
 use crate::doors::quota_state::Meter;
 use crate::doors::session::{Session, TopicKey, without_records};
 
@@ -138,6 +139,7 @@ impl Fetch<'_> {
         mut deadline: Instant,
     ) -> (FetchResponse, Option<Taken>) {
         let (budget, mut stop, mut batch_bytes) = (&self.context.budget, self.context.stop.clone(), 0);
+        let mut prefetch = self.session.prefetcher.finish().await;
         loop {
             self.check_topics();
             self.take_due();
@@ -160,11 +162,17 @@ impl Fetch<'_> {
                 has_news |= wanted.partition.is_err() || wanted.has_news();
             }
             let wanted_bytes = if has_news { max_bytes.max(batch_bytes) } else { 0 };
-            let mut taken = match has_stored {
-                true => budget.take_stored(wanted_bytes).await,
-                false => budget.take_answer(wanted_bytes).await,
+            if has_stored {
+                self.session.prefetcher.discard(&mut prefetch);
+            }
+            let mut taken = match prefetch.take_memory(budget, wanted_bytes) {
+                Some(taken) => taken,
+                None if has_stored => budget.take_stored(wanted_bytes).await,
+                None => budget.take_answer(wanted_bytes).await,
             };
-            let (read, read_bytes, has_fault) = read_all(&self.wanted, max_bytes, self.isolation).await;
+            let (read, read_bytes, has_fault) =
+                read_all(&self.wanted, max_bytes, self.isolation, &mut prefetch).await;
+            self.session.prefetcher.discard(&mut prefetch);
             if !budget.grow_answer(&mut taken, read_bytes) {
                 // A single batch is larger. It is read again when there is room for it.
                 batch_bytes = read_bytes;
@@ -173,9 +181,14 @@ impl Fetch<'_> {
             taken.shrink_to(read_bytes);
             let is_enough =
                 has_fault || self.session.is_empty() || read_bytes >= min_bytes || Instant::now() >= deadline;
-            let is_done = is_enough || has_more(&self.wanted, &read);
+            let unread = unread(&self.wanted, &read);
+            // A client that could not get everything at once does not wait for what comes later.
+            let is_done = is_enough || !unread.is_empty();
             let read = self.park_idle(read);
             if is_done {
+                if !unread.is_empty() && !has_stored && !has_fault {
+                    self.session.prefetcher.start(budget, unread, max_bytes, self.isolation);
+                }
                 return (self.session.answer(read, !has_stored && read_bytes > max_bytes / 2), Some(taken));
             }
             drop((read, taken));
@@ -357,6 +370,7 @@ async fn read_all(
     wanted: &[Wanted],
     max_bytes: usize,
     isolation: Isolation,
+    prefetch: &mut Prefetch,
 ) -> (Vec<PartitionData>, usize, bool) {
     let (mut room, mut read_bytes, mut has_fault) = (max_bytes, 0, false);
     let mut partitions = Vec::with_capacity(wanted.len());
@@ -364,13 +378,14 @@ async fn read_all(
         let limit_bytes = room.min(wanted.asked.partition_max_bytes.max(0) as usize);
         let mut data = without_records(wanted.asked.partition, None);
         // The first batch is sent however large it is: else nobody would ever get past it.
-        match read(wanted, limit_bytes, read_bytes == 0, isolation).await {
+        match read(wanted, limit_bytes, read_bytes == 0, isolation, prefetch).await {
             // Its next batch is too large, and was read in vain. That happens to a few partitions at most.
             Ok(Read::Batches(Served { batches, .. })) if batches.is_empty() && wanted.has_news() => {
                 room = (room - limit_bytes) / 2
             }
             Ok(Read::Batches(Served { batches, aborted })) => {
                 (room, read_bytes) = (room.saturating_sub(batches.len()), read_bytes + batches.len());
+                prefetch.truncate(room);
                 data.records = Some(batches);
                 let aborted = aborted
                     .into_iter()
@@ -401,6 +416,7 @@ async fn read(
     limit_bytes: usize,
     at_least_one: bool,
     isolation: Isolation,
+    prefetch: &mut Prefetch,
 ) -> Result<Read, ErrorCode> {
     let partition = partition.as_ref().map_err(|code| *code)?;
     if partition.is_stopped() {
@@ -424,22 +440,33 @@ async fn read(
     }
     let batches = match source {
         Source::Failed(error) => Err(FetchError::Read(ReadError::Store(error.clone()))),
-        Source::AtHand => {
-            partition.fetch_from_leader(asked.fetch_offset, limit_bytes, at_least_one, isolation).await
-        }
+        Source::AtHand => match prefetch.fetch(partition, asked.fetch_offset, limit_bytes, isolation) {
+            Some(served) => Ok(served),
+            None => {
+                partition.fetch_from_leader(asked.fetch_offset, limit_bytes, at_least_one, isolation).await
+            }
+        },
         Source::Coming(_) | Source::Later => Ok(Served::default()),
     };
     batches.map(Read::Batches).map_err(failed)
 }
 
-/// Whether there was more than a client could get at once. It does not wait for what comes later then.
-fn has_more(wanted: &[Wanted], read: &[PartitionData]) -> bool {
-    wanted.iter().zip(read).any(|(wanted, data)| {
-        let batches = Batches::new(data.records.as_deref().unwrap_or_default(), usize::MAX);
-        let end = batches.last().and_then(|last| Some(last.ok()?.header().next_offset()));
-        matches!(wanted.source, Source::AtHand)
-            && end.unwrap_or(wanted.asked.fetch_offset) < wanted.next_offset
-    })
+/// The partitions that have more than was read, in the order that [`Session::answer`] gives them.
+fn unread(wanted: &[Wanted], read: &[PartitionData]) -> Vec<ExpectedFetch> {
+    let (mut waiting, mut served) = (Vec::new(), Vec::new());
+    for (Wanted { partition, asked, source, next_offset, .. }, data) in wanted.iter().zip(read) {
+        let last = each_verified(data.records.as_deref().unwrap_or_default()).last();
+        let offset = last.map_or(asked.fetch_offset, |(header, _)| header.next_offset());
+        if let (Ok(partition), Source::AtHand) = (partition, source)
+            && offset < *next_offset
+        {
+            let (partition, limit_bytes) = (Arc::clone(partition), asked.partition_max_bytes.max(0) as usize);
+            let queue = if last.is_some() { &mut served } else { &mut waiting };
+            queue.push(ExpectedFetch { partition, offset, limit_bytes });
+        }
+    }
+    waiting.append(&mut served);
+    waiting
 }
 
 fn log_damage(partition: &Partition, error: &FetchError) {

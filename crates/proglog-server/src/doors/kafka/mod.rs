@@ -120,13 +120,13 @@ pub(super) enum Refused {
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) frame: Parts,
-    _taken: Option<Taken>,
+    memory: Option<Taken>,
 }
 
 impl Answer {
     /// One that holds memory until it is sent.
     pub(super) fn holding(frame: Parts, taken: Option<Taken>) -> Answer {
-        Answer { frame, _taken: taken }
+        Answer { frame, memory: taken }
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) async fn look_up(at: &str, timestamp: i64, epoch: i32) -> (String, i6
     (said(found.error_code), found.offset, found.leader_epoch)
 }
 
-fn trimming(topic: &str, offsets: &[i64]) -> DeleteRecordsRequest {
+pub(super) fn trimming(topic: &str, offsets: &[i64]) -> DeleteRecordsRequest {
     let partitions =
         offsets.iter().map(|offset| with!(delete_records_request::DeleteRecordsPartition, offset: *offset));
     with!(DeleteRecordsRequest, topics: one!(delete_records_request::DeleteRecordsTopic, name: name(topic), partitions: partitions.collect()))

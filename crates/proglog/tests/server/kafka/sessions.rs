@@ -99,3 +99,51 @@ async fn with_full_answers_each_of_many_partitions_has_one_turn_in_a_round() {
         assert_eq!(fetch(stream, fetching((id, epoch as i32), &last).with_max_bytes(1)).await.1, expected);
     }
 }
+
+/// A fetch of a consumer that is behind has the next one read in advance.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consumer_that_is_behind_gets_what_it_asks_for_and_not_what_was_expected() {
+    let (_dir, running, at) = start().await;
+    let batch = batch_at(&[running.node.now_ms()]);
+    let fill = async |batches| {
+        create(&at, "t", "").await;
+        for _ in 0..batches {
+            produce(&at, "t", batch.clone()).await;
+        }
+    };
+    let offsets = async |stream: &mut TcpStream, offset, batches: usize| {
+        let request = fetching((0, -1), &[("t", offset)]).with_max_bytes((batches * batch.len()) as i32);
+        send(stream, 12, &request).await.unwrap();
+        let data = hear::<FetchRequest>(stream, 12).await.unwrap().responses.remove(0).partitions.remove(0);
+        let records = data.records.unwrap_or_default();
+        let offsets =
+            records.chunks(batch.len()).map(|batch| i64::from_be_bytes(*batch.first_chunk().unwrap()));
+        format!("{} {:?}", said(data.error_code), Vec::from_iter(offsets))
+    };
+    let behind = async |offset: i64| {
+        let mut stream = connect(&running).await;
+        assert_eq!(offsets(&mut stream, offset, 2).await, format!("ok {:?}", [offset, offset + 1]));
+        stream
+    };
+    fill(10).await;
+    let stream = &mut behind(0).await;
+    assert_eq!(offsets(stream, 2, 2).await, "ok [2, 3]");
+    assert_eq!(offsets(stream, 4, 1).await, "ok [4]", "it has less room");
+    assert_eq!(offsets(&mut behind(0).await, 7, 2).await, "ok [7, 8]", "it seeks");
+    let consumed = format!("\nproglog_consumed_bytes_total {}\n", 9 * batch.len());
+    let metrics = running.http("GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await;
+    assert!(metrics.contains(&consumed), "{metrics}");
+
+    let stream = &mut behind(7).await;
+    produce(&at, "t", batch.clone()).await;
+    assert_eq!(offsets(stream, 9, 2).await, "ok [9, 10]", "the end has moved");
+
+    let stream = &mut behind(0).await;
+    call(&at, 2, super::records::trimming("t", &[3])).await;
+    assert_eq!(offsets(stream, 2, 2).await, "OffsetOutOfRange []");
+
+    let stream = &mut behind(3).await;
+    call(&at, 4, with!(DeleteTopicsRequest, topic_names: vec![name("t")], timeout_ms: 60_000)).await;
+    fill(6).await;
+    assert_eq!(offsets(stream, 5, 2).await, "ok [5]", "another topic has the name");
+}
