@@ -19,6 +19,8 @@ const TASKS: usize = 8;
 /// A patch counts as this much more than its size, since a replay takes time for each.
 const PATCH_COST_BYTES: usize = 512;
 
+type NamedStream = (Arc<str>, Arc<StreamWriter>);
+
 /// The streams that wait for a round, and the tasks that run them.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
@@ -46,7 +48,7 @@ impl Rounds {
     }
 
     /// The first streams, until they have so many bytes to write, and whether others are left.
-    fn dequeue(&self, enough_bytes: usize) -> (Vec<(Arc<str>, Arc<StreamWriter>)>, bool) {
+    fn dequeue(&self, enough_bytes: usize) -> (Vec<NamedStream>, bool) {
         let (mut streams, mut bytes) = (Vec::new(), 0);
         while bytes < enough_bytes {
             let Some((name, writer)) = lock(&self.waiting).pop_front() else { return (streams, false) };
