@@ -28,13 +28,17 @@ impl Pool {
         self.free[size].pop().inspect(|buffer| self.bytes -= buffer.len())
     }
 
-    /// A full pool drops buffers of the size that takes the most, so that a past load does not keep it from the present one.
+    /// Drops a buffer of the size that takes the most, so that a past load does not keep the pool from the present one.
+    fn shrink(&mut self) {
+        let most = (0..SIZES).max_by_key(|size| self.free[*size].len() << size).expect("there are sizes");
+        self.pop(most);
+    }
+
     fn push(&mut self, size: usize, buffer: AlignedBuf) {
         self.bytes += buffer.len();
         self.free[size].push(buffer);
         while self.bytes > KEPT_BYTES {
-            let most = (0..SIZES).max_by_key(|size| self.free[*size].len() << size).expect("there are sizes");
-            self.pop(most);
+            self.shrink();
         }
     }
 }
@@ -57,6 +61,11 @@ pub(crate) fn give_back(buffer: AlignedBuf) {
     if let Some(size) = pooled_size(buffer.len()) {
         pool().push(size, buffer);
     }
+}
+
+/// Frees one buffer. Each stream calls this now and then, so the pool follows a load that has fallen.
+pub(crate) fn shrink() {
+    pool().shrink();
 }
 
 /// A buffer that goes back to the pool when it is dropped.

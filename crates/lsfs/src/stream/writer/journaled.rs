@@ -272,6 +272,7 @@ impl StreamWriter {
 
     /// Gives back the buffers, the spares and the second descriptor of a member without an append since the last call.
     pub(crate) fn release_if_idle(&self) {
+        buffers::shrink();
         let mut state = self.state();
         let next = state.next_index;
         let is_idle = std::mem::replace(&mut state.journaled.seen_next, next) == next;
