@@ -249,7 +249,11 @@ async fn lag_is_the_age_of_the_first_unread_record_on_whichever_node_that_is() {
         );
     }
     for running in [first, second] {
-        until("both groups are known", async || get(running, "/v1/lags").await["total"] == 2).await;
+        until("both groups are known, and both nodes answer", async || {
+            let all = get(running, "/v1/lags").await;
+            all["total"] == 2 && all["lags"][0]["records"] == 4
+        })
+        .await;
         let (all, slow) = (get(running, "/v1/lags").await, get(running, "/v1/lags?group=slow").await);
         let minutes =
             |lag: &Value| (lag["lag_ms"].as_i64().unwrap() / 600_000 * 10, lag["records"].as_u64().unwrap());
