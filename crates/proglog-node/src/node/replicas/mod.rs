@@ -3,9 +3,9 @@
 pub(super) mod appending;
 mod disk_usage;
 pub(super) mod fault;
-pub(super) mod idleness;
 pub(super) mod led;
 pub(super) mod limits;
+pub(super) mod load;
 pub(super) mod moving;
 pub(super) mod partitions;
 mod removal;
@@ -35,7 +35,7 @@ use super::membership::Membership;
 use crate::api::Finding;
 use crate::meta::{MetaLog, MetaState, Topic};
 use fault::PartitionFault;
-use idleness::Idleness;
+use load::Load;
 use partitions::Partitions;
 use room::Room;
 use stalls::Stalls;
@@ -51,7 +51,7 @@ pub struct Replicas {
     pub(super) room: Room,
     /// Where old records go.
     pub(super) tier: Option<Arc<Tier>>,
-    pub(super) idleness: Arc<Idleness>,
+    pub(super) load: Arc<Load>,
     /// What `lsfs verify` has found last.
     findings: Mutex<Vec<Finding>>,
     pub(super) stalls: Mutex<Stalls>,
@@ -73,7 +73,7 @@ impl Replicas {
             dir: membership.dir.clone(),
             meta: Arc::clone(&membership.meta),
             local_groups: Arc::clone(&membership.local_groups),
-            idleness: Arc::new(Idleness::new(Arc::clone(&metrics))),
+            load: Arc::new(Load::new(Arc::clone(&metrics))),
             membership,
             metrics,
             partitions,

@@ -16,7 +16,7 @@ use seekfs::View;
 use seekfs::manifest::File;
 use tokio::task::JoinSet;
 
-use super::idleness::Idleness;
+use super::load::Load;
 use crate::meta::{IdSkip, MetaLog, TopicSettings};
 use crate::node::clock::now_ms;
 
@@ -60,7 +60,7 @@ pub(crate) struct Moving {
     /// No new file is begun once uploads have taken this much.
     pub(crate) room_bytes: u64,
     pub(super) env: Env,
-    pub(super) idleness: Arc<Idleness>,
+    pub(super) load: Arc<Load>,
 }
 
 /// Bytes that uploads may take now.
@@ -111,12 +111,14 @@ impl Moving {
     /// Whether a file that begins at this offset is uploaded now, before its delay is over.
     ///
     /// A copy on the node's own disk protects nothing. So it is made only of records that it replaces, and when no client waits for
-    /// the disk. But a compaction waits for its upload.
+    /// the disk. But a compaction waits for its upload. Other uploads only let a burst pass.
     pub(crate) fn uploads_early(&self, offset: i64) -> bool {
         let bytes_from = |offset| self.state(|state| state.stable_bytes_from(offset));
         let staying_bytes = match self.folder.tier().options().is_own && !self.settings.compacts() {
+            // A failure is reported only as long as its upload is due.
+            false if self.load.is_burst() && self.folder.tier().troubles.oldest().is_none() => return false,
             false => 0,
-            true if self.idleness.is_idle() => bytes_from(self.retained_offset()),
+            true if self.load.is_idle() => bytes_from(self.retained_offset()),
             true => return false,
         };
         bytes_from(offset) >= staying_bytes + file_bytes(&self.settings)

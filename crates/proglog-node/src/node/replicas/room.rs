@@ -47,7 +47,7 @@ impl Room {
         room
     }
 
-    fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         // A disk that does not say how full it is says so when it is written.
         self.env.disk.free_bytes(&self.dir).unwrap_or(u64::MAX)
     }

@@ -38,8 +38,8 @@ impl Replicas {
         let folder = partition.folder().ok()?.clone();
         // A compaction waits for the upload, and gives room back.
         let room_bytes = if settings.compacts() { u64::MAX } else { room_bytes };
-        let (env, idleness) = (self.env.clone(), Arc::clone(&self.idleness));
-        Some(Moving { partition: Arc::clone(partition), room_bytes, folder, settings, env, idleness })
+        let (env, load) = (self.env.clone(), Arc::clone(&self.load));
+        Some(Moving { partition: Arc::clone(partition), room_bytes, folder, settings, env, load })
     }
 
     /// Bytes that uploads may take now.

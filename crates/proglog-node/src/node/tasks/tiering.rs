@@ -243,7 +243,7 @@ pub(super) async fn keep_tiering(tiering: Arc<Tiering>, tier: Arc<Tier>) {
     let mut pruning = Job::<()>::default();
     loop {
         sleep(tier.options().pace).await;
-        tiering.replicas.idleness.begin_turn();
+        tiering.replicas.load.begin_turn(tiering.replicas.room.free_bytes());
         let open = tiering.replicas.partitions.all();
         // Only when they are open is it known which records the store must have.
         has_opened = has_opened || tiering.replicas.has_opened(open.len());
