@@ -92,7 +92,7 @@ impl Applier<'_> {
         for (old, kind, pointer) in &applied {
             writer.count_replaced(old.as_ref(), *kind, *pointer);
         }
-        self.log.release_each(applied.iter().filter_map(|(old, ..)| Some(old.as_ref()?.head.pointer)));
+        self.log.release_each(applied.iter().filter_map(|(old, ..)| Some(old.as_ref()?.pointer)));
         left.start += applied.len();
         queue.count_read(were_cached);
         outcome
@@ -130,13 +130,33 @@ impl Inner {
         }
     }
 
-    /// Prepares for a command with this hash. In a cold store, the disk begins to read the frame that it replaces, and has
-    /// that done when the command is applied.
-    pub(crate) fn expect_command(&self, writer: &mut Writer, hash: u64) -> Result<()> {
-        if writer.to_apply.is_cold() {
+    /// Prepares for a command with this hash. If it will be looked up, a cold store requests the frame that it replaces.
+    pub(crate) fn expect_command(&self, writer: &mut Writer, hash: u64, is_looked_up: bool) -> Result<()> {
+        if is_looked_up && writer.to_apply.is_cold() {
             writer.to_apply.count_read(self.table.fetch(&self.log, hash)?);
         }
         self.apply_opened(writer, hash)
+    }
+
+    /// What an unconditional set replaces. A cold store asks the sorted parts, or has the disk read that frame until the set
+    /// is applied.
+    pub(crate) fn replaced_by_set<'a>(
+        &self,
+        writer: &mut Writer,
+        key: &'a [u8],
+        hash: u64,
+    ) -> Result<Replaces<&'a [u8]>> {
+        if !writer.to_apply.is_cold() {
+            return Ok(Replaces::LastOf(key));
+        }
+        if self.runs.serves_sets.load(Ordering::Relaxed)
+            && let Some(hit) = self.table.newest_candidate(hash)?.and_then(|at| self.runs.identify(key, at))
+        {
+            writer.to_apply.count_read(false);
+            return Ok(Replaces::Known(Some(hit)));
+        }
+        writer.to_apply.count_read(self.table.fetch(&self.log, hash)?);
+        Ok(Replaces::LastOf(key))
     }
 
     /// Applies all commands that were appended since [`Inner::complete_index`], also the deferred ones.
@@ -287,5 +307,108 @@ impl Inner {
             }
         }
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::os::unix::fs::FileExt;
+
+    use lsfs::Durability;
+    use lsfs_proof::Choices;
+
+    use super::*;
+    use crate::{KvStore, Options};
+
+    const KEYS: u64 = 3000;
+
+    fn key(n: u64) -> String {
+        format!("key-{n}")
+    }
+
+    /// A store with all keys in a run, whose sets believe that the log is beyond memory if `serves_sets`.
+    fn filled(dir: &std::path::Path, serves_sets: bool) -> KvStore {
+        let (durability, segment_bytes) = (Durability::Buffer, 1 << 20);
+        let options = Options { durability, segment_bytes, background: false, ..Options::default() };
+        let store = KvStore::open_with(dir, options).unwrap();
+        (0..KEYS).for_each(|n| store.put(key(n), "old").unwrap());
+        store.compact(|_| true).unwrap();
+        assert_eq!(store.stats().sorted_runs, 1);
+        store.inner().runs.serves_sets.store(serves_sets, Ordering::Relaxed);
+        store
+    }
+
+    fn put_cold(store: &KvStore, key: &str, value: &[u8]) {
+        store.inner().writer().to_apply.count_read(false);
+        store.put(key, value).unwrap();
+    }
+
+    /// Changes each key that begins so, in the files with such a name.
+    fn damage(dir: &std::path::Path, name: &str) {
+        let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
+        for file in files.filter(|file| file.file_name().to_str().unwrap().contains(name)) {
+            let bytes = std::fs::read(file.path()).unwrap();
+            let file = std::fs::File::options().write(true).open(file.path()).unwrap();
+            for (at, _) in bytes.windows(4).enumerate().filter(|(_, four)| four == b"key-") {
+                file.write_all_at(b"K", at as u64).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn a_cold_set_does_not_read_a_frame_that_a_run_names() {
+        for serves_sets in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let store = filled(dir.path(), serves_sets);
+            damage(&dir.path().join("log"), ".seg");
+            (0..KEYS).for_each(|n| put_cold(&store, &key(n), b"new"));
+            // A damaged frame hides that its key was there. A few keys share their tags, and are read in any case.
+            let read_frames = store.stats().keys - KEYS;
+            assert_eq!(read_frames < KEYS / 2, serves_sets, "{read_frames}");
+        }
+    }
+
+    #[test]
+    fn a_cold_set_replaces_the_set_that_has_cured_a_damaged_frame() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = filled(dir.path(), false);
+        damage(&dir.path().join("log"), ".seg");
+        for value in ["cured", "last"] {
+            (0..KEYS).for_each(|n| put_cold(&store, &key(n), value.as_bytes()));
+            store.inner().apply_all().unwrap();
+            assert!((0..KEYS).all(|n| store.get(key(n)).unwrap().unwrap() == value));
+            store.inner().runs.serves_sets.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn sets_that_ask_the_runs_count_as_those_that_read_the_log() {
+        let counts = [(false, false), (true, false), (true, true)].map(|(serves_sets, damages_run)| {
+            let dir = tempfile::tempdir().unwrap();
+            let (store, mut choices) = (filled(dir.path(), serves_sets), Choices::new(1));
+            if damages_run {
+                damage(dir.path(), "run-");
+            }
+            let mut model = BTreeMap::from_iter((0..KEYS).map(|n| (key(n), b"old".to_vec())));
+            for step in 1..=4 * KEYS {
+                let (key, value) = (key(choices.below(KEYS + 500)), vec![step as u8; step as usize % 50]);
+                if choices.below(5) == 0 {
+                    assert_eq!(store.delete(&key).unwrap(), model.remove(&key).is_some());
+                } else {
+                    put_cold(&store, &key, &value);
+                    model.insert(key, value);
+                }
+                if step % 1000 == 0 {
+                    // The new part has commands that are still pending.
+                    store.inner().catch_up_runs(&mut store.inner().runs.state()).unwrap();
+                }
+            }
+            assert!(model.iter().all(|(key, value)| store.get_bytes(key).unwrap().as_ref() == Some(value)));
+            let stats = store.stats();
+            assert_eq!((stats.keys, stats.index_rebuilds), (model.len() as u64, 0));
+            stats.log_bytes - stats.stale_bytes
+        });
+        assert_eq!(counts, [counts[0]; 3], "live bytes");
     }
 }

@@ -83,7 +83,7 @@ impl Inner {
             true => self.write_checkpoint(maintenance),
             false => self.write_hint(maintenance),
         };
-        let recorded = recorded.and(self.sort_load(maintenance));
+        let recorded = recorded.and(self.choose_source_for_sets()).and(self.sort_load(maintenance));
         // A set compares its key with that of the frame which it replaces.
         if self.fits_memory() && self.log.load_missed() {
             return recorded.map(|()| Step::Again);

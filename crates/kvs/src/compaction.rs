@@ -352,7 +352,7 @@ impl Inner {
             .append_each(copies.iter().map(|copy| (copy.kind, copy.parts())), |pointer| placed.push(pointer));
         // Also after an error, because the first copies may be in the log.
         let commands = frames.iter().zip(&copies).zip(placed).map(|((frame, copy), pointer)| {
-            let old = Hit { address: frame.address, head: frame.entry.head() };
+            let old = Hit::of(frame.address, frame.entry.head());
             (frame.command.key, frame.hash, copy.kind, pointer, Replaces::Known(Some(old)))
         });
         self.add_pending(writer, commands);

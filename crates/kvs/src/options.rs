@@ -46,7 +46,8 @@ pub struct Options {
 pub enum Sorting {
     /// Not before somebody scans. A store that is never scanned spends no time and no space on order.
     OnDemand,
-    /// The default: when nothing was written for a second, at the close, and while most sets add new keys.
+    /// The default: when nothing was written for a second, at the close, while most sets add new keys, and while the
+    /// log is larger than half of the memory.
     #[default]
     AtRest,
     /// Also while keys are overwritten or removed, in the background.

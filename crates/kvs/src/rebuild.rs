@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 use lsfs::SegmentSet;
 
 use crate::apply::Applier;
-use crate::command::is_remove;
 use crate::error::{Error, Result, without_index};
 use crate::index::{Index, KeyHasher};
 use crate::inner::{CallGuard, Inner, Maintenance, OpenReport, Writer};
@@ -60,9 +59,7 @@ pub(crate) fn replay(
             for left_out in &mut report.left_out {
                 let Some(key) = &left_out.key else { continue };
                 let last = applier.table.find(applier.log, key, hasher.hash(key), Damaged::Ignore)?;
-                left_out.compare_with(
-                    last.map(|last| (LogPlace::of(last.head.pointer), is_remove(last.head.kind))),
-                );
+                left_out.compare_with(last.map(|last| (LogPlace::of(last.pointer), last.is_remove)));
             }
             return Ok(report);
         }

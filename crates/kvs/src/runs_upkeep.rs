@@ -1,8 +1,8 @@
 //! Sorted runs of a store that is open for writing: when they are written, and by whom.
 //!
-//! A set only notes its key. The background sorts these keys during a load, and all the time once anybody has scanned.
-//! Other commands are read from the log by a scan, or when the store is idle or closed ([`Sorting`]). `compact` merges
-//! everything into one run.
+//! A set only notes its key. The background sorts these keys during a load, while the log is beyond memory, and all
+//! the time once anybody has scanned. Other commands are read from the log by a scan, or when the store is idle or closed
+//! ([`Sorting`]). `compact` merges everything into one run.
 //!
 //! **Locks.** The lock of [`Runs`](crate::runs::Runs) is taken after that of maintenance and before that of the writer.
 
@@ -38,6 +38,8 @@ const ROOM_PER_KEY_BYTES: u64 = 64;
 const MEMORY_PER_UNIT_BYTE: u64 = 32;
 /// A load gets a run when its sorted keys take this many units of memory.
 const LOAD_RUN_UNITS: u64 = 8;
+/// Runs count as cached while they take at most one part in so many of the memory.
+const CACHED_RUNS_PART: u64 = 4;
 
 impl Inner {
     /// The id that the store's runs carry.
@@ -145,8 +147,21 @@ impl Inner {
             .sum()
     }
 
+    /// The part of a background step that decides whether [sets ask the parts](crate::runs::Runs::serves_sets). Reads of a
+    /// run do not overlap, so it must be cached.
+    pub(crate) fn choose_source_for_sets(&self) -> Result<()> {
+        let serves_sets = !self.fits_memory() && {
+            let mut state = self.runs.state();
+            self.load_runs(&mut state)?;
+            let run_bytes: u64 = state.parts.iter().filter(|part| part.is_run()).map(Part::bytes).sum();
+            run_bytes <= lsfs::io::memory_bytes() / CACHED_RUNS_PART
+        };
+        self.runs.serves_sets.store(serves_sets, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// The part of a background step that sorts the keys of a load, so that a scan has little left to sort. Their runs are
-    /// not merged before the store is idle or scanned.
+    /// not merged before the store is idle or scanned. Overwrites are sorted, too, if later sets gain by that.
     pub(crate) fn sort_load(&self, maintenance: &mut Maintenance) -> Result<()> {
         let unit_bytes = self.options.unit_bytes();
         let (from, is_load) = {
@@ -163,7 +178,8 @@ impl Inner {
         let mut state = self.runs.state();
         self.load_runs(&mut state)?;
         let unread_bytes = self.bytes_after(end_of(&state.parts)).saturating_sub(self.bytes_after(from));
-        if !is_load || unread_bytes > RUN_UNITS * unit_bytes || !self.may_sort(maintenance) {
+        let is_of_use = is_load || self.runs.serves_sets.load(Ordering::Relaxed);
+        if !is_of_use || unread_bytes > RUN_UNITS * unit_bytes || !self.may_sort(maintenance) {
             let _dropped_without_lock = std::mem::take(&mut self.writer().recent);
             return Ok(());
         }
@@ -172,7 +188,13 @@ impl Inner {
             let memory_bytes: usize = state.parts.iter().map(Part::memory_bytes).sum();
             drop(state);
             match memory_bytes as u64 >= LOAD_RUN_UNITS * unit_bytes {
-                true => self.merge_runs(maintenance, Merging { is_of_all: false, keys_max: 0 }),
+                true if is_load => self.merge_runs(maintenance, Merging { is_of_all: false, keys_max: 0 }),
+                true => {
+                    // Only a merge drops the keys that were overwritten.
+                    self.merge_runs(maintenance, self.merging(u64::MAX))?;
+                    self.has_reclaimable.store(true, Ordering::Relaxed);
+                    Ok(())
+                }
                 false => Ok(()),
             }
         });

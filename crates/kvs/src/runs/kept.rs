@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::{Part, merge_newest, parts_to_merge};
+use super::{LastCommand, Part, merge_newest, parts_to_merge};
 use crate::error::Result;
 use crate::log::LogPlace;
+use crate::segments::{Candidate, Hit};
 
 const UNMERGED_RUNS_MAX: usize = 4;
 
@@ -16,6 +17,8 @@ pub(crate) struct Runs {
     state: Mutex<State>,
     /// Whether anybody has asked for a scan or a snapshot.
     pub(crate) is_wanted: AtomicBool,
+    /// The log does not fit into memory, and the parts do. Sets then learn from them what they replace.
+    pub(crate) serves_sets: AtomicBool,
     /// For each segment number, the number of views that need the segments up to it.
     pins: Mutex<BTreeMap<u32, usize>>,
     /// Ids of runs that nothing needs any more. The next call of the owner removes them.
@@ -49,6 +52,17 @@ impl Runs {
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The candidate, if a part names it as a command of this key. Otherwise only the log can tell: also if a run is damaged,
+    /// or if the parts are locked, for which a writer must not wait.
+    pub(crate) fn identify(&self, key: &[u8], Candidate { address, place, .. }: Candidate) -> Option<Hit> {
+        let part = {
+            let parts = &self.state.try_lock().ok()?.parts;
+            parts.get(parts.partition_point(|part| part.to <= place))?.clone()
+        };
+        let LastCommand { pointer, is_remove } = part.find(key).ok()??;
+        (LogPlace::of(pointer) == place).then_some(Hit { address, pointer, is_remove })
     }
 
     pub(crate) fn pins(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
@@ -120,7 +134,7 @@ impl State {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::sorted::{LastCommand, Sorted};
+    use super::super::sorted::Sorted;
     use super::super::{Keys, end_of};
     use super::*;
 

@@ -4,6 +4,7 @@
 //! **Invariants.** A run is written once and never changed. Its header is written after everything else is durable.
 //! Bytes read from it are used only after their checksum was verified.
 
+use std::cmp::Ordering;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -286,9 +287,17 @@ impl Run {
 
     /// The last command of a key in this run.
     pub(super) fn find(&self, key: &[u8]) -> Result<Option<LastCommand>> {
-        let mut block = Block::default();
-        let is_loaded = self.load_leaf(Bound::Included(key), false, &mut block)?;
-        Ok(if is_loaded { block.entries.find(key) } else { None })
+        let (mut place, mut image) = (self.header.root, Vec::new());
+        for level in (0..self.header.levels).rev() {
+            self.read_block(place.position, place.bytes as usize, &mut image)?;
+            let found = seek_in_block(&image, self.header.id, place.position, level, key);
+            match found.map_err(|fault| self.damaged(place.position, fault))? {
+                Some((entry, _)) if level > 0 => place = child_of(entry.pointer),
+                Some((entry, Ordering::Equal)) => return Ok(Some(entry)),
+                _ => break,
+            }
+        }
+        Ok(None)
     }
 
     /// Fills `image` with `len` bytes from `position` on.
@@ -320,6 +329,13 @@ impl Run {
         }
     }
 
+    fn read_block(&self, position: u64, bytes: usize, image: &mut Vec<u8>) -> Result<()> {
+        if !(BLOCK_HEADER_BYTES..=BLOCK_BYTES_MAX).contains(&bytes) {
+            return Err(self.damaged(position, RunFault::Length(bytes)));
+        }
+        self.read(position, bytes, image)
+    }
+
     /// Reads a block. Without a length, takes the one in its header.
     fn load(&self, position: u64, bytes: Option<u32>, level: u8, block: &mut Block) -> Result<()> {
         let bytes = match bytes {
@@ -329,10 +345,7 @@ impl Run {
                 (u32_at(&block.image, 4) as usize).saturating_add(BLOCK_HEADER_BYTES)
             }
         };
-        if !(BLOCK_HEADER_BYTES..=BLOCK_BYTES_MAX).contains(&bytes) {
-            return Err(self.damaged(position, RunFault::Length(bytes)));
-        }
-        self.read(position, bytes, &mut block.image)?;
+        self.read_block(position, bytes, &mut block.image)?;
         let previous = decode_block(&block.image, self.header.id, position, level, &mut block.entries)
             .map_err(|fault| self.damaged(position, fault))?;
         block.place = Some(BlockPlace { position, bytes: bytes as u32 });
@@ -418,6 +431,7 @@ fn put_varint(target: &mut Vec<u8>, mut value: u64) {
 }
 
 /// Reads a number off the front; `None` if it does not end or has more than 35 bits.
+#[inline]
 fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let (&first, rest) = bytes.split_first()?;
     if first < 0x80 {
@@ -439,14 +453,8 @@ fn block_checksum(id: u64, position: u64, covered: &[u8]) -> u32 {
     crc32c(crc32c(crc32c(0, &id.to_le_bytes()), &position.to_le_bytes()), covered)
 }
 
-/// Decodes a block. Returns the length of the previous one.
-fn decode_block(
-    image: &[u8],
-    id: u64,
-    position: u64,
-    level: u8,
-    entries: &mut Sorted,
-) -> Result<u32, RunFault> {
+/// Verifies a block. Returns the number of its entries, and their bytes.
+fn verify_block(image: &[u8], id: u64, position: u64, level: u8) -> Result<(u16, &[u8]), RunFault> {
     let (stored, computed) = (u32_at(image, 0), block_checksum(id, position, &image[4..]));
     if stored != computed {
         return Err(RunFault::Checksum { stored, computed });
@@ -457,35 +465,100 @@ fn decode_block(
     if image[14] != level {
         return Err(RunFault::Level { found: image[14], expected: level });
     }
-    entries.clear();
-    let mut rest = &image[BLOCK_HEADER_BYTES..];
-    let mut last_len = 0;
-    for _ in 0..u16::from_le_bytes([image[12], image[13]]) {
-        last_len = take_entry(&mut rest, last_len, entries).ok_or(RunFault::Entries)?;
+    match u16::from_le_bytes([image[12], image[13]]) {
+        0 => Err(RunFault::Entries),
+        count => Ok((count, &image[BLOCK_HEADER_BYTES..])),
     }
-    if !rest.is_empty() || entries.len() == 0 {
-        return Err(RunFault::Entries);
-    }
-    Ok(u32_at(image, 8))
 }
 
-/// Decodes the next entry. Returns the length of its key.
-fn take_entry(rest: &mut &[u8], last_len: usize, entries: &mut Sorted) -> Option<usize> {
+/// Decodes a block. Returns the length of the previous one.
+fn decode_block(
+    image: &[u8],
+    id: u64,
+    position: u64,
+    level: u8,
+    entries: &mut Sorted,
+) -> Result<u32, RunFault> {
+    let ((count, mut rest), mut key_len) = (verify_block(image, id, position, level)?, 0);
+    entries.clear();
+    for _ in 0..count {
+        let (shared, suffix) = take_key(&mut rest, &mut key_len).ok_or(RunFault::Entries)?;
+        entries.push_shared(shared, suffix, take_command(&mut rest).ok_or(RunFault::Entries)?);
+    }
+    if rest.is_empty() { Ok(u32_at(image, 8)) } else { Err(RunFault::Entries) }
+}
+
+/// The last entry of a block that is not after `key`, and how its key compares with that. No key is put together.
+fn seek_in_block(
+    image: &[u8],
+    id: u64,
+    position: u64,
+    level: u8,
+    key: &[u8],
+) -> Result<Option<(LastCommand, Ordering)>, RunFault> {
+    let ((count, mut rest), mut key_len) = (verify_block(image, id, position, level)?, 0);
+    // The bytes that `key` shares with the entry before.
+    let (mut found, mut matched) = (None, 0);
+    for _ in 0..count {
+        let (shared, suffix) = take_key(&mut rest, &mut key_len).ok_or(RunFault::Entries)?;
+        // An entry that shares more differs from `key` where the one before does, so it is less, too.
+        let mut order = Ordering::Less;
+        if shared <= matched {
+            let same = shared_bytes(suffix, &key[shared..]);
+            matched = shared + same;
+            order = suffix.get(same).cmp(&key.get(matched));
+        }
+        if order.is_le() {
+            found = Some((rest, order));
+        }
+        if order.is_ge() {
+            break;
+        }
+        skip_command(&mut rest).ok_or(RunFault::Entries)?;
+    }
+    let decode = |(mut at, order)| take_command(&mut at).map(|command| (command, order));
+    found.map(|found| decode(found).ok_or(RunFault::Entries)).transpose()
+}
+
+fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+/// Decodes how many bytes the next key shares with the one before, and the rest of it. `key_len` goes from the length of that
+/// key to the length of this one.
+#[inline(always)]
+fn take_key<'a>(rest: &mut &'a [u8], key_len: &mut usize) -> Option<(usize, &'a [u8])> {
     let shared = take_varint(rest)? as usize;
     let more = take_varint(rest)? as usize;
-    if shared > last_len || shared + more > KEY_BYTES_MAX {
+    if shared > *key_len || shared + more > KEY_BYTES_MAX {
         return None;
     }
-    let (key, after) = rest.split_at_checked(more)?;
-    *rest = after;
+    *key_len = shared + more;
+    Some((shared, rest.split_off(..more)?))
+}
+
+/// Decodes the three numbers after a key.
+fn take_command(rest: &mut &[u8]) -> Option<LastCommand> {
     let segment = u32::try_from(take_varint(rest)?).ok()?;
     let position = u32::try_from(take_varint(rest)?).ok()?;
     let length = take_varint(rest)?;
     let layout = if length & PACKED == 0 { FrameLayout::Aligned } else { FrameLayout::Packed };
     let len = u32::try_from(length >> LENGTH_SHIFT).ok().filter(|len| *len <= FRAME_BODY_BYTES_MAX)?;
-    let pointer = Pointer::new(segment, position, len, layout);
-    entries.push_shared(shared, key, LastCommand { pointer, is_remove: length & REMOVE != 0 });
-    Some(shared + more)
+    Some(LastCommand {
+        pointer: Pointer::new(segment, position, len, layout),
+        is_remove: length & REMOVE != 0,
+    })
+}
+
+/// Passes them without a branch for each byte: they end at the third one that lacks the high bit.
+#[inline(always)]
+fn skip_command(rest: &mut &[u8]) -> Option<()> {
+    let Some(bytes) = rest.first_chunk() else { return take_command(rest).map(drop) };
+    let mut ends = !u128::from_le_bytes(*bytes) & u128::from_le_bytes([0x80; 16]);
+    for _ in 0..2 {
+        ends &= ends.wrapping_sub(1);
+    }
+    rest.split_off(..=ends.trailing_zeros() as usize / 8).filter(|_| ends != 0).map(drop)
 }
 
 /// A block that is being filled.
@@ -506,7 +579,7 @@ impl OpenBlock {
             self.first_key.extend_from_slice(key);
             self.last_key.clear();
         }
-        let shared = key.iter().zip(&self.last_key).take_while(|(one, other)| one == other).count();
+        let shared = shared_bytes(key, &self.last_key);
         put_varint(&mut self.image, shared as u64);
         put_varint(&mut self.image, (key.len() - shared) as u64);
         self.image.extend_from_slice(&key[shared..]);
@@ -740,6 +813,32 @@ pub(crate) mod examples {
             let checksum = block_checksum(1, 4096, &image[4..]);
             image[..4].copy_from_slice(&checksum.to_le_bytes());
             let _previous = decode_block(&image, 1, 4096, 0, &mut Sorted::default());
+            let _found = seek_in_block(&image, 1, 4096, 0, b"apricot");
+        }
+    }
+
+    #[test]
+    fn a_seek_finds_what_a_decoded_block_has() {
+        // All words of up to four letters out of three.
+        let word = |len: u32, n: u32| Vec::from_iter((0..len).map(|at| (n / 3u32.pow(at) % 3) as u8));
+        let mut keys = Vec::from_iter((0..5).flat_map(|len| (0..3u32.pow(len)).map(move |n| word(len, n))));
+        keys.sort();
+        for step in 1..20 {
+            let (mut block, mut entries) = (OpenBlock::default(), Sorted::default());
+            for (n, key) in keys.iter().enumerate().skip(step - 1).step_by(step) {
+                block.push(key, entry_of(BlockPlace { position: (n as u64).pow(9), bytes: n as u32 }));
+            }
+            block.finish(1, 4096, 0, 0);
+            decode_block(&block.image, 1, 4096, 0, &mut entries).unwrap();
+            for key in &keys {
+                let last = entries.end_within(Bound::Included(key)).checked_sub(1);
+                let expected = last.map(|n| (entries.spot(n), entries.key(n).cmp(key)));
+                assert_eq!(
+                    seek_in_block(&block.image, 1, 4096, 0, key),
+                    Ok(expected),
+                    "{key:?}, step {step}"
+                );
+            }
         }
     }
 
