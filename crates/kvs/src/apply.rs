@@ -333,6 +333,8 @@ mod tests {
         let options = Options { durability, segment_bytes, background: false, ..Options::default() };
         let store = KvStore::open_with(dir, options).unwrap();
         (0..KEYS).for_each(|n| store.put(key(n), "old").unwrap());
+        // The end of an active segment is read from memory, where no damage reaches it.
+        store.inner().log.seal().unwrap();
         store.compact(|_| true).unwrap();
         assert_eq!(store.stats().sorted_runs, 1);
         store.inner().runs.serves_sets.store(serves_sets, Ordering::Relaxed);
