@@ -91,7 +91,7 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Transfer a partition's leadership, until topics or nodes change
+    /// Transfer a partition's leadership, until its replicas change or leaders are rebalanced
     #[command(after_long_help = "\
 Examples:
   proglog cluster transfer orders/0 node-2")]
@@ -168,7 +168,7 @@ pub(super) fn run(program: Program, args: &ClusterArgs) -> anyhow::Result<()> {
                 }
                 out.print(&answer?, || {
                     let node = in_line(node);
-                    Ok(format!("{node} leads {topic}/{number} in a moment, until topics or nodes change\n"))
+                    Ok(format!("{node} leads {topic}/{number} in a moment, until its replicas change or leaders are rebalanced\n"))
                 })
             }
             ClusterCommand::Recover(args) => healing::recover(args).await,
