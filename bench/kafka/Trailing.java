@@ -1,4 +1,6 @@
 import java.time.Duration;
+import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.common.TopicPartition;
@@ -16,10 +18,19 @@ public final class Trailing {
             var partitions = consumer.partitionsFor(args[1]).stream().map(it -> new TopicPartition(args[1], it.partition())).toList();
             consumer.assign(partitions);
             partitions.forEach(partition -> consumer.seek(partition, 0));
+            // Each partition pauses by itself. If the consumer slept for the youngest, the others would fall ever further behind.
+            var resumeAtMs = new HashMap<TopicPartition, Long>();
             for (long left = Long.parseLong(args[3]); left > 0;) {
-                var records = consumer.poll(Duration.ofSeconds(1));
-                if (!records.isEmpty()) {
-                    Thread.sleep(Math.max(0, records.iterator().next().timestamp() + ageMs - System.currentTimeMillis()));
+                long nowMs = System.currentTimeMillis();
+                consumer.resume(consumer.paused().stream().filter(partition -> resumeAtMs.get(partition) <= nowMs).toList());
+                var records = consumer.poll(Duration.ofMillis(100));
+                for (var partition : records.partitions()) {
+                    var read = records.records(partition);
+                    long dueMs = read.get(read.size() - 1).timestamp() + ageMs;
+                    if (dueMs > System.currentTimeMillis()) {
+                        resumeAtMs.put(partition, dueMs);
+                        consumer.pause(List.of(partition));
+                    }
                 }
                 left -= records.count();
             }
