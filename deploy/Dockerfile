@@ -1,6 +1,6 @@
 # One file: docker build -f deploy/Dockerfile -t lsfs .
 # With a shell and fusermount3, for the manifests of seekfs: docker build -f deploy/Dockerfile --target with-shell -t lsfs:with-shell .
-FROM rust:1-slim-bookworm AS build
+FROM rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
 # For `lsfs --version`: --build-arg LSFS_COMMIT=$(git rev-parse --short=8 HEAD)
