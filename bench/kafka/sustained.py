@@ -25,7 +25,8 @@ from goals import judge
 from race import create, flat_out, output, producer, tool
 
 CONSUMER = str(Path(__file__).with_name("Trailing.java"))
-WARM_SECONDS = 20
+# Java compiles three clients meanwhile, which takes both cores of a small machine for half a minute.
+WARM_SECONDS = 60
 # The highest ratio of a percentile to Kafka's.
 GOAL = 1.5
 
