@@ -74,6 +74,7 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
     let stop = StopRequest::install_for_server()?;
     raise_open_files_limit();
     lsfs::io::limit_arenas();
+    lsfs::io::reclaim_space_gradually()?;
     let threads = Threads::start()?;
     let runtime = threads.next().clone();
     let data_dir = args.data_dir(program);
