@@ -170,11 +170,14 @@ impl Parsing<'_> {
     }
 }
 
-/// Makes a buffer at least this long. It grows by a quarter, since doubling one near the record limit can exhaust the memory.
+/// Makes a buffer at least this long. Its capacity grows in few steps, since the allocator may keep the address space of each.
 fn grow(buffer: &mut Vec<u8>, length: usize) {
-    if length > buffer.capacity() {
-        buffer.reserve_exact(length + length / 4 - buffer.len());
+    // So that one step, of 160 MiB, lies just above the record limit of `kvs`.
+    let mut capacity = 160 << 10;
+    while capacity < length {
+        capacity *= 4;
     }
+    buffer.reserve_exact(capacity.saturating_sub(buffer.len()));
     buffer.resize(length.max(buffer.len()), 0);
 }
 
