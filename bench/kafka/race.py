@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import brokers
@@ -120,8 +120,9 @@ def medians(rounds: int, measure: Callable[..., dict[str, float]], *args: object
     return {name: statistics.median(row[name] for row in rows) for name in rows[0]}
 
 
-def race(system: str, folder: Path, args: argparse.Namespace) -> None:
-    nodes, rounds, scale = args.nodes, args.rounds, args.scale
+def race(system: str, folder: Path, args: argparse.Namespace) -> Iterator[tuple[int, dict[str, float]]]:
+    """One round on new brokers: the figures for each number of partitions."""
+    nodes, scale = args.nodes, args.scale
     cluster = start(system, folder, nodes)
     try:
         (folder / "values").write_text("".join(os.urandom(128).hex() + "\n" for _ in range(1000)))
@@ -132,15 +133,15 @@ def race(system: str, folder: Path, args: argparse.Namespace) -> None:
         for partitions in args.partitions:
             topic = f"p{partitions}"
             row = create(cluster, topic, partitions)
-            row |= medians(rounds, there_and_back, cluster, topic, scale)
-            row |= medians(rounds, steady, cluster, topic, scale)
+            row |= there_and_back(cluster, topic, scale)
+            row |= steady(cluster, topic, scale)
             if args.librdkafka:
                 import rdkafka
 
-                row |= medians(rounds, rdkafka.measure, cluster, topic, STEADY_RATE, scale)
+                row |= rdkafka.measure(cluster, topic, STEADY_RATE, scale)
             row |= end_to_end(cluster, topic, scale) if partitions == 1 else {}
             row["rss_mb"] = cluster.resident_mb()
-            print(json.dumps({"system": system, "nodes": nodes, "partitions": partitions, **row}), flush=True)
+            yield partitions, row
     finally:
         cluster.stop()
 
@@ -152,18 +153,25 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, nargs="+", default=[64, 1, 1000], help="(default: 64 1 1000)")
     parser.add_argument("--systems", choices=SYSTEMS, nargs="+", default=SYSTEMS, help="(default: all)")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the length of every load (default: 1)")
-    parser.add_argument("--rounds", type=int, default=3, help="of each load; stderr has them all (default: 3)")
+    parser.add_argument("--rounds", type=int, default=3, help="of each system; stderr has them all (default: 3)")
     parser.add_argument("--librdkafka", action="store_true", help="also produce with the package confluent-kafka")
     args = parser.parse_args()
     if "lsfs" in args.systems and "LSFS" not in os.environ:
         parser.error("LSFS must name the program lsfs")
     args.folder.mkdir(parents=True, exist_ok=True)
-    for system in args.systems:
+    rounds: dict[tuple[str, int], list[dict[str, float]]] = {}
+    # The systems alternate, since a machine's speed drifts.
+    for system in args.systems * args.rounds:
         # After a failure the directory stays, with the brokers' logs.
         folder = Path(tempfile.mkdtemp(prefix=f"{system}-", dir=args.folder)).resolve()
-        race(system, folder, args)
+        for partitions, row in race(system, folder, args):
+            print(json.dumps({"system": system, "partitions": partitions, **row}), file=sys.stderr, flush=True)
+            rounds.setdefault((system, partitions), []).append(row)
         shutil.rmtree(folder)
         os.sync()
+    for (system, partitions), rows in rounds.items():
+        row = {name: statistics.median(row[name] for row in rows) for name in rows[0]}
+        print(json.dumps({"system": system, "nodes": args.nodes, "partitions": partitions, **row}))
 
 
 if __name__ == "__main__":
