@@ -203,6 +203,8 @@ fn endless_input_is_refused_within_a_memory_limit() {
             "load --input-format csv --key-field id",
             "line 2: it is over",
         ),
+        (r#"printf '{"key":"'; yes a | tr -d '\n'"#, "load --input-format jsonl", "it is over"),
+        (r"printf 'k:'; yes a | tr -d '\n'", "load -K :", "it is over"),
         (r#"yes "$(printf %01000d 0)" | cat -n"#, r"batch -K '\t'", "the batch is over the limit"),
     ] {
         let script = format!("ulimit -c 0 -v 1000000; {{ {input}; }} | \"$0\" kvs --dir s {command}");

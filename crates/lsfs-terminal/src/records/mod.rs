@@ -134,7 +134,7 @@ impl Parsing<'_> {
 
     /// Reads once. Returns the number of bytes, or `None` at the end.
     fn read(&mut self, input: &mut impl Read, out: &mut Out<'_>) -> anyhow::Result<Option<usize>> {
-        grow(&mut self.buffer, self.held + READ_BYTES / 2);
+        grow(&mut self.buffer, self.held + READ_BYTES / 2, out.limit.0.saturating_add(READ_BYTES as u64));
         match input.read(&mut self.buffer[self.held..]) {
             Ok(0) => {
                 self.buffer[self.held] = b'\n';
@@ -170,13 +170,15 @@ impl Parsing<'_> {
     }
 }
 
-/// Makes a buffer at least this long. Its capacity grows in few steps, since the allocator may keep the address space of each.
-fn grow(buffer: &mut Vec<u8>, length: usize) {
-    // So that one step, of 160 MiB, lies just above the record limit of `kvs`.
+/// Makes a buffer at least this long. Its capacity grows in few steps, since the allocator may keep the address space of each,
+/// and not beyond `length_max`.
+fn grow(buffer: &mut Vec<u8>, length: usize, length_max: u64) {
+    // So that one step, of 160 MiB, lies just above the limit of a row in `kvs`.
     let mut capacity = 160 << 10;
     while capacity < length {
         capacity *= 4;
     }
+    let capacity = length_max.min(capacity as u64) as usize;
     buffer.reserve_exact(capacity.saturating_sub(buffer.len()));
     buffer.resize(length.max(buffer.len()), 0);
 }

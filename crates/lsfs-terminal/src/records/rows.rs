@@ -155,7 +155,7 @@ impl Rows {
                 // The cells are never longer than the input.
                 ReadRecordResult::OutputFull => {
                     let length = (2 * self.text.len()).min(input.len()) + 1;
-                    grow(&mut self.text, length);
+                    grow(&mut self.text, length, u64::MAX);
                 }
                 ReadRecordResult::OutputEndsFull => {
                     ensure!(self.ends.len() < CELLS_MAX, bad(format!("it has more than {CELLS_MAX} cells")));
