@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import brokers
@@ -112,12 +112,6 @@ def start(system: str, folder: Path, nodes: int) -> Brokers:
 def there_and_back(cluster: Brokers, topic: str, scale: float) -> dict[str, float]:
     row = flat_out(cluster, topic, 6 * scale, 8 * scale)
     return row | catch_up(cluster, topic, int(row["records"]))
-
-
-def medians(rounds: int, measure: Callable[..., dict[str, float]], *args: object) -> dict[str, float]:
-    rows = [measure(*args) for _ in range(rounds)]
-    print(json.dumps({name: [row[name] for row in rows] for name in rows[0]}), file=sys.stderr)
-    return {name: statistics.median(row[name] for row in rows) for name in rows[0]}
 
 
 def race(system: str, folder: Path, args: argparse.Namespace) -> Iterator[tuple[int, dict[str, float]]]:

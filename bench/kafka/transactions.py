@@ -10,11 +10,13 @@ number of producers, with the medians of three rounds. Run it alone.
 import argparse
 import json
 import shutil
+import statistics
+import sys
 import tempfile
 from pathlib import Path
 
 from brokers import Brokers, java
-from race import SYSTEMS, create, medians, output, start
+from race import SYSTEMS, create, output, start
 
 LOAD = str(Path(__file__).with_name("Transactions.java"))
 
@@ -38,7 +40,9 @@ def main() -> None:
             create(cluster, "t", 4)
             measure(cluster, 16, 1 if system == "lsfs" else 120)
             for producers in 16, 1:
-                row = medians(3, measure, cluster, producers, 8)
+                rows = [measure(cluster, producers, 8) for _ in range(3)]
+                print(json.dumps(rows), file=sys.stderr)
+                row = {name: statistics.median(row[name] for row in rows) for name in rows[0]}
                 print(json.dumps({"system": system, "producers": producers, **row}), flush=True)
         finally:
             cluster.stop()
