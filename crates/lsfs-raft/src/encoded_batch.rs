@@ -22,7 +22,7 @@ struct EncodedEntry {
 }
 
 /// At most this much memory is kept for the next batch.
-pub(crate) const KEPT_BYTES: usize = 1 << 20;
+const KEPT_BYTES: usize = 1 << 20;
 
 impl EncodedBatch {
     pub(crate) fn clear(&mut self) {
@@ -44,7 +44,7 @@ impl EncodedBatch {
             (self.first_index, self.ms) = (index, progress.ms);
         }
         let start = self.payloads.len();
-        progress.put_header(&mut self.payloads, index, of, 0);
+        self.payloads.extend_from_slice(&progress.header(index, of, 0));
         command(&mut self.payloads);
         let end = self.payloads.len();
         self.entries.push(EncodedEntry { of, kind, end });

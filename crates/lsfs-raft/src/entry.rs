@@ -143,17 +143,34 @@ pub struct EntryHeader {
     pub stored_ms: u64,
 }
 
+/// The bytes of an [`EntryHeader`].
+pub(crate) struct EncodedHeader {
+    bytes: [u8; HEADER_BYTES_MAX],
+    len: usize,
+}
+
+impl std::ops::Deref for EncodedHeader {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
 impl EntryHeader {
     /// Appends the header's bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        // Encoded on the stack first: `out` grows once, not for each number.
+        out.extend_from_slice(&self.encoded());
+    }
+
+    pub(crate) fn encoded(&self) -> EncodedHeader {
         let mut bytes = [ENTRY_MAGIC; HEADER_BYTES_MAX];
         let mut len = 1;
         for number in [self.term, self.leader, self.serial, self.commit_lag, self.applied_lag, self.stored_ms]
         {
             len += put_number(&mut bytes[len..], number);
         }
-        out.extend_from_slice(&bytes[..len]);
+        EncodedHeader { bytes, len }
     }
 
     /// Decodes the header of a record's payload. Returns it with the rest, which is the command.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::entry::{EntryHeader, NewEntry};
+use crate::entry::{EncodedHeader, EntryHeader, NewEntry};
 use crate::shared::Shared;
 
 /// How far the log is committed and applied, and the time.
@@ -27,8 +27,8 @@ impl Progress {
         Progress { ms, ..self }
     }
 
-    /// Appends the header of an entry.
-    pub(crate) fn put_header(&self, out: &mut Vec<u8>, index: u64, (term, leader): (u64, u64), serial: u64) {
+    /// The header of an entry.
+    pub(crate) fn header(&self, index: u64, (term, leader): (u64, u64), serial: u64) -> EncodedHeader {
         let commit_next = self.commit_next.min(index);
         let applied_next = self.applied_next.min(commit_next);
         let header = EntryHeader {
@@ -39,12 +39,12 @@ impl Progress {
             applied_lag: commit_next - applied_next,
             stored_ms: self.ms,
         };
-        header.encode(out);
+        header.encoded()
     }
 
     /// Appends the payload of an entry's record.
     pub(crate) fn put(&self, out: &mut Vec<u8>, index: u64, entry: &NewEntry<'_>) {
-        self.put_header(out, index, (entry.term, entry.leader), entry.serial);
+        out.extend_from_slice(&self.header(index, (entry.term, entry.leader), entry.serial));
         out.extend_from_slice(entry.command);
     }
 }

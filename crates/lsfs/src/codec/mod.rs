@@ -50,6 +50,7 @@ pub use segment_list::{ListedSegment, SegmentList, SegmentListFault, Tally};
 pub use segment_statistics::{
     SEGMENT_STATISTICS_BYTES, SegmentStatistics, StatisticsFault, TYPE_COUNTS_MAX, TypeCount,
 };
+pub(crate) use slice::frame_slice;
 pub use slice::{
     SLICE_HEADER_BYTES, SLICE_OVERHEAD_BYTES, SLICE_TAILER_BYTES, SliceFault, SliceView, put_slice,
 };

@@ -29,22 +29,25 @@ fn used_bytes(block: &[u8]) -> usize {
     u16::from_le_bytes([block[BLOCK_HEADER_BYTES - 2], block[BLOCK_HEADER_BYTES - 1]]).into()
 }
 
-/// Encodes sealed blocks, without the bytes that an earlier write has carried, and without their unused ends.
+/// The parts of the record of sealed blocks, without the bytes that an earlier write has carried, and without their unused ends.
+/// The first part is encoded in `head`.
 pub(super) fn encode<'a>(
-    out: &mut Vec<u8>,
+    head: &'a mut Vec<u8>,
     name: &str,
     carried_bytes: usize,
-    blocks: impl Iterator<Item = &'a [u8]>,
-) {
+    blocks: impl ExactSizeIterator<Item = &'a [u8]>,
+) -> Vec<&'a [u8]> {
     let mut start = carried_bytes.max(BLOCK_HEADER_BYTES);
-    out.clear();
-    put_name(out, name);
-    out.extend((start as u16).to_le_bytes());
+    head.clear();
+    put_name(head, name);
+    head.extend((start as u16).to_le_bytes());
+    let mut parts = Vec::with_capacity(1 + 3 * blocks.len());
+    parts.push(&head[..]);
     for block in blocks {
-        out.extend(&block[..BLOCK_HEADER_BYTES]);
-        out.extend(&block[std::mem::replace(&mut start, BLOCK_HEADER_BYTES)..used_bytes(block)]);
-        out.extend(&block[block.len() - BLOCK_TAILER_BYTES..]);
+        let added = &block[std::mem::replace(&mut start, BLOCK_HEADER_BYTES)..used_bytes(block)];
+        parts.extend([&block[..BLOCK_HEADER_BYTES], added, &block[block.len() - BLOCK_TAILER_BYTES..]]);
     }
+    parts
 }
 
 /// Whether a name leads downward only. No record may reach a file elsewhere.

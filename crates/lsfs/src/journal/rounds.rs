@@ -31,8 +31,8 @@ pub(super) struct Rounds {
 impl Rounds {
     pub(super) fn start(core: &Arc<Core>) -> Result<()> {
         let spawn = |task: usize| {
-            let (weak, mut record) = (Arc::downgrade(core), Vec::new());
-            let step = move || weak.upgrade().map_or(Step::Idle, |core| run_round(&core, task, &mut record));
+            let (weak, mut head) = (Arc::downgrade(core), Vec::new());
+            let step = move || weak.upgrade().map_or(Step::Idle, |core| run_round(&core, task, &mut head));
             core.spawn("lsfs-journal", Box::new(step))
         };
         let tasks = (0..TASKS).map(spawn).collect::<Result<_>>()?;
@@ -61,7 +61,7 @@ impl Rounds {
     }
 }
 
-fn run_round(core: &Core, task: usize, record: &mut Vec<u8>) -> Step {
+fn run_round(core: &Core, task: usize, head: &mut Vec<u8>) -> Step {
     let rounds = &core.rounds;
     let (streams, has_more) = rounds.dequeue(core.large_bytes().max(1));
     if has_more && let Some(tasks) = rounds.tasks.get() {
@@ -77,9 +77,9 @@ fn run_round(core: &Core, task: usize, record: &mut Vec<u8>) -> Step {
             core.add_debt(name, writer);
         }
         let blocks = flush.batch.bytes().chunks(writer.options.block_bytes);
-        patch::encode(record, name, flush.carried_bytes, blocks);
-        journaled = journaled.and_then(|()| core.stream.append_buffered(PATCH, record).map(drop));
-        bytes += (record.len() + PATCH_COST_BYTES) as u64;
+        let parts = patch::encode(head, name, flush.carried_bytes, blocks);
+        journaled = journaled.and_then(|()| core.stream.append_buffered_vectored(PATCH, &parts).map(drop));
+        bytes += parts.iter().fold(PATCH_COST_BYTES, |bytes, part| bytes + part.len()) as u64;
         flushes.push((writer, flush));
     }
     if bytes > 0 && !JournalBug::AcknowledgesEarly.is_planted() {

@@ -262,9 +262,9 @@ impl StreamWriter {
             self.check_usable(&state)?;
             if state.turns.exclusive {
                 state = self.group.wait_for_room(state);
-            } else if state.must_roll(payload.stored.len()) {
-                state = self.roll(state, payload.stored.len())?;
-            } else if state.blocks.fits(payload.stored.len()) {
+            } else if state.must_roll(payload.stored_bytes) {
+                state = self.roll(state, payload.stored_bytes)?;
+            } else if state.blocks.fits(payload.stored_bytes) {
                 break;
             } else if state.turns.flushing {
                 state = self.group.wait_for_room(state);
@@ -272,7 +272,7 @@ impl StreamWriter {
                 state = self.flush(state);
             } else {
                 state = self.enter_exclusive(state)?;
-                if state.must_roll(payload.stored.len()) {
+                if state.must_roll(payload.stored_bytes) {
                     // Other threads appended while this one waited.
                     self.leave_exclusive(state);
                     state = self.state();
@@ -365,7 +365,7 @@ impl StreamWriter {
     ) -> Result<Option<u64>> {
         let state = self.state();
         self.check_usable(&state)?;
-        match state.has_room(payload.stored.len()) {
+        match state.has_room(payload.stored_bytes) {
             true => self.enqueue_then(state, type_code, payload, callback).map(Some),
             false => Ok(None),
         }

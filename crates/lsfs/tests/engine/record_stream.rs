@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Barrier;
 
-use lsfs::{Error, Reader, RecordStream, StreamOptions};
+use lsfs::{Compression, Error, Reader, RecordStream, StreamOptions};
 
 fn small_segments() -> StreamOptions {
     StreamOptions { segment_bytes: 512 << 10, in_flight_bytes: 64 << 10, ..StreamOptions::default() }
@@ -37,6 +37,39 @@ fn appended_records_are_read_back_before_and_after_reopening() {
         assert_eq!(record.payload, payload(index as u64, lengths[index]));
     }
     assert_eq!(backward.next_record().unwrap(), None);
+}
+
+#[test]
+fn the_parts_of_a_vectored_append_are_one_record() {
+    for compression in [Compression::None, Compression::Lz4] {
+        let dir = tempfile::tempdir().unwrap();
+        let options = StreamOptions { compression, record_limit_bytes: 100_000, ..small_segments() };
+        let stream = RecordStream::open(dir.path(), options).unwrap();
+        let mut appended = vec![Vec::new()];
+        assert_eq!(stream.append_buffered_vectored(1, &[]).unwrap(), 0);
+        // The last is larger than a buffer.
+        for len in [0, 1, 4000, 4100, 9000, 100_000] {
+            for part_bytes in [1, 7, 4096, 100_000] {
+                let record = payload(appended.len() as u64, len);
+                let parts = Vec::from_iter(record.chunks(part_bytes).flat_map(|part| [&[][..], part]));
+                let index = match appended.len() % 3 {
+                    0 => stream.append_buffered_vectored(1, &parts),
+                    1 => stream.append_async_vectored(1, &parts).unwrap().wait(),
+                    _ => stream.append_then_vectored(1, &parts, drop),
+                };
+                assert_eq!(index.unwrap(), appended.len() as u64);
+                appended.push(record);
+            }
+        }
+        let refused = stream.append_buffered_vectored(1, &[&[0; 50_000], &[0; 50_001]]);
+        assert!(matches!(refused, Err(Error::TooLarge { size_bytes: 100_001, .. })));
+        stream.close().unwrap();
+        let reader = Reader::open(dir.path()).unwrap();
+        assert_eq!(reader.bounds().unwrap().end, appended.len() as u64);
+        for (index, record) in appended.iter().enumerate() {
+            assert!(reader.read(index as u64).unwrap().payload == *record, "record {index}, {compression:?}");
+        }
+    }
 }
 
 #[test]
