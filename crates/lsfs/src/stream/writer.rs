@@ -12,6 +12,7 @@ mod files;
 mod journaled;
 pub(crate) mod new_segment;
 pub(super) mod payload;
+mod pieces;
 mod rewrite;
 mod sealing;
 mod state;
@@ -853,8 +854,8 @@ impl WritePath for StreamWriter {
 
     fn prepare_step(&self) -> Step {
         self.sync_dropped_names();
-        if self.member.get().is_some() {
-            self.start_write_back();
+        if let Some(member) = self.member.get() {
+            self.start_write_back(member);
             return Step::Idle;
         }
         let (live, unused, average) = self.state().space_facts();

@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use super::pieces::Pieces;
 use super::{Flush, NO_BATCH, StateGuard, StreamWriter, WriteState};
 use crate::block::buffers;
 use crate::error::{Error, Result};
@@ -17,8 +18,6 @@ use lsfs_io::{Access, File, OpenMode, WriteSync};
 
 /// A segment grows when less than this, and than half of it, is unused. A new one would hold up its writer for five syncs.
 const UNUSED_BYTES_MIN: u64 = 256 << 10;
-/// Unsynced blocks start for the device in pieces of this size, so that the next sync has little to wait for.
-const PIECE_BYTES: u64 = 1 << 20;
 
 /// What a stream needs of its journal.
 pub(crate) trait Committer: Send + Sync {
@@ -35,6 +34,7 @@ pub(crate) trait Committer: Send + Sync {
 pub(super) struct Member {
     journal: Arc<dyn Committer>,
     name: Arc<str>,
+    pieces: Pieces,
     writer: Weak<StreamWriter>,
     is_dirty: AtomicBool,
     /// Whether the journal has listed the stream for its write-back since the last sync began.
@@ -78,7 +78,8 @@ impl StreamWriter {
         let synced =
             files.as_ref().map_or_else(|| Arc::new(Mutex::new(Ok(()))), |files| files.segment_synced());
         let (writer, (is_dirty, is_listed)) = (Arc::downgrade(self), Default::default());
-        self.member.set(Member { journal, name, writer, is_dirty, is_listed, synced, files }).is_ok()
+        let pieces = Pieces::of(&name);
+        self.member.set(Member { journal, name, pieces, writer, is_dirty, is_listed, synced, files }).is_ok()
     }
 
     /// The membership, if the open buffer should go through the journal.
@@ -170,7 +171,9 @@ impl StreamWriter {
             .get()
             .is_some_and(|member| member.synced.try_lock().is_ok_and(|synced| synced.is_err()));
         let durable = if is_journaled && !has_failed { Ok(()) } else { self.write_back() };
-        let ends_piece = flush.batch.position() / PIECE_BYTES < flush.batch.end_position() / PIECE_BYTES;
+        let ends_piece = (self.member.get()).is_some_and(|member| {
+            member.pieces.end_before(flush.batch.end_position()) > flush.batch.position()
+        });
         let (batch, mut state) = (Arc::clone(&flush.batch), self.state());
         state.cache.release();
         drop(self.end_flush(state, flush, durable));
@@ -207,9 +210,9 @@ impl StreamWriter {
         })
     }
 
-    pub(super) fn start_write_back(&self) {
+    pub(super) fn start_write_back(&self, member: &Member) {
         let state = self.state();
-        let (open, end) = (Arc::clone(&state.open), state.durable_position / PIECE_BYTES * PIECE_BYTES);
+        let (open, end) = (Arc::clone(&state.open), member.pieces.end_before(state.durable_position));
         drop(state);
         if end > 0 {
             open.file.start_writing(0..end);
