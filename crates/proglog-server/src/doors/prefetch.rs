@@ -16,6 +16,16 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// After a prefetch that was mostly in vain, so many responses get none: some clients let their partitions take other turns.
 const SKIPPED_RESPONSES: u32 = 32;
 
+/// A response with this much needs no small rest filled.
+const LARGE_RESPONSE_BYTES: usize = 1 << 20;
+
+/// The room for further partitions in a response. A sixteenth of a large one stays empty: each read costs a search, and most would
+/// find that their first batch does not fit.
+pub(super) fn room_left(max_bytes: usize, read_bytes: usize) -> usize {
+    let room = max_bytes.saturating_sub(read_bytes);
+    if read_bytes >= LARGE_RESPONSE_BYTES && room < max_bytes / 16 { 0 } else { room }
+}
+
 /// What the next fetch will probably ask of a partition.
 pub(super) struct ExpectedFetch {
     pub(super) partition: Arc<Partition>,
@@ -53,8 +63,8 @@ impl Prefetcher {
             self.responses_to_skip = left;
             return;
         }
-        let max_bytes = max_bytes.min(expected.iter().map(|fetch| fetch.limit_bytes).sum());
-        let Some(memory) = budget.take_spare_for_answer(max_bytes) else { return };
+        let most_bytes = max_bytes.min(expected.iter().map(|fetch| fetch.limit_bytes).sum());
+        let Some(memory) = budget.take_spare_for_answer(most_bytes) else { return };
         let (running, asked) = oneshot::channel();
         self.running = Some(running);
         tokio::spawn(async move {
@@ -95,7 +105,7 @@ impl Prefetch {
     ) -> Prefetch {
         let (mut reads, mut read_bytes) = (Vec::new(), 0);
         for ExpectedFetch { partition, offset, limit_bytes } in expected {
-            let limit_bytes = limit_bytes.min(max_bytes - read_bytes);
+            let limit_bytes = limit_bytes.min(room_left(max_bytes, read_bytes));
             let Some(read) = partition.prefetch(offset, limit_bytes, isolation).await else { break };
             read_bytes += read.bytes();
             reads.push((partition, read));

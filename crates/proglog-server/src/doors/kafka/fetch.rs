@@ -21,7 +21,7 @@ use super::offsets::{check_epoch, isolation_of};
 use super::{Answer, Asked, Context, WAIT_MAX, hints};
 use crate::doors::budget::Taken;
 use crate::doors::context::stopping;
-use crate::doors::prefetch::{ExpectedFetch, Prefetch};
+use crate::doors::prefetch::{ExpectedFetch, Prefetch, room_left};
 use crate::doors::quota_state::Meter;
 use crate::doors::session::{Session, TopicKey, without_records};
 
@@ -384,7 +384,8 @@ async fn read_all(
                 room = (room - limit_bytes) / 2
             }
             Ok(Read::Batches(Served { batches, aborted })) => {
-                (room, read_bytes) = (room.saturating_sub(batches.len()), read_bytes + batches.len());
+                read_bytes += batches.len();
+                room = room.saturating_sub(batches.len()).min(room_left(max_bytes, read_bytes));
                 prefetch.truncate(room);
                 data.records = Some(batches);
                 let aborted = aborted
