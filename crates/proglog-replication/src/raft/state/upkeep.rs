@@ -13,7 +13,7 @@ use super::checkpoint::Checkpoint;
 use super::machine::{Shared, State};
 use crate::raft::consensus::Consensus;
 
-/// A log is idle after this time without an entry.
+/// A period of this length without an entry counts as idle.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The work of a group beside its writes.
@@ -27,14 +27,14 @@ pub(crate) struct Upkeep<S: State> {
 impl<S: State> Upkeep<S> {
     /// Works until it is told to stop, and returns the checkpoint.
     pub(crate) async fn run(mut self, mut stop: oneshot::Receiver<()>) -> Checkpoint {
-        let mut purged_at = None::<Instant>;
+        let (mut purged_at, mut idle_periods) = (None::<Instant>, 0);
+        let (least_bytes, most_bytes) = checkpoint_bytes();
         loop {
-            let is_old = self.checkpoint.age_bytes(&self.shared) >= checkpoint_bytes(true);
-            let at_bytes = self.checkpoint.log_bytes + checkpoint_bytes(!is_old);
+            let is_old = self.checkpoint.age_bytes(&self.shared) >= least_bytes;
+            let at_bytes = self.checkpoint.log_bytes + if is_old { most_bytes } else { least_bytes };
             self.shared.upkeep_at_bytes.store(at_bytes, Ordering::SeqCst);
-            let is_worth_waiting = self.checkpoint.age_bytes(&self.shared) >= checkpoint_bytes(true)
-                || self.checkpoint.lacks_landmarks(&self.shared)
-                || self.is_purge_due();
+            let is_worth_waiting =
+                is_old || self.checkpoint.lacks_landmarks(&self.shared) || self.is_purge_due();
             let next_index = *self.shared.progress.borrow();
             let is_idle = tokio::select! {
                 biased;
@@ -42,7 +42,9 @@ impl<S: State> Upkeep<S> {
                 () = self.shared.upkeep.notified() => false,
                 () = tokio::time::sleep(IDLE_AFTER), if is_worth_waiting => *self.shared.progress.borrow() == next_index,
             };
-            let due_bytes = checkpoint_bytes(is_idle);
+            idle_periods = if is_idle { idle_periods + 1 } else { 0 };
+            // A first checkpoint costs as much as applying a MiB, so a short pause is not worth one.
+            let due_bytes = least_bytes.max(most_bytes / (1 + idle_periods));
             if self.checkpoint.age_bytes(&self.shared) >= due_bytes
                 || self.checkpoint.lacks_landmarks(&self.shared)
             {
@@ -83,9 +85,9 @@ impl<S: State> Upkeep<S> {
     }
 }
 
-/// A checkpoint is written after this many bytes of the log. An open applies at most as much again.
-fn checkpoint_bytes(is_idle: bool) -> u64 {
+/// The bytes of the log after which a checkpoint is written when it has long been idle, and while it is busy. An open applies at
+/// most as much again.
+fn checkpoint_bytes() -> (u64, u64) {
     // In tests and simulations there are many, though little is written.
-    let (idle, busy) = if cfg!(test) || is_simulated() { (1 << 10, 8 << 10) } else { (1 << 20, 64 << 20) };
-    if is_idle { idle } else { busy }
+    if cfg!(test) || is_simulated() { (1 << 10, 8 << 10) } else { (1 << 20, 64 << 20) }
 }
