@@ -4,6 +4,7 @@
     LSFS=target/release/lsfs bench/kafka/race.py DIR
 
 `kafka` is Kafka with its defaults, which does not sync; `kafka-synced` has log.flush.interval.messages=1.
+`minimal` is bench/minimal-broker, which only appends and syncs what producers send. MINIMAL_BROKER must name it.
 Producers have their defaults (acks=all, idempotent), random keys and values of 256 bytes. Run it alone.
 """
 
@@ -34,6 +35,10 @@ def tool(name: str, cluster: Brokers, *args: object) -> list[str]:
 
 def output(command: list[str]) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=240, check=True).stdout
+
+
+def write_values(folder: Path) -> None:
+    (folder / "values").write_text("".join(os.urandom(128).hex() + "\n" for _ in range(1000)))
 
 
 def producer(cluster: Brokers, topic: str, records: int, rate: int, *more: object) -> list[str]:
@@ -114,12 +119,31 @@ def there_and_back(cluster: Brokers, topic: str, scale: float) -> dict[str, floa
     return row | catch_up(cluster, topic, int(row["records"]))
 
 
+def race_minimal(folder: Path, args: argparse.Namespace) -> Iterator[tuple[int, dict[str, float]]]:
+    """As `race`, for a broker that knows only producers."""
+    cluster = Brokers(folder, brokers.free_ports(1))
+    cluster.commands.append([os.path.abspath(os.environ["MINIMAL_BROKER"]), str(cluster.ports[0]), "."])
+    cluster.start(0)
+    try:
+        cluster.wait(0)
+        write_values(folder)
+        for partitions in args.partitions:
+            row = flat_out(cluster, f"p{partitions}", 6 * args.scale, 8 * args.scale)
+            if args.librdkafka:
+                import rdkafka
+
+                row |= rdkafka.flat_out(cluster, f"p{partitions}", args.scale)
+            yield partitions, row
+    finally:
+        cluster.stop()
+
+
 def race(system: str, folder: Path, args: argparse.Namespace) -> Iterator[tuple[int, dict[str, float]]]:
     """One round on new brokers: the figures for each number of partitions."""
     nodes, scale = args.nodes, args.scale
     cluster = start(system, folder, nodes)
     try:
-        (folder / "values").write_text("".join(os.urandom(128).hex() + "\n" for _ in range(1000)))
+        write_values(folder)
         create(cluster, "warm", 8)
         # A broker in Java needs long to be at its best, and three on two cores need longer.
         warm = flat_out(cluster, "warm", 2 * scale, (4 if system == "lsfs" else 20 + 20 * nodes) * scale)
@@ -145,20 +169,23 @@ def main() -> None:
     parser.add_argument("folder", type=Path, help="a directory on the disk that is measured")
     parser.add_argument("--nodes", type=int, default=1, help="brokers of each system (default: 1)")
     parser.add_argument("--partitions", type=int, nargs="+", default=[64, 1, 1000], help="(default: 64 1 1000)")
-    parser.add_argument("--systems", choices=SYSTEMS, nargs="+", default=SYSTEMS, help="(default: all)")
+    systems = [*SYSTEMS, "minimal"]
+    parser.add_argument("--systems", choices=systems, nargs="+", default=SYSTEMS, help="(default: all but minimal)")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the length of every load (default: 1)")
     parser.add_argument("--rounds", type=int, default=3, help="of each system; stderr has them all (default: 3)")
     parser.add_argument("--librdkafka", action="store_true", help="also produce with the package confluent-kafka")
     args = parser.parse_args()
     if "lsfs" in args.systems and "LSFS" not in os.environ:
         parser.error("LSFS must name the program lsfs")
+    if "minimal" in args.systems and ("MINIMAL_BROKER" not in os.environ or args.nodes > 1):
+        parser.error("minimal is one node, and MINIMAL_BROKER must name the program minimal-broker")
     args.folder.mkdir(parents=True, exist_ok=True)
     rounds: dict[tuple[str, int], list[dict[str, float]]] = {}
     # The systems alternate, since a machine's speed drifts.
     for system in args.systems * args.rounds:
         # After a failure the directory stays, with the brokers' logs.
         folder = Path(tempfile.mkdtemp(prefix=f"{system}-", dir=args.folder)).resolve()
-        for partitions, row in race(system, folder, args):
+        for partitions, row in race_minimal(folder, args) if system == "minimal" else race(system, folder, args):
             print(json.dumps({"system": system, "partitions": partitions, **row}), file=sys.stderr, flush=True)
             rounds.setdefault((system, partitions), []).append(row)
         shutil.rmtree(folder)

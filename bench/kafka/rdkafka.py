@@ -49,11 +49,14 @@ def load(cluster: Brokers, topic: str, rate: float, warm: float, seconds: float)
     return acknowledged / (end - start), (cpu - cpu_before) / (end - start), timed
 
 
+def flat_out(cluster: Brokers, topic: str, scale: float) -> dict[str, float]:
+    return {"rdkafka_per_s": round(load(cluster, topic, float("inf"), 1.5 * scale, 3 * scale)[0])}
+
+
 def measure(cluster: Brokers, topic: str, steady_rate: int, scale: float) -> dict[str, float]:
     _, cores, latencies = load(cluster, topic, steady_rate, 2 * scale, 3 * scale)
-    rate, _, _ = load(cluster, topic, float("inf"), 1.5 * scale, 3 * scale)
     return {
-        "rdkafka_per_s": round(rate),
+        **flat_out(cluster, topic, scale),
         "rdkafka_p99_ms": round(latencies[len(latencies) * 99 // 100] * 1000),
         "rdkafka_cores": round(cores, 2),
     }

@@ -22,7 +22,7 @@ from pathlib import Path
 import brokers
 from brokers import Brokers, java
 from goals import judge
-from race import create, flat_out, output, producer, tool
+from race import create, flat_out, output, producer, tool, write_values
 
 CONSUMER = str(Path(__file__).with_name("Trailing.java"))
 # Java compiles three clients meanwhile, which takes both cores of a small machine for half a minute.
@@ -39,7 +39,7 @@ def warmed(system: str, parent: Path, partitions: int) -> Iterator[tuple[Brokers
     deleting = {"log.retention.check.interval.ms": "10000", "log.segment.bytes": str(64 << 20)}
     cluster = brokers.lsfs(folder) if system == "lsfs" else brokers.kafka(folder, 1, deleting)
     try:
-        (folder / "values").write_text("".join(os.urandom(128).hex() + "\n" for _ in range(1000)))
+        write_values(folder)
         create(cluster, "warm", partitions)
         top_rate = flat_out(cluster, "warm", 6, 8)["produced_per_s"]
         os.sync()
