@@ -13,7 +13,7 @@ use proglog::tier::{Owner, StoreOptions, Tier};
 use seekfs::store::Directory;
 
 use super::running::{Running, record_of, until};
-use super::tiering::Site;
+use super::tiering::{Site, figures, until_trouble};
 
 const TIERED: [(&str, &str); 2] = [("remote.storage.enable", "true"), ("remote.storage.delay.ms", "0")];
 const RECORD_BYTES: u64 = 100_000;
@@ -109,6 +109,29 @@ async fn full_files_are_copied_early_only_if_the_log_then_drops_them() {
     assert_eq!(large_objects(&site.path("store/namespaces/topics/files/kept")), [] as [PathBuf; 0]);
     let kept = running.node.partition("kept", 0).await.unwrap();
     assert_eq!(kept.group().with_state(|state| state.tiered().offset), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_copy_is_reported_while_clients_are_busy() {
+    let site = Site::new();
+    let running = start(&site).await;
+    let settings = [TIERED[0], ("segment.bytes", "1048576"), ("local.retention.ms", "0")];
+    let blocker = site.path("store/namespaces/topics/files/moved");
+    fs::create_dir_all(blocker.parent().unwrap()).unwrap();
+    fs::write(&blocker, "").unwrap();
+    create(&running, "moved", &settings).await;
+    for _ in 0..60 {
+        append(&running, "moved", RECORD_BYTES).await;
+    }
+    until_trouble(&running.node, "moved").await;
+    // These are twice as many turns as lie between two tries.
+    for _ in 0..32 {
+        append(&running, "moved", RECORD_BYTES).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert!(figures(&running.node).await.trouble.is_some());
+    }
+    fs::remove_file(blocker).unwrap();
+    until("the copy succeeds", async || figures(&running.node).await.trouble.is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -181,12 +181,12 @@ async fn until_moved(partition: &Partition, offset: i64) {
     until("records have left the node", async || local_start(partition) == offset).await;
 }
 
-async fn figures(node: &Arc<Node>) -> StoreFigures {
+pub(super) async fn figures(node: &Arc<Node>) -> StoreFigures {
     let nodes = node.cluster_figures().await.nodes;
     nodes.into_iter().find(|figures| figures.id == node.identity().id).unwrap().store.unwrap()
 }
 
-async fn until_trouble(node: &Arc<Node>, words: &str) -> StoreTrouble {
+pub(super) async fn until_trouble(node: &Arc<Node>, words: &str) -> StoreTrouble {
     let trouble = async || figures(node).await.trouble.filter(|trouble| trouble.reason.contains(words));
     loop {
         until(words, async || trouble().await.is_some()).await;

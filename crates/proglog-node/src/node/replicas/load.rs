@@ -30,6 +30,7 @@ struct Turn {
     /// Of the traffic in the turns before it.
     average_bytes: u64,
     is_burst: bool,
+    free_bytes: u64,
 }
 
 impl Load {
@@ -46,6 +47,7 @@ impl Load {
             average_bytes: (turn.average_bytes * (AVERAGED_TURNS - 1) + bytes) / AVERAGED_TURNS,
             is_burst: bytes > BURST_BYTES_MIN.max(2 * turn.average_bytes)
                 && bytes < free_bytes / ROOM_TURNS_MIN,
+            free_bytes,
         };
     }
 
@@ -58,6 +60,11 @@ impl Load {
     /// Whether the last turn was far busier than usual, and the disk can hold what piles up until that ends.
     pub(crate) fn is_burst(&self) -> bool {
         lock(&self.turn).is_burst
+    }
+
+    /// The room on the disk of the logs when the turn began.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        lock(&self.turn).free_bytes
     }
 
     fn traffic_bytes(&self) -> u64 {

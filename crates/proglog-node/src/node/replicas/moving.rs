@@ -110,17 +110,21 @@ impl Moving {
 
     /// Whether a file that begins at this offset is uploaded now, before its delay is over.
     ///
-    /// A copy on the node's own disk protects nothing. So it is made only of records that it replaces, and when no client waits for
-    /// the disk. But a compaction waits for its upload. Other uploads only let a burst pass.
+    /// A copy in the node's own folder protects nothing. So it is made only of records that it replaces, and when no client waits for
+    /// the disk, unless the folder is on another with far more room. But a compaction waits for its upload. Other uploads only let a
+    /// burst pass.
     pub(crate) fn uploads_early(&self, offset: i64) -> bool {
         let bytes_from = |offset| self.state(|state| state.stable_bytes_from(offset));
-        let staying_bytes = match self.folder.tier().options().is_own && !self.settings.compacts() {
-            // A failure is reported only as long as its upload is due.
-            false if self.load.is_burst() && self.folder.tier().troubles.oldest().is_none() => return false,
-            false => 0,
-            true if self.load.is_idle() => bytes_from(self.retained_offset()),
-            true => return false,
+        let only_replaces = self.folder.tier().options().is_own && !self.settings.compacts();
+        let yields = match only_replaces && self.room_bytes / 2 <= self.load.free_bytes() {
+            true => !self.load.is_idle(),
+            false => self.load.is_burst(),
         };
+        // A failure is reported only as long as its upload is due.
+        if yields && self.folder.tier().troubles.oldest().is_none() {
+            return false;
+        }
+        let staying_bytes = if only_replaces { bytes_from(self.retained_offset()) } else { 0 };
         bytes_from(offset) >= staying_bytes + file_bytes(&self.settings)
     }
 
