@@ -47,7 +47,7 @@ pub struct Group<S: State> {
     /// Members change one after the other.
     pub(super) changing: Arc<tokio::sync::Mutex<()>>,
     log: RaftLog,
-    shared: Arc<Shared<S>>,
+    pub(super) shared: Arc<Shared<S>>,
     replication: Option<Replication>,
     supervisor: Supervisor,
     pub(super) gate: Arc<Gate>,

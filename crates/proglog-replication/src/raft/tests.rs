@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -359,6 +360,23 @@ async fn a_transfer_that_nobody_answers_is_aborted() {
     let resumed = consensus.wait_for(|replica| replica.transferee().is_none().then_some(()));
     timeout(PATIENCE, resumed).await.expect("the transfer ends").unwrap();
     leader.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn short_pauses_add_up_to_a_checkpoint() {
+    let temporary = tempfile::tempdir().unwrap();
+    let nodes = open_all(&Place::in_memory(), temporary.path()).await;
+    // So much needs three idle periods, and no pause has more than two.
+    let (large, begun) = (Bytes::from(vec![7; 2100]), Instant::now());
+    write(&nodes, &large).await;
+    words_with(&nodes[0], &large).await;
+    let next_index = *nodes[0].group.progress().borrow();
+    while nodes[0].group.shared.saved_index.load(Ordering::SeqCst) < next_index {
+        assert!(begun.elapsed() < PATIENCE, "no checkpoint is written");
+        tokio::time::sleep(Duration::from_millis(2100)).await;
+        write(&nodes, &Bytes::from_static(b".")).await;
+    }
+    stop_all(nodes).await;
 }
 
 /// Changes a byte of the only file below a directory that has this text.

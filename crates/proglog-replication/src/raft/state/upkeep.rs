@@ -33,8 +33,10 @@ impl<S: State> Upkeep<S> {
             let is_old = self.checkpoint.age_bytes(&self.shared) >= least_bytes;
             let at_bytes = self.checkpoint.log_bytes + if is_old { most_bytes } else { least_bytes };
             self.shared.upkeep_at_bytes.store(at_bytes, Ordering::SeqCst);
-            let is_worth_waiting =
-                is_old || self.checkpoint.lacks_landmarks(&self.shared) || self.is_purge_due();
+            // Read again: entries that were applied before the store have not notified.
+            let is_worth_waiting = self.checkpoint.age_bytes(&self.shared) >= least_bytes
+                || self.checkpoint.lacks_landmarks(&self.shared)
+                || self.is_purge_due();
             let next_index = *self.shared.progress.borrow();
             let is_idle = tokio::select! {
                 biased;
@@ -42,13 +44,15 @@ impl<S: State> Upkeep<S> {
                 () = self.shared.upkeep.notified() => false,
                 () = tokio::time::sleep(IDLE_AFTER), if is_worth_waiting => *self.shared.progress.borrow() == next_index,
             };
-            idle_periods = if is_idle { idle_periods + 1 } else { 0 };
-            // A first checkpoint costs as much as applying a MiB, so a short pause is not worth one.
-            let due_bytes = least_bytes.max(most_bytes / (1 + idle_periods));
+            // A first checkpoint costs as much as applying a MiB, so one pause is not worth it. Pauses add up, or a trickle of
+            // entries would put it off for good.
+            idle_periods += u64::from(is_idle);
+            let due_bytes =
+                if is_idle { least_bytes.max(most_bytes / (1 + idle_periods)) } else { most_bytes };
             if self.checkpoint.age_bytes(&self.shared) >= due_bytes
                 || self.checkpoint.lacks_landmarks(&self.shared)
             {
-                self = self.save_checkpoint().await;
+                (self, idle_periods) = (self.save_checkpoint().await, 0);
             }
             // A base that moves with each entry must not cost a snapshot each time.
             if self.is_purge_due() && purged_at.is_none_or(|at| at.elapsed() >= IDLE_AFTER) {
