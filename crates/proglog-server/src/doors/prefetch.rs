@@ -145,3 +145,17 @@ impl Prefetch {
         Some(served)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_response_leaves_its_last_sixteenth_empty() {
+        let large = 2 * LARGE_RESPONSE_BYTES;
+        assert_eq!(room_left(large, large / 16 * 15), large / 16);
+        assert_eq!(room_left(large, large / 16 * 15 + 1), 0);
+        assert_eq!(room_left(1000, 999), 1);
+        assert_eq!(room_left(1000, 1001), 0);
+    }
+}
