@@ -165,11 +165,15 @@ struct Unauthenticated(String);
 #[error("{1}")]
 pub(super) struct Refusal(pub(super) StatusCode, pub(super) String);
 
-/// An error of the server, or of its schema registry.
+/// An error of the server, or of its schema registry. A node that is starting sends both.
 #[derive(serde::Deserialize)]
 struct Said {
-    #[serde(alias = "message")]
-    error: String,
+    error: Option<String>,
+    message: Option<String>,
+}
+
+fn reason_in(body: &[u8]) -> Option<String> {
+    serde_json::from_slice(body).ok().and_then(|Said { error, message }| error.or(message))
 }
 
 /// The same error in other words, if it is one of TLS.
@@ -203,8 +207,7 @@ async fn send_to(
     if status.is_success() {
         return Ok(Answer(body));
     }
-    let said = serde_json::from_slice(&body).map(|Said { error }| error);
-    let said = said.unwrap_or_else(|_| format!("{server} has answered {status}"));
+    let said = reason_in(&body).unwrap_or_else(|| format!("{server} has answered {status}"));
     match status {
         StatusCode::NOT_FOUND => Err(No(said).into()),
         StatusCode::SERVICE_UNAVAILABLE => Err(Unavailable(said).into()),
@@ -219,4 +222,16 @@ async fn send_to(
 pub(super) fn in_path(name: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-');
     utf8_percent_encode(name, ESCAPED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_of_an_error_is_in_either_field_or_both() {
+        for body in [r#"{"error":"no"}"#, r#"{"message":"no"}"#, r#"{"error":"no","message":"no"}"#] {
+            assert_eq!(reason_in(body.as_bytes()).as_deref(), Some("no"), "{body}");
+        }
+    }
 }
