@@ -35,7 +35,11 @@ fn kill(mut running: Running) {
 
 /// Damages the first metadata entry that has this text.
 fn damage(data: &Path, text: &str) {
-    let segment = &files_with(&data.join("meta/entries"), "seg")[0];
+    damage_log(&data.join("meta"), text);
+}
+
+fn damage_log(log: &Path, text: &str) {
+    let segment = &files_with(&log.join("entries"), "seg")[0];
     let position = fs::read(segment).unwrap().windows(text.len()).position(|bytes| bytes == text.as_bytes());
     flip_bit(segment, position.unwrap() as u64);
 }
@@ -76,6 +80,33 @@ fn damage_that_the_checkpoint_covers_loses_nothing() {
     expect_topics(&address);
     at(&address, "cluster losses").run().expect(0);
     stop(running);
+}
+
+#[test]
+fn damaged_records_are_still_reported_after_a_restart() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let (running, address) = start(&data);
+    for record in ["first\n", "damaged\n", "last\n"] {
+        at(&address, "produce orders").input(record.as_bytes()).expect(0);
+    }
+    stop(running);
+    let partition = data.join("topics/orders-1/0");
+    damage_log(&partition, "damaged");
+    let (running, address) = start(&data);
+    let is_reported = |address: &str| at(address, "status").run().text().contains("has lost records");
+    let consumer = at(&address, "consume orders").spawn();
+    wait_until("the damage is found", || is_reported(&address));
+    wait_until("a checkpoint lists it", || {
+        let saved = ::lsfs::FinalData::read(partition.join("checkpoint"));
+        saved.ok().flatten().is_some_and(|saved| saved.bytes[0] == 2)
+    });
+    drop(consumer);
+    kill(running);
+    for _ in 0..2 {
+        let (running, address) = start(&data);
+        assert!(is_reported(&address));
+        stop(running);
+    }
 }
 
 #[test]

@@ -160,7 +160,12 @@ fn checkpoints() {
         JOINT_HEX,
         "16000000 0000000000000000 0000000000000000 02000000 6869",
     ]);
-    assert_eq!(checkpoint::encode(&applied), bytes);
-    let read = checkpoint::decode::<Words>(&bytes).unwrap();
-    assert_eq!((read.state, read.last, read.memberships), (applied.state, applied.last, applied.memberships));
+    let with_damage =
+        [&hex(&["02000000"]), &bytes[4..], &hex(&["02000000 0300000000000000 0900000000000000"])];
+    for (bytes, damaged) in [(&bytes, &[][..]), (&with_damage.concat(), &[3, 9])] {
+        assert_eq!(checkpoint::encode(&applied, damaged), *bytes);
+        let (read, listed) = checkpoint::decode::<Words>(bytes).unwrap();
+        assert_eq!((&read.state, read.last, &listed[..]), (&applied.state, applied.last, damaged));
+        assert_eq!(read.memberships, applied.memberships);
+    }
 }

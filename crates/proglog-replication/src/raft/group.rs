@@ -156,6 +156,11 @@ impl<S: State + Default> Group<S> {
             steward.spawn(supervisor.watch("replica recovery", recovery.run()));
         }
 
+        if !checkpoint.damaged.is_empty() {
+            // The log learns of damage by reading it.
+            let (log, damaged) = (log.clone(), checkpoint.damaged.clone());
+            blocking(move || damaged.into_iter().for_each(|index| drop(log.read(index)))).await;
+        }
         let (stop_upkeep, stop) = oneshot::channel();
         let upkeep = Upkeep {
             consensus: Arc::clone(&consensus),
@@ -302,7 +307,12 @@ impl<S: State> Group<S> {
     /// # Errors
     /// If no other node has them now.
     pub async fn restore_lost(&self) -> Result<u64, RepairError> {
-        self.consensus.around.restorer.restore().await
+        let restored = self.consensus.around.restorer.restore().await;
+        if self.log.lost().is_ok_and(|lost| !lost.is_empty()) {
+            // The next checkpoint lists what stays lost.
+            self.shared.upkeep.notify_one();
+        }
+        restored
     }
 
     /// How often other nodes were asked for lost entries since the group was opened.

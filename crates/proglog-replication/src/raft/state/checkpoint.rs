@@ -16,6 +16,10 @@ use crate::raft::error::GroupError;
 pub const CHECKPOINT_DIR: &str = "checkpoint";
 /// The layout of a checkpoint.
 const VERSION: u32 = 1;
+/// The same, followed by the indexes of damaged entries. It is written only if there are any.
+const VERSION_WITH_DAMAGE: u32 = 2;
+/// The most of them that a checkpoint lists.
+const DAMAGED_MAX: usize = 64;
 /// Bytes of a membership in a checkpoint, at least.
 const MEMBERSHIP_BYTES: usize = 24;
 
@@ -30,6 +34,8 @@ pub(crate) struct Checkpoint {
     pub(crate) log_bytes: u64,
     /// [`Applied::landmarks`] up to it.
     landmarks: u64,
+    /// The first entry of each lost range that it covers. An open applies none of them, so it would not find the damage again.
+    pub(crate) damaged: Vec<u64>,
 }
 
 impl Checkpoint {
@@ -40,7 +46,8 @@ impl Checkpoint {
     ) -> Result<(Checkpoint, Option<Applied<S>>), GroupError> {
         let dir = group_dir.join(CHECKPOINT_DIR);
         if env.disk.is_lean() && !env.disk.exists(&dir) {
-            return Ok((Checkpoint { env: env.clone(), dir, files: None, log_bytes: 0, landmarks: 0 }, None));
+            let (files, log_bytes, landmarks, damaged) = Default::default();
+            return Ok((Checkpoint { env: env.clone(), dir, files, log_bytes, landmarks, damaged }, None));
         }
         let open = || FinalData::open_in(env.clone(), &dir, FinalDataOptions::default());
         let files = match open() {
@@ -59,9 +66,10 @@ impl Checkpoint {
                 )
                 .ok()
         });
+        let (saved, damaged) = saved.map_or_else(Default::default, |(saved, damaged)| (Some(saved), damaged));
         let log_bytes = saved.as_ref().map_or(0, |saved| saved.state.log_bytes());
         let landmarks = saved.as_ref().map_or(0, Applied::landmarks);
-        Ok((Checkpoint { env: env.clone(), dir, files: Some(files), log_bytes, landmarks }, saved))
+        Ok((Checkpoint { env: env.clone(), dir, files: Some(files), log_bytes, landmarks, damaged }, saved))
     }
 
     /// Bytes of the log since the checkpoint.
@@ -76,11 +84,24 @@ impl Checkpoint {
             || shared.wanted_index.load(Ordering::SeqCst) > shared.saved_index.load(Ordering::SeqCst)
     }
 
+    /// Whether damage was found since, which a restart would forget.
+    pub(crate) fn lacks_damage<S: State>(&self, log: &RaftLog, shared: &Shared<S>) -> bool {
+        let next_index = shared.applied().next_index();
+        damaged_entries(log).iter().any(|index| *index < next_index && !self.damaged.contains(index))
+    }
+
     /// Saves the present state.
     pub(crate) fn save<S: State>(&mut self, log: &RaftLog, shared: &Shared<S>) -> Result<(), GroupError> {
+        self.damaged = damaged_entries(log);
         let (bytes, log_bytes, landmarks, next_index) = {
             let applied = shared.applied();
-            (encode(&applied), applied.state.log_bytes(), applied.landmarks(), applied.next_index())
+            self.damaged.retain(|index| *index < applied.next_index());
+            (
+                encode(&applied, &self.damaged),
+                applied.state.log_bytes(),
+                applied.landmarks(),
+                applied.next_index(),
+            )
         };
         // Also if it fails: the next one is due after as much again, not with the next entry.
         self.log_bytes = log_bytes;
@@ -99,6 +120,10 @@ impl Checkpoint {
     pub(crate) fn close(self) -> Result<(), GroupError> {
         Ok(self.files.map_or(Ok(()), FinalData::close)?)
     }
+}
+
+fn damaged_entries(log: &RaftLog) -> Vec<u64> {
+    log.lost().unwrap_or_default().iter().map(|lost| lost.indexes.start).take(DAMAGED_MAX).collect()
 }
 
 /// The first entry of the log in `dir` that its checkpoint does not cover. 0 if there is none that can be read.
@@ -139,9 +164,9 @@ fn take_log_id(fields: &mut FieldReader<'_>) -> Result<Option<LogId>, StateFault
     Ok(is_there.then(|| log_id(term, index)))
 }
 
-pub(crate) fn encode<S: State>(applied: &Applied<S>) -> Vec<u8> {
+pub(crate) fn encode<S: State>(applied: &Applied<S>, damaged: &[u64]) -> Vec<u8> {
     let mut out = FieldWriter::default();
-    out.put_u32(VERSION);
+    out.put_u32(if damaged.is_empty() { VERSION } else { VERSION_WITH_DAMAGE });
     put_log_id(&mut out, applied.last);
     out.put_u32(applied.memberships.len() as u32);
     for membership in &applied.memberships {
@@ -149,16 +174,21 @@ pub(crate) fn encode<S: State>(applied: &Applied<S>) -> Vec<u8> {
         out.put_bytes(&membership.members.encode());
     }
     out.put_bytes(&applied.state.encode());
+    if !damaged.is_empty() {
+        out.put_u32(damaged.len() as u32);
+        damaged.iter().for_each(|index| out.put_u64(*index));
+    }
     out.into_bytes()
 }
 
-pub(crate) fn decode<S: State>(bytes: &[u8]) -> io::Result<Applied<S>> {
+pub(crate) fn decode<S: State>(bytes: &[u8]) -> io::Result<(Applied<S>, Vec<u64>)> {
     let invalid = |fault: StateFault| io::Error::new(io::ErrorKind::InvalidData, fault);
     let mut fields = FieldReader::new(bytes);
-    match fields.u32("version of a checkpoint").map_err(invalid)? {
-        VERSION => {}
+    let has_damage = match fields.u32("version of a checkpoint").map_err(invalid)? {
+        VERSION => false,
+        VERSION_WITH_DAMAGE => true,
         found => return Err(invalid(StateFault::Value { field: "version of a checkpoint", found })),
-    }
+    };
     let last = take_log_id(&mut fields).map_err(invalid)?;
     let mut memberships = Vec::new();
     for _ in 0..fields.count(MEMBERSHIP_BYTES, "memberships").map_err(invalid)? {
@@ -167,8 +197,11 @@ pub(crate) fn decode<S: State>(bytes: &[u8]) -> io::Result<Applied<S>> {
         memberships.push(LoggedConfiguration { id: since, members });
     }
     let state = S::decode(fields.bytes("state").map_err(invalid)?)?;
+    let count = if has_damage { fields.count(8, "damaged entries").map_err(invalid)? } else { 0 };
+    let damaged =
+        (0..count).map(|_| fields.u64("damaged entry").map_err(invalid)).collect::<io::Result<_>>()?;
     fields.end().map_err(invalid)?;
-    Ok(Applied { state, last, memberships })
+    Ok((Applied { state, last, memberships }, damaged))
 }
 
 #[cfg(test)]
@@ -180,7 +213,7 @@ mod tests {
     fn an_index_without_a_successor_is_refused() {
         for (index, next) in [(u64::MAX - 1, Some(u64::MAX)), (u64::MAX, None)] {
             let saved = Applied::<Words> { last: Some(log_id(1, index)), ..Applied::default() };
-            assert_eq!(decode::<Words>(&encode(&saved)).ok().map(|read| read.next_index()), next);
+            assert_eq!(decode::<Words>(&encode(&saved, &[])).ok().map(|read| read.0.next_index()), next);
         }
     }
 }

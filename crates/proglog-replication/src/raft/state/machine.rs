@@ -173,7 +173,7 @@ pub(crate) struct Shared<S> {
     applied: Mutex<Applied<S>>,
     /// Index of the next entry to be applied. Readers wait for it.
     pub(crate) progress: watch::Sender<u64>,
-    /// Wakes the upkeep: at a landmark, when the base moves, and when the log has so many bytes.
+    /// Wakes the upkeep: at a landmark, when the base moves, after damage, and when the log has so many bytes.
     pub(crate) upkeep: Notify,
     pub(crate) upkeep_at_bytes: AtomicU64,
     /// A checkpoint should have the entries before the first index, and one has those before the second.

@@ -51,6 +51,7 @@ impl<S: State> Upkeep<S> {
                 if is_idle { least_bytes.max(most_bytes / (1 + idle_periods)) } else { most_bytes };
             if self.checkpoint.age_bytes(&self.shared) >= due_bytes
                 || self.checkpoint.lacks_landmarks(&self.shared)
+                || self.checkpoint.lacks_damage(&self.log, &self.shared)
             {
                 (self, idle_periods) = (self.save_checkpoint().await, 0);
             }
