@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Barrier;
 
-use lsfs::{Compression, Error, Reader, RecordStream, StreamOptions};
+use lsfs::codec::Compression;
+use lsfs::{Error, Reader, RecordStream, StreamOptions};
 
 fn small_segments() -> StreamOptions {
     StreamOptions { segment_bytes: 512 << 10, in_flight_bytes: 64 << 10, ..StreamOptions::default() }
