@@ -16,6 +16,7 @@ use super::dirty::{DirtyFiles, WriteBackError};
 use super::image::IMAGES;
 use super::options::JournalOptions;
 use super::parallel;
+use super::period::{BURST_BYTES_MIN, Period};
 use super::planted::JournalBug;
 use super::replay::Replay;
 use super::revocation::Revocations;
@@ -137,8 +138,8 @@ impl Core {
         core.write_back_or_warn();
 
         Rounds::start(&core)?;
-        let (weak, mut due) = (Arc::downgrade(&core), None);
-        let write_backs = move || weak.upgrade().map_or(Step::Idle, |core| core.write_back_step(&mut due));
+        let (weak, mut period) = (Arc::downgrade(&core), None);
+        let write_backs = move || weak.upgrade().map_or(Step::Idle, |core| core.write_back_step(&mut period));
         let task = core.spawn("lsfs-write-back", Box::new(write_backs))?;
         core.write_backs.get_or_init(|| task).wake_by_ref();
         Ok(core)
@@ -187,7 +188,8 @@ impl Core {
 
     pub(super) fn count_held(&self, bytes: u64) {
         let before = self.held_bytes.fetch_add(bytes, Relaxed);
-        if before == 0 || (before + 1..=before + bytes).contains(&self.limit_bytes.load(Relaxed)) {
+        let marks = [BURST_BYTES_MIN, self.limit_bytes.load(Relaxed)];
+        if before == 0 || marks.iter().any(|mark| (before + 1..=before + bytes).contains(mark)) {
             self.write_backs.get().inspect(|task| task.wake_by_ref());
         }
     }
@@ -200,18 +202,19 @@ impl Core {
         }
     }
 
-    fn write_back_step(&self, due: &mut Option<Duration>) -> Step {
+    fn write_back_step(&self, period: &mut Option<Period>) -> Step {
         let (now, held_bytes) = (self.env.runtime.now(), self.held_bytes.load(Relaxed));
-        let left = due.get_or_insert(now.saturating_add(self.options.write_back_after)).saturating_sub(now);
-        if !left.is_zero() && held_bytes < self.limit_bytes.load(Relaxed) {
-            return Step::After(left);
+        let pause =
+            period.get_or_insert(Period::new(now, self.options.write_back_after)).pause(now, held_bytes);
+        if !pause.is_zero() && held_bytes < self.limit_bytes.load(Relaxed) {
+            return Step::After(pause);
         }
         let is_taken = self.writing_back.try_lock().is_err();
         if is_taken || !self.write_back_or_warn() {
             // Each try may read the whole journal.
             return Step::After(self.options.write_back_after.max(Duration::from_secs(1)));
         }
-        *due = None;
+        *period = None;
         if held_bytes == 0 { Step::Idle } else { Step::Again }
     }
 

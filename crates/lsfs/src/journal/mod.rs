@@ -13,6 +13,7 @@ pub(crate) mod image;
 mod options;
 mod parallel;
 mod patch;
+mod period;
 pub(crate) mod planted;
 mod replay;
 pub(crate) mod revocation;

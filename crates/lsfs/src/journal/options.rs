@@ -13,7 +13,7 @@ pub struct JournalOptions {
     /// The streams are synced, and the journal is emptied, when they have written this many bytes through it, or a 32nd
     /// of the free space. At twice as much it takes no more. The default is 256 MiB.
     pub write_back_bytes: u64,
-    /// Or after this time. The default is 30 s.
+    /// Or after this time, or when a burst of 32 MiB or more has ended. The default is 30 s.
     pub write_back_after: Duration,
     /// Is called by the first append that needs another sync, which begins when the waker is woken. The default wakes it at once.
     /// An event loop can first run its other ready tasks, so that their appends share that sync. It must wake it in any case.
