@@ -86,8 +86,11 @@ fn damage_that_the_checkpoint_covers_loses_nothing() {
 fn damaged_records_are_still_reported_after_a_restart() {
     let (_scratch, data) = Scratch::with_path("data");
     let (running, address) = start(&data);
-    for record in ["first\n", "damaged\n", "last\n"] {
-        at(&address, "produce orders").input(record.as_bytes()).expect(0);
+    at(&address, "topics create orders --config segment.bytes=1048576").run().expect(0);
+    // An open reads only the last segment.
+    let filler = format!("{}\n", "x".repeat(600_000));
+    for record in ["first\n", "damaged\n", &filler, &filler, &filler] {
+        at(&address, "produce orders --compression none").input(record.as_bytes()).expect(0);
     }
     stop(running);
     let partition = data.join("topics/orders-1/0");

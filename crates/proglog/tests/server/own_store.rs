@@ -116,14 +116,15 @@ async fn a_failed_copy_is_reported_while_clients_are_busy() {
     let site = Site::new();
     let running = start(&site).await;
     let settings = [TIERED[0], ("segment.bytes", "1048576"), ("local.retention.ms", "0")];
-    let blocker = site.path("store/namespaces/topics/files/moved");
-    fs::create_dir_all(blocker.parent().unwrap()).unwrap();
-    fs::write(&blocker, "").unwrap();
     create(&running, "moved", &settings).await;
+    // The first file needs a directory of this name. A plain file would be collected as garbage.
+    let blocker = site.path("store/namespaces/topics/files/moved/0/00000000000000000000.log");
+    fs::create_dir_all(blocker.parent().unwrap()).unwrap();
+    std::os::unix::fs::symlink("nowhere", &blocker).unwrap();
     for _ in 0..60 {
         append(&running, "moved", RECORD_BYTES).await;
     }
-    until_trouble(&running.node, "moved").await;
+    until_trouble(&running.node, "moved/0").await;
     // These are twice as many turns as lie between two tries.
     for _ in 0..32 {
         append(&running, "moved", RECORD_BYTES).await;
