@@ -278,6 +278,12 @@ fn what_a_journal_has_acknowledged_outlives_any_crash() {
     crash_images::<Shared>("streams with a journal", 100_000);
 }
 
+/// With this seed, a crash leaves only the first segment of a stream, which is then opened through the journal.
+#[test]
+fn the_segment_of_an_interrupted_creation_does_not_come_back() {
+    crash_everywhere::<Shared>(7).unwrap();
+}
+
 #[test]
 fn what_a_journal_has_acknowledged_outlives_any_fault() {
     for seed in 1..=budget("LSFS_JOURNAL_FAULT_SEEDS", 1, 30) {
