@@ -97,12 +97,12 @@ fn checkpoint_case() -> Case {
     let last = Some(log_id(2, 4));
     let memberships = vec![configuration()];
     let seed = Applied { state: OpaqueState(vec![7; 4]), last, memberships };
-    case(&checkpoint::encode(&seed, &[3]), |input| {
+    case(&checkpoint::encode(&seed, &[3])(), |input| {
         let Ok((applied, damaged)) = checkpoint::decode::<OpaqueState>(input) else { return };
         assert_eq!(applied.next_index() > 0, applied.last.is_some());
-        let encoded = checkpoint::encode(&applied, &damaged);
+        let encoded = checkpoint::encode(&applied, &damaged)();
         let (applied, damaged) = checkpoint::decode::<OpaqueState>(&encoded).unwrap();
-        assert_eq!(checkpoint::encode(&applied, &damaged), encoded);
+        assert_eq!(checkpoint::encode(&applied, &damaged)(), encoded);
     })
 }
 

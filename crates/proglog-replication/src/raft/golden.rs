@@ -163,7 +163,7 @@ fn checkpoints() {
     let with_damage =
         [&hex(&["02000000"]), &bytes[4..], &hex(&["02000000 0300000000000000 0900000000000000"])];
     for (bytes, damaged) in [(&bytes, &[][..]), (&with_damage.concat().into(), &[3, 9])] {
-        assert_eq!(checkpoint::encode(&applied, damaged), *bytes);
+        assert_eq!(checkpoint::encode(&applied, damaged)(), *bytes);
         let (read, listed) = checkpoint::decode::<Words>(bytes).unwrap();
         assert_eq!((&read.state, read.last, &listed[..]), (&applied.state, applied.last, damaged));
         assert_eq!(read.memberships, applied.memberships);

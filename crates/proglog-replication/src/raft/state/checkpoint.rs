@@ -93,7 +93,7 @@ impl Checkpoint {
     /// Saves the present state.
     pub(crate) fn save<S: State>(&mut self, log: &RaftLog, shared: &Shared<S>) -> Result<(), GroupError> {
         self.damaged = damaged_entries(log);
-        let (bytes, log_bytes, landmarks, next_index) = {
+        let (encode, log_bytes, landmarks, next_index) = {
             let applied = shared.applied();
             self.damaged.retain(|index| *index < applied.next_index());
             (
@@ -110,7 +110,7 @@ impl Checkpoint {
         log.sync()?;
         let open = || FinalData::open_in(self.env.clone(), &self.dir, FinalDataOptions::default());
         let files = self.files.take().map_or_else(open, Ok)?;
-        self.files.insert(files).set(&bytes)?;
+        self.files.insert(files).set(&encode())?;
         self.landmarks = landmarks;
         shared.saved_index.store(next_index, Ordering::SeqCst);
         Ok(())
@@ -164,7 +164,8 @@ fn take_log_id(fields: &mut FieldReader<'_>) -> Result<Option<LogId>, StateFault
     Ok(is_there.then(|| log_id(term, index)))
 }
 
-pub(crate) fn encode<S: State>(applied: &Applied<S>, damaged: &[u64]) -> Vec<u8> {
+/// The returned work needs no lock on the state.
+pub(crate) fn encode<S: State>(applied: &Applied<S>, damaged: &[u64]) -> impl FnOnce() -> Vec<u8> + use<S> {
     let mut out = FieldWriter::default();
     out.put_u32(if damaged.is_empty() { VERSION } else { VERSION_WITH_DAMAGE });
     put_log_id(&mut out, applied.last);
@@ -173,12 +174,15 @@ pub(crate) fn encode<S: State>(applied: &Applied<S>, damaged: &[u64]) -> Vec<u8>
         put_log_id(&mut out, membership.id);
         out.put_bytes(&membership.members.encode());
     }
-    out.put_bytes(&applied.state.encode());
-    if !damaged.is_empty() {
-        out.put_u32(damaged.len() as u32);
-        damaged.iter().for_each(|index| out.put_u64(*index));
+    let (state, damaged) = (applied.state.deferred_encode(), damaged.to_vec());
+    move || {
+        out.put_bytes(&state());
+        if !damaged.is_empty() {
+            out.put_u32(damaged.len() as u32);
+            damaged.iter().for_each(|index| out.put_u64(*index));
+        }
+        out.into_bytes()
     }
-    out.into_bytes()
 }
 
 pub(crate) fn decode<S: State>(bytes: &[u8]) -> io::Result<(Applied<S>, Vec<u64>)> {
@@ -213,7 +217,7 @@ mod tests {
     fn an_index_without_a_successor_is_refused() {
         for (index, next) in [(u64::MAX - 1, Some(u64::MAX)), (u64::MAX, None)] {
             let saved = Applied::<Words> { last: Some(log_id(1, index)), ..Applied::default() };
-            assert_eq!(decode::<Words>(&encode(&saved, &[])).ok().map(|read| read.0.next_index()), next);
+            assert_eq!(decode::<Words>(&encode(&saved, &[])()).ok().map(|read| read.0.next_index()), next);
         }
     }
 }

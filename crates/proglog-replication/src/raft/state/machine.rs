@@ -77,6 +77,20 @@ pub trait State: Sized + Send + 'static {
     /// The state's bytes.
     fn encode(&self) -> Vec<u8>;
 
+    /// Captures what [`State::encode`] needs. The returned work runs without the lock that holds up new entries.
+    #[doc(hidden)]
+    fn deferred_encode(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
+        let bytes = self.encode();
+        Box::new(|| bytes)
+    }
+
+    /// The same for [`State::at_base`].
+    #[doc(hidden)]
+    fn deferred_at_base(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
+        let bytes = self.at_base();
+        Box::new(|| bytes)
+    }
+
     /// Reads a state back.
     ///
     /// # Errors
@@ -197,11 +211,12 @@ impl<S: State> Shared<S> {
     pub(crate) async fn save_snapshot(&self, log: &RaftLog) -> lsfs_raft::Result<Option<LogId>> {
         let (base_index, configuration, state) = {
             let applied = self.applied();
-            (applied.state.base_index(), applied.membership_at_base(), applied.state.at_base())
+            (applied.state.base_index(), applied.membership_at_base(), applied.state.deferred_at_base())
         };
         let last = base_index.checked_sub(1).map_or(Ok(None), |index| log.id_of(index))?.map(LogId::from);
         if last.is_some() {
-            Snapshot { last, configuration, state }.save(log).await?;
+            let meta = Snapshot { last, configuration, state: Vec::new() }.meta();
+            log.build_snapshot_async(meta, move |out| out.write_all(&state()))?.await?;
         }
         Ok(last)
     }

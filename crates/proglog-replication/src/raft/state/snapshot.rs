@@ -33,11 +33,6 @@ impl Snapshot {
         Ok(Some(Snapshot { last: reader.meta().last.map(LogId::from), configuration, state }))
     }
 
-    /// Makes this the current snapshot of a log, which keeps its entries.
-    pub(crate) async fn save(self, log: &RaftLog) -> lsfs_raft::Result<()> {
-        log.build_snapshot_async(self.meta(), move |out| out.write_all(&self.state))?.await
-    }
-
     pub(crate) fn meta(&self) -> SnapshotMeta {
         let (LoggedConfiguration { id, members }, mut about) = (&self.configuration, FieldWriter::default());
         about.put_u32(id.is_some().into());
