@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::{Method, Request, StatusCode};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1::SendRequest;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proglog_kafka::client::{Credentials, Security};
@@ -45,6 +46,36 @@ impl Answer {
     }
 }
 
+/// An idle connection, with the address of its server.
+type Idle = Option<(String, SendRequest<Full<Bytes>>)>;
+
+/// Sends many requests over one connection. A request is sent again if that has failed, so it must be safe to repeat.
+pub(super) struct Session<'a> {
+    server: &'a ServerArg,
+    idle: Idle,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(server: &'a ServerArg) -> Session<'a> {
+        Session { server, idle: None }
+    }
+
+    pub(super) async fn call(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Option<&(impl Serialize + Sync)>,
+    ) -> anyhow::Result<Answer> {
+        match method {
+            Method::GET => {}
+            Method::DELETE | Method::PATCH => self.server.confirm_change()?,
+            _ => self.server.announce_change()?,
+        }
+        let body = body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
+        exchange(self.server, method, path, body.into(), &mut self.idle).await
+    }
+}
+
 /// Calls a method on a path, with a body if there is one.
 pub(super) async fn call(
     server: &ServerArg,
@@ -52,12 +83,7 @@ pub(super) async fn call(
     path: &str,
     body: Option<&(impl Serialize + Sync)>,
 ) -> anyhow::Result<Answer> {
-    match method {
-        Method::GET => {}
-        Method::DELETE | Method::PATCH => server.confirm_change()?,
-        _ => server.announce_change()?,
-    }
-    exchange(server, method, path, body.map(serde_json::to_vec).transpose()?.unwrap_or_default().into()).await
+    Session::new(server).call(method, path, body).await
 }
 
 /// Posts a request that changes nothing, such as a dry run, or whose change the user has confirmed already.
@@ -66,16 +92,23 @@ pub(super) async fn post_unannounced(
     path: &str,
     body: &(impl Serialize + Sync),
 ) -> anyhow::Result<Answer> {
-    exchange(server, Method::POST, path, serde_json::to_vec(body)?.into()).await
+    exchange(server, Method::POST, path, serde_json::to_vec(body)?.into(), &mut None).await
 }
 
-async fn exchange(server: &ServerArg, method: Method, path: &str, body: Bytes) -> anyhow::Result<Answer> {
+async fn exchange(
+    server: &ServerArg,
+    method: Method,
+    path: &str,
+    body: Bytes,
+    idle: &mut Idle,
+) -> anyhow::Result<Answer> {
     let security = server.security()?;
     let unmarked = security.without_byte_order_mark();
     let first = unmarked.as_ref().unwrap_or(security);
-    let mut answer = timeout(ANSWER_TIME, send(server, first, method.clone(), path, body.clone())).await;
+    let mut answer =
+        timeout(ANSWER_TIME, send(server, first, method.clone(), path, body.clone(), idle)).await;
     if unmarked.is_some() && matches!(&answer, Ok(Err(error)) if error.is::<Unauthenticated>()) {
-        answer = timeout(ANSWER_TIME, send(server, security, method, path, body)).await;
+        answer = timeout(ANSWER_TIME, send(server, security, method, path, body, idle)).await;
     }
     answer.map_err(|_| anyhow!("{} does not answer", server.server))?
 }
@@ -103,6 +136,7 @@ async fn send(
     method: Method,
     path: &str,
     body: Bytes,
+    idle: &mut Idle,
 ) -> anyhow::Result<Answer> {
     let request = Request::builder().method(method).uri(path).header("Content-Type", "application/json");
     let request = match &security.credentials {
@@ -117,6 +151,15 @@ async fn send(
         None => request,
     };
     let request = request.body(Full::new(body)).context("a token is one line of text")?;
+    if let Some((server, mut sender)) = idle.take()
+        && sender.ready().await.is_ok()
+        && let Ok(response) = sender.send_request(with_host(request.clone(), &server)?).await
+        && response.status() != StatusCode::SERVICE_UNAVAILABLE
+    {
+        let answer = read_answer(&server, response).await;
+        *idle = Some((server, sender));
+        return answer;
+    }
     let mut failed = None;
     let has_choice = servers.server.contains(',');
     let mut queue = VecDeque::from_iter(servers.server.split(',').map(|server| (server, has_choice)));
@@ -127,7 +170,7 @@ async fn send(
         }
         let connected = timeout(CONNECT_TIME, security.connect(server)).await;
         match connected.unwrap_or_else(|late| Err(late.into())) {
-            Ok(stream) => match send_to(server, stream, request.clone()).await {
+            Ok(stream) => match send_to(server, stream, request.clone(), idle).await {
                 Err(error) if error.is::<Unavailable>() => failed = Some(error),
                 answered => return answered,
             },
@@ -145,7 +188,7 @@ async fn send(
 async fn is_silent(server: &str, security: &Security) -> bool {
     let probe = async {
         let request = Request::get("/healthz").body(Full::default())?;
-        send_to(server, security.connect(server).await?, request).await
+        send_to(server, security.connect(server).await?, request, &mut None).await
     };
     timeout(PROBE_TIME, probe).await.is_err()
 }
@@ -182,15 +225,21 @@ fn insecure(server: &str, error: &anyhow::Error) -> Option<anyhow::Error> {
     Some(anyhow!("no secure connection to {server}: {reason}"))
 }
 
+fn with_host(mut request: Request<Full<Bytes>>, server: &str) -> anyhow::Result<Request<Full<Bytes>>> {
+    request.headers_mut().insert("Host", server.parse()?);
+    Ok(request)
+}
+
+/// The connection ends when `idle` is dropped.
 async fn send_to(
     server: &str,
     stream: BoxStream,
-    mut request: Request<Full<Bytes>>,
+    request: Request<Full<Bytes>>,
+    idle: &mut Idle,
 ) -> anyhow::Result<Answer> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let connection = tokio::spawn(connection);
-    request.headers_mut().insert("Host", server.parse()?);
-    let response = match sender.send_request(request).await {
+    let response = match sender.send_request(with_host(request, server)?).await {
         Ok(response) => response,
         Err(error) => {
             // If the connection has failed before the request was sent, it knows more.
@@ -200,10 +249,14 @@ async fn send_to(
             return Err(insecure(server, &error).unwrap_or(error.context(format!("{server} speaks no HTTP"))));
         }
     };
+    *idle = Some((server.to_string(), sender));
+    read_answer(server, response).await
+}
+
+async fn read_answer(server: &str, response: Response<Incoming>) -> anyhow::Result<Answer> {
     let status = response.status();
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
     let body = body.map_err(|error| anyhow!("the answer of {server} was cut short: {error}"))?.to_bytes();
-    connection.abort();
     if status.is_success() {
         return Ok(Answer(body));
     }
