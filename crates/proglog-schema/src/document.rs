@@ -96,14 +96,30 @@ pub(crate) fn compact(text: &str) -> String {
     text.chars().filter(stays).collect()
 }
 
-/// The JSON that a cell of a table stands for, where no string is expected.
-pub(crate) fn of_cell(cell: &str) -> String {
-    match cell.trim() {
-        "" => "null".to_string(),
-        word if word.eq_ignore_ascii_case("true") || word.eq_ignore_ascii_case("false") => {
-            word.to_lowercase()
+/// JSON without the comments that Avro's Java library allows. Lines keep their numbers.
+pub(crate) fn without_comments(text: &str) -> String {
+    let (mut out, mut rest) = (String::with_capacity(text.len()), text);
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    while let Some(letter) = rest.chars().next() {
+        let comment_bytes = match rest.as_bytes() {
+            _ if is_quoted => None,
+            [b'/', b'/', ..] => Some(rest.find('\n').unwrap_or(rest.len())),
+            [b'/', b'*', ..] => match rest[2..].find("*/") {
+                Some(end) => Some(end + 4),
+                // The JSON parser reports it.
+                None => return out + rest,
+            },
+            _ => None,
+        };
+        let (taken, after) = rest.split_at(comment_bytes.unwrap_or(letter.len_utf8()));
+        if comment_bytes.is_some() {
+            out.extend([" "].into_iter().chain(taken.matches('\n')));
+        } else {
+            is_quoted ^= letter == '"' && !is_escaped;
+            is_escaped = letter == '\\' && !is_escaped;
+            out.push(letter);
         }
-        text if read::<&RawValue>(text).is_ok() => text.to_string(),
-        text => text.parse::<i64>().map_or_else(|_| Value::from(text), Value::from).to_string(),
+        rest = after;
     }
+    out
 }

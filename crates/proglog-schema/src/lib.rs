@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod avro;
+mod cell;
 mod decoder;
 mod document;
 mod json;

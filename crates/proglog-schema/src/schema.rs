@@ -4,7 +4,8 @@ use prost_reflect::MessageDescriptor;
 use sha2::{Digest, Sha256};
 
 use crate::avro::{self, Avro};
-use crate::document::{compact, of_cell, read};
+use crate::cell::of_cell;
+use crate::document::{compact, read, without_comments};
 use crate::json::{self, JsonSchema};
 use crate::protobuf;
 use crate::shape::Shape;
@@ -17,6 +18,10 @@ pub struct Schema {
     pub source: Source,
     /// Equal for texts that differ only in their layout, and in how they spell names.
     pub digest: String,
+    /// Also equal for Avro schemas that Java's library prints alike. It covers the types that they refer to.
+    pub resolved_digest: String,
+    /// The resolved form of an Avro schema that has references.
+    resolved: Option<Outcome<String>>,
     /// Of its text and those that it refers to.
     pub(crate) bytes: usize,
     parsed: Parsed,
@@ -34,31 +39,67 @@ impl Schema {
         let (mut imports, text) = (Imports::default(), source.text.trim_start_matches('\u{FEFF}'));
         imports.gather(source, find, 0)?;
         require!(!text.trim().is_empty(), "the schema is empty");
+        let mut resolved = None;
         let (parsed, normal, text) = match source.format {
             Format::Avro => {
-                let (schema, normal) = avro::parse(text, &imports.texts)?;
-                (Parsed::Avro(schema), normal, compact(text))
+                let text = without_comments(text);
+                let (schema, normal, resolved_form) = avro::parse(&text, &imports.texts)?;
+                resolved = Some(resolved_form);
+                (Parsed::Avro(schema), normal, compact(&text))
             }
             Format::Protobuf => {
-                let (file, text) = protobuf::parse(text, &imports.texts)?;
-                (Parsed::Protobuf(file.clone()), protobuf::print(&file), text)
+                let (file, normal, text) = protobuf::parse(text, &imports.texts)?;
+                (Parsed::Protobuf(file), normal, text)
             }
             Format::Json => {
                 let (schema, normal) = json::parse(text, &imports.texts)?;
                 (Parsed::Json(schema), normal, compact(text))
             }
         };
+        let digest = digest_of(&normal);
         Ok(Schema {
-            digest: format!("{:x}", Sha256::digest(normal)),
+            resolved_digest: match &resolved {
+                Some(Ok(resolved)) if *resolved != normal => digest_of(resolved),
+                _ => digest.clone(),
+            },
+            digest,
+            resolved: resolved.filter(|_| !source.references.is_empty()),
             bytes: text.len() + imports.bytes,
             source: Source { format: source.format, references: source.references.clone(), text },
             parsed,
         })
     }
 
-    /// Whether the defaults of Avro fields fit their types. Old registries hold schemas in which they do not.
+    /// The digest for a schema that another registry holds and [`Schema::parse`] refuses.
+    pub fn unparsed_digest(source: &Source) -> String {
+        let text = source.text.trim_start_matches('\u{FEFF}');
+        match source.format {
+            Format::Protobuf => digest_of(text),
+            Format::Avro | Format::Json => digest_of(&compact(&without_comments(text))),
+        }
+    }
+
+    /// Whether Avro names are valid, and defaults fit their types. Old registries hold schemas in which they do not.
     pub fn check_defaults(&self) -> Outcome {
-        if let Parsed::Avro(schema) = &self.parsed { avro::check_defaults(schema) } else { Ok(()) }
+        let Parsed::Avro(schema) = &self.parsed else { return Ok(()) };
+        avro::check_names(schema).and_then(|()| avro::check_defaults(schema))
+    }
+
+    /// An Avro schema with the types that it refers to, and any other one as it is.
+    pub fn resolved(&self) -> Outcome<String> {
+        self.resolved.clone().unwrap_or_else(|| Ok(self.source.text.clone()))
+    }
+
+    /// Whether its record, or one of its top-level messages, has a field of this name.
+    pub fn has_field(&self, name: &str) -> bool {
+        let shapes = match &self.parsed {
+            Parsed::Avro(schema) => vec![avro::shape(schema)],
+            Parsed::Protobuf(file) => file.messages().map(|message| protobuf::shape(&message)).collect(),
+            Parsed::Json(schema) => return json::has_property(schema, name),
+        };
+        shapes
+            .iter()
+            .any(|shape| matches!(shape, Shape::Fields(all) if all.iter().any(|(field, _)| field == name)))
     }
 
     /// Whether a program with this schema reads all records of another one. The error is the first reason against it.
@@ -162,6 +203,10 @@ impl Encoder {
         }
         Ok(out)
     }
+}
+
+fn digest_of(normal: &str) -> String {
+    format!("{:x}", Sha256::digest(normal))
 }
 
 fn text_of(json: &[u8]) -> Outcome<&str> {

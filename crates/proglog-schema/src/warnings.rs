@@ -9,19 +9,32 @@ use std::fmt::LowerExp;
 pub struct Warnings {
     fields: BTreeSet<String>,
     has_repeated: bool,
-    new: Vec<String>,
+    /// Each with its field. The warning of a repeated field has none.
+    new: Vec<(Option<String>, String)>,
 }
 
 impl Warnings {
     /// The warnings since the last call.
     pub fn take_new(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.new)
+        self.new.drain(..).map(|(_, warning)| warning).collect()
+    }
+
+    /// Adds the warnings of a trial encoding that was chosen.
+    pub(crate) fn absorb(&mut self, trial: Warnings) {
+        for (field, warning) in trial.new {
+            let is_first = match &field {
+                Some(field) => self.fields.insert(field.clone()),
+                None => !std::mem::replace(&mut self.has_repeated, true),
+            };
+            self.new.extend(is_first.then_some((field, warning)));
+        }
     }
 
     /// Warns only of the first field that repeats, since the keys of a map are unbounded.
     pub(crate) fn note_repeated(&mut self, field: &str) {
         if !std::mem::replace(&mut self.has_repeated, true) {
-            self.new.push(format!("field {field:.80}: it repeats, and only its last value is stored"));
+            self.new
+                .push((None, format!("field {field:.80}: it repeats, and only its last value is stored")));
         }
     }
 
@@ -31,7 +44,8 @@ impl Warnings {
             && let Some(warning) = find()
         {
             self.fields.insert(field.to_string());
-            self.new.push(if field.is_empty() { warning } else { format!("field {field:.80}: {warning}") });
+            let warning = if field.is_empty() { warning } else { format!("field {field:.80}: {warning}") };
+            self.new.push((Some(field.to_string()), warning));
         }
     }
 }

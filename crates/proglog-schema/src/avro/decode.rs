@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::graph::{Avro, Kind, Type};
 use super::logical::Logical;
+use super::union::needs_name;
 use crate::document::DECODED_BYTES_MAX;
 use crate::varint::{self, CUT_SHORT};
 use crate::walk::{Outcome, Walk, require, within};
@@ -12,10 +13,13 @@ struct Decoding<'a> {
     types: &'a [Type],
     rest: &'a [u8],
     out: Vec<u8>,
+    /// Bounds the search for branches that need their name.
+    naming: Walk,
 }
 
 pub(crate) fn decode(schema: &Avro, payload: &[u8]) -> Outcome<String> {
-    let mut decoding = Decoding { types: &schema.types, rest: payload, out: Vec::new() };
+    let mut decoding =
+        Decoding { types: &schema.types, rest: payload, out: Vec::new(), naming: Walk::default() };
     match schema.is_bare() {
         true => decoding.take(payload.len()).and_then(|bytes| decoding.bytes(bytes, None))?,
         false => Walk::run(|walk| decoding.value(schema.root, walk))?,
@@ -105,6 +109,18 @@ impl<'a> Decoding<'a> {
         Ok(())
     }
 
+    fn union(&mut self, branches: &'a [usize], walk: &mut Walk) -> Outcome {
+        let (branch, start) = (self.one_of(branches)?, self.out.len());
+        self.value(*branch, walk)?;
+        let index = branches.iter().position(|of| of == branch).expect("it is one of them");
+        if needs_name(self.types, branches, index, &self.out[start..], &mut self.naming) {
+            let name = serde_json::Value::from(self.types[*branch].name.as_str());
+            self.out.splice(start..start, format!("{{{name}:").into_bytes());
+            self.out.push(b'}');
+        }
+        Ok(())
+    }
+
     fn value(&mut self, of: usize, walk: &mut Walk) -> Outcome {
         let Type { kind, logical, .. } = &self.types[of];
         match kind {
@@ -127,7 +143,7 @@ impl<'a> Decoding<'a> {
             Kind::Fixed(size) => self.take(*size).and_then(|bytes| self.bytes(bytes, *logical))?,
             Kind::String => self.string()?,
             Kind::Enum { symbols, .. } => self.one_of(symbols).map(|symbol| self.put(symbol))?,
-            Kind::Union(branches) => self.one_of(branches).and_then(|branch| self.value(*branch, walk))?,
+            Kind::Union(branches) => self.union(branches, walk)?,
             Kind::Array(items) => self.blocks(*items, false, walk)?,
             Kind::Map(values) => self.blocks(*values, true, walk)?,
             Kind::Record(fields) => {

@@ -5,16 +5,17 @@ use std::str::FromStr;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::graph::{Avro, Field, Kind, Type, split};
-use super::logical::{Clock, Logical};
-use crate::document::{Fields, Object, of_cell, read};
+use super::graph::{Avro, Field, Kind, Type};
+use super::logical::{Clock, Logical, uuid_of};
+use crate::cell::{boolean_of, non_finite_of, of_cell};
+use crate::document::{Fields, Object, read};
 use crate::varint;
 use crate::walk::{Outcome, Walk, require, within};
 use crate::warnings::{Warnings, rounding};
 
 /// Where JSON comes from.
 #[derive(Clone, Copy, PartialEq)]
-enum Origin {
+pub(super) enum Origin {
     Document,
     /// An object of cells.
     Row,
@@ -24,12 +25,25 @@ enum Origin {
     Default,
 }
 
-struct Encoding<'a> {
-    types: &'a [Type],
-    out: &'a mut Vec<u8>,
-    warnings: &'a mut Warnings,
+/// How far the JSON so far is from what decoding would write.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Distance {
+    Exact,
+    /// A value has another form, or is rounded.
+    Converted,
+    /// A field is missing.
+    Incomplete,
+}
+
+pub(super) struct Encoding<'a> {
+    pub(super) types: &'a [Type],
+    pub(super) out: &'a mut Vec<u8>,
+    pub(super) warnings: &'a mut Warnings,
     /// The name of the innermost field that is being written.
     field: &'a str,
+    pub(super) distance: Distance,
+    /// A record that is farther is not encoded, since another branch of its union fits better.
+    pub(super) distance_max: Distance,
 }
 
 pub(crate) fn encode(
@@ -44,9 +58,7 @@ pub(crate) fn encode(
     if schema.is_bare() {
         return bytes_of(json).map(|bytes| out.extend(bytes));
     }
-    Walk::run(|walk| {
-        Encoding { types: &schema.types, out, warnings, field: "" }.value(schema.root, json, origin, walk)
-    })
+    Walk::run(|walk| Encoding::new(&schema.types, out, warnings).value(schema.root, json, origin, walk))
 }
 
 pub(crate) fn check_defaults(schema: &Avro) -> Outcome {
@@ -57,7 +69,7 @@ pub(crate) fn check_defaults(schema: &Avro) -> Outcome {
     Walk::run(|walk| {
         fields.try_for_each(|Field { name, of, default, .. }| {
             let (out, warnings) = (&mut Vec::new(), &mut Warnings::default());
-            let mut encoding = Encoding { types: &schema.types, out, warnings, field: name };
+            let mut encoding = Encoding::new(&schema.types, out, warnings);
             let checked =
                 default.as_ref().map_or(Ok(()), |json| encoding.value(*of, json, Origin::Default, walk));
             checked.map_err(|reason| format!("the default of {name}: {reason}"))
@@ -86,13 +98,54 @@ fn fraction<T: FromStr + Into<f64> + Copy>(name: &str, json: &str) -> Outcome<T>
     number.ok_or_else(|| unexpected(name, json))
 }
 
+/// The JSON that a cell stands for in a field of this type, and whether another type could have a better claim to it.
+fn json_of_cell(Type { kind, logical, .. }: &Type, cell: &str) -> Outcome<(String, bool)> {
+    let json = of_cell(cell);
+    let converted = match kind {
+        Kind::Boolean => boolean_of(cell).map(|truth| truth.to_string()),
+        Kind::Float | Kind::Double => non_finite_of(cell).map(str::to_string),
+        // A column of type NUMERIC has whole numbers with zeros after the point. But 12.000 can be twelve thousand.
+        Kind::Int | Kind::Long if !json.ends_with(".0") => {
+            let parts =
+                json.split_once('.').filter(|(_, fraction)| fraction.bytes().all(|digit| digit == b'0'));
+            let parts = parts
+                .filter(|(whole, fraction)| fraction.len() != 3 || whole.trim_start_matches('-').len() > 3);
+            parts.map(|(whole, _)| whole.to_string())
+        }
+        _ => None,
+    };
+    let is_guess = converted.as_ref().is_some_and(|converted| *converted != json);
+    let json = converted.unwrap_or(json);
+    let digits = json.strip_suffix(".0").unwrap_or(&json);
+    match (logical, digits.parse::<i64>()) {
+        // As a count of days, eight digits would lie beyond the year 29000.
+        (Some(Logical::Clock(Clock::Date)), Ok(10_000_000..100_000_000)) => {
+            return Ok((format!("\"{digits}\""), is_guess));
+        }
+        (Some(Logical::Clock(clock)), Ok(count)) => clock.check_cell(count)?,
+        _ => {}
+    }
+    Ok((json, is_guess))
+}
+
 impl<'s> Encoding<'s> {
+    pub(super) fn new(types: &'s [Type], out: &'s mut Vec<u8>, warnings: &'s mut Warnings) -> Encoding<'s> {
+        Encoding {
+            types,
+            out,
+            warnings,
+            field: "",
+            distance: Distance::Exact,
+            distance_max: Distance::Incomplete,
+        }
+    }
+
     fn sized(&mut self, bytes: &[u8]) {
         varint::put(bytes.len() as i64, self.out);
         self.out.extend(bytes);
     }
 
-    fn value(&mut self, of: usize, json: &str, origin: Origin, walk: &mut Walk) -> Outcome {
+    pub(super) fn value(&mut self, of: usize, json: &str, origin: Origin, walk: &mut Walk) -> Outcome {
         let types = self.types;
         let of_type @ Type { name, kind, logical, .. } = &types[of];
         let is_text = matches!(kind, Kind::String | Kind::Bytes | Kind::Fixed(_) | Kind::Enum { .. });
@@ -101,16 +154,13 @@ impl<'s> Encoding<'s> {
         walk.deeper(|walk| match kind {
             Kind::Union(branches) => self.union(branches, json, origin, walk),
             _ if origin == Origin::Cell && !is_text => {
-                let mut json = of_cell(&expect::<String>("a cell", json)?);
-                // As a count of days, eight digits would lie beyond the year 29000.
-                let digits = json.strip_suffix(".0").unwrap_or(&json);
-                if matches!(logical, Some(Logical::Clock(Clock::Date)))
-                    && digits.len() == 8
-                    && digits.parse::<u32>().is_ok()
-                {
-                    json = format!("\"{digits}\"");
+                let (json, is_guess) = json_of_cell(of_type, &expect::<String>("a cell", json)?)?;
+                let before = self.distance;
+                self.value(of, &json, Origin::Document, walk)?;
+                if !json.starts_with(['{', '[']) {
+                    self.distance = before.max(if is_guess { Distance::Converted } else { Distance::Exact });
                 }
-                self.value(of, &json, Origin::Document, walk)
+                Ok(())
             }
             Kind::Record(fields) => {
                 let given = expect::<Object<'_>>(name, json)?.into_fields(self.warnings);
@@ -134,17 +184,39 @@ impl<'s> Encoding<'s> {
                 );
                 Ok(())
             }
-            _ => self.scalar(of_type, logical.filter(|_| origin != Origin::Default), json),
+            _ => {
+                let is_exact = self.scalar(of_type, logical.filter(|_| origin != Origin::Default), json)?;
+                if !is_exact && origin != Origin::Cell {
+                    self.distance = self.distance.max(Distance::Converted);
+                }
+                Ok(())
+            }
         })
     }
 
-    fn scalar(&mut self, Type { name, kind, .. }: &Type, logical: Option<Logical>, json: &str) -> Outcome {
+    /// Returns whether decoding gives JSON of the same form.
+    fn scalar(
+        &mut self,
+        Type { name, kind, .. }: &Type,
+        logical: Option<Logical>,
+        json: &str,
+    ) -> Outcome<bool> {
         let bytes = |size| match logical {
-            Some(Logical::Decimal(decimal)) => decimal.bytes_of(json.trim_matches(['"', ' ']), size),
-            _ => bytes_of(json),
+            Some(Logical::Decimal(decimal)) => decimal
+                .bytes_of(json.trim_matches(['"', ' ']), size)
+                .map(|bytes| (bytes, !json.starts_with('"'))),
+            // Its text has at least 32 letters.
+            Some(Logical::Uuid) if expect::<String>(name, json)?.chars().count() != size => {
+                uuid_of(&expect::<String>(name, json)?).map(|uuid| (uuid.as_bytes().to_vec(), false))
+            }
+            _ => bytes_of(json).map(|bytes| (bytes, true)),
         };
-        match kind {
-            Kind::Boolean => self.out.push(expect::<bool>(name, json)?.into()),
+        let has_fraction = || json.contains(['.', 'e', 'E', '"']);
+        Ok(match kind {
+            Kind::Boolean => {
+                self.out.push(expect::<bool>(name, json)?.into());
+                true
+            }
             Kind::Int | Kind::Long => {
                 let number = match logical {
                     Some(Logical::Clock(clock)) if json.starts_with('"') => {
@@ -160,30 +232,53 @@ impl<'s> Encoding<'s> {
                     "{json} is out of the range of an int"
                 );
                 if let Some(Logical::Clock(clock)) = logical {
+                    clock.check_range(number)?;
                     self.warnings.check(self.field, || clock.warning(json, number));
                 }
                 varint::put(number, self.out);
+                !has_fraction()
             }
             Kind::Float => {
                 let number = fraction::<f32>(name, json)?;
-                self.warnings.check(self.field, || rounding(json, number, f32::DIGITS as usize));
                 self.out.extend(number.to_le_bytes());
+                self.note_rounding(rounding(json, number, f32::DIGITS as usize)) && has_fraction()
             }
             Kind::Double => {
                 let number = fraction::<f64>(name, json)?;
-                self.warnings.check(self.field, || rounding(json, number, f64::DIGITS as usize));
                 self.out.extend(number.to_le_bytes());
+                self.note_rounding(rounding(json, number, f64::DIGITS as usize)) && has_fraction()
             }
-            Kind::String => self.sized(expect::<String>(name, json)?.as_bytes()),
-            Kind::Bytes => self.sized(&bytes(0)?),
+            Kind::String => {
+                let text: String = expect(name, json)?;
+                let uuid = matches!(logical, Some(Logical::Uuid)).then(|| uuid_of(&text)).transpose()?;
+                // Java reads only the form with hyphens and nothing around it.
+                let rewritten = uuid.map(|uuid| uuid.to_string()).filter(|usual| usual.len() != text.len());
+                self.warnings.check(self.field, || {
+                    rewritten.as_ref().map(|usual| format!("{text} is stored as {usual}"))
+                });
+                self.sized(rewritten.as_ref().unwrap_or(&text).as_bytes());
+                rewritten.is_none()
+            }
+            Kind::Bytes => {
+                let (bytes, is_exact) = bytes(0)?;
+                self.sized(&bytes);
+                is_exact
+            }
             Kind::Fixed(size) => {
-                let bytes = bytes(*size)?;
+                let (bytes, is_exact) = bytes(*size)?;
                 require!(bytes.len() == *size, "expected the {size} bytes of {name}, found {}", bytes.len());
                 self.out.extend(bytes);
+                is_exact
             }
-            _ => expect::<()>(name, json)?,
-        }
-        Ok(())
+            _ => expect::<()>(name, json).map(|()| true)?,
+        })
+    }
+
+    /// Returns whether nothing was rounded.
+    fn note_rounding(&mut self, warning: Option<String>) -> bool {
+        let is_kept = warning.is_none();
+        self.warnings.check(self.field, || warning);
+        is_kept
     }
 
     fn block<'a>(
@@ -222,6 +317,10 @@ impl<'s> Encoding<'s> {
         if let Some(name) = given.keys().next().filter(|_| origin != Origin::Default) {
             return Err(format!("{name:.80}: the schema has no field of this name"));
         }
+        if values.contains(&None) {
+            require!(self.distance_max == Distance::Incomplete, "a field is missing");
+            self.distance = Distance::Incomplete;
+        }
         for (Field { name, of, default, .. }, value) in fields.iter().zip(values) {
             let outer = std::mem::replace(&mut self.field, name.as_str());
             let mut write = |json, origin| self.attempt(|own| own.value(*of, json, origin, walk));
@@ -238,36 +337,5 @@ impl<'s> Encoding<'s> {
             written.map_err(within(name))?;
         }
         Ok(())
-    }
-
-    /// Takes the first branch that fits, and else the one that is named as in Avro's JSON encoding: `{"int": 7}`.
-    fn union(&mut self, branches: &[usize], json: &str, origin: Origin, walk: &mut Walk) -> Outcome {
-        walk.spend(branches.len())?;
-        let types = self.types;
-        let is_null = json == if origin == Origin::Cell { r#""""# } else { "null" };
-        let mut ways = Vec::from_iter(branches.iter().enumerate().map(|(index, of)| (index, *of, json)));
-        ways.retain(|(_, of, _)| is_null || !matches!(types[*of].kind, Kind::Null));
-        // Branches that may change the value come last.
-        ways.sort_by_key(|(_, of, _)| match types[*of].kind {
-            Kind::Null => 0,
-            Kind::String if origin == Origin::Cell => 1,
-            Kind::Double => 3,
-            Kind::Float => 4,
-            _ => 2,
-        });
-        if origin == Origin::Document
-            && json.starts_with('{')
-            && let [(name, inner)] = &Vec::from_iter(read::<Fields<'_>>(json)?)[..]
-            && let Some(index) =
-                branches.iter().position(|of| types[*of].name == *name || split(&types[*of].name).1 == name)
-        {
-            ways.push((index, branches[index], inner.get()));
-        }
-        walk.any(ways, |walk, (index, of, json)| {
-            self.attempt(|own| {
-                varint::put(index as i64, own.out);
-                own.value(of, json, origin, walk)
-            })
-        })
     }
 }

@@ -1,22 +1,32 @@
 //! The logical types whose values people write in another way than Avro stores them.
 
+use std::ops::Range;
+
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use num_bigint::{BigInt, Sign};
 use serde_json::Value;
+use uuid::Uuid;
 
+use crate::cell::{iso_8601, number_of, utc_of};
 use crate::walk::{Outcome, require};
 
 const DIGITS_MAX: usize = 1000;
 const DAY_NANOS: i128 = 86_400_000_000_000;
 /// From 1980 to 2070. A count outside these is probably in another unit, or digits such as 260131 or a spreadsheet's day number.
-const PLAUSIBLE_DAYS: std::ops::Range<i128> = 3652..36_525;
+const PLAUSIBLE_DAYS: Range<i128> = 3652..36_525;
+/// A spreadsheet's number for the first day of 1970.
+const SPREADSHEET_1970: i128 = 25_569;
+/// The years 1 to 9999. Python's deserializers fail on others.
+const VALID_DAYS: Range<i128> = -719_162..2_932_897;
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 #[derive(Clone, Copy)]
 pub(super) enum Logical {
     Decimal(Decimal),
     Clock(Clock),
+    Uuid,
 }
 
 #[derive(Clone, Copy)]
@@ -38,7 +48,8 @@ impl Logical {
     /// One that is unknown or invalid is ignored, as the specification asks.
     pub(super) fn of(schema: &Value) -> Option<Logical> {
         let name = schema["logicalType"].as_str()?;
-        let (name, unit) = name.rsplit_once('-').unwrap_or((name, ""));
+        let (name, unit) =
+            name.rsplit_once('-').filter(|(name, _)| name.contains("time")).unwrap_or((name, ""));
         let unit =
             ["nanos", "micros", "millis"].iter().position(|it| *it == unit).map(|at| 1000u32.pow(at as u32));
         Some(Logical::Clock(match (name, schema["type"].as_str()?) {
@@ -48,6 +59,8 @@ impl Logical {
                 let is_valid = (scale.max(1)..=DIGITS_MAX).contains(&precision);
                 return is_valid.then_some(Logical::Decimal(Decimal { precision, scale }));
             }
+            ("uuid", "string") => return Some(Logical::Uuid),
+            ("uuid", "fixed") if schema["size"] == 16 => return Some(Logical::Uuid),
             ("date", "int") => Clock::Date,
             ("time", "int" | "long") => Clock::Time(unit?),
             ("timestamp", "long") => Clock::Timestamp(unit?),
@@ -57,34 +70,81 @@ impl Logical {
     }
 }
 
+pub(super) fn uuid_of(text: &str) -> Outcome<Uuid> {
+    Uuid::try_parse(text).map_err(|_| format!("expected a uuid, found \"{text:.60}\""))
+}
+
 impl Clock {
+    /// Its unit in nanoseconds, and an example of its text.
+    fn unit_and_example(self) -> (i128, &'static str) {
+        match self {
+            Clock::Date => (DAY_NANOS, "2026-01-31"),
+            Clock::Time(unit) => (unit.into(), "11:40:00"),
+            Clock::Timestamp(unit) => (unit.into(), "2026-01-31T11:40:00Z"),
+            Clock::LocalTimestamp(unit) => (unit.into(), "2026-01-31T11:40:00"),
+        }
+    }
+
     /// The number for a text in ISO 8601.
     pub(super) fn count(self, text: &str) -> Outcome<i64> {
-        let since_1970 = |time: DateTime| Offset::UTC.to_timestamp(time).map(|time| time.as_nanosecond());
-        let (nanos, unit, example) = match self {
-            Clock::Date => (text.parse().and_then(since_1970), DAY_NANOS, "2026-01-31"),
-            Clock::Time(unit) => {
-                let on_first_day = |time: Time| since_1970(Date::constant(1970, 1, 1).to_datetime(time));
-                (text.parse().and_then(on_first_day), unit.into(), "11:40:00")
-            }
-            Clock::Timestamp(unit) => (
-                text.parse().map(jiff::Timestamp::as_nanosecond),
-                unit.into(),
-                "2026-01-31T11:40:00Z, with its zone",
-            ),
-            Clock::LocalTimestamp(unit) => {
-                (text.parse().and_then(since_1970), unit.into(), "2026-01-31T11:40:00")
-            }
+        let (unit, example) = self.unit_and_example();
+        let time = match self {
+            Clock::Date | Clock::LocalTimestamp(_) => iso_8601(text).parse().ok(),
+            Clock::Time(_) => iso_8601(text).parse().ok().map(|time: Time| EPOCH.date().to_datetime(time)),
+            Clock::Timestamp(_) => utc_of(text),
         };
-        let nanos =
-            nanos.map_err(|_| format!("expected a number or a text like {example}, found {text:.60}"))?;
+        let zone = if matches!(self, Clock::Timestamp(_)) { ", with its zone" } else { "" };
+        let time: DateTime = time
+            .ok_or_else(|| format!("expected a number or a text like {example}{zone}, found {text:.60}"))?;
+        let nanos = time.duration_since(EPOCH).as_nanos();
         require!(nanos % unit == 0, "{text:.60} is more precise than the unit of its type");
         i64::try_from(nanos / unit).map_err(|_| format!("{text:.60} is out of the range of its type"))
+    }
+
+    pub(super) fn check_range(self, count: i64) -> Outcome {
+        let (unit, example) = self.unit_and_example();
+        let (days, expected) = match self {
+            Clock::Time(_) => (0..1, "a time of day"),
+            _ => (VALID_DAYS, "in the years 1 to 9999"),
+        };
+        require!(
+            days.contains(&(i128::from(count) * unit).div_euclid(DAY_NANOS)),
+            "{count} is not {expected} as a count of its type's unit; write it like {example}"
+        );
+        Ok(())
+    }
+
+    /// Refuses a number in a cell that is likelier to be a spreadsheet's serial date, or to have another unit.
+    pub(super) fn check_cell(self, count: i64) -> Outcome {
+        let (unit, example) = self.unit_and_example();
+        let days = (i128::from(count) * unit).div_euclid(DAY_NANOS);
+        let is_ambiguous = match self {
+            Clock::Time(_) => false,
+            Clock::Date => days >= SPREADSHEET_1970,
+            _ => days >= PLAUSIBLE_DAYS.end || count > 0 && days < 365,
+        };
+        require!(
+            !is_ambiguous,
+            "{count} is ambiguous: as a count of its type's unit, it is {}; write it like {example}",
+            self.meaning(count)
+        );
+        Ok(())
+    }
+
+    fn meaning(self, count: i64) -> String {
+        let seconds = (i128::from(count) * self.unit_and_example().0).div_euclid(1_000_000_000);
+        let time = i64::try_from(seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+        match (self, time.map(|time| Offset::UTC.to_datetime(time))) {
+            (_, None) => "at the end of the calendar or beyond".to_string(),
+            (Clock::Time(_), Some(time)) => time.time().to_string(),
+            (_, Some(time)) => format!("on {}", time.date()),
+        }
     }
 
     /// A warning if `json`, which is stored as `count`, loses a part or was probably meant otherwise.
     pub(super) fn warning(self, json: &str, count: i64) -> Option<String> {
         if let Some(text) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            let text = &iso_8601(text);
             let is_cut = match self {
                 Clock::Timestamp(_) => false,
                 Clock::Time(_) => {
@@ -97,32 +157,17 @@ impl Clock {
             let part = if matches!(self, Clock::Time(_)) { "date or time zone" } else { "time zone" };
             return is_cut.then(|| format!("the {part} of {text:.60} is dropped, since its type has none"));
         }
-        let (unit, example) = match self {
-            Clock::Date => (DAY_NANOS, "2026-01-31"),
-            Clock::Time(unit) => (unit.into(), "11:40:00"),
-            Clock::Timestamp(unit) => (unit.into(), "2026-01-31T11:40:00Z"),
-            Clock::LocalTimestamp(unit) => (unit.into(), "2026-01-31T11:40:00"),
-        };
-        let nanos = i128::from(count) * unit;
+        let (unit, example) = self.unit_and_example();
+        let days = i128::from(count) * unit / DAY_NANOS;
         let is_plausible = match self {
             // Smaller numbers can be digits such as 114000, or seconds.
-            Clock::Time(_) => count > 235_959 && nanos < DAY_NANOS,
-            _ => PLAUSIBLE_DAYS.contains(&(nanos / DAY_NANOS)),
+            Clock::Time(_) => count > 235_959,
+            _ => PLAUSIBLE_DAYS.contains(&days),
         };
-        if count == 0 || is_plausible {
-            return None;
-        }
-        let seconds = i64::try_from(nanos.div_euclid(1_000_000_000)).ok();
-        let meaning = match (self, seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok())) {
-            (Clock::Time(_), Some(time)) if (0..DAY_NANOS).contains(&nanos) => {
-                Offset::UTC.to_datetime(time).time().to_string()
-            }
-            (Clock::Time(_), _) | (_, None) => "out of range".to_string(),
-            (_, Some(time)) => format!("on {}", Offset::UTC.to_datetime(time).date()),
-        };
-        Some(format!(
-            "{json:.60} is stored as a count of its type's unit, which is {meaning}; otherwise write it like {example}"
-        ))
+        (count != 0 && !is_plausible).then(|| {
+            let meaning = self.meaning(count);
+            format!("{json:.60} is stored as a count of its type's unit, which is {meaning}; otherwise write it like {example}")
+        })
     }
 }
 
@@ -140,16 +185,25 @@ impl Decimal {
     /// At least `size` bytes. It never rounds.
     pub(super) fn bytes_of(self, text: &str, size: usize) -> Outcome<Vec<u8>> {
         let Decimal { precision, scale } = self;
-        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-        let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-        let is_number =
-            !whole.is_empty() && whole.chars().chain(fraction.chars()).all(|it| it.is_ascii_digit());
-        let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
-        require!(
-            is_number && fraction.len() <= scale && whole.len() + scale <= precision && size <= DIGITS_MAX,
-            "expected a decimal of at most {precision} digits, {scale} of them after the point, found {text:.60}"
-        );
-        let number: BigInt = format!("0{whole}{fraction:0<scale$}").parse().expect("it has only digits");
+        let unscaled = number_of(text).and_then(|json| {
+            let json = json.trim_start_matches('-');
+            let (mantissa, power) = json.split_once(['e', 'E']).unwrap_or((json, "0"));
+            let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+            let all = format!("{whole}{fraction}");
+            let (significant, power) = (all.trim_matches('0'), i64::from(power.parse::<i32>().ok()?));
+            if significant.is_empty() {
+                return Some("0".to_string());
+            }
+            let trailing = all.len() - all.trim_end_matches('0').len();
+            let zeros = usize::try_from((scale + trailing) as i64 - fraction.len() as i64 + power).ok()?;
+            (significant.len() + zeros <= precision).then(|| format!("{significant}{}", "0".repeat(zeros)))
+        });
+        let Some(unscaled) = unscaled.filter(|_| size <= DIGITS_MAX) else {
+            return Err(format!(
+                "expected a decimal of at most {precision} digits, {scale} of them after the point, found {text:.60}"
+            ));
+        };
+        let number: BigInt = unscaled.parse().expect("it has only digits");
         let number = if text.starts_with('-') { -number } else { number };
         let (bytes, filler) =
             (number.to_signed_bytes_be(), if number.sign() == Sign::Minus { 0xff } else { 0 });

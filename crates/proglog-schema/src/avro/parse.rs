@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::graph::{Avro, Field, Kind, Type, split};
 use super::logical::Logical;
+use super::resolved::resolve;
 use crate::document::read_exactly;
 use crate::walk::{Outcome, require, within};
 
@@ -21,17 +22,33 @@ struct Parser {
     name_bytes: usize,
 }
 
-/// Returns the schema and its normal form.
-pub(crate) fn parse(text: &str, imports: &[(String, String)]) -> Outcome<(Avro, String)> {
-    let mut parser = Parser::default();
+/// Returns the schema, its normal form, and its resolved form if that is within the limits.
+pub(crate) fn parse(text: &str, imports: &[(String, String)]) -> Outcome<(Avro, String, Outcome<String>)> {
+    let (mut parser, mut imported) = (Parser::default(), Vec::new());
     for (name, text) in imports {
-        parser.any(&mut read_exactly(text)?, "").map_err(within(name))?;
+        let mut schema = read_exactly(text)?;
+        parser.any(&mut schema, "").map_err(within(name))?;
         parser.first_own = parser.types.len();
+        imported.push(schema);
     }
     let mut schema = read_exactly(text)?;
     let root = parser.any(&mut schema, "")?;
     schema.sort_all_objects();
-    Ok((Avro { types: parser.types, root }, schema.to_string()))
+    Ok((Avro { types: parser.types, root }, schema.to_string(), resolve(&schema, &imported)))
+}
+
+/// Old registries hold schemas with other names, so parsing accepts them.
+pub(crate) fn check_names(schema: &Avro) -> Outcome {
+    schema.types.iter().try_for_each(|Type { name, kind, .. }| {
+        let short = split(name).1;
+        check_name(short)?;
+        match kind {
+            Kind::Record(fields) => fields.iter().try_for_each(|field| check_name(&field.name)),
+            Kind::Enum { symbols, .. } => symbols.iter().try_for_each(|symbol| check_name(symbol)),
+            _ => Ok(()),
+        }
+        .map_err(within(short))
+    })
 }
 
 fn primitive(name: &str) -> Option<Kind> {
@@ -157,7 +174,6 @@ impl Parser {
     fn define(&mut self, word: &str, schema: &mut Value, space: &str) -> Outcome<usize> {
         let name = self.full_name(&text(schema, "name")?, schema["namespace"].as_str().unwrap_or(space))?;
         let (space, short) = split(&name);
-        check_name(short)?;
         // Its fields may name it.
         let at = self.add(&name, Kind::Null, Logical::of(schema));
         let is_new = self.named.insert(name.clone(), at).is_none_or(|before| before < self.first_own);
@@ -184,9 +200,12 @@ impl Parser {
         let mut fields = Vec::new();
         for field in attribute(record, "fields")?.as_array_mut().ok_or("\"fields\" must be an array")? {
             let (name, aliases) = (text(field, "name")?, texts(field, "aliases")?);
-            check_name(&name)?;
+            require!(name.len() <= NAME_BYTES_MAX, "a name has more than {NAME_BYTES_MAX} bytes");
             drop_idle_attributes(field);
-            let has_order = field.get("order").is_none_or(|order| order == "descending" || order == "ignore");
+            let has_order = field.get("order").is_none_or(|order| {
+                let order = order.as_str().unwrap_or_default().to_ascii_lowercase();
+                matches!(order.as_str(), "ascending" | "descending" | "ignore")
+            });
             require!(has_order, "{name}: \"order\" must be ascending, descending or ignore");
             let of =
                 attribute(field, "type").and_then(|schema| self.any(schema, space)).map_err(within(&name))?;
@@ -206,7 +225,10 @@ impl Parser {
 fn symbols(schema: &mut Value) -> Outcome<Kind> {
     attribute(schema, "symbols")?;
     let (symbols, default) = (texts(schema, "symbols")?, &schema["default"]);
-    symbols.iter().try_for_each(|symbol| check_name(symbol))?;
+    require!(
+        symbols.iter().all(|symbol| symbol.len() <= NAME_BYTES_MAX),
+        "a symbol has more than {NAME_BYTES_MAX} bytes"
+    );
     check_unique("symbol", symbols.iter())?;
     require!(
         default.is_null() || symbols.iter().any(|symbol| default == symbol),

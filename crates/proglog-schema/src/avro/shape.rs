@@ -37,12 +37,12 @@ fn column(Type { kind, logical, .. }: &Type) -> (ColumnType, Spelling) {
         (Some(Logical::Decimal(it)), _) => {
             ColumnType::decimal(it.precision.max(PRECISION_MAX.into()), it.scale).unwrap_or(ColumnType::Json)
         }
-        (None, Kind::Boolean) => ColumnType::Boolean,
-        (None, Kind::Int | Kind::Long) => ColumnType::Long,
-        (None, Kind::Float | Kind::Double) => ColumnType::Double,
-        (None, Kind::Bytes | Kind::Fixed(_)) => ColumnType::Binary,
-        (None, Kind::String | Kind::Enum { .. }) => ColumnType::String,
-        (None, _) => ColumnType::Json,
+        (_, Kind::Boolean) => ColumnType::Boolean,
+        (_, Kind::Int | Kind::Long) => ColumnType::Long,
+        (_, Kind::Float | Kind::Double) => ColumnType::Double,
+        (_, Kind::Bytes | Kind::Fixed(_)) => ColumnType::Binary,
+        (_, Kind::String | Kind::Enum { .. }) => ColumnType::String,
+        (_, _) => ColumnType::Json,
     };
     (of, Spelling::Avro)
 }

@@ -15,7 +15,30 @@ use crate::walk::{Outcome, Walk, require, within};
 const OPEN_CONTENT: &str = "the writer allows any value here, since it lacks \"additionalProperties\": false";
 
 pub(crate) fn reads(reader: &JsonSchema, writer: &JsonSchema) -> Outcome {
-    Walk::run(|walk| check(reader.root(), writer.root(), walk))
+    Walk::run(|walk| {
+        check(reader.root(), writer.root(), walk)?;
+        check_dynamic_anchors(reader, writer, walk)
+    })
+}
+
+/// A `$dynamicRef` was compared by its static target. Where an anchor has several definitions, they are compared in pairs.
+fn check_dynamic_anchors(reader: &JsonSchema, writer: &JsonSchema, walk: &mut Walk) -> Outcome {
+    for (name, read) in reader.dynamic_anchors.iter().filter(|(_, definitions)| definitions.len() > 1) {
+        let Some(written) = writer.dynamic_anchors.get(name).filter(|written| written.len() == read.len())
+        else {
+            return Err(format!("the dynamic anchor \"{name:.80}\" has other definitions"));
+        };
+        // Resources that have kept their URI come first, so that renamed ones are paired with each other.
+        let [read, written] = [(read, written), (written, read)].map(|(own, other)| {
+            let mut definitions = Vec::from_iter(own);
+            definitions.sort_by_key(|(resource, _)| !other.contains_key(*resource));
+            definitions
+        });
+        for ((_, read), (_, written)) in read.into_iter().zip(written) {
+            check(reader.at(*read), writer.at(*written), walk).map_err(within("$dynamicAnchor"))?;
+        }
+    }
+    Ok(())
 }
 
 fn check(reader: Subschema<'_>, writer: Subschema<'_>, walk: &mut Walk) -> Outcome {

@@ -3,11 +3,11 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use regex::{Regex, RegexBuilder};
 use serde_json::{Number, Value};
 
+use super::pattern::Patterns;
 use crate::walk::{Outcome, Walk};
 
 /// Types are bits, in the order of [`TYPE_NAMES`]. The last one is a number with a fraction.
@@ -36,13 +36,12 @@ pub(super) const BOUNDS: [(&str, u8, Ordering); 10] = [
 /// The places of the schema `true`, and of the whole schema.
 pub(super) const ANYTHING: usize = 0;
 const ROOT: usize = 1;
-const PATTERN_BYTES_MAX: usize = 256 << 10;
-const COMPILE_STEPS: usize = 20_000;
 
 pub(crate) struct JsonSchema {
     pub(super) nodes: Vec<Node>,
-    /// Each is compiled when it is first needed.
-    pub(super) patterns: Mutex<BTreeMap<String, Outcome<Regex>>>,
+    pub(super) patterns: Mutex<Patterns>,
+    /// The places of the dynamic anchors that are referred to, by their name and their resource.
+    pub(super) dynamic_anchors: BTreeMap<String, BTreeMap<Arc<str>, usize>>,
 }
 
 #[derive(Default)]
@@ -59,6 +58,10 @@ pub(super) struct Node {
     /// The properties that must be there: always, or if another one is.
     pub(super) required: BTreeMap<Option<String>, BTreeSet<String>>,
     pub(super) has_default: bool,
+    /// The URI of the document, or of the part with an `$id`, that it is in.
+    pub(super) resource: Arc<str>,
+    /// The anchor of its `$dynamicRef`, whose static target is the last member of `allOf`. That of a `$recursiveRef` is empty.
+    pub(super) dynamic_anchor: Option<String>,
     /// Subschemas by their keyword: single ones and arrays, and those that have names.
     pub(super) lists: BTreeMap<&'static str, Vec<usize>>,
     pub(super) maps: BTreeMap<&'static str, BTreeMap<String, usize>>,
@@ -138,6 +141,10 @@ impl JsonSchema {
         Subschema(self, ROOT)
     }
 
+    pub(super) fn at(&self, place: usize) -> Subschema<'_> {
+        Subschema(self, place)
+    }
+
     pub(super) fn all(&self) -> impl Iterator<Item = Subschema<'_>> {
         (0..self.nodes.len()).map(|at| Subschema(self, at))
     }
@@ -210,19 +217,11 @@ impl<'a> Subschema<'a> {
     }
 
     pub(super) fn matches(self, pattern: &str, text: &str, walk: &mut Walk) -> Outcome<bool> {
-        let mut known = self.0.patterns.lock().unwrap_or_else(PoisonError::into_inner);
-        walk.spend(1 + pattern.len() / 16 + 16 * text.len())?;
-        if !known.contains_key(pattern) {
-            walk.spend(COMPILE_STEPS)?;
-            // In JavaScript these classes have only ASCII.
-            let parts =
-                pattern.split(r"\\").map(|part| part.replace(r"\w", "[[:word:]]").replace(r"\d", "[0-9]"));
-            let regex =
-                RegexBuilder::new(&Vec::from_iter(parts).join(r"\\")).size_limit(PATTERN_BYTES_MAX).build();
-            let regex = regex
-                .map_err(|_| format!("the pattern {pattern:.80} is too large, or has unsupported syntax"));
-            known.insert(pattern.to_string(), regex);
-        }
-        known[pattern].as_ref().map(|regex| regex.is_match(text)).map_err(|reason| walk.give_up(reason))
+        self.0.patterns.lock().unwrap_or_else(PoisonError::into_inner).matches(pattern, text, walk)
+    }
+
+    /// The subschema to which its `$dynamicRef` leads, if this resource has the anchor.
+    pub(super) fn dynamic_target_in(self, resource: &str) -> Option<Subschema<'a>> {
+        Some(self.0.at(*self.0.dynamic_anchors.get(self.dynamic_anchor.as_ref()?)?.get(resource)?))
     }
 }

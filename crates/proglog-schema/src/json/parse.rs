@@ -1,6 +1,7 @@
 //! Checks the keywords of a schema, and follows its `$ref`s within it and its references.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -13,14 +14,25 @@ use crate::walk::{Outcome, Walk, require, within};
 const NODES_MAX: usize = 50_000;
 const URI_BYTES_MAX: usize = 1024;
 const SINGLE: [&str; 7] = ["additionalProperties", "propertyNames", "contains", "not", "if", "then", "else"];
-const IN_PLACE: [&str; 7] = ["allOf", "anyOf", "oneOf", "if", "$ref", "dependentSchemas", "dependencies"];
+const IN_PLACE: [&str; 6] = ["allOf", "anyOf", "oneOf", "if", "dependentSchemas", "dependencies"];
+const REFERENCES: [&str; 3] = ["$ref", "$dynamicRef", "$recursiveRef"];
+
+/// One of [`REFERENCES`], and the URI that it names.
+type Target = (&'static str, String);
 
 #[derive(Default)]
 struct Parser<'a> {
     /// Documents and their parts with an `$id` or an anchor, by URI.
     named: BTreeMap<String, &'a Value>,
-    /// By the address of an object with a `$ref`: the URI that it names, and whether its other keywords count.
-    targets: BTreeMap<usize, (String, bool)>,
+    /// Whether `id` is an `$id`, as in draft 4.
+    reads_plain_id: bool,
+    /// By the address of an object with references: those, and whether its other keywords count.
+    targets: BTreeMap<usize, (Vec<Target>, bool)>,
+    /// By the address of each object.
+    resources: BTreeMap<usize, Arc<str>>,
+    /// By their name and resource. Those that are referred to move to `placed_anchors`.
+    dynamic_anchors: BTreeMap<&'a str, BTreeMap<Arc<str>, &'a Value>>,
+    placed_anchors: BTreeMap<String, BTreeMap<Arc<str>, usize>>,
     /// The subschemas that were met, with the keyword or name above each, and their places by their address.
     met: Vec<(&'a str, &'a Value)>,
     places: BTreeMap<usize, usize>,
@@ -31,23 +43,34 @@ pub(crate) fn parse(text: &str, imports: &[(String, String)]) -> Outcome<(JsonSc
     let mut own = read_exactly(text)?;
     own.sort_all_objects();
     let imported = imports.iter().map(|(_, text)| read_exactly(text)).collect::<Outcome<Vec<_>>>()?;
-    let (mut parser, mut nodes) = (Parser::default(), Vec::new());
     let documents =
         Vec::from_iter(imports.iter().map(|(name, _)| name.as_str()).zip(&imported).chain([("", &own)]));
+    // Since draft 6 `id` is no keyword, but schemas of later drafts rely on it, too.
+    let is_since_6 = own["$schema"]
+        .as_str()
+        .is_some_and(|uri| ["draft-06", "draft-07", "/draft/20"].iter().any(|draft| uri.contains(draft)));
+    let schema = parse_documents(&documents, &own, !is_since_6)
+        .or_else(|reason| parse_documents(&documents, &own, is_since_6).map_err(|_| reason))?;
+    Ok((schema, own.to_string()))
+}
+
+fn parse_documents(documents: &[(&str, &Value)], own: &Value, reads_plain_id: bool) -> Outcome<JsonSchema> {
+    let (mut parser, mut nodes) = (Parser { reads_plain_id, ..Parser::default() }, Vec::new());
     parser.named.extend(documents.iter().map(|(name, document)| (name.to_string(), *document)));
     for (name, document) in documents {
         let is_since_2019 = document["$schema"].as_str().is_some_and(|uri| uri.contains("/draft/20"));
-        parser.index(document, name, is_since_2019)?;
+        parser.index(document, &Arc::from(*name), is_since_2019)?;
     }
     parser.met.push(("", &Value::Bool(true)));
-    parser.place("the schema", &own);
+    parser.place("the schema", own);
     while let Some((name, schema)) = parser.met.get(nodes.len()).copied() {
         require!(parser.met.len() <= NODES_MAX, "it has more than {NODES_MAX} subschemas");
         nodes.push(parser.node(schema).map_err(within(name))?);
     }
-    let (schema, mut ended) = (JsonSchema { nodes, patterns: Default::default() }, BTreeMap::new());
+    let schema = JsonSchema { nodes, patterns: Default::default(), dynamic_anchors: parser.placed_anchors };
+    let mut ended = BTreeMap::new();
     Walk::run(|walk| schema.all().try_for_each(|node| check_ends(node, &mut ended, walk)))?;
-    Ok((schema, own.to_string()))
+    Ok(schema)
 }
 
 /// A schema may be recursive only through a property or an item.
@@ -58,6 +81,10 @@ fn check_ends(node: Subschema<'_>, ended: &mut BTreeMap<usize, bool>, walk: &mut
     }
     ended.insert(node.key(), true);
     Ok(())
+}
+
+fn dynamic_anchor_of(schema: &Value) -> Option<&str> {
+    schema["$dynamicAnchor"].as_str().or((schema["$recursiveAnchor"] == true).then_some(""))
 }
 
 fn address(value: &Value) -> usize {
@@ -156,21 +183,31 @@ fn members<'a>(
 
 impl<'a> Parser<'a> {
     /// Notes the URIs in a document.
-    fn index(&mut self, value: &'a Value, base: &str, is_since_2019: bool) -> Outcome {
+    fn index(&mut self, value: &'a Value, base: &Arc<str>, is_since_2019: bool) -> Outcome {
         let text = |name: &str| value[name].as_str();
-        let id = text("$id").or(text("id")).map(|id| join(base, id));
-        let base = id.as_deref().and_then(|id| id.split('#').next()).unwrap_or(base);
+        let id = text("$id").or(text("id").filter(|_| self.reads_plain_id)).map(|id| join(base, id));
+        let base =
+            &id.as_deref().and_then(|id| id.split('#').next()).map_or_else(|| Arc::clone(base), Arc::from);
         require!(base.len() <= URI_BYTES_MAX, "an $id has more than {URI_BYTES_MAX} bytes");
         let anchors =
             ["$anchor", "$dynamicAnchor"].into_iter().filter_map(text).map(|name| format!("{base}#{name}"));
         for uri in id.clone().into_iter().chain(anchors) {
             self.named.entry(uri.trim_end_matches('#').to_string()).or_insert(value);
         }
-        if let Some(uri) = ["$ref", "$dynamicRef", "$recursiveRef"].into_iter().find_map(text) {
+        if value.is_object() {
+            self.resources.insert(address(value), Arc::clone(base));
+        }
+        if let Some(name) = dynamic_anchor_of(value) {
+            self.dynamic_anchors.entry(name).or_default().entry(Arc::clone(base)).or_insert(value);
+        }
+        let targets = Vec::from_iter(REFERENCES.into_iter().filter_map(|keyword| {
+            let uri = text(keyword)?;
             let is_reference =
                 uri.split('#').next().is_some_and(|name| !name.is_empty() && self.named.contains_key(name));
-            let uri = if is_reference { uri.to_string() } else { join(base, uri) };
-            self.targets.insert(address(value), (uri, is_since_2019));
+            Some((keyword, if is_reference { uri.to_string() } else { join(base, uri) }))
+        }));
+        if !targets.is_empty() {
+            self.targets.insert(address(value), (targets, is_since_2019 || text("$ref").is_none()));
         }
         let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
         fields
@@ -196,20 +233,37 @@ impl<'a> Parser<'a> {
         })
     }
 
+    fn place_anchors(&mut self, name: &str) {
+        if let Some(anchors) = self.dynamic_anchors.remove(name) {
+            let places = anchors
+                .into_iter()
+                .map(|(resource, schema)| (resource, self.place("$dynamicAnchor", schema)));
+            let places = places.collect();
+            self.placed_anchors.insert(name.to_string(), places);
+        }
+    }
+
     fn node(&mut self, schema: &'a Value) -> Outcome<Node> {
         require!(schema.is_object() || schema.is_boolean(), "expected an object or a boolean");
-        let (target, others_count) = self.targets.remove(&address(schema)).unzip();
-        require!(target.is_some() || schema.get("$ref").is_none(), "$ref must be a string");
+        let (targets, others_count) = self.targets.remove(&address(schema)).unzip();
+        require!(targets.is_some() || schema.get("$ref").is_none(), "$ref must be a string");
         // Their errors count, whether they are used or not.
         for (name, defined) in members(schema, "definitions")?.chain(members(schema, "$defs")?) {
             self.place(name, defined);
         }
         let counted = if others_count == Some(false) { &Value::Bool(true) } else { schema };
-        let mut node = Node { has_default: schema.get("default").is_some(), ..assertions_of(counted)? };
+        let resource = self.resources.remove(&address(schema)).unwrap_or_default();
+        let mut node =
+            Node { has_default: schema.get("default").is_some(), resource, ..assertions_of(counted)? };
         self.add_lists(counted, &mut node)?;
         self.add_maps(counted, &mut node)?;
-        if let Some(uri) = target {
-            node.lists.entry("allOf").or_default().push(self.place("$ref", self.find(&uri)?));
+        for (keyword, uri) in targets.unwrap_or_default() {
+            let target = self.find(&uri)?;
+            node.lists.entry("allOf").or_default().push(self.place(keyword, target));
+            // A reference is dynamic only if its static target has the anchor.
+            let fragment = uri.split_once('#').map_or("", |(_, fragment)| fragment);
+            let anchor = dynamic_anchor_of(target).filter(|name| keyword != "$ref" && *name == fragment);
+            node.dynamic_anchor = anchor.inspect(|name| self.place_anchors(name)).map(str::to_string);
         }
         let names = node.maps.values().flat_map(BTreeMap::keys).chain(node.required.values().flatten());
         let texts = names.chain(node.required.keys().flatten()).chain(&node.pattern);
@@ -228,7 +282,8 @@ impl<'a> Parser<'a> {
             node.lists.insert(name, list.iter().map(|inner| self.place(written, inner)).collect());
         }
         // Without other subschemas for the same value, what is not evaluated is what is additional.
-        let is_alone = IN_PLACE.iter().chain(&["contains"]).all(|name| schema.get(name).is_none());
+        let is_alone =
+            IN_PLACE.iter().chain(&REFERENCES).chain(&["contains"]).all(|name| schema.get(name).is_none());
         let unevaluated = [("additionalProperties", "unevaluatedProperties"), ("items", "unevaluatedItems")];
         let unevaluated =
             unevaluated.map(|(plain, written)| (if is_alone { plain } else { written }, written));

@@ -14,6 +14,10 @@ pub(crate) fn shape(schema: &JsonSchema) -> Shape {
     )
 }
 
+pub(crate) fn has_property(schema: &JsonSchema, name: &str) -> bool {
+    all_of(schema.root()).any(|part| part.named("properties", name).is_some())
+}
+
 /// A schema, and those that its values must fit, too.
 fn all_of(schema: Subschema<'_>) -> impl Iterator<Item = Subschema<'_>> {
     let mut left = vec![schema];

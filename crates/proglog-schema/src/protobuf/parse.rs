@@ -1,7 +1,8 @@
 //! Compiles a `.proto` text, or the descriptor in base64 that most clients outside Java send.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost::Message;
@@ -11,6 +12,7 @@ use protox::file::{File, FileResolver, GoogleFileResolver};
 use protox::{Compiler, Error};
 
 use super::built_in::built_in;
+use super::lenient::{Leniency, relax, restore_names};
 use super::print::print;
 use crate::source::SCHEMA_BYTES_MAX;
 use crate::walk::{Outcome, require};
@@ -26,13 +28,13 @@ const PUBLIC_IMPORTS_MAX: usize = 24;
 /// In a longer text, only errors of syntax name their line: each other one would search all positions.
 const LOCATED_BYTES_MAX: usize = 32 << 10;
 
-/// Returns the file and its text.
-pub(crate) fn parse(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescriptor, String)> {
+/// Returns the file, its normal form and its text.
+pub(crate) fn parse(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescriptor, String, String)> {
     // The library trusts a descriptor to be one that protoc would make.
     std::panic::catch_unwind(|| parse_trusted(text, imports)).map_err(|_| "the schema contradicts itself")?
 }
 
-fn parse_trusted(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescriptor, String)> {
+fn parse_trusted(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescriptor, String, String)> {
     let text = match BASE64_STANDARD.decode(text.trim()) {
         Ok(mut descriptor) => {
             let decode = |bytes: &[u8]| {
@@ -43,12 +45,14 @@ fn parse_trusted(text: &str, imports: &[(String, String)]) -> Outcome<(FileDescr
             decode(&descriptor)?;
             // The last name counts.
             prost::encoding::string::encode(1, &OWN_PATH.to_string(), &mut descriptor);
-            print(&compile(decode(&descriptor)?, imports)?)
+            print(&compile(&decode(&descriptor)?, Some(&descriptor), imports)?.0)
         }
         Err(_) => text.to_string(),
     };
     require!(text.len() <= SCHEMA_BYTES_MAX, "as text, it has more than {SCHEMA_BYTES_MAX} bytes");
-    Ok((compile(of_text(OWN_PATH, &text).map_err(in_words)?, imports)?, text))
+    let (file, dropped_options) = compile(&of_text(OWN_PATH, &text).map_err(in_words)?, None, imports)?;
+    let normal = print(&file) + &dropped_options;
+    Ok((file, normal, text))
 }
 
 pub(crate) fn serialized(file: &FileDescriptor) -> Outcome<String> {
@@ -57,6 +61,7 @@ pub(crate) fn serialized(file: &FileDescriptor) -> Outcome<String> {
         DynamicMessage::decode(FileDescriptorProto::default().descriptor(), &file.encode_to_vec()[..]);
     let mut descriptor = descriptor.map_err(|error| error.to_string())?;
     descriptor.clear_field_by_name("source_code_info");
+    restore_names(&mut descriptor);
     Ok(BASE64_STANDARD.encode(descriptor.encode_to_vec()))
 }
 
@@ -76,13 +81,31 @@ fn without_positions(file: File) -> FileDescriptorProto {
     FileDescriptorProto { source_code_info: None, ..file.into() }
 }
 
-fn compile(own: File, imports: &[(String, String)]) -> Outcome<FileDescriptor> {
-    let files = Files {
-        own,
-        imports: imports.iter().cloned().collect(),
-        declarations: Cell::new(0),
-        public_imports: Cell::new(0),
+/// Compiles as strictly as possible. Also returns the options that were dropped for that. `descriptor` is what `own` was read from.
+fn compile(
+    own: &File,
+    descriptor: Option<&[u8]>,
+    imports: &[(String, String)],
+) -> Outcome<(FileDescriptor, String)> {
+    let attempt = |leniency| {
+        let dropped_options = Rc::<RefCell<String>>::default();
+        let file = compile_files(Files {
+            own: own.clone(),
+            own_descriptor: descriptor.map(<[u8]>::to_vec),
+            imports: imports.iter().cloned().collect(),
+            leniency,
+            dropped_options: Rc::clone(&dropped_options),
+            declarations: Cell::new(0),
+            public_imports: Cell::new(0),
+        })?;
+        Ok((file, dropped_options.take()))
     };
+    attempt(Leniency::Strict)
+        .or_else(|_: String| attempt(Leniency::Names))
+        .or_else(|_| attempt(Leniency::Options))
+}
+
+fn compile_files(files: Files) -> Outcome<FileDescriptor> {
     let mut compiler = Compiler::with_file_resolver(files);
     compiler.open_file(OWN_PATH).map_err(in_words)?;
     for entry in compiler.descriptor_pool().all_messages().filter(|it| it.is_map_entry()) {
@@ -104,7 +127,10 @@ fn compile(own: File, imports: &[(String, String)]) -> Outcome<FileDescriptor> {
 
 struct Files {
     own: File,
+    own_descriptor: Option<Vec<u8>>,
     imports: BTreeMap<String, String>,
+    leniency: Leniency,
+    dropped_options: Rc<RefCell<String>>,
     declarations: Cell<usize>,
     public_imports: Cell<usize>,
 }
@@ -118,7 +144,14 @@ impl FileResolver for Files {
             (Err(missing), None) => of_text(name, &built_in(name).ok_or(missing)?)?,
         };
         self.check_limits(&without_positions(file.clone()).transcode_to_dynamic(), 0).map_err(Error::new)?;
-        Ok(file)
+        if self.leniency == Leniency::Strict {
+            return Ok(file);
+        }
+        let descriptor = self.own_descriptor.clone().filter(|_| name == OWN_PATH);
+        let descriptor = descriptor.unwrap_or_else(|| FileDescriptorProto::from(file).encode_to_vec());
+        let relaxed =
+            relax(&descriptor, self.leniency, &mut self.dropped_options.borrow_mut()).map_err(Error::new)?;
+        File::decode_file_descriptor_proto(&relaxed[..]).map_err(Error::new)
     }
 }
 

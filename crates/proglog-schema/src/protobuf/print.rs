@@ -9,13 +9,15 @@ use prost_reflect::{
     MessageDescriptor, ServiceDescriptor, Syntax, Value,
 };
 
+use super::lenient::declared_field;
+
 struct Printer {
     text: String,
     depth: usize,
     is_proto2: bool,
 }
 
-pub(crate) fn print(file: &FileDescriptor) -> String {
+pub(super) fn print(file: &FileDescriptor) -> String {
     let mut out = Printer { text: String::new(), depth: 0, is_proto2: file.syntax() == Syntax::Proto2 };
     out.line(format!("syntax = \"proto{}\";", if out.is_proto2 { 2 } else { 3 }));
     if !file.package_name().is_empty() {
@@ -177,7 +179,11 @@ impl Printer {
 
     /// Each of the nested `groups` is printed once, whatever a descriptor says.
     fn field(&mut self, field: &FieldDescriptor, groups: &mut BTreeSet<String>) {
-        let head = self.declaration(field.field_descriptor_proto(), &field.kind(), &field.options());
+        let head = self.declaration(
+            &declared_field(field.field_descriptor_proto()),
+            &field.kind(),
+            &field.options(),
+        );
         match field.kind() {
             Kind::Message(group) if field.is_group() && groups.remove(group.full_name()) => {
                 self.block(head, |out| out.members(&group));

@@ -5,12 +5,16 @@ use std::io::{self, Write};
 
 use prost::Message;
 use prost_reflect::{
-    DynamicMessage, FileDescriptor, Kind, MessageDescriptor, ReflectMessage, SerializeOptions, Value,
+    DynamicMessage, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, ReflectMessage,
 };
+use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
 use serde_json::value::RawValue;
 
-use crate::document::{DECODED_BYTES_MAX, Object, of_cell, read, read_exactly};
+use super::from_json::{field_named, message_from};
+use super::to_json::{JsonMessage, children};
+use crate::cell::{boolean_of, is_null_marker, non_finite_of, of_cell, utc_of};
+use crate::document::{DECODED_BYTES_MAX, Object, read, read_exactly};
 use crate::varint::{self, CUT_SHORT};
 use crate::walk::{Outcome, require, within};
 use crate::warnings::{Warnings, rounding};
@@ -20,11 +24,6 @@ const RECORD_BYTES_MAX: usize = 2 << 20;
 const DEPTH_MAX: usize = 64;
 const AMBIGUOUS: &str =
     "its message is nested after a map, and clients differ on the index of such a message";
-/// A filter should see each field by the name in the schema, and numbers as numbers.
-const AS_DECLARED: SerializeOptions = SerializeOptions::new()
-    .use_proto_field_name(true)
-    .skip_default_fields(false)
-    .stringify_64_bit_integers(false);
 
 /// The message with this name, or the first. Appends its indexes to `head`.
 pub(crate) fn choose(
@@ -82,8 +81,7 @@ pub(crate) fn decode(file: &FileDescriptor, payload: &[u8]) -> Outcome<String> {
     let (descriptor, bytes) = message_of(file, payload)?;
     let message = DynamicMessage::decode(descriptor, bytes).map_err(|error| error.to_string())?;
     let mut json = Serializer::with_formatter(Bounded(Vec::new()), Nesting(0));
-    message.serialize_with_options(&mut json, &AS_DECLARED).map_err(|error| error.to_string())?;
-    check_whole(&message, false)?;
+    JsonMessage(&message).serialize(&mut json).map_err(|error| error.to_string())?;
     Ok(String::from_utf8(json.into_inner().0).expect("JSON is text"))
 }
 
@@ -95,14 +93,11 @@ pub(crate) fn encode(
 ) -> Outcome<Vec<u8>> {
     let value = if is_row { typed_row(descriptor, json)? } else { read_exactly(json)? };
     let convert = |value: &serde_json::Value| {
-        let (mut quoted, convert) =
-            (value.clone(), |value| DynamicMessage::deserialize(descriptor.clone(), value));
-        let checked = if quote_inexact(&mut quoted) { convert(&quoted).map(drop) } else { Ok(()) };
-        checked.and_then(|()| convert(value)).map_err(|error| {
-            format!(
-                "{:.200}",
-                error.to_string().replace("invalid digit found in string", "expected a whole number")
-            )
+        let mut quoted = value.clone();
+        let checked =
+            if quote_inexact(&mut quoted) { message_from(descriptor, quoted).map(drop) } else { Ok(()) };
+        checked.and_then(|()| message_from(descriptor, value.clone())).map_err(|reason| {
+            format!("{:.200}", reason.replace("invalid digit found in string", "expected a whole number"))
         })
     };
     let message = convert(&value).map_err(|reason| {
@@ -111,7 +106,7 @@ pub(crate) fn encode(
             |(name, field): (&String, _)| convert(&serde_json::json!({name: field})).err().map(within(name));
         value.as_object().and_then(|fields| fields.iter().find_map(alone)).unwrap_or(reason)
     })?;
-    check_whole(&message, true)?;
+    check_required(&message)?;
     check_losses(descriptor, json, warnings);
     Ok(message.encode_to_vec())
 }
@@ -120,8 +115,9 @@ pub(crate) fn encode(
 fn check_losses(descriptor: &MessageDescriptor, json: &str, warnings: &mut Warnings) {
     let may_round = |kind: Kind| matches!(kind, Kind::Float | Kind::Double | Kind::Message(_));
     for (name, value) in read::<Object<'_>>(json).unwrap_or_default().into_fields(warnings) {
-        let field = descriptor.get_field_by_name(&name).or_else(|| descriptor.get_field_by_json_name(&name));
-        let Some(field) = field.filter(|field| may_round(field.kind())) else { continue };
+        let Some(field) = field_named(descriptor, &name).filter(|field| may_round(field.kind())) else {
+            continue;
+        };
         let (kind, values) = match field.kind() {
             Kind::Message(entry) if field.is_map() => {
                 let values =
@@ -162,32 +158,39 @@ fn quote_inexact(value: &mut serde_json::Value) -> bool {
 
 fn typed_row(descriptor: &MessageDescriptor, json: &str) -> Outcome<serde_json::Value> {
     let typed = |(name, cell): (String, String)| {
-        let field = descriptor.get_field_by_name(&name).or_else(|| descriptor.get_field_by_json_name(&name));
-        let is_text = field.filter(|field| !field.is_list()).is_some_and(|field| match field.kind() {
-            Kind::Message(wrapper) => wrapper.full_name() == "google.protobuf.StringValue",
-            kind => matches!(kind, Kind::String | Kind::Bytes),
-        });
-        Ok((name, if is_text && !cell.is_empty() { cell.into() } else { read_exactly(&of_cell(&cell))? }))
+        let value = typed_cell(field_named(descriptor, &name).filter(|field| !field.is_list()), cell)?;
+        Ok((name, value))
     };
     read::<BTreeMap<String, String>>(json)?.into_iter().map(typed).collect()
 }
 
-/// JSON would leave an unknown field out in silence, and other readers refuse a record without a required one.
-fn check_whole(message: &DynamicMessage, checks_required: bool) -> Outcome {
-    let descriptor = message.descriptor();
-    if let Some(unknown) = message.unknown_fields().next() {
-        return Err(format!("{} has no field {}", descriptor.name(), unknown.number()));
+fn typed_cell(field: Option<FieldDescriptor>, cell: String) -> Outcome<serde_json::Value> {
+    let is_nullable = field.as_ref().is_some_and(FieldDescriptor::supports_presence);
+    let kind = field.map(|field| field.kind());
+    let well_known =
+        kind.as_ref().and_then(|kind| kind.as_message()?.full_name().strip_prefix("google.protobuf."));
+    let converted = match (&kind, well_known) {
+        _ if cell.is_empty() => None,
+        (Some(Kind::String | Kind::Bytes), _) | (_, Some("StringValue")) => return Ok(cell.into()),
+        (Some(Kind::Enum(named)), _) if named.get_value_by_name(&cell).is_some() => return Ok(cell.into()),
+        (_, Some("Value" | "BytesValue")) => None,
+        _ if is_nullable && is_null_marker(&cell) => Some("null".to_string()),
+        (Some(Kind::Bool), _) | (_, Some("BoolValue")) => boolean_of(&cell).map(|truth| truth.to_string()),
+        (Some(Kind::Float | Kind::Double), _) | (_, Some("FloatValue" | "DoubleValue")) => {
+            non_finite_of(&cell).map(str::to_string)
+        }
+        (_, Some("Timestamp")) => utc_of(cell.trim()).map(|time| format!("\"{time}Z\"")),
+        _ => None,
+    };
+    read_exactly(&converted.unwrap_or_else(|| of_cell(&cell)))
+}
+
+/// Other readers refuse a record without a required field.
+fn check_required(message: &DynamicMessage) -> Outcome {
+    match message.descriptor().fields().find(|it| it.is_required() && !message.has_field(it)) {
+        Some(field) => Err(format!("the required field {} is missing", field.name())),
+        None => children(message).try_for_each(check_required),
     }
-    if checks_required
-        && let Some(field) = descriptor.fields().find(|it| it.is_required() && !message.has_field(it))
-    {
-        return Err(format!("the required field {} is missing", field.name()));
-    }
-    message.fields().try_for_each(|(_, value)| {
-        let in_map = value.as_map().into_iter().flat_map(|map| map.values());
-        let values = value.as_list().unwrap_or(std::slice::from_ref(value)).iter().chain(in_map);
-        values.filter_map(Value::as_message).try_for_each(|inner| check_whole(inner, checks_required))
-    })
 }
 
 struct Bounded(Vec<u8>);

@@ -2,13 +2,14 @@
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
+use super::lenient::declared_name;
 use crate::shape::{ColumnType, Shape, Spelling};
 
 pub(crate) fn shape(message: &MessageDescriptor) -> Shape {
     Shape::Fields(
         message
             .fields()
-            .map(|field| (field.name().to_string(), (column(&field), Spelling::Protobuf)))
+            .map(|field| (declared_name(field.name()).to_string(), (column(&field), Spelling::Protobuf)))
             .collect(),
     )
 }

@@ -77,7 +77,6 @@ fn a_bad_record_is_refused_with_its_reason() {
         (Avro, r#"["null"]"#, &[1], "no branch or symbol -1"),
         (Avro, r#"fields {"name":"a","type":"R"}"#, &[], "nests more than"),
         (Protobuf, "proto3", &[2, 6], "name no message"),
-        (Protobuf, "proto3", &[0, 8, 1], "M has no field 1"),
         (Protobuf, "proto3 string a = 1;", &[0, 10, 5, 65], "underflow"),
         (
             Protobuf,

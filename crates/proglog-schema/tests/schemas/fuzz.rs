@@ -2,6 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use lsfs_proof::fuzz_target;
+use proglog_schema::Format;
 
 use crate::records::{SAMPLES, encode};
 use crate::{parse, schema};
@@ -65,6 +66,18 @@ fn fuzzed_records_become_json_and_what_is_encoded_is_decoded() {
             }
         } else if let Ok(json) = parsed.decode(bytes) {
             assert!(serde_json::from_str::<serde::de::IgnoredAny>(&json).is_ok(), "{json}");
+        }
+    });
+}
+
+#[test]
+fn fuzzed_patterns_match_or_are_refused() {
+    let seeds = [r"^(?!/)[\w-.\u00e9]{1,25}\b$", r"(?<n>\p{L}|[^\cJ[:alpha:]])\k<n>\ud83d\ude00{,2}"]
+        .map(|it| it.as_bytes().to_vec());
+    fuzz_target(&seeds, |input| {
+        let text = serde_json::json!({"pattern": String::from_utf8_lossy(input)}).to_string();
+        if let Ok(record) = encode(Format::Json, &text, r#""a-é""#, false) {
+            assert_eq!(record, r#""a-é""#.as_bytes());
         }
     });
 }

@@ -3,7 +3,11 @@
 mod bad_input;
 mod changes;
 mod fuzz;
+mod json_keywords;
+mod meaning;
+mod other_parsers;
 mod records;
+mod round_trip;
 
 use proglog_schema::{Format, Schema, Source};
 

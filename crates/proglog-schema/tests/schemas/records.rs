@@ -39,7 +39,7 @@ pub(crate) fn encode(format: Format, text: &str, json: &str, is_row: bool) -> Re
     Ok(record.strip_prefix(&[0, 0, 0, 1, 2]).unwrap().to_vec())
 }
 
-fn there_and_back(format: Format, text: &str, json: &str, is_row: bool) -> Result<String, String> {
+pub(crate) fn there_and_back(format: Format, text: &str, json: &str, is_row: bool) -> Result<String, String> {
     schema(format, text).decode(&encode(format, text, json, is_row)?)
 }
 
@@ -106,7 +106,7 @@ fn a_value_that_does_not_fit_is_refused_and_never_rounded() {
         (Protobuf, "proto2 required int32 a = 1;", "{}", "required field a"),
         (Json, SAMPLES[2].1, r#"{"id":2,"all":[{"id":3}]}"#, "all: 0: id: 3 is not a multiple of 2"),
         (Json, r#"{"pattern":"^\\d+$"}"#, r#""٣""#, "does not match"),
-        (Json, r#"{"not":{"pattern":"(?=a)"}}"#, r#""a""#, "unsupported syntax"),
+        (Json, r#"{"not":{"pattern":"(?a"}}"#, r#""a""#, "unsupported syntax"),
     ] {
         assert_fails(encode(format, text, json, false), expected);
     }
@@ -127,12 +127,11 @@ fn a_rounded_or_ambiguous_value_gets_one_warning() {
     let avro = |of: &str| (Avro, format!(r#"fields {{"name":"a","type":{of}}}"#));
     let clock = |name: &str, of: &str| avro(&format!(r#"{{"type":"{of}","logicalType":"{name}"}}"#));
     for ((format, text), exact, doubtful, expected) in [
-        (clock("date", "int"), "20484", "260131", "on 2682-"),
+        (clock("date", "int"), "20484", "100", "on 1970-"),
         (clock("date", "int"), "2026-01-31", "2026-01-31T00:00+05:00", "time zone"),
         (clock("time-millis", "int"), "42000000", "114000", "00:01:54"),
         (clock("time-millis", "int"), "11:40:00", "2026-01-31T11:40:00", "date or time zone"),
-        (clock("timestamp-millis", "long"), "1769817600000", "1769817600", "on 1970-01-21"),
-        (clock("timestamp-millis", "long"), "2026-01-31T11:40+01:00", "20260131114000", "on 2612-"),
+        (clock("timestamp-millis", "long"), "1769817600000", "176981760000", "on 1975-"),
         (clock("local-timestamp-millis", "long"), "2026-01-31T11:40", "2026-01-31T11:40+01:00", "dropped"),
         (avro(r#""float""#), "0.100000000", "16777217", "rounded to 1.6777216e7"),
         (avro(r#""float""#), "16777216", "1e-60", "rounded to 0"),
