@@ -9,8 +9,12 @@
 
 mod avro;
 mod cell;
+mod config;
+mod context;
+mod contract;
 mod decoder;
 mod document;
+mod guid;
 mod json;
 mod protobuf;
 mod schema;
@@ -20,8 +24,12 @@ mod varint;
 mod walk;
 mod warnings;
 
-pub use decoder::{Decoder, id_of};
+pub use config::Config;
+pub use context::{GLOBAL_CONTEXT, context_of, qualify};
+pub use contract::{Contract, Metadata, RuleSet, VERSION_PROPERTY};
+pub use decoder::{Decoder, Framed, RecordPart, SchemaId};
 pub use document::read_exactly;
+pub use guid::Guid;
 pub use schema::{Encoder, Schema};
 pub use shape::{ColumnType, PRECISION_MAX, Shape, Spelling};
 pub use source::{Compatibility, Format, Reference, SCHEMA_BYTES_MAX, Source};

@@ -79,7 +79,9 @@ pub struct Source {
     pub text: String,
 }
 
-fn or_default<'a, D: Deserializer<'a>, T: Default + Deserialize<'a>>(from: D) -> Result<T, D::Error> {
+pub(crate) fn or_default<'a, D: Deserializer<'a>, T: Default + Deserialize<'a>>(
+    from: D,
+) -> Result<T, D::Error> {
     Option::deserialize(from).map(Option::unwrap_or_default)
 }
 

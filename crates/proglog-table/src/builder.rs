@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use proglog_schema::{Decoder, Schema, id_of};
-use proglog_wire::batch::{Batches, DECOMPRESSED_BYTES_MAX};
+use proglog_schema::{Decoder, Framed, RecordPart, Schema, SchemaId};
+use proglog_wire::batch::{Batches, DECOMPRESSED_BYTES_MAX, Record};
 
 use crate::chunks::{CHUNK_BYTES, Chunk, join};
 use crate::columns::{Columns, ValueFormat};
@@ -20,8 +20,8 @@ const COMPRESSION_MAX: usize = 16;
 /// From 1970 to 9999. Kafka writes -1 for no timestamp, and readers fail on later years.
 const TIMESTAMPS: RangeInclusive<i64> = 0..=253_402_214_400_000;
 
-/// Finds the schema with an id.
-pub type SchemaSource = Box<dyn Fn(i32) -> Option<Result<Schema, String>> + Send>;
+/// Finds the schema that a record names, and its numeric id.
+pub type SchemaSource = Box<dyn Fn(SchemaId) -> Option<Result<(i32, Schema), String>> + Send>;
 
 pub struct FileBuilder {
     schemas: SchemaSource,
@@ -69,8 +69,8 @@ impl FileBuilder {
                 let micros = TIMESTAMPS.contains(&ms).then(|| ms * 1000);
                 self.file.offsets.add(Some(offset));
                 self.file.micros.add(micros);
-                self.learn_schema_of(record.value);
-                self.rows.push((partition, offset), micros, record, &self.decoder);
+                let framed = self.learn_schema_of(&record);
+                self.rows.push((partition, offset), micros, record, framed.as_ref().zip(Some(&self.decoder)));
                 if self.rows.memory_bytes() >= GROUP_BYTES || self.rows.all.len() == GROUP_ROWS {
                     self.end_group()?;
                 }
@@ -92,13 +92,17 @@ impl FileBuilder {
         Ok(cursor)
     }
 
-    fn learn_schema_of(&mut self, value: Option<&[u8]>) {
-        if self.rows.columns.format == ValueFormat::Auto
-            && let Some(id) = value.and_then(id_of).filter(|id| !self.decoder.knows(*id))
-            && let Some(schema) = (self.schemas)(id)
+    /// Returns the value if it names a schema that is to be used.
+    fn learn_schema_of<'a>(&mut self, record: &Record<'a>) -> Option<Framed<'a>> {
+        let value = record.value.filter(|_| self.rows.columns.format == ValueFormat::Auto)?;
+        let framed =
+            Framed::of(RecordPart::Value, value, record.headers.clone().map(|it| (it.key, it.value)))?;
+        if !self.decoder.knows(framed.schema)
+            && let Some(schema) = (self.schemas)(framed.schema)
         {
-            self.decoder.learn(id, schema);
+            self.decoder.learn(framed.schema, schema);
         }
+        Some(framed)
     }
 
     fn end_group(&mut self) -> Result<(), String> {

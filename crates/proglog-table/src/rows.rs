@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proglog_schema::{ColumnType, Decoder, Shape, Spelling, id_of};
+use proglog_schema::{ColumnType, Decoder, Framed, SchemaId, Shape, Spelling};
 use proglog_wire::batch::Record;
 
 use crate::columns::{COLUMNS_MAX, Columns, VALUE, ValueFormat};
@@ -66,8 +66,8 @@ pub(crate) struct Rows {
     by_field: BTreeMap<String, usize>,
     /// The slot of the last member at each position. Most records have their fields in the same order.
     by_position: Vec<usize>,
-    /// By the bytes with which records name their schema.
-    declared: BTreeMap<Vec<u8>, Arc<Declared>>,
+    /// By schema, and by the indexes of a Protobuf message.
+    declared: BTreeMap<SchemaId, BTreeMap<Vec<u8>, Arc<Declared>>>,
     /// The memory that it uses beside `bytes`.
     other_bytes: usize,
 }
@@ -85,17 +85,17 @@ impl Rows {
         self.bytes.len() + self.other_bytes
     }
 
-    /// The decoder has learned the record's schema, if there is one.
+    /// A value that names a schema comes with a decoder that has learned it, if the registry has it.
     pub(crate) fn push(
         &mut self,
         (partition, offset): (u32, i64),
         micros: Option<i64>,
         record: Record<'_>,
-        decoder: &Decoder,
+        framed: Option<(&Framed<'_>, &Decoder)>,
     ) {
         let [key, value] = [record.key, record.value].map(|bytes| Some(self.keep(bytes?)));
         let mut error =
-            record.value.zip(value).and_then(|(bytes, span)| self.push_value(bytes, span, decoder).err());
+            record.value.zip(value).and_then(|(bytes, span)| self.push_value(bytes, span, framed).err());
         let (mut given, before) = (record.headers, self.headers.len());
         for header in given.by_ref().take(HEADERS_MAX) {
             let name = String::from_utf8_lossy(header.key);
@@ -124,13 +124,18 @@ impl Rows {
         Span((self.bytes.len() - bytes.len()) as u32, self.bytes.len() as u32)
     }
 
-    fn push_value(&mut self, value: &[u8], span: Span, decoder: &Decoder) -> Result<(), String> {
+    fn push_value(
+        &mut self,
+        value: &[u8],
+        span: Span,
+        framed: Option<(&Framed<'_>, &Decoder)>,
+    ) -> Result<(), String> {
         let text = || str::from_utf8(value).map_err(|_| "the value is not UTF-8".to_string());
         match self.columns.format {
             ValueFormat::Bytes => self.note(0, span, Spelling::Json),
             ValueFormat::Text => text().and_then(|_| self.note(0, span, Spelling::Json)),
-            ValueFormat::Auto if id_of(value).is_none() => self.push_members(text()?, span, None),
             ValueFormat::Auto => {
+                let Some((value, decoder)) = framed else { return self.push_members(text()?, span, None) };
                 let json = decoder.decode(value)?;
                 let (span, declared) = (self.keep(json.as_bytes()), self.declare(value, decoder)?);
                 match declared.is_single || !json.starts_with('{') {
@@ -190,9 +195,9 @@ impl Rows {
     }
 
     /// Gives each field of a record's schema a column of its type.
-    fn declare(&mut self, value: &[u8], decoder: &Decoder) -> Result<Arc<Declared>, String> {
-        let head = decoder.head(value)?;
-        if let Some(known) = self.declared.get(head) {
+    fn declare(&mut self, value: &Framed<'_>, decoder: &Decoder) -> Result<Arc<Declared>, String> {
+        let indexes = decoder.message_indexes(value)?;
+        if let Some(known) = self.declared.get(&value.schema).and_then(|messages| messages.get(indexes)) {
             return Ok(Arc::clone(known));
         }
         let (is_single, fields) = match decoder.shape(value)? {
@@ -209,7 +214,8 @@ impl Rows {
             self.other_bytes += field.len() + NAME_BYTES_MAX;
             slots.insert(field, (slot, spelling));
         }
-        Ok(Arc::clone(self.declared.entry(head.to_vec()).or_insert(Arc::new(Declared { is_single, slots }))))
+        let messages = self.declared.entry(value.schema).or_default();
+        Ok(Arc::clone(messages.entry(indexes.to_vec()).or_insert(Arc::new(Declared { is_single, slots }))))
     }
 
     /// A field whose type a user has chosen always gets a column.

@@ -20,9 +20,7 @@ use super::audit::event_of;
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
 use super::id_skip::{IdSkip, RESTORE_LEVEL};
-use super::limits::{
-    ACCESS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, SCHEMA_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL,
-};
+use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL};
 use super::partitions::PartitionChange;
 use super::quotas::QuotaChange;
 use super::schemas::{SchemaChange, SchemaEdit};
@@ -383,7 +381,7 @@ impl Change for SchemaChange {
     type Answer = bool;
 
     fn check_level(&self, level: u32) -> Result<(), Refused> {
-        require_level(SCHEMA_LEVEL, level)
+        require_level(self.needed_level(), level)
     }
 
     fn audit_event(&self, _state: &MetaState) -> Option<Value> {

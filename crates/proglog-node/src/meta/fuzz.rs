@@ -46,13 +46,30 @@ fn base_state() -> (MetaState, Holder) {
 }
 
 fn schema_change() -> Vec<u8> {
-    let schema = RegisteredSchema { source: Default::default(), digest: "d".to_string() }.into();
-    let version = Some(SubjectVersion { id: 7, is_deleted: false });
+    let schema = RegisteredSchema::plain(Default::default(), "d".to_string()).into();
+    let version = Some(SubjectVersion { id: 7, is_deleted: false, time_ms: None });
     let edits = vec![
-        SchemaEdit::AddSchema { id: 7, schema },
+        SchemaEdit::AddSchema { key: SchemaKey::new(7, ""), schema },
         SchemaEdit::SetVersion { subject: "s".to_string(), number: 1, version },
     ];
     SchemaChange { revision: 0, edits, event: None }.encode()
+}
+
+/// The edits of level 12.
+fn contract_change() -> Vec<u8> {
+    let contract = serde_json::from_str(
+        r#"{"metadata":{"properties":{"a":"b"}},"ruleSet":{"domainRules":[{"name":"r"}]}}"#,
+    );
+    let (digests, guid) = (["d", "r"].map(str::to_string), proglog_schema::Guid(1));
+    let schema = RegisteredSchema::compressed(Default::default(), digests, guid, contract.unwrap()).into();
+    let (subject, version) =
+        (":.c:s".to_string(), Some(SubjectVersion { id: 7, is_deleted: false, time_ms: Some(1) }));
+    let edits = vec![
+        SchemaEdit::AddSchema { key: SchemaKey::new(7, &subject), schema },
+        SchemaEdit::SetVersion { subject: subject.clone(), number: 1, version },
+        SchemaEdit::SetConfig { subject, config: Some(Default::default()) },
+    ];
+    SchemaChange { revision: 1, edits, event: None }.encode()
 }
 
 /// Commands for each table of the state.
@@ -69,6 +86,7 @@ fn commands(holder: Holder) -> Vec<Vec<u8>> {
     let acls = MetaCommand::Access(AccessChange::SetPolicy { node: 1, policy });
     vec![
         schema_change(),
+        contract_change(),
         create_topic("u").encode(),
         MetaCommand::AddNode { is_named: true, node: node(2) }.encode(),
         PartitionChange::Reassign { targets: [((0, 0), Some(vec![1]))].into() }.encode(),

@@ -1,7 +1,9 @@
 //! The levels of formats, and the limits on which all nodes must agree.
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 11;
+pub const LEVEL: u32 = 12;
+/// From this level on schemas are compressed, and have metadata, rules, GUIDs and contexts.
+pub const CONTRACT_LEVEL: u32 = 12;
 /// From this level on there are client quotas.
 pub const QUOTA_LEVEL: u32 = 11;
 /// From this level on principals can be distinguished names, and user names can be all that Kafka accepts.

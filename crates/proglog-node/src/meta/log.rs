@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::activation::Activation;
 use super::answer::{MetaAnswer, Refused};
 use super::audit::sign;
+use super::captured::CapturedState;
 use super::change::{Change, decode_change};
 use super::command::MetaCommand;
 use super::id_skip::{IdSkip, Rollback};
@@ -30,7 +31,7 @@ use super::state::MetaState;
 
 /// The log begins anew after this many bytes, or as many as the state has if that is more.
 const BASE_EVERY_BYTES: u64 = 1 << 20;
-/// The largest command, and the largest state that still grows. Final data takes 256 MiB.
+/// The largest command, and the largest state that still grows. The schema registry has its own limit. Final data takes 256 MiB.
 const COMMAND_BYTES_MAX: usize = 32 << 20;
 const STATE_BYTES_MAX: usize = 64 << 20;
 
@@ -92,16 +93,43 @@ pub(crate) struct Replayed {
     pub(crate) state: MetaState,
     next_index: u64,
     log_bytes: u64,
-    /// The bytes of the state where the log begins.
-    base: Vec<u8>,
+    /// The state where the log begins.
+    base: Arc<CapturedState>,
     base_index: u64,
     base_log_bytes: u64,
+    /// The size of the state without its schemas, and `log_bytes` when that was measured.
+    measured_bytes: usize,
+    measured_at: u64,
 }
 
 impl Replayed {
     pub(crate) fn new(state: MetaState, next_index: u64, log_bytes: u64) -> Replayed {
-        let base = encode(&state, next_index, log_bytes);
-        Replayed { state, next_index, log_bytes, base, base_index: next_index, base_log_bytes: log_bytes }
+        let base = Arc::new(state.capture());
+        Replayed {
+            measured_bytes: base.bytes_without_schemas(),
+            measured_at: log_bytes,
+            state,
+            next_index,
+            log_bytes,
+            base,
+            base_index: next_index,
+            base_log_bytes: log_bytes,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.measured_bytes > STATE_BYTES_MAX
+    }
+
+    /// Measures the state, and lets the log begin here if it has outgrown the state.
+    fn measure(&mut self) {
+        let (captured, was_full) = (self.state.capture(), self.is_full());
+        let state_bytes = self.measured_bytes + self.state.schemas().bytes();
+        (self.measured_bytes, self.measured_at) = (captured.bytes_without_schemas(), self.log_bytes);
+        if self.log_bytes - self.base_log_bytes >= state_bytes as u64 || was_full {
+            (self.base, self.base_index, self.base_log_bytes) =
+                (Arc::new(captured), self.next_index, self.log_bytes);
+        }
     }
 }
 
@@ -111,11 +139,11 @@ impl Default for Replayed {
     }
 }
 
-fn encode(state: &MetaState, next_index: u64, log_bytes: u64) -> Vec<u8> {
+fn encode(state: &CapturedState, next_index: u64, log_bytes: u64) -> Vec<u8> {
     let mut out = FieldWriter::default();
     out.put_u64(next_index);
     out.put_u64(log_bytes);
-    out.put_bytes(&state.encode());
+    out.put_bytes(&state.to_bytes());
     out.into_bytes()
 }
 
@@ -128,12 +156,10 @@ impl State for Replayed {
         let may_make_room = decoded.may_make_room();
         let answer = decoded.apply(&mut self.state)?;
         (self.next_index, self.log_bytes) = (index + 1, self.log_bytes + command.len() as u64);
-        let due = BASE_EVERY_BYTES.max(self.base.len() as u64);
+        let due = BASE_EVERY_BYTES.max(self.measured_bytes as u64);
         // Nothing is added to a full state. What frees some of it counts at once.
-        let may_end_full = may_make_room && self.base.len() > STATE_BYTES_MAX;
-        if self.log_bytes - self.base_log_bytes >= due || may_end_full {
-            self.base = self.encode();
-            (self.base_index, self.base_log_bytes) = (self.next_index, self.log_bytes);
+        if self.log_bytes - self.measured_at >= due || may_make_room && self.is_full() {
+            self.measure();
         }
         Ok(answer.into())
     }
@@ -170,11 +196,21 @@ impl State for Replayed {
     }
 
     fn at_base(&self) -> Vec<u8> {
-        self.base.clone()
+        self.deferred_at_base()()
     }
 
     fn encode(&self) -> Vec<u8> {
-        encode(&self.state, self.next_index, self.log_bytes)
+        self.deferred_encode()()
+    }
+
+    fn deferred_at_base(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
+        let (base, next_index, log_bytes) = (Arc::clone(&self.base), self.base_index, self.base_log_bytes);
+        Box::new(move || encode(&base, next_index, log_bytes))
+    }
+
+    fn deferred_encode(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
+        let (state, next_index, log_bytes) = (self.state.capture(), self.next_index, self.log_bytes);
+        Box::new(move || encode(&state, next_index, log_bytes))
     }
 
     /// The log may begin where a state was saved.
@@ -370,9 +406,16 @@ impl MetaLog {
         event: serde_json::Value,
     ) -> Result<bool, MetaError> {
         let event = self.has_events().then(|| self.signed(event)).transpose()?;
-        // Dropped here, or the edits would need a copy of the table.
-        let revision = { planned_for }.revision();
-        self.change(&SchemaChange { revision, edits, event }).await
+        let change = SchemaChange { revision: planned_for.revision(), edits, event };
+        // Metadata and rules hold any JSON, and an entry that cannot be read back would stop the log on all nodes.
+        let bytes = change.encode();
+        if !decode_change(&bytes).is_ok_and(|read| read.encode() == bytes) {
+            return Err(Refused::Setting(
+                "the metadata or rules have JSON that cannot be stored".to_string(),
+            )
+            .into());
+        }
+        self.change(&change).await
     }
 
     /// Whether changes are written with their events.
@@ -446,7 +489,7 @@ impl MetaLog {
 
     /// Whether changes that add to the state are refused.
     pub(crate) fn is_full(&self) -> bool {
-        self.group.with_state(|replayed| replayed.base.len()) > STATE_BYTES_MAX
+        self.group.with_state(Replayed::is_full)
     }
 
     fn encode(&self, change: &impl Change) -> Result<Bytes, MetaError> {
@@ -593,7 +636,7 @@ mod tests {
         let mut replayed = Replayed::default();
         let mut apply = |command: MetaCommand| {
             replayed.apply(replayed.next_index, &command.encode().into()).unwrap();
-            replayed.base.len()
+            replayed.measured_bytes
         };
         apply(create());
         let bytes = (0..6).map(|group| apply(commit(group, 24 << 20))).max();

@@ -11,6 +11,7 @@ mod answer;
 mod assigned;
 mod assigning;
 mod audit;
+mod captured;
 mod catalog;
 mod change;
 mod command;
@@ -61,8 +62,10 @@ pub use groups::ConsumerGroup;
 pub(crate) use groups::{AssignedChange, OFFSET_BYTES};
 pub use groups::{CommittedOffset, Generation, GroupMember, Offsets};
 pub(crate) use id_skip::{IdSkip, RESTORE_LEVEL, Rollback};
+pub use limits::{
+    CONTRACT_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRINCIPAL_LEVEL, QUOTA_LEVEL, TRANSACTION_LEVEL,
+};
 pub(crate) use limits::{EAGER_MAX, GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL, PRODUCER_IDS_IN_BLOCK};
-pub use limits::{LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRINCIPAL_LEVEL, QUOTA_LEVEL, TRANSACTION_LEVEL};
 pub(crate) use log::Replayed;
 pub use log::{MetaError, MetaLog};
 pub use nodes::ClusterNode;
@@ -73,7 +76,7 @@ pub use quota_requests::alter_quota;
 pub use quotas::{QuotaEntry, QuotaKey, QuotaMatch, QuotaTable};
 pub(crate) use rewind::rewind_commands;
 pub(crate) use salvage::{Evidence, PartitionLogs, PartitionProducers, TopicFolder, salvage};
-pub use schemas::{RegisteredSchema, RegistryMode, SchemaEdit, Schemas, SubjectVersion};
+pub use schemas::{RegisteredSchema, RegistryMode, SchemaEdit, SchemaKey, Schemas, SubjectVersion};
 pub use setting::{Setting, SettingFault};
 pub use setting::{Values, words_of};
 pub use settings::TopicSettings;

@@ -11,14 +11,15 @@ use super::activation::{ISOLATION_LEVEL, Semantics};
 use super::answer::{MetaAnswer, Refused};
 use super::assigned::{AssignedGroup, Unclaimed};
 use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
+use super::captured::CapturedState;
 use super::catalog::{CLEANUP_POLICY, REMOTE_ENABLE, SEGMENT_BYTES};
 use super::command::MetaCommand;
 use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Terms};
 use super::id_skip::{IdSkip, RESTORE_LEVEL, Rollback, has_jumped, skipped_producer_ids};
 use super::leaders::{Eligible, choose_leaders};
 use super::limits::{
-    ACCESS_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK,
-    QUOTA_LEVEL, SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
+    ACCESS_LEVEL, CONTRACT_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL,
+    PRODUCER_IDS_IN_BLOCK, QUOTA_LEVEL, SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
@@ -26,7 +27,7 @@ use super::partitions::{Deferred, OFFSETS_TOPIC, PartitionChange, Reassignment};
 use super::placement::{place, place_replicas, rebalance};
 use super::quotas::{QuotaChange, QuotaTable};
 use super::removed_users::{RemovedUsers, Turnover};
-use super::schemas::{SchemaChange, Schemas};
+use super::schemas::{Layout, SchemaChange, Schemas};
 use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
 use super::topic::{Place, Topic};
@@ -35,7 +36,9 @@ use super::transaction::TransactionFault;
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 10;
+const VERSION: u32 = 11;
+/// It is written until the log needs [`CONTRACT_LEVEL`].
+const VERSION_WITHOUT_CONTRACTS: u32 = 10;
 /// It is written until the log needs [`QUOTA_LEVEL`].
 const VERSION_WITHOUT_QUOTAS: u32 = 9;
 /// It is written until the log needs [`ISOLATION_LEVEL`].
@@ -54,6 +57,14 @@ const VERSION_WITHOUT_MARKS: u32 = 3;
 const VERSION_WITHOUT_ACCESS: u32 = 2;
 /// It had no nodes: all topics were at the first one.
 const VERSION_WITHOUT_NODES: u32 = 1;
+
+fn layout_of_schemas(version: u32) -> Option<Layout> {
+    match version {
+        VERSION.. => Some(Layout::Level12),
+        VERSION_WITHOUT_TABLES.. => Some(Layout::Level8),
+        _ => None,
+    }
+}
 
 /// The state of a cluster after some entry of the meta log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -453,8 +464,9 @@ impl MetaState {
     }
 
     /// Returns `false` if the registry has changed since the edits were planned.
-    pub(super) fn change_schemas(&mut self, SchemaChange { revision, edits, event }: SchemaChange) -> bool {
-        self.need(SCHEMA_LEVEL, true);
+    pub(super) fn change_schemas(&mut self, change: SchemaChange) -> bool {
+        self.need(change.needed_level(), true);
+        let SchemaChange { revision, edits, event } = change;
         if revision != self.schemas.revision() {
             return false;
         }
@@ -614,9 +626,14 @@ impl MetaState {
 
     /// The state's bytes, for checkpoints and snapshots.
     pub fn encode(&self) -> Vec<u8> {
+        self.capture().to_bytes()
+    }
+
+    pub(crate) fn capture(&self) -> CapturedState {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == QUOTA_LEVEL => VERSION,
+            _ if self.needed_level == CONTRACT_LEVEL => VERSION,
+            _ if self.needed_level == QUOTA_LEVEL => VERSION_WITHOUT_CONTRACTS,
             _ if self.needed_level == ISOLATION_LEVEL => VERSION_WITHOUT_QUOTAS,
             _ if self.needed_level == TABLE_LEVEL => VERSION_OF_LEVEL_9,
             _ if self.needed_level == SCHEMA_LEVEL => VERSION_WITHOUT_TABLES,
@@ -650,9 +667,8 @@ impl MetaState {
         if version >= VERSION_WITHOUT_SCHEMAS {
             self.topics.notes.put(&mut out);
         }
-        if version >= VERSION_WITHOUT_TABLES {
-            self.schemas.put(&mut out);
-        }
+        let head = std::mem::take(&mut out).into_bytes();
+        let schemas = layout_of_schemas(version).map(|layout| (Arc::clone(&self.schemas), layout));
         if version > VERSION_OF_LEVEL_9 {
             self.has_had_tables.put(&mut out);
             self.groups.send_orders.put(&mut out);
@@ -662,7 +678,7 @@ impl MetaState {
             self.quotas.put(&mut out);
             self.removed_users.put(&mut out);
         }
-        out.into_bytes()
+        CapturedState { head, schemas, tail: out.into_bytes() }
     }
 
     /// Reads a state back.
@@ -702,10 +718,10 @@ impl MetaState {
             topics.notes = Stored::take(fields, "notes on partitions")?;
         }
         let mut schemas = Schemas::default();
-        match version {
-            VERSION_WITHOUT_TABLES.. => schemas = Stored::take(fields, "schemas")?,
+        match layout_of_schemas(version) {
+            Some(layout) => schemas = Schemas::decode(fields, layout)?,
             // The first schemas may have been among the lost entries.
-            _ => topics.skipped.iter().for_each(|_| schemas.skip_ids(SKIPPED as i32)),
+            None => topics.skipped.iter().for_each(|_| schemas.skip_ids(SKIPPED as i32)),
         }
         let mut has_had_tables = version == VERSION_OF_LEVEL_9;
         if version > VERSION_OF_LEVEL_9 {
@@ -734,7 +750,8 @@ impl MetaState {
             quotas,
             has_had_tables,
             needed_level: match version {
-                VERSION => QUOTA_LEVEL,
+                VERSION => CONTRACT_LEVEL,
+                VERSION_WITHOUT_CONTRACTS => QUOTA_LEVEL,
                 VERSION_WITHOUT_QUOTAS => ISOLATION_LEVEL,
                 VERSION_OF_LEVEL_9 => TABLE_LEVEL,
                 VERSION_WITHOUT_TABLES => SCHEMA_LEVEL,

@@ -244,10 +244,10 @@ fn reassignments_in_any_order_keep_the_old_nodes_until_they_arrive() {
 
 #[test]
 fn a_change_of_schemas_counts_once_and_any_bytes_panic_nowhere() {
-    let schema = RegisteredSchema { source: Default::default(), digest: "d".to_string() }.into();
-    let version = Some(SubjectVersion { id: 7, is_deleted: false });
+    let schema = RegisteredSchema::plain(Default::default(), "d".to_string()).into();
+    let version = Some(SubjectVersion { id: 7, is_deleted: false, time_ms: None });
     let edits = vec![
-        SchemaEdit::AddSchema { id: 7, schema },
+        SchemaEdit::AddSchema { key: SchemaKey::new(7, ""), schema },
         SchemaEdit::SetVersion { subject: "s".to_string(), number: 1, version },
     ];
     let (mut state, bytes) =
@@ -274,4 +274,29 @@ fn a_stored_topic_with_too_many_partitions_is_refused() {
         let fault = lsfs_raft::StateFault::Value { field: "partitions", found };
         assert_eq!(MetaState::decode(&state_of_version_1(found)).err(), Some(fault));
     }
+}
+
+#[test]
+fn a_registration_changes_few_parts_of_a_large_state() {
+    let (mut state, mut choices) = (MetaState::default(), Choices::new(1));
+    let mut register = |id: i32| {
+        let text = String::from_iter((0..200).map(|_| format!("{:x}", choices.next())));
+        let source = proglog_schema::Source { text, ..Default::default() };
+        let guid = proglog_schema::Guid(id as u128);
+        let schema =
+            RegisteredSchema::compressed(source, Default::default(), guid, Default::default()).into();
+        let version = Some(SubjectVersion { id, is_deleted: false, time_ms: Some(1) });
+        vec![
+            SchemaEdit::AddSchema { key: SchemaKey::new(id, ""), schema },
+            SchemaEdit::SetVersion { subject: format!("s{}", id % 7), number: id, version },
+        ]
+    };
+    let edits = (1..4500).flat_map(&mut register).collect();
+    assert!(state.change_schemas(schemas::SchemaChange { revision: 0, edits, event: None }));
+    let before = state.capture();
+    assert!(state.change_schemas(schemas::SchemaChange { revision: 1, edits: register(4500), event: None }));
+    let (before, after) = (before.to_parts(), state.capture().to_parts());
+    let is_kept = Vec::from_iter(before.iter().zip(&after).map(|(before, after)| before == after));
+    assert_eq!(is_kept, [false, true, true, true, true, false, false]);
+    assert!(MetaState::decode(&after.concat()).unwrap() == state);
 }

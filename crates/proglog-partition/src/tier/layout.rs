@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub(super) const OWNER: &str = seekfs::layout::CLUSTER_ID;
 /// A copy of the state of its meta log.
 pub(super) const STATE: &str = "@cluster/state";
+/// A folder with the files `1`, `2` and so on, which continue [`STATE`] if that has a large schema registry.
+pub(super) const STATE_PARTS: &str = "@cluster/state-parts";
 /// In the folder of a partition: its [`Ends`].
 pub(super) const ENDS: &str = "partition.json";
 pub(super) const LOG: &str = ".log";

@@ -42,7 +42,7 @@ pub use verify::{OnlyStored, StoreDamage, StoreVerified};
 pub use write::{Needed, Publication};
 
 use ahead::Readers;
-use layout::{ENDS, INDEX, Index, LOG, OWNER, STATE, base_of};
+use layout::{ENDS, INDEX, Index, LOG, OWNER, STATE, STATE_PARTS, base_of};
 use write::Uploads;
 
 /// Reads that go on at the same time.
@@ -365,6 +365,12 @@ impl Tier {
         decode: impl FnOnce(&[u8]) -> Result<T, E>,
     ) -> Result<Option<(T, i64)>, TierError> {
         let changed_ms = view.tree().file(STATE).and_then(|file| file.mtime_ms);
+        let mut rest = Vec::new();
+        for number in 1.. {
+            let Ok(part) = view.file(&format!("{STATE_PARTS}/{number}")) else { break };
+            rest.extend(self.read(&part, 0..WHOLE_BYTES_MAX).await?);
+        }
+        let decode = |first: &[u8]| decode(&[first, &rest].concat());
         Ok(self.whole(view, STATE, decode).await?.map(|state| (state, changed_ms.unwrap_or_default())))
     }
 

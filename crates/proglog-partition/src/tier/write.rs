@@ -18,7 +18,7 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use super::garbage::{GarbageSchedule, is_being_copied, remove_empty_folders};
-use super::layout::{ENDS, Ends, INDEX, Index, LOG, OWNER, SEGMENT_BYTES_MAX, STATE};
+use super::layout::{ENDS, Ends, INDEX, Index, LOG, OWNER, SEGMENT_BYTES_MAX, STATE, STATE_PARTS};
 use super::{Folder, StoreOptions, Tier, TierError, is_of, owner_text};
 
 /// Memory for all files on their way.
@@ -379,12 +379,18 @@ impl Publication {
         Ok(())
     }
 
-    /// Keeps a copy of the meta log's state, unless the store has this one.
-    pub async fn put_state(&mut self, state: Vec<u8>, now_ms: i64) -> Result<(), TierError> {
-        let known = self.view.tree().file(STATE).filter(|file| file.hash == FileHash::of(&state));
-        if !self.has_intact(known).await? {
-            let file = self.tier.upload(STATE, state.into(), known.is_some()).await?;
-            self.changes.put(File { mtime_ms: Some(now_ms), ..file });
+    /// Keeps a copy of the meta log's state. It uploads only the parts that the store lacks.
+    pub async fn put_state(&mut self, parts: Vec<Vec<u8>>, now_ms: i64) -> Result<(), TierError> {
+        let count = parts.len();
+        self.retain(STATE_PARTS, |name| name.parse().is_ok_and(|number: usize| number < count));
+        for (number, part) in parts.into_iter().enumerate() {
+            let path = if number == 0 { STATE.to_string() } else { format!("{STATE_PARTS}/{number}") };
+            let (hash, part) = proglog_wire::threads::blocking(move || (FileHash::of(&part), part)).await;
+            let known = self.view.tree().file(&path).filter(|file| file.hash == hash);
+            if !self.has_intact(known).await? {
+                let file = self.tier.upload(&path, part.into(), known.is_some()).await?;
+                self.changes.put(File { mtime_ms: Some(now_ms), ..file });
+            }
         }
         let owner = self.view.tree().file(OWNER);
         if let Some(id) = self.tier.owner.as_ref().map(|owner| &owner.id)

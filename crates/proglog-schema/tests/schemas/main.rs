@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod changes;
+mod contracts;
 mod fuzz;
 mod json_keywords;
 mod meaning;

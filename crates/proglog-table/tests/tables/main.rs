@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parquet::file::reader::SerializedFileReader;
 use parquet::record::Field;
 use parquet::record::reader::RowIter;
-use proglog_schema::{Schema, Source};
+use proglog_schema::{Schema, SchemaId, Source};
 use proglog_table::{Columns, FileBuilder, Stretch};
 use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer};
 
@@ -27,7 +27,7 @@ fn batch_of(records: &[NewRecord<'_>]) -> Vec<u8> {
 #[derive(Default)]
 struct Table {
     columns: Columns,
-    /// Their ids count from 1.
+    /// Their ids and their GUIDs count from 1.
     schemas: Vec<Source>,
 }
 
@@ -37,7 +37,13 @@ impl Table {
         let schemas = self.schemas.clone();
         let mut builder = FileBuilder::new(
             self.columns.clone(),
-            Box::new(move |id| schemas.get(id as usize - 1).map(parse)),
+            Box::new(move |id| {
+                let number = match id {
+                    SchemaId::Id(number) => number,
+                    SchemaId::Guid(guid) => guid.0 as i32,
+                };
+                Some(parse(schemas.get(number as usize - 1)?).map(|schema| (number, schema)))
+            }),
         );
         builder.push(wanted, &batch_of(records)).unwrap();
         let (file, bytes);

@@ -82,6 +82,9 @@ pub struct ConsumeArgs {
     /// Do not decode keys and values by their schemas
     #[arg(long)]
     raw: bool,
+    /// The context of the schema registry that ids are in [default: the context with the subject TOPIC-key or TOPIC-value]
+    #[arg(long, value_name = "NAME", conflicts_with = "raw")]
+    schema_context: Option<String>,
     /// Read tiered records from this object store, without a server: s3://BUCKET/PREFIX, http://HOST:PORT/BUCKET/PREFIX or a directory
     #[arg(long, value_name = "URL", conflicts_with = "group")]
     from_store: Option<String>,
@@ -136,7 +139,7 @@ impl Printer<'_> {
             args,
             topics,
             left: args.count.unwrap_or(u64::MAX),
-            decoding: Decoding::new(schemas),
+            decoding: Decoding::new(schemas, args.schema_context.as_deref()),
             until,
             is_told: false,
         })
@@ -152,7 +155,7 @@ impl Printer<'_> {
 
     fn print(&mut self, topic: usize, mut record: FetchedRecord, out: &mut impl Write) -> anyhow::Result<()> {
         let topic = self.topics[topic];
-        let decoded = if self.args.raw { [None, None] } else { self.decoding.key_and_value(&record) };
+        let decoded = if self.args.raw { [None, None] } else { self.decoding.key_and_value(topic, &record) };
         if let Some(filter) = &self.args.filter {
             let FetchedRecord { partition, offset, .. } = record;
             let [key, value] = decoded.each_ref().map(|part| part.as_ref().map(|(_, json)| json.as_str()));

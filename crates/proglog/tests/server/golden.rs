@@ -16,10 +16,11 @@ use super::kafka::operators::{SALTED, logs_in, set_password};
 use super::kafka::transactions::{Transactional, joining};
 use super::kafka::wire::call;
 use super::registry::{IMPORT, ask, converse};
+use super::registry_contracts::CONTEXTS;
 use super::running::{Running, record_of};
 
 /// The folder of the version that is written now.
-const VERSION: &str = "v5";
+const VERSION: &str = "v6";
 /// The folders that are no version.
 const ACCESS: &str = "access";
 const TABLES: &str = "tables";
@@ -90,6 +91,18 @@ async fn list(running: &Running) -> String {
     }
     if ask(running, "GET /subjects").await.get(0).is_some() {
         for path in ["schemas", "schemas?deleted=true", "config/a", "mode/a"] {
+            let mut answer = ask(running, &format!("GET /{path}")).await;
+            // The listings up to v5 have only the fields of their time.
+            for version in answer.as_array_mut().into_iter().flatten().filter_map(|it| it.as_object_mut()) {
+                version.retain(|name, value| {
+                    !matches!(name.as_str(), "guid" | "ts" | "deleted") && value != "AVRO"
+                });
+            }
+            writeln!(text, "{path}: {answer}").unwrap();
+        }
+    }
+    if ask(running, "GET /contexts").await.get(1).is_some() {
+        for path in ["schemas?subjectPrefix=:*:&deleted=true&aliases=true", "mode/:.dev:"] {
             writeln!(text, "{path}: {}", ask(running, &format!("GET /{path}")).await).unwrap();
         }
     }
@@ -153,6 +166,7 @@ async fn write(dir: &Path) -> Running {
     running.node.create_topic("wide", 100, Vec::new(), false).await.unwrap();
     crate::cluster::append_when_led(&running.node, "wide", b"awake").await.unwrap();
     converse(&running, IMPORT).await;
+    converse(&running, CONTEXTS).await;
     running
 }
 
@@ -166,8 +180,10 @@ async fn golden_directories_are_read_and_written() {
         copy(dir.path(), &present.join("killed"));
         running.stop().await;
         copy(dir.path(), &present.join("stopped"));
-        for name in ["killed.txt", "stopped.txt"] {
-            fs::write(present.join(name), &listing).unwrap();
+        for name in ["killed", "stopped"] {
+            fs::write(present.join(name).with_extension("txt"), &listing).unwrap();
+            // With it, each copy would count as a restored backup.
+            fs::remove_file(present.join(name).join("stamp")).unwrap();
         }
     }
     let mut checked = 0;

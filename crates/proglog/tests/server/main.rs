@@ -22,6 +22,7 @@ mod node;
 mod observers;
 mod own_store;
 mod registry;
+mod registry_contracts;
 mod root_fallback;
 mod running;
 mod search;

@@ -27,19 +27,20 @@ pub(crate) async fn ask(running: &Running, request: &str) -> Value {
     said.get("error_code").unwrap_or(&said).clone()
 }
 
-/// Each line is a request, `->` and its answer. Single quotes stand for escaped ones.
+/// Each line is a request, `->` and its answer. Single quotes stand for escaped ones. An answer with a schema may have more fields.
 pub(crate) async fn converse(running: &Running, lines: &str) {
     for line in lines.replace('\'', "\\\"").lines() {
         let (request, expected) = line.trim().split_once(" -> ").unwrap();
-        assert_eq!(
-            ask(running, request).await,
-            serde_json::from_str::<Value>(expected).unwrap(),
-            "{request:.300}"
-        );
+        let (mut answer, expected) =
+            (ask(running, request).await, serde_json::from_str::<Value>(expected).unwrap());
+        if let (Some(fields), Some(_)) = (expected.as_object(), answer.get("schema")) {
+            answer = fields.keys().map(|name| (name.clone(), answer[name].clone())).collect();
+        }
+        assert_eq!(answer, expected, "{request:.300}");
     }
 }
 
-async fn with_new_node(lines: &str) {
+pub(crate) async fn with_new_node(lines: &str) {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;
     converse(&running, lines).await;
@@ -142,12 +143,18 @@ async fn bad_requests_get_confluents_codes_and_change_nothing() {
     let lines = r#"POST /subjects/a/versions { -> 400
         POST /subjects/a/versions {"schema":"{"} -> 42201
         POST /subjects/a/versions {"schema":"'int'","schemaType":"XML"} -> 42201
-        POST /subjects/a/versions {"schema":"'int'","ruleSet":{}} -> 42201
+        POST /subjects/a/versions {"schema":"'int'","ruleSet":{"domainRules":[{"name":"r"}]}} -> 42210
+        POST /subjects/a/versions {"schema":"'int'","metadata":[]} -> 422
+        POST /subjects/a/versions {"schema":"'int'","propagateSchemaTags":true} -> 42205
         POST /subjects/a/versions {"schema":"'A'","references":[{"name":"A","subject":"a","version":1}]} -> 42201
         POST /subjects/a/versions {"schema":"'int'SPACES"} -> 42209
-        POST /subjects/:.other:a/versions {"schema":"'int'"} -> 42208
+        POST /subjects/:.other:/versions {"schema":"'int'"} -> 42208
         PUT /config {"compatibility":"SOME"} -> 42203
         PUT /config {"compatibility":"NONE","alias":"b"} -> 42205
+        PUT /config {"aliasForDeks":"b"} -> 42205
+        PUT /config {"compatibilityPolicy":"LENIENT"} -> 42205
+        PUT /config {"normalize":"very"} -> 422
+        PUT /config {} -> 42203
         PUT /mode {"mode":"SOME"} -> 42204
         PATCH /subjects -> 405
         GET /exporters -> 404
@@ -164,7 +171,10 @@ async fn nodes_that_register_at_once_give_no_id_twice_and_admit_one_of_conflicti
         let body = json!({"schema": json!({"name": "F", "size": size, "type": "fixed"}).to_string()});
         let id = ask(&nodes[size % 3], &format!("POST /subjects/s{}/versions {body}", size / 3)).await["id"]
             .as_u64()?;
-        assert_eq!(ask(&nodes[(size + 1) % 3], &format!("GET /schemas/ids/{id}")).await, body);
+        assert_eq!(
+            ask(&nodes[(size + 1) % 3], &format!("GET /schemas/ids/{id}")).await["schema"],
+            body["schema"]
+        );
         Some(id)
     };
     let ids = Vec::from_iter(join_all((0..30).map(register)).await.into_iter().flatten());

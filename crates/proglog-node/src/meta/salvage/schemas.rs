@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use proglog_schema::{Reference, qualify};
+
 use super::entry::Entry;
 use super::report::{Outcome, Report};
-use crate::meta::schemas::{SchemaChange, SchemaEdit};
+use crate::meta::schemas::{RegisteredSchema, SchemaChange, SchemaEdit, SchemaKey};
 use crate::meta::state::MetaState;
 
-/// The ids and digests of the schemas that a change adds.
-fn added(change: &SchemaChange) -> impl Iterator<Item = (i32, &str)> {
+/// The schemas that a change adds, each with its id and its context.
+fn added(change: &SchemaChange) -> impl Iterator<Item = (i32, (&str, &RegisteredSchema))> {
     change.edits.iter().filter_map(|edit| match edit {
-        SchemaEdit::AddSchema { id, schema } => Some((*id, schema.digest.as_str())),
+        SchemaEdit::AddSchema { key, schema } => Some((key.id, (key.context.as_str(), &**schema))),
         _ => None,
     })
 }
@@ -20,8 +22,9 @@ fn added(change: &SchemaChange) -> impl Iterator<Item = (i32, &str)> {
 pub(super) fn drop_refused(entries: &mut Vec<Entry>) {
     let changes =
         || entries.iter().filter_map(|entry| if let Entry::Schema(it) = entry { Some(it) } else { None });
-    let is_retried =
-        |(id, digest): (i32, &str)| changes().flat_map(added).any(|it| it.0 > id && it.1 == digest);
+    let is_retried = |(id, schema): (i32, (&str, &RegisteredSchema))| {
+        changes().flat_map(added).any(|it| it.0 > id && it.1 == schema)
+    };
     let (mut follows_gap, mut refused) = (false, BTreeSet::new());
     for entry in entries.iter() {
         match entry {
@@ -56,7 +59,7 @@ pub(super) fn replay(state: &mut MetaState, change: SchemaChange, report: &mut R
 
 /// Reports that changes of unknown content may have followed this state.
 pub(super) fn report_unknown(state: &MetaState, report: &mut Report) {
-    match state.schemas.by_id.keys().max() {
+    match state.schemas.keys().map(|key| key.id).max() {
         Some(id) => report.add(Outcome::SchemaUnknown, format!("since id {id} was registered")),
         None => report.add(Outcome::SchemaUnknown, "since the registry was empty"),
     }
@@ -67,14 +70,17 @@ pub(super) fn report_unknown(state: &MetaState, report: &mut Report) {
 pub(super) fn remove_dangling(state: &mut MetaState, report: &mut Report) {
     loop {
         let (schemas, mut edits) = (&state.schemas, Vec::new());
-        for (subject, versions) in &schemas.subjects.by_name {
-            for (number, version) in versions {
-                let references = schemas.by_id.get(&version.id).map(|schema| &schema.source.references);
-                if !references.is_some_and(|all| all.iter().all(|it| schemas.referred(it).is_ok())) {
+        let schema_of = |subject: &str, number| {
+            schemas.get(&SchemaKey::new(schemas.version(subject, number)?.id, subject))
+        };
+        for subject in schemas.subjects("") {
+            let is_found = |it: &Reference| schema_of(&qualify(subject, &it.subject), it.version).is_some();
+            for (number, version) in schemas.versions_of(subject) {
+                if !schema_of(subject, number).is_some_and(|schema| schema.references.iter().all(is_found)) {
                     report.add(Outcome::SchemaLost, format!("{} ({subject} version {number})", version.id));
                     edits.push(SchemaEdit::SetVersion {
-                        subject: subject.clone(),
-                        number: *number,
+                        subject: subject.to_string(),
+                        number,
                         version: None,
                     });
                 }

@@ -96,10 +96,10 @@ impl History {
         let reference = |to: &str| Reference { name: to.to_string(), subject: to.to_string(), version: 1 };
         let source =
             Source { references: refers_to.map(reference).into_iter().collect(), ..Source::default() };
-        let schema = Arc::new(RegisteredSchema { source, digest: subject.to_string() });
-        let version = Some(SubjectVersion { id, is_deleted: false });
+        let schema = Arc::new(RegisteredSchema::plain(source, subject.to_string()));
+        let version = Some(SubjectVersion { id, is_deleted: false, time_ms: None });
         let edits = vec![
-            SchemaEdit::AddSchema { id, schema },
+            SchemaEdit::AddSchema { key: SchemaKey::new(id, ""), schema },
             SchemaEdit::SetVersion { subject: subject.to_string(), number: 1, version },
         ];
         self.write(SchemaChange { revision: id as u64 - 1, edits, event: None })
@@ -343,8 +343,9 @@ fn a_schema_id_keeps_its_schema_or_has_none() {
         [&[2, 3][..], &[1, 3, 4], &[1, 2, 3, 4], &[1, 2, 4], &[1, 2, 3]].into_iter().enumerate()
     {
         let (state, _) = history.without(&[lost]);
-        let truth = history.state.schemas().by_id.iter().filter(|(id, _)| kept.contains(id));
-        assert!(state.schemas().by_id.iter().eq(truth) && state.schemas().last_id >= 4, "{lost}");
+        let (found, truth) = (state.schemas(), history.state.schemas());
+        assert!(found.keys().map(|key| &key.id).eq(kept) && found.last_id >= 4, "{lost}");
+        assert!(found.keys().all(|key| found.get(key) == truth.get(key)), "{lost}");
     }
     assert!(history.without(&[1]).1.contains("Lost schema ids: 2."));
 }

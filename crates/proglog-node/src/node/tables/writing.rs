@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proglog_partition::partition::FetchError;
 use proglog_partition::tier::Publication;
-use proglog_schema::Schema;
+use proglog_schema::RecordPart;
 use proglog_table::{Columns, Cursor, DataFile, FULL_WEIGHT, FileBuilder, Stretch, Witnesses, fingerprint};
 use proglog_wire::batch::{BatchHeader, each_verified};
 use seekfs::manifest::File;
@@ -77,10 +77,8 @@ impl<'a> Writing<'a> {
 
     fn builder(&self, columns: &Columns) -> FileBuilder {
         let schemas = self.tables.replicas.meta.read(|state| Arc::clone(state.schemas()));
-        let find = move |id| {
-            Some(Schema::parse(&schemas.by_id.get(&id)?.source, &|reference| schemas.referred(reference)))
-        };
-        FileBuilder::new(columns.clone(), Box::new(find))
+        let subject = RecordPart::Value.subject(self.name);
+        FileBuilder::new(columns.clone(), Box::new(move |id| schemas.load(id, &subject)))
     }
 
     /// Takes as much from `left` as one file holds. Returns that, unless it would have no rows, and how far partitions were read.

@@ -406,7 +406,10 @@ async fn copy_state(tiering: &Tiering, tier: &Arc<Tier>, looks_for_deleted: bool
     let mut publication = tier.begin().await?;
     // Else an older state could replace a newer one.
     tiering.meta.group().confirm_lead().await?;
-    publication.put_state(tiering.meta.read(MetaState::encode), now_ms(&tiering.env)).await?;
+    let state = tiering.meta.read(MetaState::capture);
+    publication
+        .put_state(proglog_wire::threads::blocking(move || state.to_parts()).await, now_ms(&tiering.env))
+        .await?;
     if looks_for_deleted {
         let view = publication.view.clone();
         for (topic, number, ends) in tier.all_ends(&view, None).await {

@@ -236,7 +236,7 @@ impl Watcher {
         survey.shared_bytes = node.replicas().shared_bytes_in_cluster();
         survey.topics = self.count_topics().await;
         survey.damaged_places = node.replicas().count_findings();
-        survey.health.findings.extend(super::registry::capacity_finding(node));
+        survey.health.findings.extend(super::registry::Capacity::of(node).finding());
         survey.health.findings.extend(node.authorizer().inheritance_finding());
         survey.health.findings.extend(node.authorizer().deny_findings());
         Arc::clone(last.insert(Arc::new(survey)))

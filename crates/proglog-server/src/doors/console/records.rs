@@ -170,7 +170,7 @@ pub(super) async fn records(
     Path(name): Path<String>,
     Asked(query): Asked<RecordsQuery>,
 ) -> Answer<Records> {
-    let (topic, mut sieve) = (watcher.topic(&name)?, Sieve::new(&caller, query.filter.as_deref())?);
+    let (topic, mut sieve) = (watcher.topic(&name)?, Sieve::new(&caller, &name, query.filter.as_deref())?);
     let limit = query.limit.unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
     let known = query.next.as_deref().map_or(Some(BTreeMap::new()), parse_positions);
     let known =
@@ -274,7 +274,7 @@ impl Watcher {
             seen = (record.stored.offset == *offset).then(|| look(record));
             false
         };
-        let mut sieve = Sieve::new(caller, None)?;
+        let mut sieve = Sieve::new(caller, name, None)?;
         scan.step(self, &mut sieve, 1, &mut take).await?;
         if scan.is_at_end && sieve.damage.is_none() {
             let topic = self.topic(name)?;

@@ -131,11 +131,11 @@ pub(super) struct Sieve {
 }
 
 impl Sieve {
-    pub(super) fn new(caller: &Arc<Caller>, text: Option<&str>) -> Result<Sieve, Failed> {
+    pub(super) fn new(caller: &Arc<Caller>, topic: &str, text: Option<&str>) -> Result<Sieve, Failed> {
         let filter = text.filter(|text| !text.trim().is_empty()).map(str::parse).transpose();
         Ok(Sieve {
             filter: filter.map_err(|reason| Failed(StatusCode::BAD_REQUEST, reason))?,
-            decoding: Decoding::new(caller),
+            decoding: Decoding::new(caller, topic),
             records: 0,
             bytes: 0,
             damage: None,

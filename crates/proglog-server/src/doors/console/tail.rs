@@ -71,7 +71,7 @@ pub(super) async fn tail(
     Path(name): Path<String>,
     Asked(query): Asked<RecordsQuery>,
 ) -> Result<Response, Failed> {
-    let (topic, sieve) = (watcher.topic(&name)?, Sieve::new(&caller, query.filter.as_deref())?);
+    let (topic, sieve) = (watcher.topic(&name)?, Sieve::new(&caller, &name, query.filter.as_deref())?);
     let named = query.partition;
     let partitions =
         chosen(&name, &topic, named.as_deref(), u32::MAX)?.map(|number| (number, None)).collect();

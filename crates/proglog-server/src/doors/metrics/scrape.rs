@@ -20,6 +20,7 @@ use prometheus_client::registry::Registry;
 
 use super::process::Process;
 use crate::doors::context::Context;
+use crate::doors::registry::Capacity;
 
 /// One answer to Prometheus.
 pub(super) struct Scrape {
@@ -53,6 +54,7 @@ impl Collector for Scrape {
         self.observers(out)?;
         self.store(out)?;
         self.tables(out)?;
+        self.schemas(out)?;
         self.access(out)?;
         process(out)?;
         self.partitions.as_ref().map_or(Ok(()), |partitions| by_partition(out, partitions))
@@ -287,6 +289,13 @@ impl Scrape {
             "Since 1970; 0 if nothing fails.",
             ConstGauge::new(since),
         )
+    }
+
+    fn schemas(&self, out: &mut Out) -> fmt::Result {
+        let Capacity { schemas, bytes, limit_bytes } = Capacity::of(&self.context.node);
+        out.one("proglog_schemas", "Schemas in the registry.", gauge(schemas as u64))?;
+        out.one("proglog_registry_bytes", "Stored size of the schema registry.", gauge(bytes as u64))?;
+        out.one("proglog_registry_limit_bytes", "The limit of that size.", gauge(limit_bytes as u64))
     }
 
     fn tables(&self, out: &mut Out) -> fmt::Result {

@@ -10,6 +10,7 @@ use proglog_kafka::client::partition_for_key;
 use proglog_node::access::Caller;
 use proglog_node::meta::{MetaError, Refused};
 use proglog_node::node::Node;
+use proglog_schema::RecordPart;
 use proglog_wire::batch::{BatchBuilder, BatchFull, Compression, Intake, NewRecord, Producer, Rejected};
 
 use super::records::Record;
@@ -99,8 +100,8 @@ impl Plan {
             node.replicas().check_clock(&topic).map_err(Failed::unavailable)?;
         }
         let encoder = |choice: SchemaChoice| {
-            let SchemaChoice { subject, version, message } = choice;
-            View::new(node, caller).encoder(&subject, version, message.as_deref())
+            let SchemaChoice { subject, version, message, skip_rules } = choice;
+            View::new(node, caller).encoder(&subject, version, message.as_deref(), skip_rules)
         };
         let (key_encoder, value_encoder) =
             (key_schema.map(encoder).transpose()?, value_schema.map(encoder).transpose()?);
@@ -119,6 +120,10 @@ impl Plan {
             let value =
                 value_encoder.as_ref().zip(record.value).map(|(encoder, json)| encoder.encode(json, false));
             let value = value.transpose().map_err(|reason| misfit("value", &reason))?;
+            let stale = [
+                key.as_ref().map(|_| RecordPart::Key.header()),
+                value.as_ref().map(|_| RecordPart::Value.header()),
+            ];
             let (key, value) = (key.as_deref().or(record.key), value.as_deref().or(record.value));
             encoded_bytes += key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
             if encoded_bytes > ENCODED_BYTES_MAX {
@@ -140,7 +145,8 @@ impl Plan {
                 (None, None) => *keyless_partition
                     .get_or_insert_with(|| round_robin.next(node, topic_id, partition_count)),
             };
-            let headers = record.headers();
+            let mut headers = record.headers();
+            headers.retain(|header| !stale.contains(&Some(header.key)));
             let record = NewRecord { timestamp, key, value, headers: &headers };
             let builder = builders.entry(partition).or_insert_with(|| PartitionBuilder::new(batch_bytes_max));
             builder.push(index, &record).map_err(|BatchFull { needed, limit }| {

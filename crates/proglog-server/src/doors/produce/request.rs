@@ -54,6 +54,9 @@ pub(super) struct SchemaChoice {
     pub(super) subject: String,
     pub(super) version: Option<u32>,
     pub(super) message: Option<String>,
+    /// Whether to write although the schema has rules, which only a serializer can run.
+    #[serde(default)]
+    pub(super) skip_rules: bool,
 }
 
 /// The bytes of a key, value or header. An error is kept until the record's index can be named with it.

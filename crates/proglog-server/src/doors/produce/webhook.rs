@@ -30,6 +30,8 @@ pub(super) struct WebhookQuery {
     schema: Option<String>,
     schema_version: Option<u32>,
     message: Option<String>,
+    #[serde(default)]
+    skip_rules: bool,
 }
 
 impl WebhookQuery {
@@ -54,6 +56,7 @@ impl WebhookQuery {
             subject,
             version: self.schema_version,
             message: self.message,
+            skip_rules: self.skip_rules,
         });
         Ok(ProduceRequest { records, is_list: false, key_schema: None, value_schema })
     }

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use proglog_node::access::Action;
-use proglog_node::meta::{SchemaEdit, SubjectVersion};
+use proglog_node::meta::{SchemaEdit, SchemaKey, SubjectVersion};
 use serde_json::json;
 
-use super::asking::{Asking, Named, Plan, json};
+use super::asking::{Asking, Plan, json};
 use super::fault::{Outcome, refuse};
+use super::named::Named;
 use super::view::{LATEST, View};
 
 pub(super) async fn subject(asking: Asking) -> Outcome<String> {
@@ -51,19 +53,35 @@ pub(super) async fn version(asking: Asking) -> Outcome<String> {
     asking.change(Arc::new(plan)).await
 }
 
+/// A context exists as long as it has a subject, so there is nothing to remove.
+pub(super) async fn context(asking: Asking) -> Outcome<StatusCode> {
+    let look = |view: &View, Named { subject: context, .. }: &Named| {
+        view.authorize(Action::Alter, context)?;
+        if context.is_empty() || view.schemas.subjects(context).next().is_some() {
+            refuse!(
+                ContextNotEmpty,
+                "the context is the default one, or has subjects: delete them permanently first"
+            );
+        }
+        Ok(String::new())
+    };
+    asking.read(look).await.map(|_| StatusCode::NO_CONTENT)
+}
+
 fn plan(
     view: &View,
     Named { subject, permanent, .. }: &Named,
     versions: BTreeMap<i32, SubjectVersion>,
 ) -> Outcome<Plan> {
     let goes = |name: &str, number| name == subject && versions.contains_key(&number);
-    let stays = |id: &i32| view.uses_of(*id, *permanent).any(|(name, number)| !goes(name, number));
-    if let Some(id) = view.referrers(|it| goes(&it.subject, it.version)).find(stays) {
+    let stays = |key: &&SchemaKey| view.uses_of(key, *permanent).any(|(name, number)| !goes(name, number));
+    if let Some(key) = versions.keys().flat_map(|number| view.schemas.referrers(subject, *number)).find(stays)
+    {
         let seen = view
-            .uses_of(id, *permanent)
+            .uses_of(key, *permanent)
             .find(|(name, number)| !goes(name, *number) && view.permits(Action::Describe, name));
         let referrer =
-            seen.map_or(format!("schema {id}"), |(name, number)| format!("version {number} of {name}"));
+            seen.map_or(format!("schema {}", key.id), |(name, number)| format!("version {number} of {name}"));
         refuse!(Referenced, "{referrer} refers to {subject}: delete that one first");
     }
     let mut edits = Vec::from_iter(versions.iter().map(|(number, version)| SchemaEdit::SetVersion {
@@ -74,6 +92,8 @@ fn plan(
     if *permanent && view.versions(subject, true).count() == versions.len() {
         edits.push(SchemaEdit::SetCompatibility { subject: subject.clone(), level: None });
         edits.push(SchemaEdit::SetMode { subject: subject.clone(), mode: None });
+        let has_config = view.schemas.configs.get(subject).is_some();
+        edits.extend(has_config.then(|| SchemaEdit::SetConfig { subject: subject.clone(), config: None }));
     }
     let numbers = Vec::from_iter(versions.keys());
     let event =

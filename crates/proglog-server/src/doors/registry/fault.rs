@@ -35,11 +35,14 @@ pub(super) enum Code {
     Referenced = 42206,
     InvalidSubject = 42208,
     TooLarge = 42209,
+    InvalidRuleSet = 42210,
+    ContextNotEmpty = 42211,
     Store = 50001,
     Timeout = 50002,
     NoLeader = 50004,
 }
 
+#[derive(Clone)]
 pub(super) struct Fault(pub(super) Code, pub(super) String);
 
 pub(super) type Outcome<T> = Result<T, Fault>;
@@ -54,6 +57,14 @@ pub(super) use refuse;
 impl Fault {
     pub(super) fn invalid(reason: String) -> Fault {
         Fault(Code::InvalidSchema, format!("invalid schema: {reason}"))
+    }
+
+    pub(super) fn damaged(reason: String) -> Fault {
+        Fault(Code::Store, reason)
+    }
+
+    pub(super) fn invalid_rules(reason: String) -> Fault {
+        Fault(Code::InvalidRuleSet, format!("invalid rule set: {reason}"))
     }
 
     pub(super) fn too_large() -> Fault {

@@ -81,6 +81,9 @@ pub struct ProduceArgs {
     /// Encode each key by the latest schema of this subject
     #[arg(long, value_name = "SUBJECT")]
     key_schema: Option<String>,
+    /// Write although a schema has rules. The rules are not run, so no field is masked or encrypted
+    #[arg(long)]
+    skip_rules: bool,
     #[command(flatten)]
     input: InputArgs,
     #[command(flatten)]

@@ -1,7 +1,7 @@
 //! Turns a record of the input into the one that is sent: chooses its partition, encodes it and adds the headers.
 
 use lsfs_terminal::records::{Record, bad};
-use proglog_schema::{Encoder, Warnings};
+use proglog_schema::{Encoder, RecordPart, Warnings};
 use proglog_wire::batch::{NewRecord, RecordHeader};
 
 use super::ProduceArgs;
@@ -25,8 +25,10 @@ pub(super) struct Prepared<'a> {
 impl<'a> Preparer<'a> {
     /// Fetches the schemas, if the flags name any.
     pub(super) fn new(args: &'a ProduceArgs) -> anyhow::Result<Preparer<'a>> {
-        let of_key = |subject| encoder(&args.server, subject, None, None);
-        let of_value = |subject| encoder(&args.server, subject, args.schema_version, args.message.as_deref());
+        let of_key = |subject| encoder(&args.server, subject, None, None, args.skip_rules);
+        let of_value = |subject| {
+            encoder(&args.server, subject, args.schema_version, args.message.as_deref(), args.skip_rules)
+        };
         Ok(Preparer {
             args,
             key_encoder: args.key_schema.as_deref().map(of_key).transpose()?,
@@ -68,7 +70,15 @@ impl<'a> Preparer<'a> {
         for warning in warnings.take_new() {
             tracing::warn!("{warning}");
         }
-        let headers = record.headers.iter().chain(&args.headers);
+        let stale = [
+            encoded_key.as_ref().map(|_| RecordPart::Key.header()),
+            encoded.as_ref().map(|_| RecordPart::Value.header()),
+        ];
+        let headers = record
+            .headers
+            .iter()
+            .chain(&args.headers)
+            .filter(|(name, _)| !stale.contains(&Some(name.as_bytes())));
         let headers = Vec::from_iter(
             headers.map(|(name, value)| RecordHeader { key: name.as_bytes(), value: value.as_deref() }),
         );

@@ -1,6 +1,6 @@
-//! The keys and values of `consume` as JSON, if they begin with the id of a schema.
+//! The keys and values of `consume` as JSON, if they name a schema.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,11 +8,12 @@ use anyhow::Context;
 use proglog_kafka::client::FetchedRecord;
 use proglog_node::meta::{MetaState, Schemas};
 use proglog_partition::tier::Tier;
-use proglog_schema::{Decoder, Schema, id_of};
+use proglog_schema::{Decoder, Framed, RecordPart, Schema, SchemaId, Source, qualify};
+use serde::Deserialize;
 
 use super::client::{ask, parse, wait};
 use crate::cli::exit::{No, WrongUsage};
-use crate::cli::http::Refusal;
+use crate::cli::http::{Refusal, in_path};
 use crate::cli::server_arg::ServerArg;
 
 /// A registry that does not answer is asked again for this long.
@@ -30,11 +31,22 @@ pub(in crate::cli) type Decoded = Option<(i32, String)>;
 
 pub(in crate::cli) struct Decoding {
     origin: Origin,
-    decoder: Decoder,
+    /// As the prefix of its subjects. Without one, the subject of a topic decides.
+    context: String,
+    /// By topic, for keys and for values.
+    decoders: BTreeMap<String, [Decoder; 2]>,
     /// All ids, if they were asked for since the last fetch. Many binary values only look as if they had one.
     ids: Option<BTreeSet<i32>>,
     /// The ids whose first failure was told. Unknown ones count as one.
-    told: BTreeSet<Option<i32>>,
+    told: BTreeSet<Option<SchemaId>>,
+}
+
+/// A registry's answer for an id or a GUID. Older nodes do not repeat the id.
+#[derive(Deserialize)]
+struct Found {
+    id: Option<i32>,
+    #[serde(flatten)]
+    source: Source,
 }
 
 /// The inner error is a refusal, which another try would not change.
@@ -62,26 +74,35 @@ impl Origin {
                 {
                     *schemas = Arc::clone(state.schemas());
                 }
-                Ok(schemas.by_id.keys().copied().collect())
+                Ok(schemas.keys().map(|key| key.id).collect())
             }
         }
     }
 
-    fn load(&self, id: i32) -> anyhow::Result<Result<Schema, String>> {
-        Ok(match self {
-            Origin::Server(server) => {
-                patiently(|| parse(server, &ask(server, &format!("/schemas/ids/{id}"))?))?.flatten()
-            }
+    fn load(&self, id: SchemaId, subject: &str) -> anyhow::Result<Result<(i32, Schema), String>> {
+        let server = match self {
+            Origin::Server(server) => server,
             Origin::Store(_, schemas) => {
-                Schema::parse(&schemas.by_id[&id].source, &|it| schemas.referred(it))
+                return Ok(schemas
+                    .load(id, subject)
+                    .unwrap_or_else(|| Err("the registry does not have it".to_string())));
             }
-        })
+        };
+        let (kind, known_id) = if let SchemaId::Id(id) = id { ("ids", Some(id)) } else { ("guids", None) };
+        let path = format!("/schemas/{kind}/{id}?referenceFormat=qualified&subject={}", in_path(subject));
+        let load = || {
+            let Found { id, source } = ask(server, &path)?;
+            let id = id.or(known_id).context("the server has not named the id of a GUID")?;
+            Ok(parse(server, &source)?.map(|schema| (id, schema)))
+        };
+        Ok(patiently(load)?.flatten())
     }
 }
 
 impl Decoding {
-    pub(in crate::cli) fn new(origin: Origin) -> Decoding {
-        Decoding { origin, decoder: Decoder::default(), ids: None, told: BTreeSet::new() }
+    pub(in crate::cli) fn new(origin: Origin, context: Option<&str>) -> Decoding {
+        let context = context.map(|name| format!(":.{}:", name.trim_matches([':', '.']))).unwrap_or_default();
+        Decoding { origin, context, decoders: BTreeMap::new(), ids: None, told: BTreeSet::new() }
     }
 
     /// The next records may have newer schemas.
@@ -89,30 +110,38 @@ impl Decoding {
         self.ids = None;
     }
 
-    pub(in crate::cli) fn key_and_value(&mut self, record: &FetchedRecord) -> [Decoded; 2] {
-        [("key", &record.key), ("value", &record.value)].map(|(part, bytes)| {
-            let bytes = bytes.as_deref()?;
-            let id = id_of(bytes)?;
-            let decoded = self.learn(id).map_err(|error| format!("{error:#}")).and_then(|()| self.decoder.decode(bytes));
-            if let Err(reason) = &decoded && self.told.insert(self.decoder.knows(id).then_some(id)) {
-                let FetchedRecord { offset, partition, .. } = record;
+    pub(in crate::cli) fn key_and_value(&mut self, topic: &str, record: &FetchedRecord) -> [Decoded; 2] {
+        [(RecordPart::Key, &record.key), (RecordPart::Value, &record.value)].map(|(part, bytes)| {
+            let headers = record.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_deref()));
+            let framed = Framed::of(part, bytes.as_deref()?, headers)?;
+            let learned = self.learn(topic, part, framed.schema).map_err(|error| format!("{error:#}"));
+            let decoder = &self.decoders[topic][part as usize];
+            let decoded = learned.and_then(|()| decoder.decode(&framed));
+            if let Err(reason) = &decoded && self.told.insert(decoder.knows(framed.schema).then_some(framed.schema)) {
+                let (FetchedRecord { offset, partition, .. }, part) = (record, part.name());
                 tracing::warn!("the {part} at offset {offset} of partition {partition} is shown as bytes, and so are others like it: {reason}");
             }
-            Some((id, decoded.ok()?))
+            decoder.numeric_id(framed.schema).zip(decoded.ok())
         })
     }
 
-    fn learn(&mut self, id: i32) -> anyhow::Result<()> {
+    fn learn(&mut self, topic: &str, part: RecordPart, id: SchemaId) -> anyhow::Result<()> {
         const UNREADABLE: &str = "the registry cannot be read";
 
-        if self.decoder.knows(id) {
+        if !self.decoders.contains_key(topic) {
+            self.decoders.insert(topic.to_string(), Default::default());
+        }
+        let decoder = &mut self.decoders.get_mut(topic).expect("it was inserted")[part as usize];
+        if decoder.knows(id) {
             return Ok(());
         }
         // After a failure, nothing more is asked until the next fetch.
         let ids =
             self.ids.replace(BTreeSet::new()).map_or_else(|| self.origin.ids(), Ok).context(UNREADABLE)?;
-        if ids.contains(&id) {
-            self.decoder.learn(id, self.origin.load(id).context(UNREADABLE)?);
+        let may_exist = if let SchemaId::Id(id) = id { ids.contains(&id) } else { !ids.is_empty() };
+        if may_exist {
+            let subject = qualify("", &(self.context.clone() + &part.subject(topic)));
+            decoder.learn(id, self.origin.load(id, &subject).context(UNREADABLE)?);
         }
         self.ids = Some(ids);
         Ok(())

@@ -18,7 +18,7 @@ use super::exit::No;
 use super::http::{Answer, Refusal, call, get, in_path, post_unannounced};
 use super::out::Out;
 use super::runtime;
-use client::{REGISTRY, Version, subject_path};
+use client::{REGISTRY, Version, list_versions, subject_path};
 
 pub(super) use client::encoder;
 pub(super) use decoding::{Decoded, Decoding, Origin};
@@ -122,10 +122,10 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Copy another registry with its ids, versions and compatibility levels
+    /// Copy another registry with its ids, GUIDs, rules and settings; exit with 3 unless the copy is exact
     ///
-    /// The other registry is only read. This registry is in the mode IMPORT meanwhile, and refuses other schemas. A later run copies
-    /// what is new.
+    /// The other registry is only read. This registry is in the mode IMPORT meanwhile, and refuses other schemas. At the end both
+    /// are compared. A later run copies what is new.
     #[command(
         visible_alias = "copy",
         after_long_help = "\
@@ -196,14 +196,18 @@ impl Offered {
         let (source, path) = (self.read()?, format!("{REGISTRY}{}", subject_path(&self.subject)));
         let registered =
             call(&self.out.server, Method::POST, &format!("{path}/versions"), Some(&source)).await;
-        registered.map_err(|error| match error.downcast_ref() {
+        let answer = registered.map_err(|error| match error.downcast_ref() {
             Some(Refusal(hyper::StatusCode::CONFLICT, reason)) => No(reason.clone()).into(),
             _ => error,
         })?;
         let in_words = |it: Version| {
             format!("{}: version {}, id {}, {}\n", it.subject, it.version, it.id, it.source.format)
         };
-        self.out.call(Method::POST, &path, Some(&source), in_words).await
+        match answer.read() {
+            Ok(version) => self.out.print(&answer, || Ok(in_words(version))),
+            // An older node answers with the id alone.
+            Err(_) => self.out.call(Method::POST, &path, Some(&source), in_words).await,
+        }
     }
 
     async fn check(&self) -> anyhow::Result<()> {
@@ -288,10 +292,10 @@ impl SchemaCommand {
 }
 
 async fn list(subject: Option<&str>, deleted: bool, out: &Out) -> anyhow::Result<()> {
-    let which = subject
-        .map_or("latestOnly=true".to_string(), |subject| format!("subjectPrefix={}", in_path(subject)));
-    let mut versions: Vec<Version> =
-        get(&out.server, &format!("{REGISTRY}/schemas?deleted={deleted}&{which}")).await?;
+    let which = subject.map_or("latestOnly=true&subjectPrefix=:*:".to_string(), |subject| {
+        format!("subjectPrefix={}", in_path(subject))
+    });
+    let mut versions = list_versions(&out.server, &format!("deleted={deleted}&{which}")).await?;
     if let Some(subject) = subject {
         versions.retain(|version| version.subject == subject);
         ensure!(!versions.is_empty(), No(format!("there is no subject {subject} that you may read")));

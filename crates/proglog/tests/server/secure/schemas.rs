@@ -160,3 +160,83 @@ fn schemas_come_back_from_the_object_store_and_are_copied_with_their_ids() {
     }
     assert!(copy.call("schema register new -", r#""int""#).contains(&format!("id {}", id + 2)));
 }
+
+/// Sends `METHOD PATH BODY` to a registry, and returns the answer, which must be a success.
+fn registry(serving: &crate::command::Serving, request: &str) -> Value {
+    use std::io::{Read, Write};
+
+    let mut parts = request.splitn(3, ' ');
+    let [method, path, body] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let (mut stream, mut answer) = (std::net::TcpStream::connect(&serving.server).unwrap(), String::new());
+    let headers = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+    write!(stream, "{method} /v1/registry{path} HTTP/1.0\r\n{headers}\r\n\r\n{body}").unwrap();
+    stream.read_to_string(&mut answer).unwrap();
+    assert_eq!(&answer[9..12], "200", "{request}: {answer}");
+    answer.split_once("\r\n\r\n").unwrap().1.parse().unwrap()
+}
+
+#[test]
+fn an_import_copies_rules_contexts_and_settings_or_says_what_differs() {
+    let site = site();
+    let (source, copy) = (site.serve("source", ""), site.serve("copy", ""));
+    let rules = json!({"domainRules": [{"name": "mask", "mode": "WRITE", "type": "CEL"}]});
+    for request in [
+        &format!("POST /subjects/s/versions {}", json!({"schema": ORDER, "ruleSet": rules})),
+        r#"PUT /mode/:.old: {"mode":"IMPORT"}"#,
+        r#"POST /subjects/:.old:t-value/versions {"schema":"\"long\"","id":1,"guid":"00000000-0000-0000-0000-000000000009"}"#,
+        r#"POST /subjects/:.old:odd/versions?allowUnparsed=true {"schema":"edition = \"2023\";","schemaType":"PROTOBUF","id":2}"#,
+        r#"PUT /config/:.old: {"compatibility":"FULL","normalize":true}"#,
+        r#"POST /subjects/nickname/versions {"schema":"\"null\""}"#,
+        r#"PUT /config/other {"alias":"s"}"#,
+        r#"PUT /config/nickname {"alias":"s"}"#,
+        r#"PUT /mode/s {"mode":"READONLY"}"#,
+    ] {
+        registry(&source, request);
+    }
+    let import = format!("schema import http://{}/v1/registry --server {}", source.server, copy.server);
+    for _ in 0..2 {
+        assert!(site.ok(&import).contains("has 4 versions"));
+    }
+    for path in ["/schemas?subjectPrefix=:*:&aliases=true", "/config/:.old:", "/mode/s"] {
+        assert_eq!(registry(&copy, &format!("GET {path}")), registry(&source, &format!("GET {path}")));
+    }
+
+    let produce = format!("produce orders --schema nickname --server {}", copy.server);
+    site.fails(&produce, "has rules that may mask, encrypt or check records (mask)");
+    site.ok(&format!("{produce} --skip-rules"));
+    // The id 1 is an order in the default context, and a number in the one that has the subject of this topic.
+    copy.call("produce t --schema :.old:t-value", "7\n");
+    let in_header = json!({"value_base64": "EA==", "headers": [["__value_schema_id", format!("\u{1}{}\t", "\0".repeat(15))]]});
+    copy.call("produce t --input-format json", &in_header.to_string());
+    assert_eq!([copy.call("consume orders", ""), copy.call("consume t", "")], [SECOND, "7\n8\n"]);
+
+    registry(&copy, r#"POST /subjects/:.old:t-value/versions {"schema":"[\"long\"]"}"#);
+    site.fails(&import, "version 2 of :.old:t-value exists only here");
+    registry(&copy, "DELETE /subjects/:.old:t-value");
+    site.fails(&import, "version 1 of :.old:t-value is deleted in only one of the registries");
+}
+
+#[test]
+fn an_alias_or_a_context_gives_no_right() {
+    let site = site();
+    let serving = site.serve("one", "");
+    for subject in ["secret", "shop-a", ":.other:hidden"] {
+        registry(&serving, &format!("POST /subjects/{subject}/versions {}", json!({"schema": ORDER})));
+    }
+    for (name, subject) in [("shop-b", "secret"), ("private", "shop-a"), ("shop-c", "shop-a")] {
+        registry(&serving, &format!("PUT /config/{name} {}", json!({"alias": subject})));
+    }
+    let [root, shop] = ["root", "shop"].map(|user| {
+        site.write(user, &site.ok(&format!("user add {user} --server {}", serving.server)));
+        format!("--server {} --token-file {user}", serving.server)
+    });
+    for rule in ["root * admin", "shop subject:shop-* consume", "shop subject::.other:* consume"] {
+        site.ok(&format!("acl add {rule} {root}"));
+    }
+    ["shop-c", ":.other:hidden"]
+        .iter()
+        .for_each(|allowed| _ = site.ok(&format!("schema get {allowed} {shop}")));
+    for denied in ["shop-b", "private", "hidden"] {
+        site.fails(&format!("schema get {denied} {shop}"), "shop is not allowed");
+    }
+}

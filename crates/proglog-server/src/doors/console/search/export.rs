@@ -37,7 +37,7 @@ pub(in crate::doors::console) async fn export(
         let reason = "an export has all matches, and takes neither next nor limit";
         return Err(Failed(StatusCode::BAD_REQUEST, reason.to_string()));
     }
-    let sieve = Sieve::new(&caller, query.filter.as_deref())?;
+    let sieve = Sieve::new(&caller, &name, query.filter.as_deref())?;
     let scope = Scope::new(watcher.clone(), caller.0, name, &query)?;
     let headers = [
         (header::CONTENT_TYPE, "application/x-ndjson".to_string()),

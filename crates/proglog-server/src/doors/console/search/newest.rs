@@ -141,7 +141,7 @@ pub(in crate::doors::console) async fn search(
         Cursor::parse(text)
             .ok_or_else(|| invalid("invalid next: expected that of an earlier search".to_string()))
     });
-    let (before, sieve) = (before.transpose()?, Sieve::new(&caller, query.filter.as_deref())?);
+    let (before, sieve) = (before.transpose()?, Sieve::new(&caller, &name, query.filter.as_deref())?);
     let scope = Scope::new(watcher.clone(), caller.0, name, &query)?;
     watcher.searches.stream(move |events| run(scope, sieve, before, limit, events))
 }
