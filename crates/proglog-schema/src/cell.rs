@@ -54,6 +54,14 @@ pub(crate) fn non_finite_of(cell: &str) -> Option<&'static str> {
     }
 }
 
+/// The bytes of PostgreSQL's `\xdeadbeef`.
+pub(crate) fn bytea_of(cell: &str) -> Option<Vec<u8>> {
+    let digits =
+        cell.strip_prefix(r"\x")?.chars().map(|digit| digit.to_digit(16)).collect::<Option<Vec<_>>>()?;
+    let (pairs, []) = digits.as_chunks() else { return None };
+    Some(pairs.iter().map(|[high, low]| (high << 4 | low) as u8).collect())
+}
+
 /// Whether a cell is SQL's null. That holds only in a field which cannot take it as text.
 pub(crate) fn is_null_marker(cell: &str) -> bool {
     matches!(cell.trim(), "NULL" | "null" | r"\N")
@@ -61,7 +69,12 @@ pub(crate) fn is_null_marker(cell: &str) -> bool {
 
 /// Rewrites `2026/01/31 11:40:00 +0100` and `2026-01-31 11:40:00 UTC` to ISO 8601.
 pub(crate) fn iso_8601(text: &str) -> String {
-    let text = text.replace(" UTC", "+00:00").replace(" +", "+").replace(" -", "-");
+    let mut text = text.replace(" UTC", "+00:00").replace(" +", "+").replace(" -", "-");
+    // A spreadsheet writes an hour with one digit.
+    let hour = text.find(' ').map_or(0, |space| space + 1);
+    if text.as_bytes().get(hour + 1) == Some(&b':') {
+        text.insert(hour, '0');
+    }
     match text.as_bytes() {
         [_, _, _, _, b'/', _, _, b'/', ..] => text.replacen('/', "-", 2),
         _ => text,

@@ -183,8 +183,9 @@ impl Contract {
         self
     }
 
-    pub fn has_rule_of_type(&self, executor: &str) -> bool {
-        self.rule_set.iter().flat_map(RuleSet::rules).any(|rule| rule.executor.as_deref() == Some(executor))
+    /// The type of each rule, such as `CEL`.
+    pub fn rule_types(&self) -> impl Iterator<Item = &str> {
+        self.rule_set.iter().flat_map(RuleSet::rules).filter_map(|rule| rule.executor.as_deref())
     }
 
     /// Refuses to write records without the rules that a serializer would run on them.

@@ -176,6 +176,15 @@ impl Encoder {
         Encoder { head: Vec::new(), ..self }
     }
 
+    /// Whether its schema names an array as the type of a record.
+    pub fn takes_arrays(&self) -> bool {
+        match &self.target {
+            Target::Avro(schema) => schema.takes_arrays(),
+            Target::Protobuf(_) => false,
+            Target::Json(schema) => schema.takes_arrays(),
+        }
+    }
+
     /// A key is a string without quotes where that fits, and else JSON.
     pub fn encode_key(&self, key: &[u8]) -> Outcome<Vec<u8>> {
         self.encode_key_with(key, &mut Warnings::default())

@@ -3,11 +3,12 @@
 use std::str::FromStr;
 
 use serde::Deserialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::graph::{Avro, Field, Kind, Type};
 use super::logical::{Clock, Logical, uuid_of};
-use crate::cell::{boolean_of, non_finite_of, of_cell};
+use crate::cell::{boolean_of, bytea_of, non_finite_of, of_cell};
 use crate::document::{Fields, Object, read};
 use crate::varint;
 use crate::walk::{Outcome, Walk, require, within};
@@ -185,7 +186,15 @@ impl<'s> Encoding<'s> {
                 Ok(())
             }
             _ => {
-                let is_exact = self.scalar(of_type, logical.filter(|_| origin != Origin::Default), json)?;
+                let takes_bytea = origin == Origin::Cell
+                    && logical.is_none()
+                    && matches!(kind, Kind::Bytes | Kind::Fixed(_));
+                let bytea = takes_bytea.then(|| bytea_of(&read::<String>(json).ok()?)).flatten();
+                let bytea = bytea.map(|bytes| {
+                    Value::from(String::from_iter(bytes.into_iter().map(char::from))).to_string()
+                });
+                let logical = logical.filter(|_| origin != Origin::Default);
+                let is_exact = self.scalar(of_type, logical, bytea.as_deref().unwrap_or(json))?;
                 if !is_exact && origin != Origin::Cell {
                     self.distance = self.distance.max(Distance::Converted);
                 }

@@ -8,6 +8,12 @@ pub(crate) struct Avro {
 }
 
 impl Avro {
+    pub(crate) fn takes_arrays(&self) -> bool {
+        let root = std::slice::from_ref(&self.root);
+        let branches = if let Kind::Union(branches) = &self.types[self.root].kind { branches } else { root };
+        branches.iter().any(|of| matches!(self.types[*of].kind, Kind::Array(_)))
+    }
+
     /// For the schema `"bytes"`, Confluent's serializers write no length.
     pub(super) fn is_bare(&self) -> bool {
         matches!(self.types[self.root], Type { kind: Kind::Bytes, logical: None, .. })

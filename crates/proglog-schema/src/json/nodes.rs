@@ -137,6 +137,11 @@ pub(super) fn identity(value: &Value) -> String {
 pub(super) struct Subschema<'a>(&'a JsonSchema, usize);
 
 impl JsonSchema {
+    pub(crate) fn takes_arrays(&self) -> bool {
+        let branches = self.root().list("anyOf").chain(self.root().list("oneOf"));
+        branches.chain([self.root()]).any(|schema| schema.types != ALL_TYPES && schema.types & ARRAY != 0)
+    }
+
     pub(super) fn root(&self) -> Subschema<'_> {
         Subschema(self, ROOT)
     }

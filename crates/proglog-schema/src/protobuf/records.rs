@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use prost::Message;
 use prost_reflect::{
     DynamicMessage, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, ReflectMessage,
@@ -13,7 +14,7 @@ use serde_json::value::RawValue;
 
 use super::from_json::{field_named, message_from};
 use super::to_json::{JsonMessage, children};
-use crate::cell::{boolean_of, is_null_marker, non_finite_of, of_cell, utc_of};
+use crate::cell::{boolean_of, bytea_of, is_null_marker, non_finite_of, of_cell, utc_of};
 use crate::document::{DECODED_BYTES_MAX, Object, read, read_exactly};
 use crate::varint::{self, CUT_SHORT};
 use crate::walk::{Outcome, require, within};
@@ -171,7 +172,10 @@ fn typed_cell(field: Option<FieldDescriptor>, cell: String) -> Outcome<serde_jso
         kind.as_ref().and_then(|kind| kind.as_message()?.full_name().strip_prefix("google.protobuf."));
     let converted = match (&kind, well_known) {
         _ if cell.is_empty() => None,
-        (Some(Kind::String | Kind::Bytes), _) | (_, Some("StringValue")) => return Ok(cell.into()),
+        (Some(Kind::Bytes), _) => {
+            return Ok(bytea_of(&cell).map_or(cell, |bytes| BASE64_STANDARD.encode(bytes)).into());
+        }
+        (Some(Kind::String), _) | (_, Some("StringValue")) => return Ok(cell.into()),
         (Some(Kind::Enum(named)), _) if named.get_value_by_name(&cell).is_some() => return Ok(cell.into()),
         (_, Some("Value" | "BytesValue")) => None,
         _ if is_nullable && is_null_marker(&cell) => Some("null".to_string()),

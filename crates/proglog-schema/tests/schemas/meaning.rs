@@ -87,6 +87,8 @@ fn a_cell_with_one_meaning_is_taken() {
         (r#""long""#, &["12.00", "12.", "+12"], "12"),
         (r#""boolean""#, &["t", "Y", "1"], "true"),
         (r#"["boolean","int"]"#, &["1"], "1"),
+        (r#"["null","bytes"]"#, &[r"\x41fF", "Aÿ"], r#""Aÿ""#),
+        (&logical("int", "time-millis"), &["9:40", "09:40:00"], "34800000"),
         (r#"["null","int"]"#, &["NULL", r"\N"], "null"),
         (r#"["null","string"]"#, &["NULL"], r#""NULL""#),
     ] {

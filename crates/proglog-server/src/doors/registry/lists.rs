@@ -97,7 +97,7 @@ pub(super) async fn schemas(asking: Asking) -> Outcome<String> {
             });
         let versions = versions.filter(|(subject, (_, version))| {
             named.rule_type.is_empty()
-                || view.schema_of(subject, *version).contract.has_rule_of_type(&named.rule_type)
+                || view.schema_of(subject, *version).contract.rule_types().any(|of| of == named.rule_type)
         });
         let (mut list, as_stored) = ("[".to_string(), Named::default());
         for (subject, version) in named.part(versions) {

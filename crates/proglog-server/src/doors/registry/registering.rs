@@ -105,7 +105,10 @@ fn find_or_add(view: &View, subject: &str, sent: &Sent, offered: &Offered) -> Ou
     offered.parsed()?;
     view.check_writable(subject)?;
     if mode == RegistryMode::Import {
-        refuse!(NotPermitted, "the mode of {subject} is IMPORT, so a schema needs an id");
+        refuse!(
+            NotPermitted,
+            "the mode of {subject} is IMPORT, so a schema needs an id; if `lsfs schemas import` was interrupted, run it again"
+        );
     }
     if given_id.is_some() {
         refuse!(NotPermitted, "a schema can bring its id only in the mode IMPORT");

@@ -170,6 +170,10 @@ pub(super) fn run(args: &ProduceArgs) -> anyhow::Result<()> {
         );
     }
     let (input, usual) = match args.schema {
+        // `consume` prints such a record as an array, which must not become a record for each element.
+        Some(_) if files.is_empty() && runtime.block_on(async { Preparer::takes_arrays(args) }) => {
+            (&args.input.without_exports(), Format::Jsonl)
+        }
         Some(_) => (&args.input.without_exports(), Format::Json),
         None => (&args.input, Format::Lines),
     };

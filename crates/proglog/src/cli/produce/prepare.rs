@@ -37,6 +37,12 @@ impl<'a> Preparer<'a> {
         })
     }
 
+    /// Whether the schema of the values has arrays as records. [`Preparer::new`] reports a schema that cannot be had.
+    pub(super) fn takes_arrays(args: &ProduceArgs) -> bool {
+        let of_value = |subject| encoder(&args.server, subject, args.schema_version, None, true).ok();
+        args.schema.as_deref().and_then(of_value).is_some_and(|encoder| encoder.takes_arrays())
+    }
+
     /// Passes the prepared record to `consume`. It borrows from this call, which saves copying each record.
     pub(super) fn prepare(
         &mut self,

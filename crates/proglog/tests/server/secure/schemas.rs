@@ -210,6 +210,11 @@ fn an_import_copies_rules_contexts_and_settings_or_says_what_differs() {
     copy.call("produce t --input-format json", &in_header.to_string());
     assert_eq!([copy.call("consume orders", ""), copy.call("consume t", "")], [SECOND, "7\n8\n"]);
 
+    registry(&source, "DELETE /mode/s");
+    site.ok(&import);
+    assert_eq!(registry(&copy, "GET /mode/s?defaultToGlobal=true"), json!({"mode": "READWRITE"}));
+    registry(&source, "DELETE /config/other");
+    site.fails(&import, "the settings of other differ: they exist only here");
     registry(&copy, r#"POST /subjects/:.old:t-value/versions {"schema":"[\"long\"]"}"#);
     site.fails(&import, "version 2 of :.old:t-value exists only here");
     registry(&copy, "DELETE /subjects/:.old:t-value");
@@ -239,4 +244,13 @@ fn an_alias_or_a_context_gives_no_right() {
     for denied in ["shop-b", "private", "hidden"] {
         site.fails(&format!("schema get {denied} {shop}"), "shop is not allowed");
     }
+}
+
+#[test]
+fn a_piped_array_stays_one_record_if_its_schema_has_arrays() {
+    let site = site();
+    let serving = site.serve("one", "");
+    serving.call("schema register s -", r#"["int",{"type":"array","items":"int"}]"#);
+    serving.call("produce t --schema s", "[1,2]\n3\n[]\n");
+    assert_eq!(serving.call("consume t", ""), "[1,2]\n3\n[]\n");
 }

@@ -29,7 +29,7 @@ pub(super) struct Settings {
 /// Where the contents of a registry are. Some of it cannot be listed, so both registries are read at the names of the source.
 #[derive(Default)]
 pub(super) struct Names {
-    subjects: BTreeSet<String>,
+    pub(super) subjects: BTreeSet<String>,
     /// As prefixes of subjects. The default context is empty.
     pub(super) contexts: BTreeSet<String>,
     aliases: BTreeSet<String>,
@@ -50,7 +50,7 @@ pub(super) fn scope_path(setting: &str, scope: &str) -> String {
     if scope.is_empty() { format!("/{setting}") } else { format!("/{setting}/{}", in_path(scope)) }
 }
 
-async fn mode_of(registry: &mut Registry<'_>, scope: &str) -> anyhow::Result<Option<String>> {
+pub(super) async fn mode_of(registry: &mut Registry<'_>, scope: &str) -> anyhow::Result<Option<String>> {
     let answer: Option<Value> = registry.find_optional(&scope_path("mode", scope)).await?;
     Ok(answer.and_then(|answer| answer["mode"].as_str().map(str::to_string)))
 }
@@ -111,8 +111,14 @@ impl Names {
         }
     }
 
-    /// An alias has no versions, so only the list of schemas names it.
-    async fn add_aliases(&mut self, source: &mut Registry<'_>) -> anyhow::Result<()> {
+    /// The subjects that the target has beside these. They may be its own, or have been deleted in the source.
+    pub(super) async fn other_subjects(&self, target: &mut Registry<'_>) -> anyhow::Result<Vec<String>> {
+        let all: Vec<String> = target.get("/subjects").await?;
+        Ok(all.into_iter().filter(|subject| !self.subjects.contains(subject)).collect())
+    }
+
+    /// Adds the aliases that a registry has for these subjects. They have no versions, so only the list of schemas names them.
+    pub(super) async fn add_aliases(&mut self, source: &mut Registry<'_>) -> anyhow::Result<()> {
         #[derive(Deserialize)]
         struct Listed {
             subject: String,
@@ -128,7 +134,8 @@ impl Names {
             for Listed { subject, aliases } in
                 source.find_optional::<Vec<_>>(&path).await?.unwrap_or_default()
             {
-                self.aliases.extend(aliases.into_iter().flatten());
+                self.aliases
+                    .extend(aliases.into_iter().flatten().filter(|_| self.subjects.contains(&subject)));
                 seen.insert(subject);
             }
             if seen.len() == count {
@@ -245,8 +252,9 @@ impl Contents {
                 difference.map(|what| format!("the settings of {} differ: {what}", scope_name(scope))),
             );
         }
+        let subjects = BTreeSet::from_iter(self.modes.keys().chain(copy.modes.keys()));
         let in_other_mode =
-            self.modes.keys().filter(|subject| self.modes.get(*subject) != copy.modes.get(*subject));
+            subjects.into_iter().filter(|subject| self.modes.get(*subject) != copy.modes.get(*subject));
         differences
             .extend(in_other_mode.map(|subject| format!("{} has another mode here", in_line(subject))));
         (exact, differences)

@@ -21,12 +21,11 @@ use crate::cli::exit::{No, WrongUsage};
 use crate::cli::http::{Answer, Session, in_path};
 use crate::cli::out::Out;
 use crate::cli::unless_stopped;
-use contents::{Contents, Names, scope_path};
+use contents::{Contents, Names, mode_of, scope_path};
 use registry::{Registry, Source};
 
 /// A subject that no registry has.
 const PLACEHOLDER: &str = "_lsfs-import";
-const ENCRYPTING_RULES: [&str; 2] = ["ENCRYPT", "ENCRYPT_PAYLOAD"];
 const SHOWN_DIFFERENCES_MAX: usize = 100;
 const UNREADABLE: &str = "the other registry cannot be read";
 
@@ -61,14 +60,7 @@ impl ImportArgs {
         let (names, contents) = read_all(&mut source).await.context(UNREADABLE)?;
         let last_id = last_id(&mut source, &contents).await.context(UNREADABLE)?;
 
-        // A subject gets the mode that it has in the source, and a context the one that it has had here.
-        let mut modes = BTreeMap::from_iter(
-            contents.modes.iter().map(|(subject, mode)| (subject, Some(json!({"mode": mode})))),
-        );
-        for context in &names.contexts {
-            let before = target.find_optional::<Value>(&scope_path("mode", context)).await?;
-            modes.insert(context, before.filter(|before| before["mode"] != "IMPORT"));
-        }
+        let modes = final_modes(&mut target, &names, &contents).await?;
         let mut writer = Writer { session: Session::new(&self.out.server), stop: StopRequest::install()? };
         let copied = writer.copy(&contents, &modes, last_id).await;
         let ended = writer.set_modes(&modes).await;
@@ -78,13 +70,17 @@ impl ImportArgs {
 
         let compare = async {
             // The source is read again, since its clients may have registered schemas meanwhile.
-            let (names, contents) = read_all(&mut source).await.context(UNREADABLE)?;
+            let (mut names, contents) = read_all(&mut source).await.context(UNREADABLE)?;
+            names.add_aliases(&mut target).await?;
+            if let others @ [first, ..] = &names.other_subjects(&mut target).await?[..] {
+                let count = counted(others.len() as u64, "subject");
+                tracing::warn!("this registry has {count} that the other lacks, such as {}", in_line(first));
+            }
             let (exact, mut differences) =
                 contents.compare(&Contents::read(&mut target, &names, "comparing subjects").await?);
-            let encrypts = |(version, _): &(Version, bool)| {
-                ENCRYPTING_RULES.iter().any(|it| version.contract.has_rule_of_type(it))
-            };
-            if contents.versions.values().any(encrypts) {
+            let mut rule_types =
+                contents.versions.values().flat_map(|(version, _)| version.contract.rule_types());
+            if rule_types.any(|of| of.starts_with("ENCRYPT")) {
                 differences.extend(key_store_difference(&mut source).await.context(UNREADABLE)?);
             }
             anyhow::Ok((exact, contents.versions.len(), differences))
@@ -111,6 +107,32 @@ impl ImportArgs {
         );
         Ok(())
     }
+}
+
+/// The modes after the import. A subject gets the one that it has in the source, and a context the one that it has had here.
+async fn final_modes<'a>(
+    target: &mut Registry<'_>,
+    names: &'a Names,
+    source: &Contents,
+) -> anyhow::Result<BTreeMap<&'a String, Option<Value>>> {
+    let (mut modes, request) = (BTreeMap::new(), |mode: &String| json!({"mode": mode}));
+    for subject in &names.subjects {
+        let mode = source.modes.get(subject);
+        if mode.is_some() || mode_of(target, subject).await?.is_some() {
+            modes.insert(subject, mode.map(request));
+        }
+    }
+    for context in &names.contexts {
+        let mut before = mode_of(target, context).await?;
+        if before.take_if(|mode| mode == "IMPORT").is_some() {
+            let path = scope_path("mode", context);
+            tracing::warn!(
+                "{path} is IMPORT, as after an interrupted import, and will be reset: set READONLY again if you need it"
+            );
+        }
+        modes.insert(context, before.as_ref().map(request));
+    }
+    Ok(modes)
 }
 
 async fn read_all(source: &mut Registry<'_>) -> anyhow::Result<(Names, Contents)> {
