@@ -20,7 +20,7 @@ pub(super) enum Leniency {
     Strict,
     /// Confluent's options need no import, and names may differ only in case and underscores.
     Names,
-    /// All other custom options, and unknown ones, stay in the text only.
+    /// All other custom options, and unknown ones, stay in the text only, and an import need not have the name of its reference.
     Options,
 }
 

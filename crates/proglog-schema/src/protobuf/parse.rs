@@ -141,7 +141,9 @@ impl FileResolver for Files {
             (Ok(well_known), _) => return Ok(well_known),
             _ if name == OWN_PATH => self.own.clone(),
             (_, Some(text)) => of_text(name, text)?,
-            (Err(missing), None) => of_text(name, &built_in(name).ok_or(missing)?)?,
+            (Err(missing), None) => {
+                of_text(name, &built_in(name).or_else(|| self.stand_in()).ok_or(missing)?)?
+            }
         };
         self.check_limits(&without_positions(file.clone()).transcode_to_dynamic(), 0).map_err(Error::new)?;
         if self.leniency == Leniency::Strict {
@@ -156,6 +158,13 @@ impl FileResolver for Files {
 }
 
 impl Files {
+    /// For an import that no reference names. Confluent's parser finds a type in any reference.
+    fn stand_in(&self) -> Option<String> {
+        let imports =
+            self.imports.keys().map(|name| format!("import public {};", Value::String(name.clone())));
+        (self.leniency == Leniency::Options && !self.imports.is_empty()).then(|| imports.collect())
+    }
+
     fn check_limits(&self, declaration: &DynamicMessage, mut name_bytes: usize) -> Outcome {
         self.declarations.update(|count| count + 1);
         require!(

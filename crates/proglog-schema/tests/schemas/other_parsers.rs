@@ -72,3 +72,14 @@ fn the_resolved_form_has_the_referred_types_and_no_idle_attributes() {
     assert_eq!(resolved.decode(b"\0\0a").as_deref(), Ok(r#"{"x":[],"y":"a"}"#));
     assert!(!["symbols", "doc"].iter().any(|idle| resolved.source.text.contains(idle)));
 }
+
+#[test]
+fn an_import_need_not_have_the_name_of_its_reference() {
+    let references = vec![Reference { name: "a.proto".to_string(), subject: "a".to_string(), version: 1 }];
+    let text = "syntax = 'proto3'; import 'x.proto'; message B { M a = 1; }".to_string();
+    let find = |_: &Reference| {
+        Ok(Source { format: Protobuf, references: Vec::new(), text: in_full("proto3 int32 n = 1;") })
+    };
+    let schema = Schema::parse(&Source { format: Protobuf, references, text }, &find).unwrap();
+    assert_eq!(schema.decode(&[0, 10, 2, 8, 7]).as_deref(), Ok(r#"{"a":{"n":7}}"#));
+}

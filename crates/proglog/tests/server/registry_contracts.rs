@@ -165,3 +165,15 @@ async fn fifty_thousand_schemas_of_eighty_columns_stay_below_the_warning() {
     assert!(bytes.abs_diff(state_bytes) < bytes / 10, "{bytes} are counted, and the state has {state_bytes}");
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_registry_without_users_ignores_a_login() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    for (path, status) in [("registry/subjects", "200"), ("topics", "401")] {
+        let answer =
+            running.http(&format!("GET /v1/{path} HTTP/1.0\r\nAuthorization: Basic YTpi\r\n\r\n")).await;
+        assert_eq!(&answer[9..12], status, "{answer}");
+    }
+    running.stop().await;
+}
