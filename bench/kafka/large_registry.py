@@ -16,10 +16,9 @@ from collections.abc import Callable
 from http.client import HTTPConnection
 from pathlib import Path
 
-from confluent_kafka import Consumer, Producer, TopicPartition
-
 import brokers
 from brokers import Brokers
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 COLUMNS = 80
 VERSIONS = 10

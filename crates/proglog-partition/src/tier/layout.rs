@@ -25,6 +25,11 @@ pub const SEGMENT_BYTES_MAX: usize = 128 << 20;
 const VERSION: u32 = 1;
 const MARK_BYTES: usize = 20;
 
+/// The paths that the parts of a state can have, in their order.
+pub(super) fn state_paths() -> impl Iterator<Item = String> {
+    [STATE.to_string()].into_iter().chain((1..).map(|number: usize| format!("{STATE_PARTS}/{number}")))
+}
+
 /// The topic whose records a path has. `None` for the files of the cluster.
 pub fn topic_of(path: &str) -> Option<&str> {
     path.split('/').next().filter(|folder| !folder.starts_with('@'))

@@ -42,7 +42,7 @@ pub use verify::{OnlyStored, StoreDamage, StoreVerified};
 pub use write::{Needed, Publication};
 
 use ahead::Readers;
-use layout::{ENDS, INDEX, Index, LOG, OWNER, STATE, STATE_PARTS, base_of};
+use layout::{ENDS, INDEX, Index, LOG, OWNER, STATE, base_of, state_paths};
 use write::Uploads;
 
 /// Reads that go on at the same time.
@@ -366,8 +366,7 @@ impl Tier {
     ) -> Result<Option<(T, i64)>, TierError> {
         let changed_ms = view.tree().file(STATE).and_then(|file| file.mtime_ms);
         let mut rest = Vec::new();
-        for number in 1.. {
-            let Ok(part) = view.file(&format!("{STATE_PARTS}/{number}")) else { break };
+        for part in state_paths().skip(1).map_while(|path| view.file(&path).ok()) {
             rest.extend(self.read(&part, 0..WHOLE_BYTES_MAX).await?);
         }
         let decode = |first: &[u8]| decode(&[first, &rest].concat());

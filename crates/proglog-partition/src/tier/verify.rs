@@ -7,7 +7,7 @@ use std::sync::Arc;
 use proglog_wire::batch::Batches;
 use seekfs::View;
 
-use super::layout::{Index, LOG, STATE};
+use super::layout::{Index, LOG, state_paths};
 use super::{Folder, StoredPartition, Tier, TierError};
 
 /// What was found in a namespace.
@@ -117,10 +117,12 @@ impl Tier {
             }
         }
         // A recovery without it has no users and no rules.
-        if let Err(error) = self.state(view, |_| Ok::<_, String>(())).await
-            && !self.has_given_up(view, STATE).await?
-        {
-            found.note(STATE, error, None)?;
+        for path in state_paths().take_while(|path| view.tree().file(path).is_some()) {
+            if let Err(error) = self.whole(view, &path, |_| Ok::<_, String>(())).await
+                && !self.has_given_up(view, &path).await?
+            {
+                found.note(&path, error, None)?;
+            }
         }
         Ok(found)
     }

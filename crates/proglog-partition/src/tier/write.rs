@@ -18,7 +18,7 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use super::garbage::{GarbageSchedule, is_being_copied, remove_empty_folders};
-use super::layout::{ENDS, Ends, INDEX, Index, LOG, OWNER, SEGMENT_BYTES_MAX, STATE, STATE_PARTS};
+use super::layout::{ENDS, Ends, INDEX, Index, LOG, OWNER, SEGMENT_BYTES_MAX, STATE_PARTS, state_paths};
 use super::{Folder, StoreOptions, Tier, TierError, is_of, owner_text};
 
 /// Memory for all files on their way.
@@ -383,8 +383,7 @@ impl Publication {
     pub async fn put_state(&mut self, parts: Vec<Vec<u8>>, now_ms: i64) -> Result<(), TierError> {
         let count = parts.len();
         self.retain(STATE_PARTS, |name| name.parse().is_ok_and(|number: usize| number < count));
-        for (number, part) in parts.into_iter().enumerate() {
-            let path = if number == 0 { STATE.to_string() } else { format!("{STATE_PARTS}/{number}") };
+        for (path, part) in state_paths().zip(parts) {
             let (hash, part) = proglog_wire::threads::blocking(move || (FileHash::of(&part), part)).await;
             let known = self.view.tree().file(&path).filter(|file| file.hash == hash);
             if !self.has_intact(known).await? {

@@ -1,7 +1,6 @@
 //! Compiles a `.proto` text, or the descriptor in base64 that most clients outside Java send.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -92,7 +91,7 @@ fn compile(
         let file = compile_files(Files {
             own: own.clone(),
             own_descriptor: descriptor.map(<[u8]>::to_vec),
-            imports: imports.iter().cloned().collect(),
+            imports: imports.to_vec(),
             leniency,
             dropped_options: Rc::clone(&dropped_options),
             declarations: Cell::new(0),
@@ -128,7 +127,7 @@ fn compile_files(files: Files) -> Outcome<FileDescriptor> {
 struct Files {
     own: File,
     own_descriptor: Option<Vec<u8>>,
-    imports: BTreeMap<String, String>,
+    imports: Vec<(String, String)>,
     leniency: Leniency,
     dropped_options: Rc<RefCell<String>>,
     declarations: Cell<usize>,
@@ -137,12 +136,15 @@ struct Files {
 
 impl FileResolver for Files {
     fn open_file(&self, name: &str) -> Result<File, Error> {
-        let file = match (GoogleFileResolver::new().open_file(name), self.imports.get(name)) {
+        let file = match (
+            GoogleFileResolver::new().open_file(name),
+            self.imports.iter().find(|(path, _)| path == name),
+        ) {
             (Ok(well_known), _) => return Ok(well_known),
             _ if name == OWN_PATH => self.own.clone(),
-            (_, Some(text)) => of_text(name, text)?,
+            (_, Some((_, text))) => of_text(name, text)?,
             (Err(missing), None) => {
-                of_text(name, &built_in(name).or_else(|| self.stand_in()).ok_or(missing)?)?
+                of_text(name, &built_in(name).or_else(|| self.stand_in(name)).ok_or(missing)?)?
             }
         };
         self.check_limits(&without_positions(file.clone()).transcode_to_dynamic(), 0).map_err(Error::new)?;
@@ -159,10 +161,13 @@ impl FileResolver for Files {
 
 impl Files {
     /// For an import that no reference names. Confluent's parser finds a type in any reference.
-    fn stand_in(&self) -> Option<String> {
-        let imports =
-            self.imports.keys().map(|name| format!("import public {};", Value::String(name.clone())));
-        (self.leniency == Leniency::Options && !self.imports.is_empty()).then(|| imports.collect())
+    fn stand_in(&self, missing: &str) -> Option<String> {
+        // Each file comes after its references, so this makes no cycle.
+        let earlier = self.imports.iter().take_while(|(_, text)| !text.contains(missing));
+        let text = String::from_iter(
+            earlier.map(|(name, _)| format!("import public {};", Value::String(name.clone()))),
+        );
+        (self.leniency == Leniency::Options && !text.is_empty()).then_some(text)
     }
 
     fn check_limits(&self, declaration: &DynamicMessage, mut name_bytes: usize) -> Outcome {

@@ -19,6 +19,7 @@ use tonic::Code;
 use super::credentials::parse_basic;
 use super::lobby::Seat;
 use super::oidc::{Oidc, log_in_by_bearer};
+use super::routing::has_logins;
 
 /// A wrong password is answered after this time, as in Kafka.
 pub(super) const WRONG_PAUSE: Duration = Duration::from_millis(100);
@@ -169,6 +170,12 @@ async fn pass(
             seat.admit();
         }
         return next.run(request).await;
+    }
+    // As in Confluent's registry, a login means nothing where nobody can log in. Its clients are often configured with one.
+    if request.uri().path().starts_with("/v1/registry/")
+        && !has_logins(node, request.extensions().get::<Arc<Oidc>>().is_some())
+    {
+        request.headers_mut().remove(header::AUTHORIZATION);
     }
     // A password takes long, and each request that waits for its turn holds memory.
     let shown = request.headers().get(header::AUTHORIZATION).map_or(&[][..], |shown| shown.as_bytes());

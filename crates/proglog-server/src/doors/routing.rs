@@ -1,6 +1,7 @@
 //! Prepares an HTTP request for the router, so that harmless headers do not send it to the wrong protocol.
 
 use axum::http::{HeaderName, Request, Uri, header};
+use proglog_node::node::Node;
 
 use super::context::Context;
 use super::credentials::is_empty_login;
@@ -8,7 +9,7 @@ use super::credentials::is_empty_login;
 /// The first segments of the schema registry's paths. They are valid names of S3 buckets, too.
 const REGISTRY_ROOTS: [&str; 6] = ["compatibility", "config", "contexts", "mode", "schemas", "subjects"];
 
-/// Drops a login that means nothing, and moves a request for the schema registry from the root to `/v1/registry`.
+/// Drops an empty login, and moves a request for the schema registry from the root to `/v1/registry`.
 pub(super) fn normalize<B>(context: &Context, request: &mut Request<B>) {
     let login = request.headers().get(header::AUTHORIZATION);
     if login.is_some_and(|login| login.to_str().is_ok_and(is_empty_login)) {
@@ -19,14 +20,11 @@ pub(super) fn normalize<B>(context: &Context, request: &mut Request<B>) {
     {
         *request.uri_mut() = uri;
     }
-    // As in Confluent's registry, a login means nothing where nobody can log in. Its clients are often configured with one.
-    if request.uri().path().starts_with("/v1/registry/") && !has_logins(context) {
-        request.headers_mut().remove(header::AUTHORIZATION);
-    }
 }
 
-fn has_logins(context: &Context) -> bool {
-    context.oidc.is_some() || context.node.meta().read(|state| !state.access().users().is_empty())
+/// Whether anybody can log in by a password or a token.
+pub(super) fn has_logins(node: &Node, has_oidc: bool) -> bool {
+    has_oidc || node.meta().read(|state| !state.access().users().is_empty())
 }
 
 /// Whether a request has one of the registry's paths, and cannot be meant for a bucket of that name.
@@ -49,7 +47,8 @@ fn is_for_registry<B>(context: &Context, request: &Request<B>) -> bool {
     // Where nobody can log in, the S3 endpoint ignores the header.
     let media_types = lowercase(header::ACCEPT) + &lowercase(header::CONTENT_TYPE);
     media_types.contains("vnd.schemaregistry")
-        || (has_logins(context) && (login.starts_with("bearer ") || login.starts_with("basic ")))
+        || (has_logins(&context.node, context.oidc.is_some())
+            && (login.starts_with("bearer ") || login.starts_with("basic ")))
 }
 
 fn below_registry(uri: &Uri) -> Option<Uri> {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{FromRequestParts, RawPathParams};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
-use proglog_node::access::Caller;
+use axum::http::{Method, StatusCode};
+use proglog_node::access::{Action, Caller};
 use proglog_node::meta::{MetaError, RegistryMode, SchemaEdit};
 use proglog_node::node::Node;
 use proglog_wire::threads::blocking;
@@ -62,6 +62,7 @@ pub(super) struct Asking {
     caller: Arc<Caller>,
     named: Arc<Named>,
     is_change: bool,
+    is_deletion: bool,
 }
 
 impl FromRequestParts<Registry> for Asking {
@@ -71,7 +72,13 @@ impl FromRequestParts<Registry> for Asking {
         let path = RawPathParams::from_request_parts(request, &()).await;
         let named = Named::new(&request.uri, &path.map_err(|it| Fault(Code::BadRequest, it.body_text()))?)?;
         let caller = request.extensions.remove().expect("the guard has identified the caller");
-        Ok(Asking { registry: registry.clone(), caller, named: Arc::new(named), is_change: false })
+        Ok(Asking {
+            registry: registry.clone(),
+            caller,
+            named: Arc::new(named),
+            is_change: false,
+            is_deletion: request.method == Method::DELETE,
+        })
     }
 }
 
@@ -83,17 +90,23 @@ async fn take(turn: &Arc<Mutex<()>>) -> Arc<OwnedMutexGuard<()>> {
 }
 
 impl Asking {
-    /// The registry now, and the request with the subject that its alias names.
-    fn view(&self) -> (View, Arc<Named>) {
-        let view = View::new(&self.registry.node, &self.caller);
+    /// The registry now, and the request with the subject that its alias names. The ACLs of both names count.
+    fn view(&self) -> Outcome<(View, Arc<Named>)> {
+        let (view, named) = (View::new(&self.registry.node, &self.caller), &self.named);
         // An import must reach the versions that an alias hides.
-        let is_import = self.is_change && view.mode(&self.named.subject) == RegistryMode::Import;
-        let named =
-            match view.alias_of(&self.named.subject).filter(|_| self.named.follows_alias && !is_import) {
-                Some(subject) => Arc::new(self.named.with_subject(subject)),
-                None => Arc::clone(&self.named),
-            };
-        (view, named)
+        let is_import = self.is_change && view.mode(&named.subject) == RegistryMode::Import;
+        let Some(subject) = view.alias_of(&named.subject).filter(|_| named.follows_alias && !is_import)
+        else {
+            return Ok((view, Arc::clone(named)));
+        };
+        match (self.is_change, self.is_deletion) {
+            // For an id, the subject only tells the context.
+            _ if named.id.is_some() => {}
+            (true, true) => view.authorize(Action::Delete, &named.subject)?,
+            (true, false) => view.authorize(Action::Produce, &named.subject)?,
+            (false, _) => view.authorize_read(&named.subject)?,
+        }
+        Ok((view, Arc::new(named.with_subject(subject))))
     }
 
     /// Works beside the server's threads. The turn goes along: the work does not end when its caller hangs up.
@@ -102,7 +115,7 @@ impl Asking {
         turn: Arc<OwnedMutexGuard<()>>,
         work: Work<T>,
     ) -> Outcome<(T, View)> {
-        let (view, named) = self.view();
+        let (view, named) = self.view()?;
         let (outcome, _turn) = blocking(move || (work(&view, &named).map(|done| (done, view)), turn)).await;
         outcome
     }
@@ -116,7 +129,7 @@ impl Asking {
         if self.named.wants_other_format() {
             return Box::pin(self.parse(Arc::new(look))).await;
         }
-        let (view, named) = self.view();
+        let (view, named) = self.view()?;
         look(&view, &named)
     }
 
@@ -143,7 +156,7 @@ impl Asking {
 
     /// An id keeps its schema, so the leader is asked only if this node has no answer.
     pub(super) async fn read_by_id(&self, look: Look) -> Outcome<String> {
-        let (view, named) = self.view();
+        let (view, named) = self.view()?;
         let key = named.id.and_then(|id| view.schemas.find(id, &named.subject).ok()?);
         if key.is_some_and(|key| view.reads_schema(&key)) {
             self.look(look).await

@@ -55,10 +55,12 @@ fn config_of(view: &View, named: &Named) -> Outcome<Value> {
 }
 
 fn mode_of(view: &View, named: &Named) -> Outcome<Value> {
-    if wants_own(view, named)? && view.schemas.modes.get(&named.subject).is_none() {
-        refuse!(NoMode, "the subject {} has no mode of its own", named.subject);
-    }
-    Ok(json!({"mode": view.mode(&named.subject)}))
+    let mode = match (wants_own(view, named)?, view.schemas.modes.get(&named.subject)) {
+        (true, None) => refuse!(NoMode, "the subject {} has no mode of its own", named.subject),
+        (true, Some(own)) => *own,
+        (false, _) => view.mode(&named.subject),
+    };
+    Ok(json!({"mode": mode}))
 }
 
 /// The own settings of a subject after a request. One that it leaves out stays, and null removes one.

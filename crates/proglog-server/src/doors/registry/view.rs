@@ -70,6 +70,7 @@ impl View {
         let number = version.map_or(LATEST, |number| i32::try_from(number).unwrap_or(i32::MAX));
         let find = || -> Outcome<Encoder> {
             let subject = qualify("", subject);
+            self.authorize_read(&subject)?;
             let subject = &self.locate_subject(&self.alias_of(&subject).unwrap_or(subject));
             self.authorize_read(subject)?;
             let key = SchemaKey::new(self.version(subject, number, false)?.1.id, subject);
@@ -168,10 +169,9 @@ impl View {
             .expect("a schema stays as long as a version has it")
     }
 
-    /// The ACLs of both names count, so this is `None` if the caller may not read `subject`.
     pub(super) fn alias_of(&self, subject: &str) -> Option<String> {
         let alias = self.schemas.configs.get(subject)?.alias.as_deref().filter(|alias| !alias.is_empty())?;
-        self.reads(subject).then(|| qualify(subject, alias))
+        Some(qualify(subject, alias))
     }
 
     /// As in Confluent's registry, a reader that names no context also finds a subject that only another context has.
