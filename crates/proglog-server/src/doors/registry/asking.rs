@@ -10,8 +10,6 @@ use proglog_node::access::{Action, Caller};
 use proglog_node::meta::{MetaError, RegistryMode, SchemaEdit};
 use proglog_node::node::Node;
 use proglog_wire::threads::blocking;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
@@ -31,17 +29,6 @@ pub(super) struct Registry {
     pub(super) turn: Arc<Mutex<()>>,
     /// And one at a time makes a list, which must not wait for a change.
     pub(super) list_turn: Arc<Mutex<()>>,
-}
-
-pub(super) fn json(answer: &impl Serialize) -> String {
-    serde_json::to_string(answer).expect("it has only text and numbers")
-}
-
-pub(super) fn body_of<T: DeserializeOwned>(body: &[u8]) -> Outcome<T> {
-    serde_json::from_slice(body).map_err(|error| {
-        let code = if error.is_data() { Code::Unprocessable } else { Code::BadRequest };
-        Fault(code, format!("invalid request: {:.200}", error.to_string()))
-    })
 }
 
 /// Edits, their event for the audit topic, and the answer once they are made.

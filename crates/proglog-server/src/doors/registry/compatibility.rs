@@ -9,7 +9,8 @@ use proglog_node::meta::SubjectVersion;
 use proglog_schema::{Contract, Schema};
 use serde_json::json;
 
-use super::asking::{Asking, body_of};
+use super::asking::Asking;
+use super::body::body_of;
 use super::fault::{Code, Fault, Outcome, refuse};
 use super::named::Named;
 use super::offered::Offered;

@@ -8,7 +8,8 @@ use proglog_node::access::Action;
 use proglog_node::meta::{SchemaEdit, SchemaKey, SubjectVersion};
 use serde_json::json;
 
-use super::asking::{Asking, Plan, json};
+use super::asking::{Asking, Plan};
+use super::body::json;
 use super::fault::{Outcome, refuse};
 use super::named::Named;
 use super::view::{LATEST, View};

@@ -6,7 +6,8 @@ use proglog_node::access::Action;
 use proglog_schema::{SchemaId, context_of};
 use serde_json::json;
 
-use super::asking::{Asking, json};
+use super::asking::Asking;
+use super::body::json;
 use super::described::Described;
 use super::fault::{Outcome, refuse};
 use super::named::{ALL_CONTEXTS, Named};

@@ -4,6 +4,7 @@
 //! and `settings` plan edits for it.
 
 mod asking;
+mod body;
 mod capacity;
 mod compatibility;
 mod deleting;

@@ -5,7 +5,7 @@ use axum::http::Uri;
 use proglog_schema::{SchemaId, qualify};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::asking::json;
+use super::body::json;
 use super::fault::{Code, Fault, Outcome, refuse};
 use super::view::LATEST;
 

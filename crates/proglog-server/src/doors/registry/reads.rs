@@ -7,7 +7,8 @@ use proglog_node::meta::SchemaKey;
 use proglog_schema::qualify;
 use serde_json::json;
 
-use super::asking::{Asking, body_of, json};
+use super::asking::Asking;
+use super::body::{body_of, json};
 use super::described::Described;
 use super::fault::{Outcome, refuse};
 use super::named::Named;

@@ -8,7 +8,8 @@ use proglog_node::meta::{RegisteredSchema, RegistryMode, SchemaEdit, SchemaKey, 
 use proglog_schema::{Contract, GLOBAL_CONTEXT, VERSION_PROPERTY, context_of};
 use serde_json::json;
 
-use super::asking::{Asking, Plan, body_of, json};
+use super::asking::{Asking, Plan};
+use super::body::{body_of, json};
 use super::compatibility::{objections, validated};
 use super::described::Described;
 use super::fault::{Fault, Outcome, refuse};

@@ -9,7 +9,8 @@ use proglog_schema::{Compatibility, Config, GLOBAL_CONTEXT, context_of, qualify}
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::asking::{Asking, Plan, body_of};
+use super::asking::{Asking, Plan};
+use super::body::body_of;
 use super::fault::{Code, Fault, Outcome, refuse};
 use super::named::{Named, check_subject};
 use super::view::{View, is_context};
