@@ -170,6 +170,9 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     seen.until("proglog_connections_refused_total", &["invalid"], |refused| refused == 2.0);
     seen.until("proglog_connections", &[], |open| open == 1.0);
 
+    pipe(&["schema", "register", "--server", &server, "s", "-"], br#""int""#);
+    seen.until("proglog_schemas", &[], |count| count == 1.0);
+
     node.create_topic("t", 1, Vec::new(), false).await.unwrap();
     for (id, timeout_ms) in [("late", 1), ("open", 600_000)] {
         Transactional::new(&nodes[0], id, timeout_ms).await.commit_offset(0).await;
@@ -222,6 +225,7 @@ async fn every_metric_of_the_list_is_there_and_moves() {
         "process_start_time_seconds",
         "proglog_in_flight_limit_bytes",
         "proglog_journal_working",
+        "proglog_registry_limit_bytes",
     ];
     // Those of the store, of tables, of compaction, of observers and of bad disks need tests of their own.
     let is_elsewhere = |name: &str| {
