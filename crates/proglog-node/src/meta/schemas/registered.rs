@@ -1,5 +1,7 @@
 //! A schema as the registry keeps it.
 
+use std::cell::RefCell;
+
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 use proglog_schema::{Contract, Format, Guid, Reference, SCHEMA_BYTES_MAX, Source};
 
@@ -8,6 +10,11 @@ use super::layout::{put_json, take_json};
 use crate::meta::stored::Stored;
 
 const COMPRESSION_LEVEL: i32 = 9;
+
+thread_local! {
+    /// Making one takes longer than decompressing a usual schema.
+    static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisteredSchema {
@@ -85,11 +92,10 @@ impl RegisteredSchema {
     pub fn source(&self) -> Result<Source, String> {
         let text = match &self.text {
             Text::Plain(text) => text.clone(),
-            Text::Zstd { length, frame } => {
-                zstd::bulk::decompress(frame, SCHEMA_BYTES_MAX.min(*length as usize))
-                    .and_then(|bytes| String::from_utf8(bytes).map_err(std::io::Error::other))
-                    .map_err(|error| format!("the stored text of the schema is damaged: {error}"))?
-            }
+            Text::Zstd { length, frame } => DECOMPRESSOR
+                .with_borrow_mut(|zstd| zstd.decompress(frame, SCHEMA_BYTES_MAX.min(*length as usize)))
+                .and_then(|bytes| String::from_utf8(bytes).map_err(std::io::Error::other))
+                .map_err(|error| format!("the stored text of the schema is damaged: {error}"))?,
         };
         Ok(Source { format: self.format, references: self.references.clone(), text })
     }

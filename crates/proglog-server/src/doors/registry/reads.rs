@@ -24,7 +24,7 @@ pub(super) fn named_key(view: &View, named: &Named) -> Outcome<SchemaKey> {
 
 pub(super) async fn by_id(asking: Asking) -> Outcome<String> {
     let look = |view: &View, named: &Named| {
-        let key = named_key(view, named)?;
+        let key = view.key_of(named.id.expect("the route has an id"), &named.subject)?;
         let (subject, mut described) =
             (qualify(&key.context, &named.subject), Described::new(view, named, &key, view.schema(&key)?)?);
         if let Some(number) = view.schemas.use_by(&key, &subject).filter(|_| view.reads(&subject)) {
