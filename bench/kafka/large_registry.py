@@ -22,9 +22,9 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 COLUMNS = 80
 VERSIONS = 10
-# With these, the commits alone write checkpoints and snapshots of the metadata log.
 COMMITS = 30_000
-COMMIT_METADATA = "m" * 4000
+# With so much metadata, the commits alone cause checkpoints and snapshots of the metadata log.
+LARGE_METADATA = "m" * 4000
 
 
 def status_of(connection: HTTPConnection, method: str, path: str, body: dict[str, str]) -> int:
@@ -60,16 +60,16 @@ def fill(cluster: Brokers, schemas: int) -> list[float]:
     return times
 
 
-def commit_times(cluster: Brokers) -> list[float]:
+def commit_times(cluster: Brokers, metadata: str) -> dict[str, float]:
     consumer = Consumer({"bootstrap.servers": cluster.address, "group.id": "bench"})
 
     def commit() -> None:
-        consumer.commit(offsets=[TopicPartition("t", 0, 1, COMMIT_METADATA)], asynchronous=False)
+        consumer.commit(offsets=[TopicPartition("t", 0, 1, metadata)], asynchronous=False)
 
     commit()
     times = [milliseconds(commit) for _ in range(COMMITS)]
     consumer.close()
-    return times
+    return percentiles(times)
 
 
 def change_metadata(port: int) -> None:
@@ -101,9 +101,8 @@ def failover(cluster: Brokers) -> dict[str, int]:
 
 
 def report(cluster: Brokers, schemas: int) -> None:
-    commits = commit_times(cluster)
-    figures = {"schemas": schemas, "commit_ms": percentiles(commits)}
-    figures |= {"commit_max_ms": round(max(commits)), "rss_mb": cluster.resident_mb(), **failover(cluster)}
+    commits = {"commit_ms": commit_times(cluster, ""), "large_commit_ms": commit_times(cluster, LARGE_METADATA)}
+    figures = {"schemas": schemas, **commits, "rss_mb": cluster.resident_mb(), **failover(cluster)}
     print(json.dumps(figures), flush=True)
 
 
