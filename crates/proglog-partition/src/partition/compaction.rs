@@ -79,6 +79,13 @@ pub enum CompactionError {
     NoRoom(u64),
 }
 
+impl CompactionError {
+    /// Whether retention or a trim has removed entries while they were read. That is no failure.
+    fn is_overtaken(&self) -> bool {
+        matches!(self, CompactionError::Log(ReadError::Log(lsfs_raft::Error::BelowFirst { .. })))
+    }
+}
+
 impl From<lsfs_raft::Error> for CompactionError {
     fn from(error: lsfs_raft::Error) -> Self {
         CompactionError::Log(error.into())
@@ -227,6 +234,17 @@ impl Partition {
         options: &CompactionOptions,
         reached_ms: i64,
     ) -> Result<Option<Pass>, CompactionError> {
+        match self.plan_pass(options, reached_ms) {
+            Err(error) if error.is_overtaken() => self.plan_pass(options, reached_ms),
+            planned => planned,
+        }
+    }
+
+    fn plan_pass(
+        &self,
+        options: &CompactionOptions,
+        reached_ms: i64,
+    ) -> Result<Option<Pass>, CompactionError> {
         let (log, now_ms) = (self.group.log(), self.env.runtime.wall_clock_ms() as i64);
         let reached_ms = reached_ms.min(now_ms);
         if let Some(active) = log.segments()?.pop()
@@ -314,6 +332,11 @@ impl Pass {
     /// # Errors
     /// See [`CompactionError`]. The pass is over then.
     pub fn step(&mut self) -> Result<bool, CompactionError> {
+        // The next pass begins at the new start of the log.
+        self.try_step().or_else(|error| if error.is_overtaken() { Ok(false) } else { Err(error) })
+    }
+
+    fn try_step(&mut self) -> Result<bool, CompactionError> {
         let mut segments = self.log.segments()?;
         segments.retain(|segment| segment.is_sealed && segment.next_index <= self.end_index);
         let Some(left) = self.sweeping.clone() else {
