@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::system::{Result, enter_workspace, run, show};
 
 /// Debian's packages, each with a command that succeeds if it is not needed.
-const DEBIAN: [(&str, &str); 20] = [
+const DEBIAN: [(&str, &str); 21] = [
     ("attr", "command -v getfattr"),
     ("bsdutils", "command -v script"),
     (
@@ -26,6 +26,7 @@ const DEBIAN: [(&str, &str); 20] = [
     ("mmdebstrap", "command -v mmdebstrap"),
     ("npm", "command -v npm"),
     ("openssl", "command -v openssl"),
+    ("postgresql", "ls /usr/lib/postgresql/*/bin/initdb"),
     ("procps", "command -v pgrep"),
     ("python3-venv", "python3 -c 'import ensurepip'"),
     ("rsync", "command -v rsync"),
@@ -34,7 +35,7 @@ const DEBIAN: [(&str, &str); 20] = [
 ];
 
 /// Those that only the heavy tests need.
-const DEBIAN_HEAVY: [&str; 3] = ["chromium", "golang-go", "mmdebstrap"];
+const DEBIAN_HEAVY: [&str; 4] = ["chromium", "golang-go", "mmdebstrap", "postgresql"];
 
 const S3FS: &str = "s3fs>=2025.5";
 /// All but [`S3FS`] and boto3.
@@ -50,6 +51,7 @@ const POMS: [(&str, &str); 4] = [
     ("kafka", "bench/kafka/pom.xml"),
     ("mirror-maker", "crates/lsfs-cli/tests/cli/mirror-maker.pom.xml"),
 ];
+const DEBEZIUM_POM: &str = "crates/lsfs-cli/tests/cli/debezium/pom.xml";
 const NPM: &str = "@kafkajs/confluent-schema-registry@3 kafkajs@2";
 const GO_MODULE: &str = "crates/proglog/tests/kafka/programs/go";
 
@@ -81,10 +83,7 @@ pub(crate) fn install(toolset: Toolset) -> Result<()> {
         })?;
     }
     for (folder, pom) in POMS {
-        fill_once(&dir.join(folder), &fs::read_to_string(pom)?, |jars| {
-            let into = format!("-DoutputDirectory={}", jars.display());
-            show(Command::new("mvn").args(["-q", "-B", "-f", pom, "dependency:copy-dependencies", &into]))
-        })?;
+        install_jars(&dir.join(folder), pom)?;
     }
     fill_once(&dir.join("node"), NPM, |prefix| {
         show(
@@ -97,6 +96,7 @@ pub(crate) fn install(toolset: Toolset) -> Result<()> {
     if toolset == Toolset::Core {
         return Ok(());
     }
+    install_jars(&dir.join("debezium"), DEBEZIUM_POM)?;
     // Go knows itself what has changed.
     show(
         Command::new("go")
@@ -106,6 +106,13 @@ pub(crate) fn install(toolset: Toolset) -> Result<()> {
     let mut franz = Command::new("go");
     franz.args(["test", "-C", GO_MODULE, "-c", "-o"]).arg(dir.join("go/franz-tests"));
     show(franz.arg("github.com/twmb/franz-go/pkg/kgo"))
+}
+
+fn install_jars(dir: &Path, pom: &str) -> Result<()> {
+    fill_once(dir, &fs::read_to_string(pom)?, |jars| {
+        let into = format!("-DoutputDirectory={}", jars.display());
+        show(Command::new("mvn").args(["-q", "-B", "-f", pom, "dependency:copy-dependencies", &into]))
+    })
 }
 
 fn succeeds(check: &str) -> bool {
