@@ -1,4 +1,5 @@
-"""Tables beside DuckDB: the time to write Parquet, what producers lose by it, a sum beside a consumer, and memory."""
+"""Tables beside DuckDB: the time to write Parquet, what producers lose by it, a sum beside a consumer, memory, and
+the files that a query for one day of a backfill opens."""
 
 import argparse
 import json
@@ -9,6 +10,7 @@ import tempfile
 import time
 from base64 import b64encode
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
@@ -18,10 +20,20 @@ import brokers
 import duckdb
 import pyarrow.compute
 import pyarrow.json
+from pyiceberg.table import StaticTable
 
 ORDERS = """select i as id, 'customer-' || hash(i, 1) % 100000 as customer,
     ['DE', 'FR', 'US', 'JP', 'BR'][(1 + hash(i, 2) % 5)::int] as country, hash(i, 3) % 100000 / 100 as amount,
     1 + hash(i, 4) % 9 as items, hash(i, 5) % 2 = 0 as paid, md5(i::varchar)[:16] as session from range({}) t(i)"""
+# One day's records. Their hashes hardly compress, so that few records fill many files.
+DAY = """select i::varchar as key, {first_ms} + (i - {first}) * 86400000 // {count} as timestamp,
+    to_json({{id: i, hashes: sha256(i || 'a') || sha256(i || 'b') || sha256(i || 'c') || sha256(i || 'd')}})::varchar
+    as value from range({first}, {first} + {count}) t(i)"""
+BACKFILL_DAYS = 30
+BACKFILL_PARTITIONS = 8
+# With fewer files, the two that a day may share with its neighbours are too large a part.
+BACKFILL_FILES_MIN = 15
+PARTS = ["conversion", "producers", "sums", "memory", "backfill"]
 
 
 def timed(work: Callable[[], object]) -> float:
@@ -51,9 +63,15 @@ class Node:
         return dict(json.load(answer))
 
     def rebuild(self) -> None:
-        table = self.ask("POST", "tables/orders/rebuild", {})
-        while not table["is_current"]:
-            table = self.ask("POST", "tables/orders/sync", {})
+        if not self.ask("POST", "tables/orders/rebuild", {})["is_current"]:
+            self.sync("orders")
+
+    def sync(self, topic: str) -> None:
+        while not self.ask("POST", f"tables/{topic}/sync", {})["is_current"]:
+            pass
+
+    def enable_table(self, topic: str) -> None:
+        self.ask("PATCH", f"topics/{topic}", {"settings": {"table.enable": "true"}})
 
     def memory_mib(self, kind: str) -> int:
         status = Path(f"/proc/{self.brokers.processes[0].pid}/status").read_text()
@@ -70,14 +88,13 @@ class Node:
         time.sleep(15)
         before = self.memory_mib("VmRSS")
         for topic in topics:
-            self.ask("PATCH", f"topics/{topic}", {"settings": {"table.enable": "true"}})
+            self.enable_table(topic)
         while not all(table["is_current"] for table in self.tables()):
             time.sleep(1)
         return self.memory_mib("VmHWM") - before
 
 
-def one_round(node: Node) -> dict[str, float]:
-    """Seconds for each job."""
+def time_conversion(node: Node) -> dict[str, float]:
     seconds = {}
     single = duckdb.connect(config={"threads": 1})
     for codec in "snappy", "zstd":
@@ -86,23 +103,33 @@ def one_round(node: Node) -> dict[str, float]:
     before = node.brokers.cpu_seconds()
     seconds["table"] = timed(node.rebuild)
     seconds["table's CPU"] = node.brokers.cpu_seconds() - before
+    return seconds
 
+
+def time_producers(node: Node) -> dict[str, float]:
+    seconds = {}
     for name, has_table in ("produce", "false"), ("produce with a table", "true"):
         node.run(f"topics create load -p4 -c table.enable={has_table} -c table.delay.ms=0")
         os.sync()
         seconds[name] = timed(lambda: node.run("produce load orders.jsonl -q"))
         node.run("topics delete load")
+    return seconds
 
+
+def time_sums(node: Node) -> dict[str, float]:
+    seconds = {}
+    Path("mnt").mkdir(exist_ok=True)
     node.run("mount tables mnt --detach")
     try:
         connection = duckdb.connect()
         for name in "first sum", "sum":
             seconds[name] = timed(partial(total, connection, "mnt/orders/data/*.parquet"))
-        if abs(total(connection, "mnt/orders/data/*.parquet") - total(connection, "zstd.parquet")) > 1:
+        if abs(total(connection, "mnt/orders/data/*.parquet") - total(connection, "orders.jsonl")) > 1:
             raise SystemExit("the sums differ")
     finally:
         subprocess.run(["fusermount3", "-uz", "mnt"], check=True)
     seconds["consume"] = timed(lambda: node.run("consume orders"))
+    seconds["consume and sum"] = timed(lambda: consume_and_sum(node))
     return seconds
 
 
@@ -141,27 +168,71 @@ def measure_extremes(node: Node) -> None:
         node.run(f"topics delete {topic}")
 
 
-def measure(node: Node, records: int, rounds: int, tables: int) -> None:
-    for name, count in ("orders", records), ("some", records // 1000):
-        duckdb.sql(f"copy ({ORDERS.format(count)}) to '{name}.jsonl' (format json)")
+def measure_many_tables(node: Node, records: int, tables: int) -> None:
+    duckdb.sql(f"copy ({ORDERS.format(records // 1000)}) to 'some.jsonl' (format json)")
     others = [f"other-{number}" for number in range(tables - 1)]
-    node.run("topics create orders -p4")
-    node.run("produce orders orders.jsonl -q")
     for topic in others:
         node.run(f"produce {topic} some.jsonl -q")
     print(f"{tables} tables at once take {node.growth_mib(['orders', *others])} MiB more")
     for topic in others:
         node.run(f"topics delete {topic}")
-    Path("mnt").mkdir()
-    results = [one_round(node) | {"consume and sum": timed(lambda: consume_and_sum(node))} for _ in range(rounds)]
+
+
+def measure_orders(node: Node, parts: set[str], records: int, rounds: int, tables: int) -> None:
+    duckdb.sql(f"copy ({ORDERS.format(records)}) to 'orders.jsonl' (format json)")
+    if parts != {"producers"}:
+        node.run("topics create orders -p4")
+        node.run("produce orders orders.jsonl -q")
+        if "memory" in parts:
+            measure_many_tables(node, records, tables)
+        node.enable_table("orders")
+        node.sync("orders")
+    timers = {"conversion": time_conversion, "producers": time_producers, "sums": time_sums}
+    chosen = [timer for part, timer in timers.items() if part in parts]
+    results = [{job: seconds for timer in chosen for job, seconds in timer(node).items()} for _ in range(rounds)]
     for name in results[0]:
         print(f"{name}: {', '.join(f'{each[name]:.3f}' for each in results)} s")
     pairs = [(ours, theirs) for ours in ("table", "table's CPU") for theirs in ("snappy", "zstd")]
     pairs += [(ours, theirs) for ours in ("first sum", "sum") for theirs in ("consume", "consume and sum")]
     for ours, theirs in [*pairs, ("produce with a table", "produce")]:
-        print(f"{ours} is {statistics.median(each[theirs] / each[ours] for each in results):.2f}x as fast as {theirs}")
-    sizes = {name: Path(name).stat().st_size for name in ("orders.jsonl", "snappy.parquet", "zstd.parquet")}
-    print(*(f"{name}: {size / 1e6:.0f} MB" for name, size in (sizes | {"table": node.tables()[0]["bytes"]}).items()))
+        if ours in results[0]:
+            ratio = statistics.median(each[theirs] / each[ours] for each in results)
+            print(f"{ours} is {ratio:.2f}x as fast as {theirs}")
+    if "conversion" in parts:
+        sizes = {name: Path(name).stat().st_size for name in ("orders.jsonl", "snappy.parquet", "zstd.parquet")}
+        sizes["table"] = node.tables()[0]["bytes"]
+        print(*(f"{name}: {size / 1e6:.0f} MB" for name, size in sizes.items()))
+
+
+def measure_backfill(node: Node, records: int) -> None:
+    """A topic gets its table when it has a month of records. Counts the files that pyiceberg plans for each day."""
+    today = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
+    days = [today - timedelta(days=back) for back in range(BACKFILL_DAYS, 0, -1)]
+    count = records // BACKFILL_DAYS
+    node.run(f"topics create backfill -p{BACKFILL_PARTITIONS} -c retention.ms=-1")
+    for number, day in enumerate(days):
+        rows = DAY.format(first=number * count, count=count, first_ms=int(day.timestamp()) * 1000)
+        duckdb.sql(f"copy ({rows}) to 'day.jsonl' (format json)")
+        node.run("produce backfill day.jsonl --input-format json -q")
+    node.enable_table("backfill")
+    node.sync("backfill")
+    # The command also waits for readers.
+    node.run("tables sync backfill")
+    s3 = {"endpoint": f"http://{node.brokers.address}", "region": "us-east-1"}
+    s3 |= {"access-key-id": "any", "secret-access-key": "any"}
+    table = StaticTable.from_metadata("s3://tables/backfill", {f"s3.{name}": value for name, value in s3.items()})
+
+    def within(day: datetime) -> str:
+        return f"timestamp >= '{day.isoformat()}' and timestamp < '{(day + timedelta(days=1)).isoformat()}'"
+
+    files = len(list(table.scan().plan_files()))
+    opened, worst = max((len(list(table.scan(within(day)).plan_files())), day) for day in days)
+    if table.scan(within(worst), selected_fields=("timestamp",)).to_arrow().num_rows != count:
+        raise SystemExit(f"the table does not have {count} rows of {worst:%F}")
+    print(f"one day of {BACKFILL_DAYS} opens at most {opened} of {files} files: {opened / files:.2f}")
+    if files < BACKFILL_FILES_MIN:
+        print(f"that says little with fewer than {BACKFILL_FILES_MIN} files: raise --backfill-records")
+    node.run("topics delete backfill")
 
 
 def main() -> None:
@@ -170,14 +241,21 @@ def main() -> None:
     parser.add_argument("--records", type=int, default=10_000_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--tables", type=int, default=200)
+    parser.add_argument("--backfill-records", type=int, default=4_500_000)
+    parser.add_argument("--only", action="append", choices=PARTS, help="run only this part; may be repeated")
     args = parser.parse_args()
+    parts = set(args.only or PARTS)
     os.environ["LSFS"] = str(args.program.resolve())
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
         node = Node(Path(folder))
         try:
-            measure_extremes(node)
-            measure(node, args.records, args.rounds, args.tables)
+            if "memory" in parts:
+                measure_extremes(node)
+            if of_orders := parts - {"backfill"}:
+                measure_orders(node, of_orders, args.records, args.rounds, args.tables)
+            if "backfill" in parts:
+                measure_backfill(node, args.backfill_records)
         finally:
             node.brokers.stop()
 
