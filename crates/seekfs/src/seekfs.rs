@@ -300,6 +300,20 @@ impl SeekFs {
                 self.0.versions.version(&namespace, version).await?
             }
         };
+        self.unless_hidden(namespace, version)
+    }
+
+    /// The present version, which has all that was published before this call, whatever [`Options::head_ttl`] is. Concurrent calls
+    /// share their requests.
+    ///
+    /// # Errors
+    /// If there is none, or the store does not answer.
+    pub async fn latest_view(&self, namespace: &str) -> Result<View> {
+        let version = self.0.versions.latest(&self.namespace(namespace)?).await?;
+        self.unless_hidden(namespace, version)
+    }
+
+    fn unless_hidden(&self, namespace: &str, version: Arc<OpenVersion>) -> Result<View> {
         if self.0.is_hidden.get().is_some_and(|is_hidden| is_hidden(namespace, &version.tree)) {
             return Err(Error::NotFound(format!("namespace {namespace} here")));
         }

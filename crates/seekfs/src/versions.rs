@@ -27,6 +27,8 @@ use crate::store::Directory;
 
 /// A read waits this long for HEAD if it knows an older one.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+/// And this long if an older one will not do.
+const LATEST_TIME: Duration = Duration::from_secs(10);
 /// Versions of a namespace that are kept.
 const VERSIONS_MAX: usize = 8;
 /// Many stores tell whole seconds, and two namespaces may begin within one. A HEAD that was older than this when it was seen is not
@@ -65,6 +67,8 @@ struct Known {
     present: Option<Arc<OpenVersion>>,
     /// When HEAD was looked at, or given up for now. Never, if that was before a restart.
     looked_at: Option<Instant>,
+    /// When the look began that found `present`.
+    asked_at: Option<Instant>,
     /// Whether a later HEAD would have another time: see [`CERTAIN_AFTER_MS`].
     is_certain: bool,
     /// The versions that were read, the last one at the end.
@@ -199,6 +203,39 @@ impl Versions {
         Ok(last)
     }
 
+    /// The present version, by a look that begins after this call.
+    ///
+    /// # Errors
+    /// If there is none, or the store does not answer.
+    pub(crate) fn latest<'a>(
+        self: &'a Arc<Self>,
+        namespace: &'a Namespace,
+    ) -> BoxFuture<'a, Result<Arc<OpenVersion>>> {
+        let called_at = Instant::now();
+        let look = move || {
+            let (versions, asked) = (Arc::clone(self), namespace.clone());
+            self.heads.ask(namespace.shared_name(), || async move { versions.look(&asked).await })
+        };
+        let latest = async move {
+            // A look that is on its way may have read HEAD already. The one after it has not.
+            look().await?;
+            let fresh = (self.known().get(namespace.name()))
+                .filter(|known| known.asked_at > Some(called_at))
+                .and_then(|known| known.present.clone());
+            match fresh {
+                Some(present) => Ok(present),
+                None => {
+                    look().await?.ok_or_else(|| Error::NotFound(format!("namespace {}", namespace.name())))
+                }
+            }
+        };
+        Box::pin(async move {
+            timeout(LATEST_TIME, latest)
+                .await
+                .map_err(|_| Error::silent(layout::manifest_head_key(namespace.name())))?
+        })
+    }
+
     fn is_known(&self, namespace: &Namespace) -> bool {
         self.known().contains_key(namespace.name())
     }
@@ -281,6 +318,7 @@ impl Versions {
 
     /// Asks the store for the present version. `None` if there is no such namespace.
     async fn look(&self, namespace: &Namespace) -> Result<Option<Arc<OpenVersion>>> {
+        let asked_at = Instant::now();
         let Some(Head { version, written_ms, .. }) = self.retries.run(|| namespace.head()).await? else {
             self.forget(namespace).await;
             return Ok(None);
@@ -314,7 +352,7 @@ impl Versions {
         let mut known = self.known();
         let known = known.entry(namespace.name().into()).or_default();
         (known.head, known.present) = (Some((version, written_ms)), Some(Arc::clone(&open)));
-        known.looked_at = Some(Instant::now());
+        (known.asked_at, known.looked_at) = (Some(asked_at), Some(Instant::now()));
         let age_ms = jiff::Timestamp::now().as_millisecond() - written_ms;
         let tells_seconds = written_ms % 1000 == 0;
         known.is_certain = age_ms >= if tells_seconds { CERTAIN_AFTER_MS } else { CERTAIN_AFTER_MS / 1000 };

@@ -43,6 +43,12 @@ pub trait Gate: Send + Sync + 'static {
     fn hides(&self, _namespace: &str, _version: &Tree) -> bool {
         false
     }
+
+    /// Whether clients learn of a namespace's new files by another way, such as a catalog. The door then reads HEAD again before it
+    /// says that a key is missing.
+    fn announces_files(&self, _namespace: &str) -> bool {
+        false
+    }
 }
 
 /// The access key names a token, and the secret is it. Any other access key names the token `*`.

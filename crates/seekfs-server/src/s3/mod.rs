@@ -164,6 +164,16 @@ impl Door {
         }
         fs.view(namespace, Some(version)).await.map_err(failed(S3ErrorCode::NoSuchVersion))
     }
+
+    /// The same for a request that names a key, which may be newer than the HEAD in the cache.
+    async fn view_with(&self, bucket: &str, version: Option<&str>, key: &str) -> S3Result<View> {
+        let (view, (namespace, of_bucket)) = (self.view(bucket, version).await?, split_bucket(bucket));
+        let is_present = of_bucket.is_none() && version.is_none_or(|version| version == "null");
+        if is_present && view.tree().file(key).is_none() && self.gate.announces_files(namespace) {
+            return self.buckets.fs.latest_view(namespace).await.map_err(failed(S3ErrorCode::NoSuchBucket));
+        }
+        Ok(view)
+    }
 }
 
 /// The access key that has signed a request.

@@ -127,7 +127,7 @@ impl Door {
                 (object.file.clone(), about.etag.as_deref().unwrap_or_default().to_string(), about.mtime_ms)
             }
             None => {
-                let view = self.view(asked.bucket, asked.version).await?;
+                let view = self.view_with(asked.bucket, asked.version, asked.key).await?;
                 let file = view.file(asked.key).map_err(failed(S3ErrorCode::NoSuchKey))?;
                 headers.insert("x-amz-version-id", view.version().0.into());
                 let (etag, modified) =
@@ -257,7 +257,8 @@ impl S3 for Door {
     ) -> S3Result<S3Response<GetObjectTaggingOutput>> {
         let GetObjectTaggingInput { bucket, key, version_id, .. } = &request.input;
         self.check_is_namespace(bucket)?;
-        self.view(bucket, version_id.as_deref()).await?.file(key).map_err(failed(S3ErrorCode::NoSuchKey))?;
+        let view = self.view_with(bucket, version_id.as_deref(), key).await?;
+        view.file(key).map_err(failed(S3ErrorCode::NoSuchKey))?;
         Ok(S3Response::new(GetObjectTaggingOutput::default()))
     }
 

@@ -1,5 +1,6 @@
 //! The built command as programs meet it that know nothing of it: through a mount, through the S3 door, and beside its peers.
 
+mod announced;
 mod buckets;
 mod cli;
 mod faults;
