@@ -107,6 +107,9 @@ def topic_tables(tour: Tour, node: Server) -> None:
     node.ask("GET /v1/tables")
     node.ask("GET /v1/tables/<orders>")
     node.ask("GET /v1/tables/<orders>/misfits")
+    for path in "config", "namespaces", "namespaces/<topics>", "namespaces/<topics>/tables":
+        node.ask(f"GET /v1/iceberg/v1/{path}")
+    node.ask("GET /v1/iceberg/v1/namespaces/<topics>/tables/<orders>")
     node.ask("GET /v1/topic-settings")
     tour.run("proglog table", "--json")
     tour.run("proglog table list", "--json")

@@ -39,6 +39,10 @@ impl Gate for Users {
     fn hides(&self, namespace: &str, version: &Tree) -> bool {
         self.0.is_of_other_cluster(namespace, version)
     }
+
+    fn announces_files(&self, namespace: &str) -> bool {
+        self.0.has_tables(namespace)
+    }
 }
 
 struct Rights(FileRights);

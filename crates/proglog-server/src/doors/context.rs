@@ -62,6 +62,11 @@ impl ToldAddress {
         ToldAddress { own: proglog_wire::socket::address(host, port).into(), listener }
     }
 
+    /// This node's address.
+    pub(super) fn own(&self) -> &str {
+        &self.own
+    }
+
     /// All nodes, with their addresses on the client's listener. An unknown address is empty.
     pub(super) fn nodes(&self, node: &Node) -> Vec<NodeInfo> {
         let mut nodes = node.nodes(&self.own);

@@ -42,6 +42,8 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         (_, ["v1", "topics" | "groups" | "tables" | "transactions"]) => Ok(()),
         // An id has its subjects in the state, and a reference in the body.
         (_, ["v1", "registry", ..]) => Ok(()),
+        // The name of a topic can be spread over the namespace and the table.
+        (_, ["v1", "iceberg", ..]) => Ok(()),
         ("GET", ["v1", "parts" | "status" | "live" | "lags" | "storage" | "files"]) => Ok(()),
         (
             "GET",
@@ -171,8 +173,9 @@ async fn pass(
         }
         return next.run(request).await;
     }
-    // As in Confluent's registry, a login means nothing where nobody can log in. Its clients are often configured with one.
-    if request.uri().path().starts_with("/v1/registry/")
+    // As in Confluent's registry, a login means nothing where nobody can log in. Its clients are often configured with one,
+    // and so are those of an Iceberg catalog.
+    if ["/v1/registry/", "/v1/iceberg/"].iter().any(|root| request.uri().path().starts_with(root))
         && !has_logins(node, request.extensions().get::<Arc<Oidc>>().is_some())
     {
         request.headers_mut().remove(header::AUTHORIZATION);

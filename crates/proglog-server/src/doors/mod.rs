@@ -15,6 +15,7 @@ pub(crate) mod grpc;
 mod guard;
 mod handshake;
 mod http;
+mod iceberg;
 mod ip_limit;
 mod kafka;
 mod listener;

@@ -11,7 +11,9 @@ use axum::http::{Extensions, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use console::Sites;
-use proglog_node::access::{Action, Caller, Denied, Resource, ResourceKind, decode_user};
+use proglog_node::access::{
+    Action, Caller, Denied, Proof, Resource, ResourceKind, Secret, decode_user, encode_user,
+};
 use proglog_node::node::Node;
 use proglog_partition::tier::topic_of;
 use seekfs::manifest::Tree;
@@ -19,7 +21,29 @@ use seekfs::manifest::Tree;
 use super::guard::{is_grpc, of_other_site, rules_unknown, unknown};
 use super::lobby::Seat;
 
-/// The users of a node, as an S3 door needs them. The access key of a user is its name.
+/// S3 keys that have the rights of a caller, and end with the token or password that it has shown. `None` if it has shown neither:
+/// they would outlive a console session, and a certificate or an OIDC token need not be of the user that has its name.
+pub(super) fn own_keys(node: &Node, caller: &Caller) -> Option<(String, String)> {
+    let Proof::Secret(salt) = caller.proof else { return None };
+    let (secret, proved) = node.authorizer().s3_secret_by(&caller.principal, Some(salt));
+    proved.map(|_| (format!("{}~{:032x}", encode_user(&caller.principal), u128::from_be_bytes(salt)), secret))
+}
+
+/// The user of an access key, its S3 secret, and the token or password that it stands for.
+///
+/// The key is `USER` for the oldest valid one, or `USER~SALT` from [`own_keys`].
+fn look_up(node: &Node, access_key: &str) -> (String, String, Option<Secret>) {
+    let salted = access_key
+        .rsplit_once('~')
+        .filter(|(_, salt)| salt.len() == 32)
+        .and_then(|(user, salt)| Some((user, Some(u128::from_str_radix(salt, 16).ok()?.to_be_bytes()))));
+    let (user, salt) = salted.unwrap_or((access_key, None));
+    let user = decode_user(user);
+    let (secret, proved) = node.authorizer().s3_secret_by(&user, salt);
+    (user, secret, proved)
+}
+
+/// The users of a node, as an S3 door needs them. The access key of a user is its name, or one that the catalog has given out.
 #[derive(Clone)]
 pub struct Signers(Arc<Node>);
 
@@ -44,7 +68,7 @@ impl Signers {
 
     /// The S3 secret of a user. For one that has none it is one that nobody knows, so strangers cannot look for users.
     pub fn secret(&self, user: &str) -> String {
-        self.0.authorizer().s3_secret(&decode_user(user)).0
+        look_up(&self.0, user).1
     }
 
     /// The user that has signed, else the caller of the connection.
@@ -52,14 +76,15 @@ impl Signers {
         request.get::<WasAsked>().inspect(|asked| asked.0.store(true, Ordering::Relaxed));
         let connected = request.get::<Arc<Caller>>().ok_or(Denied::Nameless)?;
         let logins = connected.logins;
-        let caller = match signer.map(decode_user).as_deref() {
+        let caller = match signer {
             // An S3 secret stands for a password or a token.
             Some(_) if !(logins.scram || logins.plain || logins.oauthbearer) => {
                 self.0.authorizer().deny_login(connected, "this listener does not accept S3 signatures");
                 return Err(Denied::Wrong);
             }
-            Some(user) => {
-                self.0.authorizer().log_in(connected, user, self.0.authorizer().s3_secret(user).1)?
+            Some(access_key) => {
+                let (user, _, proved) = look_up(&self.0, access_key);
+                self.0.authorizer().log_in(connected, &user, proved)?
             }
             None => {
                 self.0
@@ -97,6 +122,11 @@ impl Signers {
             .map(Arc::as_ref)
             .or(self.0.replicas().tier())
             .is_none_or(|tier| tier.is_of_other_cluster(namespace, version))
+    }
+
+    /// Whether a namespace is that of the tables.
+    pub fn has_tables(&self, namespace: &str) -> bool {
+        self.0.tables().are_in(namespace)
     }
 
     /// Which files a request may read.

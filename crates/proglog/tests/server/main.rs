@@ -1,6 +1,7 @@
 //! A server as its clients see it: real sockets, real files, clients of our own and of others, and the built command.
 
 mod bad_input;
+mod catalog;
 mod clients;
 mod cluster;
 mod command;

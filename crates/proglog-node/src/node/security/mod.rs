@@ -259,12 +259,17 @@ impl Authorizer {
 
     /// The S3 secret of a user, and the password or token that it ends with: the oldest that is valid. Without one, it is a decoy.
     pub fn s3_secret(&self, user: &str) -> (String, Option<Secret>) {
+        self.s3_secret_by(user, None)
+    }
+
+    /// The same, but with a salt only the password or token that has it counts.
+    #[doc(hidden)]
+    pub fn s3_secret_by(&self, user: &str, salt: Option<[u8; 16]>) -> (String, Option<Secret>) {
         self.meta.read(|state| {
             let (key, secrets) = (state.access().key(), state.access().secrets(user));
-            let (decoy, oldest) = (
-                Secret::decoy(user, key),
-                secrets.iter().find(|secret| secret.is_valid_at(now_ms(&self.env))),
-            );
+            let mut named = secrets.iter().filter(|secret| salt.is_none_or(|salt| salt == secret.salt));
+            let (decoy, oldest) =
+                (Secret::decoy(user, key), named.find(|secret| secret.is_valid_at(now_ms(&self.env))));
             (oldest.unwrap_or(&decoy).for_s3(user, key), oldest.cloned())
         })
     }

@@ -3,6 +3,7 @@
 //! The leader of a topic's first partition writes its table. `tasks/tables.rs` decides when, `update` makes one publication, and
 //! `writing` its files. This file has what clients and other nodes ask.
 
+mod catalog;
 mod misfits;
 mod progress;
 mod update;

@@ -191,6 +191,9 @@ impl Server {
         let registry = registry::routes(Arc::clone(&shared))
             .route_layer(middleware::from_fn_with_state(guarding.clone(), guard))
             .route_layer(middleware::map_response(registry::reword));
+        let catalog = super::iceberg::routes(Arc::clone(&context.node))
+            .route_layer(middleware::from_fn_with_state(guarding.clone(), guard))
+            .route_layer(middleware::map_response(super::iceberg::reword));
         let ip_limit = Arc::new(IpLimit::new(network.connections_per_ip_max));
         let watched = Arc::downgrade(&ip_limit);
         context.node.admin().watch_setting("connections per IP", move || watched.upgrade()?.problem());
@@ -210,6 +213,7 @@ impl Server {
             let own = own.merge(producing.clone());
             let routes =
                 own.merge(watching.clone()).merge(others.clone()).layer(guard).merge(registry.clone());
+            let routes = routes.merge(catalog.clone());
             let routes = routes.merge(console::router(rest.clone())).fallback_service(rest);
             let doors = Doors {
                 context: context.clone(),
