@@ -206,6 +206,27 @@ pyiceberg:
   table = StaticTable.from_metadata("s3://{namespace}/{name}", s3).scan().to_arrow()
 
 If the cluster has users, `lsfs user s3-key NAME` prints the keys.
+
+The Iceberg catalog needs no keys. If the cluster has users, replace TOKEN with your token.
+DuckDB, by the catalog:
+  install iceberg; load iceberg;
+  attach 'lsfs' as lsfs (type iceberg, endpoint '{endpoint}/v1/iceberg', token 'TOKEN');
+  from lsfs.topics."{name}";
+pyiceberg, by the catalog:
+  from pyiceberg.catalog.rest import RestCatalog
+  lsfs = RestCatalog("lsfs", uri="{endpoint}/v1/iceberg", token="TOKEN")
+  table = lsfs.load_table(("topics", "{name}")).scan().to_arrow()
+ClickHouse, by the catalog:
+  set allow_database_iceberg = 1;
+  create database lsfs engine = DataLakeCatalog('{endpoint}/v1/iceberg') settings catalog_type = 'rest', warehouse = 'lsfs', auth_header = 'Authorization: Bearer TOKEN';
+  select * from lsfs.`topics.{name}`;
+Spark, by the catalog, with iceberg-spark-runtime and iceberg-aws-bundle:
+  set spark.sql.catalog.lsfs = org.apache.iceberg.spark.SparkCatalog;
+  set spark.sql.catalog.lsfs.type = rest;
+  set spark.sql.catalog.lsfs.uri = {endpoint}/v1/iceberg;
+  set spark.sql.catalog.lsfs.token = TOKEN;
+  set `spark.sql.catalog.lsfs.cache-enabled` = false;
+  select * from lsfs.topics.`{name}`;
 "#
     )
 }
