@@ -39,6 +39,7 @@ pub(super) struct Logs<'a> {
     hold: Option<Hold>,
     /// Whether the node is asked to catch up with its cluster, before and after the meta log is copied.
     catches_up: bool,
+    tables: usize,
     overtaken_passes: u32,
     label: String,
     /// Why transactions may be torn. Once this is set, the node is copied as it is.
@@ -60,6 +61,7 @@ impl<'a> Logs<'a> {
             cuts: Vec::new(),
             hold,
             catches_up: false,
+            tables: 0,
             overtaken_passes: 0,
             label: String::new(),
             warning: None,
@@ -192,6 +194,7 @@ impl<'a> Logs<'a> {
             }
             read => read?,
         };
+        self.tables = metadata.tables();
         self.catches_up = metadata.needs_catching_up() && self.warning.is_none();
         let can_catch_up = metadata.can_catch_up() && is_in_use(&self.env, self.from);
         if self.catches_up && !can_catch_up {
@@ -199,6 +202,11 @@ impl<'a> Logs<'a> {
             self.copy_as_it_is(reason.to_string());
         }
         Ok(Some(metadata))
+    }
+
+    /// How many topics have a table, by the copy of the meta log.
+    pub(super) fn tables(&self) -> usize {
+        self.tables
     }
 
     /// Ends the last pass. No partition can be copied again after this.

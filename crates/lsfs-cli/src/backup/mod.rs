@@ -46,7 +46,7 @@ type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 /// and closed to other users, and `lsfs up --data-dir` opens it. Corruption ends the command with exit code 4, and leaves no backup
 /// without --keep-damaged.
 ///
-/// The node's local object store is copied too. An object store that `lsfs up --store` names is not.
+/// The node's local object store is copied too, with its tiered records and tables. An object store that `lsfs up --store` names is not.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -145,6 +145,13 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
         logs.cut_late_transactions()?;
         copy_aside(&from.join(ASIDE), &to.join(ASIDE), progress)?;
         heads.copy_store(&to.join(OWN_STORE_DIR), progress)?;
+        if logs.tables() > 0 && !heads.has_tables() {
+            eprintln!(
+                "lsfs: the backup lacks the files of {}, since they are not in {}; an object store that --store names is not copied",
+                counted(logs.tables() as u64, "table"),
+                from.join(OWN_STORE_DIR).display()
+            );
+        }
         let note = to.join(COPIED_FILE);
         std::fs::write(&note, logs.copied_text())
             .with_context(|| format!("could not write {}", note.display()))?;
@@ -163,9 +170,12 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
 fn verify(from: &Path, copy: &Path) -> anyhow::Result<()> {
     let mut verified = (NODE.verify)(copy)?;
     if verified.damage.is_empty() {
-        let tiered = stored::verify(copy, None, None)?;
-        store::verify_published(&copy.join(OWN_STORE_DIR), tiered.is_some())?;
-        verified.damage.extend(tiered.into_iter().flat_map(|tiered| tiered.damage));
+        let stored = stored::verify(copy, None, None)?;
+        let has_read_topics = stored.as_ref().is_some_and(|stored| stored.namespace.is_some());
+        verified.damage.extend(stored.into_iter().flat_map(|stored| stored.verified.damage));
+        if verified.damage.is_empty() {
+            store::verify_published(&copy.join(OWN_STORE_DIR), has_read_topics)?;
+        }
     }
     match verified.damage.first() {
         Some(damage) => {

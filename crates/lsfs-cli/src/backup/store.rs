@@ -40,6 +40,12 @@ impl Heads {
         Ok(Heads { store: store.to_path_buf(), objects, _lock: lock })
     }
 
+    /// Whether there is a namespace of tables. Its name depends on `--store-namespace`, which a directory does not tell.
+    pub(super) fn has_tables(&self) -> bool {
+        let mut names = self.objects.keys().filter_map(|key| key.iter().nth(1)?.to_str());
+        names.any(|name| name == "tables" || name.ends_with("-tables"))
+    }
+
     /// Copies the store with these heads. Those that are deleted meanwhile are left out, since their objects may be.
     pub(super) fn copy_store(&self, to: &Path, progress: Progress<'_>) -> anyhow::Result<()> {
         plain::copy_volume(&self.store, to, progress)?;

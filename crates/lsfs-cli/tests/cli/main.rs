@@ -27,6 +27,7 @@ mod record;
 mod repair;
 mod salvage;
 mod state;
+mod stored_tables;
 mod support;
 mod tiered;
 mod topics;

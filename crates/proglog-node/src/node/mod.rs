@@ -72,7 +72,7 @@ pub use offline::files::{
 };
 pub use offline::former_ends::clamp_to_former_ends;
 pub use offline::logs::{open_repaired, open_stopped, replay_journal};
-pub use offline::recovery::{RecoveredPartition, Recovery};
+pub use offline::recovery::{RecoveredPartition, Recovery, stored_tables};
 pub use offline::rescue::{leave_old_cluster, rewind_readers};
 pub use options::{ClusterOptions, NodeError, NodeOptions};
 pub use replicas::Replicas;

@@ -51,6 +51,15 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
+    /// The namespace of the cluster's tables.
+    #[doc(hidden)]
+    pub fn tables_namespace(&self) -> String {
+        match self.namespace.as_str() {
+            NAMESPACE => "tables".to_string(),
+            other => format!("{other}-tables"),
+        }
+    }
+
     /// The usual settings for a store that is open, with these threads for all its work.
     pub fn new(url: &str, store: Arc<dyn ObjectStore>, threads: Threads) -> StoreOptions {
         let link = StoreLink { store, threads };

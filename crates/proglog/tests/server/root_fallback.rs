@@ -67,3 +67,19 @@ async fn only_the_cluster_whose_id_is_at_the_root_writes_there() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plain_objects_of_tables_are_no_store_and_no_garbage() {
+    let bucket: Store = Arc::new(InMemory::new());
+    let plain =
+        ["", "team/"].map(|prefix| Path::from(format!("{prefix}iceberg/orders/metadata/v1.metadata.json")));
+    for path in &plain {
+        bucket.put(path, "{}".into()).await.unwrap();
+    }
+    let cluster = tier(&bucket, "team/", Some(Owner { id: "new".to_string(), former_ids: Vec::new() }));
+    publish(&cluster).await.unwrap();
+    cluster.collect_garbage().await.unwrap();
+    let mut others = Vec::from_iter(objects(&bucket).await.into_iter().map(|meta| meta.location));
+    others.retain(|path| !path.as_ref().starts_with("team/namespaces/topics/"));
+    assert_eq!(others, plain);
+}

@@ -86,6 +86,11 @@ impl BackupMetadata {
         MetaLog::read_stopped(env, log).map(BackupMetadata)
     }
 
+    /// How many topics have a table.
+    pub fn tables(&self) -> usize {
+        self.0.topics().filter(|(_, topic)| topic.settings.has_table()).count()
+    }
+
     /// Whether there are transactions that other nodes may know more of.
     pub fn needs_catching_up(&self) -> bool {
         self.0.nodes().len() > 1 && self.0.transactions().all().len() > 0

@@ -8,6 +8,7 @@ use lsfs::Env;
 use proglog_partition::partition::{Control, Tiered};
 use proglog_partition::tier::{Ends, Tier, TierError};
 use proglog_replication::raft::{GroupError, go_on_alone};
+use seekfs::View;
 use serde::Serialize;
 
 use super::former_ends::{save_ends, topic_ends};
@@ -59,6 +60,17 @@ pub struct RecoveredPartition {
     pub newest_timestamp: Option<i64>,
     /// So many records are lost at least: a consumer group had read them.
     pub lost_records: i64,
+}
+
+/// The topics that have a table, by the store's copy of the state. Without a sound copy there are none.
+#[doc(hidden)]
+pub async fn stored_tables(tier: &Tier, view: &View) -> Result<Vec<String>, TierError> {
+    let state = match tier.state(view, MetaState::decode).await {
+        Err(TierError::Damaged { .. }) => None,
+        state => state?,
+    };
+    let topics = state.iter().flat_map(|(state, _)| state.topics());
+    Ok(topics.filter(|(_, topic)| topic.settings.has_table()).map(|(name, _)| name.to_string()).collect())
 }
 
 impl Recovery {
