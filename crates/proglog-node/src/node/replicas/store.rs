@@ -23,6 +23,16 @@ impl Replicas {
         self.meta.read(|state| state.topics().any(|(_, topic)| topic.settings.is_tiered()))
     }
 
+    /// Whether the store has data that `recover` must bring back: tiered records, or a table whose rows outlive their records.
+    pub(crate) fn needs_copy_of_state(&self) -> bool {
+        self.meta.read(|state| {
+            state.topics().any(|(_, topic)| {
+                let keeps_rows = || topic.settings.explicit().any(|(name, _)| name == "table.retention.ms");
+                topic.settings.is_tiered() || topic.settings.has_table() && keeps_rows()
+            })
+        })
+    }
+
     /// What a partition needs to move, if it is tiered or has been. Its uploads may take `room_bytes`.
     pub(crate) fn moving(
         &self,

@@ -294,7 +294,7 @@ async fn keep_up(
     mut upkeep: Upkeep,
     leading: Option<(u64, u64)>,
 ) -> Result<Upkeep, MoveFault> {
-    let (options, is_wanted) = (tier.options(), tiering.replicas.has_tiered_topic());
+    let (options, is_wanted) = (tier.options(), tiering.replicas.needs_copy_of_state());
     let has_changed = std::mem::replace(&mut upkeep.copied, leading) != leading;
     let only_collects = !has_changed && !upkeep.is_due() && upkeep.collects_early(&tier);
     if !only_collects {
