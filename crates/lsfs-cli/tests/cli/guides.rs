@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use lsfs_proof::{has_programs, installed, skip};
+use lsfs_proof::{has_programs, installed, lacks, skip};
 use regex::Regex;
 
 /// Set for the test in its namespaces: its directory.
@@ -26,11 +26,11 @@ fn pattern(text: &str) -> Regex {
 
 /// Commands that need a terminal of their own.
 static STAYS: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"lsfs up|consume.*--follow|kvs watch \||^connect-mirror-maker"));
+    LazyLock::new(|| pattern(r"lsfs up|consume.*--follow|kvs watch \||^connect-(mirror-maker|standalone)"));
 /// Commands that only look. They are repeated until a node has done what it does by itself.
 static LOOKS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        r"^(ls |duckdb -list |bash same.sh |lsfs (status|topics( describe.*)?$|groups$|consume users|consume --from-store))",
+        r"^(ls |duckdb -list |bash same.sh |lsfs (status|topics( describe.*)?$|groups$|consume (users|shop)|consume --from-store))",
     )
 });
 static VARIES: LazyLock<Regex> =
@@ -314,6 +314,48 @@ fn tables() {
         .find_map(|block| block.strip_prefix("csv\n"));
     fs::write(terminal.dir.join("home/orders.csv"), shown.unwrap()).unwrap();
     terminal.follow("docs/guides/tables.md");
+}
+
+/// The programs of Debian's newest PostgreSQL, which are not in PATH.
+fn postgres() -> Option<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let newest =
+        versions.map(|version| version.path().join("bin")).filter(|bin| bin.join("initdb").exists()).max();
+    if newest.is_none() {
+        lacks("PostgreSQL");
+    }
+    newest
+}
+
+/// After the page's commands, DuckDB's rows are compared with PostgreSQL's, and again after many more changes.
+#[test]
+#[ignore = "interop, alone"]
+fn debezium() {
+    if std::env::var_os("LSFS_TEST_ROOT").is_some() {
+        return skip("a package's root has no PostgreSQL, Java or DuckDB");
+    }
+    let (Some(kafka), Some(debezium), Some(duckdb), Some(postgres), true) = (
+        installed("kafka"),
+        installed("debezium"),
+        installed("conda/bin/duckdb"),
+        postgres(),
+        has_programs(&["java"]),
+    ) else {
+        return;
+    };
+    let Some(mut terminal) = terminal() else { return };
+    symlink(duckdb, terminal.dir.join("bin/duckdb")).unwrap();
+    let mut set_up = lsfs_proof::command(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/guide-debezium.sh"));
+    assert!(set_up.args([kafka, debezium, postgres]).current_dir(&terminal.dir).status().unwrap().success());
+    terminal.follow("docs/guides/debezium.md");
+
+    let types = "DECIMAL(P,2)|BOOLEAN|DATE|TIMESTAMP|TIMESTAMP WITH TIME ZONE|VARCHAR[]";
+    terminal.enter("lsfs mount tables mnt --follow --detach", "");
+    terminal.enter("bash same.sh", &format!("3 rows\n{types}"));
+    terminal.enter("psql -q -v ON_ERROR_STOP=1 shop -f more.sql", "");
+    terminal.enter("bash same.sh", &format!("806 rows\n{types}"));
+    terminal.enter("lsfs tables --json | jq '.tables[0].misfits'", "0");
+    terminal.enter("fusermount3 -u mnt", "");
 }
 
 impl Terminal {
