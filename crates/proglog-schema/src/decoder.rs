@@ -7,6 +7,7 @@ use std::fmt;
 use crate::guid::Guid;
 use crate::schema::Schema;
 use crate::shape::Shape;
+use crate::source::Format;
 use crate::walk::Outcome;
 
 /// All schemas are forgotten when their texts have more.
@@ -128,9 +129,15 @@ impl Decoder {
         self.with_schema(framed, Schema::decode)
     }
 
-    /// The fields of that JSON.
-    pub fn shape(&self, framed: &Framed<'_>) -> Outcome<Shape> {
-        self.with_schema(framed, Schema::shape)
+    /// What the schema declares about that JSON. Unless `is_typed`, nested values are JSON text.
+    pub fn shape(&self, framed: &Framed<'_>, is_typed: bool) -> Outcome<Shape> {
+        self.with_schema(framed, |schema, payload| schema.shape(payload, is_typed))
+    }
+
+    /// Bytes that name no schema, as a record of this one. For Protobuf they are its first message.
+    pub fn frame<'a>(&self, schema: SchemaId, bytes: &'a [u8]) -> Framed<'a> {
+        let is_protobuf = matches!(self.schemas.get(&schema), Some(Ok((_, found))) if found.source.format == Format::Protobuf);
+        Framed { schema, payload: if is_protobuf { [&[0], bytes].concat().into() } else { bytes.into() } }
     }
 
     /// The indexes of a Protobuf message. With the schema, they decide the shape.
@@ -138,7 +145,11 @@ impl Decoder {
         Ok(&framed.payload[..self.with_schema(framed, Schema::index_bytes)?])
     }
 
-    fn with_schema<T>(&self, framed: &Framed<'_>, look: fn(&Schema, &[u8]) -> Outcome<T>) -> Outcome<T> {
+    fn with_schema<T>(
+        &self,
+        framed: &Framed<'_>,
+        look: impl FnOnce(&Schema, &[u8]) -> Outcome<T>,
+    ) -> Outcome<T> {
         let id = framed.schema;
         match self.schemas.get(&id) {
             Some(Ok((_, schema))) => look(schema, &framed.payload)

@@ -10,6 +10,7 @@
 mod avro;
 mod cell;
 mod config;
+mod connect;
 mod context;
 mod contract;
 mod decoder;
@@ -25,12 +26,13 @@ mod walk;
 mod warnings;
 
 pub use config::Config;
+pub use connect::connect_shape;
 pub use context::{GLOBAL_CONTEXT, context_of, qualify};
 pub use contract::{Contract, Metadata, RuleSet, VERSION_PROPERTY};
 pub use decoder::{Decoder, Framed, RecordPart, SchemaId};
 pub use document::read_exactly;
 pub use guid::Guid;
 pub use schema::{Encoder, Schema};
-pub use shape::{ColumnType, PRECISION_MAX, Shape, Spelling};
+pub use shape::{ColumnType, FieldShape, NESTING_MAX, PRECISION_MAX, Shape, Spelling};
 pub use source::{Compatibility, Format, Reference, SCHEMA_BYTES_MAX, Source};
 pub use warnings::Warnings;

@@ -93,13 +93,13 @@ impl Schema {
     /// Whether its record, or one of its top-level messages, has a field of this name.
     pub fn has_field(&self, name: &str) -> bool {
         let shapes = match &self.parsed {
-            Parsed::Avro(schema) => vec![avro::shape(schema)],
-            Parsed::Protobuf(file) => file.messages().map(|message| protobuf::shape(&message)).collect(),
+            Parsed::Avro(schema) => vec![avro::shape(schema, false)],
+            Parsed::Protobuf(file) => {
+                file.messages().map(|message| protobuf::shape(&message, false)).collect()
+            }
             Parsed::Json(schema) => return json::has_property(schema, name),
         };
-        shapes
-            .iter()
-            .any(|shape| matches!(shape, Shape::Fields(all) if all.iter().any(|(field, _)| field == name)))
+        shapes.iter().any(|shape| shape.field(name).is_some())
     }
 
     /// Whether a program with this schema reads all records of another one. The error is the first reason against it.
@@ -137,11 +137,11 @@ impl Schema {
         Ok(payload.len() - protobuf::message_of(file, payload)?.1.len())
     }
 
-    pub(crate) fn shape(&self, payload: &[u8]) -> Outcome<Shape> {
+    pub(crate) fn shape(&self, payload: &[u8], is_typed: bool) -> Outcome<Shape> {
         Ok(match &self.parsed {
-            Parsed::Avro(schema) => avro::shape(schema),
-            Parsed::Protobuf(file) => protobuf::shape(&protobuf::message_of(file, payload)?.0),
-            Parsed::Json(schema) => json::shape(schema),
+            Parsed::Avro(schema) => avro::shape(schema, is_typed),
+            Parsed::Protobuf(file) => protobuf::shape(&protobuf::message_of(file, payload)?.0, is_typed),
+            Parsed::Json(schema) => json::shape(schema, is_typed),
         })
     }
 

@@ -1,135 +1,181 @@
-//! Builds one Parquet file in memory.
+//! Builds Parquet files in memory: one, and a further one whenever the columns change.
 
-use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-use proglog_schema::{Decoder, Framed, RecordPart, Schema, SchemaId};
-use proglog_wire::batch::{Batches, DECOMPRESSED_BYTES_MAX, Record};
+use proglog_wire::batch::Record;
 
-use crate::chunks::{CHUNK_BYTES, Chunk, join};
-use crate::columns::{Columns, ValueFormat};
-use crate::cursor::{Cursor, fingerprint};
+use crate::cells::MILLIS_MAX;
+use crate::columns::{Column, Columns};
+use crate::data_file::{DataFile, FULL_WEIGHT, Stretch, coalesce};
+use crate::decoding::{Decoding, SchemaSource, Value};
+use crate::error::FormatError;
+use crate::generation::Generation;
+use crate::iceberg::Metrics;
+use crate::last_values::LiveRecords;
+use crate::parquet_file::{RowGroup, write_file};
 use crate::row_group::convert;
-use crate::rows::Rows;
-use crate::state::{DataFile, FULL_WEIGHT, Stretch};
+use crate::rows::{Row, Rows};
+use crate::scan::RecordSink;
+use crate::spec::Evolution;
 
 /// A row group ends when its records take so much memory, or are so many.
-const GROUP_BYTES: usize = 24 << 20;
+const GROUP_BYTES: usize = 32 << 20;
 const GROUP_ROWS: usize = 120 << 10;
 /// A file that compresses well is full early, so that writing it again stays cheap.
 const COMPRESSION_MAX: usize = 16;
-/// From 1970 to 9999. Kafka writes -1 for no timestamp, and readers fail on later years.
-const TIMESTAMPS: RangeInclusive<i64> = 0..=253_402_214_400_000;
 
-/// Finds the schema that a record names, and its numeric id.
-pub type SchemaSource = Box<dyn Fn(SchemaId) -> Option<Result<(i32, Schema), String>> + Send>;
-
-pub struct FileBuilder {
-    schemas: SchemaSource,
-    decoder: Decoder,
-    rows: Rows,
-    groups: Vec<Vec<Chunk>>,
-    file: DataFile,
-    /// Of the finished row groups, before and after their conversion.
-    collected_bytes: usize,
-    encoded_bytes: usize,
+pub struct BuiltFile {
+    /// It has no name yet.
+    pub file: DataFile,
+    pub bytes: Vec<u8>,
 }
 
-impl FileBuilder {
-    pub fn new(columns: Columns, schemas: SchemaSource) -> FileBuilder {
-        let (decoder, groups, file) = Default::default();
-        FileBuilder {
-            schemas,
-            decoder,
-            rows: Rows::new(columns),
-            groups,
-            file,
-            collected_bytes: 0,
-            encoded_bytes: 0,
-        }
-    }
+/// The file that takes the next row group.
+#[derive(Default)]
+struct OpenFile {
+    file: DataFile,
+    columns: Vec<Column>,
+    groups: Vec<RowGroup>,
+    /// Of its row groups, before their conversion.
+    collected_bytes: usize,
+}
 
-    pub fn is_full(&self) -> bool {
-        self.file.weight >= FULL_WEIGHT
-    }
+pub struct FileBuilder {
+    /// The columns that these are to replace.
+    pub earlier: Option<Columns>,
+    pub evolution: Evolution,
+    /// In an upsert table, the only records that it takes.
+    pub live: Option<Arc<LiveRecords>>,
+    /// How many it has taken, also those without a row.
+    pub records: usize,
+    columns: Columns,
+    /// For each partition, the first offset that the columns have not counted.
+    uncounted: Vec<i64>,
+    decoding: Decoding,
+    rows: Rows,
+    /// The offsets since the last row group.
+    stretches: Vec<Stretch>,
+    open: OpenFile,
+    built: Vec<BuiltFile>,
+}
 
-    /// Adds the wanted records, or only the first batches if they fill the file. Returns where to go on, unless there was no batch.
-    pub fn push(&mut self, wanted: Stretch, batches: &[u8]) -> Result<Option<Cursor>, String> {
-        let (Stretch { partition, from, until }, mut buffer, mut cursor) = (wanted, Vec::new(), None);
-        for batch in Batches::new(batches, usize::MAX) {
-            let batch = batch.map_err(|fault| fault.to_string())?;
-            let header = batch.header();
-            for record in
-                batch.records(DECOMPRESSED_BYTES_MAX, &mut buffer).map_err(|fault| fault.to_string())?
-            {
-                let record = record.map_err(|fault| fault.to_string())?;
-                let (offset, ms) = (header.offset_of(&record), header.timestamp_of(&record));
-                if !(from..until).contains(&offset) {
-                    continue;
-                }
-                let micros = TIMESTAMPS.contains(&ms).then(|| ms * 1000);
-                self.file.offsets.add(Some(offset));
-                self.file.micros.add(micros);
-                let framed = self.learn_schema_of(&record);
-                self.rows.push((partition, offset), micros, record, framed.as_ref().zip(Some(&self.decoder)));
-                if self.rows.memory_bytes() >= GROUP_BYTES || self.rows.all.len() == GROUP_ROWS {
-                    self.end_group()?;
-                }
-            }
-            cursor = Some(Cursor {
-                next: header.next_offset().clamp(from, until),
-                last_batch: Some(fingerprint(header)),
-            });
-            if header.next_offset() >= until || self.is_full() {
-                break;
-            }
+impl RecordSink for FileBuilder {
+    fn take(
+        &mut self,
+        partition: u32,
+        offset: i64,
+        time_ms: i64,
+        record: Record<'_>,
+    ) -> Result<(), FormatError> {
+        if self.live.as_ref().is_some_and(|live| !live.contains(offset)) {
+            return Ok(());
         }
-        let until = cursor.map_or(from, |cursor| cursor.next);
-        match self.file.stretches.last_mut() {
-            _ if until == from => return Ok(None),
-            Some(last) if (last.partition, last.until) == (partition, from) => last.until = until,
-            _ => self.file.stretches.push(Stretch { until, ..wanted }),
-        }
-        Ok(cursor)
-    }
-
-    /// Returns the value if it names a schema that is to be used.
-    fn learn_schema_of<'a>(&mut self, record: &Record<'a>) -> Option<Framed<'a>> {
-        let value = record.value.filter(|_| self.rows.columns.format == ValueFormat::Auto)?;
-        let framed =
-            Framed::of(RecordPart::Value, value, record.headers.clone().map(|it| (it.key, it.value)))?;
-        if !self.decoder.knows(framed.schema)
-            && let Some(schema) = (self.schemas)(framed.schema)
+        self.records += 1;
+        let (value, error) = match self.decoding.value(&record) {
+            Ok(Value::Deletion) => return Ok(()),
+            Ok(Value::Null) => (None, None),
+            Ok(Value::Document(document)) => (Some(document), None),
+            Err(error) => (None, Some(error)),
+        };
+        // Kafka writes -1 for no timestamp.
+        let micros = (0..=MILLIS_MAX as i64).contains(&time_ms).then(|| time_ms * 1000);
+        let is_new = self.uncounted.get(partition as usize).is_none_or(|first| offset >= *first);
+        let documents = [self.decoding.key(&record), value];
+        self.rows.push(Row { partition, offset, micros, is_new, ..Row::default() }, record, documents, error);
+        if self.rows.memory_bytes() + self.decoding.memory_bytes >= GROUP_BYTES
+            || self.rows.all.len() == GROUP_ROWS
         {
-            self.decoder.learn(framed.schema, schema);
+            let last = self.stretches.last_mut().expect("a record lies in a stretch");
+            let rest = Stretch { from: offset + 1, ..*last };
+            last.until = rest.from;
+            self.end_group()?;
+            self.stretches.extend((rest.from < rest.until).then_some(rest));
         }
-        Some(framed)
-    }
-
-    fn end_group(&mut self) -> Result<(), String> {
-        self.collected_bytes += self.rows.memory_bytes();
-        let (group, rows) = convert(std::mem::take(&mut self.rows)).map_err(|error| error.to_string())?;
-        self.rows = rows;
-        self.file.rows += group.rows as u64;
-        self.file.misfits += group.misfits as u64;
-        self.encoded_bytes += group.chunks.iter().map(|chunk| chunk.pages.len()).sum::<usize>();
-        let described_bytes = (self.groups.len() + 1) * group.chunks.len() * CHUNK_BYTES;
-        self.file.weight =
-            (self.encoded_bytes + described_bytes).max(self.collected_bytes / COMPRESSION_MAX) as u64;
-        self.groups.push(group.chunks);
         Ok(())
     }
 
-    /// The file, which has no name yet, its bytes, and the columns with the new ones.
-    pub fn finish(mut self) -> Result<(DataFile, Vec<u8>, Columns), String> {
+    fn cover(&mut self, stretch: Stretch) {
+        match self.stretches.last_mut() {
+            Some(last) if (last.partition, last.until) == (stretch.partition, stretch.from) => {
+                last.until = stretch.until
+            }
+            _ => self.stretches.push(stretch),
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.open.file.weight + self.built.iter().map(|built| built.file.weight).sum::<u64>() >= FULL_WEIGHT
+    }
+}
+
+impl FileBuilder {
+    pub fn new(generation: &Generation, schemas: SchemaSource) -> FileBuilder {
+        let columns = generation.columns.clone();
+        FileBuilder {
+            earlier: None,
+            evolution: Evolution::default(),
+            live: None,
+            records: 0,
+            uncounted: generation.cursors.iter().map(|cursor| cursor.next).collect(),
+            decoding: Decoding::new(columns.spec.clone(), schemas),
+            rows: Rows::default(),
+            stretches: Vec::new(),
+            open: OpenFile::new(&columns),
+            built: Vec::new(),
+            columns,
+        }
+    }
+
+    fn end_group(&mut self) -> Result<(), FormatError> {
+        let group = convert(&mut self.rows, &self.decoding.declarations, &mut self.columns, self.evolution)?;
+        self.columns.assign_ids(self.earlier.as_ref());
+        if self.open.file.columns != self.columns.revision {
+            let former = std::mem::replace(&mut self.open, OpenFile::new(&self.columns));
+            self.built.extend((!former.groups.is_empty()).then(|| former.close()).transpose()?);
+        }
+        let OpenFile { file, groups, collected_bytes, .. } = &mut self.open;
+        for row in &self.rows.all {
+            file.offsets.add(Some(row.offset));
+            file.micros.add(row.micros);
+        }
+        file.rows += group.rows as u64;
+        file.misfits += self.rows.errors.iter().flatten().count() as u64;
+        file.stretches.append(&mut self.stretches);
+        groups.push(group);
+        *collected_bytes += self.rows.memory_bytes();
+        file.weight =
+            groups.iter().map(RowGroup::memory_bytes).sum::<usize>().max(*collected_bytes / COMPRESSION_MAX)
+                as u64;
+        self.rows.clear();
+        self.decoding.clear();
+        Ok(())
+    }
+
+    /// The files, and the columns with the new ones. Without any row, there is one empty file.
+    pub fn finish(mut self) -> Result<(Vec<BuiltFile>, Columns), FormatError> {
         if !self.rows.all.is_empty() {
             self.end_group()?;
         }
-        let columns = std::mem::take(&mut self.rows).columns;
-        let bytes = join(&columns, self.groups).map_err(|error| error.to_string())?;
-        Ok((
-            DataFile { bytes: bytes.len() as u64, columns: columns.of_fields.len(), ..self.file },
-            bytes,
-            columns,
-        ))
+        self.rows = Rows::default();
+        self.open.file.stretches.append(&mut self.stretches);
+        self.built.push(self.open.close()?);
+        for BuiltFile { file, .. } in &mut self.built {
+            file.digest = self.live.as_ref().map(|live| live.digest(&file.stretches));
+        }
+        Ok((self.built, self.columns))
+    }
+}
+
+impl OpenFile {
+    fn new(columns: &Columns) -> OpenFile {
+        let file = DataFile { columns: columns.revision, ..DataFile::default() };
+        OpenFile { file, columns: columns.all(), ..OpenFile::default() }
+    }
+
+    fn close(mut self) -> Result<BuiltFile, FormatError> {
+        coalesce(&mut self.file.stretches);
+        let metrics = Some(Arc::new(Metrics::of(&self.columns, &self.groups)));
+        let bytes = write_file(&self.columns, self.groups)?;
+        Ok(BuiltFile { file: DataFile { bytes: bytes.len() as u64, metrics, ..self.file }, bytes })
     }
 }

@@ -6,86 +6,103 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::civil::{Date, DateTime};
 use jiff::fmt::temporal::Pieces;
 use proglog_schema::{ColumnType, PRECISION_MAX, Spelling};
+use serde::Deserialize;
 
 const EPOCH: DateTime = Date::constant(1970, 1, 1).at(0, 0, 0, 0);
 const DAY_MICROS: i64 = 86_400_000_000;
 /// A double has all integers with so many digits.
-const EXACT_DIGITS: usize = 15;
+pub(crate) const EXACT_DIGITS: usize = 15;
+/// The end of the year 9999. Readers fail on later years.
+pub(crate) const MILLIS_MAX: u64 = 253_402_214_400_000;
+/// Fewer digits in quotes may be a date such as `20260131`, or seconds.
+const EPOCH_DIGITS_MIN: usize = 12;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Cell<'a> {
     /// Valid JSON, and not `null`.
-    pub(crate) json: &'a [u8],
+    pub(crate) json: &'a str,
     pub(crate) spelling: Spelling,
     /// Whether quotes make no difference, since a user or a schema has said what the value means.
     pub(crate) is_loose: bool,
 }
 
-fn is_integer(number: &[u8]) -> bool {
-    number.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'+'))
+pub(crate) fn is_integer(number: &str) -> bool {
+    number.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'+'))
 }
 
-/// The type of a new column: that of most of its first values, and for numbers the one that holds them all.
-pub(crate) fn infer<'a>(values: impl Iterator<Item = &'a [u8]>) -> ColumnType {
-    let (mut votes, mut number) = ([0; 4], ColumnType::Long);
-    for json in values {
-        let vote = match json[0] {
-            b'"' => 0,
-            b't' | b'f' => 1,
-            b'{' | b'[' => 2,
-            _ => 3,
-        };
-        votes[vote] += 1;
-        let cell = Cell { json, spelling: Spelling::Json, is_loose: false };
-        if vote == 3 && !is_integer(json) {
-            number = ColumnType::Double;
-        } else if vote == 3 && number == ColumnType::Long && cell.long().is_none() {
-            number = ColumnType::Decimal(PRECISION_MAX, 0);
-        }
-    }
-    let types = [ColumnType::String, ColumnType::Boolean, ColumnType::Json, number];
-    types[(0..types.len()).max_by_key(|at| votes[*at]).expect("there are types")]
+/// A decimal of Kafka Connect as a JSON number.
+fn scaled(unscaled: &[u8], scale: i16) -> Option<String> {
+    let mut bytes = [if *unscaled.first()? >= 0x80 { 0xff } else { 0 }; 16];
+    bytes[16usize.checked_sub(unscaled.len())?..].copy_from_slice(unscaled);
+    Some(format!("{}e{}", i128::from_be_bytes(bytes), -i32::from(scale)))
+}
+
+#[derive(Deserialize)]
+struct VariableScale<'a> {
+    scale: i16,
+    #[serde(borrow)]
+    value: &'a serde_json::value::RawValue,
 }
 
 impl<'a> Cell<'a> {
-    fn quoted(self) -> Option<&'a [u8]> {
-        self.json.strip_prefix(b"\"")?.strip_suffix(b"\"")
+    pub(crate) fn plain(json: &'a str) -> Cell<'a> {
+        Cell { json, spelling: Spelling::Json, is_loose: false }
     }
 
-    fn bare_bytes(self) -> &'a [u8] {
-        self.quoted().filter(|_| self.is_loose).map_or(self.json, <[u8]>::trim_ascii)
+    fn quoted(self) -> Option<&'a str> {
+        self.json.strip_prefix('"')?.strip_suffix('"')
     }
 
-    fn bare(self) -> Option<&'a str> {
-        str::from_utf8(self.bare_bytes()).ok()
+    /// The value without the quotes or the encoding that hide a number.
+    fn bare(self) -> Cow<'a, str> {
+        let bare = || self.quoted().filter(|_| self.is_loose).map_or(self.json, str::trim_ascii).into();
+        self.encoded_decimal().map_or_else(bare, Cow::from)
+    }
+
+    fn encoded_decimal(self) -> Option<String> {
+        match self.spelling {
+            Spelling::Unscaled(scale) => {
+                scaled(&BASE64_STANDARD.decode(self.quoted().and(self.text())?.as_ref()).ok()?, scale)
+            }
+            Spelling::VariableScale { is_latin1 } => {
+                let VariableScale { scale, value } = serde_json::from_str(self.json).ok()?;
+                let spelling = if is_latin1 { Spelling::Latin1 } else { Spelling::Base64 };
+                scaled(&Cell { json: value.get(), spelling, ..self }.binary()?, scale)
+            }
+            _ => None,
+        }
     }
 
     /// An empty cell of a CSV file.
     pub(crate) fn is_blank(self) -> bool {
-        self.bare_bytes().is_empty()
+        self.bare().is_empty()
     }
 
     pub(crate) fn boolean(self) -> Option<bool> {
-        let word = self.bare_bytes();
-        let is_true = word.eq_ignore_ascii_case(b"true");
-        (is_true || word.eq_ignore_ascii_case(b"false")).then_some(is_true)
+        let word = self.bare();
+        let is_true = word.eq_ignore_ascii_case("true");
+        (is_true || word.eq_ignore_ascii_case("false")).then_some(is_true)
     }
 
     pub(crate) fn long(self) -> Option<i64> {
-        if self.json.len() <= EXACT_DIGITS && self.json.iter().all(u8::is_ascii_digit) {
-            return Some(self.json.iter().fold(0, |number, digit| 10 * number + i64::from(digit - b'0')));
+        if self.json.len() <= EXACT_DIGITS && self.json.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Some(self.json.bytes().fold(0, |number, digit| 10 * number + i64::from(digit - b'0')));
         }
-        self.bare()?.parse().ok().or_else(|| self.decimal(PRECISION_MAX, 0)?.try_into().ok())
+        // Protobuf reads a bool as an integer.
+        let of_boolean = || self.boolean().filter(|_| self.spelling == Spelling::Quoted).map(i64::from);
+        self.bare()
+            .parse()
+            .ok()
+            .or_else(|| self.decimal(PRECISION_MAX, 0)?.try_into().ok())
+            .or_else(of_boolean)
     }
 
     /// A fraction is rounded, as all readers of JSON do, but an integer is not.
     pub(crate) fn double(self) -> Option<f64> {
-        let text = self.bare()?;
+        let text = self.bare();
         let number: f64 = text.parse().ok()?;
         let is_right = match number.is_finite() {
-            true if text.len() > EXACT_DIGITS && is_integer(text.as_bytes()) => {
-                format!("{number:.0}") == text
-            }
+            true if text.len() > EXACT_DIGITS && is_integer(&text) => format!("{number:.0}") == text,
             true => true,
             false => !text.contains(|it: char| it.is_ascii_digit()),
         };
@@ -94,8 +111,8 @@ impl<'a> Cell<'a> {
 
     /// The number times ten to the power of `scale`.
     pub(crate) fn decimal(self, precision: u8, scale: u8) -> Option<i128> {
-        let text = self.bare()?;
-        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+        let text = self.bare();
+        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(&text);
         let (digits, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         if whole.is_empty() && fraction.is_empty() {
@@ -119,50 +136,71 @@ impl<'a> Cell<'a> {
         })
     }
 
-    /// It is UTF-8.
-    pub(crate) fn string(self) -> Option<Cow<'a, [u8]>> {
+    /// The characters of a string, and the JSON text of any other value.
+    fn text(self) -> Option<Cow<'a, str>> {
         match self.quoted() {
-            Some(text) if !text.contains(&b'\\') => Some(text.into()),
-            Some(_) => Some(serde_json::from_slice::<String>(self.json).ok()?.into_bytes().into()),
-            None => self.is_loose.then_some(self.json.into()),
+            Some(text) if !text.as_bytes().contains(&b'\\') => Some(text.into()),
+            Some(_) => serde_json::from_str::<String>(self.json).ok().map(Cow::from),
+            None => Some(self.json.into()),
         }
     }
 
+    pub(crate) fn string(self) -> Option<Cow<'a, [u8]>> {
+        Some(match self.encoded_decimal().map(Cow::from).or_else(|| self.text())? {
+            Cow::Borrowed(text) => text.as_bytes().into(),
+            Cow::Owned(text) => text.into_bytes().into(),
+        })
+    }
+
     pub(crate) fn binary(self) -> Option<Cow<'a, [u8]>> {
-        let text = self.string()?;
         match self.spelling {
-            Spelling::Json => self.is_loose.then_some(text),
-            Spelling::Protobuf => BASE64_STANDARD.decode(text).ok().map(Cow::from),
-            Spelling::Avro | Spelling::AvroMillis => {
-                str::from_utf8(&text).ok()?.chars().map(|it| u8::try_from(it).ok()).collect()
-            }
+            Spelling::Base64 => BASE64_STANDARD.decode(self.text()?.as_ref()).ok().map(Cow::from),
+            Spelling::Latin1 => self.text()?.chars().map(|it| u8::try_from(it).ok()).collect(),
+            _ => self.string().filter(|_| self.is_loose),
         }
     }
 
     /// Days since 1970.
     pub(crate) fn date(self) -> Option<i32> {
-        let of_text =
+        let of_time =
             || self.micros(ColumnType::Timestamp).filter(|it| it % DAY_MICROS == 0).map(|it| it / DAY_MICROS);
-        if self.spelling == Spelling::Avro { self.long() } else { of_text() }?.try_into().ok()
+        match self.spelling {
+            Spelling::Days => self.long(),
+            // Such a number could count days or milliseconds.
+            Spelling::Json | Spelling::Quoted if self.quoted().is_none() => None,
+            _ => of_time(),
+        }?
+        .try_into()
+        .ok()
     }
 
-    /// Microseconds since 1970, or for a time since midnight.
+    /// Microseconds since 1970, or for a time since midnight. A number without a unit counts milliseconds.
     pub(crate) fn micros(self, of: ColumnType) -> Option<i64> {
         let micros = match self.spelling {
-            Spelling::Avro => self.long()?,
-            Spelling::AvroMillis => self.long()?.checked_mul(1000)?,
-            Spelling::Json | Spelling::Protobuf => {
-                let (text, day) = (self.string()?, if of == ColumnType::Time { "1970-01-01T" } else { "" });
-                let text = [day.as_bytes(), text.trim_ascii()].concat();
-                let pieces = Pieces::parse(&text)
-                    .ok()
-                    .filter(|it| it.offset().is_some() == (of == ColumnType::Timestamptz))?;
-                let local =
-                    pieces.date().to_datetime(pieces.time().unwrap_or_default()).duration_since(EPOCH);
-                local.as_nanos().div_euclid(1000) as i64
-                    - pieces.to_numeric_offset().map_or(0, |it| i64::from(it.seconds())) * 1_000_000
+            Spelling::Days => self.long()?.checked_mul(DAY_MICROS)?,
+            Spelling::Millis => self.long()?.checked_mul(1000)?,
+            Spelling::Micros => self.long()?,
+            _ if self.is_loose && self.is_epoch_number() => {
+                self.long().filter(|ms| ms.unsigned_abs() <= MILLIS_MAX)? * 1000
             }
+            _ => self.iso_micros(of)?,
         };
         (of != ColumnType::Time || (0..DAY_MICROS).contains(&micros)).then_some(micros)
+    }
+
+    fn is_epoch_number(self) -> bool {
+        self.quoted()
+            .is_none_or(|text| text.len() >= EPOCH_DIGITS_MIN && text.bytes().all(|it| it.is_ascii_digit()))
+    }
+
+    fn iso_micros(self, of: ColumnType) -> Option<i64> {
+        let day = if of == ColumnType::Time { "1970-01-01T" } else { "" };
+        let text = [day, self.quoted().and(self.text())?.trim_ascii()].concat();
+        let pieces = Pieces::parse(&text)
+            .ok()
+            .filter(|it| it.offset().is_some() == (of == ColumnType::Timestamptz))?;
+        let local = pieces.date().to_datetime(pieces.time().unwrap_or_default()).duration_since(EPOCH);
+        let zone_seconds = pieces.to_numeric_offset().map_or(0, |it| i64::from(it.seconds()));
+        Some(local.as_nanos().div_euclid(1000) as i64 - zone_seconds * 1_000_000)
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// Of one partition. Each costs a read in every update.
 const WITNESSES_MAX: usize = 256;
+const EPOCHS_MAX: usize = 16;
 
 /// How far a partition was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +15,9 @@ pub struct Cursor {
     pub next: i64,
     /// The [`fingerprint`] of the batch with the offset before `next`.
     pub last_batch: Option<[i64; 3]>,
+    /// The newest timestamp of that batch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<i64>,
 }
 
 /// Tells a batch from one that got its offsets after a recovery. It stays when the batch moves to the object store.
@@ -52,7 +56,8 @@ impl Witnesses {
         let kept = self.0.entry(partition).or_default();
         if header.record_count > 0 {
             kept.retain(|it| it.producer.is_some() && it.producer != producer);
-            let cursor = Cursor { next: header.next_offset(), last_batch: Some(fingerprint(header)) };
+            let cursor =
+                Cursor { next: header.next_offset(), last_batch: Some(fingerprint(header)), time_ms: None };
             kept.push(Witness { cursor, producer });
             kept.drain(..kept.len().saturating_sub(WITNESSES_MAX));
         } else {
@@ -60,8 +65,38 @@ impl Witnesses {
         }
     }
 
+    pub(crate) fn forget(&mut self, partition: u32) {
+        self.0.remove(&partition);
+    }
+
     /// The position after each witness of a partition.
     pub fn cursors(&self, partition: u32) -> Vec<Cursor> {
         self.0.get(&partition).into_iter().flatten().map(|it| it.cursor).collect()
+    }
+}
+
+/// For each partition, the fingerprint of the first batch in each of its last leader epochs. A recovery begins an epoch, which may
+/// have the number of a lost one, so these show where it has cut the partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaderEpochs(BTreeMap<u32, Vec<[i64; 3]>>);
+
+impl LeaderEpochs {
+    /// Notes a partition's next batch.
+    pub fn note(&mut self, partition: u32, header: &BatchHeader) {
+        let firsts = self.0.entry(partition).or_default();
+        if firsts.last().is_none_or(|[epoch, ..]| *epoch != i64::from(header.leader_epoch)) {
+            firsts.push(fingerprint(header));
+            firsts.drain(..firsts.len().saturating_sub(EPOCHS_MAX));
+        }
+    }
+
+    /// The position after the first batch of each epoch, the oldest first.
+    pub fn cursors(&self, partition: u32) -> Vec<Cursor> {
+        let cursor = |first: &[i64; 3]| Cursor { next: first[1], last_batch: Some(*first), time_ms: None };
+        self.0.get(&partition).into_iter().flatten().map(cursor).collect()
+    }
+
+    pub(crate) fn truncate(&mut self, partition: u32, next_offset: i64) {
+        self.0.entry(partition).or_default().retain(|[_, next, _]| *next <= next_offset);
     }
 }

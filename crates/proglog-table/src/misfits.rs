@@ -11,6 +11,8 @@ use parquet::file::metadata::{ColumnChunkMetaData, FooterTail, ParquetMetaDataRe
 use parquet::file::reader::{ChunkReader, Length};
 use parquet::file::serialized_reader::SerializedPageReader;
 
+use crate::error::FormatError;
+
 /// A record that does not fit the columns of its table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -38,7 +40,7 @@ impl MisfitGroup {
     pub const TAIL_BYTES: u64 = 8;
 
     /// Where the footer is in a file of this size and with this tail.
-    pub fn footer_range(file_bytes: u64, tail: &[u8]) -> Result<Range<u64>> {
+    pub fn footer_range(file_bytes: u64, tail: &[u8]) -> Result<Range<u64>, FormatError> {
         let too_short = || ParquetError::EOF("the file is shorter than its footer".to_string());
         let length = FooterTail::try_new(tail.try_into().map_err(|_| too_short())?)?.metadata_length() as u64;
         let start = file_bytes.checked_sub(Self::TAIL_BYTES + length).ok_or_else(too_short)?;
@@ -46,7 +48,7 @@ impl MisfitGroup {
     }
 
     /// The row groups of a file that have misfits, the last one first.
-    pub fn list(footer: &[u8]) -> Result<Vec<MisfitGroup>> {
+    pub fn list(footer: &[u8]) -> Result<Vec<MisfitGroup>, FormatError> {
         let metadata = ParquetMetaDataReader::decode_metadata(footer)?;
         let mut groups = Vec::new();
         for group in metadata.row_groups().iter().rev().map(MisfitGroup::of) {
@@ -80,7 +82,7 @@ impl MisfitGroup {
         skip: usize,
         limit: usize,
         prefix_bytes: usize,
-    ) -> Result<Vec<Misfit>> {
+    ) -> Result<Vec<Misfit>, FormatError> {
         let numbers = |column: usize| self.cells::<Int64Type>(column, &chunks[column]);
         let strings = |column: usize| self.cells::<ByteArrayType>(column, &chunks[column]);
         let (partitions, offsets, micros) = (numbers(0)?, numbers(1)?, numbers(2)?);

@@ -1,162 +1,155 @@
-//! Converts collected rows, one column after the other.
+//! Converts collected rows into the chunks of one row group.
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
-use parquet::basic::Type as Physical;
-use parquet::data_type::{
-    BoolType, ByteArray, ByteArrayType, DataType, DoubleType, FixedLenByteArrayType, Int32Type, Int64Type,
-};
-use parquet::errors::Result;
-use parquet::schema::types::ColumnDescPtr;
-use proglog_schema::{ColumnType, Spelling};
+use proglog_schema::{ColumnType, RecordPart};
 
-use crate::cells::{Cell, infer};
-use crate::chunks::{Chunk, Levels, schema_of};
-use crate::columns::{Columns, ValueFormat};
-use crate::rows::{Row, Rows, Slot, Span};
+use crate::columns::{Column, Columns};
+use crate::decoding::Declaration;
+use crate::error::FormatError;
+use crate::fields::{Found, Occurrence};
+use crate::parquet_file::{Chunk, Levels, RowGroup, Values};
+use crate::rows::{Row, Rows, Span};
+use crate::shredding::{Entry, Scope, Shredder};
+use crate::spec::{Evolution, ValueFormat};
 
-pub(crate) struct RowGroup {
-    pub(crate) rows: usize,
-    pub(crate) misfits: usize,
-    pub(crate) chunks: Vec<Chunk>,
+const NOT_UTF8: &str = "the value is not UTF-8";
+
+/// It adds the columns that the rows need, without ids, and notes the reason of each misfit in `rows`.
+pub(crate) fn convert(
+    rows: &mut Rows,
+    declarations: &[Declaration],
+    columns: &mut Columns,
+    evolution: Evolution,
+) -> Result<RowGroup, FormatError> {
+    let Rows { bytes, all, headers, errors, .. } = rows;
+    let part = |span: Span| Cow::from(span.of(bytes));
+    let mut chunks = vec![
+        flat(ColumnType::Long, Values::Integers, all.iter().map(|row| Some(row.partition.into())))?,
+        flat(ColumnType::Long, Values::Integers, all.iter().map(|row| Some(row.offset)))?,
+        flat(ColumnType::Timestamptz, Values::Integers, all.iter().map(|row| row.micros))?,
+        flat(ColumnType::Binary, Values::Bytes, all.iter().map(|row| row.key.map(part)))?,
+        of_headers(ColumnType::String, all, headers.iter().map(|(key, _)| Some(part(*key))))?,
+        of_headers(ColumnType::Binary, all, headers.iter().map(|(_, value)| value.map(part)))?,
+    ];
+    let values = all.iter().map(|row| row.value.map(part));
+    match columns.spec.format {
+        ValueFormat::Bytes => chunks.push(flat(ColumnType::Binary, Values::Bytes, values)?),
+        ValueFormat::Text => {
+            let texts = values
+                .zip(errors.iter_mut())
+                .map(|(value, error)| value.filter(|it| text(it, error).is_some()));
+            chunks.push(flat(ColumnType::String, Values::Bytes, texts)?);
+        }
+        ValueFormat::Auto | ValueFormat::Typed => {
+            let objects =
+                [RecordPart::Key, RecordPart::Value].map(|of| objects(of, all, bytes, declarations, errors));
+            chunks.extend(of_fields(&objects, all, errors, columns, evolution)?);
+        }
+    }
+    let raw = all.iter().zip(&*errors).map(|(row, error)| error.as_ref().and(row.value).map(part));
+    chunks.push(flat(ColumnType::Binary, Values::Bytes, raw)?);
+    let reasons = errors.iter().map(|error| error.as_ref().map(|it| it.as_bytes().into()));
+    chunks.push(flat(ColumnType::String, Values::Bytes, reasons)?);
+    Ok(RowGroup { rows: all.len(), chunks })
 }
 
-/// Also returns empty rows with the new columns.
-pub(crate) fn convert(
-    Rows { mut columns, bytes, all: mut rows, headers, slots, .. }: Rows,
-) -> Result<(RowGroup, Rows)> {
-    let bytes = Bytes::from(bytes);
-    let type_of =
-        |slot: &Slot| slot.of.unwrap_or_else(|| infer(slot.found.iter().map(|it| it.json.of(&bytes))));
-    columns.extend(slots[columns.of_fields.len()..].iter().map(|slot| (slot.field.as_str(), type_of(slot))));
-    let schema = schema_of(&columns)?;
-    let [partition, offset, timestamp, key, header_key, header_value, fields @ .., raw, error] =
-        schema.columns()
-    else {
-        unreachable!("each table has these columns")
-    };
-    let array = |span: Span| ByteArray::from(bytes.slice_ref(span.of(&bytes)));
-    let mut chunks = vec![
-        Chunk::flat::<Int64Type>(partition, rows.iter().map(|row| Some(row.partition.into())))?,
-        Chunk::flat::<Int64Type>(offset, rows.iter().map(|row| Some(row.offset)))?,
-        Chunk::flat::<Int64Type>(timestamp, rows.iter().map(|row| row.micros))?,
-        Chunk::flat::<ByteArrayType>(key, rows.iter().map(|row| row.key.map(array)))?,
-        of_headers(header_key, &rows, headers.iter().map(|(key, _)| Some(array(*key))))?,
-        of_headers(header_value, &rows, headers.iter().map(|(_, value)| value.map(array)))?,
-    ];
-    for ((slot, leaf), column) in slots.into_iter().zip(fields).zip(&columns.of_fields) {
-        chunks.push(
-            Conversion { slot, leaf, of: column.of, columns: &columns, bytes: &bytes, rows: &mut rows }
-                .run()?,
-        );
+fn text<'a>(bytes: &'a [u8], error: &mut Option<Box<str>>) -> Option<&'a str> {
+    str::from_utf8(bytes).map_err(|_| error.get_or_insert(NOT_UTF8.into())).ok()
+}
+
+fn objects<'a>(
+    part: RecordPart,
+    rows: &[Row],
+    bytes: &'a [u8],
+    declarations: &'a [Declaration],
+    errors: &mut [Option<Box<str>>],
+) -> Found<'a> {
+    let (mut found, mut is_used) = (Found::default(), vec![false; declarations.len()]);
+    for ((entry, row), error) in (0..).zip(rows).zip(errors) {
+        let Some((span, number)) = row.objects[part as usize] else { continue };
+        let declaration = number.map(|number| &declarations[number as usize]);
+        if let Some((number, declaration)) = number.zip(declaration)
+            && !std::mem::replace(&mut is_used[number as usize], true)
+        {
+            found.shapes.push((&declaration.shape, declaration.schema_id));
+        }
+        let (json, shape) = (text(span.of(bytes), error), declaration.map(|it| &it.shape));
+        found.values.extend(json.map(|json| Occurrence {
+            entry,
+            json: json.trim_start_matches('\u{FEFF}'),
+            shape,
+        }));
     }
-    chunks.push(Chunk::flat::<ByteArrayType>(
-        raw,
-        rows.iter().map(|row| row.error.as_ref().and(row.value).map(array)),
-    )?);
-    chunks.push(Chunk::flat::<ByteArrayType>(
-        error,
-        rows.iter().map(|row| row.error.as_deref().map(Into::into)),
-    )?);
-    let group =
-        RowGroup { rows: rows.len(), misfits: rows.iter().filter(|row| row.error.is_some()).count(), chunks };
-    // Fresh pages would cost a fault each.
-    let mut next = Rows::new(columns);
-    (next.bytes, next.all) = (bytes.into(), rows);
-    next.bytes.clear();
-    next.all.clear();
-    Ok((group, next))
+    // So a renamed field meets its older name first.
+    found.shapes.sort_by_key(|(_, schema_id)| *schema_id);
+    found
+}
+
+fn of_fields(
+    [keys, values]: &[Found<'_>; 2],
+    rows: &[Row],
+    errors: &mut [Option<Box<str>>],
+    columns: &mut Columns,
+    evolution: Evolution,
+) -> Result<Vec<Chunk>, FormatError> {
+    let (mut of_keys, mut of_fields) =
+        (std::mem::take(&mut columns.of_keys), std::mem::take(&mut columns.of_fields));
+    let entries =
+        Vec::from_iter((0..rows.len() as u32).map(|row| Entry { row, definition: 0, repetition: 0 }));
+    let scope = Scope { entries: &entries, definition: 0, repetition: 0, depth: 0 };
+    let mut shredder = Shredder {
+        table: columns,
+        evolution,
+        rows,
+        errors: Vec::new(),
+        has_error: errors.iter().map(Option::is_some).collect(),
+        chunks: Vec::new(),
+        leaves: of_keys.iter().chain(&of_fields).map(Column::leaves).sum(),
+        renames: 0,
+        is_of_keys: true,
+    };
+    shredder.fields(&mut of_keys, keys, scope, None)?;
+    shredder.is_of_keys = false;
+    shredder.fields(&mut of_fields, values, scope, None)?;
+    let Shredder { errors: found, chunks, renames, .. } = shredder;
+    found.into_iter().for_each(|(row, error)| errors[row as usize] = Some(error.into()));
+    (columns.of_keys, columns.of_fields, columns.revision) = (of_keys, of_fields, columns.revision + renames);
+    Ok(chunks)
+}
+
+fn flat<'a, T>(
+    of: ColumnType,
+    into_values: fn(Vec<T>) -> Values<'a>,
+    cells: impl ExactSizeIterator<Item = Option<T>>,
+) -> Result<Chunk, FormatError> {
+    let (mut definitions, mut values) = (Vec::with_capacity(cells.len()), Vec::with_capacity(cells.len()));
+    for cell in cells {
+        definitions.push(cell.is_some().into());
+        values.extend(cell);
+    }
+    let levels = Levels { definitions, max_definition: 1, repetitions: Vec::new(), max_repetition: 0 };
+    Chunk::encode(of, &levels, into_values(values))
 }
 
 /// The level of definition is 1 for an empty list, 2 for a header without this part, and 3 for one with it.
-fn of_headers(
-    leaf: &ColumnDescPtr,
-    rows: &[Row],
-    mut parts: impl Iterator<Item = Option<ByteArray>>,
-) -> Result<Chunk> {
-    let entries = rows.iter().flat_map(|row| (0..row.headers.max(1)).map(|at| (row.headers > 0, at > 0)));
-    let entries = entries.map(|(has_headers, repeats)| {
-        let part = if has_headers { parts.next().flatten() } else { None };
-        (Levels { definition: 1 + i16::from(has_headers) + i16::from(part.is_some()), repeats }, part)
-    });
-    Chunk::nested::<ByteArrayType>(leaf, entries)
-}
-
-/// Fills the column of one field.
-struct Conversion<'a> {
-    slot: Slot,
-    leaf: &'a ColumnDescPtr,
+fn of_headers<'a>(
     of: ColumnType,
-    columns: &'a Columns,
-    bytes: &'a Bytes,
-    rows: &'a mut [Row],
-}
-
-impl<'a> Conversion<'a> {
-    fn run(self) -> Result<Chunk> {
-        let Conversion { of, leaf, bytes, .. } = self;
-        let array = |value: Cow<'_, [u8]>| match value {
-            Cow::Borrowed(part) => ByteArray::from(bytes.slice_ref(part)),
-            Cow::Owned(own) => own.into(),
-        };
-        // In the other formats, the one column takes the value as it is.
-        match if self.columns.format == ValueFormat::Auto { of } else { ColumnType::Json } {
-            ColumnType::Json => self.fill::<ByteArrayType>(|cell| Some(array(cell.json.into()))),
-            ColumnType::String => self.fill::<ByteArrayType>(|cell| cell.string().map(array)),
-            ColumnType::Binary => self.fill::<ByteArrayType>(|cell| cell.binary().map(array)),
-            ColumnType::Boolean => self.fill::<BoolType>(Cell::boolean),
-            ColumnType::Long => self.fill::<Int64Type>(Cell::long),
-            ColumnType::Double => self.fill::<DoubleType>(Cell::double),
-            ColumnType::Date => self.fill::<Int32Type>(Cell::date),
-            ColumnType::Time | ColumnType::Timestamp | ColumnType::Timestamptz => {
-                self.fill::<Int64Type>(|cell| cell.micros(of))
-            }
-            ColumnType::Decimal(precision, scale) => match leaf.physical_type() {
-                Physical::INT32 => {
-                    self.fill::<Int32Type>(|cell| Some(cell.decimal(precision, scale)? as i32))
-                }
-                Physical::INT64 => {
-                    self.fill::<Int64Type>(|cell| Some(cell.decimal(precision, scale)? as i64))
-                }
-                _ => self.fill::<FixedLenByteArrayType>(|cell| {
-                    Some(
-                        cell.decimal(precision, scale)?.to_be_bytes()[16 - leaf.type_length() as usize..]
-                            .to_vec()
-                            .into(),
-                    )
-                }),
-            },
+    rows: &[Row],
+    mut parts: impl Iterator<Item = Option<Cow<'a, [u8]>>>,
+) -> Result<Chunk, FormatError> {
+    let (mut definitions, mut repetitions, mut values) = (Vec::new(), Vec::new(), Vec::new());
+    for row in rows {
+        for position in 0..row.headers.max(1) {
+            let part = if row.headers > 0 { parts.next().flatten() } else { None };
+            definitions.push(1 + u8::from(row.headers > 0) + u8::from(part.is_some()));
+            repetitions.push(u8::from(position > 0));
+            values.extend(part);
         }
     }
-
-    fn fill<T: DataType>(self, convert: impl Fn(Cell<'a>) -> Option<T::T>) -> Result<Chunk> {
-        let Conversion { slot: Slot { field, found, .. }, leaf, of, columns, bytes, rows } = self;
-        let (is_chosen, mut found) = (columns.chosen.get(&field) == Some(&of), found.iter().peekable());
-        let hint = match of {
-            ColumnType::Timestamp => " without a zone",
-            ColumnType::Timestamptz => " with a zone",
-            _ => "",
-        };
-        let values = (0..).zip(rows).map(|(number, row)| {
-            let it = found.next_if(|it| it.row == number)?;
-            let cell = Cell {
-                json: it.json.of(bytes),
-                spelling: it.spelling,
-                is_loose: is_chosen || it.spelling != Spelling::Json,
-            };
-            let value = convert(cell);
-            if value.is_none() && row.error.is_none() && !cell.is_blank() {
-                row.error = Some(
-                    format!(
-                        "{field:.80}: expected {of}{hint}, found {:.40}",
-                        String::from_utf8_lossy(cell.json)
-                    )
-                    .into(),
-                );
-            }
-            value
-        });
-        Chunk::flat::<T>(leaf, values)
-    }
+    Chunk::encode(
+        of,
+        &Levels { definitions, max_definition: 3, repetitions, max_repetition: 1 },
+        Values::Bytes(values),
+    )
 }

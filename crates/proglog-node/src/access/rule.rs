@@ -265,6 +265,14 @@ impl Rules {
             .unwrap_or(self.0.is_empty())
     }
 
+    /// Whether each principal that may consume one resource may consume another one, too.
+    pub(crate) fn let_all_readers_consume(&self, read: Resource<'_>, other: Resource<'_>) -> bool {
+        self.0.keys().all(|principal| {
+            let may = |resource| self.allow(Asking::new(principal, None), Action::Consume.into(), resource);
+            !may(read) || may(other)
+        })
+    }
+
     pub(crate) fn have_admin(&self, asking: Asking<'_>) -> bool {
         self.allow(asking, Action::Admin.into(), Resource::CLUSTER)
     }

@@ -1,6 +1,6 @@
-//! All settings of topics: those of Kafka 4.4, and five of our own.
+//! All settings of topics: those of Kafka 4.4, and ten of our own.
 
-use super::setting::Values::{Int, Long, OneOf, Replicas, Share, SomeOf, Truth};
+use super::setting::Values::{ColumnTypes, Int, Long, OneOf, Replicas, Share, SomeOf, Text, Truth};
 use super::setting::{Setting, SettingFault, Values};
 use crate::nearest::nearest;
 
@@ -29,8 +29,13 @@ pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const SEGMENT_BYTES: &str = "segment.bytes";
 pub(super) const SEGMENT_MS: &str = "segment.ms";
 pub(super) const TABLE_DELAY_MS: &str = "table.delay.ms";
+pub(super) const TABLE_DIRECT: &str = "table.direct";
 pub const TABLE_ENABLE: &str = "table.enable";
 pub(super) const TABLE_FORMAT: &str = "table.format";
+pub(super) const TABLE_HISTORY_MS: &str = "table.history.ms";
+pub(super) const TABLE_RETENTION_MS: &str = "table.retention.ms";
+pub(super) const TABLE_SCHEMA: &str = "table.schema";
+pub(crate) const TABLE_TYPES: &str = "table.types";
 
 const INT_MAX: i64 = i32::MAX as i64;
 const UNLIMITED: &str = "9223372036854775807";
@@ -114,10 +119,20 @@ pub const SETTINGS: &[Setting] = &[
         "How long compaction and retention wait for a segment to fill."),
     setting(TABLE_DELAY_MS, "60000", Long(0), "",
         "The time between two updates of the table."),
+    setting(TABLE_DIRECT, "false", Truth, "",
+        "Lets engines read the table from the bucket, without a node and without its ACLs."),
     setting(TABLE_ENABLE, "false", Truth, "",
         "Keeps the records as a Parquet and Iceberg table, too."),
-    setting(TABLE_FORMAT, "auto", OneOf(&["auto", "text", "bytes"]), "",
-        "Whether the table has a column for each field of the values, or one for their text or bytes."),
+    setting(TABLE_FORMAT, "auto", OneOf(&["auto", "typed", "text", "bytes"]), "",
+        "The columns of the table. Choose typed, which also has structs, lists and maps; auto keeps those as JSON text."),
+    setting(TABLE_HISTORY_MS, "3600000", Long(0), "",
+        "How long the table keeps a replaced snapshot, for running queries, streams and time travel."),
+    setting(TABLE_RETENTION_MS, "-2", Long(-2), "",
+        "How long the table keeps rows whose records are deleted; -1 for ever, -2 not at all."),
+    setting(TABLE_SCHEMA, "", Text, "",
+        "The subject whose schemas decode the values that name none."),
+    setting(TABLE_TYPES, "", ColumnTypes, "",
+        "The chosen types of the table's columns, as in amount=decimal(9,2),day=date."),
     setting("unclean.leader.election.enable", "false", Truth, "unclean.leader.election.enable",
         "It has no effect: only a replica with all acknowledged records is elected."),
 ];

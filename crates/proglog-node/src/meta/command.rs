@@ -4,11 +4,12 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::access::AccessChange;
 use super::groups::{CommittedOffset, Generation};
-use super::limits::{PLACEMENT_LEVEL, PRINCIPAL_LEVEL, SCHEMA_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL};
+use super::limits::{PLACEMENT_LEVEL, PRINCIPAL_LEVEL, SCHEMA_LEVEL, TRANSACTION_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition, take_setting};
 use super::nodes::ClusterNode;
-use super::settings::{Origin, is_of_store, is_of_table};
+use super::settings::{Origin, is_of_store};
 use super::stored::Stored;
+use super::table_settings::level_of_table_setting;
 use crate::access::Rule;
 
 const CREATE_TOPIC: u32 = 1;
@@ -216,9 +217,11 @@ impl MetaCommand {
                 secret.only_mechanism().map(|_| PLACEMENT_LEVEL)
             }
             // An unmarked one is from a log of level 3, which has refused it.
-            _ => self
-                .names_setting(|(origin, name)| origin != Origin::Unmarked && is_of_table(name))
-                .then_some(TABLE_LEVEL),
+            _ => {
+                let marked =
+                    self.settings().into_iter().filter(|((origin, _), _)| *origin != Origin::Unmarked);
+                marked.filter_map(|((_, name), value)| level_of_table_setting(name, value)).max()
+            }
         };
         level.unwrap_or(0)
     }
@@ -228,14 +231,18 @@ impl MetaCommand {
     }
 
     fn names_setting(&self, is_meant: impl Fn((Origin, &str)) -> bool) -> bool {
+        self.settings().into_iter().any(|(name, _)| is_meant(name))
+    }
+
+    fn settings(&self) -> Vec<((Origin, &str), Option<&str>)> {
         match self {
             MetaCommand::CreateTopic { settings, .. } => {
-                settings.iter().any(|(name, _)| is_meant(Origin::of(name)))
+                settings.iter().map(|(name, value)| (Origin::of(name), Some(value.as_str()))).collect()
             }
             MetaCommand::SetTopic { settings, .. } => {
-                settings.iter().any(|(name, _)| is_meant(Origin::of(name)))
+                settings.iter().map(|(name, value)| (Origin::of(name), value.as_deref())).collect()
             }
-            _ => false,
+            _ => Vec::new(),
         }
     }
 

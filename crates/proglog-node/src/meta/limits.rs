@@ -1,7 +1,9 @@
 //! The levels of formats, and the limits on which all nodes must agree.
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 12;
+pub const LEVEL: u32 = 13;
+/// From this level on tables have a snapshot history, nested types, upserts, and a retention of their own.
+pub(crate) const TABLE_HISTORY_LEVEL: u32 = 13;
 /// From this level on schemas are compressed, and have metadata, rules, GUIDs and contexts.
 pub const CONTRACT_LEVEL: u32 = 12;
 /// From this level on there are client quotas.

@@ -41,6 +41,7 @@ mod setting;
 mod settings;
 mod state;
 mod stored;
+mod table_settings;
 #[cfg(test)]
 mod tests;
 mod topic;
@@ -56,6 +57,7 @@ pub use assigned::{AssignedGroup, AssignedMember, Claim, Subscription, Unclaimed
 pub use audit::AUDIT_TOPIC;
 pub use audit::Events;
 pub use audit::on_behalf_of;
+pub(crate) use catalog::TABLE_TYPES;
 pub use catalog::{CLEANUP_POLICY, MIN_INSYNC, REMOTE_ENABLE, REPLICATION_FACTOR, SETTINGS, TABLE_ENABLE};
 pub use command::MetaCommand;
 pub use groups::ConsumerGroup;
@@ -65,7 +67,9 @@ pub(crate) use id_skip::{IdSkip, RESTORE_LEVEL, Rollback};
 pub use limits::{
     CONTRACT_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRINCIPAL_LEVEL, QUOTA_LEVEL, TRANSACTION_LEVEL,
 };
-pub(crate) use limits::{EAGER_MAX, GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL, PRODUCER_IDS_IN_BLOCK};
+pub(crate) use limits::{
+    EAGER_MAX, GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL, PRODUCER_IDS_IN_BLOCK, TABLE_HISTORY_LEVEL,
+};
 pub(crate) use log::Replayed;
 pub use log::{MetaError, MetaLog};
 pub use nodes::ClusterNode;
@@ -82,6 +86,7 @@ pub use setting::{Values, words_of};
 pub use settings::TopicSettings;
 pub(crate) use settings::{Origin, tiered_by_default};
 pub use state::MetaState;
+pub(crate) use table_settings::ONLY_COPY;
 pub(crate) use topic::HEARTBEAT_MS;
 pub use topic::{Place, Topic};
 pub use topics::is_topic_name;

@@ -1,5 +1,7 @@
 //! A setting of topics, and the values that it takes in Kafka's spellings.
 
+use proglog_table::{COLUMNS_MAX, format_types, parse_types};
+
 /// A setting that topics can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -33,6 +35,10 @@ pub enum Values {
     Share,
     /// `*`, or pairs of a partition and a node.
     Replicas,
+    /// One line.
+    Text,
+    /// Pairs of a field and the type of its column.
+    ColumnTypes,
 }
 
 /// Why a setting was refused.
@@ -111,6 +117,11 @@ impl Values {
                 let share: f64 = value.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(value).parse().ok()?;
                 (0.0..=1.0).contains(&share).then(|| format!("{share:?}"))
             }
+            Values::Text => (!value.contains(char::is_control)).then(|| value.to_string()),
+            Values::ColumnTypes => parse_types(value)
+                .ok()
+                .filter(|types| types.len() <= COLUMNS_MAX)
+                .map(|types| format_types(&types)),
             Values::Replicas => list(&|word| {
                 value == "*"
                     || word
@@ -129,6 +140,11 @@ impl Values {
             Values::SomeOf(words) => format!("{}, or both", words.join(" or ")),
             Values::Share => "a number from 0 to 1".to_string(),
             Values::Replicas => "*, or a list of PARTITION:NODE".to_string(),
+            Values::Text => "one line of text".to_string(),
+            Values::ColumnTypes => format!(
+                "a list of at most {COLUMNS_MAX} different FIELD=TYPE, with the types boolean, long, double, decimal(P,S), string, json, \
+                 binary, date, time, timestamp and timestamptz"
+            ),
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proglog_table::ValueFormat;
 use proglog_wire::batch::{Compression, Intake};
 use proglog_wire::codec::BATCH_BYTES_MAX;
 
@@ -48,10 +47,6 @@ impl Origin {
 pub(super) fn is_of_store(name: &str) -> bool {
     [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_DELAY_MS, REMOTE_ENABLE]
         .contains(&name)
-}
-
-pub(super) fn is_of_table(name: &str) -> bool {
-    [TABLE_DELAY_MS, TABLE_ENABLE, TABLE_FORMAT].contains(&name)
 }
 
 /// The settings that tier a new topic, unless it has decided that itself. A compacted one would gain nothing: nodes keep all of it.
@@ -109,14 +104,7 @@ impl TopicSettings {
                 value: least.to_string(),
                 expected: format!("at most {MAX_LAG_MS}, which is {most}"),
             }),
-            _ if changed.has_table() && changed.compacts() => Err(SettingFault::Value {
-                name: TABLE_ENABLE,
-                value: "true".to_string(),
-                expected: format!(
-                    "not possible together with {CLEANUP_POLICY}=compact, since a table would keep the records that compaction removes"
-                ),
-            }),
-            _ => Ok(changed),
+            _ => self.check_table_change(&changed).map(|()| changed),
         }
     }
 
@@ -145,11 +133,13 @@ impl TopicSettings {
         }
     }
 
-    /// What goes back to its default when a client replaces all settings. Where records lie changes only if it is named.
+    /// What goes back to its default when a client replaces all settings. Where records and rows lie changes only if it is named.
     #[doc(hidden)]
     pub fn replaceable(&self) -> impl Iterator<Item = &'static str> {
         self.0.keys().copied().filter(|name| {
-            self.is_set_by_user(name) && !(self.text(REMOTE_ENABLE) == "true" && is_of_store(name))
+            let keeps_data = self.text(REMOTE_ENABLE) == "true" && is_of_store(name)
+                || self.table_retention_ms().is_some() && name.starts_with("table.");
+            self.is_set_by_user(name) && !keeps_data
         })
     }
 
@@ -161,7 +151,11 @@ impl TopicSettings {
             .map_or_else(|| Setting::of(name).map_or("", |known| known.default), |(value, _)| value)
     }
 
-    fn number(&self, name: &'static str) -> i64 {
+    pub(super) fn is_set(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    pub(super) fn number(&self, name: &'static str) -> i64 {
         self.text(name).parse().expect("a number was checked when it was set")
     }
 
@@ -232,22 +226,6 @@ impl TopicSettings {
     #[doc(hidden)]
     pub fn compacts(&self) -> bool {
         self.text(CLEANUP_POLICY).split(',').any(|word| word.trim() == "compact")
-    }
-
-    pub(crate) fn has_table(&self) -> bool {
-        self.0.get(TABLE_ENABLE).is_some_and(|(value, _)| value == "true")
-    }
-
-    pub(crate) fn table_delay(&self) -> Duration {
-        Duration::from_millis(self.number(TABLE_DELAY_MS) as u64)
-    }
-
-    pub(crate) fn table_format(&self) -> ValueFormat {
-        match self.text(TABLE_FORMAT) {
-            "text" => ValueFormat::Text,
-            "bytes" => ValueFormat::Bytes,
-            _ => ValueFormat::Auto,
-        }
     }
 
     /// The share of new bytes at which a compaction begins.

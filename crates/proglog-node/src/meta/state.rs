@@ -19,7 +19,8 @@ use super::id_skip::{IdSkip, RESTORE_LEVEL, Rollback, has_jumped, skipped_produc
 use super::leaders::{Eligible, choose_leaders};
 use super::limits::{
     ACCESS_LEVEL, CONTRACT_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL,
-    PRODUCER_IDS_IN_BLOCK, QUOTA_LEVEL, SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
+    PRODUCER_IDS_IN_BLOCK, QUOTA_LEVEL, SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_HISTORY_LEVEL, TABLE_LEVEL,
+    TRANSACTION_LEVEL,
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
@@ -36,7 +37,9 @@ use super::transaction::TransactionFault;
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 11;
+const VERSION: u32 = 12;
+/// It is written until the log needs [`TABLE_HISTORY_LEVEL`].
+const VERSION_OF_LEVEL_12: u32 = 11;
 /// It is written until the log needs [`CONTRACT_LEVEL`].
 const VERSION_WITHOUT_CONTRACTS: u32 = 10;
 /// It is written until the log needs [`QUOTA_LEVEL`].
@@ -60,7 +63,7 @@ const VERSION_WITHOUT_NODES: u32 = 1;
 
 fn layout_of_schemas(version: u32) -> Option<Layout> {
     match version {
-        VERSION.. => Some(Layout::Level12),
+        VERSION_OF_LEVEL_12.. => Some(Layout::Level12),
         VERSION_WITHOUT_TABLES.. => Some(Layout::Level8),
         _ => None,
     }
@@ -620,7 +623,7 @@ impl MetaState {
     pub(super) fn need(&mut self, level: u32, is_needed: bool) {
         if is_needed {
             self.needed_level = self.needed_level.max(level);
-            self.has_had_tables |= level == TABLE_LEVEL;
+            self.has_had_tables |= matches!(level, TABLE_LEVEL | TABLE_HISTORY_LEVEL);
         }
     }
 
@@ -632,7 +635,8 @@ impl MetaState {
     pub(crate) fn capture(&self) -> CapturedState {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == CONTRACT_LEVEL => VERSION,
+            _ if self.needed_level == TABLE_HISTORY_LEVEL => VERSION,
+            _ if self.needed_level == CONTRACT_LEVEL => VERSION_OF_LEVEL_12,
             _ if self.needed_level == QUOTA_LEVEL => VERSION_WITHOUT_CONTRACTS,
             _ if self.needed_level == ISOLATION_LEVEL => VERSION_WITHOUT_QUOTAS,
             _ if self.needed_level == TABLE_LEVEL => VERSION_OF_LEVEL_9,
@@ -750,7 +754,8 @@ impl MetaState {
             quotas,
             has_had_tables,
             needed_level: match version {
-                VERSION => CONTRACT_LEVEL,
+                VERSION => TABLE_HISTORY_LEVEL,
+                VERSION_OF_LEVEL_12 => CONTRACT_LEVEL,
                 VERSION_WITHOUT_CONTRACTS => QUOTA_LEVEL,
                 VERSION_WITHOUT_QUOTAS => ISOLATION_LEVEL,
                 VERSION_OF_LEVEL_9 => TABLE_LEVEL,

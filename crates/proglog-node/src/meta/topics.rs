@@ -10,6 +10,7 @@ use super::limits::{NAME_BYTES_MAX, PARTITIONS_MAX, SKIPPED};
 use super::lists::{put_list, put_text, take_list, take_setting};
 use super::partitions::PartitionNotes;
 use super::settings::{Origin, TopicSettings};
+use super::table_settings::ONLY_COPY;
 use super::topic::{HEARTBEAT_MS, Topic, heartbeat_ms_among};
 
 pub fn is_topic_name(name: &str) -> bool {
@@ -86,6 +87,9 @@ impl Topics {
 
     /// Returns the id that it had.
     pub(super) fn delete(&mut self, name: String) -> Result<u32, Refused> {
+        if self.by_name.get(&name).is_some_and(|topic| topic.settings.table_retention_ms().is_some()) {
+            return Err(Refused::Setting(format!("{name} is not deleted, since {ONLY_COPY}")));
+        }
         let topic = self.by_name.remove(&name).ok_or(Refused::NoTopic(name))?;
         self.names.remove(&topic.id);
         self.notes.forget_topic(topic.id);

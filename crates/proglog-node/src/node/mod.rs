@@ -145,9 +145,9 @@ impl Node {
         let admin = Arc::new(Admin::new(&replicas, &router, Arc::clone(&groups)));
         let tables = Arc::new(Tables::new(&replicas, &router, &admin));
         let watched = Arc::downgrade(&tables);
-        admin.watch_part("lsfs tables list", move || {
-            Some(format!("The table {} is not updated", watched.upgrade()?.failing_here()?))
-        });
+        admin.watch_part("lsfs tables list", move || watched.upgrade()?.alarm());
+        let watched = Arc::downgrade(&tables);
+        admin.warn_of_part("lsfs tables list", move || watched.upgrade()?.warning());
         let tasks = tasks::start(
             &replicas,
             &router,

@@ -104,13 +104,13 @@ impl Auditor {
             rows.extend_from_slice(&self.files[&file.path]);
         }
         rows.sort();
-        assert_eq!(rows.len() as u64, state.files.iter().map(|file| file.rows).sum::<u64>());
+        assert_eq!(rows.len() as u64, state.current.total(|file| file.rows));
         let first_uuid = self.uuid.get_or_insert(state.uuid.clone());
         assert_eq!(*first_uuid, state.uuid, "the table has begun again without a reason");
         self.versions.entry(view.version().0).or_insert((
             rows.clone(),
             self.trimmed,
-            [0, 1].map(|at| state.cursors[at].next),
+            [0, 1].map(|at| state.current.cursors[at].next),
         ));
         Some(rows)
     }

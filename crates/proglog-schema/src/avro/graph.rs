@@ -26,6 +26,8 @@ pub(super) struct Type {
     pub(super) aliases: Vec<String>,
     pub(super) kind: Kind,
     pub(super) logical: Option<Logical>,
+    /// The logical name that Kafka Connect's converter has noted.
+    pub(super) connect_name: Option<String>,
 }
 
 pub(super) enum Kind {

@@ -119,7 +119,13 @@ impl Parser {
     }
 
     fn add(&mut self, name: &str, kind: Kind, logical: Option<Logical>) -> usize {
-        self.types.push(Type { name: name.to_string(), aliases: Vec::new(), kind, logical });
+        self.types.push(Type {
+            name: name.to_string(),
+            aliases: Vec::new(),
+            kind,
+            logical,
+            connect_name: None,
+        });
         self.types.len() - 1
     }
 
@@ -127,7 +133,14 @@ impl Parser {
         match schema {
             Value::String(name) => self.by_name(name, space),
             Value::Array(branches) => self.union(branches, space),
-            Value::Object(_) => self.object(schema, space),
+            Value::Object(attributes) => {
+                let connect_name = attributes.get("connect.name").and_then(Value::as_str).map(str::to_string);
+                let (known, at) = (self.types.len(), self.object(schema, space)?);
+                if at >= known {
+                    self.types[at].connect_name = connect_name;
+                }
+                Ok(at)
+            }
             other => Err(format!("expected a type, found {other}")),
         }
     }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde_json::{Number, Value};
 
 use super::pattern::Patterns;
+use crate::shape::ColumnType;
 use crate::walk::{Outcome, Walk};
 
 /// Types are bits, in the order of [`TYPE_NAMES`]. The last one is a number with a fraction.
@@ -52,6 +53,8 @@ pub(super) struct Node {
     pub(super) bounds: Vec<Bound>,
     pub(super) multiple_of: Option<Number>,
     pub(super) pattern: Option<String>,
+    /// The type that its `format` names. It is an annotation, so no value is checked against it.
+    pub(super) format: Option<ColumnType>,
     pub(super) has_unique_items: bool,
     /// `minContains` and `maxContains`.
     pub(super) contained: (u64, u64),

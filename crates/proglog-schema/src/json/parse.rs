@@ -9,6 +9,7 @@ use serde_json::{Number, Value};
 
 use super::nodes::{ALL_TYPES, BOUNDS, Bound, JsonSchema, NUMBER, Node, Subschema, TYPE_NAMES, identity};
 use crate::document::read_exactly;
+use crate::shape::ColumnType;
 use crate::walk::{Outcome, Walk, require, within};
 
 const NODES_MAX: usize = 50_000;
@@ -166,6 +167,11 @@ fn assertions_of(schema: &Value) -> Outcome<Node> {
         bounds: bounds_of(schema)?,
         multiple_of,
         pattern: keyword(schema, "pattern")?,
+        format: match schema.get("format").and_then(Value::as_str) {
+            Some("date") => Some(ColumnType::Date),
+            Some("date-time") => Some(ColumnType::Timestamptz),
+            _ => None,
+        },
         has_unique_items: keyword(schema, "uniqueItems")? == Some(true),
         contained: (count("minContains")?.unwrap_or(1), count("maxContains")?.unwrap_or(u64::MAX)),
         required: keyword(schema, "required")?.map(|names| (None, names)).into_iter().collect(),

@@ -1,35 +1,39 @@
 //! Which files a table keeps.
 
 use lsfs_proof::{Choices, setting};
-use proglog_table::{Cursor, DataFile, FULL_WEIGHT, Stretch, TableState};
+use std::sync::Arc;
+
+use proglog_table::{Columns, DataFile, FULL_WEIGHT, Generation, LastValues, Stretch, scan};
+use proglog_wire::batch::NewRecord;
+
+use super::{ALL, Table, batch_of};
 
 /// Each record weighs 1.
-fn file_of(id: u64, stretches: Vec<Stretch>) -> DataFile {
+pub(crate) fn file_of(id: u64, stretches: Vec<Stretch>) -> DataFile {
     let rows = stretches.iter().map(|it| (it.until - it.from) as u64).sum();
     DataFile { id: (id, 0), rows, weight: rows, stretches, ..DataFile::default() }
 }
 
 /// A table after so many updates, and how often each record was written.
-pub(crate) fn grown(updates: u64, most_records: u64) -> (TableState, u64) {
+fn grown(updates: u64, most_records: u64) -> (Generation, u64) {
     let seed = setting("LSFS_SEED", 1);
     eprintln!("seed {seed}");
-    let (mut state, mut choices, mut topic, mut written) =
-        (TableState::new(1), Choices::new(seed), [0..0, 0..0], 0);
-    state.cursors = vec![Cursor::default(); 2];
+    let (mut table, mut choices, mut topic, mut written) =
+        (Generation::new(Columns::default(), 2), Choices::new(seed), [0..0, 0..0], 0);
     for id in 0..updates {
         topic.iter_mut().for_each(|it| it.end += 1 + choices.below(most_records) as i64);
-        state.files.push(file_of(id, state.unread(&topic)));
-        state.cursors.iter_mut().zip(&topic).for_each(|(cursor, it)| cursor.next = it.end);
-        while let Some(files) = state.mergeable() {
-            let merged = file_of(updates + id, state.contents(files.clone(), &topic));
+        table.files.push(file_of(id, table.unread(&topic)));
+        table.cursors.iter_mut().zip(&topic).for_each(|(cursor, it)| cursor.next = it.end);
+        while let Some(files) = table.mergeable(0) {
+            let merged = file_of(updates + id, table.contents(files.clone(), &topic));
             written += merged.rows;
-            state.replace(files, vec![merged], id as i64);
+            table.replace(files, vec![merged]);
         }
     }
     let rows = (topic[0].end + topic[1].end) as u64;
-    assert_eq!((state.held(), state.files.iter().map(|file| file.rows).sum()), (topic.to_vec(), rows));
-    assert!(state.files.len() as u64 <= 30 + 2 * rows / FULL_WEIGHT, "{} files", state.files.len());
-    (state, 1 + written / rows)
+    assert_eq!((table.held(), table.files.iter().map(|file| file.rows).sum()), (topic.to_vec(), rows));
+    assert!(table.files.len() as u64 <= 30 + 2 * rows / FULL_WEIGHT, "{} files", table.files.len());
+    (table, 1 + written / rows)
 }
 
 #[test]
@@ -41,29 +45,42 @@ fn merging_keeps_files_few_and_writes_no_record_often() {
 }
 
 #[test]
-fn a_replaced_file_leaves_plain_readers_at_once_and_iceberg_after_an_hour() {
-    let (mut state, _) = grown(3, 1);
-    assert_eq!((state.obsolete(&[1..3, 0..3]), state.trimmed(&[1..3, 0..3])), (None, Some(0..1)));
-    let paths = state.files[0].paths();
-    state.replace(state.obsolete(&[1..3, 1..3]).unwrap(), Vec::new(), 0);
-    for (now_ms, expected) in [(3_599_999, [true, false]), (3_600_000, [false, false])] {
-        state.expire(now_ms);
-        assert_eq!(paths.each_ref().map(|path| state.paths().contains(path)), expected);
-    }
+fn retention_takes_only_files_that_are_old_enough() {
+    let (table, _) = grown(3, 1);
+    let (partly, wholly) = ([1..3, 0..3], [1..3, 1..3]);
+    assert_eq!((table.obsolete(&partly, i64::MAX), table.trimmed(&partly, i64::MAX)), (None, Some(0..1)));
+    assert_eq!((table.obsolete(&wholly, i64::MAX), table.obsolete(&wholly, 0)), (Some(0..1), None));
+    assert_eq!((table.trimmed(&partly, 0), table.first_unsealed(&partly)), (None, 1));
 }
 
 #[test]
-fn a_golden_state_with_witnesses_decodes() {
-    let golden = concat!(
-        r#"{"version":1,"topic_id":3,"uuid":"","updated_ms":0,"#,
-        r#""columns":{"format":"auto","chosen":{},"of_fields":[]},"#,
-        r#""cursors":[{"next":10,"last_batch":[2,10,-1]}],"#,
-        r#""witnesses":{"0":[{"cursor":{"next":5,"last_batch":[2,5,77]},"producer":4503599627371496},"#,
-        r#"{"cursor":{"next":9,"last_batch":[2,9,88]},"producer":null}]},"#,
-        r#""files":[],"retired":[],"snapshots":[]}"#,
-    );
-    let state = TableState::decode(golden.as_bytes()).unwrap().unwrap();
-    let cursor = |next: i64, checksum: i64| Cursor { next, last_batch: Some([2, next, checksum]) };
-    assert_eq!(state.witnesses.cursors(0), [cursor(5, 77), cursor(9, 88)]);
-    assert_eq!(String::from_utf8(state.encode()).unwrap(), golden);
+fn an_upsert_writes_only_the_files_again_that_lose_a_row() {
+    let change = |key: &'static str, value: Option<&'static str>| NewRecord {
+        key: Some(key.as_bytes()),
+        value: value.map(str::as_bytes),
+        ..NewRecord::default()
+    };
+    let mut records = ["a", "b", "c", "d"].map(|key| change(key, Some("{}"))).to_vec();
+    let mut table = Generation::new(Columns::default(), 4);
+    let mut update = |records: &[NewRecord<'_>]| {
+        let (read, batch, mut values) =
+            (Stretch { until: records.len() as i64, ..ALL }, batch_of(records), LastValues::default());
+        scan(&mut values, read, &batch).unwrap();
+        let live = Arc::new(values.finish());
+        let (stale, gaps) = live.plan(&table, read);
+        stale.iter().rev().for_each(|at| table.replace(*at..at + 1, Vec::new()));
+        for gap in gaps {
+            let mut builder = Table::default().builder();
+            builder.live = Some(Arc::clone(&live));
+            scan(&mut builder, gap, &batch).unwrap();
+            table.files.extend(builder.finish().unwrap().0.into_iter().map(|built| built.file));
+        }
+        (stale, Vec::from_iter(table.files.iter().map(|file| file.rows)))
+    };
+    assert_eq!([update(&records[..2]), update(&records)], [(vec![], vec![2]), (vec![], vec![2, 2])]);
+    records.extend([change("c", None), change("d", Some("{}"))]);
+    assert_eq!(update(&records), (vec![1], vec![2, 1]));
+    // After a recovery, the same offset has another value.
+    records[0] = change("a", Some("{ }"));
+    assert_eq!(update(&records), (vec![0], vec![1, 2]));
 }

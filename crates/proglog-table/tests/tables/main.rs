@@ -1,15 +1,21 @@
 //! Records go into a file, and the `parquet` crate's reader says what it holds.
 
+mod cuts;
 mod files;
 mod fuzz;
+mod history;
+mod nested;
 mod values;
 
 use bytes::Bytes;
 use parquet::file::reader::SerializedFileReader;
 use parquet::record::Field;
 use parquet::record::reader::RowIter;
-use proglog_schema::{Schema, SchemaId, Source};
-use proglog_table::{Columns, FileBuilder, Stretch};
+use proglog_schema::{Format, Schema, SchemaId, Source};
+use proglog_table::{
+    BuiltFile, Columns, Evolution, FileBuilder, Generation, Stretch, TableSpec, ValueFormat, parse_types,
+    scan,
+};
 use proglog_wire::batch::{BatchBuilder, Compression, NewRecord, Producer};
 
 const ALL: Stretch = Stretch { partition: 3, from: 0, until: i64::MAX };
@@ -24,20 +30,53 @@ fn batch_of(records: &[NewRecord<'_>]) -> Vec<u8> {
     builder.finish(Producer::NONE).unwrap().to_vec()
 }
 
+fn records_of(values: &[impl AsRef<[u8]>]) -> Vec<NewRecord<'_>> {
+    values.iter().map(|value| NewRecord { value: Some(value.as_ref()), ..NewRecord::default() }).collect()
+}
+
 #[derive(Default)]
 struct Table {
     columns: Columns,
+    evolution: Evolution,
     /// Their ids and their GUIDs count from 1.
     schemas: Vec<Source>,
 }
 
+type Row = Vec<(String, Field)>;
+
+/// The rows of a file, without their nulls.
+fn rows_of(BuiltFile { file, bytes }: &BuiltFile) -> Vec<Row> {
+    let reader = SerializedFileReader::new(Bytes::from(bytes.clone())).unwrap();
+    let mut rows =
+        Vec::from_iter(RowIter::from_file_into(Box::new(reader)).map(|row| row.unwrap().into_columns()));
+    rows.iter_mut().for_each(|row| row.retain(|(_, cell)| *cell != Field::Null));
+    let errors = rows.iter().flatten().filter(|(name, _)| name == "error").count();
+    assert_eq!((file.rows, file.misfits), (rows.len() as u64, errors as u64));
+    rows
+}
+
 impl Table {
-    /// The rows of the next file, without their nulls.
-    fn file(&mut self, wanted: Stretch, records: &[NewRecord<'_>]) -> Vec<Vec<(String, Field)>> {
+    fn new(format: ValueFormat, types: &str) -> Table {
+        Table::of(TableSpec { format, types: parse_types(types).unwrap(), ..TableSpec::default() })
+    }
+
+    fn of(spec: TableSpec) -> Table {
+        Table { columns: Columns::new(spec, [].into(), None), ..Table::default() }
+    }
+
+    /// Registers a schema, and returns what encodes a record by it.
+    fn register(&mut self, format: Format, text: &str) -> impl Fn(&str) -> Vec<u8> + use<> {
+        self.schemas.push(Source { format, references: Vec::new(), text: text.to_string() });
+        let id = self.schemas.len();
+        let encoder = parse(&self.schemas[id - 1]).unwrap().into_encoder(id as i32, None).unwrap();
+        move |json| encoder.encode(json.as_bytes(), false).unwrap()
+    }
+
+    fn builder(&self) -> FileBuilder {
         let schemas = self.schemas.clone();
         let mut builder = FileBuilder::new(
-            self.columns.clone(),
-            Box::new(move |id| {
+            &Generation::new(self.columns.clone(), 0),
+            Box::new(move |_, id| {
                 let number = match id {
                     SchemaId::Id(number) => number,
                     SchemaId::Guid(guid) => guid.0 as i32,
@@ -45,25 +84,31 @@ impl Table {
                 Some(parse(schemas.get(number as usize - 1)?).map(|schema| (number, schema)))
             }),
         );
-        builder.push(wanted, &batch_of(records)).unwrap();
-        let (file, bytes);
-        (file, bytes, self.columns) = builder.finish().unwrap();
-        let mut rows = Vec::from_iter(
-            RowIter::from_file_into(Box::new(SerializedFileReader::new(Bytes::from(bytes)).unwrap()))
-                .map(|row| row.unwrap().into_columns()),
-        );
-        rows.iter_mut().for_each(|row| row.retain(|(_, cell)| *cell != Field::Null));
-        let errors = rows.iter().flatten().filter(|(name, _)| name == "error").count();
-        assert_eq!((file.rows, file.misfits), (rows.len() as u64, errors as u64));
-        rows
+        builder.evolution = self.evolution;
+        builder
+    }
+
+    fn build(&mut self, wanted: Stretch, records: &[NewRecord<'_>]) -> Vec<BuiltFile> {
+        let mut builder = self.builder();
+        scan(&mut builder, wanted, &batch_of(records)).unwrap();
+        let (built, columns) = builder.finish().unwrap();
+        self.columns = columns;
+        built
+    }
+
+    fn file(&mut self, wanted: Stretch, records: &[NewRecord<'_>]) -> Vec<Row> {
+        self.build(wanted, records).iter().flat_map(rows_of).collect()
+    }
+
+    /// As a rebuild does, which then reads all records again.
+    fn retype(&mut self) {
+        assert!(self.columns.is_outgrown());
+        self.columns = self.columns.retyped(&self.columns);
     }
 
     /// What becomes of each value. It must be in `raw` just if there is an error.
     fn add(&mut self, values: &[impl AsRef<[u8]>]) -> Vec<String> {
-        let records = Vec::from_iter(
-            values.iter().map(|value| NewRecord { value: Some(value.as_ref()), ..NewRecord::default() }),
-        );
-        let rows = self.file(ALL, &records);
+        let rows = self.file(ALL, &records_of(values));
         assert_eq!(rows.len(), values.len());
         let shown = rows.into_iter().zip(values).map(|(mut row, value)| {
             if row.last().unwrap().0 == "error" {

@@ -2,16 +2,17 @@
 
 use lsfs_proof::fuzz;
 use proglog_schema::{Format, Source};
-use proglog_table::{COLUMNS_MAX, Columns, Stretch, ValueFormat};
+use proglog_table::{COLUMNS_MAX, Evolution, Stretch, TableSpec, ValueFormat, format_types, parse_types};
 use proglog_wire::batch::{NewRecord, RecordHeader};
 
-use super::{ALL, Table, in_words, parse};
+use super::{ALL, Table, in_words, parse, records_of};
 
 #[test]
-fn the_first_values_decide_a_type_and_later_ones_never_change_it() {
+fn the_first_values_decide_a_type_which_later_files_keep() {
     let mut table = Table::default();
     table.expect(
         r#"{"n": "n/a", "x": 1, "s": "007", "none": null} -> x=1.0 s=007 error=n: expected long, found "n/a"
+        {"n": 0} -> n=0
         {"x": 0.1, "n": 9007199254740993, "\u0073": "é\"\u00e9"} -> n=9007199254740993 x=0.1 s=é"é
         {"big": 18446744073709551615, "b": true, "j": {"a": [1.50]}} -> big=18446744073709551615 b=true j={"a": [1.50]}"#,
     );
@@ -24,7 +25,7 @@ fn the_first_values_decide_a_type_and_later_ones_never_change_it() {
         {"n": 9223372036854775808} -> error=n: expected long, found 9223372036854775808
         {"x": 9007199254740993} -> error=x: expected double, found 9007199254740993
         {"x": 1e999} -> error=x: expected double, found 1e999
-        {"s": 7} -> error=s: expected string, found 7
+        {"s": 7} -> s=7
         {"s": "\ud800"} -> error=s: expected string, found "\ud800"
         {"n": 1, "n": 2} -> n=1 error=n: the value has this field twice
         {"n": 1} {} -> error=the value is invalid JSON: trailing characters at line 1 column 10
@@ -43,17 +44,13 @@ fn the_first_values_decide_a_type_and_later_ones_never_change_it() {
 #[test]
 fn names_differ_from_each_other_and_from_those_of_the_record() {
     Table::default().expect(
-        r#"{"id": 1, "ID": 2, "Key": 3, "value_key": 4, "": 5, "a\nb": 6, "value": 7, "__filename": 8} -> id=1 ID_2=2 value_Key=3 value_key_2=4 value_=5 a_b=6 value=7 value___filename=8"#,
+        r#"{"id": 1, "ID": 2, "Key": 3, "value_key": 4, "": 5, "a\nb": 6, "value": 7, "__filename": 8, "_Pos": 9} -> id=1 ID_2=2 value_Key=3 value_key_2=4 value_=5 a_b=6 value=7 value___filename=8 value__Pos=9"#,
     );
 }
 
 pub(crate) fn with_chosen_types() -> Table {
-    let types = "n=long x=double m=decimal(5,2) l=decimal(18,0) b=boolean s=string d=date t=time ts=timestamp tz=timestamptz y=binary";
-    let chosen = types
-        .split(' ')
-        .map(|it| it.split_once('=').unwrap())
-        .map(|(field, of)| (field.to_string(), of.parse().unwrap()));
-    Table { columns: Columns::new(ValueFormat::Auto, chosen.collect()), ..Table::default() }
+    let types = "n=long,x=double,m=decimal(5,2),l=decimal(18,0),b=boolean,s=string,d=date,t=time,ts=timestamp,tz=timestamptz,y=binary";
+    Table::new(ValueFormat::Auto, types)
 }
 
 #[test]
@@ -69,19 +66,16 @@ fn chosen_types_take_strings_and_never_round() {
         {"d": "1970-01-01T01:00"} -> error=d: expected date, found "1970-01-01T01:00"
         {"ts": "1970-01-01T01:00+01"} -> error=ts: expected timestamp without a zone, found "1970-01-01T01:00+01"
         {"tz": "1970-01-01T01:00"} -> error=tz: expected timestamptz with a zone, found "1970-01-01T01:00"
-        {"tz": 1798430000} -> error=tz: expected timestamptz with a zone, found 1798430000"#,
+        {"tz": 1798430000000, "ts": "1798430000000"} -> ts=1798430000000000 tz=1798430000000000
+        {"tz": "1798430000"} -> error=tz: expected timestamptz with a zone, found "1798430000"
+        {"tz": 1798430000000000} -> error=tz: expected timestamptz with a zone, found 1798430000000000
+        {"d": 0} -> error=d: expected date, found 0"#,
     );
 }
 
 #[test]
 fn text_and_bytes_stay_as_they_are() {
-    let add = |format| {
-        Table { columns: Columns::new(format, [].into()), ..Table::default() }.add(&[
-            &b"\"a\""[..],
-            b"",
-            b"\xff",
-        ])
-    };
+    let add = |format| Table::new(format, "").add(&[&b"\"a\""[..], b"", b"\xff"]);
     assert_eq!(add(ValueFormat::Text), ["value=\"a\"", "value=", "error=the value is not UTF-8"]);
     assert_eq!(add(ValueFormat::Bytes), ["value=[34, 97, 34]", "value=[]", "value=[255]"]);
 }
@@ -104,7 +98,7 @@ fn a_row_has_all_of_its_record_and_only_wanted_offsets_get_one() {
 }
 
 #[test]
-fn a_schema_gives_its_columns_and_a_changed_type_a_new_one() {
+fn a_schema_gives_its_columns() {
     let avro = r#"{"type": "record", "name": "R", "fields": [{"name": "n", "type": "int"}, {"name": "y", "type": "bytes"},
         {"name": "at", "type": {"type": "long", "logicalType": "timestamp-millis"}}, {"name": "unset", "type": ["null", "float"], "default": null},
         {"name": "m", "type": {"type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 2}}]}"#;
@@ -131,7 +125,7 @@ fn a_schema_gives_its_columns_and_a_changed_type_a_new_one() {
         (record(1, None, r#"{"n": 1, "y": "ÿ", "at": 2, "m": -1.5}"#), "n=1 y=[255] at=2000 m=-1.50"),
         (
             record(2, Some("M"), r#"{"n": "a", "y": "/w==", "at": "1970-01-01T00:00:01Z", "u": "18446744073709551615", "r": [1], "x": "NaN"}"#),
-            "y=[255] at=1000000 n_2=a u=18446744073709551615 r=[1] x=NaN",
+            "n=a y=[255] at=1000000 u=18446744073709551615 r=[1] x=NaN",
         ),
         (record(2, None, "{}"), "b=false"),
         (record(3, None, r#"{"price": 1, "more": 2}"#), "price=1.0 more=2"),
@@ -144,7 +138,9 @@ fn a_schema_gives_its_columns_and_a_changed_type_a_new_one() {
     let mut table = Table { schemas: schemas.to_vec(), ..Table::default() };
     assert_eq!([table.add(&values), table.add(&values)], [expected.clone(), expected]);
     assert!(
-        table.types().starts_with("n:long y:binary at:timestamptz unset:double m:decimal(38, 2) n_2:string"),
+        table
+            .types()
+            .starts_with("n:string y:binary at:timestamptz unset:double m:decimal(38, 2) u:decimal(20, 0)"),
         "{}",
         table.types()
     );
@@ -171,14 +167,125 @@ fn many_fields_and_deep_nesting_stop_nothing() {
 }
 
 #[test]
-fn a_column_that_comes_in_a_later_row_group_is_null_in_the_earlier_one() {
-    let large = vec![0xff; 25 << 20];
-    let rows = Table::default().add(&[
-        &br#"{"a": 1}"#[..],
-        &large,
-        br#"{"b": true, "c": 0.5, "d": "", "e": 10000000000000000000, "a": 2}"#,
-    ]);
-    assert_eq!(rows, ["a=1", "error=the value is not UTF-8", "a=2 b=true c=0.5 d= e=10000000000000000000"]);
+fn a_column_that_comes_in_a_later_row_group_begins_another_file() {
+    let large = vec![0xff; 33 << 20];
+    let values = [&br#"{"a": 1}"#[..], &large, br#"{"b": true, "a": 2}"#];
+    let files = Table::default().build(ALL, &records_of(&values));
+    let found = Vec::from_iter(files.iter().map(|built| (built.file.columns, built.file.stretches.clone())));
+    assert_eq!(
+        found,
+        [(1, vec![Stretch { until: 2, ..ALL }]), (2, vec![Stretch { from: 2, until: 3, ..ALL }])]
+    );
+}
+
+#[test]
+fn a_number_widens_unless_a_double_would_round_most_of_its_extremes() {
+    for (values, expected) in [
+        ("1 2.5", "double"),
+        ("1 18446744073709551615", "decimal(38, 0)"),
+        ("9007199254740993 2.5", "long"),
+        ("9007199254740993 2.5 3.5", "double"),
+        (r#"1 "n/a""#, "long"),
+        (r#""n/a" 1"#, "string"),
+        (r#""n/a" 1 2"#, "long"),
+    ] {
+        let (values, mut table) =
+            (Vec::from_iter(values.split(' ').map(|it| format!(r#"{{"n": {it}}}"#))), Table::default());
+        (0..values.len() as i64).for_each(|at| {
+            drop(table.file(Stretch { from: at, until: at + 1, ..ALL }, &records_of(&values)))
+        });
+        table.columns = table.columns.retyped(&table.columns);
+        assert_eq!(table.types(), format!("n:{expected}"), "{values:?}");
+    }
+}
+
+fn avro_with(field: &str) -> String {
+    format!(r#"{{"type": "record", "name": "R", "fields": [{field}]}}"#)
+}
+
+#[test]
+fn each_promotion_of_a_schema_keeps_one_column() {
+    let decimal =
+        |scale| format!(r#"{{"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": {scale}}}"#);
+    for (types, values, expected) in [
+        ([r#""int""#, r#""double""#], ["1", "2.5"], ["n=1.0", "n=2.5"]),
+        ([r#""string""#, r#""bytes""#], [r#""é""#, r#""é""#], ["n=[195, 169]", "n=[233]"]),
+        ([&decimal(1), &decimal(2)], ["1.5", "1.25"], ["n=1.50", "n=1.25"]),
+        ([r#""long""#, r#"["long", "string"]"#], ["1", r#""a""#], ["n=1", r#"n="a""#]),
+    ] {
+        let mut table = Table::default();
+        let records = [0, 1].map(|at| {
+            let encode = table
+                .register(Format::Avro, &avro_with(&format!(r#"{{"name": "n", "type": {}}}"#, types[at])));
+            encode(&format!(r#"{{"n": {}}}"#, values[at]))
+        });
+        records.iter().for_each(|record| drop(table.add(&[record])));
+        table.retype();
+        assert_eq!(table.add(&records), expected);
+    }
+}
+
+#[test]
+fn a_renamed_field_keeps_its_column_and_takes_the_newest_name() {
+    let message = |fields: &str| format!(r#"syntax = "proto3"; message M {{ {fields} }}"#);
+    let (old, new) =
+        (r#"{"name": "amt", "type": "long"}"#, r#"{"name": "amount", "aliases": ["amt"], "type": "long"}"#);
+    for (format, schemas) in [
+        (Format::Protobuf, [message("int64 amt = 1;"), message("int64 amount = 1;")]),
+        (Format::Avro, [avro_with(old), avro_with(new)]),
+    ] {
+        for order in [[0, 1], [1, 0]] {
+            let mut table = Table::default();
+            let records = [
+                table.register(format, &schemas[0])(r#"{"amt": 1}"#),
+                table.register(format, &schemas[1])(r#"{"amount": 2}"#),
+            ];
+            order.into_iter().for_each(|at| drop(table.add(&[&records[at]])));
+            assert_eq!((table.types(), table.columns.last_id), ("amount:long".to_string(), 11));
+            assert_eq!(table.add(&records), ["amount=1", "amount=2"]);
+        }
+    }
+    // A new field may take the name that another one has given up.
+    let mut table = Table::default();
+    let first = table.register(Format::Protobuf, &message("int64 a = 1;"))(r#"{"a": 1}"#);
+    let second =
+        table.register(Format::Protobuf, &message("string a = 2; int64 b = 1;"))(r#"{"a": "x", "b": 2}"#);
+    assert_eq!(table.add(&[first, second]), ["b=1", "b=2 a=x"]);
+}
+
+#[test]
+fn a_table_that_cannot_be_written_again_gives_a_wider_type_a_second_column() {
+    let mut table = Table { evolution: Evolution::Split, ..Table::default() };
+    table.expect(r#"{"n": 1} -> n=1"#);
+    table.expect(
+        r#"{"n": 2.5} -> n_2=2.5
+        {"n": 3} -> n=3
+        {"n": "x"} -> error=n: expected long, found "x""#,
+    );
+    assert!(table.columns.has_split_since(11) && !table.columns.is_outgrown());
+}
+
+#[test]
+fn a_subject_decodes_values_without_an_id() {
+    let mut table = Table::of(TableSpec { schema_ids: vec![2, 1], ..TableSpec::default() });
+    let field = r#"{"name": "n", "type": "long"}"#;
+    let old = table.register(Format::Avro, &avro_with(field))(r#"{"n": 1}"#);
+    let new =
+        table.register(Format::Avro, &avro_with(&format!(r#"{field}, {{"name": "s", "type": "string"}}"#)));
+    let new = new(r#"{"n": 2, "s": "a"}"#);
+    assert_eq!(
+        table.add(&[&old[5..], &new[5..], &old, b""]),
+        ["n=1", "n=2 s=a", "n=1", "error=it does not fit schema 2: n: the record is cut short"]
+    );
+}
+
+#[test]
+fn types_are_read_as_they_are_written() {
+    let text = r#""a,b"=decimal(9,2),c=long,d.e=date"#;
+    assert_eq!(format_types(&parse_types(&text.replace(",c", " , c ")).unwrap()), text);
+    for wrong in ["a", "=long", "a=int", "a=long,a=long", "a=decimal(9", "a=long,,b=long"] {
+        assert!(parse_types(wrong).is_err(), "{wrong}");
+    }
 }
 
 #[test]

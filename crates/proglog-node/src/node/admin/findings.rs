@@ -15,8 +15,8 @@ fn alarm(text: String, command: &str) -> StatusFinding {
     StatusFinding { text, is_alarm: true, command: command.to_string() }
 }
 
-/// The checks of parts that `Admin` does not hold, by the command that tells more.
-pub(super) type PartChecks = Mutex<BTreeMap<&'static str, Box<dyn Fn() -> Option<String> + Send>>>;
+/// The checks of parts that `Admin` does not hold, by the command that tells more and by whether they raise an alarm.
+pub(super) type PartChecks = Mutex<BTreeMap<(&'static str, bool), Box<dyn Fn() -> Option<String> + Send>>>;
 
 /// The checks of settings, by a name of their own.
 pub(super) type SettingChecks = Mutex<BTreeMap<String, Box<dyn Fn() -> Option<String> + Send>>>;
@@ -29,7 +29,16 @@ impl Admin {
 
     /// Raises an alarm while `check` returns a problem. It must be quick, and hold its part weakly.
     pub fn watch_part(&self, command: &'static str, check: impl Fn() -> Option<String> + Send + 'static) {
-        lock(&self.part_checks).insert(command, Box::new(check));
+        lock(&self.part_checks).insert((command, true), Box::new(check));
+    }
+
+    /// The same for a problem that is no alarm.
+    pub(crate) fn warn_of_part(
+        &self,
+        command: &'static str,
+        check: impl Fn() -> Option<String> + Send + 'static,
+    ) {
+        lock(&self.part_checks).insert((command, false), Box::new(check));
     }
 
     /// The findings of this node. Each greeting calls this, so it reads only memory, and gives few findings of each kind.
@@ -37,8 +46,10 @@ impl Admin {
         let node = &self.membership.identity.name;
         let on_node = if self.membership.is_only_one() { String::new() } else { format!(" on {node}") };
         let mut findings = Vec::new();
-        for (command, check) in lock(&self.part_checks).iter() {
-            findings.extend(check().map(|problem| alarm(problem + &on_node, command)));
+        for (&(command, is_alarm), check) in lock(&self.part_checks).iter() {
+            findings.extend(
+                check().map(|problem| StatusFinding { is_alarm, ..alarm(problem + &on_node, command) }),
+            );
         }
         for check in lock(&self.setting_checks).values() {
             findings.extend(check().map(|problem| StatusFinding {

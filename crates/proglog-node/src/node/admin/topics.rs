@@ -6,21 +6,22 @@ use super::Admin;
 use crate::api::PartitionInfo;
 use crate::meta::{
     EAGER_MAX, KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, PARTITIONS_MAX,
-    PLACEMENT_LEVEL, PartitionChange, Place, Refused, Setting, SettingFault, Topic, Values,
+    PLACEMENT_LEVEL, PartitionChange, Place, Refused, Setting, SettingFault, Topic, TopicSettings, Values,
     tiered_by_default,
 };
 use crate::node::replicas::fault::PartitionFault;
 
 /// The longest value of a setting. Zeros before a number would fill the meta state and hide the event of a change.
 const VALUE_BYTES_MAX: usize = 64;
-/// The same for a list of replicas, as in Kafka.
-const REPLICAS_BYTES_MAX: usize = i16::MAX as usize;
+/// The same for lists and names, as in Kafka.
+const TEXT_BYTES_MAX: usize = i16::MAX as usize;
 
 /// Checks a setting, and returns its value in the usual spelling.
 fn normal(name: &str, value: Option<&str>) -> Result<Option<String>, MetaError> {
     let refuse = |fault: SettingFault| Refused::Setting(fault.to_string());
     let setting = Setting::of(name).map_err(refuse)?;
-    let most = if setting.values == Values::Replicas { REPLICAS_BYTES_MAX } else { VALUE_BYTES_MAX };
+    let is_text = matches!(setting.values, Values::Replicas | Values::Text | Values::ColumnTypes);
+    let most = if is_text { TEXT_BYTES_MAX } else { VALUE_BYTES_MAX };
     if let Some(found) = value.map(str::len).filter(|found| *found > most) {
         return Err(
             Refused::Setting(format!("the value of {name} has {found} bytes; {most} are possible")).into()
@@ -123,6 +124,9 @@ impl Admin {
         for (name, value) in &settings {
             marked.extend(normal(name, Some(value))?.map(|value| (self.mark(Origin::User, name), value)));
         }
+        let changes = marked.iter().map(|(name, value)| (name.as_str(), Some(value.as_str())));
+        let upsert = TopicSettings::default().upsert_setting(changes);
+        marked.extend(upsert.map(|(name, value)| (self.mark(Origin::Node, name), value.to_string())));
         let command = MetaCommand::CreateTopic { name: name.to_string(), partitions, settings: marked };
         if only_check {
             return Ok(self.try_out(name, command)?.topic(name).cloned().unwrap_or_default());
@@ -158,7 +162,10 @@ impl Admin {
         let marked = settings
             .iter()
             .map(|(name, value)| Ok((self.mark(Origin::User, name), normal(name, value.as_deref())?)));
-        let settings = marked.collect::<Result<_, MetaError>>()?;
+        let mut settings = marked.collect::<Result<Vec<_>, MetaError>>()?;
+        let changes = settings.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
+        let upsert = self.meta.read(|state| state.topic(name)?.settings.upsert_setting(changes));
+        settings.extend(upsert.map(|(name, value)| (self.mark(Origin::Node, name), Some(value.to_string()))));
         self.change(name, MetaCommand::SetTopic { name: name.to_string(), settings }, only_check).await
     }
 

@@ -52,6 +52,7 @@ pub struct Replicas {
     /// Where old records go.
     pub(super) tier: Option<Arc<Tier>>,
     pub(super) load: Arc<Load>,
+    pub(super) table_holds: retention::TableHolds,
     /// What `lsfs verify` has found last.
     findings: Mutex<Vec<Finding>>,
     pub(super) stalls: Mutex<Stalls>,
@@ -79,6 +80,7 @@ impl Replicas {
             partitions,
             room,
             tier,
+            table_holds: Mutex::default(),
             findings: Mutex::default(),
             stalls: Mutex::default(),
             wanted: waking::Wanted::default(),

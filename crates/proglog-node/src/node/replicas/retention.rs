@@ -1,10 +1,11 @@
 //! Deletes the records that topics no longer keep.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proglog_partition::partition::Partition;
+use proglog_wire::threads::lock;
 use tokio::time::Instant;
 
 use super::Replicas;
@@ -16,6 +17,9 @@ const OVERSHOOT_BYTES: u64 = 16 << 20;
 const SCANNED_BYTES_MAX: u64 = 16 << 20;
 /// A round begins no more scans once they have taken this long.
 const SCAN_TIME: Duration = Duration::from_secs(1);
+
+/// For each topic whose table outlives its records, the first offset of each partition that the table still needs.
+pub(in crate::node) type TableHolds = Mutex<BTreeMap<u32, Vec<i64>>>;
 
 /// The retention settings of a topic.
 #[derive(Clone, Copy)]
@@ -97,7 +101,7 @@ impl Replicas {
         let (mut earlier, mut scan_time) = (std::mem::take(&mut scans.0), Duration::ZERO);
         for (place, partition, limits) in self.led_with(|_| true) {
             let mut last = earlier.remove(&place);
-            if !self.trim(&partition, self.end_of_old(&partition, limits).await).await {
+            if !self.trim(place, &partition, self.end_of_old(&partition, limits).await).await {
                 continue;
             }
             if scan_time < SCAN_TIME
@@ -107,7 +111,7 @@ impl Replicas {
                 let begun = Instant::now();
                 let end = partition.end_of_excess(scan.keep_bytes, scan.until_index).await;
                 scan_time += begun.elapsed();
-                last = (end.is_some() && self.trim(&partition, end).await).then_some(scan);
+                last = (end.is_some() && self.trim(place, &partition, end).await).then_some(scan);
             }
             scans.0.extend(last.map(|last| (place, last)));
         }
@@ -115,13 +119,13 @@ impl Replicas {
 
     /// Trims only the partitions that are far above their `retention.bytes`. It reads no log.
     pub(crate) async fn delete_overshoot(&self) {
-        for (_, partition, limits) in self.led_with(|limits| limits.bytes.is_some()) {
+        for (place, partition, limits) in self.led_with(|limits| limits.bytes.is_some()) {
             let keep_bytes = limits.written_bytes(&partition);
             if partition
                 .end_of_old(keep_bytes.map(|bytes| bytes.saturating_add(OVERSHOOT_BYTES)), None)
                 .is_some()
             {
-                self.trim(&partition, partition.end_of_old(keep_bytes, None)).await;
+                self.trim(place, &partition, partition.end_of_old(keep_bytes, None)).await;
             }
         }
     }
@@ -149,10 +153,18 @@ impl Replicas {
         }
     }
 
+    /// The offset from which on retention waits for the topic's table.
+    fn table_hold(&self, (topic, number): Place) -> i64 {
+        let outlives =
+            self.meta.read(|state| state.topic(state.name_of(topic)?)?.settings.table_retention_ms());
+        let hold = || lock(&self.table_holds).get(&topic)?.get(number as usize).copied();
+        outlives.map_or(i64::MAX, |_| hold().unwrap_or(0))
+    }
+
     /// Deletes the records before `end`, but none beyond the last stable offset. Returns whether all of them are gone.
-    async fn trim(&self, partition: &Partition, end: Option<i64>) -> bool {
+    async fn trim(&self, place: Place, partition: &Partition, end: Option<i64>) -> bool {
         let Some(end) = end else { return true };
-        let stable_end = end.min(partition.stable_offset());
+        let stable_end = end.min(partition.stable_offset()).min(self.table_hold(place));
         if stable_end > partition.start_offset() && !self.is_held_for_backup(partition) {
             self.room.need();
             if let Err(error) = partition.trim(stable_end).await {

@@ -26,10 +26,9 @@ impl Replicas {
     /// Whether the store has data that `recover` must bring back: tiered records, or a table whose rows outlive their records.
     pub(crate) fn needs_copy_of_state(&self) -> bool {
         self.meta.read(|state| {
-            state.topics().any(|(_, topic)| {
-                let keeps_rows = || topic.settings.explicit().any(|(name, _)| name == "table.retention.ms");
-                topic.settings.is_tiered() || topic.settings.has_table() && keeps_rows()
-            })
+            state
+                .topics()
+                .any(|(_, topic)| topic.settings.is_tiered() || topic.settings.table_retention_ms().is_some())
         })
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use proglog_table::{VERSION_HINT, metadata_path};
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -43,7 +44,7 @@ struct Origin {
 }
 
 fn hint_path(name: &str) -> String {
-    format!("{name}/metadata/version-hint.text")
+    format!("{name}/{VERSION_HINT}")
 }
 
 impl Tables {
@@ -95,7 +96,7 @@ impl Tables {
             }
             let number = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().parse::<u64>();
             let Some(version) = tier.whole(&view, &hint_path(name), number).await? else { return Ok(None) };
-            let path = format!("{name}/metadata/v{version}.metadata.json");
+            let path = format!("{name}/{}", metadata_path(version));
             let Ok(file) = view.file(&path) else { return Err(CatalogError::NoMetadata(path)) };
             let json = tier.read(&file, 0..file.about().size).await?;
             Ok(Some(TableMetadata { location: format!("s3://{}/{path}", self.namespace), json }))

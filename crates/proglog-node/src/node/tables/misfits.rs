@@ -8,8 +8,8 @@ use proglog_table::{Misfit, MisfitGroup};
 use tokio::time::timeout;
 
 use super::Tables;
-use super::update::read_state;
-use super::writing::Fallible;
+use super::error::{Fallible, TableError};
+use super::stored::read_state;
 
 /// The time for one page, including its wait for earlier requests.
 const PAGE_TIME: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ impl Tables {
             let Some(id) = self.id_of(name) else { return Ok(None) };
             match timeout(PAGE_TIME, self.read_misfits(name, id, skip, limit, prefix_bytes)).await {
                 Ok(page) => page.map(Some),
-                Err(_) => Err(format!("reading its files took over {} s", PAGE_TIME.as_secs()).into()),
+                Err(_) => Err(TableError::Timeout(PAGE_TIME)),
             }
         })
     }
@@ -52,21 +52,22 @@ impl Tables {
         limit: usize,
         prefix_bytes: usize,
     ) -> Fallible<MisfitPage> {
-        let (tier, mut decoder) = (self.tier()?, self.misfit_decoder.lock().await);
+        let (tier, mut decoder) = (self.store()?, self.misfit_decoder.lock().await);
         let Some(view) = tier.present().await? else { return Ok(MisfitPage::default()) };
-        let Some(state) = read_state(tier, &view, name, id).await? else { return Ok(MisfitPage::default()) };
+        let state = read_state(tier, &view, name).await?.filter(|state| state.topic_id == id);
+        let Some(table) = state.map(|state| state.current) else { return Ok(MisfitPage::default()) };
         let mut misfits = Vec::new();
-        for data in state.files.iter().rev() {
+        for data in table.files.iter().rev() {
             if misfits.len() == limit || skips_all(&mut skip, data.misfits) {
                 continue;
             }
             let [path, _] = data.paths();
-            let file = view.file(&format!("{name}/{path}"))?;
+            let path = format!("{name}/{path}");
+            let file = view.file(&path).map_err(|_| TableError::Missing(path))?;
             let tail =
                 tier.read(&file, data.bytes.saturating_sub(MisfitGroup::TAIL_BYTES)..data.bytes).await?;
             let footer = tier.read(&file, MisfitGroup::footer_range(data.bytes, &tail)?).await?;
-            let groups =
-                decoder.run(move || MisfitGroup::list(&footer).map_err(|error| error.to_string())).await?;
+            let groups = decoder.run(move || MisfitGroup::list(&footer)).await??;
             for group in groups {
                 if misfits.len() == limit || skips_all(&mut skip, group.misfits) {
                     continue;
@@ -76,13 +77,11 @@ impl Tables {
                     *chunk = tier.read(&file, range).await?;
                 }
                 let (skipped, wanted) = (std::mem::take(&mut skip) as usize, limit - misfits.len());
-                let read = move || {
-                    group.read(&chunks, skipped, wanted, prefix_bytes).map_err(|error| error.to_string())
-                };
-                misfits.extend(decoder.run(read).await?);
+                let read = move || group.read(&chunks, skipped, wanted, prefix_bytes);
+                misfits.extend(decoder.run(read).await??);
             }
         }
-        Ok(MisfitPage { total: state.files.iter().map(|file| file.misfits).sum(), misfits })
+        Ok(MisfitPage { total: table.total(|file| file.misfits), misfits })
     }
 }
 

@@ -1,12 +1,23 @@
 //! Topics as tables: docs/design/0033-tables.md.
 //!
-//! The leader of a topic's first partition writes its table. `tasks/tables.rs` decides when, `update` makes one publication, and
-//! `writing` its files. This file has what clients and other nodes ask.
+//! The leader of a topic's first partition writes its table. `tasks/tables.rs` decides when, `tending` whether there is work, `update`
+//! makes one publication, and `writing` its files. This file has what clients and other nodes ask.
 
 mod catalog;
+mod direct;
+mod divergence;
+mod error;
 mod misfits;
 mod progress;
+mod reading;
+mod rebuild;
+mod schemas;
+mod settings;
+mod stored;
+mod sweep;
+mod tending;
 mod update;
+mod upsert;
 mod workshop;
 mod writing;
 
@@ -16,9 +27,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use proglog_partition::tier::{NAMESPACE, StoreOptions, Tier};
-use proglog_schema::ColumnType;
-use proglog_table::COLUMNS_MAX;
+use proglog_partition::tier::{StoreOptions, Tier};
+use proglog_table::{Notice, format_types};
 use proglog_wire::threads::lock;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -30,9 +40,11 @@ use super::routing::{ENDS_AT_ONCE, Router};
 use super::rpc::messages::{Glance, Rebuild};
 use super::rpc::{PulseRpc, TablesRpc, UpdateTableRpc};
 use crate::api::{TableColumn, TableInfo};
-use crate::meta::{MetaState, Topic};
+use crate::meta::{MetaState, TABLE_HISTORY_LEVEL, TABLE_TYPES, Topic};
+use crate::node::clock::now_ms;
+use error::{Fallible, TableError};
 use progress::Decided;
-use update::read_state;
+use stored::read_state;
 use workshop::Workshop;
 
 pub(super) use progress::Progress;
@@ -48,19 +60,9 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 const GRACE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Updates that run together have states of at most this size.
 const STATE_BYTES: usize = 4 << 20;
+/// The status mentions a notice for this long.
+const NOTICE_MS: i64 = 60 * 60 * 1000;
 const NO_WRITER: &str = "no node writes it now: partition 0 has no leader that answers";
-
-impl Rebuild {
-    fn choose(&self, chosen: &mut BTreeMap<String, ColumnType>) -> Result<(), String> {
-        chosen.retain(|field, _| !self.types.contains_key(field));
-        chosen.extend(self.types.iter().filter_map(|(field, of)| Some((field.clone(), (*of)?))));
-        if chosen.len() > COLUMNS_MAX {
-            Err(format!("at most {COLUMNS_MAX} fields can have chosen types"))
-        } else {
-            Ok(())
-        }
-    }
-}
 
 /// Somebody waits for an update.
 pub(super) struct Wish {
@@ -88,10 +90,8 @@ pub struct Tables {
 
 impl Tables {
     pub(super) fn new(replicas: &Arc<Replicas>, router: &Arc<Router>, admin: &Arc<Admin>) -> Tables {
-        let namespace = match replicas.tier().map(|tier| tier.options().namespace.as_str()) {
-            None | Some(NAMESPACE) => "tables".to_string(),
-            Some(other) => format!("{other}-tables"),
-        };
+        let namespace =
+            replicas.tier().map_or("tables".to_string(), |tier| tier.options().tables_namespace());
         let (tier, workshop, progress, wishes, wished) = Default::default();
         let (replicas, router, admin) = (Arc::clone(replicas), Arc::clone(router), Arc::clone(admin));
         Tables {
@@ -129,6 +129,14 @@ impl Tables {
                 .map_err(|error| error.to_string())
         });
         tier.as_ref().map_err(String::clone)
+    }
+
+    fn store(&self) -> Fallible<&Arc<Tier>> {
+        self.tier().map_err(TableError::NoStore)
+    }
+
+    async fn catch_up(&self) -> Fallible<()> {
+        self.replicas.membership.hear_all_together().await.then_some(()).ok_or(TableError::NoMetadataLeader)
     }
 
     /// The names and ids of the topics that have tables.
@@ -180,8 +188,10 @@ impl Tables {
     fn info(&self, name: &str, id: u32, decided: Option<&Decided>) -> TableInfo {
         let mut info = self.unknown(name, self.tier().err().as_deref());
         info.writer = Some(self.replicas.membership.identity.name.clone());
-        let format = self.with_topic(id, |_, topic| topic.settings.table_format());
-        lock(&self.progress).get(&id).inspect(|progress| progress.fill(&mut info, decided, format));
+        let settings = self.settings_of(id);
+        lock(&self.progress)
+            .get(&id)
+            .inspect(|progress| progress.fill(&mut info, decided, settings.as_ref()));
         info
     }
 
@@ -194,10 +204,33 @@ impl Tables {
         infos.buffered(ENDS_AT_ONCE).collect().await
     }
 
-    /// One of those whose last update has failed.
-    pub fn failing_here(&self) -> Option<String> {
-        let id = *lock(&self.progress).iter().find(|(_, progress)| progress.error.is_some())?.0;
-        self.with_topic(id, |name, _| name.to_string())
+    /// Names the tables whose last update on this node has failed.
+    pub(super) fn alarm(&self) -> Option<String> {
+        let (name, (), others) = self.first_of(|progress| progress.error.as_ref().map(drop))?;
+        Some(format!("The table {name} is not updated{others}"))
+    }
+
+    /// Names the tables whose sums have lately begun to leave values out.
+    pub(super) fn warning(&self) -> Option<String> {
+        let since_ms = now_ms(&self.replicas.env) - NOTICE_MS;
+        let (name, notice, others) =
+            self.first_of(|progress| progress.summary.as_ref()?.notice_since(since_ms))?;
+        let problem = match notice {
+            Notice::Misfits => "has new misfits",
+            Notice::Split => "has put a field into a second column",
+        };
+        Some(format!("The table {name} {problem}{others}"))
+    }
+
+    /// The first table with a problem, that problem, and words for the number of others.
+    fn first_of<T>(&self, problem: impl Fn(&Progress) -> Option<T>) -> Option<(String, T, String)> {
+        let found =
+            Vec::from_iter(lock(&self.progress).iter().filter_map(|(id, it)| Some((*id, problem(it)?))));
+        let mut named = found
+            .into_iter()
+            .filter_map(|(id, problem)| Some((self.with_topic(id, |name, _| name.to_string())?, problem)));
+        let ((name, problem), others) = (named.next()?, named.count());
+        Some((name, problem, if others == 0 { String::new() } else { format!(" (and {others} more)") }))
     }
 
     /// All tables, as their writers see them.
@@ -222,16 +255,14 @@ impl Tables {
         let id = self.id_of(name)?;
         let state = async {
             let tier = self.tier().ok()?;
-            read_state(tier, &tier.present().await.ok()??, name, id).await.ok()?
+            read_state(tier, &tier.present().await.ok()??, name)
+                .await
+                .ok()?
+                .filter(|state| state.topic_id == id)
         };
         let (all, state) = tokio::join!(self.list(), timeout(WRITER_TIME, state));
-        let columns = state.iter().flatten().flat_map(|state| state.columns.listed()).map(
-            |(name, type_name, field)| TableColumn {
-                name: name.to_string(),
-                type_name,
-                field: field.map(str::to_string),
-            },
-        );
+        let columns = state.iter().flatten().flat_map(|state| state.current.columns.listed());
+        let columns = columns.map(|(name, type_name, field)| TableColumn { name, type_name, field });
         Some(TableInfo { columns: columns.collect(), ..all.into_iter().find(|info| info.name == name)? })
     }
 
@@ -247,6 +278,11 @@ impl Tables {
         let membership = &self.replicas.membership;
         membership.hear_all_together().await;
         let (id, begun) = (self.id_of(name)?, Instant::now());
+        if let Some(rebuild) = &rebuild
+            && let Err(error) = self.prepare_rebuild(name, id, rebuild).await
+        {
+            return Some(self.unknown(name, Some(&error.to_string())));
+        }
         while begun.elapsed() < WRITER_TIME {
             let answer = match self.writer_of(id) {
                 Some(node) if node == membership.identity.id => self.sync_here(id, rebuild.clone()).await,
@@ -259,6 +295,21 @@ impl Tables {
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
         }
         Some(self.unknown(name, Some(NO_WRITER)))
+    }
+
+    /// Refuses a rebuild that could lose rows, and saves the types that it chooses in `table.types`.
+    async fn prepare_rebuild(&self, name: &str, id: u32, rebuild: &Rebuild) -> Fallible<()> {
+        let settings = self.settings_of(id).ok_or(TableError::Removed)?;
+        if settings.retention_ms.is_some() {
+            return Err(TableError::OnlyCopy);
+        }
+        let mut types = settings.spec.types.clone();
+        rebuild.choose(&mut types)?;
+        if types != settings.spec.types && self.replicas.meta.read(MetaState::level) >= TABLE_HISTORY_LEVEL {
+            let setting = (TABLE_TYPES.to_string(), (!types.is_empty()).then(|| format_types(&types)));
+            self.admin.set_topic(name, vec![setting], false).await?;
+        }
+        Ok(())
     }
 
     async fn sync_at(&self, node: u64, topic: u32, rebuild: Option<&Rebuild>) -> Option<TableInfo> {

@@ -1,343 +1,331 @@
-//! One update of a table: at most one file of new records, the files that retention, new columns and merging replace, and one publication.
+//! One update of a table: new records, a part of a rebuild, retention and merging, each with its own snapshot, in one publication.
 //!
 //! **Invariant.** Each publication replaces `table.json`, and fails if another one has done so since it was read.
 
-use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use proglog_partition::tier::{Publication, Tier, TierError, topic_of};
-use proglog_table::{Columns, Cursor, FULL_WEIGHT, STATE_FILE, TableState, ValueFormat, Witnesses};
-use proglog_wire::threads::lock;
-use seekfs::View;
+use proglog_partition::tier::TierError;
+use proglog_table::{Change, Columns, Cursor, Evolution, FULL_WEIGHT, Notice, STATE_FILE, TableState};
 use tokio::time::Instant;
 
-use super::progress::{Decided, Progress, Summary};
-use super::writing::{Fallible, Writing};
-use super::{Rebuild, STATE_BYTES, Tables, Wish};
-use crate::node::clock::now_ms;
-use crate::node::routing::ENDS_AT_ONCE;
+use super::error::{Fallible, TableError};
+use super::progress::{Decided, Summary};
+use super::reading::Backlog;
+use super::writing::Writing;
+use crate::node::rpc::messages::Rebuild;
 
-/// After retention has had a file written again, it rests so many times as long.
-const TRIM_REST: u32 = 20;
-/// Each reads one batch.
-const CHECKS_AT_ONCE: usize = 4;
-const NO_SPACE: &str = "the disk of the object store has less than 512 MiB free";
-
-fn state_path(name: &str) -> String {
-    format!("{name}/{STATE_FILE}")
+pub(super) struct Update<'a> {
+    pub(super) writing: Writing<'a>,
+    pub(super) state: TableState,
+    before: Option<TableState>,
+    pub(super) topic: Decided,
+    /// Whether somebody waits for it, so that no work rests.
+    pub(super) is_wished: bool,
+    pub(super) has_swapped: bool,
+    /// A failure that holds up no new records. It is reported after they are published.
+    pub(super) problem: Option<TableError>,
 }
 
-/// `None` if this topic has no state there that can be used.
-pub(super) fn read_state<'a>(
-    tier: &'a Tier,
-    view: &'a View,
-    name: &'a str,
-    id: u32,
-) -> BoxFuture<'a, Fallible<Option<TableState>>> {
-    Box::pin(async move {
-        let decode =
-            |bytes: &[u8]| TableState::decode(bytes).transpose().ok_or("it is not the state of a table");
-        match tier.whole(view, &state_path(name), decode).await {
-            Err(TierError::Damaged { path, reason, .. }) => {
-                tracing::warn!(
-                    path,
-                    reason,
-                    "the file is damaged, so its table begins again, without chosen types"
-                );
-                Ok(None)
-            }
-            read => Ok(read?.transpose()?.filter(|state| state.topic_id == id)),
-        }
-    })
-}
-
-impl Tables {
-    fn note<T>(&self, id: u32, change: impl FnOnce(&mut Progress) -> T) -> T {
-        change(lock(&self.progress).entry(id).or_default())
+impl<'a> Update<'a> {
+    pub(super) fn new(
+        writing: Writing<'a>,
+        before: Option<TableState>,
+        topic: Decided,
+        is_wished: bool,
+    ) -> Update<'a> {
+        let new = || new_state(&writing, Columns::new(writing.settings.spec.clone(), [].into(), None));
+        let state = before.clone().unwrap_or_else(new);
+        Update { writing, state, before, topic, is_wished, has_swapped: false, problem: None }
     }
 
-    /// Whether an update would free space on this node's disk, and so should not wait for `table.delay.ms`.
-    pub(in crate::node) fn can_free_space(&self, id: u32, progress: &Progress) -> bool {
-        let Some(summary) = progress.summary.as_ref().filter(|_| self.replicas.has_own_store()) else {
-            return false;
-        };
-        let is_trimmed = |(number, held): (u32, &Range<i64>)| {
-            !held.is_empty()
-                && self.replicas.partition_of(id, number).is_ok_and(|it| it.start_offset() > held.start)
-        };
-        summary.expiry_ms.is_some_and(|ms| ms <= now_ms(&self.replicas.env))
-            || (0..).zip(&summary.held).any(is_trimmed)
-    }
-
-    /// Updates a table if it differs from its topic, or if somebody wishes it.
-    pub(in crate::node) async fn tend(self: Arc<Self>, name: String, id: u32, wish: Option<Wish>) {
-        let now_ms = now_ms(&self.replicas.env);
-        let rests = |it: &mut Progress| {
-            it.pause.is_none()
-                && it.summary.as_ref().is_some_and(|it| it.expiry_ms.is_none_or(|ms| ms > now_ms))
-        };
-        if wish.is_none()
-            && self.note(id, rests)
-            && self.info(&name, id, self.glance(id).await.as_ref()).is_current
-            && !self.is_missing(&name).await
-        {
-            return;
-        }
-        let decided = loop {
-            match self.update(&name, id, wish.as_ref()).await {
-                Ok(decided) => break Some(decided),
-                Err(error) if matches!(error.downcast_ref(), Some(TierError::Overtaken(_))) => {}
-                Err(error) => {
-                    self.note(id, |progress| progress.fail(&name, error.to_string()));
-                    break None;
-                }
-            }
-        };
-        if let Some(wish) = wish {
-            let _gave_up = wish.answer.send(self.info(&name, id, decided.as_ref()));
-        }
-    }
-
-    /// As a node does that takes itself for the writer, while another one is.
-    #[cfg(test)]
-    pub(crate) async fn update_as_rival(&self, name: &str) -> Option<Decided> {
-        self.update(name, self.id_of(name)?, None).await.ok()
-    }
-
-    /// A user may have deleted the namespace, or a sweep may have seen the table turned off for a moment.
-    async fn is_missing(&self, name: &str) -> bool {
-        let Ok(tier) = self.tier() else { return false };
-        let lacks_it = |view: View| view.tree().file(&state_path(name)).is_none();
-        tier.present().await.is_ok_and(|view| view.is_none_or(lacks_it))
-    }
-
-    async fn update(&self, name: &str, id: u32, wish: Option<&Wish>) -> Fallible<Decided> {
-        let publication = self.begin().await?;
-        let bytes = publication.view.tree().file(&state_path(name)).map_or(0, |file| file.size);
-        let _memory = self.state_bytes.acquire_many(bytes.min(STATE_BYTES as u64) as u32).await?;
-        let before = read_state(self.tier()?, &publication.view, name, id).await?;
-        self.note(id, |progress| progress.summary = before.as_ref().map(Summary::of));
-        // Only after the state was read: so no older view of the topic replaces what a newer one has led to.
-        let (topic, format) = self.ask_leaders(id).await?;
-        let writing = Writing::new(self, name, id, publication);
-        let state = before.clone().unwrap_or_else(|| TableState::new(id));
-        let mut update =
-            Update { writing, state, topic, now_ms: now_ms(&self.replicas.env), deletes_rows: false };
-        update.restart_if_needed(format, wish.and_then(|wish| wish.rebuild.as_ref())).await?;
-        update.deletes_rows = update.state.trimmed(&update.topic).is_some();
-
-        // An old record that cannot be read holds up no new ones, and a full disk does not stop retention.
-        let outcome = if self.replicas.room_in_store() > 0 {
-            update.append().await?;
-            let has_rested = self.note(id, |progress| progress.trims_from <= Some(Instant::now()));
-            update.tidy(wish.is_some() || has_rested).await
-        } else if update.state.files.is_empty() {
-            return Err(NO_SPACE.into());
+    /// Returns the offsets of the topic that it has seen.
+    pub(super) async fn run(mut self, rebuild: Option<&Rebuild>) -> Fallible<Decided> {
+        self.prepare(rebuild).await?;
+        let deletes_rows = self.state.current.trimmed(&self.topic, self.expired_before_ms()).is_some();
+        let misfits = |state: &TableState| state.current.total(|file| file.misfits);
+        let (misfits_before, last_id) = (misfits(&self.state), self.state.current.columns.last_id);
+        let mut has_new_misfits = false;
+        // A full disk does not stop retention.
+        if self.writing.tables.replicas.room_in_store() > 0 {
+            self.add_records().await?;
+            has_new_misfits = misfits(&self.state) > misfits_before;
+            self.advance_rebuild().await?;
+            self.tidy().await?;
+        } else if self.state.current.files.is_empty() {
+            return Err(TableError::NoSpace);
         } else {
-            Err(NO_SPACE.into())
-        };
-        let (state, topic) = update.publish(before).await?;
-        self.note(id, |progress| progress.summary = Some(Summary::of(&state)));
-        outcome?;
-        let has_more = !state.unread(&topic).is_empty() || state.mergeable().is_some();
-        self.note(id, |progress| (progress.error, progress.pause) = (None, has_more.then_some(0)));
-        Ok(topic)
-    }
-
-    async fn begin(&self) -> Fallible<Publication> {
-        let tier = self.tier()?;
-        self.replicas.check_reach(tier).map_err(
-            |_| "tables need an object store that all nodes reach: start them with the same --store",
-        )?;
-        match tier.begin().await {
-            Err(TierError::Foreign(_)) => Err(format!(
-                "the namespace {} has files that are not this cluster's tables: move them to another one",
-                self.namespace
-            )
-            .into()),
-            begun => Ok(begun?),
+            self.problem = Some(TableError::NoSpace);
         }
-    }
-
-    /// The topic as it is at this moment.
-    async fn ask_leaders(&self, id: u32) -> Fallible<(Decided, ValueFormat)> {
-        self.catch_up().await?;
-        let (partitions, format) = self
-            .with_topic(id, |_, it| (it.partitions, it.settings.table_format()))
-            .ok_or("the table was removed")?;
-        let ask = |number| {
-            self.router.decided((id, number)).map_err(move |fault| format!("partition {number}: {fault}"))
-        };
-        let decided = stream::iter(0..partitions).map(ask).buffered(ENDS_AT_ONCE).try_collect().await?;
-        // For the schemas of those records.
-        self.catch_up().await?;
-        Ok((decided, format))
-    }
-
-    async fn catch_up(&self) -> Fallible<()> {
-        if self.replicas.membership.hear_all_together().await {
-            Ok(())
-        } else {
-            Err("the metadata log has no leader".into())
+        if self.has_swapped {
+            has_new_misfits = misfits(&self.state) > misfits_before;
         }
+        let has_split = self.state.current.columns.has_split_since(last_id);
+        let notice = has_split.then_some(Notice::Split).or(has_new_misfits.then_some(Notice::Misfits));
+        let is_cured = |notice: &Notice| match notice {
+            Notice::Misfits => misfits(&self.state) == 0,
+            Notice::Split => !self.state.current.columns.has_split_since(0),
+        };
+        let former = self.state.notice.filter(|(notice, _)| !is_cured(notice));
+        self.state.notice = notice.map(|notice| (notice, self.writing.now_ms)).or(former);
+        self.publish(deletes_rows).await
     }
 
-    /// Removes the folders of topics that no longer have a table. After a recovery, it also takes the namespace over.
-    pub(in crate::node) async fn sweep(&self, collects_garbage: bool) -> Fallible<()> {
-        let tier = self.tier()?;
-        if matches!(tier.present().await, Ok(None) | Err(TierError::Foreign(_))) {
+    async fn prepare(&mut self, rebuild: Option<&Rebuild>) -> Fallible<()> {
+        let settings = &self.writing.settings;
+        if let Some(subject) = settings.subject.clone().filter(|_| settings.spec.schema_ids.is_empty()) {
+            return Err(TableError::NoSubject(subject));
+        }
+        self.state.is_only_copy = settings.retention_ms.is_some();
+        if self.state.is_legacy() && settings.can_migrate {
+            self.state.migrate();
+            if self.before.is_some() {
+                self.commit(Change::Files).await?;
+            }
+        }
+        self.follow_recovery().await?;
+        let partitions = self.topic.len().max(self.state.current.cursors.len());
+        self.state.current.cursors.resize(partitions, Cursor::default());
+        self.topic.resize(partitions, 0..0);
+        self.writing.evolution = match self.first_unsealed() {
+            _ if self.state.is_legacy() => Evolution::Deferred,
+            0 => Evolution::Rewrite,
+            _ => Evolution::Split,
+        };
+        self.begin_rebuild(rebuild).await
+    }
+
+    /// Begins another table in the same folder. The old files go at once.
+    pub(super) fn restart(&mut self, columns: Columns) {
+        let TableState { is_only_copy, is_direct, .. } = self.state;
+        self.state = new_state(&self.writing, columns);
+        (self.state.is_only_copy, self.state.is_direct) = (is_only_copy, is_direct);
+        self.state.current.cursors.resize(self.topic.len(), Cursor::default());
+    }
+
+    /// Whether the table that readers see still follows the topic. It does not once compaction is turned on or off.
+    pub(super) fn serves_current(&self) -> bool {
+        self.state.current.columns.spec.is_upsert == self.writing.settings.spec.is_upsert
+    }
+
+    /// Deals with records that a recovery has taken back. An upsert table needs nothing, since it compares all its rows.
+    async fn follow_recovery(&mut self) -> Fallible<()> {
+        let (table, Writing { reader, settings, publication, name, .. }) =
+            (&mut self.state.current, &self.writing);
+        let is_upsert = table.columns.spec.is_upsert || settings.spec.is_upsert;
+        if is_upsert && table.cursors.len() <= self.topic.len() {
             return Ok(());
         }
-        if tier.is_collection_urgent() {
-            self.replicas.room.need();
+        let diverged = reader.diverged(table, &self.topic).await?;
+        if diverged.is_empty() {
+            return Ok(());
         }
-        let mut publication = tier.begin().await?;
-        self.catch_up().await?;
-        let view = publication.view.clone();
-        for name in view.tree().list("", "/", "").filter_map(|entry| topic_of(entry.name)) {
-            if self.id_of(name).is_none() {
-                publication.retain(name, |_| false);
-            }
-        }
-        publish(publication).await?;
-        if collects_garbage {
-            tier.collect_garbage().await?;
-        }
-        Ok(())
-    }
-}
-
-async fn publish(publication: Publication) -> Result<(), TierError> {
-    if publication.is_empty() { Ok(()) } else { publication.publish().await.map(drop) }
-}
-
-struct Update<'a> {
-    writing: Writing<'a>,
-    state: TableState,
-    topic: Decided,
-    now_ms: i64,
-    /// Whether the table had records that its topic has deleted.
-    deletes_rows: bool,
-}
-
-impl Update<'_> {
-    async fn restart_if_needed(&mut self, format: ValueFormat, rebuild: Option<&Rebuild>) -> Fallible<()> {
-        let columns =
-            if self.state.files.is_empty() || rebuild.is_some() || self.state.columns.format != format {
-                let mut chosen = self.state.columns.chosen.clone();
-                rebuild.map(|rebuild| rebuild.choose(&mut chosen)).transpose()?;
-                Some(Columns::new(format, chosen))
-            } else if self.has_diverged().await? {
-                let pin = format!("lost-{}", self.state.uuid);
-                self.writing.publication.pin_as(&pin).await?;
+        if self.state.is_only_copy {
+            for partition in diverged {
+                let offsets = self.topic.get(partition as usize).unwrap_or(&(0..0));
+                let cursor = reader.common_end(table, partition, offsets).await?;
+                table.rewind(partition, cursor);
                 tracing::warn!(
-                    topic = self.writing.name,
-                    pin,
-                    "the topic has lost records, so its table begins again; the pin keeps the old one"
+                    topic = name,
+                    partition,
+                    offset = cursor.next,
+                    "the topic has lost records; its table keeps their rows"
                 );
-                Some(self.state.columns.clone())
-            } else {
-                None
-            };
-        if let Some(columns) = columns {
-            self.state.restart(columns, [(); 2].map(|()| self.writing.tables.replicas.env.runtime.random()));
-        }
-        self.state.cursors.resize(self.topic.len(), Cursor::default());
-        Ok(())
-    }
-
-    /// Whether a recovery has taken back offsets that the table has, or has aborted their transaction.
-    async fn has_diverged(&self) -> Fallible<bool> {
-        let continues = stream::iter(0..self.state.cursors.len()).map(|at| async move {
-            let cursor = &self.state.cursors[at];
-            let Some(offsets) = self.topic.get(at).filter(|it| it.end >= cursor.next) else {
-                return Ok(false);
-            };
-            let mut checked = self.state.witnesses.cursors(at as u32);
-            checked.push(*cursor);
-            checked.dedup();
-            for cursor in checked {
-                if cursor.next > offsets.start && !self.writing.continues(at as u32, &cursor).await? {
-                    return Ok(false);
-                }
             }
-            Fallible::Ok(true)
-        });
-        continues.buffered(CHECKS_AT_ONCE).try_any(|continues| std::future::ready(!continues)).await
-    }
-
-    async fn append(&mut self) -> Fallible<()> {
-        let mut unread = self.state.unread(&self.topic).into();
-        let (file, cursors) =
-            self.writing.file(&mut self.state.columns, &mut unread, &mut self.state.witnesses).await?;
-        self.state.files.extend(file);
-        cursors.into_iter().for_each(|(partition, cursor)| self.state.cursors[partition as usize] = cursor);
+            self.state.next = None;
+            return Ok(());
+        }
+        let pin = format!("lost-{}", self.state.uuid);
+        publication.pin_as(&pin).await?;
+        tracing::warn!(
+            topic = name,
+            pin,
+            "the topic has lost records, so its table begins again; the pin keeps the old one"
+        );
+        let columns = table.columns.recounted();
+        self.restart(columns);
         Ok(())
     }
 
-    /// If it fails, the state is still whole.
-    async fn tidy(&mut self, trims: bool) -> Fallible<()> {
-        self.drop_obsolete();
-        let (begun, mut weight) = (Instant::now(), 0);
-        while let Some(files) = self.state.trimmed(&self.topic).filter(|_| trims && weight < FULL_WEIGHT) {
-            weight += self.rewrite(files).await?;
-            self.writing
-                .tables
-                .note(self.state.topic_id, |it| it.trims_from = Some(begun + begun.elapsed() * TRIM_REST));
+    /// The first file from which on all may be written again from the topic.
+    fn first_unsealed(&self) -> usize {
+        if self.state.is_only_copy { self.state.current.first_unsealed(&self.topic) } else { 0 }
+    }
+
+    /// A file whose rows are all older than this follows the topic's retention.
+    fn expired_before_ms(&self) -> i64 {
+        let Some(retention_ms) = self.writing.settings.retention_ms else { return i64::MAX };
+        // One clock that is ahead must not delete rows.
+        let reached_ms = self.writing.tables.replicas.membership.clock.reached_ms();
+        reached_ms.map_or(i64::MIN, |ms| ms.saturating_sub(retention_ms))
+    }
+
+    fn may_rewrite(&self) -> bool {
+        self.is_wished
+            || self.writing.tables.note(self.state.topic_id, |progress| progress.rewrite_rest.is_over())
+    }
+
+    fn rest_after(&self, begun: Instant) {
+        self.writing.tables.note(self.state.topic_id, |progress| {
+            progress.rewrite_rest.add_work(begun);
+            progress.rewrite_rest.begin();
+        });
+    }
+
+    async fn add_records(&mut self) -> Fallible<()> {
+        if !self.serves_current() {
+            return Ok(());
         }
+        if !self.state.current.columns.spec.is_upsert {
+            self.writing.append(&mut self.state.current, &self.topic).await?;
+        } else if self.may_rewrite() {
+            let begun = Instant::now();
+            self.problem = self.writing.upsert(&mut self.state.current, &mut self.topic).await.err();
+            self.rest_after(begun);
+        }
+        self.commit(Change::Rows).await
+    }
+
+    async fn tidy(&mut self) -> Fallible<()> {
+        if !self.serves_current() {
+            return Ok(());
+        } else if self.state.current.columns.spec.is_upsert {
+            return self.complete_upsert_columns().await;
+        }
+        self.drop_obsolete();
+        let (begun, before_ms, trims, mut weight) =
+            (Instant::now(), self.expired_before_ms(), self.may_rewrite(), 0);
         while let Some(files) =
-            self.state.mergeable().filter(|_| weight < FULL_WEIGHT).or_else(|| self.state.narrow())
+            self.state.current.trimmed(&self.topic, before_ms).filter(|_| trims && weight < FULL_WEIGHT)
+            && let Some(written) = self.rewrite(files, true).await
         {
-            weight += self.rewrite(files).await?;
+            weight += written;
+            self.rest_after(begun);
+        }
+        self.commit(Change::Files).await?;
+        while let (table, from) = (&self.state.current, self.first_unsealed())
+            && let Some(files) =
+                table.mergeable(from).filter(|_| weight < FULL_WEIGHT).or_else(|| table.narrow(from))
+            && let Some(written) = self.rewrite(files, !self.state.is_only_copy).await
+        {
+            weight += written;
+        }
+        Ok(())
+    }
+
+    /// Gives all files of a small upsert table the same columns.
+    async fn complete_upsert_columns(&mut self) -> Fallible<()> {
+        let table = &mut self.state.current;
+        if self.problem.is_none() && self.state.next.is_none() && table.outdate_narrow_files() {
+            self.problem = self.writing.upsert(table, &mut self.topic).await.err();
+            self.commit(Change::Rows).await?;
         }
         Ok(())
     }
 
     fn drop_obsolete(&mut self) {
-        while let Some(files) = self.state.obsolete(&self.topic) {
-            self.state.replace(files, Vec::new(), self.now_ms);
+        let before_ms = self.expired_before_ms();
+        while let Some(files) = self.state.current.obsolete(&self.topic, before_ms) {
+            self.state.current.replace(files, Vec::new());
         }
     }
 
-    /// Writes files again from the topic, and returns the weight of the new ones.
-    async fn rewrite(&mut self, files: Range<usize>) -> Fallible<u64> {
-        let (mut left, mut new) =
-            (VecDeque::from(self.state.contents(files.clone(), &self.topic)), Vec::new());
-        while !left.is_empty() {
-            new.extend(
-                self.writing.file(&mut self.state.columns, &mut left, &mut Witnesses::default()).await?.0,
-            );
+    /// Writes files again from the topic, and returns the weight of the new ones. `None` if the old ones stay.
+    async fn rewrite(&mut self, files: Range<usize>, may_lose_rows: bool) -> Option<u64> {
+        let table = &mut self.state.current;
+        let backlog = Backlog::new(table.contents(files.clone(), &self.topic), &table.cursors);
+        let written = self.writing.write_all(table, backlog, None).await;
+        let (new, records) = written.map_err(|error| self.problem = Some(error)).ok()?;
+        let rows: u64 = table.files[files.clone()].iter().map(|file| file.rows).sum();
+        if !may_lose_rows && (records as u64) < rows {
+            return None;
         }
         let weight = new.iter().map(|file| file.weight).sum();
-        self.state.replace(files, new, self.now_ms);
-        Ok(weight)
+        table.replace(files, new);
+        Some(weight)
     }
 
-    async fn publish(mut self, before: Option<TableState>) -> Fallible<(TableState, Decided)> {
-        self.drop_obsolete();
-        let Update { mut writing, mut state, topic, now_ms, deletes_rows } = self;
-        if state.files.is_empty() {
-            state.files.push(writing.empty_file(&state.columns).await?);
+    /// Makes a snapshot of what has changed since the last one.
+    pub(super) async fn commit(&mut self, change: Change) -> Fallible<()> {
+        let location = self.writing.location();
+        for path in self.state.metric_sources() {
+            // Without its metrics a file is only skipped less often.
+            let loaded = match self.writing.read_metadata(&path).await {
+                Err(error @ TableError::Store(TierError::Damaged { .. })) => Err(error),
+                read => {
+                    self.state.load_metrics(&read?.unwrap_or_default(), &location).map_err(TableError::from)
+                }
+            };
+            if let Err(error) = loaded {
+                tracing::warn!(topic = self.writing.name, path, %error, "a manifest is replaced without the bounds of its columns");
+            }
         }
-        let options = writing.tables.tier()?.options();
-        if deletes_rows && options.is_own {
+        let written = self.state.commit(change, &location, self.writing.now_ms)?;
+        self.writing.upload_metadata(written).await
+    }
+
+    async fn publish(mut self, deletes_rows: bool) -> Fallible<Decided> {
+        self.drop_obsolete();
+        if self.state.current.files.is_empty() {
+            let empty = self.writing.empty_file(&self.state.current).await?;
+            self.state.current.files.push(empty);
+        }
+        self.commit(Change::Files).await?;
+        let (is_pending, has_more) = (self.state.next.is_some() || self.needs_retyping(), self.has_more());
+        let Update { mut writing, mut state, before, topic, problem, .. } = self;
+        let Writing { tables, name, now_ms, .. } = writing;
+        let (settings, options, id) = (writing.settings.clone(), tables.store()?.options(), state.topic_id);
+        if deletes_rows && options.is_own && !settings.is_history_chosen {
             // Any replaced file may hold the deleted records, on the disk that retention should bound.
             state.limit_expiry(now_ms + options.grace.as_millis() as i64);
         }
-        state.expire(now_ms);
-        if before.as_ref().is_none_or(|before| before.files != state.files) {
-            let location = format!("s3://{}/{}", writing.tables.namespace, writing.name);
-            for (path, bytes) in state.snapshot(writing.snapshot_id(), &location, now_ms)? {
-                writing.upload(&[path], bytes).await?;
-            }
+        state.expire(now_ms, settings.history_ms);
+        if state.is_direct && !settings.is_direct {
+            tables.remove_mirror(name).await?;
         }
+        state.is_direct = settings.is_direct;
+        let metadata = state.finish(before.as_ref(), writing.version(), &writing.location(), now_ms)?;
         if before.as_ref() != Some(&state) {
-            writing.upload(&[STATE_FILE.to_string()], state.encode()).await?;
-            publish(writing.keep_only(&state.paths())).await?;
+            tables.note(id, |progress| progress.is_mirrored = false);
+            writing.upload_metadata(metadata).await?;
+            writing.upload_metadata(vec![(STATE_FILE.to_string(), state.encode())]).await?;
+            writing.publish(&state.paths(), &state.current.files).await?;
         }
-        Ok((state, topic))
+        let rows_expire_ms = settings.retention_ms.and_then(|ms| {
+            state
+                .current
+                .files
+                .iter()
+                .filter(|it| it.rows > 0)
+                .map(|it| it.newest_ms().saturating_add(ms))
+                .min()
+        });
+        let expiry_ms = state.expiry_ms(settings.history_ms).into_iter().chain(rows_expire_ms).min();
+        let summary =
+            Summary { applied: (!is_pending).then_some(settings), expiry_ms, ..Summary::of(&state) };
+        tables.note(id, |progress| progress.summary = Some(summary));
+        if state.is_direct && !tables.note(id, |progress| progress.is_mirrored) {
+            tables.mirror(name).await?;
+            tables.note(id, |progress| progress.is_mirrored = true);
+        }
+        problem.map_or(Ok(()), Err)?;
+        tables.note(id, |progress| (progress.error, progress.pause) = (None, has_more.then_some(0)));
+        Ok(topic)
     }
+
+    /// Whether the next update should follow at once.
+    fn has_more(&self) -> bool {
+        let table = &self.state.current;
+        let is_behind =
+            || !table.unread(&self.topic).is_empty() || table.mergeable(self.first_unsealed()).is_some();
+        self.state.next.is_some() || !table.columns.spec.is_upsert && is_behind()
+    }
+}
+
+fn new_state(writing: &Writing<'_>, columns: Columns) -> TableState {
+    let random = [(); 2].map(|()| writing.tables.replicas.env.runtime.random());
+    let mut state = TableState::new(writing.reader.id, columns, random);
+    if writing.settings.can_migrate {
+        state.migrate();
+    }
+    state
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use proglog_wire::threads::{Threads, is_simulated};
 use tokio::task::JoinSet;
 
+use super::error::TableError;
 use crate::schedstat::wait_time;
 
 const NICENESS: i32 = 10;
@@ -22,14 +23,16 @@ pub(super) struct Workshop {
 impl Workshop {
     pub(super) async fn run<T: Send + 'static>(
         &mut self,
-        work: impl FnOnce() -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, TableError> {
         let thread = match &mut self.thread {
-            _ if is_simulated() => return work(),
+            _ if is_simulated() => return Ok(work()),
             Some(thread) => thread,
             none => {
-                let thread =
-                    none.insert(Threads::start_named("tables", 1).map_err(|error| error.to_string())?);
+                let thread = none.insert(
+                    Threads::start_named("tables", 1)
+                        .map_err(|error| TableError::Worker(error.to_string()))?,
+                );
                 thread.next().spawn(async { rustix::process::nice(NICENESS) });
                 thread
             }
@@ -37,15 +40,18 @@ impl Workshop {
         // Dropping the set cancels work that has not begun, so callers that give up leave no queue behind.
         let mut task = JoinSet::new();
         task.spawn_on(async { (work(), wait_time()) }, thread.next());
-        let (done, waited) =
-            task.join_next().await.expect("the set has a task").map_err(|panic| panic.to_string())?;
+        let (done, waited) = task
+            .join_next()
+            .await
+            .expect("the set has a task")
+            .map_err(|panic| TableError::Worker(panic.to_string()))?;
         let lately = waited.map_or(Duration::ZERO, |waited| waited.saturating_sub(self.waited));
         // A timer takes a millisecond, so shorter waits add up first.
         if lately >= Duration::from_millis(1) {
             self.waited += lately;
             tokio::time::sleep(REST_MAX.min(lately * REST_FACTOR)).await;
         }
-        done
+        Ok(done)
     }
 }
 
@@ -72,7 +78,7 @@ mod tests {
         let second = workshop.run(move || begin.send("second").map_err(|error| error.to_string()));
         assert!(second.now_or_never().is_none());
         release.send(()).unwrap();
-        assert_eq!(workshop.run(|| Ok(3)).await, Ok(3));
+        assert_eq!(workshop.run(|| 3).await.unwrap(), 3);
         assert_eq!(begun.recv(), Err(mpsc::RecvError));
     }
 }

@@ -1,172 +1,204 @@
-//! Reads a topic into Parquet files, and uploads them for one publication.
+//! Writes records into Parquet files, and uploads files for one publication.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use proglog_partition::partition::FetchError;
 use proglog_partition::tier::Publication;
-use proglog_schema::RecordPart;
-use proglog_table::{Columns, Cursor, DataFile, FULL_WEIGHT, FileBuilder, Stretch, Witnesses, fingerprint};
-use proglog_wire::batch::{BatchHeader, each_verified};
+use proglog_table::{
+    BuiltFile, Columns, DataFile, Evolution, FULL_WEIGHT, FileBuilder, Generation, LiveRecords, MetadataFile,
+    RecordSink,
+};
 use seekfs::manifest::File;
-use tokio::time::timeout;
 
 use super::Tables;
-
-const READ_BYTES: usize = 2 << 20;
-/// A replica gets what its leader has decided within this time.
-const FOLLOW_TIME: Duration = Duration::from_secs(5);
-/// A read may wait for the object store.
-const READ_TIME: Duration = Duration::from_secs(60);
-
-pub(super) type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
-
-enum Read {
-    Batches(Bytes),
-    /// Retention has just deleted the records before this offset.
-    BeginsAt(i64),
-}
+use super::error::Fallible;
+use super::reading::{Backlog, Observer, TopicReader};
+use super::schemas::schema_source;
+use super::settings::TableSettings;
+use crate::node::clock::now_ms;
 
 pub(super) struct Writing<'a> {
     pub(super) tables: &'a Tables,
     pub(super) name: &'a str,
-    id: u32,
+    pub(super) reader: TopicReader<'a>,
+    pub(super) settings: TableSettings,
     pub(super) publication: Publication,
+    pub(super) now_ms: i64,
+    pub(super) evolution: Evolution,
+    /// The columns that readers see, while files for a rebuild are written.
+    pub(super) earlier: Option<Columns>,
     /// By their paths in the table's folder.
     uploaded: Vec<(String, File)>,
+    /// The metadata among them, which a later snapshot of the same update may need.
+    metadata: BTreeMap<String, Bytes>,
     data_files: u32,
 }
 
 impl<'a> Writing<'a> {
-    pub(super) fn new(tables: &'a Tables, name: &'a str, id: u32, publication: Publication) -> Writing<'a> {
-        Writing { tables, name, id, publication, uploaded: Vec::new(), data_files: 0 }
+    pub(super) fn new(
+        tables: &'a Tables,
+        name: &'a str,
+        id: u32,
+        settings: TableSettings,
+        publication: Publication,
+    ) -> Writing<'a> {
+        Writing {
+            tables,
+            name,
+            reader: TopicReader { tables, name, id },
+            settings,
+            publication,
+            now_ms: now_ms(&tables.replicas.env),
+            evolution: Evolution::default(),
+            earlier: None,
+            uploaded: Vec::new(),
+            metadata: BTreeMap::new(),
+            data_files: 0,
+        }
     }
 
     /// It is greater than all before it in this folder, also than those of a table that was removed. So no path gets other bytes.
-    pub(super) fn snapshot_id(&self) -> u64 {
+    pub(super) fn version(&self) -> u64 {
         self.publication.view.version().0
     }
 
-    /// Committed batches from an offset on, which the partition's leader has decided.
-    async fn read(&self, partition: u32, offset: i64, bytes: usize) -> Result<Read, String> {
-        let read = async {
-            let reader = self.tables.router.reader(self.name, partition as i32).await?;
-            self.tables.with_topic(self.id, |_, _| ()).ok_or("the table was removed")?;
-            timeout(FOLLOW_TIME, reader.wait_for(offset))
-                .await
-                .map_err(|_| "no replica that is in reach has it")?;
-            match timeout(READ_TIME, reader.peek(offset, bytes)).await? {
-                Err(FetchError::OutOfRange { start, .. }) if start > offset => Ok(Read::BeginsAt(start)),
-                Ok(Ok(batches)) if batches.is_empty() => Err("the replica has no batch there".into()),
-                read => Fallible::Ok(Read::Batches(read??)),
+    /// The URL of the table's folder.
+    pub(super) fn location(&self) -> String {
+        format!("s3://{}/{}", self.tables.namespace, self.name)
+    }
+
+    fn builder(&self, table: &Generation) -> FileBuilder {
+        let mut builder =
+            FileBuilder::new(table, schema_source(&self.tables.replicas.meta, self.name, &self.settings));
+        (builder.earlier, builder.evolution) = (self.earlier.clone(), self.evolution);
+        builder
+    }
+
+    /// Writes as much of the backlog as one file holds. Returns the files with rows, and how many records it has taken.
+    async fn files(
+        &mut self,
+        mut builder: FileBuilder,
+        columns: &mut Columns,
+        backlog: &mut Backlog,
+        observe: Observer<'_>,
+    ) -> Fallible<(Vec<DataFile>, usize)> {
+        let mut workshop = self.tables.workshop.lock().await;
+        builder = self.reader.fill(builder, backlog, &mut workshop, observe).await?;
+        let (records, is_large, mut files) = (builder.records, builder.is_full(), Vec::new());
+        let (built, new_columns) = workshop.run(move || builder.finish()).await??;
+        for built in built.into_iter().filter(|built| built.file.rows > 0) {
+            files.push(self.upload_data(built).await?);
+        }
+        if is_large || files.iter().any(|file| file.weight >= FULL_WEIGHT / 2) {
+            // The next file has buffers of other sizes, which would lie beside the freed ones.
+            workshop.run(lsfs::io::return_freed_memory).await?;
+        }
+        *columns = new_columns;
+        Ok((files, records))
+    }
+
+    /// Adds one file's worth of the records up to `goal`, and returns its weight. After an error, `table` must not be used.
+    pub(super) async fn append(&mut self, table: &mut Generation, goal: &[Range<i64>]) -> Fallible<u64> {
+        let mut backlog = Backlog::new(table.unread(goal), &table.cursors);
+        if backlog.is_empty() {
+            return Ok(0);
+        }
+        let (builder, Generation { columns, cursors, witnesses, epochs, .. }) =
+            (self.builder(table), &mut *table);
+        let observe: Observer<'_> = &mut |partition, cursor, headers| {
+            cursors[partition as usize] = cursor;
+            for header in headers {
+                witnesses.note(partition, header);
+                epochs.note(partition, header);
             }
         };
-        read.await
-            .map_err(|error| format!("offset {offset} of partition {partition} cannot be read: {error}"))
+        let (files, _) = self.files(builder, columns, &mut backlog, observe).await?;
+        let weight = files.iter().map(|file| file.weight).sum();
+        table.files.extend(files);
+        Ok(weight)
     }
 
-    /// Whether the batch before a cursor is still the one that was read.
-    pub(super) async fn continues(&self, partition: u32, cursor: &Cursor) -> Fallible<bool> {
-        Ok(match self.read(partition, cursor.next - 1, 1).await? {
-            Read::Batches(batches) => cursor.last_batch == Some(fingerprint(&BatchHeader::decode(&batches)?)),
-            Read::BeginsAt(_) => true,
-        })
-    }
-
-    fn builder(&self, columns: &Columns) -> FileBuilder {
-        let schemas = self.tables.replicas.meta.read(|state| Arc::clone(state.schemas()));
-        let subject = RecordPart::Value.subject(self.name);
-        FileBuilder::new(columns.clone(), Box::new(move |id| schemas.load(id, &subject)))
-    }
-
-    /// Takes as much from `left` as one file holds. Returns that, unless it would have no rows, and how far partitions were read.
-    pub(super) async fn file(
+    /// Writes files for a whole backlog, or for those of its records that are `live`. Also returns how many it has taken.
+    pub(super) async fn write_all(
         &mut self,
-        columns: &mut Columns,
-        left: &mut VecDeque<Stretch>,
-        witnesses: &mut Witnesses,
-    ) -> Fallible<(Option<DataFile>, BTreeMap<u32, Cursor>)> {
-        if left.is_empty() {
-            return Ok(Default::default());
+        table: &mut Generation,
+        mut backlog: Backlog,
+        live: Option<&Arc<LiveRecords>>,
+    ) -> Fallible<(Vec<DataFile>, usize)> {
+        let (mut all, mut taken) = (Vec::new(), 0);
+        while !backlog.is_empty() {
+            let mut builder = self.builder(table);
+            builder.live = live.cloned();
+            let (files, records) =
+                self.files(builder, &mut table.columns, &mut backlog, &mut |_, _, _| {}).await?;
+            all.extend(files);
+            taken += records;
         }
-        let mut workshop = self.tables.workshop.lock().await;
-        let (mut builder, mut cursors) = (self.builder(columns), BTreeMap::new());
-        while !builder.is_full()
-            && let Some(wanted @ Stretch { partition, from, until }) = left.pop_front()
-        {
-            let cursor = match self.read(partition, from, READ_BYTES).await? {
-                Read::BeginsAt(start) => Cursor { next: start.min(until), last_batch: None },
-                Read::Batches(batches) => {
-                    let pushed = batches.clone();
-                    let cursor;
-                    (cursor, builder) =
-                        workshop.run(move || Ok((builder.push(wanted, &pushed)?, builder))).await?;
-                    let cursor: Cursor = cursor
-                        .ok_or_else(|| format!("partition {partition} has no batch at offset {from}"))?;
-                    each_verified(&batches)
-                        .take_while(|(header, _)| header.next_offset() <= cursor.next)
-                        .for_each(|(header, _)| witnesses.note(partition, &header));
-                    cursor
-                }
-            };
-            cursors.insert(partition, cursor);
-            if cursor.next < until {
-                left.push_front(Stretch { from: cursor.next, ..wanted });
-            }
-        }
-        let (file, bytes);
-        (file, bytes, *columns) = workshop.run(move || builder.finish()).await?;
-        let is_large = file.weight >= FULL_WEIGHT / 2;
-        let file = if file.rows > 0 { Some(self.upload_data(file, bytes).await?) } else { None };
-        if is_large {
-            // The next file has buffers of other sizes, which would lie beside the freed ones.
-            workshop
-                .run(|| {
-                    lsfs::io::return_freed_memory();
-                    Ok(())
-                })
-                .await?;
-        }
-        Ok((file, cursors))
+        Ok((all, taken))
     }
 
-    pub(super) async fn empty_file(&mut self, columns: &Columns) -> Fallible<DataFile> {
-        let (file, bytes, _) = self.builder(columns).finish()?;
-        self.upload_data(file, bytes).await
+    pub(super) async fn empty_file(&mut self, table: &Generation) -> Fallible<DataFile> {
+        let (mut built, _) = self.builder(table).finish()?;
+        self.upload_data(built.pop().expect("a builder gives at least one file")).await
     }
 
-    async fn upload_data(&mut self, file: DataFile, bytes: Vec<u8>) -> Fallible<DataFile> {
+    async fn upload_data(&mut self, BuiltFile { file, bytes }: BuiltFile) -> Fallible<DataFile> {
         self.data_files += 1;
-        let file = DataFile { id: (self.snapshot_id(), self.data_files), ..file };
-        self.upload(&file.paths(), bytes).await.map(|()| file)
+        let file = DataFile { id: (self.version(), self.data_files), written_ms: self.now_ms, ..file };
+        self.upload(&file.paths(), bytes.into()).await.map(|()| file)
+    }
+
+    pub(super) async fn upload_metadata(&mut self, files: Vec<MetadataFile>) -> Fallible<()> {
+        for (path, bytes) in files {
+            let bytes = Bytes::from(bytes);
+            self.upload(std::slice::from_ref(&path), bytes.clone()).await?;
+            self.metadata.insert(path, bytes);
+        }
+        Ok(())
+    }
+
+    /// A metadata file of this update or of an earlier one.
+    pub(super) async fn read_metadata(&self, path: &str) -> Fallible<Option<Bytes>> {
+        if let Some(bytes) = self.metadata.get(path) {
+            return Ok(Some(bytes.clone()));
+        }
+        let Ok(file) = self.publication.view.file(&format!("{}/{path}", self.name)) else { return Ok(None) };
+        Ok(Some(self.tables.store()?.read(&file, 0..file.about().size).await?))
     }
 
     /// Uploads one object for all these paths.
-    pub(super) async fn upload(&mut self, paths: &[String], bytes: Vec<u8>) -> Fallible<()> {
+    async fn upload(&mut self, paths: &[String], bytes: Bytes) -> Fallible<()> {
         let whole = |path: &String| format!("{}/{path}", self.name);
         if let Some(shared) = self.tables.replicas.tier() {
             shared.wait_for_budget(bytes.len()).await;
         }
-        let file = self.tables.tier()?.upload(&whole(&paths[0]), bytes.into(), false).await?;
+        let file = self.tables.store()?.upload(&whole(&paths[0]), bytes, false).await?;
         let key = Some(file.key_in(&self.tables.namespace).into());
-        self.uploaded.extend(
-            paths[1..].iter().map(|path| {
-                (path.clone(), File { path: whole(path).into(), key: key.clone(), ..file.clone() })
-            }),
-        );
+        let alias = |path: &String| {
+            (path.clone(), File { path: whole(path).into(), key: key.clone(), ..file.clone() })
+        };
+        self.uploaded.extend(paths[1..].iter().map(alias));
         self.uploaded.push((paths[0].clone(), file));
         Ok(())
     }
 
-    /// The changes after which the table's folder has only these paths.
-    pub(super) fn keep_only(mut self, paths: &BTreeSet<String>) -> Publication {
+    /// Publishes the changes after which the table's folder has only these paths.
+    pub(super) async fn publish(mut self, paths: &BTreeSet<String>, plain: &[DataFile]) -> Fallible<()> {
+        // The files of a rebuild get their paths for plain readers with the swap.
+        for [kept, alias] in plain.iter().map(DataFile::paths) {
+            let tree = self.publication.view.tree();
+            let [kept, whole] = [&kept, &alias].map(|path| format!("{}/{path}", self.name));
+            if let (Some(file), None) = (tree.file(&kept), tree.file(&whole)) {
+                let key = Some(file.key_in(&self.tables.namespace).into());
+                self.uploaded.push((alias, File { path: whole.into(), key, ..file.clone() }));
+            }
+        }
         self.publication.retain(self.name, |path| paths.contains(path));
-        self.uploaded
-            .into_iter()
-            .filter(|(path, _)| paths.contains(path))
-            .for_each(|(_, file)| self.publication.put(file));
-        self.publication
+        let kept = self.uploaded.into_iter().filter(|(path, _)| paths.contains(path));
+        kept.for_each(|(_, file)| self.publication.put(file));
+        self.publication.publish().await?;
+        Ok(())
     }
 }

@@ -15,6 +15,8 @@ use crate::node::tables::Tables;
 const UPDATES_AT_ONCE: usize = 32;
 /// Turns between two updates that free disk space.
 const FREE_SPACE_AFTER: u32 = 10;
+/// Turns between two looks at the cursors for which retention waits.
+const HOLDS_EVERY: u32 = 3;
 /// Turns after a sweep that has failed.
 const SWEEP_AGAIN_AFTER: u32 = 16;
 
@@ -59,6 +61,15 @@ pub(super) async fn keep_updating(tables: Arc<Tables>, turn: Duration) {
                 );
             }
         }
+    }
+}
+
+/// Tells this node's retention how far the tables that outlive their records have come.
+pub(super) async fn keep_holding(tables: Arc<Tables>, turn: Duration) {
+    loop {
+        sleep(turn * HOLDS_EVERY).await;
+        let holds = tables.holds().await;
+        *lock(&tables.replicas.table_holds) = holds;
     }
 }
 

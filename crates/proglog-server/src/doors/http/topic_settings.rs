@@ -30,7 +30,12 @@ fn describe(setting: &Setting) -> SettingDescription {
             Values::Truth => each(&["false", "true"]),
             Values::OneOf(words) => each(words),
             Values::SomeOf(words) => [each(words), vec![words.join(",")]].concat(),
-            Values::Int(..) | Values::Long(_) | Values::Share | Values::Replicas => Vec::new(),
+            Values::Int(..)
+            | Values::Long(_)
+            | Values::Share
+            | Values::Replicas
+            | Values::Text
+            | Values::ColumnTypes => Vec::new(),
         },
         has_effect: !setting.about.starts_with("It has no effect"),
     }

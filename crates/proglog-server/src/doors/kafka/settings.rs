@@ -73,7 +73,7 @@ fn show(setting: &Setting, settings: &TopicSettings, replicas: usize) -> Shown {
         synonyms: own.into_iter().chain(of_broker).collect(),
         config_type: match setting.values {
             Values::Truth => BOOLEAN,
-            Values::OneOf(_) => STRING,
+            Values::OneOf(_) | Values::Text | Values::ColumnTypes => STRING,
             Values::Int(..) => INT,
             Values::Long(_) => LONG,
             Values::Share => DOUBLE,
