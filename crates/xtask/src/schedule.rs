@@ -7,13 +7,14 @@ use crate::queue::Outcome;
 use crate::system::Result;
 
 /// The cluster simulations, each with its number of seeds in the tier `seeds`. A simulation uses all processors.
-pub(crate) const SIMULATIONS: [(&str, u64); 6] = [
+pub(crate) const SIMULATIONS: [(&str, u64); 7] = [
     ("sim::clusters_keep_what_they_have_acknowledged", 8),
     ("sim::compacted::all_copies_of_a_compacted_topic_end_with_the_last_values", 2),
     ("sim::pipelining::pipelined_batches_are_stored_once_and_in_order", 6),
     ("sim::storage::damaged_clusters_heal_or_name_their_losses", 8),
     ("sim::tables::no_record_is_missing_or_twice", 4),
     ("sim::transactions::each_input_is_copied_once", 4),
+    ("sim::upserts::each_version_has_the_last_value_of_each_key", 2),
 ];
 
 /// Each line has seconds and a test. It only orders the queue, so a stale line does no harm.

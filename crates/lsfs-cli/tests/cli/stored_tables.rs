@@ -177,3 +177,25 @@ fn garbage_collection_leaves_plain_objects_alone() {
     stop(running);
     assert_eq!(contents(&store.join("iceberg")), plain);
 }
+
+#[test]
+fn a_table_that_is_the_only_copy_is_recovered_although_no_topic_is_tiered() {
+    let (scratch, store) = Scratch::with_path("store");
+    let [lost, new] = ["lost", "new"].map(|name| scratch.path(name));
+    fs::create_dir(&store).unwrap();
+    let (running, address) = start_on(&lost, &store, "topics");
+    let settings = "-c table.enable=true -c table.retention.ms=365d -c remote.storage.enable=false";
+    at(&address, &format!("topics create orders {settings}")).run().expect(0);
+    assert_eq!(add_rows(&address), ROWS);
+    wait_until("the store has the settings", || {
+        let recovery = lsfs!("recover", "--from", &store, "--dry-run").run();
+        recovery.text().contains("orders/0")
+    });
+    stop(running);
+
+    lsfs!("recover", "--from", &store, "--data-dir", &new).run().expect(0);
+    let file = data_object(&store, "tables");
+    let (running, address) = start_on(&new, &store, "topics");
+    expect_table_to_go_on(&address, &store, "tables", &file);
+    stop(running);
+}

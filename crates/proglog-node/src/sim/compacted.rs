@@ -27,10 +27,10 @@ use super::{
 };
 
 /// Keys and values by offset.
-type Records = BTreeMap<i64, (Vec<u8>, Option<Vec<u8>>)>;
+pub(super) type Records = BTreeMap<i64, (Vec<u8>, Option<Vec<u8>>)>;
 
 /// Writes to keys that change as time goes by, so that some are removed for good.
-async fn produce(world: Shared, known: Rc<RefCell<Vec<Records>>>, partition: i32, until: Instant) {
+pub(super) async fn produce(world: Shared, known: Rc<RefCell<Vec<Records>>>, partition: i32, until: Instant) {
     let id = producer_id(&world).await;
     let mut sequence = 0;
     while Instant::now() < until || sequence < 50 {
@@ -85,7 +85,7 @@ async fn read(partition: &Partition) -> Option<(Records, i64)> {
 }
 
 /// What a compaction leaves in the end.
-fn last_values(records: &Records) -> Records {
+pub(super) fn last_values(records: &Records) -> Records {
     let last: BTreeMap<_, _> = records.iter().map(|(offset, (key, _))| (key, *offset)).collect();
     last.into_values()
         .map(|offset| (offset, records[&offset].clone()))

@@ -25,6 +25,7 @@ mod store;
 mod tables;
 mod tiered;
 mod transactions;
+mod upserts;
 mod waking;
 mod wall_clock;
 

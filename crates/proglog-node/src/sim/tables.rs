@@ -1,4 +1,5 @@
-//! Clusters in all their trouble, whose topic has transactions, is trimmed, and has a table. With every second seed it is tiered, too.
+//! Clusters in all their trouble, whose topic has transactions, is trimmed, and has a table whose columns widen. With every second seed
+//! it is tiered, too. With every fourth, the table outlives the records.
 //!
 //! **Each version of the table has each committed record before its cursors once, unless it was trimmed, and no other.** When the
 //! trouble is over, the table gets to the end of the topic by itself.
@@ -15,6 +16,7 @@ use parquet::record::{Field, Row, RowAccessor};
 use proglog_partition::tier::Tier;
 use proglog_table::{STATE_FILE, TableState};
 use proglog_wire::batch::{Producer, each_verified};
+use seekfs::View;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
@@ -30,6 +32,10 @@ use super::{
     trouble,
 };
 
+/// Its snapshots expire while the test runs.
+pub(super) const TABLE: [(&str, &str); 3] =
+    [("table.enable", "true"), ("table.delay.ms", "0"), ("table.history.ms", "2000")];
+
 /// Partition, offset and value.
 type Rows = Vec<(usize, i64, String)>;
 type Offsets = [i64; PARTITIONS as usize];
@@ -40,6 +46,11 @@ struct Auditor {
     consumed: Rows,
     next: Offsets,
     trimmed: Offsets,
+    /// Whether the table must keep the rows of deleted records.
+    keeps_rows: bool,
+    /// Where the table was when it was last read, and whether its types were final.
+    cursors: Offsets,
+    is_settled: bool,
     uuid: Option<String>,
     files: BTreeMap<Box<str>, Rows>,
     /// The sorted rows of each version, where the topic may have begun then, and its cursors.
@@ -50,10 +61,17 @@ struct Auditor {
 fn record_of(row: &Row) -> (usize, i64, String) {
     let value = row.get_column_iter().skip(5).find_map(|(name, cell)| match cell {
         Field::Long(number) => Some(format!("{{\"{name}\":{number}}}")),
+        Field::Double(number) => Some(format!("{{\"{}\":{number}}}", name.trim_end_matches("_2"))),
         Field::Bytes(raw) => Some(raw.as_utf8().unwrap().to_string()),
         _ => None,
     });
     (row.get_long(0).unwrap() as usize, row.get_long(1).unwrap(), value.unwrap())
+}
+
+pub(super) async fn rows_in(view: &View, path: &str) -> Vec<Row> {
+    let file = view.file(path).unwrap();
+    let bytes = file.read_whole(0..file.about().size).await.unwrap();
+    RowIter::from_file_into(Box::new(SerializedFileReader::new(bytes).unwrap())).map(Result::unwrap).collect()
 }
 
 impl Auditor {
@@ -82,8 +100,15 @@ impl Auditor {
     }
 
     async fn trim(&mut self, world: &Shared, partition: usize) {
-        let before = world.borrow_mut().choices.below(self.next[partition] as u64 + 1) as i64;
-        self.trimmed[partition] = before.max(self.trimmed[partition]);
+        let most = if self.keeps_rows {
+            self.cursors[partition].min(self.next[partition])
+        } else {
+            self.next[partition]
+        };
+        let before = world.borrow_mut().choices.below(most as u64 + 1) as i64;
+        if !self.keeps_rows {
+            self.trimmed[partition] = before.max(self.trimmed[partition]);
+        }
         let _maybe =
             ask(world, None, async move |node| node.trim(TOPIC, partition as i32, before).await).await;
     }
@@ -96,10 +121,10 @@ impl Auditor {
         let mut rows = Rows::new();
         for file in view.tree().files_from("").filter(|file| file.path.contains("/data/")) {
             if !self.files.contains_key(&file.path) {
-                let bytes = view.file(&file.path).unwrap().read_whole(0..file.size).await.unwrap();
-                let read = RowIter::from_file_into(Box::new(SerializedFileReader::new(bytes).unwrap()))
-                    .map(|row| record_of(&row.unwrap()));
-                self.files.insert(file.path.clone(), read.collect());
+                self.files.insert(
+                    file.path.clone(),
+                    rows_in(&view, &file.path).await.iter().map(record_of).collect(),
+                );
             }
             rows.extend_from_slice(&self.files[&file.path]);
         }
@@ -107,11 +132,9 @@ impl Auditor {
         assert_eq!(rows.len() as u64, state.current.total(|file| file.rows));
         let first_uuid = self.uuid.get_or_insert(state.uuid.clone());
         assert_eq!(*first_uuid, state.uuid, "the table has begun again without a reason");
-        self.versions.entry(view.version().0).or_insert((
-            rows.clone(),
-            self.trimmed,
-            [0, 1].map(|at| state.current.cursors[at].next),
-        ));
+        self.cursors = [0, 1].map(|at| state.current.cursors[at].next);
+        self.is_settled = self.keeps_rows || !state.current.columns.is_outgrown();
+        self.versions.entry(view.version().0).or_insert((rows.clone(), self.trimmed, self.cursors));
         Some(rows)
     }
 
@@ -126,7 +149,8 @@ impl Auditor {
     async fn is_complete(&mut self, world: &Shared, tier: &Arc<Tier>) -> Option<bool> {
         let rows = self.read_table(tier).await?;
         let starts = [self.consume(world, 0).await?, self.consume(world, 1).await?];
-        Some(rows == self.between(starts, self.next))
+        let starts = if self.keeps_rows { Offsets::default() } else { starts };
+        Some(self.is_settled && rows == self.between(starts, self.next))
     }
 
     fn check_versions(&self) {
@@ -151,11 +175,14 @@ impl Auditor {
     }
 }
 
-/// JSON, now and then with a new field.
+/// JSON, now and then with a new field or a fraction.
 async fn produce(world: Shared, until: Instant) {
     for number in (1..).take_while(|_| Instant::now() < until) {
-        let batch =
-            batch_of((0..3).map(|at| format!("{{\"f{}\":{number}{at}}}", number / 50)), Producer::NONE);
+        let fraction = if number % 37 == 0 { ".5" } else { "" };
+        let batch = batch_of(
+            (0..3).map(|at| format!("{{\"f{}\":{number}{at}{fraction}}}", number / 50)),
+            Producer::NONE,
+        );
         let _maybe = ask(&world, None, async move |node| {
             node.append_at_leader(TOPIC, number % PARTITIONS, batch).await
         })
@@ -165,7 +192,7 @@ async fn produce(world: Shared, until: Instant) {
 }
 
 /// A change of leader seldom leaves two writers at work, so here any node may be a second one.
-async fn rival(world: Shared, until: Instant) {
+pub(super) async fn rival(world: Shared, until: Instant) {
     while Instant::now() < until {
         let _maybe = ask(&world, None, async |node| node.tables().update_as_rival(TOPIC).await).await;
         sleep(Duration::from_millis(170)).await;
@@ -177,7 +204,9 @@ async fn live(world: Shared, seed: u64) -> u64 {
     world.borrow_mut().store = Some(Arc::clone(&store));
     world.borrow_mut().replica_wait = Duration::from_millis(seed % 5 * 400);
     let tiered = TIERED.into_iter().chain([("local.retention.bytes", "0")]).filter(|_| seed % 2 == 1);
-    begin(&world, &Vec::from_iter(tiered.chain([("table.enable", "true"), ("table.delay.ms", "0")]))).await;
+    let keeps_rows = seed % 4 == 2;
+    let table = TABLE.into_iter().chain([("table.retention.ms", if keeps_rows { "-1" } else { "-2" })]);
+    begin(&world, &Vec::from_iter(tiered.chain(table))).await;
     write_inputs(&world).await;
     let (tier, quiet) = (store.observer_of("tables"), TROUBLE / 8);
     let end = Instant::now() + quiet + TROUBLE / 3;
@@ -190,7 +219,7 @@ async fn live(world: Shared, seed: u64) -> u64 {
     );
     clients.extend(seed.is_multiple_of(5).then(|| spawn_local(rival(Rc::clone(&world), end))));
     spawn_local(supervise(Rc::clone(&world)));
-    let mut auditor = Auditor::default();
+    let mut auditor = Auditor { keeps_rows, ..Auditor::default() };
     let audit = async {
         for turn in (0..).take_while(|_| Instant::now() < end) {
             sleep(Duration::from_millis(100)).await;

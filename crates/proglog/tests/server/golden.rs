@@ -23,7 +23,7 @@ use super::running::{Running, record_of};
 const VERSION: &str = "v6";
 /// The folders that are no version.
 const ACCESS: &str = "access";
-const TABLES: &str = "tables";
+const TABLES: [&str; 2] = ["tables", "tables-v2"];
 /// Without the process that held them they mean nothing.
 const LEFT_OUT: [&str; 4] = ["reserve", "lock", "live", "address"];
 
@@ -188,7 +188,9 @@ async fn golden_directories_are_read_and_written() {
     }
     let mut checked = 0;
     let folders = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().path());
-    for version in folders.filter(|path| !path.ends_with(ACCESS) && !path.ends_with(TABLES)) {
+    for version in
+        folders.filter(|path| !path.ends_with(ACCESS) && !TABLES.iter().any(|name| path.ends_with(name)))
+    {
         for golden in
             fs::read_dir(&version).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir())
         {

@@ -29,5 +29,6 @@ mod running;
 mod search;
 mod secure;
 mod settings;
+mod table_rows;
 mod tables;
 mod tiering;

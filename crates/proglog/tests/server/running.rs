@@ -83,7 +83,17 @@ impl Running {
         join: &[&str],
         store: Option<StoreOptions>,
     ) -> Result<Running, NodeError> {
-        let cluster = Running::cluster(proglog::meta::LEVEL, "127.0.0.1:0", join).await;
+        Running::with_store_and_level(proglog::meta::LEVEL, dir, name, join, store).await
+    }
+
+    pub(crate) async fn with_store_and_level(
+        level: u32,
+        dir: &Path,
+        name: &str,
+        join: &[&str],
+        store: Option<StoreOptions>,
+    ) -> Result<Running, NodeError> {
+        let cluster = Running::cluster(level, "127.0.0.1:0", join).await;
         Running::start_node(dir, Some(name.to_string()), Some(cluster), ServerOptions::default(), store).await
     }
 

@@ -11,10 +11,10 @@ use super::cluster::append_when_led;
 use super::golden::copy;
 use super::kafka::restore::sh;
 use super::kafka::transactions::Transactional;
-use super::running::{Running, until};
+use super::running::{Running, stop_all, until};
 use super::tiering::Site;
 
-async fn set(running: &Running, name: &str, value: &str) -> Result<(), String> {
+pub(crate) async fn set(running: &Running, name: &str, value: &str) -> Result<(), String> {
     running
         .node
         .set_topic("t", vec![(name.to_string(), Some(value.to_string()))], false)
@@ -22,21 +22,21 @@ async fn set(running: &Running, name: &str, value: &str) -> Result<(), String> {
         .map_err(|fault| fault.to_string())
 }
 
-async fn create(running: &Running) {
+pub(crate) async fn create(running: &Running) {
     let settings = [("table.enable", "true"), ("table.delay.ms", "3600000")]
         .map(|(name, value)| (name.to_string(), value.to_string()));
     running.node.create_topic("t", 1, settings.into(), false).await.unwrap();
 }
 
 /// Appends values, and updates the table.
-async fn add(running: &Running, values: &[&str]) -> TableInfo {
+pub(crate) async fn add(running: &Running, values: &[&str]) -> TableInfo {
     for value in values {
         append_when_led(&running.node, "t", value.as_bytes()).await.unwrap();
     }
     running.node.tables().sync("t", None).await.unwrap()
 }
 
-async fn state(running: &Running) -> Option<Value> {
+pub(crate) async fn state(running: &Running) -> Option<Value> {
     let tier = running.node.tables().tier().unwrap();
     tier.whole(&tier.present().await.unwrap()?, "t/table.json", |bytes| serde_json::from_slice(bytes))
         .await
@@ -74,7 +74,11 @@ async fn a_table_follows_its_topic_and_ends_with_it() {
     until("the marker counts", async || metrics(&running).await == [8, 0, 3, 0]).await;
     set(&running, "table.delay.ms", "0").await.unwrap();
     until("it is updated by itself", async || metrics(&running).await == [9, 1, 0, 0]).await;
-    assert_eq!(state(&running).await.unwrap()["files"][0]["columns"], 2, "the older file has the new column");
+    assert_eq!(
+        state(&running).await.unwrap()["current"]["files"][0]["columns"],
+        2,
+        "the older file has the new column"
+    );
     let mut late_sweep = running.node.tables().tier().unwrap().begin().await.unwrap();
     late_sweep.retain("t", |_| false);
     late_sweep.publish().await.unwrap();
@@ -86,7 +90,6 @@ async fn a_table_follows_its_topic_and_ends_with_it() {
     }
     set(&running, "table.format", "text").await.unwrap();
     assert!(matches!(add(&running, &["a line"]).await, TableInfo { rows: 1, misfits: 0, .. }));
-    assert!(set(&running, "cleanup.policy", "compact").await.unwrap_err().contains("a table would keep"));
     running.node.delete_topic("t").await.unwrap();
     create(&running).await;
     assert_eq!(add(&running, &[]).await.rows, 0);
@@ -175,12 +178,42 @@ async fn tables_wait_for_the_upgrade_of_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_golden_table_goes_on_with_its_files() {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/tables");
+async fn a_table_keeps_version_1_until_all_nodes_have_level_13() {
+    let site = Site::new();
+    let running = site.start("a", &[]).await;
+    let old = site.start_with_level(12, "b", &[&running.nodes_address]).await;
+    create(&running).await;
+    for (name, value) in
+        [("table.format", "typed"), ("table.retention.ms", "-1"), ("cleanup.policy", "compact")]
+    {
+        assert!(set(&running, name, value).await.unwrap_err().contains("level 13"), "{name}");
+    }
+    add(&running, &[r#"{"n": 1}"#]).await;
+    assert!(matches!(
+        add(&running, &[r#"{"n": 0.5}"#]).await,
+        TableInfo { misfits: 1, is_current: true, .. }
+    ));
+    let before = state(&running).await.unwrap();
+    assert_eq!(before["version"], 1);
+    old.stop().await;
+    let upgraded = site.start("b", &[&running.nodes_address]).await;
+    until("it widens", async || matches!(add(&running, &[]).await, TableInfo { rows: 2, misfits: 0, .. }))
+        .await;
+    let after = state(&running).await.unwrap();
+    assert_eq!((&after["version"], &after["uuid"]), (&2.into(), &before["uuid"]));
+    stop_all([upgraded, running]).await;
+}
+
+/// Opens a golden table, which must keep its one file with a row and a misfit.
+async fn continue_golden(folder: &str, settings: &[(&str, &str)]) {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(folder);
     if std::env::var_os("PROGLOG_WRITE_GOLDEN").is_some() && !golden.exists() {
         let site = Site::new();
         let running = site.start("a", &[]).await;
         create(&running).await;
+        for (name, value) in settings {
+            set(&running, name, value).await.unwrap();
+        }
         add(&running, &[r#"{"n": 1, "key": [2]}"#, "misfit"]).await;
         running.stop().await;
         copy(&site.path(""), &golden);
@@ -189,15 +222,20 @@ async fn a_golden_table_goes_on_with_its_files() {
     copy(&golden, &site.path(""));
     let running = site.start("a", &[]).await;
     assert!(matches!(add(&running, &[]).await, TableInfo { rows: 2, misfits: 1, files: 1, .. }));
-    let list = state(&running).await.unwrap()["snapshots"].as_array().unwrap().last().unwrap()[0].clone();
-    assert!(
-        golden.join("store/namespaces/tables/files/t").join(list.as_str().unwrap()).exists(),
-        "it has begun again"
-    );
+    let id = state(&running).await.unwrap()["current"]["files"][0]["id"].clone();
+    let file = format!("files/{:010}-{:04}.parquet", id[0].as_u64().unwrap(), id[1].as_u64().unwrap());
+    assert!(golden.join("store/namespaces/tables/files/t").join(file).exists(), "it has begun again");
+    assert!(matches!(add(&running, &[r#"{"n": 2}"#]).await, TableInfo { rows: 3, misfits: 1, files: 2, .. }));
     assert!(matches!(
         add(&running, &[r#"{"n": 0.5}"#]).await,
-        TableInfo { rows: 3, misfits: 2, files: 2, .. }
+        TableInfo { rows: 4, misfits: 1, files: 1, .. }
     ));
     running.node.meta().read(|state| assert_eq!(MetaState::decode(&state.encode()).as_ref(), Ok(state)));
     running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_golden_table_goes_on_with_its_files() {
+    continue_golden("tables", &[]).await;
+    continue_golden("tables-v2", &[("table.format", "typed"), ("table.retention.ms", "-1")]).await;
 }

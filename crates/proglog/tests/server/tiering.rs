@@ -60,6 +60,12 @@ impl Site {
         Running::with_store(&self.path(name), name, join, Some(self.options())).await.unwrap()
     }
 
+    pub(crate) async fn start_with_level(&self, level: u32, name: &str, join: &[&str]) -> Running {
+        Running::with_store_and_level(level, &self.path(name), name, join, Some(self.options()))
+            .await
+            .unwrap()
+    }
+
     /// Leaves the node `a` stopped, with ten records that have moved to the store.
     async fn leave_ten_records(&self) {
         let running = self.start("a", &[]).await;
