@@ -53,7 +53,7 @@ export function tables({ path, query: { search, skip } }) {
   const found = polled('tables', url(['tables'], { search, skip, limit: ROWS }), 2000)
   return {
     title: found.data ? plural(found.data.total, 'table') : 'Tables',
-    detail: 'A topic with table.enable=true is also a Parquet and Iceberg table.',
+    detail: 'A topic with table.enable=true is also a Parquet and Iceberg table. Choose table.format=typed for nested values.',
     find: searching('Find a table'),
     sheets: [sheet(12, ['Tables', 'a misfit is a record that does not fit the columns'], from(found, ({ tables: all, total }) =>
       [all.length ? listed(all) : note(search ? 'No table matches the search.' : 'There are no tables.'), pages(total, ROWS)]))],

@@ -83,6 +83,8 @@ export async function lossesOf(topic, catalog, current, changes, signal) {
   }
   if (before['table.enable'] === 'true' && after['table.enable'] === 'false') losses.push('The table, with its Parquet and Iceberg files.')
   else if (before['table.enable'] === 'true' && after['table.format'] !== before['table.format']) losses.push('The files of the table, which is rebuilt from the topic.')
+  const keepsRowsMs = settings => ({ '-2': 0, '-1': Infinity })[settings['table.retention.ms'] ?? '-2'] ?? +settings['table.retention.ms']
+  if (before['table.enable'] === 'true' && keepsRowsMs(after) < keepsRowsMs(before)) losses.push('Rows of the table whose records the topic no longer has. No other copy of them exists.')
   const replicas = +after['replication.factor']
   if ('replication.factor' in changes && replicas >= 1 && replicas < stored.copies) losses.push(`${stored.copies - replicas} of the ${stored.copies} replicas of each partition.`)
   return losses

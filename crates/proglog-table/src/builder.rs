@@ -7,7 +7,7 @@ use proglog_wire::batch::Record;
 use crate::cells::MILLIS_MAX;
 use crate::columns::{Column, Columns};
 use crate::data_file::{DataFile, FULL_WEIGHT, Stretch, coalesce};
-use crate::decoding::{Decoding, SchemaSource, Value};
+use crate::decoding::{Decoding, Document, SchemaSource, Value};
 use crate::error::FormatError;
 use crate::generation::Generation;
 use crate::iceberg::Metrics;
@@ -71,17 +71,13 @@ impl RecordSink for FileBuilder {
             return Ok(());
         }
         self.records += 1;
-        let (value, error) = match self.decoding.value(&record) {
-            Ok(Value::Deletion) => return Ok(()),
-            Ok(Value::Null) => (None, None),
-            Ok(Value::Document(document)) => (Some(document), None),
-            Err(error) => (None, Some(error)),
-        };
-        // Kafka writes -1 for no timestamp.
-        let micros = (0..=MILLIS_MAX as i64).contains(&time_ms).then(|| time_ms * 1000);
-        let is_new = self.uncounted.get(partition as usize).is_none_or(|first| offset >= *first);
-        let documents = [self.decoding.key(&record), value];
-        self.rows.push(Row { partition, offset, micros, is_new, ..Row::default() }, record, documents, error);
+        match self.decoding.value(&record) {
+            Ok(Value::Deletion) if self.rows.all.is_empty() => self.decoding.clear(),
+            Ok(Value::Deletion) => {}
+            Ok(Value::Null) => self.push((partition, offset, time_ms), record, None, None),
+            Ok(Value::Document(value)) => self.push((partition, offset, time_ms), record, Some(value), None),
+            Err(error) => self.push((partition, offset, time_ms), record, None, Some(error)),
+        }
         if self.rows.memory_bytes() + self.decoding.memory_bytes >= GROUP_BYTES
             || self.rows.all.len() == GROUP_ROWS
         {
@@ -126,9 +122,24 @@ impl FileBuilder {
         }
     }
 
+    fn push(
+        &mut self,
+        (partition, offset, time_ms): (u32, i64, i64),
+        record: Record<'_>,
+        value: Option<Document>,
+        error: Option<String>,
+    ) {
+        // Kafka writes -1 for no timestamp.
+        let micros = (0..=MILLIS_MAX as i64).contains(&time_ms).then(|| time_ms * 1000);
+        let is_new = self.uncounted.get(partition as usize).is_none_or(|first| offset >= *first);
+        let documents = [self.decoding.key(&record), value];
+        self.rows.push(Row { partition, offset, micros, is_new, ..Row::default() }, record, documents, error);
+    }
+
     fn end_group(&mut self) -> Result<(), FormatError> {
         let group = convert(&mut self.rows, &self.decoding.declarations, &mut self.columns, self.evolution)?;
         self.columns.assign_ids(self.earlier.as_ref());
+        self.columns.note_schemas(self.decoding.declarations.iter().filter_map(|it| it.schema_id));
         if self.open.file.columns != self.columns.revision {
             let former = std::mem::replace(&mut self.open, OpenFile::new(&self.columns));
             self.built.extend((!former.groups.is_empty()).then(|| former.close()).transpose()?);

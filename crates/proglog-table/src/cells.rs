@@ -162,40 +162,34 @@ impl<'a> Cell<'a> {
 
     /// Days since 1970.
     pub(crate) fn date(self) -> Option<i32> {
-        let of_time =
-            || self.micros(ColumnType::Timestamp).filter(|it| it % DAY_MICROS == 0).map(|it| it / DAY_MICROS);
-        match self.spelling {
-            Spelling::Days => self.long(),
-            // Such a number could count days or milliseconds.
-            Spelling::Json | Spelling::Quoted if self.quoted().is_none() => None,
-            _ => of_time(),
-        }?
-        .try_into()
-        .ok()
+        let micros = match self.spelling {
+            Spelling::Days => return self.long()?.try_into().ok(),
+            Spelling::Millis | Spelling::Micros => self.micros(ColumnType::Timestamp),
+            _ => self.iso_micros(ColumnType::Timestamp),
+        };
+        (micros.filter(|it| it % DAY_MICROS == 0)? / DAY_MICROS).try_into().ok()
     }
 
-    /// Microseconds since 1970, or for a time since midnight. A number without a unit counts milliseconds.
+    /// Microseconds since 1970, or for a time since midnight. A number that is no date of ISO 8601 counts milliseconds.
     pub(crate) fn micros(self, of: ColumnType) -> Option<i64> {
         let micros = match self.spelling {
             Spelling::Days => self.long()?.checked_mul(DAY_MICROS)?,
             Spelling::Millis => self.long()?.checked_mul(1000)?,
             Spelling::Micros => self.long()?,
-            _ if self.is_loose && self.is_epoch_number() => {
-                self.long().filter(|ms| ms.unsigned_abs() <= MILLIS_MAX)? * 1000
-            }
-            _ => self.iso_micros(of)?,
+            _ => self.iso_micros(of).or_else(|| self.epoch_millis().map(|ms| ms * 1000))?,
         };
         (of != ColumnType::Time || (0..DAY_MICROS).contains(&micros)).then_some(micros)
     }
 
-    fn is_epoch_number(self) -> bool {
-        self.quoted()
-            .is_none_or(|text| text.len() >= EPOCH_DIGITS_MIN && text.bytes().all(|it| it.is_ascii_digit()))
+    fn epoch_millis(self) -> Option<i64> {
+        let is_number = self.is_loose && self.quoted().is_none_or(|text| text.len() >= EPOCH_DIGITS_MIN);
+        self.bare().parse().ok().filter(|ms: &i64| is_number && ms.unsigned_abs() <= MILLIS_MAX)
     }
 
     fn iso_micros(self, of: ColumnType) -> Option<i64> {
         let day = if of == ColumnType::Time { "1970-01-01T" } else { "" };
-        let text = [day, self.quoted().and(self.text())?.trim_ascii()].concat();
+        let text =
+            [day, self.text().filter(|_| self.is_loose || self.quoted().is_some())?.trim_ascii()].concat();
         let pieces = Pieces::parse(&text)
             .ok()
             .filter(|it| it.offset().is_some() == (of == ColumnType::Timestamptz))?;

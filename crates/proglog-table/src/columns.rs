@@ -17,6 +17,7 @@ pub(crate) const KEY_FIELDS: &str = "key_fields";
 pub(crate) const OFFSET_ID: i32 = 2;
 pub(crate) const TIMESTAMP_ID: i32 = 3;
 pub(crate) const ERROR_ID: i32 = 7;
+const USED_SCHEMAS_MAX: usize = 1000;
 /// Those up to this one are the same in each table.
 const LAST_FIXED_ID: i32 = 10;
 #[rustfmt::skip]
@@ -41,6 +42,9 @@ pub(crate) struct Column {
     pub(crate) kind: Kind,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) children: Vec<Column>,
+    /// The nested type that the children of a JSON column are for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) planned: Option<Kind>,
     #[serde(default)]
     pub(crate) evidence: Evidence,
     /// The field's other names, and its Protobuf tags.
@@ -68,7 +72,18 @@ impl Column {
     pub(crate) fn new(name: &str, kind: Kind) -> Column {
         let (children, evidence, aliases) = Default::default();
         let (name, field) = (name.to_string(), name.to_string());
-        Column { id: 0, name, field, kind, children, evidence, aliases, schema_id: None, role: None }
+        Column {
+            id: 0,
+            name,
+            field,
+            kind,
+            children,
+            planned: None,
+            evidence,
+            aliases,
+            schema_id: None,
+            role: None,
+        }
     }
 
     /// The children that files have.
@@ -76,8 +91,29 @@ impl Column {
         if self.kind.is_nested() { &self.children } else { &[] }
     }
 
-    pub(crate) fn wanted_kind(&self) -> Kind {
+    /// The type that its values call for.
+    pub(crate) fn ideal_kind(&self) -> Kind {
         self.evidence.kind().filter(|_| self.role.is_none()).unwrap_or(self.kind)
+    }
+
+    /// The type that a rebuild gives it. A nested one needs its children, which only a JSON column learns.
+    fn wanted_kind(&self) -> Kind {
+        let ideal = self.ideal_kind();
+        if ideal.is_nested() && ideal != self.kind && Some(ideal) != self.planned {
+            Kind::JSON
+        } else {
+            ideal
+        }
+    }
+
+    fn is_sound(&self) -> bool {
+        let has_its_children = match self.planned.unwrap_or(self.kind) {
+            Kind::Struct => !self.children.is_empty(),
+            Kind::List => self.children.len() == 1,
+            Kind::Map => self.children.len() == 2,
+            Kind::Scalar(_) => self.children.is_empty(),
+        };
+        has_its_children && self.children.iter().all(Column::is_sound)
     }
 
     pub(crate) fn leaves(&self) -> usize {
@@ -93,6 +129,7 @@ impl Column {
         if wanted != self.kind {
             (self.id, self.kind) = (0, wanted);
         }
+        self.planned = None;
         if !wanted.is_nested() {
             self.children.clear();
         }
@@ -152,14 +189,14 @@ fn assign_ids(columns: &mut [Column], earlier: &[Column], last_id: &mut i32) -> 
 
 /// A name for the column of a field. SQL ignores the case of names, so siblings must differ in more than that.
 pub(crate) fn free_name(field: &str, siblings: &[Column], is_top_level: bool, spec: &TableSpec) -> String {
-    let lowercase = field.to_lowercase();
     // Iceberg names the parts of a nested column with dots.
+    let field = field.replace(|it: char| it.is_control() || it == '.' && spec.nests(), "_");
+    let lowercase = field.to_lowercase();
     let is_reserved = RESERVED.contains(&lowercase.as_str())
         || lowercase.starts_with("headers.")
         || spec.unwraps() && lowercase == KEY_FIELDS;
     let prefix = if is_reserved && is_top_level || field.is_empty() { "value_" } else { "" };
-    let wanted =
-        format!("{prefix}{field}").replace(|it: char| it.is_control() || it == '.' && spec.nests(), "_");
+    let wanted = format!("{prefix}{field}");
     let taken = BTreeSet::from_iter(siblings.iter().map(|column| column.name.to_lowercase()));
     let mut names = [wanted.clone()].into_iter().chain((2..).map(|number| format!("{wanted}_{number}")));
     names.find(|name| !taken.contains(&name.to_lowercase())).expect("the names have no end")
@@ -174,6 +211,9 @@ pub struct Columns {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) of_keys: Vec<Column>,
     pub(crate) of_fields: Vec<Column>,
+    /// The schemas whose fields its readers have seen.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub used_schemas: BTreeSet<i32>,
     /// It grows with each new or renamed column.
     #[serde(default)]
     pub(crate) revision: usize,
@@ -196,9 +236,17 @@ impl Columns {
             ValueFormat::Text => Some(ColumnType::String),
             ValueFormat::Bytes => Some(ColumnType::Binary),
         };
+        let used_schemas = earlier.map(|it| it.used_schemas.clone()).unwrap_or_default();
         let of_fields = Vec::from_iter(whole.map(|of| Column::new(VALUE, Kind::Scalar(of))));
-        let mut columns =
-            Columns { spec, chosen, of_keys: Vec::new(), of_fields, revision: 0, last_id: LAST_FIXED_ID };
+        let mut columns = Columns {
+            spec,
+            chosen,
+            of_keys: Vec::new(),
+            of_fields,
+            used_schemas,
+            revision: 0,
+            last_id: LAST_FIXED_ID,
+        };
         columns.assign_ids(earlier);
         columns
     }
@@ -212,6 +260,18 @@ impl Columns {
 
     fn any(&self, is_meant: impl Fn(&Column) -> bool) -> bool {
         self.of_keys.iter().chain(&self.of_fields).any(|column| column.any(&is_meant))
+    }
+
+    pub(crate) fn is_sound(&self) -> bool {
+        (self.spec.has_fields() || self.of_keys.is_empty() && self.of_fields.len() == 1)
+            && self.of_keys.iter().chain(&self.of_fields).all(Column::is_sound)
+    }
+
+    pub(crate) fn note_schemas(&mut self, ids: impl Iterator<Item = i32>) {
+        self.used_schemas.extend(ids);
+        while self.used_schemas.len() > USED_SCHEMAS_MAX {
+            self.used_schemas.pop_first();
+        }
     }
 
     /// Whether the records so far call for other types than the files have.

@@ -11,6 +11,8 @@ use crate::spec::TableSpec;
 
 /// An object with more members is no envelope of Debezium.
 const ENVELOPE_MEMBERS_MAX: usize = 16;
+/// Nor is one that has other members than these, and no `source`.
+const ENVELOPE_MEMBERS: [&str; 7] = ["op", "before", "after", "transaction", "ts_ms", "ts_us", "ts_ns"];
 const FIELD_BYTES: usize = 256;
 
 /// Finds the schema that a record names, and its numeric id.
@@ -42,8 +44,8 @@ enum Origin {
     /// With the indexes of a Protobuf message.
     Registry(RecordPart, SchemaId, Vec<u8>),
     Envelope(String),
-    /// The member `after` of another declaration.
-    After(u32),
+    /// A field of another declaration.
+    Member(&'static str, u32),
     /// An object whose one field has another declaration.
     Wrapped(&'static str, u32),
 }
@@ -89,7 +91,8 @@ impl Decoding {
                 document.json.as_deref().or_else(|| str::from_utf8(bytes).ok()).unwrap_or_default(),
             ) {
                 Some(Some(after)) => {
-                    let declaration = document.declaration.and_then(|of| self.member_after(of));
+                    let declaration = document.declaration.and_then(|of| self.member("after", of));
+                    let declaration = declaration.filter(|of| self.is_struct(*of));
                     document = Document { json: Some(after.to_string()), declaration };
                 }
                 Some(None) => return Ok(Value::Deletion),
@@ -97,14 +100,20 @@ impl Decoding {
             }
         }
         let Some(json) = &document.json else { return Ok(Value::Document(document)) };
-        let is_struct = |of: u32| matches!(self.declarations[of as usize].shape, Shape::Struct(_));
-        Ok(match json.as_str() {
-            "null" => Value::Null,
-            _ if json.starts_with('{') && document.declaration.is_none_or(is_struct) => {
-                Value::Document(document)
+        Ok(match document.declaration.filter(|of| self.is_struct(*of)) {
+            _ if json == "null" => Value::Null,
+            fields if json.starts_with('{') && fields == document.declaration => Value::Document(document),
+            // A wrapper of Protobuf is written as its one field.
+            Some(fields) => {
+                let declaration = self.member(VALUE, fields);
+                Value::Document(self.wrap(VALUE, json, declaration))
             }
-            _ => Value::Document(self.wrap(VALUE, json, document.declaration.filter(|of| !is_struct(*of)))),
+            None => Value::Document(self.wrap(VALUE, json, document.declaration)),
         })
+    }
+
+    fn is_struct(&self, declaration: u32) -> bool {
+        matches!(self.declarations[declaration as usize].shape, Shape::Struct(_))
     }
 
     /// By the schema that the value names, else by the newest one of `table.schema` that it fits. `None` if there is neither.
@@ -168,11 +177,10 @@ impl Decoding {
         ))
     }
 
-    fn member_after(&mut self, of: u32) -> Option<u32> {
-        self.declare(Origin::After(of), |it| {
+    fn member(&mut self, field: &'static str, of: u32) -> Option<u32> {
+        self.declare(Origin::Member(field, of), |it| {
             let Declaration { shape, schema_id } = &it.declarations[of as usize];
-            let after = shape.field("after").filter(|after| matches!(after, Shape::Struct(_)))?;
-            Some(Declaration { shape: after.clone(), schema_id: *schema_id })
+            Some(Declaration { shape: shape.field(field)?.clone(), schema_id: *schema_id })
         })
     }
 
@@ -231,6 +239,10 @@ fn member<'a>(members: &[Member<'a>], name: &str) -> Option<&'a str> {
 fn change_event(json: &str) -> Option<Option<&str>> {
     let mut members = Vec::new();
     json.contains("\"op\"").then(|| split_object(json, ENVELOPE_MEMBERS_MAX, &mut members))?.ok()?;
+    let is_of_envelope = |(name, _): &Member<'_>| ENVELOPE_MEMBERS.contains(&name.as_ref());
+    if member(&members, "source").is_none() && !members.iter().all(is_of_envelope) {
+        return None;
+    }
     let (before, after) = (member(&members, "before"), member(&members, "after"));
     match member(&members, "op")? {
         "\"d\"" => before.or(after).map(|_| None),

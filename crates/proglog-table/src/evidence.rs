@@ -213,7 +213,7 @@ impl Evidence {
             (Some(declared), _) => declared,
             (None, voted) => voted?.0,
         };
-        Some(if self.is_wide && kind.is_nested() { Kind::JSON } else { kind })
+        Some(if self.is_wide && kind.is_nested() && self.declared.is_none() { Kind::JSON } else { kind })
     }
 
     fn tally(&self, classes: &[Class]) -> Option<Tally> {

@@ -197,7 +197,7 @@ impl<'a> FieldMatcher<'a, '_> {
 
     fn bind(&mut self, fields: &'a [FieldShape], schema_id: Option<i32>) -> Binding<'a> {
         let mut binding = Binding::default();
-        for field in fields.iter().filter(|field| field.shape != Shape::Open) {
+        for field in fields.iter().filter(|field| field.shape != Shape::Open).take(2 * COLUMNS_MAX) {
             binding.positions.entry(&field.name).or_insert_with(|| {
                 binding.fields.push((field, Err(String::new())));
                 binding.fields.len() - 1
@@ -231,12 +231,19 @@ impl<'a> FieldMatcher<'a, '_> {
         self.matched.found[at].shapes.push((&field.shape, schema_id));
         let column = &mut self.columns[at];
         column.aliases.extend(field.tag.iter().chain(&field.aliases).cloned());
-        let is_newest = schema_id >= column.schema_id;
+        let message_of = |tag: &'_ String| tag.rsplit_once('#').map(|(message, _)| message.to_string());
+        let is_newest = schema_id > column.schema_id;
         column.schema_id = column.schema_id.max(schema_id);
         if column.field == field.name {
             return;
         }
-        if !is_newest || self.evolution == Evolution::Deferred || field.name.len() > NAME_BYTES_MAX {
+        // Another message may still have the old name.
+        let is_shared = BTreeSet::from_iter(column.aliases.iter().filter_map(message_of)).len() > 1;
+        if !is_newest
+            || is_shared
+            || self.evolution == Evolution::Deferred
+            || field.name.len() > NAME_BYTES_MAX
+        {
             column.aliases.insert(field.name.clone());
             return;
         }

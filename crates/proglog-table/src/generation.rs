@@ -40,21 +40,19 @@ impl Generation {
     pub(crate) fn is_sound(&self) -> bool {
         let is_read =
             |it: &Stretch| self.cursors.get(it.partition as usize).is_some_and(|at| it.until <= at.next);
-        self.stretches().all(|it| (0..it.until).contains(&it.from) && is_read(it))
-    }
-
-    fn stretches(&self) -> impl Iterator<Item = &Stretch> {
-        self.files.iter().flat_map(|file| &file.stretches)
+        let mut stretches = self.files.iter().flat_map(|file| &file.stretches);
+        self.columns.is_sound() && stretches.all(|it| (0..it.until).contains(&it.from) && is_read(it))
     }
 
     pub fn total(&self, of: impl Fn(&DataFile) -> u64) -> u64 {
         self.files.iter().map(of).sum()
     }
 
-    /// For each partition, the offsets from the first one in a file to its cursor.
-    pub fn held(&self) -> Vec<Range<i64>> {
+    /// For each partition, the offsets from the first one in a file older than `before_ms` to its cursor.
+    pub fn held(&self, before_ms: i64) -> Vec<Range<i64>> {
         let mut held = Vec::from_iter(self.cursors.iter().map(|cursor| cursor.next..cursor.next));
-        for Stretch { partition, from, .. } in self.stretches() {
+        let files = self.files.iter().filter(|file| file.newest_ms() < before_ms);
+        for Stretch { partition, from, .. } in files.flat_map(|file| &file.stretches) {
             let first = &mut held[*partition as usize].start;
             *first = *from.min(first);
         }

@@ -3,7 +3,7 @@
 //! **Invariants.** Each snapshot is the child of the one before it. A file stays while a snapshot has it. Snapshot ids, schema ids,
 //! manifest numbers and metadata versions only grow, and the last ones without gaps.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -88,9 +88,13 @@ impl History {
         now_ms: i64,
     ) -> Result<Vec<MetadataFile>, FormatError> {
         let schema = Schema::new(self.schemas.last().map_or(0, |last| last.id + 1), &table.columns);
-        if self.schemas.last().is_none_or(|last| last.fields != schema.fields) {
-            self.schemas.push(schema);
-        }
+        let schema = match self.schemas.last().filter(|last| last.fields == schema.fields) {
+            Some(last) => last.clone(),
+            None => {
+                self.schemas.push(schema.clone());
+                schema
+            }
+        };
         if !self.is_due(table) {
             return Ok(Vec::new());
         }
@@ -114,7 +118,6 @@ impl History {
             (Status::Deleted, removed.iter_mut().collect()),
         ] {
             for files in files.chunks_mut(FILES_MAX) {
-                let schema = self.schemas.last().expect("it has just been noted").clone();
                 let (manifest, file) =
                     self.write_manifest(files, status, (snapshot.id, &schema), [location, uuid])?;
                 files.iter_mut().for_each(|file| file.snapshot = file.snapshot.or(Some(snapshot.id)));
@@ -215,12 +218,15 @@ impl History {
     pub(crate) fn is_sound(&self, table: &Generation) -> bool {
         let has_few_versions =
             self.versions.is_none_or(|[oldest, last]| last.wrapping_sub(oldest) < VERSIONS_KEPT[1] as u64);
-        let lists = |manifest: &Manifest| {
-            listed(table).filter(|file| file.manifest == Some(manifest.number)).count() as u64
-                == manifest.live_files()
+        let mut unlisted = BTreeMap::from_iter(self.manifests.iter().map(|it| (it.number, it.live_files())));
+        let is_listed = |file: &DataFile| {
+            let count = file.snapshot.and(file.manifest).and_then(|number| unlisted.get_mut(&number));
+            count.filter(|count| **count > 0).map(|count| *count -= 1).is_some()
         };
-        let is_listed = |file: &DataFile| self.manifests.iter().any(|it| Some(it.number) == file.manifest);
-        has_few_versions && self.manifests.iter().all(lists) && listed(table).all(is_listed)
+        has_few_versions
+            && listed(table).all(is_listed)
+            && unlisted.len() == self.manifests.len()
+            && unlisted.values().all(|count| *count == 0)
     }
 
     /// The files that it needs beside the current data files.

@@ -126,18 +126,21 @@ impl Shredder<'_> {
     ) {
         let (Column { field, role, .. }, mut evidence) = (&columns[at], columns[at].evidence.clone());
         self.count(&mut evidence, &found[at], scope);
-        let is_missing = |kind: &Kind| columns.iter().all(|it| (&it.field, it.kind) != (field, *kind));
-        if let Some(kind) =
-            evidence.kind().filter(|kind| role.is_none() && !evidence.is_wide && is_missing(kind))
-        {
+        let is_for =
+            |it: &Column, kind| it.kind == kind || it.role.is_some() && it.evidence.declared == Some(kind);
+        let is_missing = |kind: &Kind| !columns.iter().any(|it| it.field == *field && is_for(it, *kind));
+        // Text would get none of the objects that a struct has no room for.
+        let kind = evidence.kind().filter(|kind| *kind != Kind::JSON || !evidence.is_wide);
+        if let Some(kind) = kind.filter(|kind| role.is_none() && is_missing(kind)) {
             let name = free_name(field, columns, parent.is_none() && !self.is_of_keys, &self.table.spec);
-            columns.push(Column { name, role: Some(Role::Overflow), ..Column::new(field, kind) });
+            let evidence = Evidence::of_declared(kind, 0);
+            columns.push(Column { name, evidence, role: Some(Role::Overflow), ..Column::new(field, kind) });
             found.push(Found::default());
             self.leaves += 1;
         }
     }
 
-    /// Where a field has several columns, moves each value to the one of its type, or else to the first that is wider.
+    /// Where a field has several columns, moves each value to the one of its declared type, or else to the first that holds it.
     fn route(&self, columns: &[Column], found: &mut [Found<'_>], scope: Scope<'_>) {
         let nests = self.nests(scope);
         let split = BTreeSet::from_iter(
@@ -145,21 +148,22 @@ impl Shredder<'_> {
         );
         for field in split {
             let own = Vec::from_iter((0..columns.len()).filter(|at| columns[*at].field == *field));
-            let column_for = |kind: Option<Kind>| {
-                let first =
-                    |fits: &dyn Fn(Kind) -> bool| own.iter().copied().find(|at| fits(columns[*at].kind));
-                let wider = || first(&|of| kind.is_some_and(|kind| of.join(kind) == of));
-                first(&|of| Some(of) == kind).or_else(wider).unwrap_or(own[0])
+            let first = |fits: &dyn Fn(Kind) -> bool| own.iter().copied().find(|at| fits(columns[*at].kind));
+            let holding = |kind: Kind| first(&|of| of.join(kind) == of).unwrap_or(own[0]);
+            let declaring = |shape: &Shape| {
+                Kind::of(shape, nests).map(|kind| first(&|of| of == kind).unwrap_or_else(|| holding(kind)))
             };
             let Found { values, shapes } = std::mem::take(&mut found[own[0]]);
             for declared in shapes {
-                found[column_for(Kind::of(declared.0, nests))].shapes.push(declared);
+                found[declaring(declared.0).unwrap_or(own[0])].shapes.push(declared);
             }
             for value in values {
-                let declared = value.shape.and_then(|shape| Kind::of(shape, nests));
-                found[column_for(declared.or_else(|| Some(Class::of(value.json, nests).kind())))]
-                    .values
-                    .push(value);
+                let undeclared = || {
+                    let kind = Class::of(value.json, nests).kind();
+                    // A JSON column holds any value, but an object belongs into a struct.
+                    first(&|of| of == kind && kind.is_nested()).unwrap_or_else(|| holding(kind))
+                };
+                found[value.shape.and_then(declaring).unwrap_or_else(undeclared)].values.push(value);
             }
         }
     }
@@ -174,9 +178,14 @@ impl Shredder<'_> {
         let mut run: Option<(Class, Tally)> = None;
         for value in &found.values {
             let row = &self.rows[scope.entries[value.entry as usize].row as usize];
-            if value.shape.is_some() {
+            if let Some(shape) = value.shape {
                 evidence.declared_values += u64::from(row.is_new);
-                continue;
+                // Large ids vote against the fraction of a record without a schema.
+                if !matches!(shape, Shape::Scalar(ColumnType::Long, _))
+                    || Class::of(value.json, false) != Class::Inexact
+                {
+                    continue;
+                }
             }
             let (class, tally) =
                 (Class::of(value.json, nests), Tally(row.is_new.into(), (row.offset, row.partition)));
@@ -200,22 +209,26 @@ impl Shredder<'_> {
         path: &str,
     ) -> Outcome {
         self.count(&mut column.evidence, found, scope);
-        let wanted = column.wanted_kind();
+        let wanted = column.ideal_kind();
         if column.kind.is_nested() && !is_new {
             return self.nested(column, column.kind, found, scope, path);
         }
         // A JSON column that is to become a nested one learns its children here, and so its next files have them from the first row on.
+        if column.planned.take_if(|planned| *planned != wanted).is_some() {
+            column.children.clear();
+        }
         if wanted.is_nested() {
             let (chunks, errors, leaves) = (self.chunks.len(), self.errors.len(), self.leaves);
             self.nested(column, wanted, found, scope, path)?;
-            column.evidence.is_wide |= column.children.is_empty();
-            if is_new && !column.evidence.is_wide {
+            let can_nest = !column.children.is_empty() && column.ideal_kind() == wanted;
+            if is_new && can_nest {
                 column.kind = wanted;
                 return Ok(());
             }
             self.chunks.truncate(chunks);
             self.errors.drain(errors..).for_each(|(row, _)| self.has_error[row as usize] = false);
-            if column.evidence.is_wide {
+            column.planned = can_nest.then_some(wanted);
+            if !can_nest {
                 column.children.clear();
                 self.leaves = leaves;
             }

@@ -32,7 +32,7 @@ pub struct TableSpec {
 }
 
 impl TableSpec {
-    pub(crate) fn has_fields(&self) -> bool {
+    pub fn has_fields(&self) -> bool {
         matches!(self.format, ValueFormat::Auto | ValueFormat::Typed)
     }
 

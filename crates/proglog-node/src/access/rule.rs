@@ -265,11 +265,22 @@ impl Rules {
             .unwrap_or(self.0.is_empty())
     }
 
-    /// Whether each principal that may consume one resource may consume another one, too.
+    /// Whether each principal that may consume one resource may consume another one, too, from each of those hosts.
     pub(crate) fn let_all_readers_consume(&self, read: Resource<'_>, other: Resource<'_>) -> bool {
+        let hosts_of = |principal: &str| {
+            let rules = self.0.get(principal).into_iter().flat_map(BTreeMap::values).flatten();
+            rules.filter_map(|rule| rule.host.as_ref()?.parse::<IpAddr>().ok())
+        };
+        let any_other = IpAddr::from([0; 4]);
         self.0.keys().all(|principal| {
-            let may = |resource| self.allow(Asking::new(principal, None), Action::Consume.into(), resource);
-            !may(read) || may(other)
+            BTreeSet::from_iter(hosts_of(principal).chain(hosts_of("*")).chain([any_other])).into_iter().all(
+                |host| {
+                    let may = |resource| {
+                        self.allow(Asking::new(principal, Some(host)), Action::Consume.into(), resource)
+                    };
+                    !may(read) || may(other)
+                },
+            )
         })
     }
 

@@ -42,11 +42,12 @@ impl TopicSettings {
             _ => ValueFormat::Auto,
         };
         let types = parse_types(self.text(TABLE_TYPES)).expect("the types were checked when they were set");
-        TableSpec { format, types, schema_ids: Vec::new(), is_upsert: self.compacts() }
+        let spec = TableSpec { format, is_upsert: self.compacts(), ..TableSpec::default() };
+        if spec.has_fields() { TableSpec { types, ..spec } } else { spec }
     }
 
     pub(crate) fn table_subject(&self) -> Option<&str> {
-        Some(self.text(TABLE_SCHEMA)).filter(|subject| !subject.is_empty())
+        Some(self.text(TABLE_SCHEMA)).filter(|subject| !subject.is_empty() && self.table_spec().has_fields())
     }
 
     /// In milliseconds, and whether a user has chosen it.
@@ -60,6 +61,11 @@ impl TopicSettings {
             -1 => Some(i64::MAX),
             ms => Some(ms).filter(|ms| *ms >= 0),
         }
+    }
+
+    /// Whether a user has said that the table follows the topic's retention, rather than nothing.
+    pub(crate) fn is_table_retention_off(&self) -> bool {
+        self.is_set(TABLE_RETENTION_MS) && self.table_retention_ms().is_none()
     }
 
     pub(crate) fn is_table_direct(&self) -> bool {

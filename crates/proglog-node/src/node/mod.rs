@@ -504,6 +504,7 @@ impl Node {
     /// # Errors
     /// If there is no such offset.
     pub async fn trim(&self, topic: &str, partition: i32, offset: i64) -> Result<i64, TopicFault> {
+        let offset = self.tables.prepare_trim(topic, partition, offset).await?;
         self.admin.trim(topic, partition, offset).await
     }
 }

@@ -31,7 +31,10 @@ fn grown(updates: u64, most_records: u64) -> (Generation, u64) {
         }
     }
     let rows = (topic[0].end + topic[1].end) as u64;
-    assert_eq!((table.held(), table.files.iter().map(|file| file.rows).sum()), (topic.to_vec(), rows));
+    assert_eq!(
+        (table.held(i64::MAX), table.files.iter().map(|file| file.rows).sum()),
+        (topic.to_vec(), rows)
+    );
     assert!(table.files.len() as u64 <= 30 + 2 * rows / FULL_WEIGHT, "{} files", table.files.len());
     (table, 1 + written / rows)
 }

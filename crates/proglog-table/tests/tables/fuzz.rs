@@ -19,7 +19,7 @@ fn a_fuzzed_state_is_refused_or_can_be_used() {
     assert!(TableState::decode(br#"{"version": 3}"#).unwrap_err().to_string().contains("upgrade"));
     fuzz_target(&[false, true].map(|is_legacy| folder(is_legacy).state.encode()), |input| {
         if let Ok(Some(state)) = TableState::decode(input) {
-            let (table, held) = (&state.current, state.current.held());
+            let (table, held) = (&state.current, state.current.held(i64::MAX));
             assert!(table.unread(&held).is_empty() && state.paths().contains("table.json"));
         }
     });
@@ -66,4 +66,19 @@ fn each_line_becomes_a_row() {
             }
         }
     });
+}
+
+#[test]
+fn a_value_with_one_wrong_byte_is_a_misfit_if_it_is_no_json() {
+    let sample = br#"{"a":"0123456789abcdef", "b":10.25,"c":0,"d":[true,null,1],"e":false,"f":"x"}"#;
+    let changed = |(at, byte): (usize, &u8)| [&sample[..at], &[*byte], &sample[at + 1..]].concat();
+    let changes =
+        (0..sample.len()).flat_map(|at| b"\"\\\x1f\x7f \n,:]}0.e-".iter().map(move |byte| (at, byte)));
+    let values =
+        Vec::from_iter(changes.map(changed).chain((1..sample.len()).map(|end| sample[..end].to_vec())));
+    let values = Vec::from_iter(values.iter().map(Vec::as_slice));
+    for (value, row) in values.iter().zip(Table::new(ValueFormat::Typed, "").add(&values)) {
+        let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(value).is_ok();
+        assert_eq!(row.contains("invalid JSON") || row.contains("not a JSON"), !is_json, "{row}");
+    }
 }

@@ -81,6 +81,27 @@ fn each_format_declares_nested_types() {
     );
 }
 
+#[test]
+fn a_struct_that_a_schema_declares_as_a_map_becomes_one() {
+    let mut table = typed();
+    let schema = r#"{"type": "record", "name": "R", "fields": [{"name": "m", "type": {"type": "map", "values": "long"}}]}"#;
+    let values = [
+        br#"{"m": {"a": 1, "b": 2, "c": 3}}"#.to_vec(),
+        table.register(Format::Avro, schema)(r#"{"m": {"d": 4}}"#),
+    ];
+    values.iter().for_each(|value| drop(table.add(&[value])));
+    for _ in 0..2 {
+        table.retype();
+        table.add(&values);
+    }
+    assert_eq!((table.types().as_str(), table.columns.is_outgrown()), ("m:map<string, long>", false));
+}
+
+#[test]
+fn a_name_is_reserved_also_if_a_dot_stands_for_its_underscore() {
+    typed().expect(r#"{"key.fields": 1, ".file": 2} -> value_key_fields=1 value__file=2"#);
+}
+
 const ROW: &str = r#"{"type": "struct", "field": "after", "fields": [
     {"field": "price", "type": "bytes", "name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": "2"}},
     {"field": "weight", "type": "struct", "name": "io.debezium.data.VariableScaleDecimal"},

@@ -69,6 +69,7 @@ fn chosen_types_take_strings_and_never_round() {
         {"tz": 1798430000000, "ts": "1798430000000"} -> ts=1798430000000000 tz=1798430000000000
         {"tz": "1798430000"} -> error=tz: expected timestamptz with a zone, found "1798430000"
         {"tz": 1798430000000000} -> error=tz: expected timestamptz with a zone, found 1798430000000000
+        {"d": 19700102, "t": 123000, "ts": 19700102} -> d=1 t=45000000000 ts=86400000000
         {"d": 0} -> error=d: expected date, found 0"#,
     );
 }
@@ -251,6 +252,28 @@ fn a_renamed_field_keeps_its_column_and_takes_the_newest_name() {
     let second =
         table.register(Format::Protobuf, &message("string a = 2; int64 b = 1;"))(r#"{"a": "x", "b": 2}"#);
     assert_eq!(table.add(&[first, second]), ["b=1", "b=2 a=x"]);
+}
+
+#[test]
+fn a_column_that_two_messages_share_keeps_its_name() {
+    let mut table = Table::default();
+    for fields in ["A { int64 id = 1; }", "B { int64 id = 1; }", "A { int64 a_id = 1; }"] {
+        let record =
+            table.register(Format::Protobuf, &format!(r#"syntax = "proto3"; message {fields}"#))("{}");
+        assert_eq!(table.add(&[record]), ["id=0"]);
+    }
+}
+
+#[test]
+fn a_fraction_without_a_schema_does_not_round_the_ids_of_one() {
+    let mut table = Table::default();
+    let id = table.register(Format::Avro, &avro_with(r#"{"name": "id", "type": "long"}"#))(
+        r#"{"id": 9007199254740993}"#,
+    );
+    assert_eq!(
+        table.add(&[&id[..], br#"{"id": 0.5}"#]),
+        ["id=9007199254740993", "error=id: expected long, found 0.5"]
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::summary::spaced;
-use proglog_node::api::{TableInfo, TableList};
+use proglog_node::api::{TableColumn, TableInfo, TableList};
 use proglog_node::node::Rebuild;
 use proglog_schema::ColumnType;
 
@@ -20,7 +20,7 @@ const VISIBLE_AFTER: Duration = Duration::from_millis(1250);
 
 /// Show and update the Parquet and Iceberg tables of topics
 ///
-/// A topic gets its table with the setting table.enable=true.
+/// A topic gets its table with the setting table.enable=true. Add table.format=typed for structs, lists and maps.
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -52,7 +52,7 @@ Examples:
         #[command(flatten)]
         out: Out,
     },
-    /// Show a table's columns, and how to query the table with DuckDB, pandas and pyiceberg
+    /// Show a table's columns, and how to query it with DuckDB, pandas, pyiceberg, ClickHouse and Spark
     #[command(
         alias = "show",
         after_long_help = "\
@@ -77,15 +77,15 @@ Examples:
     },
     /// Rebuild a table from its topic, with new columns
     ///
-    /// Until the command returns, readers may see only a part of a large table.
+    /// Readers see the old table until the new one is complete.
     #[command(after_long_help = "\
 Examples:
   proglog table rebuild orders --type amount=double --type day=date")]
     Rebuild {
         /// The table's topic
         name: String,
-        /// Set the column type of a JSON field, also if its values are strings: boolean, long, double, decimal(P,S), string, json,
-        /// binary, date, time, timestamp or timestamptz. The type stays until it is set to auto
+        /// Set the column type of a field, also if its values are strings: boolean, long, double, decimal(P,S), string, json,
+        /// binary, date, time, timestamp or timestamptz. It is saved in the setting table.types until it is set to auto
         #[arg(long = "type", value_name = "FIELD=TYPE", value_parser = typed)]
         types: Vec<(String, Option<ColumnType>)>,
         #[command(flatten)]
@@ -132,9 +132,13 @@ async fn rebuild(name: &str, how: Rebuild, out: &Out) -> anyhow::Result<()> {
     sync(name, out).await?;
     let TableInfo { columns, .. } = get(&out.server, &path(name)).await?;
     for (field, of) in how.types.iter().filter_map(|(field, of)| Some((field, (*of)?.to_string()))) {
-        if !columns.iter().any(|column| column.field.as_ref() == Some(field) && column.type_name == of) {
+        let has_it = |column: &TableColumn| {
+            let inner = column.field.as_ref().and_then(|outer| field.strip_prefix(outer));
+            inner.is_some_and(|inner| inner.is_empty() && column.type_name == of || inner.starts_with('.'))
+        };
+        if !columns.iter().any(has_it) {
             tracing::warn!(
-                "no record without a schema has the field {field:?} yet; `lsfs tables describe {name}` shows the fields"
+                "no record has the field {field:?} yet; `lsfs tables describe {name}` shows the fields"
             );
         }
     }

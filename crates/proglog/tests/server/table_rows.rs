@@ -120,7 +120,7 @@ async fn turning_compaction_on_and_off_swaps_between_the_last_values_and_the_log
 async fn the_only_copy_is_neither_dropped_nor_rebuilt_until_its_retention_is_unset() {
     let site = Site::new();
     let running = start(&site, &[("table.retention.ms", "-1")]).await;
-    add(&running, &[r#"{"n": 1}"#]).await;
+    append_when_led(&running.node, "t", br#"{"n": 1}"#).await.unwrap();
     running.node.trim("t", 0, -1).await.unwrap();
     assert!(matches!(
         add(&running, &[r#"{"n": 0.5}"#]).await,
@@ -238,5 +238,27 @@ async fn a_record_cannot_reveal_a_schema_that_the_readers_of_its_topic_may_not_s
     allow("mallory", "subject:wages-value", "consume").await;
     ask(&running, "POST /v1/tables/t/rebuild", &json!({})).await;
     assert_eq!(columns(&running).await, "own:long salary:long");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_gets_its_new_format_before_it_outlives_its_records_and_a_pin_when_that_setting_vanishes() {
+    let site = Site::new();
+    let running = start(&site, &[]).await;
+    add(&running, &[r#"{"l": [1]}"#; 2]).await;
+    running.node.trim("t", 0, 1).await.unwrap();
+    let both = [("table.format", "typed"), ("table.retention.ms", "-1")];
+    running
+        .node
+        .set_topic("t", both.map(|(name, value)| (name.into(), Some(value.into()))).into(), false)
+        .await
+        .unwrap();
+    assert!(matches!(add(&running, &[]).await, TableInfo { rows: 1, is_current: true, error: None, .. }));
+    assert_eq!(columns(&running).await, "l:list<long>");
+    running.node.trim("t", 0, -1).await.unwrap();
+    assert_eq!(add(&running, &[]).await.rows, 1);
+    running.node.set_topic("t", vec![("table.retention.ms".into(), None)], false).await.unwrap();
+    assert_eq!(add(&running, &[]).await.rows, 0);
+    assert_eq!(fs::read_dir(site.path("store/namespaces/tables/pins")).unwrap().count(), 1);
     running.stop().await;
 }

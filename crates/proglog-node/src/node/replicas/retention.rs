@@ -18,8 +18,8 @@ const SCANNED_BYTES_MAX: u64 = 16 << 20;
 /// A round begins no more scans once they have taken this long.
 const SCAN_TIME: Duration = Duration::from_secs(1);
 
-/// For each topic whose table outlives its records, the first offset of each partition that the table still needs.
-pub(in crate::node) type TableHolds = Mutex<BTreeMap<u32, Vec<i64>>>;
+/// For the partitions whose table outlives its records, the first offset that the table still needs.
+pub(in crate::node) type TableHolds = Mutex<BTreeMap<Place, i64>>;
 
 /// The retention settings of a topic.
 #[derive(Clone, Copy)]
@@ -157,8 +157,7 @@ impl Replicas {
     fn table_hold(&self, (topic, number): Place) -> i64 {
         let outlives =
             self.meta.read(|state| state.topic(state.name_of(topic)?)?.settings.table_retention_ms());
-        let hold = || lock(&self.table_holds).get(&topic)?.get(number as usize).copied();
-        outlives.map_or(i64::MAX, |_| hold().unwrap_or(0))
+        outlives.map_or(i64::MAX, |_| lock(&self.table_holds).get(&(topic, number)).copied().unwrap_or(0))
     }
 
     /// Deletes the records before `end`, but none beyond the last stable offset. Returns whether all of them are gone.

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::Tables;
+use super::stored::state_path;
 
 /// The time for one answer. Engines repeat a request that fails with 503.
 const ANSWER_TIME: Duration = Duration::from_secs(20);
@@ -87,11 +88,7 @@ impl Tables {
             let tier = self.tier().map_err(CatalogError::NoStore)?;
             let Some(view) = tier.present().await? else { return Ok(None) };
             let origin = |bytes: &[u8]| serde_json::from_slice::<Origin>(bytes);
-            if tier
-                .whole(&view, &format!("{name}/table.json"), origin)
-                .await?
-                .is_none_or(|it| it.topic_id != id)
-            {
+            if tier.whole(&view, &state_path(name), origin).await?.is_none_or(|it| it.topic_id != id) {
                 return Ok(None);
             }
             let number = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().parse::<u64>();

@@ -16,9 +16,10 @@ impl TopicReader<'_> {
     pub(super) async fn diverged(&self, table: &Generation, topic: &[Range<i64>]) -> Fallible<Vec<u32>> {
         let checks = stream::iter(0..table.cursors.len()).map(|at| async move {
             let (partition, cursor) = (at as u32, table.cursors[at]);
-            let Some(offsets) = topic.get(at).filter(|it| it.end >= cursor.next) else {
+            let offsets = topic.get(at).unwrap_or(&(0..0));
+            if offsets.end < cursor.next {
                 return Ok(Some(partition));
-            };
+            }
             let mut checked = table.witnesses.cursors(partition);
             checked.push(cursor);
             checked.dedup_by_key(|cursor| (cursor.next, cursor.last_batch));

@@ -7,6 +7,7 @@ mod catalog;
 mod direct;
 mod divergence;
 mod error;
+mod holds;
 mod misfits;
 mod progress;
 mod reading;
@@ -44,9 +45,9 @@ use crate::meta::{MetaState, TABLE_HISTORY_LEVEL, TABLE_TYPES, Topic};
 use crate::node::clock::now_ms;
 use error::{Fallible, TableError};
 use progress::Decided;
-use stored::read_state;
 use workshop::Workshop;
 
+pub(super) use holds::ConfirmedCursors;
 pub(super) use progress::Progress;
 
 /// The time for the lags of all tables. Other nodes wait twice as long.
@@ -253,14 +254,7 @@ impl Tables {
     pub async fn describe(&self, name: &str) -> Option<TableInfo> {
         self.replicas.membership.hear_all_together().await;
         let id = self.id_of(name)?;
-        let state = async {
-            let tier = self.tier().ok()?;
-            read_state(tier, &tier.present().await.ok()??, name)
-                .await
-                .ok()?
-                .filter(|state| state.topic_id == id)
-        };
-        let (all, state) = tokio::join!(self.list(), timeout(WRITER_TIME, state));
+        let (all, state) = tokio::join!(self.list(), timeout(WRITER_TIME, self.present_state(name, id)));
         let columns = state.iter().flatten().flat_map(|state| state.current.columns.listed());
         let columns = columns.map(|(name, type_name, field)| TableColumn { name, type_name, field });
         Some(TableInfo { columns: columns.collect(), ..all.into_iter().find(|info| info.name == name)? })

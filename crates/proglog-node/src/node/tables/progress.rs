@@ -24,8 +24,8 @@ pub(super) struct Summary {
     pub(super) misfits: u64,
     pub(super) files: u64,
     pub(super) bytes: u64,
+    /// The offsets of the rows that go with their records, up to the cursors.
     pub(super) held: Vec<Range<i64>>,
-    pub(super) is_only_copy: bool,
     pub(super) notice: Option<(Notice, i64)>,
     /// The settings that the last update has applied in full. `None` while a rebuild is due or in progress.
     pub(super) applied: Option<TableSettings>,
@@ -34,7 +34,8 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    pub(super) fn of(state: &TableState) -> Summary {
+    /// The rows of files older than `expired_before_ms` go with their records.
+    pub(super) fn of(state: &TableState, expired_before_ms: i64) -> Summary {
         let table = &state.current;
         Summary {
             updated_ms: state.updated_ms,
@@ -42,8 +43,7 @@ impl Summary {
             misfits: table.total(|file| file.misfits),
             files: table.files.len() as u64,
             bytes: table.total(|file| file.bytes),
-            held: table.held(),
-            is_only_copy: state.is_only_copy,
+            held: table.held(expired_before_ms),
             notice: state.notice,
             applied: None,
             expiry_ms: None,
@@ -122,9 +122,8 @@ impl Progress {
         let pairs = || decided.iter().zip(summary.held.iter().chain(std::iter::repeat(&(0..0))));
         info.lag =
             Some(pairs().map(|(topic, held)| (topic.end - held.end.max(topic.start)).max(0) as u64).sum());
-        let has_no_others = pairs().all(|(topic, held)| {
-            held.end <= topic.end && (held.is_empty() || held.start >= topic.start || summary.is_only_copy)
-        });
+        let has_no_others = pairs()
+            .all(|(topic, held)| held.end <= topic.end && (held.is_empty() || held.start >= topic.start));
         let is_applied = settings.is_some() && settings == summary.applied.as_ref();
         info.is_current = info.lag == Some(0) && has_no_others && is_applied;
     }

@@ -82,7 +82,12 @@ impl Update<'_> {
         let has_rested = self.is_wished || tables.note(id, |progress| progress.rebuild_rest.is_over());
         if self.state.next.is_none() && has_rested && self.needs_retyping() {
             let columns = &self.state.current.columns;
-            self.start_next(columns.retyped(columns), true);
+            // The counts of an upsert table include replaced values.
+            self.start_next(columns.retyped(columns), !columns.spec.is_upsert);
+        }
+        if !has_rested && self.state.next.as_ref().is_some_and(|next| next.columns.spec.is_upsert) {
+            self.is_resting = true;
+            return Ok(());
         }
         let (begun, mut weight) = (Instant::now(), 0);
         while let Some(mut next) = self.state.next.clone().filter(|_| weight <= UNIFORM_WEIGHT_MAX) {
@@ -91,7 +96,10 @@ impl Update<'_> {
             self.writing.earlier = None;
             let (written, has_caught_up) = match stepped {
                 Ok(stepped) => stepped,
-                Err(error) => return Ok(self.problem = Some(error)),
+                Err(error) => {
+                    self.problem = Some(error);
+                    break;
+                }
             };
             weight += written;
             self.state.current.columns.last_id = self.state.current.columns.last_id.max(next.columns.last_id);
@@ -106,7 +114,7 @@ impl Update<'_> {
         }
         tables.note(id, |progress| {
             progress.rebuild_rest.add_work(begun);
-            if self.has_swapped {
+            if self.has_swapped || self.problem.is_some() {
                 progress.rebuild_rest.begin();
             }
         });

@@ -16,6 +16,8 @@ pub(super) struct TableSettings {
     pub(super) is_history_chosen: bool,
     /// `None` if rows go with their records.
     pub(super) retention_ms: Option<i64>,
+    /// Whether a user has said so.
+    pub(super) is_retention_off: bool,
     pub(super) is_direct: bool,
     /// Whether all nodes read version 2 of the state.
     pub(super) can_migrate: bool,
@@ -36,6 +38,7 @@ impl Tables {
                 history_ms,
                 is_history_chosen,
                 retention_ms: settings.table_retention_ms(),
+                is_retention_off: settings.is_table_retention_off(),
                 is_direct: settings.is_table_direct(),
                 can_migrate: state.level() >= TABLE_HISTORY_LEVEL,
             })

@@ -1,6 +1,4 @@
-//! Removes the tables that topics no longer have, and keeps retention from the records that a table still needs.
-
-use std::collections::BTreeMap;
+//! Removes the tables that topics no longer have.
 
 use proglog_partition::tier::{Publication, TierError, topic_of};
 use proglog_table::TableState;
@@ -28,7 +26,9 @@ impl Tables {
             }
             match read_state(tier, &view, name).await {
                 Ok(Some(state)) => self.release(name, &state, &publication).await?,
-                Ok(None) | Err(TableError::Store(TierError::Damaged { .. }) | TableError::Format(_)) => {
+                Ok(None) => {}
+                Err(TableError::Store(TierError::Damaged { .. }) | TableError::Format(_)) => {
+                    pin_removed(name, &format!("lost-v{}", view.version().0), &publication).await?;
                     self.remove_mirror(name).await?
                 }
                 Err(error) => return Err(error),
@@ -53,36 +53,18 @@ impl Tables {
         publication: &Publication,
     ) -> Fallible<()> {
         if state.is_only_copy && !self.replicas.meta.read(|meta| meta.has_deleted(state.topic_id)) {
-            let pin = format!("lost-{}", state.uuid);
-            publication.pin_as(&pin).await?;
-            tracing::warn!(
-                topic = name,
-                pin,
-                "the topic no longer has its table, whose rows may be nowhere else; the pin keeps them"
-            );
+            pin_removed(name, &format!("lost-{}", state.uuid), publication).await?;
         }
         if state.is_direct { self.remove_mirror(name).await } else { Ok(()) }
     }
+}
 
-    /// By topic id, the first offset of each partition that a table with its own retention still needs. A table that cannot be read
-    /// is left out, and so holds all records.
-    pub(in crate::node) async fn holds(&self) -> BTreeMap<u32, Vec<i64>> {
-        let (mut holds, mut tables) = (BTreeMap::new(), self.all());
-        tables.retain(|(_, id)| {
-            self.with_topic(*id, |_, topic| topic.settings.table_retention_ms()).flatten().is_some()
-        });
-        let Some(tier) = self.tier().ok().filter(|_| !tables.is_empty()) else { return holds };
-        let Ok(Some(view)) = tier.present().await else { return holds };
-        for (name, id) in tables {
-            // A rebuild needs all records until its swap.
-            if let Ok(Some(state)) = read_state(tier, &view, &name).await
-                && state.topic_id == id
-                && state.is_only_copy
-                && state.next.is_none()
-            {
-                holds.insert(id, state.current.cursors.iter().map(|cursor| cursor.next).collect());
-            }
-        }
-        holds
-    }
+async fn pin_removed(name: &str, pin: &str, publication: &Publication) -> Fallible<()> {
+    publication.pin_as(pin).await?;
+    tracing::warn!(
+        topic = name,
+        pin,
+        "the topic no longer has its table, whose rows may be nowhere else; the pin keeps them"
+    );
+    Ok(())
 }

@@ -38,7 +38,7 @@ impl Tables {
             !held.is_empty() && start() > held.start
         };
         summary.expiry_ms.is_some_and(|ms| ms <= now_ms(&self.replicas.env))
-            || !summary.is_only_copy && (0..).zip(&summary.held).any(is_trimmed)
+            || (0..).zip(&summary.held).any(is_trimmed)
     }
 
     /// Updates a table if it differs from its topic, or if somebody wishes it.
@@ -89,7 +89,10 @@ impl Tables {
         let _memory = self.state_bytes.acquire_many(bytes.min(STATE_BYTES as u64) as u32).await;
         let stored = read_state(self.store()?, &publication.view, name).await;
         if let Ok(state) = &stored {
-            let summary = state.as_ref().filter(|state| state.topic_id == id).map(Summary::of);
+            let summary = state
+                .as_ref()
+                .filter(|state| state.topic_id == id)
+                .map(|state| Summary::of(state, if state.is_only_copy { i64::MIN } else { i64::MAX }));
             // An update in progress does not make a table that was current look behind.
             self.note(id, |progress| {
                 let applied = progress.summary.take().and_then(|former| former.applied);
@@ -102,6 +105,9 @@ impl Tables {
         if before.as_ref().is_some_and(|state| state.is_direct) && !self.note(id, |it| it.is_mirrored) {
             // A restored store may have plain objects of later versions, whose names this update would use again.
             let _reported_after_the_update = self.mirror(name).await;
+        }
+        if before.is_none() && settings.is_direct {
+            self.remove_mirror(name).await?;
         }
         let writing = Writing::new(self, name, id, settings, publication);
         Update::new(writing, before, topic, wish.is_some()).run(wish.and_then(|it| it.rebuild.as_ref())).await

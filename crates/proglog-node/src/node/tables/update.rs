@@ -5,7 +5,10 @@
 use std::ops::Range;
 
 use proglog_partition::tier::TierError;
-use proglog_table::{Change, Columns, Cursor, Evolution, FULL_WEIGHT, Notice, STATE_FILE, TableState};
+use proglog_table::{
+    Change, Columns, Cursor, DataFile, Evolution, FULL_WEIGHT, Notice, STATE_FILE, TableState,
+    UNIFORM_WEIGHT_MAX,
+};
 use tokio::time::Instant;
 
 use super::error::{Fallible, TableError};
@@ -22,6 +25,8 @@ pub(super) struct Update<'a> {
     /// Whether somebody waits for it, so that no work rests.
     pub(super) is_wished: bool,
     pub(super) has_swapped: bool,
+    /// Whether work on an upsert table has waited for its rest, so that an earlier failure still holds.
+    pub(super) is_resting: bool,
     /// A failure that holds up no new records. It is reported after they are published.
     pub(super) problem: Option<TableError>,
 }
@@ -35,7 +40,16 @@ impl<'a> Update<'a> {
     ) -> Update<'a> {
         let new = || new_state(&writing, Columns::new(writing.settings.spec.clone(), [].into(), None));
         let state = before.clone().unwrap_or_else(new);
-        Update { writing, state, before, topic, is_wished, has_swapped: false, problem: None }
+        Update {
+            writing,
+            state,
+            before,
+            topic,
+            is_wished,
+            has_swapped: false,
+            is_resting: false,
+            problem: None,
+        }
     }
 
     /// Returns the offsets of the topic that it has seen.
@@ -50,6 +64,7 @@ impl<'a> Update<'a> {
             self.add_records().await?;
             has_new_misfits = misfits(&self.state) > misfits_before;
             self.advance_rebuild().await?;
+            self.note_only_copy().await?;
             self.tidy().await?;
         } else if self.state.current.files.is_empty() {
             return Err(TableError::NoSpace);
@@ -75,13 +90,13 @@ impl<'a> Update<'a> {
         if let Some(subject) = settings.subject.clone().filter(|_| settings.spec.schema_ids.is_empty()) {
             return Err(TableError::NoSubject(subject));
         }
-        self.state.is_only_copy = settings.retention_ms.is_some();
         if self.state.is_legacy() && settings.can_migrate {
             self.state.migrate();
             if self.before.is_some() {
                 self.commit(Change::Files).await?;
             }
         }
+        self.note_only_copy().await?;
         self.follow_recovery().await?;
         let partitions = self.topic.len().max(self.state.current.cursors.len());
         self.state.current.cursors.resize(partitions, Cursor::default());
@@ -92,6 +107,23 @@ impl<'a> Update<'a> {
             _ => Evolution::Split,
         };
         self.begin_rebuild(rebuild).await
+    }
+
+    /// A table begins to outlive its records once it has the form that its settings ask for, since it cannot be rebuilt after that.
+    async fn note_only_copy(&mut self) -> Fallible<()> {
+        let (state, Writing { settings, publication, name, .. }) = (&mut self.state, &self.writing);
+        if state.is_only_copy && settings.retention_ms.is_none() && !settings.is_retention_off {
+            let pin = format!("lost-{}-{}", state.uuid, state.updated_ms);
+            publication.pin_as(&pin).await?;
+            tracing::warn!(
+                topic = name,
+                pin,
+                "the topic no longer has table.retention.ms, so rows go with their records; the pin keeps them"
+            );
+        }
+        state.is_only_copy = settings.retention_ms.is_some()
+            && (state.is_only_copy || state.current.columns.spec == settings.spec);
+        Ok(())
     }
 
     /// Begins another table in the same folder. The old files go at once.
@@ -112,7 +144,12 @@ impl<'a> Update<'a> {
         let (table, Writing { reader, settings, publication, name, .. }) =
             (&mut self.state.current, &self.writing);
         let is_upsert = table.columns.spec.is_upsert || settings.spec.is_upsert;
-        if is_upsert && table.cursors.len() <= self.topic.len() {
+        if let Some(next) = self.state.next.as_ref().filter(|next| is_upsert && !next.columns.spec.is_upsert)
+            && !reader.diverged(next, &self.topic).await?.is_empty()
+        {
+            self.state.next = None;
+        }
+        if is_upsert && table.cursors.iter().skip(self.topic.len()).all(|cursor| cursor.next == 0) {
             return Ok(());
         }
         let diverged = reader.diverged(table, &self.topic).await?;
@@ -153,7 +190,8 @@ impl<'a> Update<'a> {
 
     /// A file whose rows are all older than this follows the topic's retention.
     fn expired_before_ms(&self) -> i64 {
-        let Some(retention_ms) = self.writing.settings.retention_ms else { return i64::MAX };
+        let retention_ms = self.writing.settings.retention_ms.filter(|_| self.state.is_only_copy);
+        let Some(retention_ms) = retention_ms else { return i64::MAX };
         // One clock that is ahead must not delete rows.
         let reached_ms = self.writing.tables.replicas.membership.clock.reached_ms();
         reached_ms.map_or(i64::MIN, |ms| ms.saturating_sub(retention_ms))
@@ -181,6 +219,8 @@ impl<'a> Update<'a> {
             let begun = Instant::now();
             self.problem = self.writing.upsert(&mut self.state.current, &mut self.topic).await.err();
             self.rest_after(begun);
+        } else {
+            self.is_resting = true;
         }
         self.commit(Change::Rows).await
     }
@@ -203,8 +243,10 @@ impl<'a> Update<'a> {
         }
         self.commit(Change::Files).await?;
         while let (table, from) = (&self.state.current, self.first_unsealed())
-            && let Some(files) =
-                table.mergeable(from).filter(|_| weight < FULL_WEIGHT).or_else(|| table.narrow(from))
+            && let Some(files) = table
+                .mergeable(from)
+                .filter(|_| weight < FULL_WEIGHT)
+                .or_else(|| table.narrow(from).filter(|_| weight < 2 * UNIFORM_WEIGHT_MAX))
             && let Some(written) = self.rewrite(files, !self.state.is_only_copy).await
         {
             weight += written;
@@ -271,7 +313,8 @@ impl<'a> Update<'a> {
         }
         self.commit(Change::Files).await?;
         let (is_pending, has_more) = (self.state.next.is_some() || self.needs_retyping(), self.has_more());
-        let Update { mut writing, mut state, before, topic, problem, .. } = self;
+        let expired_before_ms = self.expired_before_ms();
+        let Update { mut writing, mut state, before, topic, problem, is_resting, .. } = self;
         let Writing { tables, name, now_ms, .. } = writing;
         let (settings, options, id) = (writing.settings.clone(), tables.store()?.options(), state.topic_id);
         if deletes_rows && options.is_own && !settings.is_history_chosen {
@@ -290,25 +333,26 @@ impl<'a> Update<'a> {
             writing.upload_metadata(vec![(STATE_FILE.to_string(), state.encode())]).await?;
             writing.publish(&state.paths(), &state.current.files).await?;
         }
-        let rows_expire_ms = settings.retention_ms.and_then(|ms| {
-            state
-                .current
-                .files
-                .iter()
-                .filter(|it| it.rows > 0)
-                .map(|it| it.newest_ms().saturating_add(ms))
-                .min()
-        });
+        let unexpired =
+            state.current.files.iter().map(DataFile::newest_ms).filter(|ms| *ms >= expired_before_ms);
+        let rows_expire_ms =
+            unexpired.min().zip(settings.retention_ms).map(|(ms, more)| ms.saturating_add(more));
         let expiry_ms = state.expiry_ms(settings.history_ms).into_iter().chain(rows_expire_ms).min();
-        let summary =
-            Summary { applied: (!is_pending).then_some(settings), expiry_ms, ..Summary::of(&state) };
+        let summary = Summary {
+            applied: (!is_pending).then_some(settings),
+            expiry_ms,
+            ..Summary::of(&state, expired_before_ms)
+        };
         tables.note(id, |progress| progress.summary = Some(summary));
         if state.is_direct && !tables.note(id, |progress| progress.is_mirrored) {
             tables.mirror(name).await?;
             tables.note(id, |progress| progress.is_mirrored = true);
         }
         problem.map_or(Ok(()), Err)?;
-        tables.note(id, |progress| (progress.error, progress.pause) = (None, has_more.then_some(0)));
+        tables.note(id, |progress| {
+            progress.error.take_if(|_| !is_resting);
+            progress.pause = (has_more && !is_resting).then_some(0);
+        });
         Ok(topic)
     }
 

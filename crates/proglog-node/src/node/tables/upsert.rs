@@ -13,21 +13,37 @@ use super::writing::Writing;
 const ATTEMPTS: usize = 3;
 
 impl Writing<'_> {
-    /// Brings all partitions up to date, and notes in `topic` how far they were read. After an error, `table` is still whole.
+    /// Brings all partitions up to date, and notes in `topic` how far they were read. One that fails stays as it is, and does not hold
+    /// up the others.
     pub(super) async fn upsert(&mut self, table: &mut Generation, topic: &mut [Range<i64>]) -> Fallible<()> {
-        let held = table.held();
-        for (partition, held) in (0..).zip(held) {
-            let (cursor, offsets) = (table.cursors[partition as usize], topic[partition as usize].clone());
-            let is_current = cursor.next == offsets.end
-                && !table.is_outdated(partition)
-                && (held.is_empty() || held.start >= offsets.start)
-                && (offsets.is_empty() || self.reader.continues(partition, &cursor).await?);
-            let mut attempts = 0..ATTEMPTS;
-            while !is_current && !self.try_partition(table, partition, topic).await? {
-                attempts.next().filter(|_| !attempts.is_empty()).ok_or(TableError::Unstable(partition))?;
+        let mut outcome = Ok(());
+        for (partition, held) in (0..).zip(table.held(i64::MAX)) {
+            match self.upsert_partition(table, partition, held, topic).await {
+                Err(error @ (TableError::Store(_) | TableError::Removed)) => return Err(error),
+                of_partition => outcome = outcome.and(of_partition),
             }
         }
-        Ok(())
+        outcome
+    }
+
+    async fn upsert_partition(
+        &mut self,
+        table: &mut Generation,
+        partition: u32,
+        held: Range<i64>,
+        topic: &mut [Range<i64>],
+    ) -> Fallible<()> {
+        let (cursor, offsets) = (table.cursors[partition as usize], &topic[partition as usize]);
+        let is_current = cursor.next == offsets.end
+            && !table.is_outdated(partition)
+            && (held.is_empty() || held.start >= offsets.start)
+            && (offsets.is_empty() || self.reader.continues(partition, &cursor).await?);
+        for _ in 0..ATTEMPTS {
+            if is_current || self.try_partition(table, partition, topic).await? {
+                return Ok(());
+            }
+        }
+        Err(TableError::Unstable(partition))
     }
 
     /// Returns whether the second pass has found all that the first one has.

@@ -70,8 +70,11 @@ impl<'a> Writing<'a> {
     }
 
     fn builder(&self, table: &Generation) -> FileBuilder {
-        let mut builder =
-            FileBuilder::new(table, schema_source(&self.tables.replicas.meta, self.name, &self.settings));
+        let used = table.columns.used_schemas.clone();
+        let mut builder = FileBuilder::new(
+            table,
+            schema_source(&self.tables.replicas.meta, self.name, &self.settings, used),
+        );
         (builder.earlier, builder.evolution) = (self.earlier.clone(), self.evolution);
         builder
     }

@@ -9,7 +9,7 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use crate::meta::MetaState;
-use crate::node::tables::Tables;
+use crate::node::tables::{ConfirmedCursors, Tables};
 
 /// They build their files one after the other, but share their versions of the namespace.
 const UPDATES_AT_ONCE: usize = 32;
@@ -66,10 +66,10 @@ pub(super) async fn keep_updating(tables: Arc<Tables>, turn: Duration) {
 
 /// Tells this node's retention how far the tables that outlive their records have come.
 pub(super) async fn keep_holding(tables: Arc<Tables>, turn: Duration) {
+    let mut confirmed = ConfirmedCursors::new();
     loop {
         sleep(turn * HOLDS_EVERY).await;
-        let holds = tables.holds().await;
-        *lock(&tables.replicas.table_holds) = holds;
+        tables.refresh_holds(&mut confirmed).await;
     }
 }
 
