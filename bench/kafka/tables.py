@@ -62,9 +62,13 @@ class Node:
             raise SystemExit(f"{path}: {answer.read()!r}")
         return dict(json.load(answer))
 
-    def rebuild(self) -> None:
-        if not self.ask("POST", "tables/orders/rebuild", {})["is_current"]:
-            self.sync("orders")
+    def convert(self, topic: str) -> None:
+        self.enable_table(topic)
+        self.sync(topic)
+
+    def rebuild(self, topic: str) -> None:
+        if not self.ask("POST", f"tables/{topic}/rebuild", {})["is_current"]:
+            self.sync(topic)
 
     def sync(self, topic: str) -> None:
         while not self.ask("POST", f"tables/{topic}/sync", {})["is_current"]:
@@ -95,14 +99,19 @@ class Node:
 
 
 def time_conversion(node: Node) -> dict[str, float]:
-    seconds = {}
+    """A topic that has all its records gets a table. A rebuild also checks the old files for damage."""
+    seconds, topic = {}, f"orders-{len(node.tables())}"
+    node.run(f"topics create {topic} -p4")
+    node.run(f"produce {topic} orders.jsonl -q")
+    os.sync()
     single = duckdb.connect(config={"threads": 1})
     for codec in "snappy", "zstd":
         copy = f"copy (from 'orders.jsonl') to '{codec}.parquet' (compression {codec})"
         seconds[codec] = timed(partial(single.sql, copy))
     before = node.brokers.cpu_seconds()
-    seconds["table"] = timed(node.rebuild)
+    seconds["table"] = timed(lambda: node.convert(topic))
     seconds["table's CPU"] = node.brokers.cpu_seconds() - before
+    seconds["rebuild"] = timed(lambda: node.rebuild(topic))
     return seconds
 
 
@@ -185,14 +194,13 @@ def measure_orders(node: Node, parts: set[str], records: int, rounds: int, table
         node.run("produce orders orders.jsonl -q")
         if "memory" in parts:
             measure_many_tables(node, records, tables)
-        node.enable_table("orders")
-        node.sync("orders")
+        node.convert("orders")
     timers = {"conversion": time_conversion, "producers": time_producers, "sums": time_sums}
     chosen = [timer for part, timer in timers.items() if part in parts]
     results = [{job: seconds for timer in chosen for job, seconds in timer(node).items()} for _ in range(rounds)]
     for name in results[0]:
         print(f"{name}: {', '.join(f'{each[name]:.3f}' for each in results)} s")
-    pairs = [(ours, theirs) for ours in ("table", "table's CPU") for theirs in ("snappy", "zstd")]
+    pairs = [(ours, theirs) for ours in ("table", "table's CPU", "rebuild") for theirs in ("snappy", "zstd")]
     pairs += [(ours, theirs) for ours in ("first sum", "sum") for theirs in ("consume", "consume and sum")]
     for ours, theirs in [*pairs, ("produce with a table", "produce")]:
         if ours in results[0]:
@@ -214,8 +222,7 @@ def measure_backfill(node: Node, records: int) -> None:
         rows = DAY.format(first=number * count, count=count, first_ms=int(day.timestamp()) * 1000)
         duckdb.sql(f"copy ({rows}) to 'day.jsonl' (format json)")
         node.run("produce backfill day.jsonl --input-format json -q")
-    node.enable_table("backfill")
-    node.sync("backfill")
+    node.convert("backfill")
     # The command also waits for readers.
     node.run("tables sync backfill")
     s3 = {"endpoint": f"http://{node.brokers.address}", "region": "us-east-1"}

@@ -11,9 +11,10 @@ use std::ptr::null_mut;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Huge pages for the heap would double a node's memory. The engine asks for them for its large buffers.
+/// Free pages that join to more than the threshold go back at once. With the default of 8 MiB, each row group of a table would.
 // SAFETY: jemalloc defines this symbol weakly, as a pointer to a string that ends with a zero.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 10] = b"thp:never\0";
+static OPTIONS: &[u8; 38] = b"thp:never,oversize_threshold:67108864\0";
 
 pub(crate) fn configure() {
     lsfs::io::set_allocator_trim(|| _ = purge());

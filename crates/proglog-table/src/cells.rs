@@ -79,6 +79,9 @@ impl<'a> Cell<'a> {
     }
 
     pub(crate) fn boolean(self) -> Option<bool> {
+        if matches!(self.json, "true" | "false") {
+            return Some(self.json == "true");
+        }
         let word = self.bare();
         let is_true = word.eq_ignore_ascii_case("true");
         (is_true || word.eq_ignore_ascii_case("false")).then_some(is_true)
@@ -145,7 +148,14 @@ impl<'a> Cell<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn string(self) -> Option<Cow<'a, [u8]>> {
+        // A search for one byte in a short string costs more than this sum.
+        let has_escape = |text: &str| text.bytes().fold(false, |found, byte| found | (byte == b'\\'));
+        if let Some(text) = self.quoted().filter(|text| self.spelling == Spelling::Json && !has_escape(text))
+        {
+            return Some(text.as_bytes().into());
+        }
         Some(match self.encoded_decimal().map(Cow::from).or_else(|| self.text())? {
             Cow::Borrowed(text) => text.as_bytes().into(),
             Cow::Owned(text) => text.into_bytes().into(),

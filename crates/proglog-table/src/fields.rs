@@ -12,6 +12,8 @@ use crate::spec::Evolution;
 const NAME_BYTES_MAX: usize = 255;
 /// Objects without a schema that have more different keys are JSON text.
 const STRUCT_KEYS_MAX: usize = 100;
+/// A field that most of so many objects have gets room for all, since growing would copy its values.
+const SAMPLE_OBJECTS: usize = 256;
 
 /// A JSON value that is not null.
 #[derive(Clone, Copy)]
@@ -96,7 +98,11 @@ impl<'a> FieldMatcher<'a, '_> {
             BTreeMap::from_iter(aliases.chain(first_columns().map(|(at, it)| (it.field.clone(), at))));
         // The column of the last member at each position. Most objects have their members in the same order.
         let (mut by_position, mut members) = (vec![usize::MAX; COLUMNS_MAX], Vec::new());
-        for &Occurrence { entry, json, shape } in &objects.values {
+        for (at, &Occurrence { entry, json, shape }) in objects.values.iter().enumerate() {
+            if at == SAMPLE_OBJECTS {
+                let common = self.matched.found.iter_mut().filter(|found| found.values.len() > at / 2);
+                common.for_each(|found| found.values.reserve_exact(objects.values.len() - at));
+            }
             if let Err(error) = split_object(json, COLUMNS_MAX, &mut members) {
                 self.matched.is_wide |= self.parent.is_some();
                 self.fail(entry, error);
@@ -129,6 +135,7 @@ impl<'a> FieldMatcher<'a, '_> {
         }
     }
 
+    #[inline]
     fn note(&mut self, column: usize, value: Occurrence<'a>) -> Result<(), String> {
         let values = &mut self.matched.found[column].values;
         if values.last().is_some_and(|last| last.entry == value.entry) {

@@ -195,35 +195,58 @@ impl Encoded {
                 )
             }
             Values::Bytes(values) => {
-                self.put(values.iter().map(AsRef::<[u8]>::as_ref), |bytes, out| {
+                let all = values.iter().map(AsRef::<[u8]>::as_ref);
+                let different = self.put(all.clone(), |bytes, out| {
                     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
                     out.extend_from_slice(bytes);
                 });
-                (values.len(), 0, extremes(values.iter().map(AsRef::as_ref), Bound::of_bytes))
+                let bound = |(_, bytes)| Bound::of_bytes(bytes);
+                let extremes = match different {
+                    Some(different) => extremes(different.into_iter().map(sort_key), bound),
+                    None => extremes(all.map(sort_key), bound),
+                };
+                (values.len(), 0, extremes)
             }
         }
     }
 
+    /// Returns the different values, if it has made a dictionary of them.
     fn put<T: Copy + Eq + Hash>(
         &mut self,
         values: impl ExactSizeIterator<Item = T> + Clone,
         put_plain: impl Fn(T, &mut Vec<u8>),
-    ) {
-        let Some((page, count, indexes)) = dictionary_of(values.clone(), &put_plain) else {
-            return values.for_each(|value| put_plain(value, &mut self.data));
+    ) -> Option<Vec<T>> {
+        let Some((page, different, indexes)) = dictionary_of(values.clone(), &put_plain) else {
+            self.data.reserve(8 * values.len());
+            values.for_each(|value| put_plain(value, &mut self.data));
+            return None;
         };
-        let width = bit_width(count - 1);
+        let width = bit_width(different.len() - 1);
         self.data.push(width as u8);
         hybrid::encode(&indexes, width, &mut self.data);
-        self.dictionary = Some((page, count));
+        self.dictionary = Some((page, different.len()));
+        Some(different)
     }
 }
 
-/// The page of the different values, their number, and the index of each value. `None` if that would save little.
+/// It orders as the bytes do, but most comparisons end at the number.
+fn sort_key(bytes: &[u8]) -> (u128, &[u8]) {
+    let prefix = match (bytes.first_chunk::<16>(), bytes.first_chunk(), bytes.last_chunk()) {
+        (Some(first), ..) => u128::from_be_bytes(*first),
+        (None, Some(first), Some(last)) => {
+            u128::from(u64::from_be_bytes(*first)) << 64
+                | u128::from(u64::from_be_bytes(*last)) << (8 * (16 - bytes.len()))
+        }
+        _ => bytes.iter().rfold(0, |prefix, byte| prefix >> 8 | u128::from(*byte) << 120),
+    };
+    (prefix, bytes)
+}
+
+/// The page of the different values, those values in any order, and the index of each value. `None` if that would save little.
 fn dictionary_of<T: Copy + Eq + Hash>(
     values: impl ExactSizeIterator<Item = T>,
     put_plain: impl Fn(T, &mut Vec<u8>),
-) -> Option<(Vec<u8>, usize, Vec<u16>)> {
+) -> Option<(Vec<u8>, Vec<T>, Vec<u16>)> {
     let mut known = HashMap::<T, u16, BuildHasherDefault<AHasher>>::default();
     let (mut page, mut indexes, mut last) = (Vec::new(), Vec::with_capacity(values.len()), None);
     for value in values {
@@ -243,7 +266,7 @@ fn dictionary_of<T: Copy + Eq + Hash>(
         last = Some((value, index));
         indexes.push(index);
     }
-    (2 * known.len() < indexes.len()).then_some((page, known.len(), indexes))
+    (2 * known.len() < indexes.len()).then(|| (page, known.into_keys().collect(), indexes))
 }
 
 fn extremes<T: Copy + PartialOrd>(

@@ -3,10 +3,12 @@
 use lsfs_proof::{Choices, setting};
 use std::sync::Arc;
 
+use bytes::Bytes;
+use parquet::file::reader::{FileReader, SerializedFileReader};
 use proglog_table::{Columns, DataFile, FULL_WEIGHT, Generation, LastValues, Stretch, scan};
 use proglog_wire::batch::NewRecord;
 
-use super::{ALL, Table, batch_of};
+use super::{ALL, Table, batch_of, records_of};
 
 /// Each record weighs 1.
 pub(crate) fn file_of(id: u64, stretches: Vec<Stretch>) -> DataFile {
@@ -86,4 +88,23 @@ fn an_upsert_writes_only_the_files_again_that_lose_a_row() {
     // After a recovery, the same offset has another value.
     records[0] = change("a", Some("{ }"));
     assert_eq!(update(&records), (vec![0], vec![1, 2]));
+}
+
+#[test]
+fn the_bounds_of_text_are_its_least_and_greatest_value() {
+    for seed in 0..200 {
+        let mut choices = Choices::new(seed);
+        let prefix = "m".repeat(choices.below(18) as usize);
+        let mut letters =
+            || String::from_iter((0..choices.below(5)).map(|_| ['a', 'z', 'é'][choices.below(3) as usize]));
+        let texts = Vec::from_iter((0..2 + seed % 50).map(|_| format!("{prefix}{}", letters())));
+        let texts = texts.iter().cycle().take(texts.len() * (1 + 2 * (seed as usize % 2)));
+        let values = Vec::from_iter(texts.clone().map(|text| format!(r#"{{"s": "{text}"}}"#)));
+        let built = Table::default().build(ALL, &records_of(&values)).remove(0);
+        let reader = SerializedFileReader::new(Bytes::from(built.bytes)).unwrap();
+        let chunks = reader.metadata().row_group(0).columns();
+        let bounds = chunks.iter().find(|it| it.column_path().string() == "s").unwrap().statistics().unwrap();
+        let expected = [texts.clone().min(), texts.max()].map(|text| text.map(String::as_bytes));
+        assert_eq!([bounds.min_bytes_opt(), bounds.max_bytes_opt()], expected, "seed {seed}");
+    }
 }

@@ -134,8 +134,8 @@ fn an_upsert_table_has_the_row_after_a_change_event_and_its_decoded_key() {
         )
     };
     let key = br#"{"schema": {"type": "struct", "fields": [{"field": "id", "type": "int32"}]}, "payload": {"id": 7}}"#;
-    let values =
-        [event("u", r#"{"price": 1.5}"#), event("d", "null"), r#"{"op": "d", "key_fields": 1}"#.to_string()];
+    let [plain, of_user] = [r#"{"op": "d", "key_fields": 1}"#, r#"{"op": "d", "before": 1, "user": 2}"#];
+    let values = [event("u", r#"{"price": 1.5}"#), event("d", "null"), plain.into(), of_user.into()];
     let records = values.each_ref().map(|it| NewRecord {
         key: Some(key),
         value: Some(it.as_bytes()),
@@ -145,6 +145,10 @@ fn an_upsert_table_has_the_row_after_a_change_event_and_its_decoded_key() {
         Table::of(TableSpec { format: ValueFormat::Typed, is_upsert: true, ..TableSpec::default() });
     assert_eq!(
         Vec::from_iter(table.file(ALL, &records).iter().map(|row| in_words(&row[5..]))),
-        ["key_fields={id: 7} price=1.50", "key_fields={id: 7} op=d value_key_fields=1"]
+        [
+            "key_fields={id: 7} price=1.50",
+            "key_fields={id: 7} op=d value_key_fields=1",
+            "key_fields={id: 7} op=d before=1 user=2"
+        ]
     );
 }

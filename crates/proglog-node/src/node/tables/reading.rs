@@ -5,9 +5,11 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use proglog_partition::partition::FetchError;
 use proglog_table::{Cursor, RecordSink, Stretch, fingerprint, scan};
 use proglog_wire::batch::{BatchHeader, each_verified};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Tables;
@@ -15,6 +17,8 @@ use super::error::{Fallible, TableError};
 use super::workshop::Workshop;
 
 const READ_BYTES: usize = 2 << 20;
+/// More than a row group, which is read while the one before it is converted.
+const READS_AHEAD: usize = 8;
 /// A replica gets what its leader has decided within this time.
 const FOLLOW_TIME: Duration = Duration::from_secs(5);
 /// A read may wait for the object store.
@@ -27,6 +31,7 @@ enum Read {
 }
 
 /// Offsets to read. The partition whose last batch was the oldest comes first, so that a file covers a short time.
+#[derive(Clone)]
 pub(super) struct Backlog(BinaryHeap<Reverse<(Option<i64>, Stretch)>>);
 
 impl Backlog {
@@ -39,11 +44,21 @@ impl Backlog {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+
+    fn pop(&mut self) -> Option<Stretch> {
+        self.0.pop().map(|Reverse((_, stretch))| stretch)
+    }
+
+    /// Puts back the rest of a stretch, whose last batch that was read has this time.
+    fn resume(&mut self, stretch: Stretch, from: i64, time_ms: Option<i64>) {
+        self.0.extend((from < stretch.until).then_some(Reverse((time_ms, Stretch { from, ..stretch }))));
+    }
 }
 
 /// Hears how far a partition was read, and of the batches on the way.
 pub(super) type Observer<'a> = &'a mut (dyn FnMut(u32, Cursor, &[BatchHeader]) + Send);
 
+#[derive(Clone, Copy)]
 pub(super) struct TopicReader<'a> {
     pub(super) tables: &'a Tables,
     pub(super) name: &'a str,
@@ -87,36 +102,70 @@ impl TopicReader<'_> {
             .is_none_or(|found| cursor.last_batch == Some(found)))
     }
 
+    /// Reads as [`scan`] will follow it, unless its sink gets full.
+    async fn read_ahead(&self, mut backlog: Backlog, reads: mpsc::Sender<(Stretch, Fallible<Read>)>) {
+        while let Some(wanted) = backlog.pop() {
+            let read = self.read(wanted.partition, wanted.from, READ_BYTES).await;
+            match &read {
+                Ok(Read::BeginsAt(start)) => backlog.resume(wanted, *start, None),
+                Ok(Read::Batches(batches)) => {
+                    let last = each_verified(batches).last();
+                    last.inspect(|(last, _)| {
+                        backlog.resume(wanted, last.next_offset(), Some(last.max_timestamp))
+                    });
+                }
+                Err(_) => backlog.0.clear(),
+            }
+            if reads.send((wanted, read)).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Takes from the backlog until it is empty, or the sink is full.
     pub(super) async fn fill<S: RecordSink + Send + 'static>(
         &self,
         mut sink: S,
-        Backlog(left): &mut Backlog,
+        backlog: &mut Backlog,
         workshop: &mut Workshop,
         observe: Observer<'_>,
     ) -> Fallible<S> {
-        while !sink.is_full()
-            && let Some(Reverse((_, wanted @ Stretch { partition, from, until }))) = left.pop()
-        {
-            let (cursor, headers) = match self.read(partition, from, READ_BYTES).await? {
-                Read::BeginsAt(start) => (Cursor { next: start.min(until), ..Cursor::default() }, Vec::new()),
-                Read::Batches(batches) => {
-                    let scanned = batches.clone();
-                    let (found, returned) =
-                        workshop.run(move || (scan(&mut sink, wanted, &scanned), sink)).await?;
-                    sink = returned;
-                    let no_batch =
-                        || TableError::Read { partition, offset: from, cause: "it is in no batch".into() };
-                    let cursor = found?.ok_or_else(no_batch)?;
-                    let headers = each_verified(&batches).map(|(header, _)| header);
-                    (cursor, headers.take_while(|header| header.next_offset() <= cursor.next).collect())
-                }
-            };
-            observe(partition, cursor, &headers);
-            if cursor.next < until {
-                left.push(Reverse((cursor.time_ms, Stretch { from: cursor.next, ..wanted })));
+        let (sender, mut reads) = mpsc::channel(READS_AHEAD);
+        let reading = self.read_ahead(backlog.clone(), sender).then(|()| std::future::pending());
+        let filling = async {
+            while !sink.is_full()
+                && let Some(wanted @ Stretch { partition, from, until }) = backlog.pop()
+            {
+                let (stretch, read) = reads.recv().await.expect("each stretch of the backlog is read");
+                assert_eq!(stretch, wanted, "reads follow the backlog");
+                let (cursor, headers) = match read? {
+                    Read::BeginsAt(start) => {
+                        (Cursor { next: start.min(until), ..Cursor::default() }, Vec::new())
+                    }
+                    Read::Batches(batches) => {
+                        let scanned = batches.clone();
+                        let (found, returned) =
+                            workshop.run(move || (scan(&mut sink, wanted, &scanned), sink)).await?;
+                        sink = returned;
+                        let no_batch = || TableError::Read {
+                            partition,
+                            offset: from,
+                            cause: "it is in no batch".into(),
+                        };
+                        let cursor = found?.ok_or_else(no_batch)?;
+                        let headers = each_verified(&batches).map(|(header, _)| header);
+                        (cursor, headers.take_while(|header| header.next_offset() <= cursor.next).collect())
+                    }
+                };
+                observe(partition, cursor, &headers);
+                backlog.resume(wanted, cursor.next, cursor.time_ms);
             }
+            Ok(sink)
+        };
+        tokio::select! {
+            biased;
+            filled = filling => filled,
+            never = reading => never,
         }
-        Ok(sink)
     }
 }

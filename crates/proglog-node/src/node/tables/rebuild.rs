@@ -1,18 +1,21 @@
 //! Writes a second set of files beside those that readers see, and swaps the two in one snapshot.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proglog_partition::tier::TierError;
 use proglog_schema::ColumnType;
 use proglog_table::{COLUMNS_MAX, Change, Columns, Evolution, Generation, UNIFORM_WEIGHT_MAX};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::error::{Fallible, TableError};
 use super::update::Update;
 use crate::node::rpc::messages::Rebuild;
 
 const CHECKS_AT_ONCE: usize = 8;
+/// New records and the caller wait for the check. A damaged file that it has not reached goes with its snapshots.
+const CHECK_TIME: Duration = Duration::from_secs(20);
 
 impl Rebuild {
     pub(super) fn choose(&self, chosen: &mut BTreeMap<String, ColumnType>) -> Fallible<()> {
@@ -59,9 +62,9 @@ impl Update<'_> {
         let checks = Vec::from_iter(
             files.filter(|(path, _)| !path.starts_with("data/")).map(|(_, it)| tier.check(it)),
         );
-        match stream::iter(checks).buffered(CHECKS_AT_ONCE).try_collect::<()>().await {
-            Err(TierError::Damaged { .. }) => Ok(true),
-            checked => Ok(checked.map(|()| false)?),
+        match timeout(CHECK_TIME, stream::iter(checks).buffered(CHECKS_AT_ONCE).try_collect::<()>()).await {
+            Ok(Err(TierError::Damaged { .. })) => Ok(true),
+            checked => Ok(checked.unwrap_or(Ok(())).map(|()| false)?),
         }
     }
 

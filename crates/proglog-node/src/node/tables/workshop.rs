@@ -1,6 +1,6 @@
 //! The one thread that converts records. It starts with the first table, and gives way to those that serve clients.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proglog_wire::threads::{Threads, is_simulated};
 use tokio::task::JoinSet;
@@ -12,11 +12,15 @@ const NICENESS: i32 = 10;
 /// Reads and uploads run on other threads, which a low priority does not hold back. So after each piece of work, the table rests
 /// so many times as long as this thread has waited for a processor.
 const REST_FACTOR: u32 = 16;
+/// The table's own reads make it wait, too. So waits up to this part of its working time do not count.
+const OWN_WAIT_DIVISOR: u32 = 16;
+const OWN_WAIT_MAX: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Workshop {
     thread: Option<Threads>,
+    /// How much of the thread's waiting is rested for, or does not count.
     waited: Duration,
 }
 
@@ -39,13 +43,16 @@ impl Workshop {
         };
         // Dropping the set cancels work that has not begun, so callers that give up leave no queue behind.
         let mut task = JoinSet::new();
+        let begun = Instant::now();
         task.spawn_on(async { (work(), wait_time()) }, thread.next());
         let (done, waited) = task
             .join_next()
             .await
             .expect("the set has a task")
             .map_err(|panic| TableError::Worker(panic.to_string()))?;
-        let lately = waited.map_or(Duration::ZERO, |waited| waited.saturating_sub(self.waited));
+        let waited = waited.unwrap_or_default();
+        self.waited = (self.waited + begun.elapsed() / OWN_WAIT_DIVISOR).min(waited + OWN_WAIT_MAX);
+        let lately = waited.saturating_sub(self.waited);
         // A timer takes a millisecond, so shorter waits add up first.
         if lately >= Duration::from_millis(1) {
             self.waited += lately;

@@ -3,14 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join;
 use proglog_partition::tier::Publication;
 use proglog_table::{
-    BuiltFile, Columns, DataFile, Evolution, FULL_WEIGHT, FileBuilder, Generation, LiveRecords, MetadataFile,
-    RecordSink,
+    BuiltFile, Columns, Cursor, DataFile, Evolution, FULL_WEIGHT, FileBuilder, Generation, LiveRecords,
+    MetadataFile,
 };
+use proglog_wire::batch::BatchHeader;
 use seekfs::manifest::File;
+use tokio::time::Instant;
 
 use super::Tables;
 use super::error::Fallible;
@@ -18,6 +22,9 @@ use super::reading::{Backlog, Observer, TopicReader};
 use super::schemas::schema_source;
 use super::settings::TableSettings;
 use crate::node::clock::now_ms;
+
+/// After this time, a table lets the others have the thread, and one that is far behind publishes its files.
+const TURN_TIME: Duration = Duration::from_secs(3);
 
 pub(super) struct Writing<'a> {
     pub(super) tables: &'a Tables,
@@ -79,45 +86,62 @@ impl<'a> Writing<'a> {
         builder
     }
 
-    /// Writes as much of the backlog as one file holds. Returns the files with rows, and how many records it has taken.
+    /// Writes files until the backlog is empty, or `goes_on` says no after one. Each is uploaded while the next is converted.
+    /// Returns the files with rows, and how many records it has taken.
     async fn files(
         &mut self,
-        mut builder: FileBuilder,
-        columns: &mut Columns,
-        backlog: &mut Backlog,
-        observe: Observer<'_>,
+        table: &mut Generation,
+        mut backlog: Backlog,
+        live: Option<&Arc<LiveRecords>>,
+        observe: impl Fn(&mut Generation, u32, Cursor, &[BatchHeader]) + Sync,
+        goes_on: impl Fn() -> bool,
     ) -> Fallible<(Vec<DataFile>, usize)> {
-        let mut workshop = self.tables.workshop.lock().await;
-        builder = self.reader.fill(builder, backlog, &mut workshop, observe).await?;
-        let (records, is_large, mut files) = (builder.records, builder.is_full(), Vec::new());
-        let (built, new_columns) = workshop.run(move || builder.finish()).await??;
-        for built in built.into_iter().filter(|built| built.file.rows > 0) {
-            files.push(self.upload_data(built).await?);
+        let (reader, mut files, mut records, mut built) = (self.reader, Vec::new(), 0, Vec::new());
+        if backlog.is_empty() {
+            return Ok((files, records));
         }
-        if is_large || files.iter().any(|file| file.weight >= FULL_WEIGHT / 2) {
-            // The next file has buffers of other sizes, which would lie beside the freed ones.
+        let (mut workshop, mut turn_begun) = (self.tables.workshop.lock().await, Instant::now());
+        loop {
+            let mut builder = self.builder(table);
+            builder.live = live.cloned();
+            let converting = async {
+                let observe: Observer<'_> =
+                    &mut |partition, cursor, headers| observe(table, partition, cursor, headers);
+                let builder = reader.fill(builder, &mut backlog, &mut workshop, observe).await?;
+                records += builder.records;
+                Ok(workshop.run(move || builder.finish()).await??)
+            };
+            ((built, table.columns), ()) = try_join(converting, self.upload_all(built, &mut files)).await?;
+            if backlog.is_empty() || !goes_on() {
+                break;
+            }
+            if turn_begun.elapsed() >= TURN_TIME {
+                self.upload_all(std::mem::take(&mut built), &mut files).await?;
+                drop(workshop);
+                (workshop, turn_begun) = (self.tables.workshop.lock().await, Instant::now());
+            }
+        }
+        self.upload_all(built, &mut files).await?;
+        if files.iter().map(|file| file.weight).sum::<u64>() >= FULL_WEIGHT / 2 {
+            // The next table has buffers of other sizes, which would lie beside the freed ones.
             workshop.run(lsfs::io::return_freed_memory).await?;
         }
-        *columns = new_columns;
         Ok((files, records))
     }
 
-    /// Adds one file's worth of the records up to `goal`, and returns its weight. After an error, `table` must not be used.
+    /// Adds records up to `goal` for a while, and returns the weight of their files. After an error, `table` must not be used.
     pub(super) async fn append(&mut self, table: &mut Generation, goal: &[Range<i64>]) -> Fallible<u64> {
-        let mut backlog = Backlog::new(table.unread(goal), &table.cursors);
-        if backlog.is_empty() {
-            return Ok(0);
-        }
-        let (builder, Generation { columns, cursors, witnesses, epochs, .. }) =
-            (self.builder(table), &mut *table);
-        let observe: Observer<'_> = &mut |partition, cursor, headers| {
-            cursors[partition as usize] = cursor;
+        let (backlog, begun, replicas) =
+            (Backlog::new(table.unread(goal), &table.cursors), Instant::now(), &self.tables.replicas);
+        let observe = |table: &mut Generation, partition: u32, cursor, headers: &[BatchHeader]| {
+            table.cursors[partition as usize] = cursor;
             for header in headers {
-                witnesses.note(partition, header);
-                epochs.note(partition, header);
+                table.witnesses.note(partition, header);
+                table.epochs.note(partition, header);
             }
         };
-        let (files, _) = self.files(builder, columns, &mut backlog, observe).await?;
+        let goes_on = || begun.elapsed() < TURN_TIME && replicas.room_in_store() > 0;
+        let (files, _) = self.files(table, backlog, None, observe, goes_on).await?;
         let weight = files.iter().map(|file| file.weight).sum();
         table.files.extend(files);
         Ok(weight)
@@ -127,19 +151,17 @@ impl<'a> Writing<'a> {
     pub(super) async fn write_all(
         &mut self,
         table: &mut Generation,
-        mut backlog: Backlog,
+        backlog: Backlog,
         live: Option<&Arc<LiveRecords>>,
     ) -> Fallible<(Vec<DataFile>, usize)> {
-        let (mut all, mut taken) = (Vec::new(), 0);
-        while !backlog.is_empty() {
-            let mut builder = self.builder(table);
-            builder.live = live.cloned();
-            let (files, records) =
-                self.files(builder, &mut table.columns, &mut backlog, &mut |_, _, _| {}).await?;
-            all.extend(files);
-            taken += records;
+        self.files(table, backlog, live, |_, _, _, _| {}, || true).await
+    }
+
+    async fn upload_all(&mut self, built: Vec<BuiltFile>, files: &mut Vec<DataFile>) -> Fallible<()> {
+        for built in built.into_iter().filter(|built| built.file.rows > 0) {
+            files.push(self.upload_data(built).await?);
         }
-        Ok((all, taken))
+        Ok(())
     }
 
     pub(super) async fn empty_file(&mut self, table: &Generation) -> Fallible<DataFile> {
