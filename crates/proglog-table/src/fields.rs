@@ -14,6 +14,7 @@ const NAME_BYTES_MAX: usize = 255;
 const STRUCT_KEYS_MAX: usize = 100;
 /// A field that most of so many objects have gets room for all, since growing would copy its values.
 const SAMPLE_OBJECTS: usize = 256;
+const MEMBER_BYTES_MIN: usize = r#""a":1,"#.len();
 
 /// A JSON value that is not null.
 #[derive(Clone, Copy)]
@@ -100,8 +101,7 @@ impl<'a> FieldMatcher<'a, '_> {
         let (mut by_position, mut members) = (vec![usize::MAX; COLUMNS_MAX], Vec::new());
         for (at, &Occurrence { entry, json, shape }) in objects.values.iter().enumerate() {
             if at == SAMPLE_OBJECTS {
-                let common = self.matched.found.iter_mut().filter(|found| found.values.len() > at / 2);
-                common.for_each(|found| found.values.reserve_exact(objects.values.len() - at));
+                self.reserve(&objects.values[at..]);
             }
             if let Err(error) = split_object(json, COLUMNS_MAX, &mut members) {
                 self.matched.is_wide |= self.parent.is_some();
@@ -127,6 +127,14 @@ impl<'a> FieldMatcher<'a, '_> {
             }
         }
         self.matched
+    }
+
+    fn reserve(&mut self, objects: &[Occurrence<'_>]) {
+        let mut room = objects.iter().map(|object| object.json.len()).sum::<usize>() / MEMBER_BYTES_MIN;
+        for found in self.matched.found.iter_mut().filter(|found| found.values.len() > SAMPLE_OBJECTS / 2) {
+            found.values.reserve_exact(objects.len().min(room));
+            room = room.saturating_sub(objects.len());
+        }
     }
 
     fn fail(&mut self, entry: u32, error: String) {

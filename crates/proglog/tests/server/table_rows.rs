@@ -5,10 +5,12 @@ use std::fs;
 use bytes::BytesMut;
 use proglog::api::TableInfo;
 use proglog::batch::{BatchBuilder, Compression, NewRecord, Producer};
+use proglog::node::TopicFault;
 use serde_json::{Value, json};
 
 use super::cluster::append_when_led;
 use super::golden::copy;
+use super::kafka::transactions::Transactional;
 use super::running::{Running, record_of, stop_all, until};
 use super::tables::{add, create, set, state};
 use super::tiering::Site;
@@ -147,6 +149,24 @@ async fn the_only_copy_is_neither_dropped_nor_rebuilt_until_its_retention_is_uns
     until("the sealed file expires", async || add(&running, &[]).await.rows == 1).await;
     set(&running, "table.retention.ms", "-2").await.unwrap();
     running.node.delete_topic("t").await.unwrap();
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trim_ends_where_the_only_copy_does() {
+    let site = Site::new();
+    let running = start(&site, &[("table.retention.ms", "-1")]).await;
+    add(&running, &["{}"; 2]).await;
+    let mut open = Transactional::new(&running, "open", 600_000).await;
+    open.write("{}").await.unwrap();
+    append_when_led(&running.node, "t", b"{}").await.unwrap();
+    let refusal = running.node.trim("t", 0, 4).await.unwrap_err().to_string();
+    assert!(refusal.contains("a transaction is open from offset 2"), "{refusal}");
+    assert!(matches!(running.node.trim("t", 0, 9).await, Err(TopicFault::OutOfRange { .. })));
+    assert_eq!(running.node.trim("t", 0, -1).await.unwrap(), 2);
+    assert_eq!(open.end(true).await, "ok");
+    until("the trim succeeds", async || running.node.trim("t", 0, 4).await.is_ok()).await;
+    assert_eq!(add(&running, &[]).await.rows, 4);
     running.stop().await;
 }
 

@@ -8,7 +8,8 @@ use proglog_wire::threads::lock;
 use super::Tables;
 use super::reading::TopicReader;
 use super::stored::read_state;
-use crate::meta::{MetaError, Place, Refused};
+use crate::api::PartitionInfo;
+use crate::meta::{MetaError, Place, Refused, Topic};
 use crate::node::admin::topics::TopicFault;
 
 /// The cursors that were found to follow the partitions which this node leads.
@@ -52,6 +53,14 @@ impl Tables {
         read_state(tier, &tier.present().await.ok()??, name).await.ok()?.filter(|state| state.topic_id == id)
     }
 
+    /// Whether a table has the records of a partition before this offset, and will keep their rows.
+    async fn has_read(&self, name: &str, (id, number): Place, offset: i64) -> bool {
+        let state = self.present_state(name, id).await.filter(|it| it.is_only_copy && it.next.is_none());
+        let cursor = state.and_then(|state| state.current.cursors.get(number as usize).copied());
+        let Some(cursor) = cursor.filter(|cursor| cursor.next >= offset) else { return false };
+        TopicReader { tables: self, name, id }.continues(number, &cursor).await.unwrap_or(false)
+    }
+
     /// Has such a table read the records that a trim is to delete. Returns the offset to trim at, which is no longer -1 for the end.
     pub(in crate::node) async fn prepare_trim(
         &self,
@@ -60,13 +69,24 @@ impl Tables {
         offset: i64,
     ) -> Result<i64, TopicFault> {
         let Some(id) = self.id_of(name).filter(|id| self.outlives_records(*id)) else { return Ok(offset) };
-        let (_, number) = self.replicas.find(name, partition, |_| ())?;
-        let end = self.router.decided((id, number)).await?.end;
-        let table = self.sync(name, None).await.unwrap_or_default();
-        if table.is_current {
-            return Ok(if offset == -1 { end } else { offset });
+        let (topic, number) = self.replicas.find(name, partition, Topic::clone)?;
+        let PartitionInfo { start_offset: start, next_offset: next, .. } =
+            self.router.describe(&topic, number).await?;
+        let stable_end = self.router.decided((id, number)).await?.end;
+        let offset = if offset == -1 { stable_end } else { offset };
+        if !(0..=next.max(stable_end)).contains(&offset) {
+            return Err(TopicFault::OutOfRange { offset, start, next });
+        } else if offset <= start || self.has_read(name, (id, number), offset).await {
+            return Ok(offset);
         }
-        let cause = table.error.unwrap_or_else(|| "it is behind; try again".to_string());
+        let error = self.sync(name, None).await.and_then(|table| table.error);
+        if self.has_read(name, (id, number), offset).await {
+            return Ok(offset);
+        }
+        let cause = match error {
+            _ if offset > stable_end => format!("a transaction is open from offset {stable_end}"),
+            error => error.unwrap_or_else(|| "it is behind; try again".to_string()),
+        };
         Err(MetaError::from(Refused::Setting(format!(
             "the table of {name} keeps deleted records, and lacks some: {cause}"
         )))

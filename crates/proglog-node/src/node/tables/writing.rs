@@ -140,7 +140,9 @@ impl<'a> Writing<'a> {
                 table.epochs.note(partition, header);
             }
         };
-        let goes_on = || begun.elapsed() < TURN_TIME && replicas.room_in_store() > 0;
+        // A failure discards all files of the update. So after one, each is published by itself, up to the fault.
+        let is_failing = self.tables.note(self.reader.id, |progress| progress.error.is_some());
+        let goes_on = || !is_failing && begun.elapsed() < TURN_TIME && replicas.room_in_store() > 0;
         let (files, _) = self.files(table, backlog, None, observe, goes_on).await?;
         let weight = files.iter().map(|file| file.weight).sum();
         table.files.extend(files);
