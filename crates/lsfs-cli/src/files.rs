@@ -43,6 +43,10 @@ impl Gate for Users {
     fn announces_files(&self, namespace: &str) -> bool {
         self.0.has_tables(namespace)
     }
+
+    fn note_damage(&self, path: &str) {
+        self.0.note_damage(path);
+    }
 }
 
 struct Rights(FileRights);

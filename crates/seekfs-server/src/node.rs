@@ -49,6 +49,8 @@ pub fn doors(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
     let fs = fs.with_buckets(&buckets);
     let hiding = Arc::clone(&gate);
     fs.hide(move |namespace, tree| hiding.hides(namespace, tree));
+    let listening = Arc::clone(&gate);
+    fs.on_damage(move |path| listening.note_damage(path));
     let (store, of_routes) = (NodeStore { url: url.to_string() }, Arc::clone(&gate));
     let with_paths = move |mut request: Request| {
         let paths = of_routes.paths(request.extensions(), None);

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -62,9 +62,12 @@ pub(crate) struct Fetcher {
     retries: Retries,
     counters: Arc<Counters>,
     pub(crate) advisor: Advisor,
+    pub(crate) on_damage: OnceLock<DamageListener>,
     /// How long the store usually takes to answer, in microseconds.
     usual_us: AtomicU64,
 }
+
+type DamageListener = Box<dyn Fn(&str) + Send + Sync>;
 
 /// A request for neighbouring extents.
 struct Request {
@@ -98,6 +101,7 @@ impl Fetcher {
     ) -> Arc<Fetcher> {
         let (memory, on_their_way) = (MemoryCache::new(memory_bytes), Mutex::default());
         Arc::new(Fetcher {
+            on_damage: OnceLock::new(),
             memory,
             disk,
             old_pages,
@@ -282,8 +286,9 @@ impl Fetcher {
                 Ok(()) | Err(Ended::NobodyWants) => return,
                 Err(Ended::Failed(error)) => error,
             };
-            if matches!(error, Error::Damaged { .. }) {
+            if let Error::Damaged { path, .. } = &error {
                 Counters::add(&self.counters.damaged, 1);
+                self.on_damage.get().inspect(|listener| listener(path));
             }
             if matches!(error, Error::Busy(_)) && request.ahead.strong_count() > 0 {
                 // Who reads much goes on slowly.

@@ -187,6 +187,12 @@ impl SeekFs {
         let _later = self.0.is_hidden.set(Box::new(is_hidden));
     }
 
+    /// Tells a listener the path of each file whose bytes in the store fail their checksum. The first call counts.
+    #[doc(hidden)]
+    pub fn on_damage(&self, listener: impl Fn(&str) + Send + Sync + 'static) {
+        let _later = self.0.fetcher.on_damage.set(Box::new(listener));
+    }
+
     /// Its settings.
     pub fn options(&self) -> &Options {
         &self.0.options

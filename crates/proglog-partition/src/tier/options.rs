@@ -78,7 +78,8 @@ impl StoreOptions {
         }
     }
 
-    pub(super) fn is_directory(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_directory(&self) -> bool {
         !self.url.contains("://")
     }
 

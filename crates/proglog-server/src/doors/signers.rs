@@ -129,6 +129,12 @@ impl Signers {
         self.0.tables().are_in(namespace)
     }
 
+    /// Has the table with this file check its files, if there is one.
+    #[doc(hidden)]
+    pub fn note_damage(&self, path: &str) {
+        self.0.tables().scrub_soon(Some(path));
+    }
+
     /// Which files a request may read.
     pub fn rights(&self, request: &Extensions, signer: Option<&str>) -> FileRights {
         FileRights { node: Arc::clone(&self.0), caller: self.caller(request, signer) }

@@ -57,6 +57,7 @@ async fn a_column_widens_and_each_node_warns_of_new_misfits_until_a_chosen_type_
     let site = Site::new();
     let running = start(&site, &[]).await;
     let other = site.start("b", &[&running.nodes_address]).await;
+    add(&running, &[]).await;
     add(&running, &[r#"{"n": 1}"#]).await;
     assert!(matches!(
         add(&running, &[r#"{"n": 2.5}"#]).await,
@@ -64,7 +65,7 @@ async fn a_column_widens_and_each_node_warns_of_new_misfits_until_a_chosen_type_
     ));
     assert_eq!(
         [columns(&running).await, operations(&running).await],
-        ["n:double", "append append overwrite"]
+        ["n:double", "append append append overwrite"]
     );
     assert!(!status(&running).await.contains("misfits"));
     assert_eq!(add(&running, &[r#"{"n": "3"}"#]).await.misfits, 1);
@@ -150,6 +151,41 @@ async fn the_only_copy_is_neither_dropped_nor_rebuilt_until_its_retention_is_uns
     set(&running, "table.retention.ms", "-2").await.unwrap();
     running.node.delete_topic("t").await.unwrap();
     running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_file_is_written_again_or_raises_an_alarm_if_its_records_are_gone() {
+    for setting in [("cleanup.policy", "compact"), ("table.retention.ms", "-1")] {
+        let site = Site::new();
+        let running = start(&site, &[setting]).await;
+        change(&running, &[("a", Some("{}")), ("b", Some("{}"))]).await;
+        let files = site.path("store/namespaces/tables/files/t/files");
+        let newest_folder = || fs::read_dir(&files).unwrap().map(|it| it.unwrap().path()).max().unwrap();
+        let newest = || {
+            let objects = fs::read_dir(newest_folder()).unwrap().map(|it| it.unwrap().path());
+            objects.max_by_key(|path| path.metadata().unwrap().len()).unwrap()
+        };
+        let first = newest();
+        fs::remove_file(&first).unwrap();
+        running.node.tables().scrub_soon(Some("t/files/any"));
+        until("it is written again", async || newest_folder() != first.parent().unwrap()).await;
+        assert!(matches!(add(&running, &[]).await, TableInfo { rows: 2, error: None, .. }));
+        if setting.0 == "cleanup.policy" {
+            running.stop().await;
+            continue;
+        }
+        running.node.trim("t", 0, -1).await.unwrap();
+        running.stop().await;
+
+        let (second, moved) = (newest(), site.path("moved"));
+        fs::rename(&second, &moved).unwrap();
+        let running = site.start("a", &[]).await;
+        until("the status says so", async || status(&running).await.contains("has a damaged file")).await;
+        assert!(add(&running, &[]).await.error.unwrap().contains("put it back from a backup"));
+        fs::rename(&moved, &second).unwrap();
+        until("the alarm ends", async || add(&running, &[]).await.error.is_none()).await;
+        running.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -49,6 +49,9 @@ pub trait Gate: Send + Sync + 'static {
     fn announces_files(&self, _namespace: &str) -> bool {
         false
     }
+
+    /// Hears that a reader has met a damaged file with this path, in any namespace.
+    fn note_damage(&self, _path: &str) {}
 }
 
 /// The access key names a token, and the secret is it. Any other access key names the token `*`.

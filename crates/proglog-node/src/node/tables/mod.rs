@@ -13,6 +13,7 @@ mod progress;
 mod reading;
 mod rebuild;
 mod schemas;
+mod scrub;
 mod settings;
 mod stored;
 mod sweep;
@@ -205,10 +206,13 @@ impl Tables {
         infos.buffered(ENDS_AT_ONCE).collect().await
     }
 
-    /// Names the tables whose last update on this node has failed.
+    /// Names the tables whose last update on this node has failed, or that have a damaged file.
     pub(super) fn alarm(&self) -> Option<String> {
-        let (name, (), others) = self.first_of(|progress| progress.error.as_ref().map(drop))?;
-        Some(format!("The table {name} is not updated{others}"))
+        let (name, problem, others) = self.first_of(|progress| match progress.error {
+            Some(_) => Some("is not updated"),
+            None => (!progress.damaged.is_empty()).then_some("has a damaged file"),
+        })?;
+        Some(format!("The table {name} {problem}{others}"))
     }
 
     /// Names the tables whose sums have lately begun to leave values out.

@@ -1,5 +1,6 @@
 //! What a writer remembers of a table between two updates. It does not grow with the table.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -91,6 +92,9 @@ pub(in crate::node) struct Progress {
     pub(super) rebuild_rest: Rest,
     /// Whether the plain objects of `table.direct` are known to match the last publication.
     pub(super) is_mirrored: bool,
+    pub(super) scrubbed_at: Option<Instant>,
+    /// The objects of its damaged data files, by their paths in `data/`.
+    pub(super) damaged: BTreeMap<String, String>,
 }
 
 impl Progress {
@@ -113,7 +117,10 @@ impl Progress {
         decided: Option<&Decided>,
         settings: Option<&TableSettings>,
     ) {
-        info.error.clone_from(&self.error);
+        let advice = "unless the topic has its records, put it back from a backup";
+        let damage =
+            || Some(format!("{} is damaged in the object store; {advice}", self.damaged.values().next()?));
+        info.error = self.error.clone().or_else(damage);
         let Some(summary) = &self.summary else { return };
         info.updated_ms = Some(summary.updated_ms);
         (info.rows, info.misfits) = (summary.rows, summary.misfits);

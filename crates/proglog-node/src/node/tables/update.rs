@@ -22,7 +22,7 @@ pub(super) struct Update<'a> {
     pub(super) state: TableState,
     before: Option<TableState>,
     pub(super) topic: Decided,
-    /// Whether somebody waits for it, so that no work rests.
+    /// Whether somebody waits for it, or readers for a repair, so that no work rests.
     pub(super) is_wished: bool,
     pub(super) has_swapped: bool,
     /// Whether work on an upsert table has waited for its rest, so that an earlier failure still holds.
@@ -61,6 +61,7 @@ impl<'a> Update<'a> {
         let mut has_new_misfits = false;
         // A full disk does not stop retention.
         if self.writing.tables.replicas.room_in_store() > 0 {
+            self.repair().await?;
             self.add_records().await?;
             has_new_misfits = misfits(&self.state) > misfits_before;
             self.advance_rebuild().await?;
@@ -209,6 +210,25 @@ impl<'a> Update<'a> {
         });
     }
 
+    /// Writes damaged files again, unless that would lose rows.
+    async fn repair(&mut self) -> Fallible<()> {
+        let damaged = self.writing.tables.note(self.state.topic_id, |progress| progress.damaged.clone());
+        if damaged.is_empty() || !self.serves_current() {
+            return Ok(());
+        }
+        for at in (0..self.state.current.files.len()).rev() {
+            let (file, is_only_copy) = (&mut self.state.current.files[at], self.state.is_only_copy);
+            if !damaged.contains_key(&file.paths()[1]) || is_only_copy && file.is_sealed(&self.topic) {
+                continue;
+            } else if self.state.current.columns.spec.is_upsert {
+                (file.digest, self.is_wished) = (None, true);
+            } else {
+                self.rewrite(at..at + 1, !is_only_copy).await;
+            }
+        }
+        self.commit(Change::Files).await
+    }
+
     async fn add_records(&mut self) -> Fallible<()> {
         if !self.serves_current() {
             return Ok(());
@@ -343,7 +363,12 @@ impl<'a> Update<'a> {
             expiry_ms,
             ..Summary::of(&state, expired_before_ms)
         };
-        tables.note(id, |progress| progress.summary = Some(summary));
+        tables.note(id, |progress| {
+            progress.summary = Some(summary);
+            progress
+                .damaged
+                .retain(|path, _| state.current.files.iter().any(|file| file.paths()[1] == *path));
+        });
         if state.is_direct && !tables.note(id, |progress| progress.is_mirrored) {
             tables.mirror(name).await?;
             tables.note(id, |progress| progress.is_mirrored = true);

@@ -117,6 +117,7 @@ pub(super) fn start(
         tasks.spawn_on("tiering", tiering::keep_tiering(tiering, tier.clone()), writing.threads.next());
         tasks.spawn_on("table updates", tables::keep_updating(tables.clone(), *pace), writing.threads.next());
         tasks.spawn_on("table holds", tables::keep_holding(tables.clone(), *pace), writing.threads.next());
+        tasks.spawn_on("table scrub", tables::keep_scrubbing(tables.clone(), *pace), writing.threads.next());
         tasks.spawn_on("table sweep", tables::keep_sweeping(tables.clone(), *pace), writing.threads.next());
     }
     if let Some(ClusterOptions { accepted, join, remove_after, .. }) = cluster {

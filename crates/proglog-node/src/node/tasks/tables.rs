@@ -17,6 +17,8 @@ const UPDATES_AT_ONCE: usize = 32;
 const FREE_SPACE_AFTER: u32 = 10;
 /// Turns between two looks at the cursors for which retention waits.
 const HOLDS_EVERY: u32 = 3;
+/// Turns between two looks for a table to scrub.
+const SCRUB_EVERY: u32 = 3;
 /// Turns after a sweep that has failed.
 const SWEEP_AGAIN_AFTER: u32 = 16;
 
@@ -70,6 +72,13 @@ pub(super) async fn keep_holding(tables: Arc<Tables>, turn: Duration) {
     loop {
         sleep(turn * HOLDS_EVERY).await;
         tables.refresh_holds(&mut confirmed).await;
+    }
+}
+
+pub(super) async fn keep_scrubbing(tables: Arc<Tables>, turn: Duration) {
+    loop {
+        sleep(turn * SCRUB_EVERY).await;
+        tables.scrub().await;
     }
 }
 

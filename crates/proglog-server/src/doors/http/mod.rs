@@ -267,7 +267,11 @@ async fn damage(
     State(context): Shared,
     findings: Result<Json<Findings>, JsonRejection>,
 ) -> Result<(), Failed> {
-    context.node.replicas().take_findings(findings?.0).await;
+    let Json(findings) = findings?;
+    if !findings.damage.is_empty() {
+        context.node.tables().scrub_soon(None);
+    }
+    context.node.replicas().take_findings(findings).await;
     Ok(())
 }
 
