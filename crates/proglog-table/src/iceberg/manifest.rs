@@ -21,18 +21,6 @@ pub(crate) enum Status {
     Deleted = 2,
 }
 
-/// Files, rows and bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counts(pub(crate) u64, pub(crate) u64, pub(crate) u64);
-
-impl Counts {
-    pub(crate) fn of<'a>(files: impl IntoIterator<Item = &'a DataFile>) -> Counts {
-        files
-            .into_iter()
-            .fold(Counts::default(), |sum, file| Counts(sum.0 + 1, sum.1 + file.rows, sum.2 + file.bytes))
-    }
-}
-
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ManifestEntry {
     status: u8,

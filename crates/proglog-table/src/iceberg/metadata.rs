@@ -6,8 +6,8 @@ use proglog_schema::ColumnType;
 use serde::{Deserialize, Serialize};
 
 use super::list_path;
-use super::manifest::Counts;
 use crate::columns::{Column, Columns, Role};
+use crate::data_file::DataFile;
 use crate::evidence::Kind;
 
 /// Partition fields would begin at 1000.
@@ -94,6 +94,18 @@ pub(crate) enum Operation {
     Replace,
     Overwrite,
     Delete,
+}
+
+/// Files, rows and bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Counts(pub(crate) u64, pub(crate) u64, pub(crate) u64);
+
+impl Counts {
+    pub(crate) fn of<'a>(files: impl IntoIterator<Item = &'a DataFile>) -> Counts {
+        files
+            .into_iter()
+            .fold(Counts::default(), |sum, file| Counts(sum.0 + 1, sum.1 + file.rows, sum.2 + file.bytes))
+    }
 }
 
 /// A snapshot as the state keeps it.

@@ -7,8 +7,8 @@ mod metrics;
 
 use crate::error::FormatError;
 
-pub(crate) use manifest::{Counts, Manifest, ManifestEntry, Status, encode_list, read_metrics};
-pub(crate) use metadata::{Operation, Schema, Snapshot, encode_metadata};
+pub(crate) use manifest::{Manifest, ManifestEntry, Status, encode_list, read_metrics};
+pub(crate) use metadata::{Counts, Operation, Schema, Snapshot, encode_metadata};
 pub use metrics::Metrics;
 
 pub const VERSION_HINT: &str = "metadata/version-hint.text";
