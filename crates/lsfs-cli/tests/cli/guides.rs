@@ -30,7 +30,7 @@ static STAYS: LazyLock<Regex> =
 /// Commands that only look. They are repeated until a node has done what it does by itself.
 static LOOKS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        r"^(ls |duckdb -list |bash same.sh |lsfs (status|topics( describe.*)?$|groups$|consume (users|shop)|consume --from-store))",
+        r"^(ls |duckdb -list |bash same.sh|lsfs (status|topics( describe.*)?$|groups$|consume (users|shop)|consume --from-store))",
     )
 });
 static VARIES: LazyLock<Regex> =
