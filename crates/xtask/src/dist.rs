@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use crate::image::CERTIFICATES;
 use crate::packages::Packer;
 use crate::system::{Result, enter_workspace, has, run, triple};
 use crate::{materials, wheels};
 
-/// As Rust calls them, and as Debian does.
+/// As Rust calls them, and as Debian and container images do.
 const PROCESSORS: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
 
 pub(crate) fn dist(given: Option<&Path>) -> Result<()> {
@@ -36,6 +37,10 @@ pub(crate) fn dist(given: Option<&Path>) -> Result<()> {
         };
         let packer = Packer::new(&out, &own, &binary, processor)?;
         packer.archive()?;
+        match Path::new(CERTIFICATES).exists() {
+            true => packer.image(in_debian)?,
+            false => left_out.push(format!("the image for {in_debian}: it needs {CERTIFICATES}")),
+        }
         match has("dpkg-deb") {
             true => packer.debian(in_debian)?,
             false => left_out.push(format!("the Debian package for {in_debian}: it needs dpkg-deb")),

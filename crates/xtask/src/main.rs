@@ -2,6 +2,7 @@
 
 mod dist;
 mod fuzz;
+mod image;
 mod materials;
 mod packages;
 mod queue;

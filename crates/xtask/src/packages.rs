@@ -5,6 +5,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::image::write_image;
 use crate::system::{Result, run};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -73,6 +74,11 @@ impl Packer {
         tar.args(["--owner=0", "--group=0", "--sort=name", "-czf"])
             .arg(self.out.join(format!("{name}.tar.gz")));
         run(tar.arg(name).current_dir(&self.work)).map(drop)
+    }
+
+    pub(crate) fn image(&self, architecture: &str) -> Result<()> {
+        let archive = self.out.join(format!("{}.oci.tar", self.name()));
+        write_image(&self.root.join("usr/bin/lsfs"), architecture, &self.work.join("image"), &archive)
     }
 
     pub(crate) fn debian(&self, architecture: &str) -> Result<()> {
