@@ -63,6 +63,8 @@ impl PathRules for Rights {
 
 /// The doors to the files in the store of a node.
 pub(crate) fn doors(store: &StoreOptions, signers: Signers) -> anyhow::Result<OtherDoors> {
-    let (routes, buckets) = seekfs_server::node::doors(&store.url, Arc::new(Users(signers)))?;
+    let users = Arc::new(Users(signers.clone()));
+    let (routes, buckets, cache) = seekfs_server::node::doors_and_cache(&store.url, users)?;
+    let routes = signers.report_cache(cache, routes);
     Ok(OtherDoors { routes, buckets: Some(buckets), parts: vec!["files"] })
 }

@@ -32,6 +32,15 @@ pub(crate) struct NodeStore {
 /// # Errors
 /// If that is no store.
 pub fn doors(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
+    doors_and_cache(url, gate).map(|(routes, buckets, _)| (routes, buckets))
+}
+
+/// As [`doors`], with the cache that they read through.
+///
+/// # Errors
+/// If that is no store.
+#[doc(hidden)]
+pub fn doors_and_cache(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router, SeekFs)> {
     let memory_bytes = lsfs_terminal::memory::default_bytes(64 << 20, lsfs::io::memory_bytes());
     let usual = Options { memory_bytes, head_ttl: HEAD_TTL, ..Options::default() };
     // What is asked of a disk has no price, and HEAD is never out of date. The system keeps most of it in memory already.
@@ -65,6 +74,7 @@ pub fn doors(url: &str, gate: Arc<dyn Gate>) -> io::Result<(Router, Router)> {
     let routes =
         http::router(fs.clone(), Tokens::default()).merge(files).route_layer(map_request(with_paths));
     let routes = routes.route("/store", get(async move || Json(store.clone())));
-    let buckets = Buckets { fs, objects: BTreeMap::new(), is_writable: false, of_namespaces: None };
-    Ok((routes, s3::router(buckets, gate)))
+    let buckets =
+        Buckets { fs: fs.clone(), objects: BTreeMap::new(), is_writable: false, of_namespaces: None };
+    Ok((routes, s3::router(buckets, gate), fs))
 }

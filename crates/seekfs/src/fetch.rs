@@ -122,6 +122,10 @@ impl Fetcher {
         Stats { disk_extents, memory_bytes: self.memory.bytes(), ..self.counters.stats() }
     }
 
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.disk.as_ref().map_or(0, DiskCache::used_bytes)
+    }
+
     fn on_their_way(&self) -> MutexGuard<'_, HashMap<ExtentKey, watch::Sender<Arrived>>> {
         self.on_their_way.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -261,6 +261,12 @@ impl SeekFs {
         self.0.fetcher.stats()
     }
 
+    /// The name, help text and value of each metric, always in the same order.
+    #[doc(hidden)]
+    pub fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
+        crate::stats::metrics(&self.stats(), self.0.fetcher.segment_bytes())
+    }
+
     /// Fetches what is going to be read, as long as there is room for it, and keeps it until then.
     ///
     /// # Errors

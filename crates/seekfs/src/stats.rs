@@ -105,3 +105,31 @@ impl Counters {
         }
     }
 }
+
+/// The name, help text and value of each metric, without the prefix `seekfs_`. Counters end in `_total`.
+pub(crate) fn metrics(stats: &Stats, segment_bytes: u64) -> Vec<(&'static str, &'static str, u64)> {
+    vec![
+        ("reads_total", "Ranges of files that readers asked for", stats.reads),
+        ("read_bytes_total", "Bytes of those ranges", stats.read_bytes),
+        ("store_requests_total", "Requests to the store", stats.requests),
+        ("store_bytes_total", "Bytes from the store", stats.requested_bytes),
+        ("peer_bytes_total", "Bytes from peers", stats.peer_bytes),
+        (
+            "peer_failures_total",
+            "Requests that a peer failed, so that the store was asked",
+            stats.peer_failures,
+        ),
+        ("memory_hits_total", "Extents that were in memory", stats.memory_hits),
+        ("disk_hits_total", "Extents that were on the disk", stats.disk_hits),
+        ("misses_total", "Extents that were nowhere", stats.misses),
+        ("made_twice_total", "Requests that were repeated because the answer was slow", stats.made_twice),
+        ("damaged_total", "Answers of the store that did not verify", stats.damaged),
+        ("budget_waits_total", "Requests that waited for their budget", stats.budget_waits),
+        ("disk_left_out_total", "Extents that the disk was too slow for", stats.left_out),
+        ("disk_evicted_segments_total", "Segments that made room for others", stats.evicted_segments),
+        ("disk_extents", "Extents on the disk", stats.disk_extents),
+        ("memory_bytes", "Bytes of extents in memory", stats.memory_bytes),
+        ("disk_segment_bytes", "Bytes in the segments of the disk cache", segment_bytes),
+        ("disk_index_entries", "Entries in the index of the disk cache", stats.disk_extents),
+    ]
+}

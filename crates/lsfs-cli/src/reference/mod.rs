@@ -130,8 +130,8 @@ fn ports_are_listed() {
 #[test]
 fn metrics_of_seekfs_are_listed() {
     let documented = find(r"`seekfs_(\w+)`", &first_cells(&section("reference.md", "Metrics of seekfs")));
-    let code = code_in(&root().join("crates/seekfs-server/src/http"));
-    expect_same(&documented, &find(r#"\(\s*"(\w+)",\s*"[^"]+",\s*stats\."#, &code));
+    let code = code_in(&root().join("crates/seekfs/src/stats.rs"));
+    expect_same(&documented, &find(r#"\(\s*"(\w+)",\s*"[^"]+",\s*\w"#, &code));
 }
 
 #[test]

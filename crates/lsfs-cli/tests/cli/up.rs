@@ -154,6 +154,26 @@ fn records_are_filtered_and_keys_shown_without_a_browser() {
 }
 
 #[test]
+fn the_file_cache_is_in_the_metrics_of_the_node() {
+    let scratch = Scratch::new();
+    let data = scratch.path("data");
+    let (running, address) = wait_until_up(lsfs!("up", "--rpc-port", "0", "--data-dir", &data).spawn());
+    publish(&data, &["docs"]);
+    assert!(get(&address, "/metrics").contains("\nseekfs_read_bytes_total 0\n"));
+    assert!(get(&address, "/blob?ns=docs&path=a").contains("its content"));
+    let page = get(&address, "/metrics");
+    assert!(page.contains("\nseekfs_read_bytes_total 11\n"), "{page}");
+    let dashboard = include_str!("../../../../deploy/grafana/proglog.json");
+    for text in [dashboard, include_str!("../../../../docs/reference.md")] {
+        let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+        for name in words.filter(|word| word.starts_with("seekfs_")) {
+            assert!(page.contains(&format!("\n{name} ")), "{name}");
+        }
+    }
+    stop(running);
+}
+
+#[test]
 fn the_rules_of_the_node_hold_for_its_files() {
     let scratch = Scratch::new();
     let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));

@@ -179,15 +179,14 @@ fn readme_figures_match_the_performance_page() {
 
 #[test]
 fn every_alert_links_to_a_runbook() {
-    let metrics = read(&root().join("docs/metrics.md"));
+    let rules = read(&root().join("deploy/prometheus/alerts.yml"));
     let runbooks = anchors(&read(&root().join("docs/runbooks.md")));
-    let alerts: Vec<&str> =
-        section(&metrics, "suggested-alerts").lines().filter(|line| line.starts_with('|')).skip(2).collect();
-    assert!(!alerts.is_empty(), "docs/metrics.md has no table of alerts");
+    let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
+    assert!(!alerts.is_empty(), "deploy/prometheus/alerts.yml has no alerts");
     let has_runbook = |alert: &str| {
-        links(alert)
-            .iter()
-            .filter_map(|link| link.strip_prefix("runbooks.md#"))
+        alert
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("runbook: docs/runbooks.md#"))
             .any(|anchor| runbooks.contains(anchor))
     };
     let unlinked = alerts.into_iter().filter(|alert| !has_runbook(alert)).map(str::to_string).collect();

@@ -235,6 +235,12 @@ impl Tier {
         self.fs.stats()
     }
 
+    /// The metrics of its cache.
+    #[doc(hidden)]
+    pub fn cache_metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
+        self.fs.metrics()
+    }
+
     /// The files of a partition.
     pub fn folder(self: &Arc<Self>, topic: &str, topic_id: u32, number: u32) -> Folder {
         Folder { tier: Arc::clone(self), name: format!("{topic}/{number}").into(), topic_id }

@@ -3,13 +3,13 @@
 //! Each node has its own [`Metrics`]. Only events are counted here: what can be looked up, such as the size of a log, is
 //! looked up when somebody asks (`node::figures`), and `doors::metrics` gives all of it its names.
 //!
-//! **Invariants.** Counting takes no lock and no memory. Nothing that a node does depends on what it has counted.
+//! **Invariants.** Counting takes no lock and no memory, unless a request has failed. Nothing that a node does depends on what it has counted.
 
 mod latency;
 mod request;
 mod traffic;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use proglog_wire::tls::ServerTls;
 use prometheus_client::metrics::counter::Counter;
@@ -19,8 +19,11 @@ pub use latency::BOUNDS_US;
 pub use latency::Histogram;
 pub(crate) use latency::Latency;
 pub(crate) use request::DoorMetrics;
-pub use request::{Door, Kind, TRACE, TimedRequest};
+pub use request::{Door, FailureCounts, Kind, TRACE, TimedRequest};
 pub use traffic::{Commit, PartitionMetrics, Traffic};
+
+/// Returns the name, help text and value of each metric of a file cache.
+pub type CacheReport = dyn Fn() -> Vec<(&'static str, &'static str, u64)> + Send + Sync;
 
 /// The counters of one node.
 #[derive(Debug, Default)]
@@ -62,6 +65,9 @@ pub struct Metrics {
     /// From the timestamp of a record until it is read.
     #[doc(hidden)]
     pub end_to_end: Latency,
+    /// The cache of the file endpoints, if the program has them. They own it, and hold the node.
+    #[doc(hidden)]
+    pub file_cache: OnceLock<Weak<CacheReport>>,
     doors: [DoorMetrics; Door::ALL.len()],
     /// Gives traced requests their numbers.
     traced: Counter,

@@ -1,7 +1,8 @@
 //! Requests: how many, how long, and the span of each.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
@@ -65,9 +66,28 @@ pub struct DoorMetrics {
     pub received_bytes: Counter,
     pub sent_bytes: Counter,
     requests: [Latency; Kind::ALL.len()],
+    failures: [FailureCounts; Kind::ALL.len()],
+}
+
+/// Failed requests by their protocol's error code. Only the server chooses codes, so their number is bounded.
+#[derive(Clone, Debug, Default)]
+pub struct FailureCounts(Arc<Mutex<BTreeMap<i16, u64>>>);
+
+impl FailureCounts {
+    pub fn count(&self, code: i16) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(code).or_default() += 1;
+    }
+
+    pub fn by_code(&self) -> BTreeMap<i16, u64> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
 }
 
 impl DoorMetrics {
+    pub fn failures(&self, kind: Kind) -> &FailureCounts {
+        &self.failures[kind as usize]
+    }
+
     pub fn requests(&self, kind: Kind) -> &Latency {
         &self.requests[kind as usize]
     }
@@ -103,6 +123,19 @@ impl Metrics {
             peer = peer.map(tracing::field::display),
         );
         TimedRequest { span, metrics: Arc::clone(self), door, kind, begun: Instant::now() }
+    }
+}
+
+impl TimedRequest {
+    /// Counts each distinct error code of a response once. 0 is success.
+    pub fn count_errors(&self, codes: impl IntoIterator<Item = i16>) {
+        let mut counted = Vec::new();
+        for code in codes {
+            if code != 0 && !counted.contains(&code) {
+                counted.push(code);
+                self.metrics.door(self.door).failures(self.kind).count(code);
+            }
+        }
     }
 }
 

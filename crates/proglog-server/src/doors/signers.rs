@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use axum::Router;
 use axum::extract::{Extension, Request, State};
 use axum::http::{Extensions, StatusCode, Version, header};
 use axum::middleware::Next;
@@ -16,6 +17,8 @@ use proglog_node::access::{
 };
 use proglog_node::node::Node;
 use proglog_partition::tier::topic_of;
+use proglog_replication::metrics::CacheReport;
+use seekfs::SeekFs;
 use seekfs::manifest::Tree;
 
 use super::guard::{is_grpc, of_other_site, rules_unknown, unknown};
@@ -59,6 +62,14 @@ impl Signers {
     /// Those of a node.
     pub fn new(node: Arc<Node>) -> Signers {
         Signers(node)
+    }
+
+    /// Adds a cache to the node's metrics for as long as the returned routes exist.
+    #[doc(hidden)]
+    pub fn report_cache(&self, cache: SeekFs, routes: Router) -> Router {
+        let report: Arc<CacheReport> = Arc::new(move || cache.metrics());
+        self.0.metrics().file_cache.get_or_init(|| Arc::downgrade(&report));
+        routes.layer(Extension(report))
     }
 
     /// Whether there is any user.

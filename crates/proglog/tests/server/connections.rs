@@ -26,7 +26,7 @@ pub(crate) fn memory_kib(process: u32) -> u64 {
 }
 
 /// A request for the records of partition 0 from offset 0 on, or for news within this time: version 4 of Fetch.
-fn fetch(topic: &[u8], max_wait_ms: i32) -> Vec<u8> {
+pub(crate) fn fetch(topic: &[u8], max_wait_ms: i32) -> Vec<u8> {
     fetch_at_least(topic, max_wait_ms, 1)
 }
 

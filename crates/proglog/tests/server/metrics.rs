@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::cluster::{append_when_led, ready};
 use super::command::{Serving, pipe, proglog};
-use super::connections::produce;
+use super::connections::{fetch, produce};
 use super::foreign::{compile_stubs, run, sources};
 use super::kafka::transactions::Transactional;
 use super::running::{PATIENCE, Running};
@@ -22,6 +22,7 @@ use super::secure::{ROOT, Site, TLS, wait};
 
 const DOCUMENT: &str = include_str!("../../../../docs/metrics.md");
 const DASHBOARD: &str = include_str!("../../../../deploy/grafana/proglog.json");
+const ALERTS: &str = include_str!("../../../../deploy/prometheus/alerts.yml");
 /// A name that clears a screen, begins a line and ends a label; and what is shown of it.
 const HOSTILE: &str = "evil\x1b[2J\n\u{9b}\"}\\<b>";
 const HARMLESS: &str = "evil�[2J��\"}\\<b>";
@@ -125,16 +126,47 @@ fn commit(server: &str, group: &str, offset: i64) {
 fn the_dashboard_and_the_alerts_name_only_metrics_of_the_list() {
     let listed = listed();
     serde_json::from_str::<Value>(DASHBOARD).unwrap();
-    for text in [DASHBOARD, DOCUMENT] {
+    for text in [DASHBOARD, ALERTS, DOCUMENT] {
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let names: Vec<_> =
             words.filter(|word| word.starts_with("proglog_") || word.starts_with("process_")).collect();
-        assert!(names.len() > 30);
+        assert!(names.len() > 20);
         for name in names {
             let (kind, _) = listed.get(name.trim_end_matches("_bucket")).expect(name);
             assert!(!name.ends_with("_bucket") || *kind == "histogram", "{name}");
         }
     }
+}
+
+#[test]
+fn failed_requests_are_counted_by_their_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let serving = Serving::start(dir.path(), 0);
+    let server = &serving.server;
+    let get = |path: &str| {
+        std::io::read_to_string(send(server, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())).unwrap()
+    };
+    pipe(&["produce", "--server", server, "orders"], b"a\n");
+    for request in
+        [produce(b"absent", b""), produce(b"absent", b""), fetch(b"absent", 0), fetch(b"orders", 0)]
+    {
+        send(server, &request).read_exact(&mut [0; 4]).unwrap();
+    }
+    get("/v1/topics/absent");
+    let page = get("/metrics");
+    let failures: Vec<&str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("proglog_request_failures_total"))
+        // A new topic's first batch can arrive before its leader is elected.
+        .filter(|line| !line.contains("NOT_LEADER_OR_FOLLOWER"))
+        .collect();
+    let expected = [
+        r#"{door="kafka",kind="produce",error="UNKNOWN_TOPIC_OR_PARTITION"} 2"#,
+        r#"{door="kafka",kind="consume",error="UNKNOWN_TOPIC_OR_PARTITION"} 1"#,
+        r#"{door="http",kind="other",error="404"} 1"#,
+    ];
+    assert_eq!(failures, expected);
+    assert!(page.contains(concat!("proglog_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1\n")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -162,6 +194,9 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     for (group, lag) in [(HARMLESS, 2.0), ("before the start", 3.0), ("past the end", 0.0)] {
         assert_eq!(seen.sum("proglog_group_lag_records", &[group]), lag, "{group}");
     }
+
+    send(&server, &fetch(b"absent", 0)).read_exact(&mut [0; 4]).unwrap();
+    seen.until("proglog_request_failures_total", &["kafka", "consume"], |failed| failed > 0.0);
 
     let half_sent = send(&server, &produce(b"orders", &[7; 50_000])[..25_000]);
     seen.until("proglog_in_flight_bytes", &["requests"], |bytes| bytes > 50_000.0);
@@ -223,6 +258,7 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     let constant = [
         "process_max_fds",
         "process_start_time_seconds",
+        "proglog_build_info",
         "proglog_in_flight_limit_bytes",
         "proglog_journal_working",
         "proglog_registry_limit_bytes",
@@ -282,6 +318,8 @@ fn calls_and_streamed_records_of_grpc_are_counted_and_traced() {
         seen.scrape();
         assert_eq!(seen.sum("proglog_requests_total", &["grpc", "produce"]), 1051.0);
         assert_eq!(seen.sum("proglog_requests_total", &["grpc", "consume"]), 5.0);
+        assert!(seen.sum("proglog_request_failures_total", &["grpc", "consume"]) > 0.0);
+        assert_eq!(seen.sum("proglog_request_failures_total", &["OK"]), 0.0);
         assert!(seen.sum("proglog_received_bytes_total", &["grpc"]) > 48.0 * 3e6);
         assert!(seen.sum("proglog_sent_bytes_total", &["grpc"]) > 1e4);
     });

@@ -195,31 +195,8 @@ async fn ready(State(fs): State<SeekFs>) -> Result<&'static str, Failed> {
 
 /// Counters, as Prometheus reads them.
 async fn metrics(State(fs): State<SeekFs>) -> String {
-    let stats = fs.stats();
-    let counters = [
-        ("reads_total", "Ranges of files that readers asked for", stats.reads),
-        ("read_bytes_total", "Bytes of those ranges", stats.read_bytes),
-        ("store_requests_total", "Requests to the store", stats.requests),
-        ("store_bytes_total", "Bytes from the store", stats.requested_bytes),
-        ("peer_bytes_total", "Bytes from peers", stats.peer_bytes),
-        (
-            "peer_failures_total",
-            "Requests that a peer failed, so that the store was asked",
-            stats.peer_failures,
-        ),
-        ("memory_hits_total", "Extents that were in memory", stats.memory_hits),
-        ("disk_hits_total", "Extents that were on the disk", stats.disk_hits),
-        ("misses_total", "Extents that were nowhere", stats.misses),
-        ("made_twice_total", "Requests that were repeated because the answer was slow", stats.made_twice),
-        ("damaged_total", "Answers of the store that did not verify", stats.damaged),
-        ("budget_waits_total", "Requests that waited for their budget", stats.budget_waits),
-        ("disk_left_out_total", "Extents that the disk was too slow for", stats.left_out),
-        ("disk_evicted_segments_total", "Segments that made room for others", stats.evicted_segments),
-        ("disk_extents", "Extents on the disk", stats.disk_extents),
-        ("memory_bytes", "Bytes of extents in memory", stats.memory_bytes),
-    ];
     let (mut registry, mut text) = (Registry::with_prefix("seekfs"), String::new());
-    for (name, help, value) in counters {
+    for (name, help, value) in fs.metrics() {
         match name.strip_suffix("_total") {
             Some(name) => registry.register(name, help, ConstCounter::new(value)),
             None => registry.register(name, help, ConstGauge::new(value)),

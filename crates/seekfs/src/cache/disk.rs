@@ -244,6 +244,11 @@ impl DiskCache {
     pub(crate) fn len(&self) -> usize {
         self.shared.index.len()
     }
+
+    /// Bytes of its segments that are in use.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.shared.set().map_or(0, |set| set.stats().used_bytes)
+    }
 }
 
 impl Drop for DiskCache {

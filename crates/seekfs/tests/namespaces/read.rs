@@ -226,6 +226,11 @@ async fn what_was_read_is_there_after_a_restart_while_the_store_is_away() {
     let file = open().view("ns", None).await.unwrap().file("a").unwrap();
     assert!(file.read_whole(0..u64::MAX).await.unwrap() == bytes);
     assert_eq!(odd.gets.load(Ordering::Relaxed), requested);
+    drop(file);
+    let metrics = open().metrics();
+    let value = |name: &str| metrics.iter().find(|metric| metric.0 == name).unwrap().2;
+    assert!((5 << 20..6 << 20).contains(&value("disk_segment_bytes")), "{metrics:?}");
+    assert_eq!(value("disk_index_entries"), 80);
 }
 
 #[tokio::test]

@@ -105,7 +105,13 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
         response.throttle_time_ms = context.pace.mute.charge_fetch(context, meter, bytes);
     }
     hints::for_consumer(context, asked.version, &mut response);
-    Answer::holding(encode_response::<FetchRequest>(&response, asked.version, asked.correlation_id), taken)
+    respond(asked, &response, taken)
+}
+
+fn respond(asked: &Asked, response: &FetchResponse, taken: Option<Taken>) -> Answer {
+    let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+    asked.timed.count_errors(partitions.map(|data| data.error_code).chain([response.error_code]));
+    Answer::holding(encode_response::<FetchRequest>(response, asked.version, asked.correlation_id), taken)
 }
 
 /// The empty response for a client that is over its quota. As in Kafka, it continues a session, but starts none.
@@ -118,7 +124,7 @@ fn throttled(context: &Context, asked: &Asked, request: FetchRequest, throttle_t
             Err(code) => response.error_code = code.0,
         }
     }
-    encode_response::<FetchRequest>(&response, asked.version, asked.correlation_id).into()
+    respond(asked, &response, None)
 }
 
 struct Fetch<'a> {

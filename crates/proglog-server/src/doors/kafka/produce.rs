@@ -313,11 +313,12 @@ async fn finish(
 
 /// The response. Who wants none hears of an error by the end of the connection.
 fn answer(asked: &Asked, wants_answer: bool, response: &ProduceResponse) -> Result<Option<Answer>, Refused> {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    asked.timed.count_errors(partitions.clone().map(|partition| partition.error_code));
     if wants_answer {
         let frame = encode_response::<ProduceRequest>(response, asked.version, asked.correlation_id);
         return Ok(Some(frame.into()));
     }
-    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     match partitions.find(|partition| partition.error_code != ErrorCode::NONE.0) {
         Some(refused) => Err(Refused::Unanswered(ErrorCode(refused.error_code).name().to_string())),
         None => Ok(None),

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
+use proglog_kafka::protocol::ErrorCode;
 use proglog_node::api::{Histogram, NodeFigures, ObserverInfo, ObserverState, TableInfo};
 use proglog_node::meta::QuotaKey;
 use proglog_node::node::PartitionFigures;
-use proglog_replication::metrics::{BOUNDS_US, CompactionMetrics, RefusedConnections};
+use proglog_replication::metrics::{BOUNDS_US, CompactionMetrics, Door, RefusedConnections};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet, text,
@@ -43,6 +44,7 @@ impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let out = &mut Out(encoder);
         self.requests(out)?;
+        self.failures(out)?;
         self.connections(out)?;
         self.quotas(out)?;
         self.records(out)?;
@@ -56,6 +58,9 @@ impl Collector for Scrape {
         self.tables(out)?;
         self.schemas(out)?;
         self.access(out)?;
+        self.file_cache(out)?;
+        let version = [("version", env!("CARGO_PKG_VERSION"))];
+        out.many("proglog_build_info", "The version of the program.", [(version, gauge(1))])?;
         process(out)?;
         self.partitions.as_ref().map_or(Ok(()), |partitions| by_partition(out, partitions))
     }
@@ -82,6 +87,33 @@ impl Scrape {
         out.many("proglog_received_bytes", "Bytes of requests.", received)?;
         let sent = doors().map(|(labels, door)| (labels, counter(door.sent_bytes)));
         out.many("proglog_sent_bytes", "Bytes of responses.", sent)
+    }
+
+    fn failures(&self, out: &mut Out) -> fmt::Result {
+        let mut series = Vec::new();
+        for door in Door::ALL {
+            for &kind in door.kinds() {
+                for (code, count) in self.context.node.metrics().door(door).failures(kind).by_code() {
+                    let labels = [("door", door.name()), ("kind", kind.name())];
+                    series.push(((labels, [("error", error_name(door, code))]), counter(count)));
+                }
+            }
+        }
+        out.many("proglog_request_failures", "Requests whose response has this error.", series)
+    }
+
+    /// The sum of the caches of the file endpoints and of tiered storage.
+    fn file_cache(&self, out: &mut Out) -> fmt::Result {
+        let node = &self.context.node;
+        let Some(report) = node.metrics().file_cache.get().and_then(Weak::upgrade) else { return Ok(()) };
+        let mut tiered = node.replicas().tier().into_iter().flat_map(|tier| tier.cache_metrics());
+        report().into_iter().try_for_each(|(name, help, value)| {
+            let value = value + tiered.next().map_or(0, |(.., value)| value);
+            match name.strip_suffix("_total") {
+                Some(name) => out.one(&format!("seekfs_{name}"), help, counter(value)),
+                None => out.one(&format!("seekfs_{name}"), help, gauge(value)),
+            }
+        })
     }
 
     fn connections(&self, out: &mut Out) -> fmt::Result {
@@ -350,6 +382,19 @@ impl Scrape {
         out.many("proglog_tls_handshake_failures", "TLS handshakes that have failed.", failures)?;
         let expiries = ports.map(|(port, _, expires_ms)| (port, ConstGauge::new(expires_ms / 1000)));
         out.many("proglog_tls_certificate_expiry_seconds", "When it expires, since 1970.", expiries)
+    }
+}
+
+/// gRPC's status codes, in their order.
+const GRPC_CODES: &str = "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS \
+    PERMISSION_DENIED RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL \
+    UNAVAILABLE DATA_LOSS UNAUTHENTICATED";
+
+fn error_name(door: Door, code: i16) -> String {
+    match door {
+        Door::Kafka => ErrorCode(code).name().to_string(),
+        Door::Grpc => GRPC_CODES.split(' ').nth(code as usize).unwrap_or("UNKNOWN").to_string(),
+        Door::Http => code.to_string(),
     }
 }
 
