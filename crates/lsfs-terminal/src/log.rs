@@ -12,6 +12,7 @@ use tracing_subscriber::prelude::*;
 
 #[cfg(feature = "opentelemetry")]
 use crate::traces::Export;
+use crate::variables;
 
 /// A filter names a module of the log server as `proglog::raft`, whichever crate has it, and one of the node without its part.
 const ALIASES: [(&str, &str); 12] = [
@@ -59,7 +60,7 @@ pub fn parse_filter(text: &str) -> Result<String, String> {
 /// has a usual filter, since it goes on.
 pub fn install(format: Format, filter: Option<&str>, usual: Option<&str>) -> Logging {
     let from_environment =
-        crate::variables::text(EnvFilter::DEFAULT_ENV).filter(|text| EnvFilter::try_new(text).is_ok());
+        variables::text(EnvFilter::DEFAULT_ENV).filter(|text| EnvFilter::try_new(text).is_ok());
     let asked = filter.map(str::to_string).or(from_environment).or_else(|| usual.map(str::to_string));
     // h2 says a line for each hostile connection, and s3s one for each key that is not there: who
     // wants that names them.
@@ -79,16 +80,33 @@ pub fn install(format: Format, filter: Option<&str>, usual: Option<&str>) -> Log
     });
     #[cfg(feature = "opentelemetry")]
     {
-        let export = Export::start();
-        registry.with(export.iter().flatten().next().map(Export::layer)).init();
+        let export = collector_variable().map(|_| Export::start()).transpose();
+        // Even a layer that is `None` would be asked about each span.
+        match &export {
+            Ok(Some(export)) => registry.with(export.layer()).init(),
+            _ => registry.init(),
+        }
         let export = export.inspect_err(|error| tracing::warn!(%error, "no traces are sent"));
         Logging { _export: export.ok().flatten() }
     }
     #[cfg(not(feature = "opentelemetry"))]
     {
         registry.init();
+        if let Some(name) = collector_variable() {
+            tracing::warn!(
+                "no traces are sent: {name} is set, but this program was built without the feature opentelemetry"
+            );
+        }
         Logging {}
     }
+}
+
+/// The variable that names a collector of traces, unless another one turns their export off.
+fn collector_variable() -> Option<String> {
+    let is_off = variables::is_on("OTEL_SDK_DISABLED")
+        || variables::text("OTEL_TRACES_EXPORTER").is_some_and(|name| name.eq_ignore_ascii_case("none"));
+    let endpoints = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
+    endpoints.into_iter().find_map(variables::find).map(|(name, _)| name).filter(|_| !is_off)
 }
 
 /// Repeats each directive of a filter for the targets that its own is an alias of.

@@ -31,6 +31,7 @@ mod stored_tables;
 mod support;
 mod tiered;
 mod topics;
+mod traces;
 mod truncate;
 mod up;
 mod users;
