@@ -9,7 +9,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args};
 use lsfs_terminal::size::ByteSize;
 use lsfs_terminal::{memory, output, variables};
-use seekfs_server::config::{Config, KEYS, is_secret, value_of, variable};
+use seekfs_server::config::{Config, KEYS, expand_budgets, is_secret, value_of, variable};
 use serde::Serialize;
 use toml::{Table, Value};
 
@@ -130,7 +130,9 @@ fn of_files(file: &Table) -> anyhow::Result<Vec<Setting>> {
     let of_environment = |key| Some((key, variables::text(&variable(key))?));
     let given: Vec<_> = KEYS.iter().filter_map(|(key, _)| of_environment(*key)).collect();
     Config::read(&file.to_string(), &given).map_err(|fault| WrongUsage(fault.to_string()))?;
-    let file = Value::Table(file.clone());
+    let mut file = file.clone();
+    expand_budgets(&mut file)?;
+    let file = Value::Table(file);
     let setting = |(key, help): (&'static str, &str)| {
         let (value, source) =
             match (of_environment(key), key.split('.').try_fold(&file, |table, part| table.get(part))) {

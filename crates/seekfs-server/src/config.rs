@@ -23,6 +23,12 @@ use crate::tokens::Tokens;
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// Tables of the file that a node reads.
 const OF_OTHERS: [&str; 2] = ["keys", "observers"];
+/// The keys of the table `s3.budgets`, and the keys of `[s3]` that they stand for.
+const BUDGETS: [(&str, &str); 3] = [
+    ("requests_per_sec", "get_budget_per_sec"),
+    ("mib_per_sec", "get_mib_per_sec"),
+    ("in_flight", "max_inflight_gets"),
+];
 const GIB: f64 = (1u64 << 30) as f64;
 
 /// All settings.
@@ -399,6 +405,34 @@ fn insert(table: &mut Table, key: &str, value: Value) {
     }
 }
 
+/// Replaces `s3.budgets` in a file by the keys that it stands for. It is a table of limits, or the number of requests a second.
+///
+/// # Errors
+/// If it has an unknown key, or gives a limit another value than `[s3]` does.
+pub fn expand_budgets(file: &mut Table) -> Result<(), ConfigFault> {
+    let Some(Value::Table(s3)) = file.get_mut("s3") else { return Ok(()) };
+    let budgets = match s3.remove("budgets") {
+        None => return Ok(()),
+        Some(Value::Table(budgets)) => budgets,
+        Some(requests) => Table::from_iter([(BUDGETS[0].0.to_string(), requests)]),
+    };
+    for (name, value) in budgets {
+        let Some((_, key)) = BUDGETS.iter().find(|(short, key)| name == *short || name == *key) else {
+            let known = BUDGETS.map(|(short, _)| short).join(", ");
+            return Err(ConfigFault(format!("s3.budgets has the unknown key {name:?}; expected {known}")));
+        };
+        let whole_key = format!("s3.{key}");
+        let fits = |value: &Value| fits(&whole_key, value);
+        let Some(value) = Some(value.clone()).filter(fits).or_else(|| node::meant(&value, fits)) else {
+            return Err(ConfigFault(format!("s3.budgets.{name} is {value}; expected a whole number")));
+        };
+        if s3.insert(key.to_string(), value.clone()).is_some_and(|other| other != value) {
+            return Err(ConfigFault(format!("s3.budgets.{name} and {whole_key} differ; keep one of them")));
+        }
+    }
+    Ok(())
+}
+
 fn is_http(endpoint: &str) -> bool {
     endpoint.starts_with("http://") || endpoint.starts_with("https://")
 }
@@ -417,6 +451,7 @@ impl Config {
         };
         let mut table: Table = file.parse().map_err(fault)?;
         table.retain(|key, value| value.is_table() && !OF_OTHERS.contains(&key) || key == "mount");
+        expand_budgets(&mut table)?;
         let written = Value::Table(table.clone());
         for (key, _) in KEYS {
             let value = key.split('.').try_fold(&written, |table, part| table.get(part));
@@ -495,6 +530,15 @@ impl Config {
             ))
         } else {
             None
+        }
+    }
+
+    /// Why `s3.engine = "crt"` has no effect on this store.
+    pub(crate) fn why_crt_is_unused(&self) -> Option<&'static str> {
+        match (self.s3.engine, self.s3_store()) {
+            (Some(Engine::Crt), Some(_)) if cfg!(feature = "crt") => None,
+            _ if cfg!(feature = "crt") => Some("the object store is not S3"),
+            _ => Some("this program was built without the feature crt"),
         }
     }
 
@@ -654,6 +698,26 @@ mod tests {
     fn an_ip_address_to_listen_on_needs_no_port() {
         for (given, meant) in [("[::]", "[::]:7070"), ("0.0.0.0", "0.0.0.0:7070"), ("[::1]:1", "[::1]:1")] {
             assert_eq!(Config::read("", &[("api.listen", given.to_string())]).unwrap().api.listen, meant);
+        }
+    }
+
+    #[test]
+    fn budgets_are_the_limits_of_a_namespace() {
+        let read = |file: &str| Config::read(&format!("[s3]\nbucket = 'b'\n{file}"), &[]);
+        let limits = |file| read(file).unwrap().options().limits;
+        let all = Limits { requests: 50, bytes: Some(2 << 20), in_flight: 7 };
+        assert_eq!(limits("budgets = { requests_per_sec = 50, mib_per_sec = 2, in_flight = 7 }"), all);
+        assert_eq!(limits("get_mib_per_sec = 2\n[s3.budgets]\nget_budget_per_sec = 50\nin_flight = 7"), all);
+        assert_eq!(limits("budgets = 50"), Limits { requests: 50, ..Limits::default() });
+        let flag = [("s3.get_budget_per_sec", "9".to_string())];
+        assert_eq!(Config::read("[s3]\nbudgets = 50", &flag).unwrap().s3.get_budget_per_sec, Some(9));
+        for (file, hint) in [
+            ("budgets = { request = 1 }", "expected requests_per_sec"),
+            ("budgets = { in_flight = -1 }", "s3.budgets.in_flight is -1"),
+            ("budgets = 1\nget_budget_per_sec = 2", "differ"),
+        ] {
+            let fault = read(file).unwrap_err().to_string();
+            assert!(fault.contains(hint), "{fault}");
         }
     }
 

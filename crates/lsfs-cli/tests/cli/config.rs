@@ -17,6 +17,21 @@ const FILE: &str = "rack = 'a'\nscrub-days = 1\nmemory = '64MiB'\nrpc-port = 1\n
     [observers.alarm]\nkind = 'alerts'\ntopic = 't'\nrules = []\nwebhook = 'http://a/hush'\n";
 
 #[test]
+fn budgets_are_shown_as_the_limits_that_they_set() {
+    let (_scratch, file) = Scratch::with_path("lsfs.toml");
+    fs::write(&file, "[s3]\nbudgets = { requests_per_sec = 4321 }\n").unwrap();
+    lsfs!("config", "--config", &file).run().expect(0).prints(&["get_budget_per_sec = 4321"]);
+}
+
+#[test]
+fn an_engine_that_is_not_used_is_reported() {
+    let (_scratch, store) = Scratch::with_path("objects");
+    fs::create_dir(&store).unwrap();
+    let listed = lsfs!("seekfs", "ls", "--store", &store, "--s3-engine", "crt").run().expect(0);
+    listed.says(&["s3.engine = \"crt\" cannot be used"]);
+}
+
+#[test]
 fn each_value_has_its_source_and_no_secret_is_shown() {
     let scratch = Scratch::new();
     fs::write(scratch.path("lsfs.toml"), FILE).unwrap();

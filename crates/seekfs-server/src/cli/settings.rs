@@ -122,7 +122,13 @@ impl Settings {
             let place = self.file.as_ref().map(|path| format!("{}: ", path.display()));
             WrongUsage(format!("{}{fault}", place.unwrap_or_default()))
         })?;
+        let wants_crt = config.s3.engine == Some(Engine::Crt);
         store.map(|store| config.name_store(store)).transpose()?;
+        if let Some(reason) = config.why_crt_is_unused().filter(|_| wants_crt) {
+            // A command reads its configuration several times.
+            static WARNED: std::sync::Once = std::sync::Once::new();
+            WARNED.call_once(|| tracing::warn!("s3.engine = \"crt\" cannot be used: {reason}"));
+        }
         if config.is_remote() && config.s3.endpoint.is_none() {
             config.s3.endpoint = S3Options::from_env().endpoint;
             // It must not pass for a directory.
