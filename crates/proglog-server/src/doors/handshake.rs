@@ -97,6 +97,9 @@ pub(super) async fn open(
     let tls = match (listener.tls.as_deref(), first == TLS) {
         (None, false) => return Some(Opened { stream: Box::new(socket), first, caller, reached }),
         (Some(tls), true) => tls,
+        (Some(_), false) if ends.client.ip().is_loopback() && asks_for_readiness(&socket).await => {
+            return Some(Opened { stream: only_readiness(socket).await.ok()?, first, caller, reached });
+        }
         (tls, _) => {
             tls.inspect(|tls| {
                 tls.note_failure(ends.client, "the client speaks plain text: it needs https, SSL or SASL_SSL")
@@ -122,6 +125,21 @@ pub(super) async fn open(
     reached.0 = session.server_name().map_or(reached.0, str::to_string);
     let first = *stream.fill_buf().await.ok()?.first()?;
     Some(Opened { stream, first, caller, reached })
+}
+
+/// A container's health check has neither the CA nor a client certificate, so it may ask this without TLS.
+async fn asks_for_readiness(socket: &TcpStream) -> bool {
+    const LINE: &[u8] = b"GET /readyz HTTP/";
+    let mut prefix = [0; LINE.len()];
+    socket.peek(&mut prefix).await.is_ok() && prefix == LINE
+}
+
+/// Replaces the client's request by one without headers, after which the connection ends.
+async fn only_readiness(mut socket: TcpStream) -> io::Result<BoxStream> {
+    const REQUEST: &[u8] = b"GET /readyz HTTP/1.0\r\n\r\n";
+    let _asked = socket.read_buf(&mut Vec::with_capacity(HEAD_BYTES_MAX)).await?;
+    let (reader, writer) = socket.into_split();
+    Ok(Box::new(tokio::io::join(REQUEST.chain(reader), writer)))
 }
 
 /// Tells a client that one side speaks TLS, and the other does not.

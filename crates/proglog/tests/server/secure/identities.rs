@@ -106,6 +106,14 @@ fn commands_say_what_is_wrong_with_tls() {
         site.fails(&at(&far, ROOT), "not valid for name");
         site.fails(&at(&plain, ROOT), "does not speak TLS");
     }
+    let is_ready = |flags: &str| format!("status {flags} --server {}", serving.server);
+    site.ok(&is_ready("--ready"));
+    site.fails(&is_ready(""), "speaks only TLS");
+    let mut probe = std::net::TcpStream::connect(&serving.server).unwrap();
+    let requests = b"GET /readyz HTTP/1.1\r\nHost: a\r\n\r\nGET /healthz HTTP/1.1\r\nHost: a\r\n\r\n";
+    std::io::Write::write_all(&mut probe, requests).unwrap();
+    let answers = std::io::read_to_string(probe).unwrap();
+    assert!(answers.contains(" 200 ") && answers.matches("HTTP/1.").count() == 1, "{answers}");
     site.fails("serve --server-tls-ca-file ca.pem", "needs --server-tls-cert-file");
     site.fails(&format!("serve {}", TLS.replace("node-key", "root-key")), "not the key of node.pem");
     site.fails(&format!("serve {}", TLS.replace("node", "expired")), "and not now");
