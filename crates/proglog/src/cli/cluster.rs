@@ -265,9 +265,11 @@ async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
     let seen = loop {
         let (nodes, seen) = match look(server).await {
             Ok((Cluster { nodes, .. }, seen)) => (nodes, seen.partitions),
-            // It was asked to remove itself.
-            Err(error) if error.is::<Unavailable>() => break None,
-            Err(error) => return Err(error),
+            // It was asked to remove itself. A proxy or a node that has just restarted is unavailable for other reasons.
+            Err(error) if error.is::<Unavailable>() && error.to_string().contains("has left the cluster") => {
+                break None;
+            }
+            Err(error) => return Err(error.context(format!("{} may still be leaving", in_line(node)))),
         };
         // One that is there has to hand over what it has.
         let is_it = |known: &NodeInfo| known.name == node || known.id.to_string() == node;
