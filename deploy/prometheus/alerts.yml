@@ -42,7 +42,7 @@ groups:
       # Errors that a client causes, such as a denied or invalid request, do not count.
       - alert: LsfsRequestsFailing
         expr: |
-          sum without (error) (rate(proglog_request_failures_total{error=~"5..|UNKNOWN|INTERNAL|UNAVAILABLE|DATA_LOSS|DEADLINE_EXCEEDED|UNKNOWN_SERVER_ERROR|CORRUPT_MESSAGE|KAFKA_STORAGE_ERROR|REQUEST_TIMED_OUT|NOT_ENOUGH_REPLICAS|NOT_LEADER_OR_FOLLOWER|COORDINATOR_NOT_AVAILABLE"}[5m]))
+          sum without (error) (rate(proglog_request_failures_total{error=~"5..|UNKNOWN|INTERNAL|UNAVAILABLE|DATA_LOSS|DEADLINE_EXCEEDED|UNKNOWN_SERVER_ERROR|KAFKA_STORAGE_ERROR|REQUEST_TIMED_OUT|NOT_ENOUGH_REPLICAS|NOT_LEADER_OR_FOLLOWER|COORDINATOR_NOT_AVAILABLE"}[5m]))
           > 0.05 * rate(proglog_requests_total[5m])
         for: 10m
         labels:

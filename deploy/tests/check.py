@@ -109,7 +109,6 @@ def templates():
     for values, cause in (
         ("replicas=2", "replicas"),
         ("replica=3", "replica"),
-        ("replicas=5,removedPods={lsfs-4}", "empty it"),
         ("tls.enabled=true", "exactly one of"),
         ("auth.enabled=true", "need tls.enabled"),
         ("auth.superUsers={User:root}", "need auth.enabled"),
@@ -191,14 +190,12 @@ def scaling():
         load.verify(f"scaling to {replicas}")
     assert sorted(path.name for path in volume("secure-data-lsfs-4").iterdir()) == ["node-0", "node-1"]
     assert "below three" in helm("secure", "--reuse-values", "--set", "replicas=1", check=False).stderr
-    # A scale-down whose Job fails takes no pod away, and can be repeated.
+    # A scale-down that was cut short after a removal can be repeated.
     kubelet.lsfs("cluster", "remove", "lsfs-4")
-    assert helm("secure", "--reuse-values", "--set", "replicas=4", check=False).returncode != 0
-    assert kube.api("GET", "/apis/apps/v1/namespaces/secure/statefulsets/lsfs")["spec"]["replicas"] == 5
-    helm("secure", "--reuse-values", "--set", "replicas=4,removedPods={lsfs-4}")
+    helm("secure", "--reuse-values", "--set", "replicas=4")
     kubelet.settle(4)
     load.verify("a repeated scale-down")
-    helm("secure", "--reuse-values", "--set", "replicas=5", "--set-json", "removedPods=[]")
+    helm("secure", "--reuse-values", "--set", "replicas=5")
     kubelet.settle(5)
     load.verify("the second return of a pod")
     load.finish()

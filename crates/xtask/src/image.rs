@@ -9,8 +9,8 @@ use crate::system::{Result, run};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const USER: u32 = 65532;
-/// For buckets and webhooks with TLS.
-pub(crate) const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// The public authorities in Debian's `ca-certificates`, for buckets and webhooks. The machine's own bundle may also have private ones.
+pub(crate) const CERTIFICATES: &str = "/usr/share/ca-certificates/mozilla";
 /// As in the last stage of deploy/Dockerfile.
 const SETTINGS: &str = r#""Volumes":{"/data":{}},"ExposedPorts":{"8400/tcp":{},"8401/tcp":{}},
 "Healthcheck":{"Test":["CMD","/lsfs","status","--ready"]},"Entrypoint":["/lsfs"],
@@ -69,7 +69,12 @@ pub(crate) fn write_image(binary: &Path, architecture: &str, work: &Path, archiv
     }
     fs::copy(binary, root.join("lsfs"))?;
     fs::set_permissions(root.join("lsfs"), Permissions::from_mode(0o755))?;
-    fs::copy(CERTIFICATES, root.join(&CERTIFICATES[1..]))?;
+    let mut authorities =
+        fs::read_dir(CERTIFICATES)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    authorities.sort();
+    let bundle =
+        authorities.iter().map(|path| Ok(fs::read_to_string(path)? + "\n")).collect::<Result<String>>()?;
+    fs::write(root.join("etc/ssl/certs/ca-certificates.crt"), bundle)?;
     for name in ["LICENSE-APACHE", "LICENSE-MIT"] {
         fs::copy(name, root.join("licenses").join(name))?;
     }

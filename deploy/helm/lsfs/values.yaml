@@ -9,8 +9,6 @@ imagePullSecrets: []
 
 # 1, or 3 and more. Change it only with `helm upgrade`, which moves replicas off the pods that go.
 replicas: 3
-# Only to repeat a scale-down that failed: the pods that `lsfs cluster status` no longer lists.
-removedPods: []
 # A ready node has caught up. This is time for leaders and clients to return to it before the next one goes.
 minReadySeconds: 30
 

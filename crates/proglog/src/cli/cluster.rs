@@ -78,6 +78,9 @@ Examples:
     Remove {
         /// The node's name or id
         node: String,
+        /// Succeed if the cluster has no such node
+        #[arg(long)]
+        if_member: bool,
         #[command(flatten)]
         out: Out,
     },
@@ -158,7 +161,7 @@ pub(super) fn run(program: Program, args: &ClusterArgs) -> anyhow::Result<()> {
                     |Rebalanced { copies }| format!("replicas that move to other nodes: {copies}\n");
                 out.call(Method::POST, "/v1/cluster/rebalance", None::<&()>, in_words).await
             }
-            ClusterCommand::Remove { node, out } => remove(node, out).await,
+            ClusterCommand::Remove { node, if_member, out } => remove(node, *if_member, out).await,
             ClusterCommand::Transfer { partition: PartitionArg { topic, number }, node, out } => {
                 let transfer = Transfer { topic: topic.clone(), partition: *number, node: node.clone() };
                 let server = &out.server;
@@ -254,12 +257,21 @@ async fn show(wait: Option<Duration>, nodes: usize, out: &Out) -> anyhow::Result
 }
 
 /// Takes a node out, and waits until it has left.
-async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
+async fn remove(node: &str, if_member: bool, out: &Out) -> anyhow::Result<()> {
     let server = &out.server;
     server.confirm_change()?;
-    let answer =
-        call(server, Method::POST, "/v1/cluster/remove", Some(&RemoveNode { node: node.to_string() }))
-            .await?;
+    let is_it = |known: &NodeInfo| known.name == node || known.id.to_string() == node;
+    // A new node may take the name while this waits. The request below reports what fails here.
+    let before: Option<Cluster> = get(server, "/v1/cluster").await.ok();
+    let id = before.and_then(|cluster| cluster.nodes.into_iter().find(is_it)).map(|known| known.id);
+    let request = RemoveNode { node: node.to_string() };
+    let answer = match call(server, Method::POST, "/v1/cluster/remove", Some(&request)).await {
+        Err(error) if if_member && error.is::<No>() => {
+            let text = format!("{} is no member of the cluster\n", in_line(node));
+            return out.print(&Answer::of(&serde_json::json!({}))?, || Ok(text));
+        }
+        answer => answer?,
+    };
     let begun = Instant::now();
     let mut is_told = false;
     let seen = loop {
@@ -271,9 +283,8 @@ async fn remove(node: &str, out: &Out) -> anyhow::Result<()> {
             }
             Err(error) => return Err(error.context(format!("{} may still be leaving", in_line(node)))),
         };
-        // One that is there has to hand over what it has.
-        let is_it = |known: &NodeInfo| known.name == node || known.id.to_string() == node;
-        if !nodes.iter().any(|known| known.is_leaving && is_it(known)) {
+        // Only its absence counts, since the node that answers may not know yet that it is leaving.
+        if !nodes.iter().any(|known| is_it(known) && id.is_none_or(|id| id == known.id)) {
             break Some(seen);
         }
         if begun.elapsed() > WAIT_BEFORE_WORD && !std::mem::replace(&mut is_told, true) {

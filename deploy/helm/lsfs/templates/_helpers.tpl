@@ -97,11 +97,6 @@ securityContext:
 {{- if and $v.rackAwareness.enabled (not $v.rackAwareness.podsHaveZoneLabel) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) -}}
 {{- fail "rackAwareness needs Kubernetes 1.35, which labels each pod with the zone of its machine; if something else does that, set rackAwareness.podsHaveZoneLabel" -}}
 {{- end -}}
-{{- range $i := until (int $v.replicas) -}}
-{{- if has (printf "%s-%d" (include "lsfs.name" $) $i) $v.removedPods -}}
-{{- fail "removedPods names a pod that is to run, so a later scale-down would not move its replicas: empty it" -}}
-{{- end -}}
-{{- end -}}
 {{- if lt (int $v.replicas) (min 3 (int (include "lsfs.replicasBefore" .))) -}}
 {{- fail "a cluster cannot shrink below three nodes, since partitions would lose replicas" -}}
 {{- end -}}

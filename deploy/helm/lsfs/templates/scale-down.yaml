@@ -36,12 +36,9 @@ spec:
       restartPolicy: Never
       initContainers:
         {{- range $i := untilStep (int .Values.replicas) $before 1 | toStrings | reverse }}
-        {{- $pod := printf "%s-%s" $name $i }}
-        {{- if not (has $pod $.Values.removedPods) }}
         - name: remove-{{ $i }}
-          args: [cluster, remove, {{ $pod }}]
+          args: [cluster, remove, --if-member, {{ $name }}-{{ $i }}]
           {{- include "lsfs.command" $ | nindent 10 }}
-        {{- end }}
         {{- end }}
       containers:
         - name: wait

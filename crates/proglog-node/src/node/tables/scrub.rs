@@ -37,7 +37,8 @@ impl Tables {
                 (is_due, !progress.damaged.is_empty())
             });
             // Updates report a store that fails.
-            if (is_due || has_damage) && self.scrub_table(&name, id, is_due).await.is_err() && is_due {
+            let has_failed = (is_due || has_damage) && self.scrub_table(&name, id, is_due).await.is_err();
+            if is_due && has_failed {
                 self.note(id, |progress| progress.scrubbed_at = None);
             }
         }

@@ -164,7 +164,9 @@ async fn who_has_lost_its_right_changes_nothing_at_a_node_that_stood_still() {
             ask_for_token(&three, &headers, || drop(site.ok(&format!("user remove gone {root}")))).await;
         assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     }
-    site.ok(&format!("cluster remove three {root}"));
+    site.ok(&format!("cluster remove three --if-member {root}"));
+    assert!(site.ok(&format!("cluster remove three --if-member {root}")).contains("is no member"));
+    site.fails(&format!("cluster remove three {root}"), "three");
     for event in ["member.leave", "member.remove"] {
         site.wait_for_event(&root, &json!({"event": event, "name": "three", "member": 3}));
     }
