@@ -9,6 +9,7 @@ mod latency;
 mod request;
 mod traffic;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, OnceLock, Weak};
 
 use proglog_wire::tls::ServerTls;
@@ -72,6 +73,10 @@ pub struct Metrics {
     /// Gives traced requests their numbers.
     traced: Counter,
 }
+
+// The report of the file cache only reads counters, so a panic leaves nothing half done.
+impl RefUnwindSafe for Metrics {}
+impl UnwindSafe for Metrics {}
 
 /// Connections that the server has ended or could not take, by reason.
 #[derive(Debug, Default)]
