@@ -20,10 +20,13 @@ use super::audit::event_of;
 use super::command::{self, MetaCommand};
 use super::groups::AssignedChange;
 use super::id_skip::{IdSkip, RESTORE_LEVEL};
-use super::limits::{ACCESS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL};
+use super::limits::{
+    ACCESS_LEVEL, GROUP_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL,
+};
 use super::partitions::PartitionChange;
 use super::quotas::QuotaChange;
 use super::schemas::{SchemaChange, SchemaEdit};
+use super::share::{ShareAnswer, ShareChange};
 use super::state::MetaState;
 use super::stored::Stored;
 use super::transactions::{Changed, Step, TransactionChange};
@@ -36,6 +39,7 @@ const SCHEMA: u32 = 27;
 const ID_SKIP: u32 = 28;
 const ACTIVATION: u32 = 30;
 const QUOTA: u32 = 31;
+const SHARE: u32 = 32;
 
 /// A command of any table.
 pub(crate) trait Change: Any {
@@ -93,6 +97,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         ID_SKIP => decode::<IdSkip>(bytes),
         ACTIVATION => decode::<Activation>(bytes),
         QUOTA => decode::<QuotaChange>(bytes),
+        SHARE => decode::<ShareChange>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
 }
@@ -244,6 +249,7 @@ impl Change for AssignedChange {
     fn check_level(&self, level: u32) -> Result<(), Refused> {
         match self {
             AssignedChange::Members { .. } => require_level(TRANSACTION_LEVEL, level),
+            AssignedChange::ShareMembers { .. } => require_level(GROUP_LEVEL, level),
             // A commit follows the members of its group, so the log needs the level already.
             AssignedChange::Commit { .. } => Ok(()),
         }
@@ -254,7 +260,7 @@ impl Change for AssignedChange {
     }
 
     fn adds_to_state(&self) -> bool {
-        !matches!(self, AssignedChange::Members { gone, .. } if !gone.is_empty())
+        !matches!(self, AssignedChange::Members { gone, .. } | AssignedChange::ShareMembers { gone, .. } if !gone.is_empty())
     }
 
     fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
@@ -263,6 +269,35 @@ impl Change for AssignedChange {
 
     fn encode(&self) -> Vec<u8> {
         encode(ASSIGNED, self)
+    }
+}
+
+impl Change for ShareChange {
+    type Answer = ShareAnswer;
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        require_level(GROUP_LEVEL, level)
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        None
+    }
+
+    /// Ranges have a budget of their own, and an acknowledgement is never refused for lack of room.
+    fn adds_to_state(&self) -> bool {
+        matches!(self, ShareChange::Take { start_offset: Some(_), .. })
+    }
+
+    fn may_make_room(&self) -> bool {
+        false
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        serde_json::to_vec(&state.change_share(*self))
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(SHARE, self)
     }
 }
 

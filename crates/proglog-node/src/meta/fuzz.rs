@@ -79,6 +79,9 @@ fn commands(holder: Holder) -> Vec<Vec<u8>> {
     let generation = Generation { number: 1, members: vec![GroupMember::default()], ..Generation::default() };
     let members = [("m".to_string(), AssignedMember::default())].into();
     let assigned = AssignedGroup { members, ..AssignedGroup::default() };
+    let ranges = vec![StateRange { first: 2, end: 4, state: RecordState::Finished, deliveries: 0 }];
+    let state = ShareState { start_offset: 1, ranges };
+    let save = ShareSave { group: "s".to_string(), place: (0, 0), owner: 1, number: 1, state };
     let key = ClusterKey::default();
     let secret = Secret::decoy("root", &key);
     let user = AccessChange::AddSecret { user: "root".to_string(), secret, replaces: false, time_ms: 1, key };
@@ -100,6 +103,15 @@ fn commands(holder: Holder) -> Vec<Vec<u8>> {
         .encode(),
         MetaCommand::SetGeneration { group: group(), generation }.encode(),
         AssignedChange::Members { id: "h".to_string(), now_ms: 1, group: assigned, gone: [].into() }.encode(),
+        ShareChange::Take {
+            group: "s".to_string(),
+            place: (0, 0),
+            owner: 1,
+            start_offset: Some(0),
+            now_ms: 1,
+        }
+        .encode(),
+        ShareChange::Save { saves: vec![save], now_ms: 1 }.encode(),
         MetaCommand::Access(user).encode(),
         MetaCommand::Audited { event: "{}".to_string(), command: Some(Box::new(acls)) }.encode(),
         IdSkip::After { rollback: Rollback::Downtime { ms: 1 }, random: 1 }.encode(),

@@ -9,6 +9,7 @@ use super::assigned::{AssignedGroup, Claim, Unclaimed};
 use super::limits::{GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition};
 use super::send_order::SendOrder;
+use super::share::{ShareAnswer, ShareChange, ShareGroups, ShareSave, ShareState};
 use super::stored::{Stored, stored};
 use super::topic::Place;
 
@@ -89,11 +90,19 @@ pub(crate) enum AssignedChange {
         claim: Claim,
         offsets: Offsets,
     },
+    /// As `Members`, for a share group. It creates one if the name is free.
+    ShareMembers {
+        id: String,
+        now_ms: i64,
+        group: AssignedGroup,
+        gone: BTreeSet<String>,
+    },
 }
 
 stored!(enum AssignedChange {
     1 => Members { id, now_ms, group, gone },
     2 => Commit { id, now_ms, claim, offsets },
+    3 => ShareMembers { id, now_ms, group, gone },
 });
 
 impl Generation {
@@ -166,6 +175,7 @@ pub(super) struct Groups {
     pub(super) pending: BTreeMap<String, BTreeMap<u64, Offsets>>,
     /// For groups with pending offsets, from level 10 on.
     pub(super) send_orders: BTreeMap<String, SendOrder>,
+    pub(super) share: ShareGroups,
 }
 
 impl Groups {
@@ -182,14 +192,22 @@ impl Groups {
     }
 
     pub(super) fn change_assigned(&mut self, change: AssignedChange) -> Result<(), Unclaimed> {
+        let is_share = matches!(change, AssignedChange::ShareMembers { .. });
         match change {
-            AssignedChange::Members { id, now_ms, mut group, gone } => {
+            AssignedChange::Members { id, now_ms, mut group, gone }
+            | AssignedChange::ShareMembers { id, now_ms, mut group, gone } => {
+                if self.by_id.contains_key(&id) && self.share.contains(&id) != is_share {
+                    return Err(Unclaimed::Stale);
+                }
                 let changes = self.assigned.get(&id).map(|known| known.changes);
                 if changes.unwrap_or_default() != group.changes || changes.is_none() && self.members(&id) > 0
                 {
                     return Err(Unclaimed::Stale);
                 }
                 self.touch(&id, now_ms);
+                if is_share {
+                    self.share.by_id.entry(id.clone()).or_default();
+                }
                 let mut members = self.assigned.remove(&id).unwrap_or_default().members;
                 members.retain(|member, _| !gone.contains(member));
                 members.append(&mut group.members);
@@ -207,6 +225,47 @@ impl Groups {
         Ok(())
     }
 
+    pub(super) fn change_share(&mut self, change: ShareChange) -> ShareAnswer {
+        match change {
+            ShareChange::Take { group, .. }
+                if self.by_id.contains_key(&group) && !self.share.contains(&group) =>
+            {
+                ShareAnswer::NotShareGroup
+            }
+            ShareChange::Take { group, place, owner, start_offset, now_ms } => {
+                let committed = self.by_id.get(&group).and_then(|group| group.offsets.get(&place));
+                let Some(start_offset) = committed.map(|committed| committed.offset).or(start_offset) else {
+                    return ShareAnswer::Gone;
+                };
+                self.set_start_offset(&group, place, start_offset, now_ms);
+                ShareAnswer::Taken(ShareState { start_offset, ranges: self.share.take(group, place, owner) })
+            }
+            ShareChange::Save { saves, now_ms } => {
+                let save = |save: &ShareSave| {
+                    let counts = self.share.save(save);
+                    if counts {
+                        self.set_start_offset(&save.group, save.place, save.state.start_offset, now_ms);
+                    }
+                    counts
+                };
+                ShareAnswer::Saved(saves.iter().map(save).collect())
+            }
+            ShareChange::Truncate { group, place, end } => {
+                self.share.truncate(&group, place, end);
+                if let Some(committed) = self.by_id.get_mut(&group).and_then(|it| it.offsets.get_mut(&place))
+                {
+                    committed.offset = committed.offset.min(end);
+                }
+                ShareAnswer::Saved(Vec::new())
+            }
+        }
+    }
+
+    fn set_start_offset(&mut self, id: &str, place: Place, offset: i64, now_ms: i64) {
+        let committed = CommittedOffset { offset, leader_epoch: -1, metadata: String::new() };
+        self.touch(id, now_ms).offsets.insert(place, committed);
+    }
+
     /// Checks that nobody else was given these partitions. The generation of a classic member may not be written yet.
     pub(super) fn check_claim(&self, id: &str, claim: &Claim, offsets: &Offsets) -> Result<(), Unclaimed> {
         match (self.assigned.get(id), self.by_id.get(id)) {
@@ -219,6 +278,7 @@ impl Groups {
     /// Commits offsets. They replace those that transactions have sent before.
     fn put(&mut self, id: &str, offsets: Offsets, now_ms: i64) {
         self.drop_pending(id, |place| offsets.contains_key(place));
+        self.share.clear(id, |place| offsets.contains_key(place));
         self.touch(id, now_ms).offsets.extend(offsets);
     }
 
@@ -269,6 +329,7 @@ impl Groups {
             self.pending.remove(id);
             self.send_orders.remove(id);
         }
+        self.share.clear(id, |place| offsets.contains_key(place));
         self.touch(id, 0).offsets.extend(offsets);
     }
 
@@ -279,7 +340,7 @@ impl Groups {
         terms: Terms,
     ) -> Result<(), Refused> {
         self.check_room_for_group(&group, 0, terms)?;
-        if self.assigned.contains_key(&group) && self.members(&group) > 0 {
+        if self.assigned.contains_key(&group) && self.members(&group) > 0 || self.share.contains(&group) {
             return Err(Refused::GroupInUse(group));
         }
         self.assigned.remove(&group);
@@ -294,6 +355,7 @@ impl Groups {
         let Some(found) = self.by_id.get_mut(&group) else { return Err(Refused::NoGroup(group)) };
         found.offsets.retain(|partition, _| !partitions.contains(partition));
         self.drop_pending(&group, |place| partitions.contains(place));
+        self.share.clear(&group, |place| partitions.contains(place));
         Ok(())
     }
 
@@ -302,10 +364,12 @@ impl Groups {
             return Err(Refused::GroupInUse(group));
         }
         self.assigned.remove(&group);
+        self.share.by_id.remove(&group);
         self.by_id.remove(&group).map(drop).ok_or(Refused::NoGroup(group))
     }
 
     pub(super) fn forget_topic(&mut self, topic: u32) {
+        self.share.by_id.values_mut().for_each(|partitions| partitions.retain(|(id, _), _| *id != topic));
         let pending = self.pending.values_mut().flat_map(BTreeMap::values_mut);
         for offsets in self.by_id.values_mut().map(|group| &mut group.offsets).chain(pending) {
             offsets.retain(|(id, _), _| *id != topic);
@@ -315,9 +379,10 @@ impl Groups {
     /// Forgets all members, and takes offsets back that lie after the end of their partition.
     pub(super) fn begin_again(&mut self, end_of: impl Fn((u32, u32)) -> i64) {
         (self.assigned, self.pending, self.send_orders) = Default::default();
-        for group in self.by_id.values_mut() {
+        for (id, group) in &mut self.by_id {
             group.generation = Generation { number: group.generation.number, ..Generation::default() };
             for (place, committed) in &mut group.offsets {
+                self.share.truncate(id, *place, end_of(*place));
                 if let Some(rewound) = committed.rewound_to(end_of(*place)) {
                     *committed = rewound;
                 }

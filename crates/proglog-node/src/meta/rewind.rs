@@ -4,13 +4,20 @@ use super::assigned::Claim;
 use super::change::Change;
 use super::command::MetaCommand;
 use super::groups::{AssignedChange, Offsets};
+use super::share::ShareChange;
 use super::state::MetaState;
 use super::topic::Place;
 
-/// The entries that do so if they directly follow `state`. They are ordinary commits, which older nodes apply in the same way.
+/// The entries that do so if they directly follow `state`. For consumer groups they are ordinary commits, which older nodes apply in the same way.
 pub(crate) fn rewind_commands(state: &MetaState, end_of: impl Fn(Place) -> Option<i64>) -> Vec<Vec<u8>> {
     let mut commands = Vec::new();
     for (id, group) in state.groups() {
+        if state.is_share_group(id) {
+            let truncate =
+                |&place| Some(ShareChange::Truncate { group: id.to_string(), place, end: end_of(place)? });
+            commands.extend(group.offsets.keys().filter_map(truncate).map(|change| Change::encode(&change)));
+            continue;
+        }
         let mut offsets = Offsets::new();
         for (place, committed) in &group.offsets {
             if let Some(rewound) = end_of(*place).and_then(|end| committed.rewound_to(end)) {

@@ -18,9 +18,9 @@ use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Term
 use super::id_skip::{IdSkip, RESTORE_LEVEL, Rollback, has_jumped, skipped_producer_ids};
 use super::leaders::{Eligible, choose_leaders};
 use super::limits::{
-    ACCESS_LEVEL, CONTRACT_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL,
-    PRODUCER_IDS_IN_BLOCK, QUOTA_LEVEL, SCHEMA_LEVEL, SKIPPED, STORE_LEVEL, TABLE_HISTORY_LEVEL, TABLE_LEVEL,
-    TRANSACTION_LEVEL,
+    ACCESS_LEVEL, CONTRACT_LEVEL, GROUP_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX,
+    PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK, QUOTA_LEVEL, SCHEMA_LEVEL, SKIPPED, STORE_LEVEL,
+    TABLE_HISTORY_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
@@ -30,6 +30,7 @@ use super::quotas::{QuotaChange, QuotaTable};
 use super::removed_users::{RemovedUsers, Turnover};
 use super::schemas::{Layout, SchemaChange, Schemas};
 use super::settings::{Origin, is_of_store};
+use super::share::{ShareAnswer, ShareBudgets, ShareChange, SharePartition};
 use super::stored::Stored;
 use super::topic::{Place, Topic};
 use super::topics::{Topics, is_topic_name};
@@ -37,7 +38,9 @@ use super::transaction::TransactionFault;
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 12;
+const VERSION: u32 = 13;
+/// It is written until the log needs [`GROUP_LEVEL`].
+const VERSION_OF_LEVEL_13: u32 = 12;
 /// It is written until the log needs [`TABLE_HISTORY_LEVEL`].
 const VERSION_OF_LEVEL_12: u32 = 11;
 /// It is written until the log needs [`CONTRACT_LEVEL`].
@@ -174,6 +177,27 @@ impl MetaState {
     #[doc(hidden)]
     pub fn assigned_groups(&self) -> &BTreeMap<String, AssignedGroup> {
         &self.groups.assigned
+    }
+
+    /// Whether a group is a share group. Its members are among [`MetaState::assigned_groups`].
+    #[doc(hidden)]
+    pub fn is_share_group(&self, group: &str) -> bool {
+        self.groups.share.contains(group)
+    }
+
+    /// What a share group has beyond its start offset, which is its committed offset. `None` until a fetch, and after a reset.
+    #[doc(hidden)]
+    pub fn share_partition(&self, group: &str, place: Place) -> Option<&SharePartition> {
+        self.groups.share.by_id.get(group)?.get(&place)
+    }
+
+    /// It looks at each share partition.
+    pub(crate) fn share_budgets(&self) -> ShareBudgets {
+        self.groups.share.budgets()
+    }
+
+    pub(crate) fn share_partitions_with_dead_letters(&self) -> impl Iterator<Item = (&str, Place)> {
+        self.groups.share.with_dead_letters()
     }
 
     /// Whether an open transaction may move the offset of a group.
@@ -536,10 +560,19 @@ impl MetaState {
 
     pub(super) fn change_assigned(&mut self, mut change: AssignedChange) -> Result<(), Unclaimed> {
         self.need(TRANSACTION_LEVEL, true);
+        self.need(GROUP_LEVEL, matches!(change, AssignedChange::ShareMembers { .. }));
         if let AssignedChange::Commit { offsets, .. } = &mut change {
             offsets.retain(|(topic, _), _| self.topics.names.contains_key(topic));
         }
         self.groups.change_assigned(change)
+    }
+
+    pub(super) fn change_share(&mut self, change: ShareChange) -> ShareAnswer {
+        self.need(GROUP_LEVEL, true);
+        match change {
+            ShareChange::Take { place, .. } if !self.topics.names.contains_key(&place.0) => ShareAnswer::Gone,
+            change => self.groups.change_share(change),
+        }
     }
 
     /// Makes sure of a partition that has files in the store: its topic may be newer than this copy of a state. Topics must come in the
@@ -635,7 +668,8 @@ impl MetaState {
     pub(crate) fn capture(&self) -> CapturedState {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == TABLE_HISTORY_LEVEL => VERSION,
+            _ if self.needed_level == GROUP_LEVEL => VERSION,
+            _ if self.needed_level == TABLE_HISTORY_LEVEL => VERSION_OF_LEVEL_13,
             _ if self.needed_level == CONTRACT_LEVEL => VERSION_OF_LEVEL_12,
             _ if self.needed_level == QUOTA_LEVEL => VERSION_WITHOUT_CONTRACTS,
             _ if self.needed_level == ISOLATION_LEVEL => VERSION_WITHOUT_QUOTAS,
@@ -681,6 +715,9 @@ impl MetaState {
         if version > VERSION_WITHOUT_QUOTAS {
             self.quotas.put(&mut out);
             self.removed_users.put(&mut out);
+        }
+        if version > VERSION_OF_LEVEL_13 {
+            self.groups.share.put(&mut out);
         }
         CapturedState { head, schemas, tail: out.into_bytes() }
     }
@@ -739,6 +776,9 @@ impl MetaState {
         if version > VERSION_WITHOUT_QUOTAS {
             removed_users = Stored::take(fields, "removed users")?;
         }
+        if version > VERSION_OF_LEVEL_13 {
+            groups.share = Stored::take(fields, "share groups")?;
+        }
         fields.end()?;
         let mut state = MetaState {
             topics,
@@ -754,7 +794,8 @@ impl MetaState {
             quotas,
             has_had_tables,
             needed_level: match version {
-                VERSION => TABLE_HISTORY_LEVEL,
+                VERSION => GROUP_LEVEL,
+                VERSION_OF_LEVEL_13 => TABLE_HISTORY_LEVEL,
                 VERSION_OF_LEVEL_12 => CONTRACT_LEVEL,
                 VERSION_WITHOUT_CONTRACTS => QUOTA_LEVEL,
                 VERSION_WITHOUT_QUOTAS => ISOLATION_LEVEL,

@@ -38,6 +38,12 @@ pub enum Bug {
     IgnoresPendingOffsets,
     /// A transaction is closed although a partition lacks its marker.
     ClosesUnmarked,
+    /// A former owner of a share partition overwrites what its successor has saved.
+    SavesForFormerOwner,
+    /// An acknowledgement is confirmed before it is saved.
+    ConfirmsBeforeSave,
+    /// A node delivers records of a share partition without knowing that it still leads.
+    DeliversAsFormerLeader,
     /// An unknown producer may begin at any sequence, and the batches that it has skipped are then called duplicates.
     FalseDuplicate,
     /// A restored replica catches up, although the others have compacted past its end.

@@ -11,6 +11,7 @@ use crate::meta::groups::AssignedChange;
 use crate::meta::partitions::{OFFSETS_TOPIC, PartitionChange};
 use crate::meta::quotas::QuotaChange;
 use crate::meta::schemas::SchemaChange;
+use crate::meta::share::ShareChange;
 use crate::meta::state::MetaState;
 use crate::meta::transactions::{Step, TransactionChange};
 
@@ -19,6 +20,7 @@ pub(super) enum Entry {
     Command(MetaCommand),
     Partition(PartitionChange),
     Assigned(AssignedChange),
+    Share(ShareChange),
     Transaction(TransactionChange),
     Schema(SchemaChange),
     Quota(QuotaChange),
@@ -33,6 +35,7 @@ impl Entry {
         (change.downcast().map(|it| Entry::Command(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Partition(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Assigned(*it)))
+            .or_else(|change| change.downcast().map(|it| Entry::Share(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Transaction(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Schema(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Quota(*it)))
@@ -52,6 +55,7 @@ impl Entry {
             Entry::Command(change) => Box::new(change),
             Entry::Partition(change) => Box::new(change),
             Entry::Assigned(change) => Box::new(change),
+            Entry::Share(change) => Box::new(change),
             Entry::Transaction(change) => Box::new(change),
             Entry::Schema(change) => Box::new(change),
             Entry::Quota(change) => Box::new(change),
@@ -104,6 +108,10 @@ impl Entry {
                 | Entry::Transaction(TransactionChange { step: Step::Offsets { offsets, .. }, .. }),
                 _,
             ) => offsets.keys().map(|it| it.0).collect(),
+            (Entry::Share(ShareChange::Take { place, .. }), _) => vec![place.0],
+            (Entry::Share(ShareChange::Save { saves, .. }), _) => {
+                saves.iter().map(|save| save.place.0).collect()
+            }
             _ => Vec::new(),
         }
     }

@@ -4,6 +4,7 @@ use std::mem::take;
 
 use crate::meta::command::MetaCommand;
 use crate::meta::groups::{AssignedChange, CommittedOffset};
+use crate::meta::share::ShareChange;
 use crate::meta::state::MetaState;
 
 /// Commits offsets whoever the members are. The coordinator of a classic group checks the member before it writes a commit.
@@ -25,11 +26,13 @@ pub(super) fn commit(
 
 pub(super) fn replay_assigned(state: &mut MetaState, change: AssignedChange) {
     match &change {
-        AssignedChange::Members { id, group, .. } if group.changes > 0 => {
+        AssignedChange::Members { id, group, .. } | AssignedChange::ShareMembers { id, group, .. }
+            if group.changes > 0 =>
+        {
             let known = state.groups.assigned.entry(id.clone()).or_default();
             known.changes = known.changes.max(group.changes);
         }
-        AssignedChange::Members { .. } => {}
+        AssignedChange::Members { .. } | AssignedChange::ShareMembers { .. } => {}
         AssignedChange::Commit { id, now_ms, claim, offsets } => {
             let member = state.groups.assigned.get(id).and_then(|group| group.members.get(&claim.member));
             if member.is_none_or(|member| member.epoch < claim.epoch) {
@@ -39,6 +42,22 @@ pub(super) fn replay_assigned(state: &mut MetaState, change: AssignedChange) {
         }
     }
     let _refused_as_before = state.change_assigned(change);
+}
+
+/// A save counts although the entry that made its owner is lost: what it has finished was acknowledged.
+pub(super) fn replay_share(state: &mut MetaState, change: ShareChange) {
+    if let ShareChange::Save { saves, now_ms } = &change {
+        for save in saves {
+            state.change_share(ShareChange::Take {
+                group: save.group.clone(),
+                place: save.place,
+                owner: save.owner,
+                start_offset: Some(save.state.start_offset),
+                now_ms: *now_ms,
+            });
+        }
+    }
+    state.change_share(change);
 }
 
 /// Makes all consumers join again: after a lost rebalance, two of them could hold one partition.

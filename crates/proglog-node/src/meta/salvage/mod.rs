@@ -66,6 +66,7 @@ pub(crate) fn salvage(
                 groups::commit(state, group, time_ms, offsets);
             }
             Entry::Assigned(change) => groups::replay_assigned(state, change),
+            Entry::Share(change) => groups::replay_share(state, change),
             Entry::Transaction(change) => transactions.replay(state, change, report),
             Entry::Schema(change) => {
                 schemas_are_unchecked &= change.revision < state.schemas.revision;
