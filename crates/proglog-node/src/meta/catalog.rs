@@ -8,6 +8,7 @@ pub const CLEANUP_POLICY: &str = "cleanup.policy";
 pub(super) const GZIP_LEVEL: &str = "compression.gzip.level";
 pub(super) const COMPRESSION_TYPE: &str = "compression.type";
 pub(super) const ZSTD_LEVEL: &str = "compression.zstd.level";
+pub(crate) const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
 pub(super) const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 pub(super) const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 pub(super) const LOCAL_RETENTION_MS: &str = "local.retention.ms";
@@ -66,7 +67,7 @@ pub const SETTINGS: &[Setting] = &[
         "The level of compression.type=zstd."),
     setting(DELETE_RETENTION_MS, "86400000", Long(0), "log.cleaner.delete.retention.ms",
         "How long a tombstone stays after the older records of its key are gone."),
-    setting("errors.deadletterqueue.group.enable", "false", Truth, "", NO_EFFECT),
+    setting(DEAD_LETTERS_ENABLE, "false", Truth, "", "Whether share groups may write their dead letters to the topic."),
     setting("file.delete.delay.ms", "60000", Long(0), "log.segment.delete.delay.ms", NO_EFFECT),
     setting("flush.messages", "1", Long(1), "log.flush.interval.messages", ALWAYS_SYNCED),
     setting("flush.ms", "0", Long(0), "log.flush.interval.ms", ALWAYS_SYNCED),

@@ -58,7 +58,7 @@ pub use assigned::{AssignedGroup, AssignedMember, Claim, Subscription, Unclaimed
 pub use audit::AUDIT_TOPIC;
 pub use audit::Events;
 pub use audit::on_behalf_of;
-pub(crate) use catalog::TABLE_TYPES;
+pub(crate) use catalog::{DEAD_LETTERS_ENABLE, TABLE_TYPES};
 pub use catalog::{CLEANUP_POLICY, MIN_INSYNC, REMOTE_ENABLE, REPLICATION_FACTOR, SETTINGS, TABLE_ENABLE};
 pub use command::MetaCommand;
 pub use groups::ConsumerGroup;

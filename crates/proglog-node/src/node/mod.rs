@@ -1,7 +1,7 @@
 //! A node: what one process holds open, and everything that doors ask of it.
 //!
-//! [`Node`] opens and stops the meta log ([`crate::meta`]), the consumer groups and seven parts: `membership`, `replicas`, `routing`,
-//! `transactions`, `security`, `admin` and `tables`. A part holds only those before it, and never the node. `tasks` has the loops that run by themselves,
+//! [`Node`] opens and stops the meta log ([`crate::meta`]), the consumer groups and eight parts: `membership`, `replicas`, `routing`,
+//! `transactions`, `share`, `security`, `admin` and `tables`. A part holds only those before it, and never the node. `tasks` has the loops that run by themselves,
 //! `rpc` the requests between nodes, and `offline` all that is done to a stopped node. None of them knows a protocol of clients.
 //!
 //! **Invariants.** What a topic is, the meta log says; its partitions are opened and removed to match. Only a deletion that
@@ -21,6 +21,7 @@ mod replicas;
 mod routing;
 mod rpc;
 mod security;
+mod share;
 mod stamp;
 mod tables;
 mod tasks;
@@ -86,6 +87,7 @@ pub use rpc::messages::{Glance, Pulse, Quorum, Rebuild};
 #[cfg(test)]
 pub(crate) use rpc::messages::{ReadRequest, ReadResponse};
 pub use security::Authorizer;
+pub use share::{Acknowledgement, Acquired, Delivery, Demand, ShareError, SharePartitions, ShareSession, ShareUsage, Turns};
 pub use stamp::STAMP_FILE;
 pub use tables::Tables;
 pub use transactions::{TRANSACTION_MS_MAX, Transactions};
@@ -102,6 +104,7 @@ pub struct Node {
     replicas: Arc<Replicas>,
     router: Arc<Router>,
     transactions: Arc<Transactions>,
+    share_partitions: Arc<SharePartitions>,
     authorizer: Arc<Authorizer>,
     admin: Arc<Admin>,
     tables: Arc<Tables>,
@@ -148,12 +151,15 @@ impl Node {
         admin.watch_part("lsfs tables list", move || watched.upgrade()?.alarm());
         let watched = Arc::downgrade(&tables);
         admin.warn_of_part("lsfs tables list", move || watched.upgrade()?.warning());
+        let share_partitions = Arc::new(SharePartitions::new(&replicas, &router));
+        let watched = Arc::downgrade(&share_partitions);
+        admin.warn_of_part("lsfs groups list", move || watched.upgrade()?.warning());
         let tasks = tasks::start(
             &replicas,
             &router,
             &authorizer,
             &admin,
-            (&groups, &transactions, &tables),
+            (&groups, &transactions, &tables, &share_partitions),
             scrub_days,
             cluster,
         );
@@ -168,6 +174,7 @@ impl Node {
             replicas,
             router,
             transactions,
+            share_partitions,
             authorizer,
             admin,
             tables,
@@ -298,6 +305,11 @@ impl Node {
     #[doc(hidden)]
     pub fn transactions(&self) -> &Arc<Transactions> {
         &self.transactions
+    }
+
+    #[doc(hidden)]
+    pub fn share_partitions(&self) -> &Arc<SharePartitions> {
+        &self.share_partitions
     }
 
     #[doc(hidden)]

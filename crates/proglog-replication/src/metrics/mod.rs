@@ -57,6 +57,9 @@ pub struct Metrics {
     pub traffic: Traffic,
     #[doc(hidden)]
     pub compaction: CompactionMetrics,
+    /// Records of share groups, by [`ShareEvent`].
+    #[doc(hidden)]
+    pub share_records: [Counter; ShareEvent::ALL.len()],
     /// From handing entries to a log until they are on this node's disk.
     #[doc(hidden)]
     pub sync: Latency,
@@ -96,6 +99,37 @@ pub struct CompactionMetrics {
     pub passes: Counter,
     pub failures: Counter,
     pub read_bytes: Counter,
+}
+
+/// What happens to a record of a share group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShareEvent {
+    /// For the first time.
+    Delivered,
+    Redelivered,
+    Accepted,
+    Released,
+    Rejected,
+    /// Its lock or its worker's session has ended.
+    Expired,
+    /// Its last delivery has failed.
+    Exhausted,
+    DeadLettered,
+}
+
+impl ShareEvent {
+    /// Each with its label, in order.
+    pub const ALL: [(ShareEvent, &str); 8] = [
+        (ShareEvent::Delivered, "delivered"),
+        (ShareEvent::Redelivered, "redelivered"),
+        (ShareEvent::Accepted, "accepted"),
+        (ShareEvent::Released, "released"),
+        (ShareEvent::Rejected, "rejected"),
+        (ShareEvent::Expired, "expired"),
+        (ShareEvent::Exhausted, "exhausted"),
+        (ShareEvent::DeadLettered, "dead_lettered"),
+    ];
 }
 
 impl Metrics {

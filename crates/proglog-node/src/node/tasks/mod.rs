@@ -36,6 +36,7 @@ use super::options::ClusterOptions;
 use super::replicas::Replicas;
 use super::routing::Router;
 use super::security::Authorizer;
+use super::share::SharePartitions;
 use super::tables::Tables;
 use super::transactions::Transactions;
 use crate::groups::{Coordinator, keep_time};
@@ -73,7 +74,7 @@ pub(super) fn start(
     router: &Arc<Router>,
     authorizer: &Arc<Authorizer>,
     admin: &Arc<Admin>,
-    (groups, transactions, tables): (&Arc<Coordinator>, &Arc<Transactions>, &Arc<Tables>),
+    (groups, transactions, tables, share): (&Arc<Coordinator>, &Arc<Transactions>, &Arc<Tables>, &Arc<SharePartitions>),
     scrub_days: u32,
     cluster: Option<ClusterOptions>,
 ) -> Tasks {
@@ -92,6 +93,9 @@ pub(super) fn start(
     tasks.spawn("transaction timeouts", transactions::keep_ending(transactions.clone()));
     tasks.spawn("transaction sweep", transactions::keep_sweeping(transactions.clone()));
     tasks.spawn("group sessions", sessions::keep_ending(groups.clone(), admin.clone()));
+    tasks.spawn("share saves", share.clone().keep_saving());
+    tasks.spawn("record locks", share.clone().keep_sweeping());
+    tasks.spawn("share survey", share.clone().keep_surveying());
     tasks.spawn("dormant partitions", waking::keep_waking(replicas.clone()));
     tasks.spawn("offsets topic", offsets_topic::keep_showing(replicas.clone()));
     tasks.spawn("health", health::keep_watching(admin.clone()));
