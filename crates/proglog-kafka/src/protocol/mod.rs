@@ -2,7 +2,7 @@
 //!
 //! [`codec`] has the types that all messages are made of. The messages have Kafka's names and fields, so that its own
 //! documents explain them: [`records`], [`topics`], [`groups`], [`consumers`], [`transactions`], [`access`], [`cluster`],
-//! [`placement`], [`quotas`] and [`absent`].
+//! [`placement`], [`quotas`], [`share`] and [`absent`].
 //!
 //! **Invariants.** No input makes a reader panic or take more memory than [`codec::DECODED_BYTES_MAX`] and its own length.
 //! A writer leaves out the fields that a version does not have.
@@ -17,6 +17,7 @@ mod macros;
 pub mod placement;
 pub mod quotas;
 pub mod records;
+pub mod share;
 pub mod topics;
 pub mod transactions;
 

@@ -142,6 +142,13 @@ compare_all! {
     quotas::DescribeClientQuotasRequest, DescribeClientQuotasResponse;
     quotas::AlterClientQuotasRequest, AlterClientQuotasResponse;
     absent::UpdateFeaturesRequest, UpdateFeaturesResponse;
+    share::ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse;
+    share::ShareGroupDescribeRequest, ShareGroupDescribeResponse;
+    share::ShareFetchRequest, ShareFetchResponse;
+    share::ShareAcknowledgeRequest, ShareAcknowledgeResponse;
+    share::DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse;
+    share::AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse;
+    share::DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse;
 }
 
 #[test]
@@ -157,6 +164,7 @@ fn every_api_is_compared_and_listed_once() {
         topics::KEYS,
         transactions::KEYS,
         consumers::KEYS,
+        share::KEYS,
     ]
     .concat();
     keys.sort_unstable();
