@@ -63,8 +63,8 @@ macro_rules! requests {
             })?
         }
     )*
-        #[cfg(test)]
-        pub(super) const KEYS: &[i16] = &[$($key),*];
+        /// The numbers of these requests.
+        pub const KEYS: &[i16] = &[$($key),*];
     };
 }
 

@@ -129,6 +129,7 @@ impl Coordinator {
         beat: Heartbeat,
         sees: impl Fn(&str) -> bool,
     ) -> Result<Heard, GroupFault> {
+        self.check_not_share(id)?;
         let (key, changes) =
             ((id.to_string(), beat.member_id.clone()), Some(self.meta.read(MetaState::changes)));
         let is_routine = self
@@ -238,8 +239,9 @@ impl Coordinator {
         let (mut sessions, mut late) = (self.sessions()?, BTreeMap::<_, BTreeSet<_>>::new());
         let mut known = std::mem::take(&mut sessions.all);
         self.meta.read(|state| {
-            sessions.bytes = state.assigned_groups().values().map(bytes_of).sum();
-            for (id, group) in state.assigned_groups() {
+            let groups = state.assigned_groups().iter().filter(|(id, _)| !state.is_share_group(id));
+            sessions.bytes = groups.clone().map(|(_, group)| bytes_of(group)).sum();
+            for (id, group) in groups {
                 for (member_id, member) in &group.members {
                     let key = (id.clone(), member_id.clone());
                     let mut session = known.remove(&key).unwrap_or_default();

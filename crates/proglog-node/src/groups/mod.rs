@@ -6,6 +6,8 @@
 //!
 //! That is the classic protocol. `heartbeats` coordinates the groups of KIP-848. A group changes its protocol only while it is empty.
 //!
+//! `share` has the members of share groups. A name belongs to a consumer group or a share group until that is deleted.
+//!
 //! **Invariants.** A member hears its partitions only when the generation is durable. A rebalance always ends: who has not
 //! joined, or not asked for its partitions, within the rebalance timeout is left out. A static member need not join.
 
@@ -15,6 +17,7 @@ mod group;
 mod heartbeats;
 mod reconciling;
 pub(crate) mod records;
+mod share;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -41,9 +44,10 @@ pub use assignors::ASSIGNORS;
 pub use group::{Assigned, Joined, Joining};
 pub use heartbeats::{Heard, whole_pattern};
 pub use reconciling::{Heartbeat, JOINS, LEAVES, PAUSES};
+pub use share::{ShareHeard, ShareHeartbeat, share_assignment, share_subscriptions};
 pub use subscriptions::subscribed_topics;
 pub(crate) use subscriptions::{may_subscribe_to, partitions_read};
-pub use view::by_topic;
+pub use view::{SHARE, SHARE_ASSIGNOR, by_topic, group_type, share_state};
 
 /// What all groups that are in use can take. Beyond that, nobody new can join.
 const BYTES_MAX: usize = 64 << 20;
@@ -99,6 +103,12 @@ pub enum GroupFault {
     Pattern(String),
     #[error("group.protocol=consumer needs level {TRANSACTION_LEVEL}: upgrade all nodes first")]
     Level,
+    #[error("share groups need a newer cluster level: upgrade all nodes first")]
+    ShareLevel,
+    #[error("the group is a share group, not a consumer group")]
+    IsShareGroup,
+    #[error("the group does not exist, or is a consumer group")]
+    NoShareGroup,
 }
 
 impl From<MetaError> for GroupFault {
@@ -113,6 +123,7 @@ pub struct Coordinator {
     runtime: Arc<dyn Runtime>,
     in_use: Mutex<InUse>,
     heartbeats: heartbeats::Heartbeats,
+    share_sessions: Mutex<share::ShareSessions>,
     /// Something is due earlier than the timer knows.
     is_sooner: Notify,
     /// A generation was written, or could not be.
@@ -140,6 +151,7 @@ impl Coordinator {
             runtime,
             in_use: Mutex::default(),
             heartbeats: Default::default(),
+            share_sessions: Mutex::default(),
             is_sooner: Notify::new(),
             is_saved: Notify::new(),
             is_crowded: AtomicBool::new(false),
@@ -236,6 +248,11 @@ impl Coordinator {
         joining: Joining,
         must_return: bool,
     ) -> Result<Joined, GroupFault> {
+        // Kafka's error for this request.
+        self.check_not_share(id).map_err(|fault| match fault {
+            GroupFault::IsShareGroup => GroupFault::Protocol,
+            fault => fault,
+        })?;
         // The writes for restarted static members share a generation number, so they take turns.
         let instance = joining.instance_id.clone().filter(|_| joining.member_id.is_empty());
         let turn = if instance.is_some() { Some(self.heartbeats.turn(id).await) } else { None };
@@ -331,6 +348,7 @@ impl Coordinator {
 
     /// Checks the member for which a transaction commits offsets, if it names one. The meta log checks the claim again, in its order.
     pub fn claim(self: &Arc<Self>, id: &str, member: &Caller<'_>) -> Result<Option<Claim>, GroupFault> {
+        self.check_not_share(id)?;
         self.check_room_for(id)?;
         if member.generation < 0 && member.member_id.is_empty() && member.instance_id.is_none() {
             return Ok(None);
@@ -354,6 +372,7 @@ impl Coordinator {
         member: &Caller<'_>,
         offsets: Vec<(u32, u32, CommittedOffset)>,
     ) -> Result<(), GroupFault> {
+        self.check_not_share(id)?;
         self.check_room_for(id)?;
         if self.is_assigned(id) {
             let offsets =

@@ -12,8 +12,11 @@ const VALUE_VERSION: i16 = 3;
 /// An offset that stays is shown again after this time, while its group commits: monitors tell by that whether it runs.
 const REPEAT_MS: u64 = 5000;
 
-/// The keys and values of a group's members and offsets.
+/// The keys and values of a group's members and offsets. As in Kafka, the start offsets of share groups are not among them.
 pub(crate) fn records_of(state: &MetaState, id: &String) -> Vec<(Vec<u8>, Vec<u8>)> {
+    if state.is_share_group(id) {
+        return Vec::new();
+    }
     let Some((group, _)) = saved(state, id) else { return Vec::new() };
     let offsets = group.offsets.iter().filter_map(|((topic, number), committed)| {
         let topic = state.name_of(*topic)?.to_string();

@@ -42,7 +42,8 @@ pub(crate) struct ReadPartitions {
 /// The partitions that a group has committed, is assigned, or subscribes to.
 ///
 /// A group whose members have left keeps all partitions of its committed topics, since it will read them when it returns. A group that
-/// never had members belongs to consumers that choose their own partitions, so only its commits count.
+/// never had members belongs to consumers that choose their own partitions, so only its commits count. A share group reads only the
+/// partitions that have a start offset, since a fetch has yet to choose that of the others.
 ///
 /// The uncommitted partitions of a group without members take nothing in the metadata log, so its size does not bound them. They are
 /// subtracted from `room`, and omitted if they exceed it.
@@ -75,7 +76,8 @@ pub(crate) fn partitions_read(
     let mut committed: BTreeSet<u32> = group.offsets.keys().map(|(topic, _)| *topic).collect();
     let has_members = state.members_of(name) > 0;
     let mut omitted = BTreeMap::new();
-    if !has_members && (generation.number > 0 || server_assigned.is_some()) {
+    let is_share = state.is_share_group(name);
+    if !has_members && !is_share && (generation.number > 0 || server_assigned.is_some()) {
         for topic in committed.iter().filter_map(|id| state.topic(state.name_of(*id)?)) {
             let commits = group.offsets.range((topic.id, 0)..=(topic.id, u32::MAX)).count();
             let uncommitted = (topic.partitions as usize).saturating_sub(commits);
@@ -92,7 +94,8 @@ pub(crate) fn partitions_read(
     }
     let is_read = |id: u32| partitions.range((id, 0)..=(id, u32::MAX)).next().is_some();
     committed.retain(|id| has_members && is_known && !is_read(*id));
-    let mut offsets: BTreeMap<_, _> = partitions.into_iter().map(|place| (place, None)).collect();
+    let mut offsets: BTreeMap<_, _> =
+        partitions.into_iter().filter(|_| !is_share).map(|place| (place, None)).collect();
     offsets.extend(group.offsets.iter().map(|(place, committed)| (*place, Some(committed.offset))));
     ReadPartitions { offsets, unsubscribed: committed, omitted }
 }

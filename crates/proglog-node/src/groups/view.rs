@@ -1,4 +1,4 @@
-//! Groups of KIP-848 in the form of classic ones, which all tools can show.
+//! Groups of KIP-848 and share groups in the form of classic ones, which all tools can show.
 
 use bytes::Buf;
 use proglog_wire::codec::Writer;
@@ -6,9 +6,45 @@ use proglog_wire::codec::Writer;
 use super::CONSUMER;
 use crate::meta::{AssignedMember, ConsumerGroup, Generation, GroupMember, MetaState, Place};
 
+/// The type and the protocol type of share groups.
+pub const SHARE: &str = "share";
+/// Kafka's name for their only assignor.
+pub const SHARE_ASSIGNOR: &str = "simple";
+
+/// The type of a group in Kafka's words.
+pub fn group_type(state: &MetaState, id: &str) -> &'static str {
+    match state.assigned_groups().contains_key(id) {
+        _ if state.is_share_group(id) => SHARE,
+        true => CONSUMER,
+        false => "classic",
+    }
+}
+
+/// The state of a share group in Kafka's words.
+pub fn share_state(state: &MetaState, id: &str) -> &'static str {
+    if state.members_of(id) == 0 { "Empty" } else { "Stable" }
+}
+
+/// The members of a share group have subscriptions, but no assignments of their own.
+fn share_generation(state: &MetaState, id: &str) -> Generation {
+    let assigned = state.assigned_groups().get(id);
+    let members = assigned.into_iter().flat_map(|group| &group.members);
+    Generation {
+        number: assigned.map_or(0, |group| group.epoch),
+        protocol_type: SHARE.to_string(),
+        protocol: SHARE_ASSIGNOR.to_string(),
+        leader: String::new(),
+        members: members.map(|(id, member)| classic(state, id, member)).collect(),
+    }
+}
+
 /// A group as the meta log has it, and its state in Kafka's words.
 pub(super) fn saved(state: &MetaState, id: &str) -> Option<(ConsumerGroup, &'static str)> {
     let group = state.group(id)?.clone();
+    if state.is_share_group(id) {
+        let generation = share_generation(state, id);
+        return Some((ConsumerGroup { generation, ..group }, share_state(state, id)));
+    }
     let Some(assigned) = state.assigned_groups().get(id) else {
         return Some((group, if state.members_of(id) == 0 { "Empty" } else { "Stable" }));
     };

@@ -218,6 +218,7 @@ impl Groups {
                 self.assigned.insert(id, AssignedGroup { changes: group.changes + 1, members, ..group });
             }
             AssignedChange::Commit { id, now_ms, claim, offsets } => {
+                self.check_takes_commits(&id)?;
                 self.assigned.get(&id).ok_or(Unclaimed::UnknownMember)?.check(&claim, offsets.keys())?;
                 self.put(&id, offsets, now_ms);
             }
@@ -264,6 +265,11 @@ impl Groups {
     fn set_start_offset(&mut self, id: &str, place: Place, offset: i64, now_ms: i64) {
         let committed = CommittedOffset { offset, leader_epoch: -1, metadata: String::new() };
         self.touch(id, now_ms).offsets.insert(place, committed);
+    }
+
+    /// No consumer or transaction may move the start offsets of a share group.
+    pub(super) fn check_takes_commits(&self, id: &str) -> Result<(), Unclaimed> {
+        if self.share.contains(id) { Err(Unclaimed::UnknownMember) } else { Ok(()) }
     }
 
     /// Checks that nobody else was given these partitions. The generation of a classic member may not be written yet.
@@ -352,6 +358,9 @@ impl Groups {
     }
 
     pub(super) fn delete_offsets(&mut self, group: String, partitions: &[(u32, u32)]) -> Result<(), Refused> {
+        if self.share.contains(&group) && self.members(&group) > 0 {
+            return Err(Refused::GroupInUse(group));
+        }
         let Some(found) = self.by_id.get_mut(&group) else { return Err(Refused::NoGroup(group)) };
         found.offsets.retain(|partition, _| !partitions.contains(partition));
         self.drop_pending(&group, |place| partitions.contains(place));

@@ -240,6 +240,7 @@ impl Transactions {
                 if !adds && !one.groups.contains(&group) {
                     return Err(TransactionFault::NotOpen);
                 }
+                groups.check_takes_commits(&group)?;
                 claim.map_or(Ok(()), |claim| groups.check_claim(&group, &claim, &offsets))?;
                 let more_bytes = groups.bytes_to_hold(&group, one.number, &offsets);
                 open(one, Some(&group), more_bytes)?;

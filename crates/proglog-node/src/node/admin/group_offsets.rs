@@ -111,6 +111,11 @@ impl Admin {
         for name in &names {
             topics.insert(*name, self.topic_named(name)?);
         }
+        if self.meta.read(|state| state.is_share_group(group)) && offsets.iter().any(|it| it.offset < 0) {
+            return Err(OffsetError::Invalid(
+                "the start offset of a share group cannot be negative".to_string(),
+            ));
+        }
         let before = self.meta.read(|state| state.group(group).map(|group| group.offsets.clone()));
         let (before, mut commits, mut moves) = (before.unwrap_or_default(), Vec::new(), Vec::new());
         for GroupOffset { topic: name, partition, offset, .. } in offsets {

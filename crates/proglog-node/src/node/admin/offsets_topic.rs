@@ -25,8 +25,9 @@ impl Admin {
             let _another_was_faster = self.meta.change_partitions(&PartitionChange::MakeOffsetsTopic).await;
             let Some(topic) = self.meta.read(find) else { return };
             self.replicas.open_partitions();
-            let stays_empty =
-                self.meta.read(|state| state.groups().all(|(_, group)| group.offsets.is_empty()));
+            let stays_empty = self.meta.read(|state| {
+                state.groups().all(|(id, group)| group.offsets.is_empty() || state.is_share_group(id))
+            });
             while !self.router.describe(&topic, 0).await.is_ok_and(|info| stays_empty || info.next_offset > 0)
             {
                 sleep(LOOK_AGAIN_AFTER).await;

@@ -92,6 +92,7 @@ pub(super) fn start(
     tasks.spawn("transaction timeouts", transactions::keep_ending(transactions.clone()));
     tasks.spawn("transaction sweep", transactions::keep_sweeping(transactions.clone()));
     tasks.spawn("group sessions", sessions::keep_ending(groups.clone(), admin.clone()));
+    tasks.spawn("share group sessions", sessions::keep_ending_in_share_groups(groups.clone()));
     tasks.spawn("dormant partitions", waking::keep_waking(replicas.clone()));
     tasks.spawn("offsets topic", offsets_topic::keep_showing(replicas.clone()));
     tasks.spawn("health", health::keep_watching(admin.clone()));

@@ -14,3 +14,11 @@ pub(super) async fn keep_ending(groups: Arc<Coordinator>, admin: Arc<Admin>) {
         groups.end_sessions(Duration::from_millis(admin.defaults().consumer_session_ms as u64)).await;
     }
 }
+
+/// The same for share groups. It is a task of its own, so that thousands of them hold up no consumer group.
+pub(super) async fn keep_ending_in_share_groups(groups: Arc<Coordinator>) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        groups.end_share_sessions().await;
+    }
+}

@@ -11,12 +11,17 @@ use proglog_kafka::protocol::absent::{
 use proglog_kafka::protocol::groups::OffsetCommitResponsePartition;
 use proglog_kafka::protocol::transactions::{TopicPartitions, TopicResults};
 use proglog_node::access::{Action, Resource};
+use proglog_node::meta::{GROUP_LEVEL, MetaState, TRANSACTION_LEVEL};
 
 use super::Context;
 use super::faults::{Because, Failure, code_of};
 
-/// Kafka's features that there are, with their only levels.
-pub(super) const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
+/// Kafka's features that there are, with their only levels, and the cluster levels from which they are on.
+pub(super) const FEATURES: [(&str, i16, u32); 3] = [
+    ("group.version", 1, TRANSACTION_LEVEL),
+    ("share.version", 1, GROUP_LEVEL),
+    ("transaction.version", 2, TRANSACTION_LEVEL),
+];
 const NO_TOKENS: i16 = ErrorCode::DELEGATION_TOKEN_AUTH_DISABLED.0;
 
 pub(super) async fn create_token<R>(_: &Context, _: R) -> CreateDelegationTokenResponse {
@@ -64,8 +69,11 @@ pub(super) async fn change_features(
     context: &Context,
     request: UpdateFeaturesRequest,
 ) -> UpdateFeaturesResponse {
-    let level_of =
-        |feature: &str| FEATURES.iter().find(|(name, _)| *name == feature).map_or(0, |(_, level)| *level);
+    let cluster_level = context.node.meta().read(MetaState::level);
+    let level_of = |feature: &str| {
+        let found = FEATURES.iter().find(|(name, _, needed)| *name == feature && *needed <= cluster_level);
+        found.map_or(0, |(_, level, _)| *level)
+    };
     let other =
         request.feature_updates.iter().find(|update| update.max_version_level != level_of(&update.feature));
     let changed = match (context.may(Action::Alter, Resource::CLUSTER), other) {

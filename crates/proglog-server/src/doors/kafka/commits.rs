@@ -26,7 +26,7 @@ const WITH_NOT_FOUND: i16 = 9;
 const BY_ID: i16 = 10;
 
 /// The id and the partitions of a topic that the client may read.
-fn consumed(context: &Context, name: &str) -> Result<(u32, u32), ErrorCode> {
+pub(super) fn consumed(context: &Context, name: &str) -> Result<(u32, u32), ErrorCode> {
     context.may(Action::Consume, Resource::topic(name))?;
     let found = context.node.meta().read(|state| state.topic(name).map(|topic| (topic.id, topic.partitions)));
     found.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
@@ -167,7 +167,11 @@ pub(super) async fn committed(
 /// A member of KIP-848 names itself, and gets offsets only in its present epoch.
 fn check_member(state: &MetaState, asking: &OffsetFetchRequestGroup) -> Result<(), ErrorCode> {
     let is_named = asking.member_id.is_some() || asking.member_epoch >= 0;
-    let Some(group) = state.assigned_groups().get(&asking.group_id).filter(|_| is_named) else {
+    let Some(group) = state
+        .assigned_groups()
+        .get(&asking.group_id)
+        .filter(|_| is_named && !state.is_share_group(&asking.group_id))
+    else {
         return Ok(());
     };
     let member =
@@ -184,7 +188,9 @@ fn offsets_of(
     must_be_stable: bool,
 ) -> Vec<OffsetFetchResponseTopic> {
     let none = BTreeMap::new();
-    let offsets = state.group(group_id).map_or(&none, |group| &group.offsets);
+    // As in Kafka, a share group has no committed offsets.
+    let group = state.group(group_id).filter(|_| !state.is_share_group(group_id));
+    let offsets = group.map_or(&none, |group| &group.offsets);
     let wanted = wanted.unwrap_or_else(|| {
         let of_topic = |id: u32| offsets.range((id, 0)..=(id, u32::MAX)).map(|((_, index), _)| *index as i32);
         let topics = state.topics().map(|(name, topic)| OffsetFetchRequestTopic {
@@ -235,6 +241,9 @@ async fn delete_unread(
     request: OffsetDeleteRequest,
 ) -> Result<Vec<OffsetDeleteResponseTopic>, ErrorCode> {
     check_group(context, Action::Delete, &request.group_id)?;
+    if context.node.meta().read(|state| state.is_share_group(&request.group_id)) {
+        return Err(ErrorCode::GROUP_ID_NOT_FOUND);
+    }
     let (group, _) = context.node.groups().look(&request.group_id).unwrap_or_default();
     let (members, kind) = (group.generation.members, group.generation.protocol_type);
     if !members.is_empty() && kind != CONSUMER {

@@ -152,6 +152,7 @@ pub(super) async fn describe(
 fn described(context: &Context, id: &str) -> Result<DescribedGroup, Failure> {
     context.may(Action::Describe, Resource::group(id))?;
     context.node.meta().coordinating_term().ok_or(ErrorCode::NOT_COORDINATOR)?;
+    context.node.groups().check_not_share(id)?;
     let group = context.node.meta().read(|state| state.assigned_groups().get(id).cloned());
     let group = group.ok_or_else(|| {
         ErrorCode::GROUP_ID_NOT_FOUND.because("the group does not exist, or uses the classic protocol")

@@ -187,9 +187,10 @@ impl Coded for GroupFault {
             GroupFault::Full => ErrorCode::GROUP_MAX_SIZE_REACHED,
             GroupFault::Elsewhere => ErrorCode::NOT_COORDINATOR,
             // Some clients then use the classic protocol.
-            GroupFault::Level => ErrorCode::UNSUPPORTED_VERSION,
+            GroupFault::Level | GroupFault::ShareLevel => ErrorCode::UNSUPPORTED_VERSION,
             GroupFault::Unavailable => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             GroupFault::Classic => ErrorCode::GROUP_ID_NOT_FOUND,
+            GroupFault::IsShareGroup | GroupFault::NoShareGroup => ErrorCode::GROUP_ID_NOT_FOUND,
             GroupFault::Unreleased => ErrorCode::UNRELEASED_INSTANCE_ID,
             GroupFault::FencedEpoch => ErrorCode::FENCED_MEMBER_EPOCH,
             GroupFault::StaleEpoch => ErrorCode::STALE_MEMBER_EPOCH,
@@ -246,6 +247,12 @@ impl From<ErrorCode> for Failure {
 
 impl From<TopicFault> for Failure {
     fn from(fault: TopicFault) -> Self {
+        fault.code().because(fault)
+    }
+}
+
+impl From<GroupFault> for Failure {
+    fn from(fault: GroupFault) -> Self {
         fault.code().because(fault)
     }
 }

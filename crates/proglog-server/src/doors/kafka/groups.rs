@@ -12,7 +12,7 @@ use proglog_kafka::protocol::groups::{
     SyncGroupResponse,
 };
 use proglog_node::access::{Action, Resource};
-use proglog_node::groups::{Assigned, Caller, GroupFault, Joined, Joining};
+use proglog_node::groups::{Assigned, Caller, GroupFault, Joined, Joining, group_type};
 use proglog_node::meta::ConsumerGroup;
 
 use super::faults::{Coded, code_of};
@@ -195,9 +195,8 @@ pub(super) async fn list(context: &Context, request: ListGroupsRequest) -> ListG
             return ListGroupsResponse { error_code, ..ListGroupsResponse::default() };
         }
     };
-    let is_assigned = |id: &str| context.node.meta().read(|state| state.assigned_groups().contains_key(id));
     let groups = groups.into_iter().map(|(group_id, group, state)| ListedGroup {
-        group_type: if is_assigned(&group_id) { "consumer" } else { "classic" }.to_string(),
+        group_type: context.node.meta().read(|state| group_type(state, &group_id)).to_string(),
         group_id,
         protocol_type: group.generation.protocol_type,
         group_state: state.to_string(),
@@ -227,11 +226,14 @@ pub(super) async fn describe(
         {
             return DescribedGroup { group_id, error_code, ..DescribedGroup::default() };
         }
-        let (ConsumerGroup { generation, .. }, state) =
-            context.node.groups().look(&group_id).unwrap_or((ConsumerGroup::default(), "Dead"));
+        let groups = context.node.groups();
+        let found = groups.check_not_share(&group_id).ok().and_then(|()| groups.look(&group_id));
+        let (ConsumerGroup { generation, .. }, state) = found.unwrap_or((ConsumerGroup::default(), "Dead"));
         if state == "Dead" && asked.version >= DESCRIBE_WITH_NOT_FOUND {
-            let (error_code, error_message) =
-                (ErrorCode::GROUP_ID_NOT_FOUND.0, Some(format!("there is no group {group_id:.200}")));
+            let (error_code, error_message) = (
+                ErrorCode::GROUP_ID_NOT_FOUND.0,
+                Some(format!("there is no consumer group {group_id:.200}")),
+            );
             return DescribedGroup {
                 group_id,
                 error_code,

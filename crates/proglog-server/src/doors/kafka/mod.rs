@@ -28,6 +28,8 @@ mod repeats;
 mod requests;
 mod row;
 mod settings;
+mod share_groups;
+mod share_offsets;
 mod topics;
 mod transactions;
 mod users;

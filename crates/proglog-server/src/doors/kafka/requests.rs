@@ -7,9 +7,9 @@ use proglog_kafka::protocol::cluster::{ApiVersion, ApiVersionsRequest, ApiVersio
 use proglog_kafka::protocol::{Api, ErrorCode, Fault, Request, RequestHeader, encode_response};
 use proglog_kafka::protocol::{
     absent as n, access as a, cluster as c, consumers as m, groups as g, placement as p, quotas as q,
-    records as r, topics as t, transactions as x,
+    records as r, share as s, topics as t, transactions as x,
 };
-use proglog_node::meta::{TRANSACTION_LEVEL, on_behalf_of};
+use proglog_node::meta::{GROUP_LEVEL, MetaState, TRANSACTION_LEVEL, on_behalf_of};
 use proglog_replication::metrics::{Door, Kind};
 use proglog_replication::raft::waiting_until;
 use proglog_wire::parts::Parts;
@@ -20,7 +20,7 @@ use super::row::{Rights, Row, UNCOUNTED_BYTES, handle, requests, time_of};
 use super::{Answer, Asked, Context, Refused, Response, Taken};
 use super::{
     absent, acls, cluster, commits, consumers, elections, fetch, groups, offsets, pages, placement, produce,
-    producers, quorum, quotas, settings, topics, transactions, users,
+    producers, quorum, quotas, settings, share_groups, share_offsets, topics, transactions, users,
 };
 
 // In the order of their numbers: message, versions, `Rights`, flags of `Row`, and how `handle!` calls which function.
@@ -83,6 +83,11 @@ requests! {
     m::ConsumerGroupDescribeRequest, 0..=1, Known, can_repeat => calls(consumers::describe);
     t::ListConfigResourcesRequest, 0..=1, Known, can_repeat => calls(settings::list);
     p::DescribeTopicPartitionsRequest, 0..=0, Known, can_repeat, is_brief => calls(pages::describe);
+    s::ShareGroupHeartbeatRequest, 1..=1, Known => calls_with_asked(share_groups::heartbeat);
+    s::ShareGroupDescribeRequest, 1..=1, Known, can_repeat => calls(share_groups::describe);
+    s::DescribeShareGroupOffsetsRequest, 0..=1, Known, can_repeat, is_brief => calls_with_asked(share_offsets::describe);
+    s::AlterShareGroupOffsetsRequest, 0..=0, Fresh => calls(share_offsets::alter);
+    s::DeleteShareGroupOffsetsRequest, 0..=0, Fresh => calls(share_offsets::delete);
 }
 
 pub(super) fn row_of(key: i16) -> Option<&'static Row> {
@@ -141,23 +146,31 @@ async fn api_versions(context: &Context, request: ApiVersionsRequest) -> ApiVers
             if cluster == context.node.identity().cluster_id && node == context.node_id() => {}
         _ => return versions(ErrorCode::REBOOTSTRAP_REQUIRED),
     }
-    let feature = |(name, level): (&str, i16)| Feature {
+    let feature = |&(name, level, _): &(&str, i16, u32)| Feature {
         name: name.to_string(),
         min_version: level,
         max_version: level,
     };
-    let features = absent::FEATURES.map(feature).to_vec();
-    let mut answer =
-        ApiVersionsResponse { supported_features: Some(features.clone()), ..versions(ErrorCode::NONE) };
+    let supported_features = Some(absent::FEATURES.iter().map(feature).collect());
+    let mut answer = ApiVersionsResponse { supported_features, ..versions(ErrorCode::NONE) };
     // A client that hears of these from one node expects them of all.
-    match context.node.transactions().check_level() {
-        Ok(()) => {
-            (answer.finalized_features_epoch, answer.finalized_features) =
-                (Some(TRANSACTION_LEVEL.into()), Some(features))
-        }
-        Err(_) => answer.api_keys.retain(|api| api.api_key != m::ConsumerGroupHeartbeatRequest::API.key),
+    let level = context.node.meta().read(MetaState::level);
+    answer.api_keys.retain(|api| level_needed_by(api.api_key) <= level);
+    let finalized = absent::FEATURES.iter().filter(|(_, _, needed)| *needed <= level);
+    if let Some(epoch) = finalized.clone().map(|(_, _, needed)| *needed).max() {
+        answer.finalized_features_epoch = Some(epoch.into());
+        answer.finalized_features = Some(finalized.map(feature).collect());
     }
     answer
+}
+
+/// The level that all nodes must have before a request is offered.
+fn level_needed_by(key: i16) -> u32 {
+    match key {
+        _ if key == m::ConsumerGroupHeartbeatRequest::API.key => TRANSACTION_LEVEL,
+        _ if s::KEYS.contains(&key) => GROUP_LEVEL,
+        _ => 0,
+    }
 }
 
 /// The versions of requests that the server understands.

@@ -8,9 +8,10 @@ Design = namedtuple("Design", "reason status pattern")
 
 READ_ONLY = Design("settings of brokers are read-only, and groups have none", 1, "InvalidRequestException")
 FEATURES = Design(
-    "there are two features, at fixed levels",
+    "there are three features, at fixed levels",
     0,
-    r"\AFeature: group.version .*FinalizedVersionLevel: 1 .*\nFeature: transaction.version .*Level: 2 .*\n\Z",
+    r"\AFeature: group.version .*FinalizedVersionLevel: 1 .*\nFeature: share.version .*Level: 1 .*\n"
+    r"Feature: transaction.version .*Level: 2 .*\n\Z",
 )
 FIXED_LEVELS = Design(FEATURES.reason, 1, "Can not downgrade group.version")
 
